@@ -14,6 +14,7 @@ const LAYERS: &[&[&str]] = &[
     &["dunlin-ring", "dunlin-gossip", "dunlin-cql", "dunlin-native", "dunlin-storage", "dunlin-transport"],
     &["dunlin-replication"],
     &["dunlin-server", "dunlin-client", "dunlin-operator"],
+    &["dunlin-check"],
     &["dunlin-cli", "dunlin-nodetool", "dunlin-sim"],
     &["dunlin-tests"],
 ];
@@ -350,6 +351,7 @@ fn files_are_touched_behind_the_fs_seam_only() {
         "crates/dunlin-server/src/process",
         "crates/dunlin-server/src/run",
         "crates/dunlin-server/src/admin",
+        "crates/dunlin-check/src/real/nodes.rs",
         "crates/dunlin-cli/",
         "crates/dunlin-nodetool/",
         "crates/dunlin-operator/",

@@ -2,7 +2,7 @@
 //!
 //! A run is a function of its seed: virtual time ([`executor`]), a faulty network ([`network`]), disks that
 //! forget ([`disk`]), nodes that crash, pause, drift and come back, clients that keep a history, and
-//! checkers that judge it ([`oracle`]). The same checkers judge clusters that really run ([`real`]). It is a test
+//! checkers that judge it ([`oracle`]). The same checkers judge clusters that really run ([`dunlin_check::real`]). It is a test
 //! instrument; nothing of a node depends on it.
 
 pub mod cli;
@@ -14,10 +14,10 @@ pub mod executor;
 pub mod fault;
 pub mod network;
 pub mod options;
-pub mod oracle;
 pub mod planted;
 pub mod random;
-pub mod real;
 pub mod run;
 pub mod runtime;
 pub mod workload;
+
+pub use dunlin_check::oracle;

@@ -2,22 +2,16 @@
 
 #![allow(clippy::disallowed_methods, reason = "keeps histories in files")]
 
-use crate::executor::{Nanos, SECOND};
-use crate::oracle::{Rule, TableMode, Violation};
-use crate::real::{Nodes, Options, Record, Trial, block_on, silences};
+use crate::executor::SECOND;
+use crate::oracle::TableMode;
 use anyhow::Context;
 use clap::{Args, ValueEnum};
-use dunlin_client::{Connector, NodeAddress, Tls};
+use dunlin_check::real::{Nodes, Options, Record, Report, Trial, block_on, connector};
+use dunlin_client::NodeAddress;
 use std::fs::File;
-use std::io::{BufReader, BufWriter, Write};
-use std::path::{Path, PathBuf};
+use std::io::BufReader;
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
-
-/// Longest wait for what sets no limit of its own.
-const TIMEOUT: Duration = Duration::from_secs(30);
-/// Violations shown.
-const SHOWN_MAX: usize = 20;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 #[value(rename_all = "snake_case")]
@@ -78,47 +72,16 @@ pub fn check(args: &CheckArgs) -> anyhow::Result<ExitCode> {
     if record.end.is_none() {
         println!("the history does not say what was there in the end: only its reads are judged");
     }
-    Ok(if tell(&record, Vec::new()) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(tell(&Report::of(&record)))
 }
 
 async fn check_nodes(args: &CheckArgs) -> anyhow::Result<ExitCode> {
     let hosts: Vec<String> = args.host.iter().map(ToString::to_string).collect();
-    let nodes = Nodes::new(&hosts, connector(args)?)?;
+    let nodes = Nodes::new(&hosts, connector(args.tls_ca.as_deref(), args.user.as_deref())?)?;
     let notes = if args.notes { nodes.note_input()? } else { std::sync::Arc::default() };
     let trial = Trial::begin(nodes, options(args)).await?;
     println!("{} clients write and read {} for {} s", args.clients, trial.table(), args.seconds);
-    let record = trial.run(&notes).await;
-    if let Some(file) = &args.history {
-        save(&record, file).with_context(|| format!("cannot write {}", file.display()))?;
-    }
-    for (what, times) in trial.failures() {
-        println!("{times:>8} times {what}");
-    }
-    let unread = record.end.is_none().then(|| Violation {
-        rule: Rule::NotHealed,
-        message: format!(
-            "not every key could be read at ALL within {} s: the last note says why",
-            args.patience
-        ),
-    });
-    if !tell(&record, unread.into_iter().collect()) {
-        println!("{} is left for a look; drop its keyspace afterwards", trial.table());
-        return Ok(ExitCode::FAILURE);
-    }
-    trial.clean_up().await.with_context(|| format!("{} could not be dropped", trial.table()))?;
-    Ok(ExitCode::SUCCESS)
-}
-
-fn connector(args: &CheckArgs) -> anyhow::Result<Connector> {
-    let mut connector = Connector::new(TIMEOUT);
-    if let Some(file) = &args.tls_ca {
-        connector = connector.tls(Tls::from_ca_file(file)?);
-    }
-    if let Some(user) = &args.user {
-        let password = std::env::var("DUNLIN_PASSWORD").context("DUNLIN_PASSWORD is to hold the password")?;
-        connector = connector.login(user, password);
-    }
-    Ok(connector)
+    Ok(tell(&trial.judge(&notes, args.history.as_deref()).await?))
 }
 
 fn options(args: &CheckArgs) -> Options {
@@ -136,38 +99,7 @@ fn options(args: &CheckArgs) -> Options {
     }
 }
 
-fn save(record: &Record, file: &Path) -> anyhow::Result<()> {
-    let mut out = BufWriter::new(File::create(file)?);
-    record.save(&mut out)?;
-    Ok(out.flush()?)
-}
-
-/// Prints what was done, what came of it and the verdict; whether all is well.
-fn tell(record: &Record, mut violations: Vec<Violation>) -> bool {
-    let seconds = |time: Nanos| time as f64 / SECOND as f64;
-    println!("      at  longest time without an answered read, an acknowledged write (levels below ALL)");
-    for silence in silences(record) {
-        let [reads, writes] = [silence.reads, silence.writes]
-            .map(|time| time.map_or_else(|| "-".to_owned(), |time| format!("{:.3} s", seconds(time))));
-        println!("{:>6.1} s {reads:>10} {writes:>10}  after {}", seconds(silence.at), silence.after);
-    }
-    let verdict = record.judge();
-    violations.extend(verdict.violations);
-    let [acknowledged, refused, unknown] = record.history.outcomes();
-    println!(
-        "writes: {acknowledged} acknowledged, {refused} refused, {unknown} in doubt; reads: {} answered, {} failed; \
-         {} reads judged, {} obligations",
-        record.history.reads.len(),
-        record.history.reads_failed,
-        verdict.checked.reads,
-        verdict.checked.obligations,
-    );
-    for violation in violations.iter().take(SHOWN_MAX) {
-        println!("  {violation}");
-    }
-    match violations.len() {
-        0 => println!("no violation"),
-        several => println!("{several} violations"),
-    }
-    violations.is_empty()
+fn tell(report: &Report) -> ExitCode {
+    println!("{report}");
+    if report.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

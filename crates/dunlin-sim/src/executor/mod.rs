@@ -30,14 +30,7 @@ use task::{Removed, TaskId, Tasks, Woken};
 use timer::{TimerId, Timers};
 use tokio::sync::Notify;
 
-/// Virtual time since the start of the run, or a span of it, in nanoseconds.
-pub type Nanos = u64;
-/// A microsecond.
-pub const MICROSECOND: Nanos = 1_000;
-/// A millisecond.
-pub const MILLISECOND: Nanos = 1_000_000;
-/// A second.
-pub const SECOND: Nanos = 1_000_000_000;
+pub use dunlin_check::time::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 
 /// A machine of the world.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]

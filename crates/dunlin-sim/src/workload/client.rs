@@ -1,7 +1,6 @@
 //! One client.
 
 use super::statement::{self, Using};
-use super::token::Tokens;
 use super::{KEYSPACE, PATIENCE, RECONNECT, TIMEOUTS_MS, Workload};
 use crate::cluster::{Cluster, Running};
 use crate::executor::{Nanos, SECOND};
@@ -9,6 +8,7 @@ use crate::options::pick_level;
 use crate::oracle::{Copies, KeyId, Read, Rule, Seen, TableMode, Violation};
 use crate::planted::edge;
 use crate::random::{Purpose, Stream};
+use dunlin_check::token::Tokens;
 use dunlin_cql::Reply;
 use futures::future::{Either, select};
 use std::sync::Arc;

@@ -3,17 +3,16 @@
 mod client;
 mod recreate;
 mod statement;
-mod token;
 mod write;
 
 pub use client::Client;
 pub use recreate::Recreated;
 pub use statement::unpadded;
-pub(crate) use token::Tokens;
 
 use crate::executor::{MILLISECOND, Nanos, SECOND};
 use crate::options::Options;
-use crate::oracle::{History, KeyId, TableMode};
+use crate::oracle::{History, KeyId};
+use dunlin_check::key::{KeyClass, class_of, key_text};
 use dunlin_types::Key;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -25,36 +24,6 @@ pub const KEYSPACE: &str = "sim";
 pub const TABLE: &str = "t";
 /// One that comes and goes.
 const SIDE_TABLE: &str = "side";
-
-/// How a key is written. Which one it is follows from its number, so that most keys are judged exactly.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum KeyClass {
-    /// With contexts only, never deleted.
-    Contextual,
-    /// With contexts only, sometimes deleted.
-    ContextualDeleted,
-    /// With and without contexts, sometimes deleted.
-    Mixed,
-    /// With timestamps of the client.
-    Timestamped,
-    /// With timestamps of the server.
-    Clocked,
-}
-
-pub(crate) fn class_of(key: KeyId, mode: TableMode) -> KeyClass {
-    match (mode, key % 4) {
-        (TableMode::LastWriteWins, 3) => KeyClass::Clocked,
-        (TableMode::LastWriteWins, _) => KeyClass::Timestamped,
-        (TableMode::Siblings, 0 | 1) => KeyClass::Contextual,
-        (TableMode::Siblings, 2) => KeyClass::ContextualDeleted,
-        (TableMode::Siblings, _) => KeyClass::Mixed,
-    }
-}
-
-/// The text of a key.
-pub(crate) fn key_text(key: KeyId) -> String {
-    format!("k{key}")
-}
 
 /// A key as the store knows it.
 pub fn stored_key(key: KeyId) -> Key {

@@ -2,12 +2,12 @@
 
 use super::client::Client;
 use super::statement::{self, Using};
-use super::token::Token;
 use super::{KeyClass, TIMEOUTS_MS, class_of};
 use crate::cluster::Running;
 use crate::executor::{MILLISECOND, Nanos, SECOND, WALL_START_MICROS};
 use crate::options::pick_level;
 use crate::oracle::{Basis, KeyId, Outcome, Seen, Write, WriteId};
+use dunlin_check::token::Token;
 use dunlin_cql::Reply;
 use dunlin_types::Consistency;
 use std::collections::BTreeSet;

@@ -1,10 +1,11 @@
 //! One client of real nodes: the simulator's kind of workload over [`dunlin_client`].
 
 use super::trial::Trial;
-use crate::executor::{MILLISECOND, Nanos};
+use crate::key::{KeyClass, class_of, key_text};
 use crate::oracle::{Basis, KeyId, Outcome, Read, Seen, TableMode, Write, value_of, write_of};
-use crate::random::{Purpose, Stream};
-use crate::workload::{KeyClass, Tokens, class_of, key_text};
+use crate::random::Stream;
+use crate::time::{MILLISECOND, Nanos};
+use crate::token::Tokens;
 use dunlin_client::{ClientError, Context, Value};
 use dunlin_types::Consistency;
 use std::time::Duration;
@@ -30,7 +31,7 @@ impl Client<'_> {
             3 => &[Consistency::All],
             _ => &[Consistency::Quorum, Consistency::Quorum, Consistency::One],
         };
-        let chance = Stream::new(trial.options.seed, Purpose::Client(number));
+        let chance = Stream::new(trial.options.seed, number);
         Client { trial, chance, levels, tokens: Tokens::default() }
     }
 

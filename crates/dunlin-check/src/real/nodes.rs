@@ -1,19 +1,26 @@
 //! The world outside, for checks of real nodes: the one file where they touch the clock, timers, sockets (those of
-//! [`dunlin_client`]) and threads. Simulated runs never come here.
+//! [`dunlin_client`]), files, signals and threads. Simulated runs never come here.
 
 #![allow(
     clippy::disallowed_methods,
     reason = "an edge: asks running nodes in real time, never part of a simulated run"
 )]
 
-use super::record::Note;
-use crate::executor::Nanos;
-use dunlin_client::{Client, Connector};
+use super::record::{Note, Record};
+use crate::time::Nanos;
+use anyhow::Context;
+use dunlin_client::{Client, Connector, Tls};
 use parking_lot::Mutex;
+use std::fs::File;
 use std::future::Future;
-use std::io;
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Longest wait for what sets no limit of its own.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Running nodes, and the time since they were first thought of.
 pub struct Nodes {
@@ -55,6 +62,39 @@ impl Nodes {
         })?;
         Ok(notes)
     }
+}
+
+/// Speaks TLS if an authority is named, and logs in if a user is, with the password in `DUNLIN_PASSWORD`.
+pub fn connector(tls_ca: Option<&Path>, user: Option<&str>) -> anyhow::Result<Connector> {
+    let mut connector = Connector::new(TIMEOUT);
+    if let Some(file) = tls_ca {
+        connector = connector.tls(Tls::from_ca_file(file)?);
+    }
+    if let Some(user) = user {
+        let password = std::env::var("DUNLIN_PASSWORD").context("DUNLIN_PASSWORD is to hold the password")?;
+        connector = connector.login(user, password);
+    }
+    Ok(connector)
+}
+
+/// Returns at Ctrl-C or SIGTERM.
+pub(super) async fn interrupted() -> io::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        biased;
+        heard = tokio::signal::ctrl_c() => heard,
+        _ = terminate.recv() => Ok(()),
+    }
+}
+
+/// Writes a history to a file.
+pub(super) fn save(record: &Record, file: &Path) -> anyhow::Result<()> {
+    let write = || {
+        let mut out = BufWriter::new(File::create(file)?);
+        record.save(&mut out)?;
+        anyhow::Ok(out.flush()?)
+    };
+    write().with_context(|| format!("cannot write {}", file.display()))
 }
 
 fn since(started: Instant) -> Nanos {

@@ -1,16 +1,18 @@
 //! For how long clients went without an answer.
 
 use super::record::Record;
-use crate::executor::Nanos;
 use crate::oracle::Outcome;
+use crate::time::Nanos;
 use dunlin_types::Consistency;
+use serde::{Deserialize, Serialize};
 
 /// After something was done to the nodes, until the next thing was.
-pub struct Silence<'a> {
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Silence {
     /// When that was.
     pub at: Nanos,
     /// What it was.
-    pub after: &'a str,
+    pub after: String,
     /// The longest time without an answered read; `None` if clients asked nothing any more.
     pub reads: Option<Nanos>,
     /// The longest time without an acknowledged write, likewise.
@@ -18,7 +20,7 @@ pub struct Silence<'a> {
 }
 
 /// One for each note and one for the time before. Level ALL is left out: it is refused while a replica is away.
-pub fn silences(record: &Record) -> Vec<Silence<'_>> {
+pub(super) fn silences(record: &Record) -> Vec<Silence> {
     let history = &record.history;
     let reads = history.reads.iter().filter(|read| read.level != Consistency::All);
     let reads = sorted(reads.map(|read| read.completed));
@@ -30,8 +32,8 @@ pub fn silences(record: &Record) -> Vec<Silence<'_>> {
     let asked = history.reads.iter().map(|read| read.invoked);
     let asked = asked.chain(history.writes.iter().map(|write| write.invoked));
     let (begun, ended) = asked.fold((Nanos::MAX, 0), |(first, last), at| (first.min(at), last.max(at)));
-    let notes = record.notes.iter().map(|note| (note.at, note.text.as_str()));
-    let starts = std::iter::once((begun.min(ended), "the start")).chain(notes);
+    let notes = record.notes.iter().map(|note| (note.at, note.text.clone()));
+    let starts = std::iter::once((begun.min(ended), "the start".to_owned())).chain(notes);
     let ends = record.notes.iter().map(|note| note.at.min(ended)).chain([ended]);
     let silence = |((at, after), until)| Silence {
         at,

@@ -1,6 +1,6 @@
 //! What clients asked and were told.
 
-use crate::executor::Nanos;
+use crate::time::Nanos;
 use dunlin_types::Consistency;
 use serde::{Deserialize, Serialize};
 

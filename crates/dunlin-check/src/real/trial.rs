@@ -1,11 +1,12 @@
 //! One check of running nodes, from its table to the last reads.
 
 use super::client::{Client, texts};
-use super::nodes::{Nodes, wall_ms};
+use super::nodes::{Nodes, interrupted, save, wall_ms};
 use super::record::{Note, Record};
-use crate::executor::{MILLISECOND, Nanos, SECOND};
-use crate::oracle::{Final, History, KeyId, TableMode, Terms};
-use crate::workload::key_text;
+use super::report::Report;
+use crate::key::key_text;
+use crate::oracle::{Final, History, KeyId, Rule, TableMode, Terms, Violation};
+use crate::time::{MILLISECOND, Nanos, SECOND};
 use anyhow::Context;
 use dunlin_client::{ClientError, TableName};
 use dunlin_types::Consistency;
@@ -13,6 +14,7 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 
 /// Keys written at the same time.
@@ -79,8 +81,38 @@ impl Trial {
         &self.table
     }
 
+    /// Runs it, writes its history to a file if one is named, and judges it. The keyspace is dropped, at Ctrl-C too, unless
+    /// something was violated.
+    pub async fn judge(&self, notes: &Mutex<Vec<Note>>, history: Option<&Path>) -> anyhow::Result<Report> {
+        let record = tokio::select! {
+            biased;
+            heard = interrupted() => {
+                self.clean_up().await?;
+                heard?;
+                anyhow::bail!("interrupted: nothing was judged");
+            }
+            record = self.run(notes) => record,
+        };
+        let mut report = Report { failures: self.failures.lock().clone(), ..Report::of(&record) };
+        let mut unhealed =
+            |message| report.violations.push(Violation { rule: Rule::NotHealed, message }.to_string());
+        if let (None, Some(why)) = (&record.end, record.notes.last()) {
+            let seconds = self.options.patience / SECOND;
+            unhealed(format!("not every key could be read at ALL within {seconds} s: {}", why.text));
+        }
+        if report.writes_acknowledged == 0 {
+            unhealed("no write was acknowledged, so there is nothing to judge".to_owned());
+        }
+        let saved = history.map_or(Ok(()), |file| save(&record, file));
+        match report.passed() {
+            true => self.clean_up().await?,
+            false => report.table_left = Some(self.table.to_string()),
+        }
+        saved.map(|()| report)
+    }
+
     /// Has clients ask, waits until all is quiet, and reads every key at ALL.
-    pub async fn run(&self, notes: &Mutex<Vec<Note>>) -> Record {
+    async fn run(&self, notes: &Mutex<Vec<Note>>) -> Record {
         let until = self.nodes.now() + self.options.lasts;
         join_all((0..self.options.clients).map(|number| Client::new(self, number).run(until))).await;
         self.nodes.sleep(QUIET).await;
@@ -99,14 +131,10 @@ impl Trial {
     }
 
     /// Drops the keyspace.
-    pub async fn clean_up(&self) -> Result<(), ClientError> {
+    async fn clean_up(&self) -> anyhow::Result<()> {
         let keyspace = self.table.keyspace.as_deref().unwrap_or_default();
-        self.nodes.once.execute(&format!("DROP KEYSPACE {keyspace}")).await.map(drop)
-    }
-
-    /// How often what went wrong for clients.
-    pub fn failures(&self) -> BTreeMap<String, u64> {
-        self.failures.lock().clone()
+        let statement = format!("DROP KEYSPACE {keyspace}");
+        self.nodes.once.execute(&statement).await.map(drop).context(statement)
     }
 
     pub(super) fn count_failure(&self, error: &ClientError) {

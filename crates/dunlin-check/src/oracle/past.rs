@@ -4,7 +4,7 @@ use super::bits::Bits;
 use super::check::Terms;
 use super::history::{Basis, Outcome, Write};
 use super::reach::Reach;
-use crate::executor::Nanos;
+use crate::time::Nanos;
 
 /// The writes of one key, numbered from 0 in the order of invocation, with their pasts.
 pub(super) struct Pasts<'a> {

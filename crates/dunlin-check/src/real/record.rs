@@ -1,7 +1,7 @@
 //! What a check brings home, as lines of JSON: `docs/simulation.md` describes them.
 
-use crate::executor::Nanos;
 use crate::oracle::{Checked, Final, History, KeyId, Read, Terms, Violation, Write, WriteId, check};
+use crate::time::Nanos;
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 use std::io::BufRead;

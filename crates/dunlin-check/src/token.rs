@@ -1,6 +1,6 @@
 //! Contexts that a client remembers.
 
-use super::KeyClass;
+use crate::key::KeyClass;
 use crate::oracle::{KeyId, Seen};
 use crate::random::Stream;
 use std::collections::BTreeMap;
@@ -10,16 +10,19 @@ const TOKENS_MAX: usize = 5;
 
 /// A context token and what is known of it.
 #[derive(Clone)]
-pub(crate) struct Token {
+pub struct Token {
+    /// As the node gave it.
     pub text: String,
+    /// What it covers.
     pub seen: Seen,
 }
 
 /// Those of a client, by key, oldest first.
 #[derive(Default)]
-pub(crate) struct Tokens(BTreeMap<KeyId, Vec<Token>>);
+pub struct Tokens(BTreeMap<KeyId, Vec<Token>>);
 
 impl Tokens {
+    /// Adds one as the newest.
     pub fn remember(&mut self, key: KeyId, text: String, seen: Seen) {
         let tokens = self.0.entry(key).or_default();
         if tokens.len() == TOKENS_MAX {
@@ -29,6 +32,7 @@ impl Tokens {
         tokens.push(Token { text, seen });
     }
 
+    /// The last one that was remembered.
     pub fn newest(&self, key: KeyId) -> Option<&Token> {
         self.0.get(&key)?.last()
     }

@@ -5,7 +5,7 @@ use super::history::{Basis, History, KeyId, Outcome, Read, TableMode, Write, wri
 use super::past::Pasts;
 use super::reach::{Copies, Reach};
 use super::rule::{Rule, Violation};
-use crate::executor::Nanos;
+use crate::time::Nanos;
 use dunlin_types::Consistency;
 use dunlin_types::consistency::majority;
 use serde::{Deserialize, Serialize};
