@@ -242,6 +242,9 @@ pub enum Verb {
         /// How far; the node may yet have to be started
         goal: Option<Goal>,
     },
+    /// Write, delete and read through every node in a keyspace of its own, and check that the answers keep the promises of their
+    /// consistency levels; exit status 1 if not
+    Selftest(Selftest),
     /// Version of the node
     Version,
     /// Print completions for a shell
@@ -260,6 +263,20 @@ pub enum Goal {
     Joined,
     /// No change of the cluster is under way, and nothing that this node lost is still missing
     Synced,
+}
+
+/// How long the cluster is tested, and how its client ports are reached.
+#[derive(clap::Args, Debug)]
+pub struct Selftest {
+    /// How long clients write and read; five quiet seconds follow
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub seconds: u64,
+    /// Speak TLS to the client ports, and trust this authority (PEM)
+    #[arg(long, value_name = "FILE")]
+    pub tls_ca: Option<PathBuf>,
+    /// Log in as this user, who may create keyspaces, with the password in DUNLIN_PASSWORD
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
 }
 
 /// A key of a table.
@@ -411,6 +428,7 @@ impl Verb {
             Verb::Repair(_) => "repair",
             Verb::Tombstones { .. } => "tombstones",
             Verb::Hints { .. } | Verb::Listpendinghints => "hints",
+            Verb::Selftest(_) => "selftest",
             Verb::Drain => "drain",
             Verb::Stopdaemon => "stopdaemon",
             Verb::Setlogginglevel { .. } => "setlogginglevel",

@@ -13,12 +13,14 @@ mod hints;
 mod offline;
 mod render;
 mod repair;
+mod selftest;
 mod wait;
 
 use anyhow::{Context, bail};
 use args::{Cli, HintsVerb, Verb};
 use clap::CommandFactory;
 use dunlin_admin::{ClusterSnapshot, Info, Task, Verified};
+use dunlin_check::real::Report;
 use dunlin_operator::{self as http, Admin, POLL_EVERY, Place};
 use dunlin_terminal::{Format, Output, Progress, Unwritten};
 use serde_json::{Value, json};
@@ -72,16 +74,27 @@ async fn run(cli: &Cli) -> anyhow::Result<()> {
     };
     drop(progress);
     write(print(cli, &answer)?.as_bytes())?;
-    if matches!(cli.verb, Verb::Verify { .. }) && http::read::<Verified>(&answer)?.damaged_places > 0 {
-        bail!("there is damage: run `nodetool scrub` on this node, the other replicas have the data");
-    }
-    if matches!(cli.verb, Verb::Snapshot { cluster: true, .. }) {
-        let taken: ClusterSnapshot = http::read(&answer)?;
-        if taken.nodes.iter().any(|node| node.error.is_some()) {
-            bail!("snapshot {} is not on every node", taken.name);
+    verdict(&cli.verb, &answer)
+}
+
+/// Error: the answer, which has been printed, is bad news.
+fn verdict(verb: &Verb, answer: &Value) -> anyhow::Result<()> {
+    match verb {
+        Verb::Verify { .. } if http::read::<Verified>(answer)?.damaged_places > 0 => {
+            bail!("there is damage: run `nodetool scrub` on this node, the other replicas have the data")
         }
+        Verb::Selftest(_) if !http::read::<Report>(answer)?.passed() => {
+            bail!("the cluster has failed the test")
+        }
+        Verb::Snapshot { cluster: true, .. } => {
+            let taken: ClusterSnapshot = http::read(answer)?;
+            if taken.nodes.iter().any(|node| node.error.is_some()) {
+                bail!("snapshot {} is not on every node", taken.name);
+            }
+            Ok(())
+        }
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// What is asked for a verb that only looks at what the node has at hand; `None` for the others.
@@ -153,6 +166,7 @@ async fn ask(cli: &Cli, admin: &mut Admin, progress: &mut Progress) -> anyhow::R
             task(admin, &format!("/api/v1/restore?{query}"), progress).await?
         }
         Verb::Repair(what) => repair::run(admin, what, progress).await?,
+        Verb::Selftest(args) => selftest::run(admin, args, progress).await?,
         Verb::Drain => admin.work("/api/v1/drain", progress).await?,
         Verb::Tpstats { reset: true } => admin.post("/api/v1/tpstats").await?,
         Verb::Reloadcerts => admin.post("/api/v1/reloadcerts").await?,

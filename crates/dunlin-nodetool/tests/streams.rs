@@ -70,6 +70,10 @@ fn every_verb_ends_as_it_should_whatever_becomes_of_what_it_says() {
             // The scripted node does not end.
             runs.push(Run::new(&["--port", "1", "stopdaemon"], 1));
         }
+        if verb == "selftest" {
+            // The scripted node has no client port.
+            runs.push(Run::new(&["--port", "1", "selftest"], 1));
+        }
         if verb == "status" {
             runs.push(Run::new(&["--port", "1", "status"], 1));
             runs.push(Run::new(&["--port", "1", "--format", "json", "status"], 1));

@@ -6,6 +6,7 @@ use clap::{Args, ValueEnum};
 use dunlin_client::NodeAddress;
 use dunlin_cql::name::TableName;
 use dunlin_types::Consistency;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Longest wait for an answer when nothing else is said.
@@ -61,6 +62,13 @@ pub struct BenchArgs {
     /// Leave the table, or the keys in the table that was given, as they are at the end
     #[arg(long)]
     pub keep: bool,
+    /// Check instead of measuring: clients write, delete and read a few keys at ONE, QUORUM and ALL, and the simulator's oracles
+    /// judge what they were told. Nodes may be hurt meanwhile. Exit status 1 if a promise was broken
+    #[arg(long, conflicts_with_all = ["table", "keep", "mix", "rate", "pipeline", "keys", "value_size", "durability", "consistency"])]
+    pub check: bool,
+    /// With --check: write the history here, as lines of JSON
+    #[arg(long, value_name = "FILE", requires = "check")]
+    pub history: Option<PathBuf>,
     /// text or json
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub format: Format,

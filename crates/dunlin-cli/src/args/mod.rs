@@ -8,7 +8,7 @@ mod shell;
 mod target;
 
 pub use backup::{AdminNode, BackupArgs, BackupVerb, RestoreArgs};
-pub use bench::{BenchArgs, Mix};
+pub use bench::{BenchArgs, Conflicts, Mix};
 pub use certs::{CertsArgs, CertsVerb};
 pub use dunlin_terminal::Format;
 pub use keys::{DeleteArgs, GetArgs, PutArgs, ScanArgs};

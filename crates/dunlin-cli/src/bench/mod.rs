@@ -1,10 +1,11 @@
 //! `dunlin bench`: a load generator, closed or open loop, with latency histograms.
 //!
 //! [`place`] is the table that is worked in, and how it looks afterwards; [`plan`] are the statements; [`fill`] writes and
-//! removes every key once; [`load`] is what is measured; [`report`] prints it.
+//! removes every key once; [`load`] is what is measured; [`report`] prints it. [`check`] judges answers instead of timing them.
 
 #![allow(clippy::disallowed_methods, reason = "a load generator measures real time and runs tasks on tokio")]
 
+mod check;
 mod fill;
 mod load;
 mod place;
@@ -26,6 +27,9 @@ const SHOWN_EVERY: Duration = Duration::from_millis(200);
 /// Measures each mix in turn, and leaves the cluster as it was. Exit status 1 if nothing succeeded, anything failed, or it
 /// was interrupted.
 pub async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
+    if args.check {
+        return check::run(&args).await;
+    }
     let mut stop = Stop::new()?;
     let plan = Plan::new(args.clone())?;
     let place = Place::choose(&plan);

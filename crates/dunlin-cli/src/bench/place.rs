@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
 /// Copies of each key in a data centre that has as many nodes.
-const REPLICAS: usize = 3;
+pub(super) const REPLICAS: usize = 3;
 /// Longest wait until every node that is asked knows the table.
 const KNOWN_WITHIN: Duration = Duration::from_secs(30);
 /// Longest wait for the cluster to take a change of the schema at the end: it may be very busy.
@@ -134,8 +134,8 @@ impl Place {
     }
 }
 
-/// As many copies as there are nodes in each data centre, up to three.
-async fn replication(connection: &mut Connection) -> anyhow::Result<String> {
+/// How many nodes each data centre has.
+pub(super) async fn centres(connection: &mut Connection) -> anyhow::Result<BTreeMap<String, usize>> {
     let mut centres: BTreeMap<String, usize> = BTreeMap::new();
     let members = [
         "SELECT data_center FROM system.local",
@@ -147,6 +147,12 @@ async fn replication(connection: &mut Connection) -> anyhow::Result<String> {
             *centres.entry(name).or_default() += 1;
         }
     }
+    Ok(centres)
+}
+
+/// As many copies as there are nodes in each data centre, up to three.
+async fn replication(connection: &mut Connection) -> anyhow::Result<String> {
+    let centres = centres(connection).await?;
     let copies = |nodes: &usize| (*nodes).min(REPLICAS);
     Ok(match centres.len() {
         0 | 1 => {

@@ -38,6 +38,7 @@ fn rendered(verb: &Verb, answer: &Value) -> anyhow::Result<String> {
     Ok(match verb {
         Verb::Status => status::text(&read(answer)?),
         Verb::Failuredetector => hearing::text(&read(answer)?),
+        Verb::Selftest(_) => read::<dunlin_check::real::Report>(answer)?.to_string(),
         Verb::Ring => ring::text(&read(answer)?),
         Verb::Listsnapshots => storage::snapshots(&read(answer)?),
         Verb::Snapshot { cluster: true, .. } => storage::taken_everywhere(&read(answer)?),

@@ -1,0 +1,65 @@
+//! Verbs of nodetool that show what they are worth only on a real cluster.
+
+#![allow(clippy::disallowed_methods, reason = "tests of real processes use real time, files and threads")]
+
+use dunlin_tests::binaries::binaries;
+use dunlin_tests::cluster::{LocalCluster, statement, wait_until};
+use std::process::{Command, Stdio};
+
+/// All that a verb says which fails.
+fn refused(cluster: &LocalCluster, args: &[&str]) -> String {
+    let output = cluster.nodetool(1, args);
+    assert_eq!(output.status.code(), Some(1), "{args:?}: {output:?}");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+fn ask(cluster: &LocalCluster, text: &str) -> String {
+    statement(cluster.client(1), text).expect("a reply")
+}
+
+#[test]
+fn a_sound_cluster_passes_its_checks_and_one_that_invents_values_does_not() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut cluster = LocalCluster::start(dir.path(), 3);
+    let keyspace = |cluster: &LocalCluster| {
+        let all = ask(cluster, "DESCRIBE KEYSPACES");
+        all.split_whitespace().find(|word| word.starts_with("check_")).map(str::to_owned)
+    };
+    let report = cluster.nodetool_json(1, &["selftest", "--seconds", "3"]);
+    assert!(
+        report["writes_acknowledged"].as_u64() > Some(0) && report["reads_judged"].as_u64() > Some(0),
+        "{report}"
+    );
+    assert_eq!(keyspace(&cluster), None);
+
+    let history = dir.path().join("history");
+    let mut check = Command::new(&binaries().dunlin)
+        .args([
+            "bench",
+            "--check",
+            "--clients",
+            "8",
+            "--seconds",
+            "3",
+            &cluster.client(2).to_string(),
+            "--history",
+        ])
+        .arg(&history)
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("dunlin runs");
+    wait_until("the check ends", || {
+        for (name, key) in keyspace(&cluster).iter().flat_map(|name| (0..32).map(move |key| (name, key))) {
+            ask(&cluster, &format!("INSERT INTO {name}.t (k, v) VALUES ('k{key}', 'forged')"));
+        }
+        check.try_wait().expect("a status").is_some()
+    });
+    let output = check.wait_with_output().expect("it has ended");
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.code() == Some(1) && said.contains("FromNowhere"), "{said}");
+    assert!(keyspace(&cluster).is_some(), "it is left for a look");
+    assert!(std::fs::read_to_string(history).expect("a history").contains("forged"));
+
+    cluster.kill(3);
+    assert!(refused(&cluster, &["selftest"]).contains("n3"));
+}
