@@ -184,6 +184,47 @@ fn the_rows_of_a_lost_cluster_come_back_on_another_number_of_nodes() {
     assert_eq!(rows(&mut connection, "shop.rescued"), orders);
 }
 
+#[test]
+fn a_copy_in_doubt_brings_no_deleted_row_back() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let store = tempfile::tempdir().expect("a folder");
+    let store = store.path().to_str().expect("UTF-8");
+    let mut cluster = LocalCluster::start(dir.path(), 3);
+    let mut connection = Connection::open(cluster.client(1)).expect("node 1 accepts");
+    run(&mut connection, "CONSISTENCY ALL");
+    run(&mut connection, "INSERT INTO kv (key, value) VALUES ('gone', 'v')");
+    cluster.nodetool_json(2, &["snapshot", "--name", "old"]);
+    run(&mut connection, "DELETE FROM kv WHERE key = 'gone'");
+    // n2 goes back to before the deletion, and has nobody to learn it from.
+    (1..=3).for_each(|node| cluster.kill(node));
+    let data = cluster.dir.join("n2/data");
+    let back = ["restore", "old", "--data-dir", data.to_str().expect("UTF-8")];
+    wait_until("the killed node's lock is free", || cluster.nodetool(2, &back).status.success());
+    cluster.restart_under(2, "");
+    wait_until("n2 answers operators", || cluster.nodetool(2, &["info"]).status.success());
+    let host = format!("127.0.0.1:{}", cluster.admin_port(2));
+    let create = ["create", "monday", "--to", store, "--host", &host];
+    let made = backup(&create);
+    cluster.restart(1);
+    cluster.restart(3);
+    cluster.nodetool_json(2, &["wait", "synced", "--timeout", "60"]);
+    cluster.await_node(2);
+
+    // As after the deletion was forgotten, no part of the backup has it.
+    let restore =
+        ["restore", "monday", "--from", store, "--host", &host, "--partial", "--table", "dunlin.kv"];
+    done(&[&restore[..], &["--as", "dunlin.certain"]].concat());
+    let mut connection = Connection::open(cluster.client(2)).expect("node 2 accepts");
+    assert_eq!(rows(&mut connection, "certain"), "");
+    done(&[&restore[..], &["--as", "dunlin.doubtful", "--with-doubtful"]].concat());
+    assert!(rows(&mut connection, "doubtful").contains("gone"));
+
+    assert!(String::from_utf8_lossy(&made.stderr).contains("wait synced") && !made.status.success());
+    assert!(done(&["list", "--from", store]).contains("n2 (in doubt: dunlin.kv)"));
+    done(&create);
+    assert!(!done(&["list", "--from", store]).contains("in doubt"));
+}
+
 struct Stopped(Child);
 
 impl Drop for Stopped {

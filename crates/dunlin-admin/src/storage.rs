@@ -71,6 +71,9 @@ pub struct Origin {
     pub keyspaces: BTreeMap<String, String>,
     /// Tables by `KEYSPACE.TABLE`.
     pub tables: BTreeMap<String, OriginTable>,
+    /// Ids of tables of which the node had lost data that was not back yet: its copy lacks writes, and may hold rows whose
+    /// deletions the others have forgotten.
+    pub tables_in_doubt: Vec<String>,
 }
 
 /// A member of the cluster.

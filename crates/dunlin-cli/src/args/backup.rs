@@ -79,6 +79,10 @@ pub struct RestoreArgs {
     /// come back
     #[arg(long)]
     pub partial: bool,
+    /// Also what nodes held while they were getting lost data back, which --partial leaves out: for when there is no other
+    /// copy. Rows that were deleted long before may come back
+    #[arg(long, requires = "partial")]
+    pub with_doubtful: bool,
     #[command(flatten)]
     pub node: AdminNode,
 }

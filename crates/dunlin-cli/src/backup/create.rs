@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 pub async fn run(name: &str, to: &str, data_dir: Option<PathBuf>, node: &AdminNode) -> anyhow::Result<()> {
     let store = Store::open(to)?;
     if let Some(dir) = data_dir {
-        return copy(name, &store, &dir, name, None);
+        return check_is_certain(name, &copy(name, &store, &dir, name, None)?);
     }
     let place = Place::named(node.host.as_deref(), None)?;
     let mut admin = Admin::connect(&place, None, node.token_file.clone()).await?;
@@ -37,16 +37,29 @@ pub async fn run(name: &str, to: &str, data_dir: Option<PathBuf>, node: &AdminNo
         check_is_new(&store, name, (info.cluster_id.as_deref(), &info.host_id), None)?;
         admin.work(&format!("/api/v1/snapshot?name={}", escape(taken)), &mut Progress::start()).await?;
     }
-    copy(name, &store, &dir, taken, Some(&info))?;
+    let part = copy(name, &store, &dir, taken, Some(&info))?;
     if taken == own {
         let path = format!("/api/v1/clearsnapshot?name={}", escape(taken));
         admin.work(&path, &mut Progress::silent()).await?;
     }
-    Ok(())
+    check_is_certain(name, &part)
+}
+
+/// What is in doubt is kept, as it may be the last copy; but whoever makes backups has to hear of it.
+fn check_is_certain(name: &str, part: &Part) -> anyhow::Result<()> {
+    if part.in_doubt().is_empty() {
+        return Ok(());
+    }
+    bail!(
+        "{} was getting lost data back, so its copy of {} is in doubt and backup {name} is not whole: run this again after \
+         `nodetool wait synced` (and `nodetool clearsnapshot {name}`, if you took that snapshot)",
+        part.of.node,
+        part.in_doubt().join(", ")
+    )
 }
 
 /// Sends a snapshot of a data directory; `node`: whose that has to be.
-fn copy(name: &str, store: &Store, dir: &Path, snapshot: &str, node: Option<&Info>) -> anyhow::Result<()> {
+fn copy(name: &str, store: &Store, dir: &Path, snapshot: &str, node: Option<&Info>) -> anyhow::Result<Part> {
     let folder = format!("{}/{snapshot}", snapshot::DIR);
     let shown = dir.join(&folder).display().to_string();
     if !dir.join(&folder).is_dir() {
@@ -73,7 +86,7 @@ fn copy(name: &str, store: &Store, dir: &Path, snapshot: &str, node: Option<&Inf
     let (node, at) = (&part.of.node, time(part.created_us));
     let (files, all, sent) = (part.files.len(), size(part.bytes()), size(sent));
     say!("backup {name} has {node} as it was at {at}: {files} SSTables, {all}, of which {sent} were sent")?;
-    Ok(())
+    Ok(part)
 }
 
 /// A backup is not replaced by a later one of its name, nor by one of another cluster: its nodes may have the same names.
@@ -86,7 +99,8 @@ fn check_is_new(
     let made = store.made()?;
     let is_other = |part: &&Part| {
         let is_foreign = cluster.is_some_and(|id| part.of.cluster_id.as_deref().is_some_and(|of| of != id));
-        let is_later = part.of.host_id == host && !part.unfinished && Some(part.created_us) != created_us;
+        let is_whole = !part.unfinished && part.in_doubt().is_empty();
+        let is_later = part.of.host_id == host && is_whole && Some(part.created_us) != created_us;
         is_foreign || is_later
     };
     match made.get(name).into_iter().flatten().find(is_other) {

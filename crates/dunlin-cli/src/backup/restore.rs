@@ -109,12 +109,15 @@ pub fn latest(parts: &[Part]) -> Option<&Part> {
     parts.iter().filter(|part| part.of.cluster_id.is_some()).max_by_key(|part| part.created_us)
 }
 
-/// Members of the cluster that a backup has not, or not wholly.
+/// Members of the cluster that a backup has not, not wholly, or with copies that were in doubt.
 pub fn missing(parts: &[Part]) -> Vec<String> {
     let Some(latest) = latest(parts) else { return vec!["every member".to_owned()] };
     let is_there = |host: &str| parts.iter().any(|part| part.of.host_id == host && !part.unfinished);
     let missing = latest.of.members.iter().filter(|member| !is_there(&member.host_id));
     let mut names: Vec<String> = missing.map(|member| member.name.clone()).collect();
+    for part in parts.iter().filter(|part| !part.unfinished && !part.in_doubt().is_empty()) {
+        names.push(format!("{} (in doubt: {})", part.of.node, part.in_doubt().join(" ")));
+    }
     names.sort_unstable();
     names
 }
@@ -131,7 +134,9 @@ fn tables(args: &RestoreArgs, latest: &Part, parts: &[Part], cluster: &str) -> a
     let wanted = |name: &str| args.table.as_deref().is_none_or(|table| table == name);
     let mut tables = Vec::new();
     for (name, was) in latest.of.tables.iter().filter(|(name, _)| wanted(name)) {
-        let files = parts.iter().flat_map(|part| &part.files).filter(|file| file.table == was.id);
+        let counts = |part: &&Part| args.with_doubtful || !part.of.tables_in_doubt.contains(&was.id);
+        let files =
+            parts.iter().filter(counts).flat_map(|part| &part.files).filter(|file| file.table == was.id);
         let files = files.map(super::store::Stored::file).collect::<anyhow::Result<_>>()?;
         let name = args.into.as_ref().unwrap_or(name).clone();
         let note = format!("restoring/{cluster}-{}-{name}.json", args.name);

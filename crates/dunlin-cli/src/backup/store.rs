@@ -72,6 +72,12 @@ pub struct Stored {
 }
 
 impl Part {
+    /// Names of the tables of which the node was still getting lost data back.
+    pub fn in_doubt(&self) -> Vec<&str> {
+        let tables = self.of.tables.iter().filter(|(_, table)| self.of.tables_in_doubt.contains(&table.id));
+        tables.map(|(name, _)| name.as_str()).collect()
+    }
+
     /// Length of its SSTables.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()

@@ -1,7 +1,7 @@
 //! The store of a simulated node: commits take virtual time, everything happens on one thread.
 
 use super::waiters::Goal;
-use super::{Disk, EngineJob, LocalStore, LostRanges, Meters, Shared, ready, snapshot_job, store_error};
+use super::{Disk, EngineJob, LocalStore, LostRanges, Meters, Shared, ready, store_error};
 use dunlin_replication::store::{
     Change, Durability, KeepRequest, ReplicaStore, Scanned, StoreError, Updated, WriteObserver,
 };
@@ -100,7 +100,7 @@ impl ReplicaStore for InlineStore {
     }
 
     fn keep(&self, snapshot: KeepRequest) -> BoxFuture<'static, Result<(), StoreError>> {
-        self.run_long(snapshot_job(snapshot))
+        self.run_long(self.shared().snapshot_job(snapshot))
     }
 
     fn get_bytes(

@@ -11,13 +11,14 @@ pub mod inline;
 mod lost;
 mod meters;
 mod pacer;
+mod snapshot;
 mod steps;
 #[cfg(test)]
 mod tests;
 pub mod threaded;
 mod waiters;
 
-use dunlin_replication::store::{Change, Durability, KeepRequest, StoreError, Updated, WriteObserver};
+use dunlin_replication::store::{Change, Durability, StoreError, Updated, WriteObserver};
 use dunlin_storage::{Engine, EngineError, LogPosition, Strategy, TableOptions, UpdateError};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::Compaction;
@@ -74,10 +75,6 @@ pub trait LocalStore: dunlin_replication::store::ReplicaStore {
 
 /// Something long to do with the engine.
 pub type EngineJob = Box<dyn FnOnce(&Engine) -> Result<(), EngineError> + Send>;
-
-fn snapshot_job(KeepRequest { name, created, about }: KeepRequest) -> EngineJob {
-    Box::new(move |engine| engine.snapshot(&name, created, &about).map(drop))
-}
 
 /// What both stores have.
 struct Shared {

@@ -5,7 +5,7 @@
 
 use super::pacer::{Load, Pacer};
 use super::waiters::Goal;
-use super::{Disk, EngineJob, LocalStore, LostRanges, Meters, Shared, ready, snapshot_job, store_error};
+use super::{Disk, EngineJob, LocalStore, LostRanges, Meters, Shared, ready, store_error};
 use dunlin_replication::store::{
     Change, Durability, KeepRequest, ReplicaStore, Scanned, StoreError, Updated, WriteObserver,
 };
@@ -337,7 +337,7 @@ impl ReplicaStore for ThreadedStore {
     }
 
     fn keep(&self, snapshot: KeepRequest) -> BoxFuture<'static, Result<(), StoreError>> {
-        self.run_long(snapshot_job(snapshot))
+        self.run_long(self.shared().snapshot_job(snapshot))
     }
 
     fn get_bytes(

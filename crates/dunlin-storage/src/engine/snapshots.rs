@@ -15,6 +15,16 @@ impl Engine {
     /// leaves nothing that counts. Refused if there is a snapshot of that name.
     /// `about` is kept with it ([`snapshot::ABOUT`]).
     pub fn snapshot(&self, name: &str, now: Micros, about: &[u8]) -> Result<Snapshot, EngineError> {
+        self.snapshot_with(name, now, &|| about.to_vec())
+    }
+
+    /// The same, where `about` is asked for once no more writes can get into the snapshot.
+    pub fn snapshot_with(
+        &self,
+        name: &str,
+        now: Micros,
+        about: &dyn Fn() -> Vec<u8>,
+    ) -> Result<Snapshot, EngineError> {
         self.keep(name, now, None, about)
     }
 
@@ -28,7 +38,7 @@ impl Engine {
         self.flush(Some(table))?;
         match self.table(table)?.state().sstables.iter().next() {
             None => Ok(None),
-            Some(_) => self.keep(name, now, Some(table), &[]).map(Some),
+            Some(_) => self.keep(name, now, Some(table), &Vec::new).map(Some),
         }
     }
 
@@ -37,7 +47,7 @@ impl Engine {
         name: &str,
         now: Micros,
         only: Option<TableId>,
-        about: &[u8],
+        about: &dyn Fn() -> Vec<u8>,
     ) -> Result<Snapshot, EngineError> {
         snapshot::check_name(name)?;
         let mut known = self.snapshots.lock();
@@ -138,7 +148,7 @@ impl Engine {
         name: &str,
         created: Micros,
         only: Option<TableId>,
-        about: &[u8],
+        about: &dyn Fn() -> Vec<u8>,
     ) -> Result<Snapshot, EngineError> {
         let root = snapshot::folder(name);
         create_dirs(&*self.fs, &root).map_err(|e| EngineError::io(format!("create {root}"), &e))?;
@@ -157,8 +167,9 @@ impl Engine {
             catalog.insert(id, Listed { options, has_files: true });
         }
         manifest::write_catalog_in(&*self.fs, &root, &catalog)?;
+        let about = about();
         if !about.is_empty() {
-            manifest::write(&*self.fs, &below(&root, snapshot::ABOUT), about)?;
+            manifest::write(&*self.fs, &below(&root, snapshot::ABOUT), &about)?;
         }
         let snapshot = Snapshot { name: name.to_owned(), created, tables };
         snapshot::write_index(&*self.fs, &snapshot)?;
