@@ -7,6 +7,7 @@
 //! Start with [`Engine`], then `log` (durability), `memtable`, `sstable`, `compaction`. The bytes on disk
 //! are described in `docs/formats.md`.
 
+pub mod archive;
 mod checksum;
 mod compaction;
 mod document;

@@ -18,6 +18,8 @@ pub struct EngineOptions {
     /// Spare segments that are kept, already written, for the log to reuse: overwriting written blocks
     /// syncs faster than growing a file.
     pub log_spares_max: usize,
+    /// Most bytes of the log's [`crate::archive`] that wait to be fetched; 0: there is none.
+    pub archive_bytes_max: u64,
     /// A table's memtable is flushed once it holds this much.
     pub memtable_bytes: u64,
     /// Writes are refused as overloaded while all memtables together hold this much.
@@ -47,6 +49,7 @@ impl Default for EngineOptions {
             log_bytes_max: 512 << 20,
             log_block_bytes: 4096,
             log_spares_max: 2,
+            archive_bytes_max: 0,
             memtable_bytes: 64 << 20,
             memtables_bytes_max: 512 << 20,
             block_bytes: 4096,
@@ -68,6 +71,7 @@ impl EngineOptions {
             log_bytes_max: 512 << 10,
             log_block_bytes: 512,
             log_spares_max: 1,
+            archive_bytes_max: 0,
             memtable_bytes: 64 << 10,
             memtables_bytes_max: 4 << 20,
             block_bytes: 1024,

@@ -286,7 +286,7 @@ impl Engine {
         let end: LogPosition = self.log.end();
         let tables = self.tables.load_full();
         let low = tables.values().filter_map(|t| t.unflushed_exactly()).fold(end, LogPosition::min);
-        self.log.release(low)
+        self.log.release(self.archive.as_ref().map_or(low, |archive| low.min(archive.needs())))
     }
 }
 

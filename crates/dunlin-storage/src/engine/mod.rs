@@ -22,6 +22,7 @@ pub use stats::{EngineStats, TableStats};
 pub use verify::{Damage, Progress, Watch};
 
 use crate::LogPosition;
+use crate::archive::{ArchiveStats, Spool};
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, LockGuard, Space, create_dirs, remove_tree};
 use crate::log::frame::LogRecordRef;
@@ -34,7 +35,7 @@ use crate::sstable::SstShared;
 use arc_swap::ArcSwap;
 use dunlin_types::runtime::PlantedBug;
 use dunlin_types::view::RecordView;
-use dunlin_types::{Record, TableId};
+use dunlin_types::{Micros, Record, TableId};
 use jobs::Jobs;
 use parking_lot::{Condvar, Mutex};
 use stats::Counters;
@@ -55,6 +56,7 @@ pub struct Engine {
     fs: Arc<dyn Fs>,
     options: EngineOptions,
     log: Log,
+    archive: Option<Spool>,
     tables: ArcSwap<Tables>,
     /// Tables as in the catalog file; held while tables come and go. Locked after `jobs`.
     catalog: Mutex<Catalog>,
@@ -111,10 +113,14 @@ impl Engine {
             manifest::write_catalog(&*fs, &Catalog::new())?;
         }
         let catalog = catalog.unwrap_or_default();
+        let archive =
+            (options.archive_bytes_max > 0).then(|| Spool::open(fs.clone(), options.archive_bytes_max));
+        let archive = archive.transpose().map_err(|e| EngineError::io("open the archive of the log", &e))?;
         let engine = Engine {
             fs,
             options,
             log,
+            archive,
             tables: ArcSwap::from_pointee(tables),
             catalog: Mutex::new(catalog),
             jobs: Mutex::default(),
@@ -213,6 +219,18 @@ impl Engine {
     /// Calls that overlap share a sync.
     pub fn commit(&self) -> Result<LogPosition, EngineError> {
         self.log.commit()
+    }
+
+    /// Commits, and copies what is new in the log to its [`crate::archive`], if the options ask for one: the log is then not given
+    /// up before this was called. `about` is kept with it unless it is empty or as before. After an error the next call goes
+    /// on from the same place, if the log still has it.
+    pub fn archive(&self, now: &dyn Fn() -> Micros, about: &[u8]) -> Result<(), OpenError> {
+        self.archive.as_ref().map_or(Ok(()), |archive| archive.cut(&self.log, now, about))
+    }
+
+    /// As of the last [`Engine::archive`]; `None` if there is no archive.
+    pub fn archive_stats(&self) -> Option<ArchiveStats> {
+        self.archive.as_ref().map(Spool::stats)
     }
 
     /// Writes to the log what was appended before the call, without a sync; returns the new

@@ -48,6 +48,12 @@ pub(crate) fn frame_bytes(payload: usize, block_bytes: u64) -> u64 {
     ((FRAME_HEADER_BYTES + payload) as u64).next_multiple_of(block_bytes)
 }
 
+/// Length of header and payload, if these bytes begin a frame.
+pub(crate) fn claimed_bytes(header: &[u8]) -> Option<u64> {
+    let payload = u32_at(header, 12).filter(|_| u32_at(header, 8) == Some(MAGIC))?;
+    Some(FRAME_HEADER_BYTES as u64 + u64::from(payload))
+}
+
 /// Fills in the header at the front of `frame`, in which the payload stands behind it already. Returns the
 /// frame's checksum.
 pub(crate) fn seal(frame: &mut [u8], payload: usize, header: &FrameHeader) -> u64 {

@@ -12,6 +12,7 @@
 //! for want of room has harmed nothing: its frame is kept in memory and goes to the front of the next segment, at once
 //! if a prepared file is there, else when there is room again; the log is closed until then ([`Log::resume`]).
 
+mod follow;
 pub(crate) mod frame;
 mod group;
 mod housekeeping;
