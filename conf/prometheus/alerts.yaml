@@ -104,6 +104,14 @@ groups:
           description: "The data of {{ $value }} tables is kept but cannot be read."
           runbook_url: docs/alerts.md#dunlintableswithoutschema
 
+      - alert: DunlinArchiveBehind
+        expr: dunlin_archive_lag_seconds > 900 or increase(dunlin_archive_gaps_total[1h]) > 0 or (dunlin_archive_gaps_total > 0 and dunlin_uptime_seconds < 3600)
+        labels: { severity: warning }
+        annotations:
+          summary: "The commit log of {{ $labels.instance }} does not reach the backups"
+          description: "Its archive is behind or has a gap: a restore to a point in time would lack writes."
+          runbook_url: docs/alerts.md#dunlinarchivebehind
+
       - alert: DunlinHintsGrowing
         expr: max by (job, target) (dunlin_hints_oldest_seconds) > 2 * 3600
         for: 5m

@@ -130,3 +130,16 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 8h
         exp_samples: [{ labels: '{alertname="DunlinDiskFilling"}', value: 1 }]
+
+  - name: an archive is behind, gets a gap, starts with one, and is well
+    interval: 1m
+    input_series:
+      - { series: 'dunlin_archive_lag_seconds{job="dunlin", instance="n1"}', values: '0+60x30' }
+      - { series: 'dunlin_archive_gaps_total{job="dunlin", instance="n2"}', values: '0x10 1x20' }
+      - { series: 'dunlin_archive_gaps_total{job="dunlin", instance="n3"}', values: '1x30' }
+      - { series: 'dunlin_uptime_seconds{job="dunlin", instance="n3"}', values: '0+60x30' }
+      - { series: 'dunlin_archive_lag_seconds{job="dunlin", instance="n4"}', values: '10x30' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="DunlinArchiveBehind"}', value: 3 }]

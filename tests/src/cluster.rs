@@ -24,10 +24,16 @@ pub struct LocalCluster {
 impl LocalCluster {
     /// Starts `nodes` nodes below `dir` on free ports and waits for the line `ready`.
     pub fn start(dir: &Path, nodes: u16) -> LocalCluster {
+        LocalCluster::start_with(dir, nodes, &[])
+    }
+
+    /// The same with variables in the nodes' environment; a node that is restarted does not have them.
+    pub fn start_with(dir: &Path, nodes: u16, environment: &[(&str, &str)]) -> LocalCluster {
         let base_port = free_ports(nodes);
         let mut launcher = Command::new(&binaries().dunlin)
             .args(["local", "--nodes", &nodes.to_string(), "--base-port", &base_port.to_string(), "--dir"])
             .arg(dir)
+            .envs(environment.iter().copied())
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit())
             .spawn()

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
 const KEYS: usize = 300;
+const ARCHIVING: &[(&str, &str)] = &[("DUNLIN_STORAGE__ARCHIVE", "true")];
 /// Where the tests' own object storage listens; only the tests of this file use it.
 const S3: &str = "127.0.0.1:19732";
 
@@ -225,6 +226,80 @@ fn a_copy_in_doubt_brings_no_deleted_row_back() {
     assert!(!done(&["list", "--from", store]).contains("in doubt"));
 }
 
+/// Waits until each of so many nodes has archived what was acknowledged, and sends it. A time after that.
+fn archived(cluster: &LocalCluster, nodes: u16, store: &str) -> String {
+    for node in 1..=nodes {
+        let data = cluster.dir.join(format!("n{node}/data"));
+        let now = format!("{:020}", jiff::Timestamp::now().as_microsecond());
+        // The first may have been begun before.
+        wait_until("two more chunks", || {
+            let names = std::fs::read_dir(data.join("archive")).expect("a folder").flatten();
+            let names = names.map(|entry| entry.file_name().to_string_lossy().into_owned());
+            names.filter(|name| name.ends_with(".chunk") && *name > now).count() >= 2
+        });
+        done(&["archive", "--once", "--to", store, "--data-dir", data.to_str().expect("UTF-8")]);
+    }
+    jiff::Timestamp::now().to_string()
+}
+
+#[test]
+fn a_backup_is_rolled_forward_to_the_moment_before_a_mistake() {
+    let (dir, folder) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
+    let store = folder.path().to_str().expect("UTF-8");
+    let mut lost = LocalCluster::start_with(&dir.path().join("lost"), 3, ARCHIVING);
+    let mut connection = Connection::open(lost.client(1)).expect("node 1 accepts");
+    fill(&mut connection);
+    let too_early = archived(&lost, 1, store);
+    for node in 1..=3 {
+        done(&["create", "night", "--to", store, "--host", &format!("127.0.0.1:{}", lost.admin_port(node))]);
+    }
+    for statement in [
+        "DELETE FROM shop.orders WHERE k = 'k1'",
+        "INSERT INTO shop.orders (k, v) VALUES ('k2', 'changed')",
+        "UPDATE shop.people SET age = 99 WHERE id = 3",
+        "TRUNCATE shop.\"Notes\"",
+        "CREATE TABLE shop.later (k text PRIMARY KEY, v text)",
+        "INSERT INTO shop.later (k, v) VALUES ('k', 'v')",
+    ] {
+        run(&mut connection, statement);
+    }
+    let tables = ["shop.orders", "shop.people", "shop.\"Notes\"", "shop.later"];
+    let before = tables.map(|table| rows(&mut connection, table));
+    lost.kill(2);
+    lost.restart_under(2, "export DUNLIN_STORAGE__ARCHIVE=true");
+    lost.await_node(2);
+    wait_until("all are up", || (1..=3).all(|node| lost.up(node) == 3));
+    let moment = archived(&lost, 3, store);
+    run(&mut connection, "DELETE FROM shop.orders WHERE k = 'k2'");
+    // When a write came counts, not what it claims.
+    run(&mut connection, "INSERT INTO shop.people (id, name) VALUES (1000, 'late') USING TIMESTAMP 1");
+    run(&mut connection, "DROP TABLE shop.later");
+    let last = rows(&mut connection, "shop.orders");
+    let too_late = archived(&lost, 3, store);
+    drop(lost);
+
+    assert!(done(&["prune", "--keep", "1", "--from", store]).contains("removed 1 files of commit logs"));
+    assert!(done(&["verify", "night", "--from", store]).contains("n2: commit log until"));
+    let fresh = LocalCluster::start(&dir.path().join("fresh"), 2);
+    let host = format!("127.0.0.1:{}", fresh.admin_port(1));
+    let restore = |until| ["restore", "night", "--from", store, "--host", &host, "--until", until];
+    assert!(refused(&restore(&too_early)).contains("restore an earlier one"));
+    assert!(refused(&restore(&too_late)).contains("the commit log of n3 ends at"));
+    done(&restore(&moment));
+    let mut connection = Connection::open(fresh.client(2)).expect("node 2 accepts");
+    assert_eq!(tables.map(|table| rows(&mut connection, table)), before);
+
+    // Without a piece of one node's log, the other replicas' make up for it.
+    let entries = |dir: &Path| std::fs::read_dir(dir).expect("a folder").flatten().map(|entry| entry.path());
+    let of_host = entries(&folder.path().join("commitlog")).next().expect("a host");
+    std::fs::remove_file(entries(&of_host).min().expect("a file")).expect("it is removed");
+    let beside = [&restore("latest")[..], &["--table", "shop.orders", "--as", "shop.last"]].concat();
+    assert!(refused(&beside).contains("has a gap"));
+    done(&[&beside[..], &["--partial"]].concat());
+    assert_eq!(rows(&mut connection, "shop.last"), last);
+    assert_eq!(entries(&folder.path().join("restoring")).count(), 0);
+}
+
 struct Stopped(Child);
 
 impl Drop for Stopped {
@@ -255,7 +330,7 @@ fn object_storage_holds_backups_as_a_folder_does() {
     let _server = Stopped(server);
     wait_until("the object storage listens", || TcpStream::connect(S3).is_ok());
     let store = "s3://backups/clusters/shop";
-    let cluster = LocalCluster::start(&dir.path().join("cluster"), 2);
+    let cluster = LocalCluster::start_with(&dir.path().join("cluster"), 2, ARCHIVING);
     let mut connection = Connection::open(cluster.client(1)).expect("node 1 accepts");
     fill(&mut connection);
     let orders = rows(&mut connection, "shop.orders");
@@ -265,11 +340,17 @@ fn object_storage_holds_backups_as_a_folder_does() {
             done(&["create", name, "--to", store, "--host", &host]);
         }
     }
+    run(&mut connection, "DELETE FROM shop.orders WHERE k = 'k1'");
+    let later = rows(&mut connection, "shop.orders");
+    archived(&cluster, 2, store);
     run(&mut connection, "TRUNCATE shop.orders");
     assert!(done(&["prune", "--keep", "1", "--from", store]).contains("removed monday"));
     assert!(refused(&["verify", "monday", "--from", store]).contains("there is: tuesday"));
     done(&["verify", "tuesday", "--from", store]);
     let host = format!("127.0.0.1:{}", cluster.admin_port(2));
-    done(&["restore", "tuesday", "--from", store, "--host", &host, "--table", "shop.orders"]);
+    let restore = ["restore", "tuesday", "--from", store, "--host", &host, "--table", "shop.orders"];
+    done(&restore);
     assert_eq!(rows(&mut connection, "shop.orders"), orders);
+    done(&[&restore[..], &["--as", "shop.later", "--until", "latest"]].concat());
+    assert_eq!(rows(&mut connection, "shop.later"), later);
 }

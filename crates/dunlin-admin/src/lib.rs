@@ -106,7 +106,7 @@ mod tests {
         );
         check::<Snapshot>("age_s files name size_bytes tables");
         check::<Origin>(
-            "cluster_id cluster_name host_id keyspaces layout_version members node tables tables_in_doubt vnodes",
+            "archived_us cluster_id cluster_name completed_us host_id keyspaces layout_version members node tables tables_in_doubt vnodes",
         );
         check::<Task>("bytes_done bytes_total error file id result running table verb");
     }

@@ -74,6 +74,10 @@ pub struct Origin {
     /// Ids of tables of which the node had lost data that was not back yet: its copy lacks writes, and may hold rows whose
     /// deletions the others have forgotten.
     pub tables_in_doubt: Vec<String>,
+    /// If the node archives its commit log: chunks up to this time hold nothing that the snapshot lacks.
+    pub archived_us: Option<u64>,
+    /// Nothing in the snapshot was written later; microseconds since 1970.
+    pub completed_us: u64,
 }
 
 /// A member of the cluster.

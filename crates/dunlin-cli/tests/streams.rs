@@ -120,6 +120,9 @@ fn every_verb_ends_as_it_should_whatever_becomes_of_what_it_says() {
             "backup create" => {
                 vec![Run::new(&["backup", "create", "s", "--data-dir", data, "--to", store], 0)]
             }
+            "backup archive" => {
+                vec![Run::new(&["backup", "archive", "--once", "--data-dir", data, "--to", store], 1)]
+            }
             "backup list" => vec![Run::new(&["backup", "list", "--from", store], 0)],
             "backup verify" => vec![
                 Run::new(&["backup", "verify", "s", "--from", store], 0),

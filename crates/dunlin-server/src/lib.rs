@@ -5,6 +5,7 @@
 //! statement becomes a request).
 
 pub mod admin;
+mod archive;
 pub mod certificates;
 pub mod client;
 pub mod clocks;
@@ -20,6 +21,7 @@ pub mod membership;
 pub mod metrics;
 pub mod native;
 pub mod node;
+mod origin;
 mod process;
 mod purge;
 mod requests;

@@ -1,5 +1,6 @@
 //! A node: its parts in their order of start and stop. Everything here runs in the simulator too.
 
+use crate::archive::Archiver;
 use crate::certificates::Certificates;
 use crate::client::{ClientServices, Session};
 use crate::clocks::Clocks;
@@ -313,6 +314,18 @@ impl Node {
             keep_dropped: settings::keep(&self.config).most,
         };
         tasks.push(self.runtime.spawn("tell", Box::pin(tell.run())));
+        tasks.extend(self.archiver().map(|archiver| self.runtime.spawn("archive", Box::pin(archiver.run()))));
+    }
+
+    fn archiver(&self) -> Option<Arc<Archiver>> {
+        self.store.engine().archive_stats()?;
+        Some(Arc::new(Archiver {
+            engine: self.store.engine().clone(),
+            views: self.membership.views().clone(),
+            door: self.door.clone(),
+            runtime: self.runtime.clone(),
+            config: self.config.clone(),
+        }))
     }
 
     /// This node.
@@ -361,6 +374,9 @@ impl Node {
         self.hints.flush(true);
         match self.store.close().await {
             Ok(()) => {
+                if let Some(Err(error)) = self.archiver().map(|archiver| archiver.cut(None)) {
+                    tracing::warn!(%error, "the last writes are archived at the next start");
+                }
                 if let Err(error) = self.purge.save() {
                     tracing::warn!(%error, "the times of comparisons were not saved");
                 }

@@ -34,6 +34,7 @@ pub(crate) fn engine(config: &Config, mode: StoreMode, runtime: &dyn Runtime) ->
         StoreMode::Threads => EngineOptions {
             log_segment_bytes: config.storage.log_segment_size.0,
             log_bytes_max: config.storage.log_size_max.0,
+            archive_bytes_max: if config.storage.archive { config.storage.archive_size_max.0 } else { 0 },
             memtable_bytes: config.storage.memtable_size.0,
             memtables_bytes_max: config.storage.memtables_size_max.0,
             block_cache_bytes: config.storage.block_cache_size.0,

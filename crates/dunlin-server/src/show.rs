@@ -3,6 +3,7 @@
 //! [`status`] is the cluster, [`stats`] are counters, [`work`] is what takes a while, [`storage`] what is done to
 //! the data here, by [`tasks`] if it may take hours.
 
+mod archive;
 mod attention;
 mod changes;
 mod define;
@@ -11,7 +12,6 @@ mod hearing;
 mod hints;
 mod load;
 mod operate;
-mod origin;
 mod plan;
 mod repairs;
 mod restore;

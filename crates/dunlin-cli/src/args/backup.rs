@@ -31,6 +31,9 @@ pub enum BackupVerb {
         #[command(flatten)]
         node: AdminNode,
     },
+    /// Move the commit log that this computer's node archives (storage.archive) to the backups, until this is stopped: for
+    /// `restore --until`. To be run on each node, as the node's user
+    Archive(ArchiveArgs),
     /// Backups with their nodes, and what is missing of them
     List {
         /// The folder
@@ -60,12 +63,43 @@ pub enum BackupVerb {
 }
 
 #[derive(Args, Debug)]
+pub struct ArchiveArgs {
+    /// Where `create` puts the backups
+    #[arg(long, value_name = "DIR|URL")]
+    pub to: String,
+    /// The node's data directory (node.data_dir); the node may run or not
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: PathBuf,
+    /// Seconds between two rounds: so much is lost with all machines
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=240))]
+    pub every: u64,
+    /// Move what is there, and end
+    #[arg(long, conflicts_with = "every")]
+    pub once: bool,
+}
+
+/// Microseconds since 1970; the largest number for `latest`.
+fn moment(text: &str) -> Result<u64, String> {
+    if text == "latest" {
+        return Ok(u64::MAX);
+    }
+    let time = text.parse::<jiff::Timestamp>().ok().and_then(|time| time.as_microsecond().try_into().ok());
+    time.ok_or_else(|| {
+        "neither `latest` nor a time with its zone, such as 2026-12-24T18:30:05Z or 2026-12-24T19:30:05+01:00"
+            .to_owned()
+    })
+}
+
+#[derive(Args, Debug)]
 pub struct RestoreArgs {
     /// The backup, or the snapshot
     pub name: String,
     /// The folder that `create` has filled, or one with copies of the nodes' snapshots/ at any depth up to four
     #[arg(long, value_name = "DIR|URL")]
     pub from: String,
+    /// Roll the backup forward by the archived commit logs: to a time (2026-12-24T18:30:05Z), or as far as they go (latest)
+    #[arg(long, value_name = "TIME|latest", value_parser = moment)]
+    pub until: Option<u64>,
     /// Only this table
     #[arg(long, value_name = "KEYSPACE.TABLE")]
     pub table: Option<String>,
@@ -75,7 +109,7 @@ pub struct RestoreArgs {
     /// Also into tables that hold rows: what was written since stays
     #[arg(long)]
     pub merge: bool,
-    /// Also when nodes of the lost cluster are missing in the backup, or SSTables are damaged: rows that only they had do not
+    /// Also when nodes of the lost cluster are missing in the backup, SSTables are damaged, or commit logs have gaps: rows that only they had do not
     /// come back
     #[arg(long)]
     pub partial: bool,

@@ -7,7 +7,7 @@ mod keys;
 mod shell;
 mod target;
 
-pub use backup::{AdminNode, BackupArgs, BackupVerb, RestoreArgs};
+pub use backup::{AdminNode, ArchiveArgs, BackupArgs, BackupVerb, RestoreArgs};
 pub use bench::{BenchArgs, Conflicts, Mix};
 pub use certs::{CertsArgs, CertsVerb};
 pub use dunlin_terminal::Format;

@@ -1,9 +1,11 @@
 //! `dunlin backup`: what nodes hold, kept where it survives them, and brought back into a cluster that runs.
 //!
 //! [`store`] is where backups are. [`create`] sends a node's snapshot there; [`restore`] pours what all nodes had into a
-//! running cluster.
+//! running cluster. [`archive`] sends commit logs, by which [`forward`] gets from a backup to a later time.
 
+mod archive;
 mod create;
+mod forward;
 mod objects;
 mod pour;
 mod restore;
@@ -13,7 +15,8 @@ use crate::args::{BackupArgs, BackupVerb};
 use anyhow::bail;
 use bytesize::ByteSize;
 use dunlin_terminal::{Progress, complain, say};
-use std::collections::BTreeMap;
+use forward::{Forward, LATEST};
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use store::{Backups, Part, Store};
 
@@ -21,6 +24,7 @@ use store::{Backups, Part, Store};
 pub async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
     match args.verb {
         BackupVerb::Create { name, to, data_dir, node } => create::run(&name, &to, data_dir, &node).await?,
+        BackupVerb::Archive(args) => archive::run(&args).await?,
         BackupVerb::List { from } => list(&from)?,
         BackupVerb::Verify { name, from } => verify(&name, &from)?,
         BackupVerb::Restore(args) => restore::run(&args).await?,
@@ -86,6 +90,17 @@ fn verify(name: &str, from: &str) -> anyhow::Result<()> {
         show(&mut progress, done, total, "read");
     }
     drop(progress);
+    if let Some(latest) =
+        restore::latest(&parts).filter(|_| parts.iter().any(|part| part.of.archived_us.is_some()))
+    {
+        let forward = Forward::find(&store, &parts, latest, LATEST)?;
+        for log in forward.logs.values() {
+            say!("{}: commit log until {}", log.node, time(log.reached_us))?;
+            wrong.extend(log.damage.iter().cloned());
+        }
+        // A gap limits how far the backup can be rolled forward, and takes nothing from it.
+        forward.lacks().iter().filter(|what| !wrong.contains(what)).for_each(|what| complain!("{what}"));
+    }
     if wrong.is_empty() {
         say!("backup {name} is sound: {} nodes, {}", parts.len(), size(total))?;
         return Ok(());
@@ -110,6 +125,16 @@ fn prune(from: &str, keep: usize) -> anyhow::Result<()> {
         for (name, _) in &all[..oldest] {
             store.remove(name)?;
             say!("removed {name}")?;
+        }
+        let members = all.iter().flat_map(|(_, parts)| parts).flat_map(|part| &part.of.members);
+        let mut files = 0;
+        for host in members.map(|member| &member.host_id).collect::<BTreeSet<_>>() {
+            let needed_after =
+                all[oldest..].iter().map(|(_, parts)| forward::needed_after(parts, host)).min();
+            files += archive::prune(&store, host, needed_after.unwrap_or_default())?;
+        }
+        if files > 0 {
+            say!("removed {files} files of commit logs from before the oldest backup")?;
         }
     }
     let (files, bytes) = store.sweep()?;

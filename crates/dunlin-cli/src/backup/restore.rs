@@ -3,15 +3,24 @@
 //! What all nodes had is joined first, so each key is written once, with its versions, times and deletions as they were. The
 //! running nodes place it: it does not matter how many there were, nor how many there are.
 
+use super::forward::Forward;
 use super::pour::{Link, Reached, Rows, Taken, pour};
 use super::store::{Part, Store};
+use super::time;
 use crate::args::RestoreArgs;
 use anyhow::{Context, bail};
-use dunlin_admin::{Defined, Info, OriginTable};
+use dunlin_admin::{Defined, Info, Origin, OriginTable};
 use dunlin_cql::name::TableName;
 use dunlin_operator::escape;
+use dunlin_storage::archive::Sorter;
+use dunlin_storage::fs::remove_tree;
 use dunlin_storage::snapshot::SstFile;
 use dunlin_terminal::{complain, say};
+use dunlin_types::TableId;
+use std::collections::BTreeMap;
+
+/// Memory for sorting the records of commit logs.
+const SORT_BYTES: usize = 256 << 20;
 
 /// A table that comes back.
 struct Table {
@@ -29,13 +38,25 @@ pub async fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     let store = Store::open(&args.from)?;
     let parts = counting(store.backup(&args.name)?);
     let latest = whole(&args.name, &parts, args.partial)?;
+    let forward =
+        args.until.map(|until| roll_forward(&store, &parts, latest, until, args.partial)).transpose()?;
+    let schema = forward.as_ref().map_or(&latest.of, |forward| &forward.cluster);
     // All SSTables of a table are open at the same time.
     dunlin_server::run::raise_descriptors();
     let mut link = Link::open(&args.node).await?;
     let info: Info = link.get("/api/v1/info").await?;
     let cluster = info.cluster_id.with_context(|| format!("{} is in no cluster yet", info.name))?;
-    let tables = tables(args, latest, &parts, &cluster)?;
-    for (keyspace, definition) in &latest.of.keyspaces {
+    // A restore to another time is another restore.
+    let until = args.until.map(|until| format!("@{until}")).unwrap_or_default();
+    let notes = format!("restoring/{cluster}-{}{until}", args.name);
+    let sorted = format!("{notes}-{}", args.into.as_deref().or(args.table.as_deref()).unwrap_or("all"));
+    let mut tables = tables(args, schema, &parts, &notes)?;
+    let mut taken: Taken = parts.iter().map(|part| (part.of.host_id.clone(), part.created_us)).collect();
+    if let Some(forward) = &forward {
+        sort_logs(&store, forward, &sorted, &mut tables)?;
+        taken.extend(forward.logs.iter().map(|(host, log)| (format!("log of {host}"), log.reached_us)));
+    }
+    for (keyspace, definition) in &schema.keyspaces {
         let tables = || tables.iter().filter(|table| table.name.split('.').next() == Some(keyspace));
         if tables().next().is_some() {
             // One without rows may ask for more replicas than this cluster has nodes.
@@ -43,7 +64,6 @@ pub async fn run(args: &RestoreArgs) -> anyhow::Result<()> {
             define(&mut link, definition, has_rows).await?;
         }
     }
-    let taken: Taken = parts.iter().map(|part| (part.of.host_id.clone(), part.created_us)).collect();
     // All of them first: one that is refused is to be known before any row is written.
     let mut begun = Vec::new();
     for table in &tables {
@@ -65,7 +85,45 @@ pub async fn run(args: &RestoreArgs) -> anyhow::Result<()> {
         })?;
         say!("{name}: {count}{rest} keys")?;
     }
+    remove_tree(&*store.fs, &sorted).with_context(|| format!("cannot remove {sorted}"))?;
     tables.iter().try_for_each(|table| store.forget(&table.note))
+}
+
+/// Finds the commit logs up to a time. Error: some are missing.
+fn roll_forward(
+    store: &Store,
+    parts: &[Part],
+    latest: &Part,
+    until_us: u64,
+    partial: bool,
+) -> anyhow::Result<Forward> {
+    let forward = Forward::find(store, parts, latest, until_us)?;
+    let lacks = forward.lacks();
+    lacks.iter().for_each(|what| complain!("{what}"));
+    if !lacks.is_empty() && !partial {
+        bail!(
+            "nothing was restored: run `dunlin backup archive --once` where a log still waits, name an earlier time, or say \
+             --partial (what was written at QUORUM is in the logs of a quorum of its replicas)"
+        );
+    }
+    for log in forward.logs.values() {
+        say!("{}: commit log until {}", log.node, time(log.reached_us))?;
+    }
+    Ok(forward)
+}
+
+/// Makes SSTables of the logs in a folder of the store, and adds them to those of the tables.
+fn sort_logs(store: &Store, forward: &Forward, dir: &str, tables: &mut [Table]) -> anyhow::Result<()> {
+    let mut wanted = BTreeMap::new();
+    for table in tables {
+        wanted.insert(TableId(u64::from_str_radix(&table.was.id, 16).context("a table's id")?), table);
+    }
+    let mut sorter = Sorter::new(&*store.fs, dir, SORT_BYTES);
+    forward.replay(store, &mut |chunk| Ok(sorter.add(chunk, |table| wanted.contains_key(&table))?))?;
+    for file in sorter.finish()? {
+        wanted.entry(file.table).and_modify(|table| table.files.push(file));
+    }
+    Ok(())
 }
 
 /// What was sent to its end, without what a node held that had left, or not joined yet: that is an old copy.
@@ -130,20 +188,20 @@ pub fn has_moved(parts: &[Part]) -> bool {
     layouts.next().is_some_and(|first| layouts.any(|layout| layout != first))
 }
 
-fn tables(args: &RestoreArgs, latest: &Part, parts: &[Part], cluster: &str) -> anyhow::Result<Vec<Table>> {
+fn tables(args: &RestoreArgs, schema: &Origin, parts: &[Part], notes: &str) -> anyhow::Result<Vec<Table>> {
     let wanted = |name: &str| args.table.as_deref().is_none_or(|table| table == name);
     let mut tables = Vec::new();
-    for (name, was) in latest.of.tables.iter().filter(|(name, _)| wanted(name)) {
+    for (name, was) in schema.tables.iter().filter(|(name, _)| wanted(name)) {
         let counts = |part: &&Part| args.with_doubtful || !part.of.tables_in_doubt.contains(&was.id);
         let files =
             parts.iter().filter(counts).flat_map(|part| &part.files).filter(|file| file.table == was.id);
         let files = files.map(super::store::Stored::file).collect::<anyhow::Result<_>>()?;
         let name = args.into.as_ref().unwrap_or(name).clone();
-        let note = format!("restoring/{cluster}-{}-{name}.json", args.name);
+        let note = format!("{notes}-{name}.json");
         tables.push(Table { name, was: was.clone(), files, note });
     }
     if let (Some(table), true) = (&args.table, tables.is_empty()) {
-        let names: Vec<&str> = latest.of.tables.keys().map(String::as_str).collect();
+        let names: Vec<&str> = schema.tables.keys().map(String::as_str).collect();
         bail!("backup {} has no table {table}; it has {}", args.name, names.join(", "));
     }
     Ok(tables)
@@ -192,7 +250,7 @@ async fn prepare(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_admin::{Origin, OriginMember};
+    use dunlin_admin::OriginMember;
 
     /// What a backup has of a node, which knew that cluster with those members.
     fn part(node: &str, cluster: Option<&str>, members: &[&str], created_us: u64) -> Part {

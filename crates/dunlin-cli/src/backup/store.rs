@@ -5,6 +5,8 @@
 //! | `backups/NAME/NODE.json` | what a backup has of a node: a [`Part`]. Written before its SSTables are sent, and again once all are there |
 //! | `sstables/HOST/TABLE-SEQUENCE-MARK.sst` | an SSTable, which never changes, and so is there once for all backups |
 //! | `restoring/CLUSTER-NAME-KEYSPACE.TABLE.json` | how far a restore is that was not ended |
+//! | `restoring/CLUSTER-NAME-.../` | its commit logs as SSTables |
+//! | `commitlog/HOST/FIRST-LAST.chunks` | a node's archived commit log between two times |
 //! | `sending/HOST` | locked while that node's SSTables are sent to a folder |
 //! | `LOCK` | held while SSTables are removed, and while a part is begun, which from then on keeps its own from that |
 //!
@@ -30,6 +32,7 @@ use std::time::{Duration, Instant};
 
 const BACKUPS: &str = "backups";
 const SSTABLES: &str = "sstables";
+pub const COMMITLOG: &str = "commitlog";
 const SENDING: &str = "sending";
 /// Begins the address of object storage.
 const OBJECTS: &str = "s3://";
@@ -72,6 +75,11 @@ pub struct Stored {
 }
 
 impl Part {
+    /// From when on the node's commit log has what this lacks.
+    pub fn needs_log_after(&self) -> u64 {
+        self.of.archived_us.unwrap_or(self.created_us)
+    }
+
     /// Names of the tables of which the node was still getting lost data back.
     pub fn in_doubt(&self) -> Vec<&str> {
         let tables = self.of.tables.iter().filter(|(_, table)| self.of.tables_in_doubt.contains(&table.id));
@@ -238,9 +246,13 @@ impl Store {
 
     /// Replaces a small file.
     pub fn write(&self, path: &str, content: &impl Serialize) -> anyhow::Result<()> {
-        let bytes = serde_json::to_vec_pretty(content)?;
+        self.put(path, &serde_json::to_vec_pretty(content)?)
+    }
+
+    /// Replaces a file, durably.
+    pub fn put(&self, path: &str, bytes: &[u8]) -> anyhow::Result<()> {
         create_dirs(&*self.fs, parent(path))
-            .and_then(|()| replace_file(&*self.fs, path, &bytes))
+            .and_then(|()| replace_file(&*self.fs, path, bytes))
             .with_context(|| format!("cannot write {}/{path}", self.shown))
     }
 
@@ -286,7 +298,8 @@ impl Store {
         }
     }
 
-    fn names(&self, dir: &str) -> anyhow::Result<Vec<String>> {
+    /// What a folder holds, in order; nothing if it is not there.
+    pub fn names(&self, dir: &str) -> anyhow::Result<Vec<String>> {
         match self.fs.list(dir) {
             Ok(entries) => Ok(entries.into_iter().map(|entry| entry.name).collect()),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
@@ -298,7 +311,7 @@ impl Store {
     fn snapshots(&self, dir: &str, depth: usize, found: &mut Backups) -> anyhow::Result<()> {
         for entry in self.fs.list(dir).with_context(|| format!("{}/{dir}", self.shown))? {
             let path = if dir.is_empty() { entry.name.clone() } else { format!("{dir}/{}", entry.name) };
-            if !entry.is_dir || [BACKUPS, SSTABLES].contains(&path.as_str()) {
+            if !entry.is_dir || [BACKUPS, SSTABLES, COMMITLOG].contains(&path.as_str()) {
                 continue;
             }
             match snapshot::read(&*self.fs, &path).with_context(|| self.shown.clone())? {

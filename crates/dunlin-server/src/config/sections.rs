@@ -179,6 +179,10 @@ pub struct StorageSection {
     pub auto_snapshot: bool,
     /// Such a snapshot goes after this time.
     pub auto_snapshot_keep_s: u64,
+    /// The commit log is copied to `archive/` in the data directory, from where `dunlin backup archive` takes it.
+    pub archive: bool,
+    /// When more than this waits there, the oldest is dropped.
+    pub archive_size_max: Size,
 }
 
 impl Default for StorageSection {
@@ -194,6 +198,8 @@ impl Default for StorageSection {
             compaction_bytes_per_second: Size::mib(64),
             auto_snapshot: true,
             auto_snapshot_keep_s: 604_800,
+            archive: false,
+            archive_size_max: Size::mib(4096),
         }
     }
 }

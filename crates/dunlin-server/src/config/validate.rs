@@ -134,6 +134,7 @@ fn storage(storage: &StorageSection, checked: &mut Checked) {
         ("storage.memtables_size_max", storage.memtables_size_max, 256 * KIB, TIB),
         ("storage.log_segment_size", storage.log_segment_size, MIB, GIB),
         ("storage.log_size_max", storage.log_size_max, 2 * MIB, TIB),
+        ("storage.archive_size_max", storage.archive_size_max, MIB, TIB),
         ("storage.block_cache_size", storage.block_cache_size, MIB, TIB),
     ] {
         checked.push(between(key, size, least, most));

@@ -7,7 +7,7 @@ use crate::process::log;
 use crate::runtime::TokioRuntime;
 use crate::settings;
 use crate::store::StoreMode;
-use Shows::{Log, Parts, Start};
+use Shows::{Beside, Log, Parts, Start};
 use dunlin_transport::Transport;
 use dunlin_types::HostId;
 use futures::future::join_all;
@@ -29,6 +29,8 @@ use toml::{Table, Value};
 enum Shows {
     /// In what the node's parts are told.
     Parts,
+    /// The same where these other keys are set.
+    Beside(&'static [(&'static str, &'static str)]),
     /// In how a node starts and answers, where these other keys are set.
     Start(&'static [(&'static str, &'static str)]),
     /// In log lines.
@@ -79,6 +81,8 @@ const KEYS: &[(&str, &str, Shows)] = &[
     ("storage.compaction_bytes_per_second", "'1 GiB'", Parts),
     ("storage.auto_snapshot", "false", Parts),
     ("storage.auto_snapshot_keep_s", "7", Parts),
+    ("storage.archive", "true", Parts),
+    ("storage.archive_size_max", "'7 MiB'", Beside(&[("storage.archive", "true")])),
     ("replication.read_timeout_ms", "7", Parts),
     ("replication.write_timeout_ms", "7", Parts),
     ("replication.speculative_after_ms", "7", Parts),
@@ -118,11 +122,11 @@ fn every_key_changes_something() {
     let mut usual: BTreeMap<String, String> = BTreeMap::new();
     for (key, value, shows) in KEYS {
         let seen = |set: &[(&str, &str)]| match shows {
-            Parts => with(set).map_or_else(|error| error, |config| parts(&config)),
+            Parts | Beside(_) => with(set).map_or_else(|error| error, |config| parts(&config)),
             Log => with(set).map_or_else(|error| error, |config| line(&config)),
             Start(_) => start(certs, set),
         };
-        let others: &[(&str, &str)] = if let Start(others) = shows { others } else { &[] };
+        let others: &[(&str, &str)] = if let Start(others) | Beside(others) = shows { others } else { &[] };
         let name = format!("{}{others:?}", matches!(shows, Start(_)));
         let name = if matches!(shows, Log) { "log".to_owned() } else { name };
         let usual = usual.entry(name).or_insert_with(|| seen(others));

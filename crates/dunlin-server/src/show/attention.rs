@@ -23,6 +23,7 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         layouts,
         damaged,
         unnamed,
+        super::archive::attention,
         hints,
         schema,
         clocks,

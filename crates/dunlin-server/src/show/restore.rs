@@ -3,12 +3,12 @@
 //! Its rows are merged into the table as if they came from another replica, so what was written since stays. The table
 //! is made again if it is gone, as the snapshot has it defined.
 
+use super::define;
 use super::tasks::{Tasks, Work};
 use super::work::{failed, given, reason};
-use super::{define, origin};
 use crate::admin::{AdminError, Params};
 use crate::node::Node;
-use dunlin_admin::Task;
+use dunlin_admin::{Origin, Task};
 use dunlin_replication::store::StoreError;
 use dunlin_storage::{Engine, EngineError, Progress};
 use dunlin_types::{ConflictMode, Key, Record, TableDef, TableId, Token};
@@ -42,7 +42,7 @@ pub(super) async fn start(node: &Arc<Node>, tasks: &Arc<Tasks>, params: &Params)
         return Err(AdminError::Failed("the snapshot could not be read".to_owned()));
     };
     if let Some(about) = about {
-        origin::check_is_ours(node, &name, about)?;
+        check_is_ours(node, &name, about)?;
     }
     let target = match definition.as_str() {
         "" => present(node, &table)?,
@@ -158,4 +158,19 @@ pub(super) fn as_row_of(table: &TableDef, from: TableId, record: Record) -> Resu
         | (record @ Record::Latest(_), ConflictMode::LastWriteWins) => Ok(record),
         (_, mode) => Err(format!("its rows do not fit a table with conflicts = '{}'", mode.name())),
     }
+}
+
+/// Refuses a snapshot of another cluster, whose rows lie elsewhere on this one's ring.
+fn check_is_ours(node: &Node, name: &str, about: &[u8]) -> Result<(), AdminError> {
+    let of: Origin = serde_json::from_slice(about)
+        .map_err(|error| AdminError::Failed(format!("what snapshot {name} says of itself: {error}")))?;
+    let ours = node.view().newest_layout().map(|layout| layout.cluster.to_string());
+    if of.cluster_id == ours {
+        return Ok(());
+    }
+    Err(AdminError::Conflict(format!(
+        "snapshot {name} is of another cluster ({:?}, node {}): `dunlin backup restore {name} --from DIR`, with the snapshots \
+         of all its nodes below DIR, brings the rows to where they belong here",
+        of.cluster_name, of.node
+    )))
 }

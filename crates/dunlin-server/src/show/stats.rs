@@ -173,6 +173,7 @@ pub(super) fn samples(node: &Node, transport: Option<&QuicTransport>) -> Vec<Sam
     cluster(node, &mut all);
     requests(node, &mut all);
     store(node, &mut all);
+    all.extend(super::archive::samples(node));
     healing(node, &mut all);
     if let Some(transport) = transport {
         let stats = transport.stats();

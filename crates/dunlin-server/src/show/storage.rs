@@ -1,11 +1,12 @@
 //! What operators do to the data on this node: compaction, verify, scrub, cleanup, snapshots.
 
 use super::tasks::{Tasks, Work};
-use super::{origin, work};
+use super::work;
 use crate::admin::{AdminError, Params};
 use crate::kept;
 use crate::leftovers;
 use crate::node::Node;
+use crate::origin;
 use dunlin_admin::{
     ClusterSnapshot, DamagedPlace, NodeSnapshot, Origin, Scrubbed, ScrubbedTable, Snapshots, Task, Verified,
 };
@@ -162,8 +163,9 @@ pub(super) async fn take_snapshot(node: &Node, params: &Params) -> Result<Value,
         Ok(KeepRequest { name: name.clone(), created: now, about: about.into() })
     };
     let mut requests = Vec::new();
-    for (host, origin) in
-        origin::origins(node).into_iter().filter(|(host, _)| everywhere || *host == node.host())
+    for (host, origin) in origin::origins(&node.view(), &node.config)
+        .into_iter()
+        .filter(|(host, _)| everywhere || *host == node.host())
     {
         requests.push((host, request(&origin)?));
     }

@@ -1,0 +1,172 @@
+//! Rolls a backup forward: which chunks of which nodes' commit logs lead from it to a point in time, and whether any is missing.
+
+use super::archive::bundles;
+use super::store::{Part, Store};
+use super::time;
+use anyhow::{Context, bail};
+use dunlin_admin::Origin;
+use dunlin_storage::archive::Chunk;
+use dunlin_storage::fs::read_file;
+use dunlin_terminal::Progress;
+use std::collections::BTreeMap;
+
+/// As a time: as far as the logs go.
+pub const LATEST: u64 = u64::MAX;
+
+/// A backup at a later time.
+pub struct Forward {
+    until_us: u64,
+    /// Schema and members at that time.
+    pub cluster: Origin,
+    /// Of every node that was a member in between, by host id.
+    pub logs: BTreeMap<String, Log>,
+}
+
+/// What is needed of a node's log, and what is there.
+#[derive(Clone, Default)]
+pub struct Log {
+    pub node: String,
+    /// Later chunks are needed.
+    after_us: u64,
+    /// No chunk is missing up to here, but for `gaps`.
+    covered_us: u64,
+    /// Of the last chunk that is taken.
+    pub reached_us: u64,
+    gaps: Vec<(u64, u64)>,
+    /// What cannot be read.
+    pub damage: Vec<String>,
+}
+
+/// From when on a backup needs the log of a host, which may have joined later.
+pub fn needed_after(parts: &[Part], host: &str) -> u64 {
+    let own = parts.iter().find(|part| part.of.host_id == host).map(Part::needs_log_after);
+    own.or(parts.iter().map(Part::needs_log_after).min()).unwrap_or_default()
+}
+
+impl Forward {
+    /// Reads the logs from the backup to that time. `latest` is one of `parts`.
+    pub fn find(store: &Store, parts: &[Part], latest: &Part, until_us: u64) -> anyhow::Result<Forward> {
+        let completed_us = parts.iter().map(|part| part.of.completed_us.max(part.created_us)).max();
+        if let Some(completed_us) = completed_us.filter(|completed_us| *completed_us > until_us) {
+            bail!("the backup holds writes until {}: restore an earlier one", time(completed_us + 999_999));
+        }
+        let log = |node: &str, after_us, covered_us| Log {
+            node: node.to_owned(),
+            after_us,
+            covered_us,
+            reached_us: after_us,
+            ..Log::default()
+        };
+        let of_part = |part: &Part| {
+            (part.of.host_id.clone(), log(&part.of.node, part.needs_log_after(), part.needs_log_after()))
+        };
+        let mut unread: BTreeMap<String, Log> = parts.iter().map(of_part).collect();
+        let mut forward = Forward { until_us, cluster: latest.of.clone(), logs: BTreeMap::new() };
+        let mut cluster_us = 0;
+        while let Some((host, mut found)) = unread.pop_first() {
+            found.read(store, &host, until_us, &mut |chunk| {
+                if chunk.about.is_empty() {
+                    return Ok(());
+                }
+                let told: Origin =
+                    serde_json::from_slice(&chunk.about).context("the schema in the archive")?;
+                // Who has joined since has to have archived before anybody knew it as a member.
+                for member in told
+                    .members
+                    .iter()
+                    .filter(|m| m.host_id != host && !forward.logs.contains_key(&m.host_id))
+                {
+                    unread.entry(member.host_id.clone()).or_insert_with(|| {
+                        log(&member.name, needed_after(parts, &member.host_id), chunk.until.0)
+                    });
+                }
+                if told.cluster_id.is_some() && chunk.until.0 > cluster_us {
+                    (forward.cluster, cluster_us) = (told, chunk.until.0);
+                }
+                Ok(())
+            })?;
+            forward.logs.insert(host, found);
+        }
+        Ok(forward)
+    }
+
+    /// What is missing, a sentence each.
+    pub fn lacks(&self) -> Vec<String> {
+        let mut lacks = Vec::new();
+        for (host, Log { node, after_us, covered_us, reached_us, gaps, damage }) in &self.logs {
+            let gap = |(from, to): &(u64, u64)| {
+                format!("the commit log of {node} has a gap from {} to {}", time(*from), time(*to))
+            };
+            lacks.extend(damage.iter().cloned().chain(gaps.iter().map(gap)));
+            if *covered_us >= self.until_us {
+                continue;
+            }
+            if reached_us == after_us {
+                lacks.push(format!(
+                    "there is no commit log of {node} (storage.archive, `dunlin backup archive`)"
+                ));
+            } else if self.until_us != LATEST
+                && self.cluster.members.iter().any(|member| member.host_id == *host)
+            {
+                lacks.push(format!("the commit log of {node} ends at {}", time(*covered_us)));
+            }
+        }
+        lacks
+    }
+
+    /// Shows the chunks that were found, and none that has come since.
+    pub fn replay(
+        &self,
+        store: &Store,
+        show: &mut dyn FnMut(&Chunk) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        for (host, found) in &self.logs {
+            let mut again = Log { reached_us: found.after_us, damage: Vec::new(), ..found.clone() };
+            again.read(store, host, found.reached_us, show)?;
+            if again.reached_us != found.reached_us || again.damage.len() > found.damage.len() {
+                bail!("the commit log of {} has changed while it was read: run this again", found.node);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Log {
+    /// Shows each chunk behind `reached_us` once, up to a time.
+    fn read(
+        &mut self,
+        store: &Store,
+        host: &str,
+        until_us: u64,
+        show: &mut dyn FnMut(&Chunk) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let mut progress = Progress::start();
+        for bundle in bundles(store, host)? {
+            if bundle.last_us <= self.reached_us {
+                continue;
+            }
+            progress.show(&format!("commit log of {}: {}", self.node, time(bundle.first_us)), None);
+            let file = read_file(&*store.fs, &bundle.path).with_context(|| bundle.path.clone())?;
+            for chunk in Chunk::all(&bundle.path, &file) {
+                let chunk = match chunk {
+                    Ok(chunk) if chunk.until.0 <= self.reached_us => continue,
+                    Ok(chunk) => chunk,
+                    Err(error) => {
+                        self.damage.push(error.to_string());
+                        continue;
+                    }
+                };
+                if chunk.since.0 > self.covered_us && self.covered_us < until_us {
+                    self.gaps.push((self.covered_us, chunk.since.0));
+                }
+                self.covered_us = self.covered_us.max(chunk.until.0);
+                if chunk.until.0 > until_us {
+                    return Ok(());
+                }
+                self.reached_us = chunk.until.0;
+                show(&chunk)?;
+            }
+        }
+        Ok(())
+    }
+}
