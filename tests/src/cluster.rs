@@ -244,18 +244,19 @@ fn pid_of(config: &Path) -> Option<u32> {
     })
 }
 
-/// A base port such that base..base+10*nodes were free a moment ago.
+/// A base port such that base..base+10*nodes are free, and no other test's for as long as this process lives. They lie below
+/// those that the system gives to outgoing connections, one of which could take the port of a node that is being started.
 fn free_ports(nodes: u16) -> u16 {
-    for _ in 0..100 {
-        let probe = TcpListener::bind("127.0.0.1:0").expect("an ephemeral port");
-        let base = probe.local_addr().expect("an address").port();
-        let Some(end) = base.checked_add(10 * nodes) else { continue };
-        drop(probe);
+    assert!(nodes < 10, "a block has a hundred ports");
+    for base in (21_000..31_000).step_by(100) {
+        let Ok(claim) = TcpListener::bind(("127.0.0.1", base + 99)) else { continue };
+        let end = base + 10 * nodes;
         let free = (base..end).all(|port| {
             TcpListener::bind(("127.0.0.1", port)).is_ok()
                 && std::net::UdpSocket::bind(("127.0.0.1", port)).is_ok()
         });
         if free {
+            std::mem::forget(claim);
             return base;
         }
     }
