@@ -1,12 +1,13 @@
 # syntax=docker/dockerfile:1
-# Multi-stage image: builds Dunlin from source, ships two static binaries on an empty base.
+# Multi-stage image: builds Dunlin from source, ships one static binary on an empty base.
 #   docker build -f docker/Dockerfile -t dunlin .
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN scripts/build-static.sh \
  && mkdir -p /out/usr/bin /out/var/lib/dunlin /out/etc/dunlin /out/tmp \
- && cp target/*/release/dunlin target/*/release/nodetool /out/usr/bin/
+ && strip -o /out/usr/bin/dunlin target/*/release/dunlin \
+ && ln -s dunlin /out/usr/bin/nodetool
 
 FROM scratch
 COPY --from=build --chown=65532:65532 /out/ /

@@ -11,5 +11,6 @@ context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 mkdir -p "$context/rootfs/usr/bin" "$context/rootfs/var/lib/dunlin" "$context/rootfs/etc/dunlin" "$context/rootfs/tmp"
 # Without what a debugger reads.
-for command in dunlin nodetool; do strip -o "$context/rootfs/usr/bin/$command" "$bin/$command"; done
+strip -o "$context/rootfs/usr/bin/dunlin" "$bin/dunlin"
+ln -s dunlin "$context/rootfs/usr/bin/nodetool"
 DOCKER_BUILDKIT=0 docker build --quiet -t dunlin:local -f docker/Dockerfile.scratch "$context"

@@ -57,6 +57,15 @@ fn the_debian_package_has_a_node_that_could_start() {
 }
 
 #[test]
+fn called_nodetool_dunlin_is_nodetool() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let link = dir.path().join("nodetool");
+    std::os::unix::fs::symlink(&binaries().dunlin, &link).expect("a link");
+    let help = |program: &Path| run(Command::new(program).arg("--help")).expect("it runs");
+    assert_eq!(help(&link), help(&binaries().nodetool));
+}
+
+#[test]
 fn the_manifests_for_kubernetes_are_put_together() {
     let Some(manifests) = run(Command::new("kubectl").args(["kustomize", "conf/kubernetes"])) else { return };
     for kind in ["ConfigMap", "Service", "StatefulSet", "PodDisruptionBudget"] {

@@ -15,7 +15,8 @@ const LAYERS: &[&[&str]] = &[
     &["dunlin-replication"],
     &["dunlin-server", "dunlin-client", "dunlin-operator"],
     &["dunlin-check"],
-    &["dunlin-cli", "dunlin-nodetool", "dunlin-sim"],
+    &["dunlin-nodetool"],
+    &["dunlin-cli", "dunlin-sim"],
     &["dunlin-tests"],
 ];
 

@@ -22,12 +22,17 @@ mod verify;
 use args::{Cli, Verb};
 use clap::CommandFactory;
 use dunlin_terminal::Output;
+use std::path::Path;
 use std::process::ExitCode;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    // The image holds one executable and a link to it: the two commands share most of their libraries.
+    if std::env::args_os().next().is_some_and(|name| Path::new(&name).ends_with("nodetool")) {
+        return dunlin_nodetool::main();
+    }
     let cli: Cli = match dunlin_terminal::parse() {
         Ok(cli) => cli,
         Err(status) => return status,

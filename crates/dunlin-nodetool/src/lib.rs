@@ -26,10 +26,8 @@ use dunlin_terminal::{Format, Output, Progress, Unwritten};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-fn main() -> ExitCode {
+/// Runs the command with the arguments of this process.
+pub fn main() -> ExitCode {
     let cli: Cli = match dunlin_terminal::parse() {
         Ok(cli) => cli,
         Err(status) => return status,

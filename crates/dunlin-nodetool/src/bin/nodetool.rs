@@ -1,0 +1,8 @@
+//! `nodetool` as an executable of its own.
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> std::process::ExitCode {
+    dunlin_nodetool::main()
+}
