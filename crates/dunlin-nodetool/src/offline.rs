@@ -3,7 +3,7 @@
 use anyhow::{Context, bail};
 use dunlin_admin::Origin;
 use dunlin_storage::fs::{Fs, LockGuard, OsFs, read_file, replace_file};
-use dunlin_storage::{EngineOptions, scrub_log, snapshot};
+use dunlin_storage::{EngineOptions, format, scrub_log, snapshot};
 use serde_json::{Value, json};
 use std::io::ErrorKind;
 use std::path::Path;
@@ -47,7 +47,7 @@ fn check_is_of(fs: &OsFs, dir: &Path, name: &str) -> anyhow::Result<()> {
     let Ok(about) = about else { return Ok(()) };
     let of: Origin = serde_json::from_slice(&about)
         .with_context(|| format!("what snapshot {name} says of itself, {}", snapshot::ABOUT))?;
-    let node: toml::Table = String::from_utf8(read_file(fs, NODE)?)?.parse()?;
+    let node = node_file(fs)?;
     let here = |key: &str| node.get(key).and_then(toml::Value::as_str);
     let whose = match (here("cluster_id") == of.cluster_id.as_deref(), here("host_id") == Some(&of.host_id)) {
         (true, true) => return Ok(()),
@@ -105,7 +105,14 @@ fn open(dir: &Path) -> anyhow::Result<(OsFs, Box<dyn LockGuard>)> {
         ),
         _ => anyhow::Error::new(error).context(format!("cannot lock {}", dir.join(LOCK).display())),
     })?;
+    let node = node_file(&fs)?;
+    let found = node.get("format").and_then(toml::Value::as_integer).unwrap_or_default();
+    format::check(&dir.join(NODE), found, node.get("written_by").and_then(toml::Value::as_str))?;
     Ok((fs, lock))
+}
+
+fn node_file(fs: &OsFs) -> anyhow::Result<toml::Table> {
+    String::from_utf8_lossy(&read_file(fs, NODE)?).parse().with_context(|| format!("{NODE} is damaged"))
 }
 
 #[cfg(test)]

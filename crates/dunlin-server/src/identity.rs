@@ -3,6 +3,7 @@
 //! Host id, generation, incarnation, and whether the last run ended cleanly. See the semantics page,
 //! section 3. Every change is durable before the call returns.
 
+use dunlin_storage::format::{self, FORMAT, NewerFormat};
 use dunlin_storage::fs::{Fs, LockGuard, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::RESTORED;
 use dunlin_types::runtime::Runtime;
@@ -14,8 +15,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Format of the data directory that this build writes.
-const FORMAT: u32 = 1;
 const FILE: &str = "node.toml";
 const LOCK: &str = "LOCK";
 /// Folders that only a node makes: with one of them, a missing `node.toml` is damage.
@@ -43,15 +42,8 @@ pub enum IdentityError {
         wanted: String,
     },
     /// Written by a newer version.
-    #[error(
-        "{file} has format {found}, this build knows formats up to {FORMAT}: use the version of dunlin that wrote it"
-    )]
-    Newer {
-        /// `node.toml`.
-        file: PathBuf,
-        /// Its format.
-        found: u32,
-    },
+    #[error(transparent)]
+    Newer(#[from] NewerFormat),
     /// Cannot be understood.
     #[error(
         "{file} is damaged ({reason}): restore it from a backup, or move the directory away and let the node join anew under another host id"
@@ -81,9 +73,12 @@ pub enum IdentityError {
 }
 
 /// The bytes of `node.toml`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct NodeFile {
     format: u32,
+    /// Version of the software that used the directory last.
+    #[serde(default)]
+    written_by: String,
     host_id: String,
     cluster_name: String,
     /// Absent until the node has joined.
@@ -139,15 +134,13 @@ impl Identity {
         let generation = (previous + 1).max(runtime.wall().0 / 1_000_000 + ahead);
         let first_start = old.is_none();
         let mut file = old.unwrap_or_else(|| NodeFile {
-            format: FORMAT,
             host_id: HostId::from_words(runtime.random(), runtime.random()).to_string(),
             cluster_name: cluster_name.to_owned(),
-            cluster_id: None,
-            generation: 0,
-            incarnation: 0,
-            dots: 0,
-            clean: false,
+            ..NodeFile::default()
         });
+        // Durable before any other file is written in this build's formats.
+        file.format = FORMAT;
+        file.written_by = env!("CARGO_PKG_VERSION").to_owned();
         file.generation = generation;
         if went_back {
             file.clean = false;
@@ -273,12 +266,9 @@ fn read(fs: &dyn Fs, dir: &Path, cluster_name: &str) -> Result<Option<NodeFile>,
     };
     let text = String::from_utf8(bytes).map_err(|_| damaged("not text".into()))?;
     let table: toml::Table = text.parse().map_err(|e: toml::de::Error| damaged(e.message().to_owned()))?;
-    let format = table.get("format").and_then(toml::Value::as_integer).and_then(|f| u32::try_from(f).ok());
-    match format {
-        Some(found) if found > FORMAT => return Err(IdentityError::Newer { file: path, found }),
-        Some(_) => {}
-        None => return Err(damaged("no format".into())),
-    }
+    let found =
+        table.get("format").and_then(toml::Value::as_integer).ok_or_else(|| damaged("no format".into()))?;
+    format::check(&path, found, table.get("written_by").and_then(toml::Value::as_str))?;
     let file: NodeFile = table.try_into().map_err(|e: toml::de::Error| damaged(e.message().to_owned()))?;
     if file.cluster_id.is_none() {
         return Ok(Some(NodeFile { cluster_name: cluster_name.to_owned(), ..file }));

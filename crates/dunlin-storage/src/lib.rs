@@ -14,6 +14,7 @@ mod document;
 pub mod engine;
 mod entry;
 pub mod error;
+pub mod format;
 pub mod fs;
 #[doc(hidden)]
 pub mod fuzzing;

@@ -93,7 +93,7 @@ fn check_refused(content: &str, expected: &str) {
 
 #[test]
 fn foreign_and_damaged_directories_are_refused_by_name() {
-    check_refused("format = 2\n", "/data/node.toml has format 2");
+    check_refused("format = 999\n", "/data/node.toml has format 999");
     check_refused("", "/data/node.toml is damaged (no format)");
     check_refused("format = [", "is damaged");
     check_refused("format = 1\nhost_id = 'x'\n", "is damaged");
