@@ -26,7 +26,7 @@ pub use clients::{ClientStats, Clients};
 pub use explain::{Explained, KeyReplica};
 pub use hearing::{FailureDetector, Heard, Hearer};
 pub use hints::{HintTarget, Hints};
-pub use node::{Info, LoggingLevel, Version};
+pub use node::{Info, LoggingLevel, NodeVersion, Version};
 pub use place::{Endpoint, Endpoints, Ring, RingVnode, Sstables};
 pub use plan::{Plan, PlanKeyspace, PlanNode, PlanPlace};
 pub use repair::{Cancelled, Compared, Repair, RepairPeer};

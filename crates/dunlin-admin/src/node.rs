@@ -8,6 +8,24 @@ use serde::{Deserialize, Serialize};
 pub struct Version {
     /// Of the software.
     pub version: String,
+    /// The newest revision of the protocol between nodes that every member knows.
+    pub revision_in_use: u32,
+    /// Every node, as it said last.
+    pub nodes: Vec<NodeVersion>,
+}
+
+/// The build of one node.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeVersion {
+    /// Its name.
+    pub name: String,
+    /// Whether it is up.
+    pub up: bool,
+    /// Its software; none if it was not heard of.
+    pub version: Option<String>,
+    /// The newest revision that it is known to know.
+    pub revision: u32,
 }
 
 /// Answer to `info`.

@@ -30,6 +30,8 @@ pub const CHAIN_DIGEST: &str = "chain_digest";
 pub const SCHEMA_DIGEST: &str = "schema_digest";
 /// Version of the software. Text.
 pub const VERSION: &str = "version";
+/// Newest revision of the protocol between nodes that it knows. Decimal text.
+pub const REVISION: &str = "revision";
 /// Hints it holds for others. Decimal text.
 pub const HINTS: &str = "hints";
 

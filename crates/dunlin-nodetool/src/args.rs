@@ -246,7 +246,11 @@ pub enum Verb {
     /// consistency levels; exit status 1 if not
     Selftest(Selftest),
     /// Version of the node
-    Version,
+    Version {
+        /// Of every node, as each said last, with the revisions of the protocol between them
+        #[arg(long)]
+        all: bool,
+    },
     /// Print completions for a shell
     Completions {
         /// Which shell
@@ -438,7 +442,7 @@ impl Verb {
             Verb::Decommission { .. } => "decommission",
             Verb::Removenode { .. } => "removenode",
             Verb::Abort { .. } => "abort",
-            Verb::Version => "version",
+            Verb::Version { .. } => "version",
             Verb::Completions { .. } => "completions",
         }
     }

@@ -104,7 +104,7 @@ fn question(verb: &Verb) -> Option<String> {
         | Verb::Describecluster
         | Verb::Gossipinfo
         | Verb::Failuredetector
-        | Verb::Version
+        | Verb::Version { .. }
         | Verb::Layout
         | Verb::Netstats
         | Verb::Tpstats { reset: false }

@@ -18,6 +18,10 @@ use hints::{HintsAnswer, HintsRequest};
 use repair::{RepairRequest, RepairResponse};
 use serde::{Deserialize, Serialize};
 
+/// Counts additions to the messages between nodes, those of membership too. Existing messages never change; a new variant
+/// raises this, and is sent only once [`crate::view::View::revision`] has reached it.
+pub const REVISION: u32 = 1;
+
 /// A request and the layouts it was made under.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Envelope {

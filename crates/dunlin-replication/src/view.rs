@@ -3,7 +3,7 @@
 //! A [`View`] is immutable. The server builds a new one whenever something changed and puts it into
 //! [`Views`]; a request takes one at its start and keeps it.
 
-use crate::message::Refusal;
+use crate::message::{REVISION, Refusal};
 use crate::patience::Patience;
 use crate::peer::Peer;
 use crate::quorum::{Candidates, Mask, Needs, REPLICAS_MAX};
@@ -91,6 +91,8 @@ pub struct View {
     pub not_serving: BTreeMap<HostId, Obstacle>,
     /// Every node that is a member of an active layout.
     pub peers: BTreeMap<HostId, Arc<Peer>>,
+    /// The newest [`REVISION`] that all of them know.
+    pub revision: u32,
     keyspaces: BTreeMap<String, Arc<KeyspaceView>>,
     tables: BTreeMap<TableId, TableView>,
 }
@@ -164,7 +166,20 @@ impl View {
             Some((def.id, TableView { def: Arc::clone(def), keyspace: keyspace.clone()?, patience }))
         });
         let tables = tables.collect();
-        View { me, data_center, layouts, read, fence, schema, alive, not_serving, peers, keyspaces, tables }
+        View {
+            me,
+            data_center,
+            layouts,
+            read,
+            fence,
+            schema,
+            alive,
+            not_serving,
+            peers,
+            revision: REVISION,
+            keyspaces,
+            tables,
+        }
     }
 
     /// The table of that id, with its placements.

@@ -5,6 +5,7 @@
 
 mod archive;
 mod attention;
+mod builds;
 mod changes;
 mod define;
 mod explain;
@@ -26,9 +27,8 @@ mod work;
 use crate::admin::{AdminBackend, AdminError, Params};
 use crate::node::Node;
 use crate::runtime::TokioRuntime;
-use crate::settings::VERSION;
 use bytes::Bytes;
-use dunlin_admin::{LoggingLevel, Version};
+use dunlin_admin::LoggingLevel;
 use dunlin_transport::quic::QuicTransport;
 use dunlin_types::runtime::{BoxFuture, blocking};
 use repairs::Repairs;
@@ -101,7 +101,7 @@ impl AdminBackend for AdminDoor {
             "layout" => status::layout(node),
             "getendpoints" => json!(status::endpoints(node, params)?),
             "getsstables" => json!(status::sstables_of(node, params)?),
-            "version" => json!(Version { version: VERSION.to_owned() }),
+            "version" => json!(builds::versions(node)),
             "hints" => json!(hints::show(node)),
             "netstats" => stats::network(node, self.transport.as_deref()),
             "tpstats" => stats::tasks(node, self.runtime.as_deref()),

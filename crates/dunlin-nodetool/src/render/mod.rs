@@ -10,6 +10,7 @@ mod ring;
 mod status;
 mod storage;
 mod traffic;
+mod versions;
 
 use crate::args::{HintsVerb, Verb};
 use crate::hints::Waited;
@@ -64,7 +65,8 @@ fn rendered(verb: &Verb, answer: &Value) -> anyhow::Result<String> {
         },
         Verb::Abort { .. } => format!("the change of {} is taken back\n", read::<Staged>(answer)?.name),
         Verb::Config => toml(answer),
-        Verb::Version => read::<Version>(answer)?.version + "\n",
+        Verb::Version { all: true } => versions::text(&read(answer)?)?,
+        Verb::Version { .. } => read::<Version>(answer)?.version + "\n",
         Verb::Clientstats => clients::text(&read(answer)?),
         Verb::Toppartitions { .. } => traffic::partitions(&read(answer)?),
         Verb::Proxyhistograms => traffic::proxy(&read(answer)?),

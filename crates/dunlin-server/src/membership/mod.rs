@@ -22,6 +22,7 @@ mod operate;
 mod persist;
 mod place;
 mod replicas;
+pub(crate) mod revision;
 mod rounds;
 mod saving;
 mod seeds;
@@ -229,6 +230,7 @@ fn announce(gossip: &mut Gossip, member: &Member, settings: &MembershipSettings)
         (key::DATA_CENTER, member.data_center.clone()),
         (key::RACK, member.rack.clone()),
         (key::WEIGHT, member.weight.to_string()),
+        (key::REVISION, dunlin_replication::message::REVISION.to_string()),
         (key::VERSION, settings.version.to_owned()),
     ] {
         gossip.set(name, value);

@@ -212,6 +212,8 @@ impl State {
                 // Requests go there from now on.
                 Event::Changed(_, name) if name == key::INTERNODE => changed = true,
                 Event::Restarted(host) => {
+                    // Perhaps as an older build, which announces no revision.
+                    changed = true;
                     tracing::info!(node = self.name(host), %host, "a node was started anew");
                 }
                 Event::Superseded(generation) => {
@@ -231,7 +233,7 @@ impl State {
                     effects.put_back = true;
                     effects.end = Some("the data directory was put back from an older copy");
                 }
-                Event::Changed(_, name) => changed |= name == key::OBSTACLES,
+                Event::Changed(_, name) => changed |= name == key::OBSTACLES || name == key::REVISION,
                 _ => {}
             }
         }
@@ -295,7 +297,10 @@ impl State {
                 .collect(),
             addresses: self.gossip.peers().iter().filter_map(|p| Some((p.host, p.address?))).collect(),
         };
-        View::build(parts, Some(previous))
+        let mut view = View::build(parts, Some(previous));
+        let announced = view.peers.keys().chain([&me]).map(|host| self.gossip.text(*host, key::REVISION));
+        view.revision = super::revision::common(announced);
+        view
     }
 
     /// Whether the copying of data has to be started, changed or stopped.

@@ -18,6 +18,7 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         super::hearing::remarks,
         replicas,
         strangers,
+        super::builds::remarks,
         serving,
         certificates,
         layouts,
