@@ -1,0 +1,54 @@
+#!/usr/bin/env python3
+"""Injects faults into a cluster of real processes while the checker judges what clients are told (docs/chaos.md).
+
+DUNLIN_BIN_DIR names a folder with built binaries. Exit status 0: every fault took effect, healed, and broke no rule.
+"""
+
+import argparse
+from functools import partial
+from random import Random
+
+import containers
+import faults
+from checker import Step, check
+from cluster import Cluster, binaries, isolate
+
+
+def schedule(cluster, menu, seed, minutes):
+    """Every fault once, in an order that follows from the seed; again and again until the time is filled."""
+    random, steps = Random(seed), []
+    while not steps or sum(step.seconds for step in steps) < 60 * minutes:
+        for name in random.sample(sorted(menu), len(menu)):
+            seconds, _, inject = menu[name]
+            steps.append(Step(name, seconds, partial(inject, cluster, Random(random.random()))))
+    return steps
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"default: all of {', '.join(faults.FAULTS)}")
+    parser.add_argument("--seed", type=int, default=1, help="decides order, victims and severity")
+    parser.add_argument("--minutes", type=float, default=0, help="repeat for about so long (default: each fault once)")
+    parser.add_argument("--nodes", type=int, default=5, choices=range(3, 10))
+    parser.add_argument("--clients", type=int, default=8, help="each sends up to 50 requests a second")
+    parser.add_argument("--docker", action="store_true", help="disconnect containers instead; needs a static build")
+    args = parser.parse_args()
+    known = containers.FAULTS if args.docker else faults.FAULTS
+    if not args.docker:
+        isolate()
+    chosen = args.faults or list(known)
+    for name in chosen:
+        if name not in known:
+            parser.error(f"no fault {name}; there are {', '.join(known)}")
+        if not args.docker and (missing := faults.lacks(name, binaries())):
+            parser.error(f"{name} needs {missing}; or name the other faults")
+    with (containers.Containers if args.docker else Cluster)(args.nodes) as cluster:
+        if "full-disk" in chosen:
+            faults.mount_small_disk(cluster)
+        cluster.start()
+        steps = schedule(cluster, {name: known[name] for name in chosen}, args.seed, args.minutes)
+        check(cluster, steps, args.seed, args.clients)
+
+
+if __name__ == "__main__":
+    main()
