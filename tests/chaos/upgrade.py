@@ -1,0 +1,95 @@
+#!/usr/bin/env python3
+"""A rolling upgrade from the previous build to this one, under the checker's load (docs/upgrade.md).
+
+DUNLIN_BIN_DIR names a folder with this build's binaries.
+"""
+
+import argparse
+import itertools
+import re
+import subprocess
+import time
+from functools import partial
+from pathlib import Path
+
+from checker import Step, check
+from cluster import PATIENCE, Cluster, Failed, binaries, isolate
+
+NUMBERS = itertools.count()
+
+
+def switch(cluster, node, bin, note):
+    """Slowly enough that the others keep hints for it."""
+    note(f"{node} runs {bin}")
+    node.stop()
+    time.sleep(1)
+    node.bin = bin
+    node.start()
+    cluster.wait_healthy()
+    for other in cluster.nodes:
+        other.nodetool("hints", "wait")
+
+
+def operate(cluster, old, new, note):
+    """What the checker's clients do not make nodes say to each other, from either side."""
+    for here, there in (old, new), (new, old):
+        note(f"schema change, scan, repair and snapshot through {here}")
+        name = f"mixed{next(NUMBERS)}"
+        here.execute(f"CREATE TABLE {name} (k text PRIMARY KEY, a text, b int)")
+        there.execute(f"TRACING ON; INSERT INTO {name} (k, a, b) VALUES ('k', 'written', 1) USING CONSISTENCY ALL")
+        if "written" not in here.execute(f"SELECT * FROM {name} USING CONSISTENCY ALL"):
+            raise Failed(f"{here} does not read what {there} wrote")
+        here.nodetool("repair")
+        here.nodetool("snapshot", "--cluster", "--name", name)
+
+
+def data_format(node):
+    return re.search(r"^format = (\d+)", (node.data / "node.toml").read_text(), re.M)[1]
+
+
+def roll_back(cluster, node, old, note):
+    """Works while the data format is that of the old node, and is refused otherwise."""
+    if data_format(node) == data_format(old):
+        switch(cluster, node, old.bin, note)
+        return
+    note(f"the previous build refuses the directory of {node}")
+    node.stop()
+    tried = subprocess.run([old.bin / "dunlin", "server", "--config", node.config], capture_output=True, text=True, timeout=PATIENCE)
+    if f"has format {data_format(node)}" not in tried.stderr:
+        raise Failed(f"no refusal: {tried.stderr}")
+    node.start()
+
+
+def join(cluster, note):
+    note("a node of this build gets its data from both builds")
+    if len(cluster.nodes) == 3:
+        node = cluster.add()
+        node.bin = binaries()
+        node.start()
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("previous", type=Path, help="folder with the previous binaries: scripts/build-previous.sh prints it")
+    previous = parser.parse_args().previous.resolve()
+    if not (previous / "dunlin").is_file():
+        parser.error(f"{previous} holds no dunlin")
+    isolate()
+    with Cluster(3, previous) as cluster:
+        cluster.start()
+        n1, n2, n3 = cluster.nodes
+        rows = cluster.dir / "rows.csv"
+        rows.write_text("".join(f"key{row},value{row}\n" for row in range(500)))
+        n1.execute(f"COPY kv FROM '{rows}'")
+        upgrades = [Step("upgrade", 4, partial(switch, cluster, node, binaries())) for node in cluster.nodes]
+        mixed = [Step("operate", 5, partial(operate, cluster, n2, n1)), Step("join", 6, partial(join, cluster)),
+                 Step("roll-back", 4, partial(roll_back, cluster, n1, n2))]
+        check(cluster, [upgrades[0], *mixed, *upgrades], seed=1, clients=4)
+        print(n3.dunlin("verify", rows, "--consistency", "ALL"), n3.nodetool("version", "--all"), sep="")
+        for node in cluster.nodes:
+            if complaint := re.search(r".*( ERROR |malformed).*", node.log.read_text()):
+                raise Failed(f"{node}: {complaint[0]}")
+
+
+if __name__ == "__main__":
+    main()

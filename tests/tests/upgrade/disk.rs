@@ -1,0 +1,168 @@
+//! `golden/data-FORMAT.tar.gz`: the data directories of three nodes that were killed, as the first build of that format left them.
+
+use crate::{golden, is_to_be_written};
+use dunlin_storage::format::FORMAT;
+use dunlin_tests::binaries::binaries;
+use dunlin_tests::cluster::{Connection, LocalCluster, wait_until};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const SUPERUSER: &str = "the-password-of-the-superuser";
+/// Hints outlive it no more than tombstones do: twenty years.
+const GRACE: &str = "gc_grace_seconds = 630720000";
+
+fn start(dir: &Path) -> LocalCluster {
+    let file = dir.join("superuser");
+    std::fs::write(&file, SUPERUSER).unwrap();
+    let settings = [
+        ("DUNLIN_STORAGE__LOG_SEGMENT_SIZE", "1 MiB"),
+        ("DUNLIN_CLIENT__SUPERUSER_FILE", file.to_str().unwrap()),
+    ];
+    LocalCluster::start_with(dir, 3, &settings)
+}
+
+/// Answers statements, none of which may fail.
+fn session(cluster: &LocalCluster, user: &str, password: &str) -> impl FnMut(&str) -> String + use<> {
+    let mut connection = Connection::open(cluster.client(1)).unwrap();
+    let mut ask = move |statement: &str| {
+        let reply = connection.statement(statement).unwrap();
+        assert!(!reply.contains("ERROR"), "{statement}: {reply}");
+        reply
+    };
+    ask(&format!("LOGIN '{user}' '{password}'"));
+    ask
+}
+
+/// Leaves a schema with a role, rows in SSTables and in the log, siblings, a tombstone, a snapshot and hints.
+fn populate(dir: &Path) {
+    // Some files are written by an orderly stop only.
+    drop(start(dir));
+    let mut cluster = start(dir);
+    let mut ask = session(&cluster, "admin", SUPERUSER);
+    ask(&format!("CREATE TABLE carts (k text PRIMARY KEY, v text) WITH {GRACE}"));
+    ask("CREATE TABLE wide (k int PRIMARY KEY, a text, b decimal) WITH conflicts = 'last_write_wins'");
+    ask("CREATE ROLE reader WITH PASSWORD = 'of the reader' AND LOGIN = true");
+    ask("GRANT SELECT ON KEYSPACE dunlin TO reader");
+    ask("CONSISTENCY ALL");
+    ask("INSERT INTO wide (k, a, b) VALUES (7, 'flushed', 1.50)");
+    ask("INSERT INTO carts (k, v) VALUES ('deleted', 'x')");
+    let written = ask("INSERT INTO carts (k, v) VALUES ('siblings', 'x')");
+    let context = written.split_whitespace().find_map(|field| field.strip_prefix("context=")).unwrap();
+    cluster.nodetool_json(1, &["snapshot", "--cluster", "--name", "golden"]);
+    ask("UPDATE wide SET a = 'logged' WHERE k = 7");
+    ask("DELETE FROM carts WHERE k = 'deleted'");
+    for value in ["bread", "eggs"] {
+        ask(&format!("UPDATE carts USING CONTEXT '{context}' SET v = '{value}' WHERE k = 'siblings'"));
+    }
+    cluster.kill(2);
+    cluster.kill(3);
+    wait_until("they are missed", || cluster.up(1) == 1);
+    ask("INSERT INTO carts (k, v) VALUES ('hinted', 'x') USING CONSISTENCY ONE");
+    wait_until("there are hints", || formats(dir).iter().any(|format| format.starts_with("DNLHNT")));
+    cluster.kill(1);
+}
+
+/// All files below a folder, with their bytes.
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let read = |path: PathBuf| match path.is_dir() {
+        true => files(&path),
+        false => std::fs::read(&path).map(|bytes| (path, bytes)).into_iter().collect(),
+    };
+    paths.flat_map(read).collect()
+}
+
+/// Kind and version of the first node's files, from where docs/formats.md says that they stand.
+fn formats(dir: &Path) -> BTreeSet<String> {
+    let format = |(path, bytes): (PathBuf, Vec<u8>)| {
+        let mark = match path.extension().or(path.file_name())?.to_str()? {
+            "sst" => bytes.last_chunk::<256>()?.get(8..16),
+            "log" | "manifest" | "catalog" | "index" => bytes.get(8..16),
+            "hints" => bytes.get(..8),
+            "schema" | "layouts" | "requests" => bytes.split(|byte| *byte == b'\n').next(),
+            _ => None,
+        };
+        Some(mark?.escape_ascii().to_string())
+    };
+    files(&dir.join("n1/data")).into_iter().filter_map(format).collect()
+}
+
+fn archive(format: u32) -> PathBuf {
+    golden(&format!("data-{format}.tar.gz"))
+}
+
+fn tar(dir: &Path, how: &str, format: u32, what: &[&str]) {
+    assert!(
+        Command::new("tar")
+            .current_dir(dir)
+            .arg(how)
+            .arg(archive(format))
+            .args(what)
+            .status()
+            .unwrap()
+            .success()
+    );
+}
+
+fn unpack(format: u32) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    tar(dir.path(), "-xmzf", format, &[]);
+    dir
+}
+
+#[test]
+fn no_file_gets_a_new_version_without_a_new_format_of_the_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    populate(dir.path());
+    if is_to_be_written(&archive(FORMAT)) {
+        tar(
+            dir.path(),
+            "-czf",
+            FORMAT,
+            &["--exclude=reserve", "--exclude=*.spare", "n1/data", "n2/data", "n3/data"],
+        );
+    }
+    assert_eq!(formats(dir.path()), formats(unpack(FORMAT).path()), "raise FORMAT (docs/upgrade.md)");
+}
+
+#[test]
+fn directories_of_every_format_are_served() {
+    for format in 1..=FORMAT {
+        let dir = unpack(format);
+        let cluster = start(dir.path());
+        let mut ask = session(&cluster, "reader", "of the reader");
+        let rows = ["carts", "wide"]
+            .map(|table| ask(&format!("SELECT * FROM {table} USING CONSISTENCY ALL")))
+            .concat();
+        let rows: BTreeSet<&str> = rows.lines().filter_map(|line| line.strip_prefix("ROW\t")).collect();
+        assert_eq!(rows, ["7\tlogged\t1.50", "hinted\tx", "siblings\tbread", "siblings\teggs"].into());
+        cluster.nodetool_json(1, &["verify"]);
+        cluster.nodetool_json(1, &["restore", "golden", "--table", "dunlin.wide"]);
+        let node = std::fs::read_to_string(dir.path().join("n1/data/node.toml")).unwrap();
+        assert!(node.starts_with(&format!("format = {FORMAT}\nwritten_by = ")), "{node}");
+    }
+}
+
+#[test]
+fn a_directory_of_a_newer_build_is_refused_by_name_and_left_as_it_is() {
+    let dir = unpack(FORMAT);
+    drop(start(dir.path()));
+    let data = dir.path().join("n1/data");
+    let node = std::fs::read_to_string(data.join("node.toml")).unwrap();
+    let newer = node.replace(&format!("format = {FORMAT}"), "format = 999");
+    std::fs::write(data.join("node.toml"), newer.replace(env!("CARGO_PKG_VERSION"), "99.0.0")).unwrap();
+    let before = files(&data);
+    for (program, words) in [
+        (&binaries().nodetool, "restore golden --data-dir n1/data"),
+        (&binaries().nodetool, "scrub --data-dir n1/data"),
+        (&binaries().dunlin, "check-config n1/dunlin.toml"),
+        (&binaries().dunlin, "server --config n1/dunlin.toml"),
+    ] {
+        let output = Command::new(program).current_dir(dir.path()).args(words.split(' ')).output().unwrap();
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(said.contains("has format 999") && said.contains("dunlin 99.0.0"), "{words}: {said}");
+        assert_eq!(output.status.code(), Some(1), "{words}");
+        assert!(files(&data) == before, "{words} has written something");
+    }
+}

@@ -1,0 +1,21 @@
+//! What other builds send and write stays understood: golden messages and golden data directories (docs/upgrade.md).
+
+#![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests of real processes and files")]
+
+mod disk;
+mod specimen;
+mod wire;
+
+use std::path::{Path, PathBuf};
+
+/// Set, a golden file that does not exist yet is written. None is ever written again.
+const WRITE: &str = "DUNLIN_WRITE_GOLDEN";
+
+fn golden(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)
+}
+
+fn is_to_be_written(file: &Path) -> bool {
+    assert!(file.exists() || std::env::var_os(WRITE).is_some(), "{WRITE}=1 writes {}", file.display());
+    !file.exists()
+}

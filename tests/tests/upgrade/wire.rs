@@ -1,0 +1,81 @@
+//! `golden/wire-VERSION.REVISION.txt`: a path and its message's bytes, for each variant that came with that revision.
+
+use crate::specimen::{Variant, specimen};
+use crate::{golden, is_to_be_written};
+use bytes::Bytes;
+use dunlin_replication::message::{Envelope, REVISION, Response};
+use dunlin_server::membership::message::MembershipMessage;
+use dunlin_transport::codec::{CodecError, VERSION};
+use serde::de::DeserializeOwned;
+use std::collections::{BTreeSet, VecDeque};
+use std::fmt::Write as _;
+
+const ROOTS: [&str; 3] = ["Envelope", "Response", "Membership"];
+
+/// The bytes of a path's specimen in hexadecimal, and the variants met in it.
+fn message(path: &str) -> (String, Vec<Variant>) {
+    fn of<T: DeserializeOwned>(
+        path: &str,
+        encode: fn(&T) -> Bytes,
+        decode: fn(&Bytes) -> Result<T, CodecError>,
+    ) -> (String, Vec<Variant>) {
+        let (value, met) = specimen(path);
+        let bytes = encode(&value);
+        assert_eq!(decode(&bytes).map(|read| encode(&read)).as_ref(), Ok(&bytes), "{path} is read back");
+        (format!("{bytes:x}"), met)
+    }
+    match path.split(['.', ':']).next() {
+        Some("Envelope") => of(path, Envelope::encode, Envelope::decode),
+        Some("Response") => of(path, Response::encode, Response::decode),
+        _ => of(path, MembershipMessage::encode, MembershipMessage::decode),
+    }
+}
+
+/// The variants that the golden messages have, and those that could stand in their places.
+#[derive(Default)]
+struct Coverage {
+    covered: BTreeSet<String>,
+    met: VecDeque<Variant>,
+}
+
+impl Coverage {
+    fn add(&mut self, path: &str) -> String {
+        let (bytes, met) = message(path);
+        self.covered
+            .extend(met.iter().filter(|variant| variant.is_chosen).map(|variant| variant.name.clone()));
+        self.met.extend(met);
+        bytes
+    }
+
+    /// Golden lines for all that is not covered.
+    fn complete(&mut self) -> String {
+        self.met.extend(ROOTS.into_iter().flat_map(|root| message(root).1));
+        let mut lines = String::new();
+        while let Some(Variant { name, path, .. }) = self.met.pop_front() {
+            if !self.covered.contains(&name) {
+                writeln!(lines, "{path} {}", self.add(&path)).unwrap();
+            }
+        }
+        lines
+    }
+}
+
+#[test]
+fn no_message_changes_and_none_is_added_without_a_new_revision() {
+    let mut coverage = Coverage::default();
+    for revision in 1..=REVISION {
+        let file = golden(&format!("wire-{VERSION}.{revision}.txt"));
+        if is_to_be_written(&file) {
+            std::fs::write(&file, coverage.complete()).unwrap();
+        }
+        for line in std::fs::read_to_string(file).unwrap().lines() {
+            let (path, bytes) = line.split_once(' ').unwrap();
+            assert_eq!(
+                coverage.add(path),
+                bytes,
+                "{path} has changed: older nodes would misread it (docs/upgrade.md)"
+            );
+        }
+    }
+    assert_eq!(coverage.complete(), "", "older nodes do not know these: raise REVISION (docs/upgrade.md)");
+}
