@@ -1,0 +1,6 @@
+# For compose.prometheus.yaml.
+global: { scrape_interval: 15s, evaluation_interval: 15s }
+rule_files: [alerts.yaml]
+scrape_configs:
+  - job_name: dunlin
+    static_configs: [{ targets: ["n1:7199", "n2:7199", "n3:7199"] }]
