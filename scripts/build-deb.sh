@@ -35,7 +35,7 @@ install -D -m 644 conf/dunlin.service "$root/lib/systemd/system/dunlin.service"
 sed -e 's|^data_dir = .*|data_dir = "/var/lib/dunlin"|' -e 's|"certs/|"/etc/dunlin/certs/|' conf/dunlin.toml |
   install -m 644 /dev/stdin "$root/etc/dunlin/dunlin.toml"
 cp -r conf/prometheus conf/grafana "$share/dunlin/"
-cp -r README.md CHANGELOG.md docs/*.md "$share/doc/dunlin/"
+cp -r README.md CHANGELOG.md SECURITY.md docs/*.md docs/decisions docs/pictures "$share/doc/dunlin/"
 install -m 644 LICENSE "$share/doc/dunlin/copyright"
 
 echo /etc/dunlin/dunlin.toml > "$root/DEBIAN/conffiles"

@@ -1,0 +1,80 @@
+#!/usr/bin/env python3
+"""Tests the book: its links, what it cites, and its commands. DUNLIN_BIN_DIR names a folder with built binaries.
+
+Transcripts marked `<!-- run -->` are run (transcript.py). Of every other `dunlin` and `nodetool` command, such as those that
+need systemd or a second machine, verbs and options are looked up in `--help`.
+"""
+
+import re
+import subprocess
+import sys
+from functools import cache
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+sys.path.append(str(ROOT / "tests/chaos"))
+
+from cluster import binaries, run
+
+DOCS = ROOT / "docs"
+PAGES = sorted(page for page in DOCS.rglob("*.md") if page.name != "SUMMARY.md")
+
+
+def broken_links():
+    run(ROOT / "scripts/build-book.sh")
+    for page in PAGES:
+        built = ROOT / "target/book" / page.relative_to(DOCS).with_suffix(".html")
+        if not built.exists():
+            yield f"{page.name} is not in docs/SUMMARY.md"
+            continue
+        content = re.search(r"<main>.*</main>", built.read_text(), re.S)[0]
+        for file, anchor in re.findall(r'(?:href|src)="(?!\w+:)([^"#]*)#?([^"]*)"', content):
+            target = built.parent / file if file else built
+            if not target.exists() or anchor and f'id="{anchor}"' not in target.read_text():
+                yield f"{page.name}: the link to {file}#{anchor} leads nowhere"
+
+
+def missing_references():
+    for code in re.findall(r'= "([A-Z_]+)",', (ROOT / "crates/dunlin-types/src/error.rs").read_text()):
+        if f"| `{code}` |" not in (DOCS / "errors.md").read_text():
+            yield f"errors.md lacks {code}"
+    sources = "".join(file.read_text() for folder in ("crates", "tests/tests") for file in (ROOT / folder).rglob("*.rs"))
+    for last_cell in re.findall(r"\| ([^|]*) \|$", (DOCS / "security.md").read_text(), re.M):
+        for test in re.findall(r"`(\w+)`", last_cell):
+            if f"fn {test}(" not in sources:
+                yield f"security.md cites the test {test}, which does not exist"
+
+
+@cache
+def help_of(program, *verbs):
+    done = subprocess.run([binaries() / program, *verbs, "--help"], capture_output=True, text=True)
+    return done.stdout if done.returncode == 0 else ""
+
+
+def is_known(program, *words):
+    verbs = []
+    for before, word in zip(("", *words), words):
+        is_value = before.startswith("--") and f"{before} <" in help_of(program, *verbs)
+        if re.fullmatch(r"[a-z][a-z-]*", word) and not is_value and "\nCommands:" in help_of(program, *verbs):
+            verbs.append(word)
+    text = help_of(program, *verbs)
+    return text and all(re.search(rf"{option}(?![\w-])", text) for option in re.findall(r"--\w[\w-]*", " ".join(words)))
+
+
+def unknown_commands():
+    # In formats.md, `dunlin schema 2` and the like are the first lines of files.
+    commands = [(page, command) for page in PAGES if page.name != "formats.md" for command in
+                re.findall(r"(?:`|^[$#] | -- |until )((?:dunlin|nodetool) [^`|;&#\n]*)", page.read_text(), re.M)]
+    print(f"{len(commands)} commands looked up in --help", flush=True)
+    return [f"{page.name}: no such verb or option: {command}" for page, command in commands if not is_known(*command.split())]
+
+
+def failed_transcripts():
+    for page in PAGES:
+        if "\n<!-- run" in page.read_text():
+            if subprocess.run([sys.executable, ROOT / "tests/book/transcript.py", page]).returncode:
+                yield f"{page.name}: a transcript fails"
+
+
+if __name__ == "__main__":
+    sys.exit("\n".join([*broken_links(), *missing_references(), *unknown_commands(), *failed_transcripts()]) or None)
