@@ -64,11 +64,21 @@ impl LocalCluster {
         self.base_port + 10 * (i - 1) + 2
     }
 
+    /// The process of node `i`.
+    pub fn pid(&self, i: u16) -> u32 {
+        pid_of(&self.config(i)).unwrap_or_else(|| panic!("node {i} runs"))
+    }
+
+    /// Sends node `i` a signal, by its name without SIG.
+    pub fn signal(&self, i: u16, name: &str) {
+        let sent = Command::new("kill").args(["-s", name, &self.pid(i).to_string()]).status();
+        assert!(sent.expect("kill runs").success());
+    }
+
     /// Kills node `i` with SIGKILL and waits until it is gone.
     pub fn kill(&mut self, i: u16) {
         let config = self.config(i);
-        let pid = pid_of(&config).unwrap_or_else(|| panic!("node {i} runs"));
-        assert!(Command::new("kill").args(["-9", &pid.to_string()]).status().expect("kill runs").success());
+        self.signal(i, "KILL");
         for child in &mut self.restarted {
             let _ = child.try_wait();
         }
@@ -178,6 +188,17 @@ pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
         assert!(Instant::now() < deadline, "gave up waiting: {what}");
         std::thread::sleep(Duration::from_millis(50));
     }
+}
+
+/// What a scraper gets from a node.
+pub fn scrape(cluster: &LocalCluster, node: u16) -> String {
+    let mut stream = TcpStream::connect(("127.0.0.1", cluster.admin_port(node))).expect("the admin port");
+    stream
+        .write_all(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
+        .expect("it reads");
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).expect("it answers");
+    answer.split_once("\r\n\r\n").expect("a body").1.to_owned()
 }
 
 /// Sends one statement on a connection of its own, as `nc` would, and returns the whole reply.

@@ -3,11 +3,10 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real time, files and threads")]
 
-use dunlin_tests::cluster::{LocalCluster, wait_until};
+use dunlin_tests::cluster::{LocalCluster, scrape, wait_until};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -39,17 +38,6 @@ fn promtool(args: &[&str], input: &str) {
     let output = promtool.wait_with_output().expect("promtool ends");
     let said = [output.stdout, output.stderr].concat();
     assert!(output.status.success(), "promtool {}: {}", args.join(" "), String::from_utf8_lossy(&said));
-}
-
-/// What a scraper gets from a node.
-fn scrape(cluster: &LocalCluster, node: u16) -> String {
-    let mut stream = TcpStream::connect(("127.0.0.1", cluster.admin_port(node))).expect("the admin port");
-    stream
-        .write_all(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
-        .expect("it reads");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("it answers");
-    answer.split_once("\r\n\r\n").expect("a body").1.to_owned()
 }
 
 #[derive(Default)]

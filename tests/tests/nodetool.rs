@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real time, files and threads")]
 
 use dunlin_tests::binaries::binaries;
-use dunlin_tests::cluster::{LocalCluster, statement, wait_until};
+use dunlin_tests::cluster::{LocalCluster, scrape, statement, wait_until};
 use std::process::{Command, Stdio};
 
 /// All that a verb says which fails.
@@ -62,4 +62,53 @@ fn a_sound_cluster_passes_its_checks_and_one_that_invents_values_does_not() {
 
     cluster.kill(3);
     assert!(refused(&cluster, &["selftest"]).contains("n3"));
+}
+
+#[test]
+fn settings_change_while_a_node_runs_or_say_that_they_cannot() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let cluster = LocalCluster::start_with(dir.path(), 3, &[("DUNLIN_REPAIR__INTERVAL_S", "0")]);
+    let from_file = cluster.nodetool_json(1, &["config"]);
+    // Of two replicas only one begins their comparisons.
+    let counts = || {
+        [1, 2, 3].map(|node| {
+            scrape(&cluster, node)
+                .lines()
+                .find(|line| line.starts_with("dunlin_repair_comparisons_total"))
+                .map(str::to_owned)
+        })
+    };
+    let before = counts();
+    let live = [
+        ("storage.compaction_bytes_per_second", "7 MiB"),
+        ("replication.read_timeout_ms", "701"),
+        ("replication.write_timeout_ms", "702"),
+        ("replication.hints_window_s", "703"),
+        ("replication.hints_target_size_max", "8 MiB"),
+        ("replication.hints_rate", "9 MiB"),
+        ("repair.interval_s", "1"),
+        ("log.level", "warn"),
+    ];
+    let restart = refused(&cluster, &["config", "set", "storage.block_cache_size", "1GiB"]);
+    assert!(
+        restart.contains("restart") && restart.trim_end().ends_with(&live.map(|set| set.0).join(", ")),
+        "{restart}"
+    );
+    for (key, value) in live {
+        for node in 1..=3 {
+            cluster.nodetool_json(node, &["config", "set", key, value]);
+        }
+        let got = cluster.nodetool_json(1, &["config", "get", key]);
+        assert_eq!(got["value"].to_string().trim_matches('"'), value, "{got}");
+    }
+    wait_until("repair has begun by itself", || counts() != before);
+    for (key, value, said) in [
+        ("repair.intervall_s", "1", "did you mean repair.interval_s?"),
+        ("repair.interval_s", "soon", "not a whole number"),
+        ("replication.read_timeout_ms", "0", "must be 1 to"),
+    ] {
+        assert!(refused(&cluster, &["config", "set", key, value]).contains(said), "{key}");
+    }
+    cluster.signal(1, "HUP");
+    wait_until("the file is in force again", || cluster.nodetool_json(1, &["config"]) == from_file);
 }

@@ -26,7 +26,7 @@ pub use clients::{ClientStats, Clients};
 pub use explain::{Explained, KeyReplica};
 pub use hearing::{FailureDetector, Heard, Hearer};
 pub use hints::{HintTarget, Hints};
-pub use node::{Info, LoggingLevel, NodeVersion, Version};
+pub use node::{Info, LoggingLevel, NodeVersion, Setting, Version};
 pub use place::{Endpoint, Endpoints, Ring, RingVnode, Sstables};
 pub use plan::{Plan, PlanKeyspace, PlanNode, PlanPlace};
 pub use repair::{Cancelled, Compared, Repair, RepairPeer};
@@ -95,6 +95,7 @@ mod tests {
         check::<Percentiles>("count max min p50 p75 p95 p98 p99");
         check::<ClientStats>("clients connections");
         check::<Clients>("address connections driver_name driver_version protocol requests ssl user");
+        check::<Setting>("key live value was");
         check::<LoggingLevel>("level was");
         check::<FailureDetector>("nodes remarks");
         check::<Hearer>("hears host_id name phi up");

@@ -95,3 +95,17 @@ pub struct LoggingLevel {
     /// In force before.
     pub was: String,
 }
+
+/// Answer to `config` about one key.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Setting {
+    /// `SECTION.KEY`.
+    pub key: String,
+    /// In force now.
+    pub value: serde_json::Value,
+    /// In force before, if it was set just now.
+    pub was: Option<serde_json::Value>,
+    /// Whether it can be set while the node runs.
+    pub live: bool,
+}

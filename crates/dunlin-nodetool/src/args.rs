@@ -51,7 +51,10 @@ pub enum Verb {
     /// This node: identity, uptime, load, counters
     Info,
     /// This node's configuration as it is in force, environment included: text that a file may hold
-    Config,
+    Config {
+        #[command(subcommand)]
+        verb: Option<ConfigVerb>,
+    },
     /// Whether this node serves clients and takes writes; if not, says why, with exit status 1
     Ready,
     /// Vnodes and their owners
@@ -258,6 +261,22 @@ pub enum Verb {
     },
 }
 
+#[derive(Subcommand, Debug)]
+pub enum ConfigVerb {
+    /// One key as it is in force, and whether a change of it needs a restart
+    Get {
+        /// As SECTION.KEY
+        key: String,
+    },
+    /// Change a key at once, until SIGHUP or the next start; the file stays as it is. A key that needs a restart is refused
+    Set {
+        /// As SECTION.KEY
+        key: String,
+        /// Without TOML's quotes: 2000, 128MiB, debug
+        value: String,
+    },
+}
+
 /// How far a node is to be.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Goal {
@@ -402,7 +421,7 @@ impl Verb {
         match self {
             Verb::Status => "status",
             Verb::Info => "info",
-            Verb::Config => "config",
+            Verb::Config { .. } => "config",
             Verb::Ready => "ready",
             Verb::Ring => "ring",
             Verb::Describecluster => "describecluster",

@@ -17,7 +17,7 @@ mod selftest;
 mod wait;
 
 use anyhow::{Context, bail};
-use args::{Cli, HintsVerb, Verb};
+use args::{Cli, ConfigVerb, HintsVerb, Verb};
 use clap::CommandFactory;
 use dunlin_admin::{ClusterSnapshot, Info, Task, Verified};
 use dunlin_check::real::Report;
@@ -100,7 +100,7 @@ fn question(verb: &Verb) -> Option<String> {
     let query = match verb {
         Verb::Status
         | Verb::Info
-        | Verb::Config
+        | Verb::Config { verb: None }
         | Verb::Describecluster
         | Verb::Gossipinfo
         | Verb::Failuredetector
@@ -117,6 +117,7 @@ fn question(verb: &Verb) -> Option<String> {
         Verb::Explain(key) | Verb::Getendpoints(key) | Verb::Getsstables(key) => {
             format!("{}&key={}", scope(Some(&key.keyspace), Some(&key.table)), http::escape(&key.key))
         }
+        Verb::Config { verb: Some(ConfigVerb::Get { key }) } => format!("?key={}", http::escape(key)),
         Verb::Tablehistograms { keyspace, table } => scope(Some(keyspace), Some(table)),
         Verb::Toppartitions { keyspace, table, top } => {
             let scope = scope(keyspace.as_deref(), table.as_deref());
@@ -165,6 +166,11 @@ async fn ask(cli: &Cli, admin: &mut Admin, progress: &mut Progress) -> anyhow::R
         }
         Verb::Repair(what) => repair::run(admin, what, progress).await?,
         Verb::Selftest(args) => selftest::run(admin, args, progress).await?,
+        Verb::Config { verb: Some(ConfigVerb::Set { key, value }) } => {
+            admin
+                .post(&format!("/api/v1/config?key={}&value={}", http::escape(key), http::escape(value)))
+                .await?
+        }
         Verb::Drain => admin.work("/api/v1/drain", progress).await?,
         Verb::Tpstats { reset: true } => admin.post("/api/v1/tpstats").await?,
         Verb::Reloadcerts => admin.post("/api/v1/reloadcerts").await?,

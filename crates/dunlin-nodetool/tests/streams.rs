@@ -25,6 +25,8 @@ fn words(verb: &str) -> Option<&'static [&'static str]> {
         "hints" | "hints list" | "hints wait" | "hints pause" | "hints resume" | "hints truncate" => &[],
         "clientstats" | "toppartitions" | "proxyhistograms" => &[],
         "tablehistograms" => &["shop", "baskets"],
+        "config get" => &["log.level"],
+        "config set" => &["log.level", "warn"],
         "setlogginglevel" => &["debug"],
         "explain" | "getendpoints" | "getsstables" => &["shop", "baskets", "alice"],
         "clearsnapshot" | "removenode" | "abort" | "plan removenode" | "plan replace" => &["n1"],

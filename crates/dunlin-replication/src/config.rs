@@ -1,5 +1,6 @@
 //! Settings, as the server gives them.
 
+use crate::live::Live;
 use std::time::Duration;
 
 /// Settings of requests.
@@ -36,7 +37,7 @@ impl Default for ReplicationConfig {
 #[derive(Clone, Debug)]
 pub struct RepairConfig {
     /// Each vnode is compared with each co-replica about once in this time; zero: never by itself.
-    pub interval: Duration,
+    pub interval: Live<Duration>,
     /// Longest wait for one answer; the peer may have to read a range for it.
     pub timeout: Duration,
     /// Records read at once.
@@ -57,7 +58,7 @@ pub struct RepairConfig {
 impl Default for RepairConfig {
     fn default() -> Self {
         RepairConfig {
-            interval: Duration::from_secs(600),
+            interval: Duration::from_secs(600).into(),
             timeout: Duration::from_secs(120),
             page_records: 512,
             page_bytes: 1 << 20,

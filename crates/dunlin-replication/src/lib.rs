@@ -18,6 +18,7 @@ pub mod handover;
 pub mod hints;
 pub mod keep;
 pub mod latencies;
+pub mod live;
 pub mod local;
 pub mod message;
 pub mod patience;

@@ -35,6 +35,7 @@ mod siblings;
 pub mod store;
 mod system_file;
 mod tables;
+mod tuning;
 mod way;
 
 pub use node::{Node, NodeParts, StartError};

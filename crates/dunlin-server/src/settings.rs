@@ -59,9 +59,9 @@ pub(crate) fn threads(config: &Config) -> ThreadOptions {
 
 pub(crate) fn hints(config: &Config) -> HintConfig {
     HintConfig {
-        window: Duration::from_secs(config.replication.hints_window_s),
-        target_bytes_max: config.replication.hints_target_size_max.0,
-        rate_bytes: config.replication.hints_rate.0,
+        window: Duration::from_secs(config.replication.hints_window_s).into(),
+        target_bytes_max: config.replication.hints_target_size_max.0.into(),
+        rate_bytes: config.replication.hints_rate.0.into(),
         ..HintConfig::default()
     }
 }
@@ -70,7 +70,7 @@ pub(crate) fn replication(config: &Config) -> ReplicationConfig {
     ReplicationConfig {
         speculative_after: Duration::from_millis(config.replication.speculative_after_ms),
         repair: RepairConfig {
-            interval: Duration::from_secs(config.repair.interval_s),
+            interval: Duration::from_secs(config.repair.interval_s).into(),
             purge_margin: Duration::from_secs(config.repair.purge_margin_s),
             ..RepairConfig::default()
         },
@@ -90,8 +90,8 @@ pub(crate) fn clients(config: &Config) -> ClientSettings {
             queue: 2 * ceiling,
             wait: Duration::from_millis(config.limits.queue_wait_ms),
         },
-        read_timeout: Duration::from_millis(config.replication.read_timeout_ms),
-        write_timeout: Duration::from_millis(config.replication.write_timeout_ms),
+        read_timeout: Duration::from_millis(config.replication.read_timeout_ms).into(),
+        write_timeout: Duration::from_millis(config.replication.write_timeout_ms).into(),
         connections: config.limits.connections,
         statement_bytes: config.limits.statement_size_max.to_usize(),
         value_bytes: config.limits.value_size_max.to_usize(),

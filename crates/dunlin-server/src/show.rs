@@ -7,6 +7,7 @@ mod archive;
 mod attention;
 mod builds;
 mod changes;
+mod config;
 mod define;
 mod explain;
 mod hearing;
@@ -93,7 +94,7 @@ impl AdminBackend for AdminDoor {
         Ok(match verb {
             "status" => json!(status::status(node)),
             "info" => json!(status::info(node)),
-            "config" => status::config(node),
+            "config" => config::show(node, params)?,
             "ring" => json!(status::ring(node)),
             "describecluster" => status::describe_cluster(node),
             "failuredetector" => json!(hearing::failure_detector(node)),
@@ -159,6 +160,7 @@ impl AdminBackend for AdminDoor {
                     stop.notify_one();
                     Ok(json!({ "stopping": true }))
                 }
+                "config" => written(config::set(&node, &params)),
                 "drain" => work::drain(&node).await,
                 "reloadcerts" => work::reload_certificates(&node),
                 "decommission" => written(operate::decommission(&node, &params).await),

@@ -17,7 +17,7 @@ use crate::hints::Waited;
 use crate::http::read;
 use bytesize::ByteSize;
 use comfy_table::{Table, presets};
-use dunlin_admin::{Endpoint, Endpoints, LoggingLevel, Sstables, Staged, Version};
+use dunlin_admin::{Endpoint, Endpoints, LoggingLevel, Setting, Sstables, Staged, Version};
 use dunlin_terminal::printable;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -64,7 +64,8 @@ fn rendered(verb: &Verb, answer: &Value) -> anyhow::Result<String> {
             Err(_) => begun(&read(answer)?),
         },
         Verb::Abort { .. } => format!("the change of {} is taken back\n", read::<Staged>(answer)?.name),
-        Verb::Config => toml(answer),
+        Verb::Config { verb: None } => toml(answer),
+        Verb::Config { .. } => setting(&read(answer)?),
         Verb::Version { all: true } => versions::text(&read(answer)?)?,
         Verb::Version { .. } => read::<Version>(answer)?.version + "\n",
         Verb::Clientstats => clients::text(&read(answer)?),
@@ -90,6 +91,17 @@ fn toml(answer: &Value) -> String {
         }
     }
     out
+}
+
+fn setting(Setting { key, value, was, live }: &Setting) -> String {
+    let remark = match (was, live) {
+        (Some(was), _) => {
+            format!("was {was}; until SIGHUP or a restart, so put it in the configuration file too")
+        }
+        (None, true) => "`nodetool config set` changes it at once".to_owned(),
+        (None, false) => "a change needs the configuration file and a restart".to_owned(),
+    };
+    format!("{key} = {value}  # {remark}\n")
 }
 
 /// What becomes of a change that nobody waits for.

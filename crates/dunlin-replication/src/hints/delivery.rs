@@ -275,7 +275,7 @@ impl Hints {
                     core.local.merge(table, token, key, RecordBytes::of(&record), Durability::Synced).await;
                 fates.push(if merged.is_ok() { HintFate::Taken } else { HintFate::Failed });
             }
-            return Some(HintsAnswer { fates, rate_bytes: self.config.rate_bytes });
+            return Some(HintsAnswer { fates, rate_bytes: self.config.rate_bytes.get() });
         }
         let peer = view.peers.get(&host)?;
         let request = Request::Hints(HintsRequest { purpose, hints });

@@ -61,7 +61,7 @@ impl Hints {
             HintsPurpose::Move(target) => self.keep_all(target, request.hints, false).await,
         };
         let now = core.runtime.mono();
-        let rate_bytes = self.intake.grant(from, now, self.config.rate_bytes, &core.foreground);
+        let rate_bytes = self.intake.grant(from, now, self.config.rate_bytes.get(), &core.foreground);
         Ok(HintsAnswer { fates, rate_bytes })
     }
 

@@ -18,6 +18,7 @@ mod target;
 
 pub use stats::{HintStats, HintsDropped};
 
+use crate::live::Live;
 use crate::message::hints::Hint;
 use dunlin_storage::fs::Fs;
 use dunlin_types::runtime::{SharedRuntime, blocking};
@@ -39,15 +40,15 @@ const DIR: &str = "hints";
 #[derive(Clone, Debug)]
 pub struct HintConfig {
     /// No new hints for a host whose oldest one is older than this.
-    pub window: Duration,
+    pub window: Live<Duration>,
     /// Most bytes for one host.
-    pub target_bytes_max: u64,
+    pub target_bytes_max: Live<u64>,
     /// Most bytes in all; a tenth of the disk if that is less.
     pub total_bytes_max: u64,
     /// A segment is closed when it reaches this size.
     pub segment_bytes: u64,
     /// What this node grants to all together that deliver hints to it, bytes a second.
-    pub rate_bytes: u64,
+    pub rate_bytes: Live<u64>,
     /// How often pending hints are written and delivery is looked after.
     pub tick: Duration,
     /// How long a delivery of one message may take.
@@ -59,11 +60,11 @@ pub struct HintConfig {
 impl Default for HintConfig {
     fn default() -> Self {
         HintConfig {
-            window: Duration::from_secs(3 * 3600),
-            target_bytes_max: 1 << 30,
+            window: Duration::from_secs(3 * 3600).into(),
+            target_bytes_max: (1 << 30).into(),
             total_bytes_max: 16 << 30,
             segment_bytes: 4 << 20,
-            rate_bytes: 16 << 20,
+            rate_bytes: (16 << 20).into(),
             tick: Duration::from_millis(200),
             timeout: Duration::from_secs(5),
             backoff_max: Duration::from_secs(30),
@@ -86,7 +87,8 @@ pub(crate) enum Kept {
 pub struct Hints {
     fs: Arc<dyn Fs>,
     runtime: SharedRuntime,
-    config: HintConfig,
+    /// Settings.
+    pub config: HintConfig,
     total_bytes_max: u64,
     targets: Mutex<BTreeMap<HostId, Target>>,
     /// Held while files are written, so that pending bytes reach their file in order.
@@ -216,9 +218,9 @@ impl Hints {
         let age = target.oldest().map_or(0, |oldest| now.0.saturating_sub(oldest.0));
         if self.disk_full.load(Ordering::Relaxed) {
             target.dropped.disk += 1;
-        } else if fresh && u128::from(age) > self.config.window.as_micros() {
+        } else if fresh && u128::from(age) > self.config.window.get().as_micros() {
             target.dropped.window += 1;
-        } else if target.bytes >= self.config.target_bytes_max
+        } else if target.bytes >= self.config.target_bytes_max.get()
             || total.max(target.bytes) >= self.total_bytes_max
         {
             target.dropped.bytes += 1;
@@ -293,7 +295,7 @@ impl Hints {
     pub fn stats(&self) -> Vec<HintStats> {
         let targets = self.targets.lock();
         let stats = targets.iter().map(|(host, target)| {
-            let rate = target.rate_bytes.unwrap_or(self.config.rate_bytes).max(1);
+            let rate = target.rate_bytes.unwrap_or(self.config.rate_bytes.get()).max(1);
             HintStats {
                 target: *host,
                 count: target.count,

@@ -100,6 +100,8 @@ pub struct Repairer {
     reader: Reader,
     /// One exchange at a time on this node's own account, so that clients come first.
     exchanges: Semaphore,
+    /// Rings when the interval has changed.
+    rescheduled: tokio::sync::Notify,
     divergence: Mutex<BTreeMap<(TableId, HostId), Divergence>>,
     /// Counters.
     pub stats: RepairStats,
@@ -114,6 +116,7 @@ impl Repairer {
             watch,
             reader,
             exchanges: Semaphore::new(1),
+            rescheduled: tokio::sync::Notify::new(),
             divergence: Mutex::default(),
             stats: RepairStats::default(),
         })

@@ -195,10 +195,28 @@ impl Repairer {
 
     /// The schedule: runs until it is dropped. Comparisons are spread evenly over the interval.
     pub async fn run(self: Arc<Self>) {
-        let interval = self.core.config.repair.interval;
-        if interval.is_zero() {
-            return;
+        loop {
+            let interval = self.interval();
+            tokio::select! {
+                biased;
+                () = self.rescheduled.notified() => {}
+                () = self.rounds(interval), if !interval.is_zero() => {}
+            }
         }
+    }
+
+    /// Of the schedule; zero: there is none.
+    pub fn interval(&self) -> Duration {
+        self.core.config.repair.interval.get()
+    }
+
+    /// Begins the schedule anew with another interval; its comparison under way is given up.
+    pub fn set_interval(&self, interval: Duration) {
+        self.core.config.repair.interval.set(interval);
+        self.rescheduled.notify_one();
+    }
+
+    async fn rounds(&self, interval: Duration) {
         loop {
             let pairs = self.scheduled();
             if pairs.is_empty() {

@@ -120,7 +120,7 @@ fn the_window_and_the_byte_bound_hold() {
         cluster.nodes[0].store.peek(&key("k")).unwrap()
     });
     let token = cluster.layout.token(&key("k"));
-    let config = HintConfig { target_bytes_max: 300, ..HintConfig::default() };
+    let config = HintConfig { target_bytes_max: 300.into(), ..HintConfig::default() };
     let hints = Hints::open(Arc::new(MemFs::new()), Arc::clone(&runtime), config).unwrap();
     let mut keys = 0;
     let mut add = |to: usize| {

@@ -131,10 +131,10 @@ pub(super) fn overloaded(refused: Refused) -> Reply {
 fn timeout_of<'a>(services: &ClientServices, operation: &'a mut Operation) -> Option<&'a mut Duration> {
     let settings = &services.settings;
     match operation {
-        Operation::Write(write) => Some(write.timeout.get_or_insert(settings.write_timeout)),
+        Operation::Write(write) => Some(write.timeout.get_or_insert(settings.write_timeout.get())),
         Operation::Read(read) => {
             if read.keys.len() == 1 {
-                read.timeout.get_or_insert(settings.read_timeout);
+                read.timeout.get_or_insert(settings.read_timeout.get());
             }
             read.timeout.as_mut()
         }
@@ -193,7 +193,7 @@ async fn put(services: &ClientServices, write: Write, trace: &mut Trace) -> Resu
         timestamp: write.timestamp,
         request_id: write.request.map(|id| id.into_bytes()),
         consistency: write.consistency,
-        timeout: write.timeout.unwrap_or(services.settings.write_timeout),
+        timeout: write.timeout.unwrap_or(services.settings.write_timeout.get()),
         durability: match write.durability {
             Durability::Synced => StoreDurability::Synced,
             Durability::Buffered => StoreDurability::Buffered,

@@ -197,7 +197,7 @@ fn get_request(services: &ClientServices, request: &Read, key: &Key, after: Opti
         table: Arc::clone(&request.table),
         key: key.clone(),
         consistency: request.consistency,
-        timeout: request.timeout.unwrap_or(services.settings.read_timeout),
+        timeout: request.timeout.unwrap_or(services.settings.read_timeout.get()),
         after,
     }
 }

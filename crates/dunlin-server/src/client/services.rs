@@ -10,6 +10,7 @@ use dunlin_cql::operation::SchemaChange;
 use dunlin_replication::context_token::ContextTokens;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::door::Door;
+use dunlin_replication::live::Live;
 use dunlin_replication::view::View;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId};
@@ -60,9 +61,9 @@ pub trait ClientBackend: Send + Sync {
 #[derive(Clone, Debug)]
 pub struct ClientSettings {
     /// Of a read of keys that names none.
-    pub read_timeout: Duration,
+    pub read_timeout: Live<Duration>,
     /// Of a write that names none.
-    pub write_timeout: Duration,
+    pub write_timeout: Live<Duration>,
     /// Of each page of a scan that names none.
     pub scan_timeout: Duration,
     /// Of a change of the schema.
@@ -100,8 +101,8 @@ pub struct ClientSettings {
 impl Default for ClientSettings {
     fn default() -> ClientSettings {
         ClientSettings {
-            read_timeout: Duration::from_secs(5),
-            write_timeout: Duration::from_secs(5),
+            read_timeout: Duration::from_secs(5).into(),
+            write_timeout: Duration::from_secs(5).into(),
             scan_timeout: Duration::from_secs(10),
             schema_timeout: Duration::from_secs(10),
             page_bytes: 4 << 20,

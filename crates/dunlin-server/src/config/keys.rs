@@ -56,6 +56,29 @@ pub(super) fn near_key(section: &str, word: &str, known: &toml::Table) -> Option
     nearest(word, keys(section)?.keys().map(String::as_str)).map(|key| format!("{section}.{key}"))
 }
 
+impl Config {
+    /// The value of `SECTION.KEY`. Error: there is no such key; for a person.
+    pub(crate) fn value(&self, key: &str) -> Result<serde_json::Value, String> {
+        let (section, word) = key.split_once('.').unwrap_or(("", key));
+        let all = serde_json::to_value(self).unwrap_or_default();
+        all[section].get(word).cloned().ok_or_else(|| match near_key(section, word, &known()) {
+            Some(near) => format!("there is no key {key}; did you mean {near}?"),
+            None => format!("there is no key {key}; `nodetool config` shows all"),
+        })
+    }
+
+    /// With another value of one key, written as in the environment. Error: it cannot be used; for a person.
+    pub(crate) fn with(&self, key: &str, value: &str) -> Result<Config, String> {
+        self.value(key)?;
+        let text = toml::to_string(self).map_err(|error| error.to_string())?;
+        let set = [(key.replace('.', "__"), value.to_owned())];
+        Config::parse("the configuration in force", &text, &set).map_err(|error| match error {
+            ConfigError::Environment { message, .. } => format!("{key}: {message}"),
+            other => other.to_string(),
+        })
+    }
+}
+
 /// Keys whose values differ in two configurations, each with its section.
 pub(crate) fn changed_keys(one: &Config, other: &Config) -> Vec<String> {
     let values = |config| serde_json::to_value(config).unwrap_or_default();

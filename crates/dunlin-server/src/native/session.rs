@@ -430,7 +430,7 @@ impl Run {
         let Run { started, session, who, tracing } = self;
         // Drivers are not told when to come again: many go to the next node at once with what is refused, and tools give up.
         // What is left of the time is for the work.
-        let wait = services.settings.write_timeout / 2;
+        let wait = services.settings.write_timeout.get() / 2;
         let name = who.as_ref().filter(|_| tracing).map(|who| who.name.clone());
         let prepared = Prepared { operation, started, session, wait, held: None, who };
         let mut reply = execute::run(&services, prepared, tracing).await;

@@ -4,6 +4,7 @@ use crate::admin::Guard;
 use crate::config::{Config, Word, changed_keys};
 use crate::node::Node;
 use crate::process::log;
+use crate::tuning;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -39,20 +40,22 @@ impl Hangup {
                 tracing::error!("{error:#}: the word in force stays");
             }
             match read {
-                Ok(new) => self.take(&new),
+                Ok(new) => self.take(&node, &new),
                 Err(error) => tracing::error!(%error, "the configuration in force stays"),
             }
         }
     }
 
-    fn take(&mut self, new: &Config) {
+    fn take(&mut self, node: &Node, new: &Config) {
         let (from, to) = (&self.config.log.level, &new.log.level);
         if from != to {
             tracing::info!(from, to, "log.level has changed");
         }
         self.config.log.level.clone_from(&new.log.level);
         self.config.log.file.clone_from(&new.log.file);
-        let later = changed_keys(&self.config, new);
+        let in_force = Config { log: self.config.log.clone(), ..tuning::in_force(node, self.config.clone()) };
+        let mut later = changed_keys(&in_force, new);
+        later.retain(|key| !tuning::apply(node, key, new));
         if !later.is_empty() {
             tracing::warn!(
                 keys = later.join(", "),

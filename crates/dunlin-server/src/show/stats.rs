@@ -102,7 +102,7 @@ pub(super) fn compactions(node: &Node, tasks: &Tasks) -> Value {
         "pending_bytes": stats.tables.iter().map(|t| t.bytes_pending).sum::<u64>(),
         "put_off_for_space": stats.compactions_put_off,
         "threads": node.config.storage.compaction_threads,
-        "rate_bytes": node.config.storage.compaction_bytes_per_second.0,
+        "rate_bytes": node.store.compaction_rate(),
         "running": running, "tasks": tasks.running(),
     })
 }

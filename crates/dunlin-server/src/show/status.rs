@@ -108,13 +108,6 @@ pub(super) fn info(node: &Node) -> Info {
     }
 }
 
-/// The configuration in force: file, environment, and what was read again since.
-pub(super) fn config(node: &Node) -> Value {
-    let mut config = node.config.clone();
-    config.log = crate::process::log::in_force().unwrap_or(config.log);
-    json!(config)
-}
-
 /// Reads and writes coordinated here.
 pub(super) fn client_requests(node: &Node) -> (u64, u64) {
     let stats = &node.coordinator().core().stats;

@@ -91,7 +91,7 @@ pub(super) fn tombstones(node: &Node, params: &Params) -> Result<Value, AdminErr
             kept_by
                 .push("not every vnode was compared since the oldest was written, or came here".to_owned());
         }
-        if node.config.repair.interval_s == 0 {
+        if node.repairer.interval().is_zero() {
             kept_by.push("repair.interval_s is 0: nothing is compared but by `nodetool repair`".to_owned());
         }
         let repaired_s = proof.repaired_at.filter(|at| *at < Micros(u64::MAX)).map(|at| age_s(now, at));

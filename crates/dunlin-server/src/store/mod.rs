@@ -71,6 +71,14 @@ pub trait LocalStore: dunlin_replication::store::ReplicaStore {
 
     /// What is measured of commits.
     fn meters(&self) -> &Meters;
+
+    /// Bytes a second that compactions write together; 0 is without limit, as in a store that paces nothing.
+    fn compaction_rate(&self) -> u64 {
+        0
+    }
+
+    /// Changes that.
+    fn set_compaction_rate(&self, _bytes_per_second: u64) {}
 }
 
 /// Something long to do with the engine.

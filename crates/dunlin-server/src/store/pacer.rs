@@ -49,7 +49,7 @@ impl Load {
 #[derive(Debug)]
 pub(super) struct Pacer {
     /// Bytes a second; 0 is without limit.
-    rate: u64,
+    pub(super) rate: u64,
     full_at: Mono,
 }
 

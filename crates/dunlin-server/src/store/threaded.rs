@@ -456,6 +456,14 @@ impl LocalStore for ThreadedStore {
     fn meters(&self) -> &Meters {
         &self.shared().meters
     }
+
+    fn compaction_rate(&self) -> u64 {
+        self.workers.pacer.lock().rate
+    }
+
+    fn set_compaction_rate(&self, bytes_per_second: u64) {
+        *self.workers.pacer.lock() = Pacer::new(bytes_per_second);
+    }
 }
 
 impl Drop for ThreadedStore {

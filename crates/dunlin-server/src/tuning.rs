@@ -1,0 +1,61 @@
+//! Keys of the configuration that change while the node runs: by `nodetool config set`, or by SIGHUP.
+//!
+//! What is in force is asked of the parts that use it, so nothing is shown that has not reached them.
+
+use crate::config::{Config, Size};
+use crate::node::Node;
+use crate::process::log;
+use std::time::Duration;
+
+/// Each such key, with what puts its value in force.
+const LIVE: &[(&str, fn(&Node, &Config))] = &[
+    ("storage.compaction_bytes_per_second", |node, new| {
+        node.store.set_compaction_rate(new.storage.compaction_bytes_per_second.0);
+    }),
+    ("replication.read_timeout_ms", |node, new| {
+        node.clients.settings.read_timeout.set(Duration::from_millis(new.replication.read_timeout_ms));
+    }),
+    ("replication.write_timeout_ms", |node, new| {
+        node.clients.settings.write_timeout.set(Duration::from_millis(new.replication.write_timeout_ms));
+    }),
+    ("replication.hints_window_s", |node, new| {
+        node.hints.config.window.set(Duration::from_secs(new.replication.hints_window_s));
+    }),
+    ("replication.hints_target_size_max", |node, new| {
+        node.hints.config.target_bytes_max.set(new.replication.hints_target_size_max.0);
+    }),
+    ("replication.hints_rate", |node, new| {
+        node.hints.config.rate_bytes.set(new.replication.hints_rate.0);
+    }),
+    ("repair.interval_s", |node, new| {
+        node.repairer.set_interval(Duration::from_secs(new.repair.interval_s));
+    }),
+    // It fails only where the log is not this process's own.
+    ("log.level", |_, new| drop(log::set_level(&new.log.level))),
+];
+
+/// Their names.
+pub(crate) fn keys() -> impl Iterator<Item = &'static str> {
+    LIVE.iter().map(|(key, _)| *key)
+}
+
+/// A configuration with these keys as they are in force.
+pub(crate) fn in_force(node: &Node, mut config: Config) -> Config {
+    config.storage.compaction_bytes_per_second = Size(node.store.compaction_rate());
+    config.replication.read_timeout_ms = node.clients.settings.read_timeout.get().as_millis() as u64;
+    config.replication.write_timeout_ms = node.clients.settings.write_timeout.get().as_millis() as u64;
+    config.replication.hints_window_s = node.hints.config.window.get().as_secs();
+    config.replication.hints_target_size_max = Size(node.hints.config.target_bytes_max.get());
+    config.replication.hints_rate = Size(node.hints.config.rate_bytes.get());
+    config.repair.interval_s = node.repairer.interval().as_secs();
+    config.log = log::in_force().unwrap_or(config.log);
+    config
+}
+
+/// Puts one key of a valid configuration in force; false if that takes a restart.
+pub(crate) fn apply(node: &Node, key: &str, new: &Config) -> bool {
+    let Some((_, set)) = LIVE.iter().find(|(live, _)| *live == key) else { return false };
+    set(node, new);
+    tracing::info!(key, value = %new.value(key).unwrap_or_default(), "a setting has changed");
+    true
+}
