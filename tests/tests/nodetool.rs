@@ -87,6 +87,7 @@ fn settings_change_while_a_node_runs_or_say_that_they_cannot() {
         ("replication.hints_target_size_max", "8 MiB"),
         ("replication.hints_rate", "9 MiB"),
         ("repair.interval_s", "1"),
+        ("tracing.probability", "0.5"),
         ("log.level", "warn"),
     ];
     let restart = refused(&cluster, &["config", "set", "storage.block_cache_size", "1GiB"]);

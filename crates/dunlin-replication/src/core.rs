@@ -8,6 +8,7 @@ use crate::local::Local;
 use crate::message::Response;
 use crate::peer::Peer;
 use crate::store::ReplicaStore;
+use crate::trace::Tracer;
 use crate::view::Views;
 use bytes::Bytes;
 use dunlin_transport::{Lane, Transport, TransportError};
@@ -90,10 +91,11 @@ impl Core {
     /// Puts the parts together.
     pub fn new(parts: CoreParts) -> Arc<Core> {
         let local = Local::new(parts.store, parts.runtime.clone(), parts.clock.clone());
+        let transport = Arc::new(Tracer { transport: parts.transport, views: parts.views.clone() });
         Arc::new(Core {
             runtime: parts.runtime,
             views: parts.views,
-            transport: parts.transport,
+            transport,
             local,
             clock: parts.clock,
             actor: parts.actor,

@@ -30,6 +30,7 @@ pub mod samples;
 mod shift;
 pub mod store;
 pub mod testkit;
+pub mod trace;
 pub mod transfer;
 mod unknown;
 pub mod view;

@@ -60,3 +60,13 @@ impl Bits for Duration {
         Duration::from_nanos(bits)
     }
 }
+
+impl Bits for f64 {
+    fn pack(self) -> u64 {
+        self.to_bits()
+    }
+
+    fn unpack(bits: u64) -> f64 {
+        f64::from_bits(bits)
+    }
+}

@@ -2,6 +2,7 @@
 
 use crate::message::ScanReplicaRequest;
 use crate::store::{Durability, ReplicaStore, Scanned, StoreError};
+use crate::trace::step;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::runtime::{BoxFuture, PlantedBug, SharedRuntime};
 use dunlin_types::{Hlc, HlcClock, Key, Record, RecordBytes, TableId, Token, TokenRange};
@@ -35,7 +36,7 @@ impl Local {
         key: Key,
     ) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>> {
         match self.store.serves(table, TokenRange { first: token, last: token }) {
-            Ok(()) => self.store.get_bytes(table, token, key),
+            Ok(()) => step("storage read", || self.store.get_bytes(table, token, key)),
             Err(error) => Box::pin(std::future::ready(Err(error))),
         }
     }
@@ -44,7 +45,8 @@ impl Local {
     pub(crate) async fn scan(&self, request: ScanReplicaRequest) -> Result<Scanned, StoreError> {
         let ScanReplicaRequest { table, range, after, limit, bytes } = request;
         self.store.serves(table, range)?;
-        self.store.scan(table, range, after, limit.max(1) as usize, bytes as usize).await
+        step("storage scan", || self.store.scan(table, range, after, limit.max(1) as usize, bytes as usize))
+            .await
     }
 
     pub(crate) fn planted(&self, bug: PlantedBug) -> bool {
@@ -69,7 +71,7 @@ impl Local {
         {
             return self.overwrite(table, token, key, record, durability);
         }
-        self.store.merge(table, token, key, record, durability)
+        step("commit log write", || self.store.merge(table, token, key, record, durability))
     }
 
     /// What [`PlantedBug::ReplicaOverwrites`] makes of a merge. The engine joins what it is given with what it

@@ -5,6 +5,7 @@
 
 pub mod hints;
 pub mod repair;
+pub mod trace;
 
 use crate::store::{Durability, Entry, KeepRequest};
 use bytes::Bytes;
@@ -20,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 /// Counts additions to the messages between nodes, those of membership too. Existing messages never change; a new variant
 /// raises this, and is sent only once [`crate::view::View::revision`] has reached it.
-pub const REVISION: u32 = 1;
+pub const REVISION: u32 = 2;
 
 /// A request and the layouts it was made under.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -54,6 +55,8 @@ pub enum Request {
     AreYouThere,
     /// A snapshot of all tables.
     Keep(KeepRequest),
+    /// Another envelope, of a request that is traced. Since revision 2.
+    Traced(Bytes),
 }
 
 /// A write for the replica that will mint its version.
@@ -223,6 +226,8 @@ pub enum Response {
     Here,
     /// To `Keep`: it is durable, or why not.
     Kept(Result<(), String>),
+    /// To `Traced`: the answer to what was in it, and what was done for that.
+    Traced(Bytes, Vec<trace::Span>),
 }
 
 /// Why a replica did nothing.

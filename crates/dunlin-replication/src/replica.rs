@@ -10,6 +10,7 @@ use crate::message::{
 };
 use crate::repair::Responder;
 use crate::store::{Scanned, StoreError};
+use crate::trace;
 use crate::unknown::UnknownTables;
 use crate::view::View;
 use bytes::Bytes;
@@ -50,6 +51,10 @@ impl Replica {
     /// Answers a call of another node. Never panics on its bytes.
     pub async fn serve(&self, incoming: Incoming) -> Bytes {
         let response = match Envelope::decode(&incoming.body) {
+            Ok(Envelope { request: Request::Traced(inner), .. }) => {
+                let handle = |envelope| self.handle(envelope, incoming.timeout);
+                apart(trace::serve(&self.core.runtime, self.core.me(), inner, handle)).await
+            }
             Ok(envelope) => self.handle(envelope, incoming.timeout).await,
             Err(error) => {
                 tracing::warn!(peer = %incoming.peer_addr, %error, "a request could not be decoded");
@@ -89,6 +94,8 @@ impl Replica {
                 .await
                 .map(Response::Hints),
             Request::Repair(request) => Ok(Response::Repair(apart(self.repair.handle(from, request)).await)),
+            // One within another.
+            Request::Traced(_) => Err(Refusal::Malformed),
             Request::Keep(request) => Ok(Response::Kept(kept(&*self.core.local.store, request).await)),
         };
         result.unwrap_or_else(|refusal| {
@@ -222,7 +229,11 @@ fn tables_of(request: &Request) -> impl Iterator<Item = TableId> {
         Request::Read(request) => (Some(request.table), None),
         Request::Scan(request) => (Some(request.table), None),
         Request::Hints(request) => (None, Some(&request.hints)),
-        Request::Recall(_) | Request::Repair(_) | Request::AreYouThere | Request::Keep(_) => (None, None),
+        Request::Recall(_)
+        | Request::Repair(_)
+        | Request::AreYouThere
+        | Request::Keep(_)
+        | Request::Traced(_) => (None, None),
     };
     one.into_iter().chain(hints.into_iter().flatten().map(|hint| hint.table))
 }

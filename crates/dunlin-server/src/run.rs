@@ -8,6 +8,7 @@
 mod check;
 mod hangup;
 mod notify;
+mod otlp;
 mod reach;
 mod resolve;
 mod stop;
@@ -169,6 +170,7 @@ impl Server {
         let (client_addr, admin_addr) = (listener.local_addr()?, admin.local_addr()?);
         let cql_addr = cql.as_ref().map(ClientListener::local_addr).transpose()?;
         tracing::info!(client = %client_addr, cql = ?cql_addr, admin = %admin_addr, internode = %internode, "ports are open");
+        otlp::start(&node);
         let operators = runtime.watch("admin");
         let door = Arc::new(AdminDoor::new(node.clone(), Some(runtime), Some(transport.clone())));
         Ok(Server {

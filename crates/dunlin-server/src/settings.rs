@@ -98,6 +98,8 @@ pub(crate) fn clients(config: &Config) -> ClientSettings {
         receive_timeout: Duration::from_secs(config.client.receive_timeout_s),
         idle_timeout: Duration::from_secs(config.client.idle_timeout_s),
         pipeline: config.limits.pipeline,
+        exports_traces: !config.tracing.otlp_address.is_empty(),
+        trace_probability: config.tracing.probability.into(),
         ..ClientSettings::default()
     }
 }

@@ -30,6 +30,7 @@ const LIVE: &[(&str, fn(&Node, &Config))] = &[
     ("repair.interval_s", |node, new| {
         node.repairer.set_interval(Duration::from_secs(new.repair.interval_s));
     }),
+    ("tracing.probability", |node, new| node.clients.settings.trace_probability.set(new.tracing.probability)),
     // It fails only where the log is not this process's own.
     ("log.level", |_, new| drop(log::set_level(&new.log.level))),
 ];
@@ -48,6 +49,7 @@ pub(crate) fn in_force(node: &Node, mut config: Config) -> Config {
     config.replication.hints_target_size_max = Size(node.hints.config.target_bytes_max.get());
     config.replication.hints_rate = Size(node.hints.config.rate_bytes.get());
     config.repair.interval_s = node.repairer.interval().as_secs();
+    config.tracing.probability = node.clients.settings.trace_probability.get();
     config.log = log::in_force().unwrap_or(config.log);
     config
 }

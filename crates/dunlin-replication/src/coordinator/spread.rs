@@ -66,7 +66,7 @@ impl Spread {
     /// those that fail. Not cancel-safe: dropped, replicas not yet reached are left to repair.
     pub fn run(self, durable: Option<Durable>) -> BoxFuture<'static, Result<Option<Hlc>, Box<ClusterError>>> {
         // Reads need no room for it.
-        apart(self.rounds(durable))
+        apart(self.rounds(durable.map(|durable| crate::trace::step("commit log write", || durable))))
     }
 
     async fn rounds(mut self, durable: Option<Durable>) -> Result<Option<Hlc>, Box<ClusterError>> {

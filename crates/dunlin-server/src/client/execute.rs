@@ -6,7 +6,7 @@ use super::logins::Login;
 use super::services::ClientServices;
 use super::session::{Prepared, not_serving};
 use super::turns::Turns;
-use super::{describe, explain, read, roles, scan, system};
+use super::{describe, explain, read, roles, scan, spans, system};
 use crate::schema::too_few_nodes;
 use dunlin_cql::needs::needs;
 use dunlin_cql::operation::{RoleChange, SchemaChange, SetRole, Write};
@@ -15,6 +15,7 @@ use dunlin_cql::statement::Durability;
 use dunlin_cql::{Cell, Operation, Reply};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::store::Durability as StoreDurability;
+use dunlin_replication::trace::within;
 use dunlin_types::error::Applied;
 use dunlin_types::runtime::{apart, blocking};
 use dunlin_types::schema::role::Secret;
@@ -54,7 +55,14 @@ pub(crate) async fn run(services: &Arc<ClientServices>, prepared: Prepared, trac
     let (name, consistency) = name_of(&operation);
     let mut trace = Trace::new(started, tracing);
     trace.add(services, || format!("parsed and planned as {name}"));
-    let mut reply = dispatch(services, operation, (session, wait), who.as_deref(), &mut trace).await;
+    let traced = spans::begin(services, &operation, (name, consistency), started, tracing);
+    let mut reply = {
+        let work = std::pin::pin!(dispatch(services, operation, (session, wait), who.as_deref(), &mut trace));
+        within(traced.as_ref().map(|traced| &traced.trace), work).await
+    };
+    if let Some(traced) = traced {
+        traced.end(services, reply.code(), trace.lines.as_mut());
+    }
     trace.add(services, || "answered".to_owned());
     if let Some(mut lines) = trace.lines {
         reply.trace.append(&mut lines);

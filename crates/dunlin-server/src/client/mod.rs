@@ -26,6 +26,7 @@ mod scan;
 pub(crate) mod seldom;
 pub mod services;
 pub mod session;
+pub(crate) mod spans;
 pub(crate) mod stream;
 mod system;
 #[cfg(test)]

@@ -5,6 +5,7 @@ use super::budget::Budget;
 use super::connected::Connected;
 use super::limit::LimitSettings;
 use super::passwords::Passwords;
+use super::spans::Outbox;
 use crate::config::Word;
 use dunlin_cql::operation::SchemaChange;
 use dunlin_replication::context_token::ContextTokens;
@@ -96,6 +97,10 @@ pub struct ClientSettings {
     pub receive_timeout: Duration,
     /// A connection without a statement is closed after this; zero: never.
     pub idle_timeout: Duration,
+    /// Somebody takes traces from [`ClientServices::traces`].
+    pub exports_traces: bool,
+    /// The share of statements that are traced for that.
+    pub trace_probability: Live<f64>,
 }
 
 impl Default for ClientSettings {
@@ -123,6 +128,8 @@ impl Default for ClientSettings {
             stall_timeout: Duration::from_secs(30),
             receive_timeout: Duration::from_secs(600),
             idle_timeout: Duration::ZERO,
+            exports_traces: false,
+            trace_probability: 0.0.into(),
         }
     }
 }
@@ -156,6 +163,8 @@ pub struct ClientServices {
     pub stats: ClientStats,
     /// Who is there.
     pub connected: Connected,
+    /// Traces that wait to be exported.
+    pub(crate) traces: Outbox,
     /// Who is worked on next.
     pub admission: Arc<Admission>,
     /// Rings when a connection has ended.
@@ -185,6 +194,7 @@ impl ClientServices {
             settings,
             stats,
             connected: Connected::default(),
+            traces: Outbox::default(),
             admission,
             ended: Notify::new(),
             work_budget,

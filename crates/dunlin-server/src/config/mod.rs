@@ -14,7 +14,7 @@ pub(crate) use keys::changed_keys;
 pub(crate) use level::levels;
 pub use sections::{
     AdminSection, ClientSection, ClusterSection, GossipSection, InternodeSection, LimitsSection, LogFormat,
-    LogSection, NodeSection, RepairSection, ReplicationSection, StorageSection,
+    LogSection, NodeSection, RepairSection, ReplicationSection, StorageSection, TracingSection,
 };
 pub use size::Size;
 pub use word::Word;
@@ -48,6 +48,8 @@ pub struct Config {
     pub gossip: GossipSection,
     /// Bounds.
     pub limits: LimitsSection,
+    /// Traces.
+    pub tracing: TracingSection,
     /// Logging.
     pub log: LogSection,
 }

@@ -309,6 +309,22 @@ impl Default for LimitsSection {
     }
 }
 
+/// `[tracing]`: traces of requests for OpenTelemetry.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TracingSection {
+    /// `host:port` of a collector that takes OTLP over plain HTTP; empty: no traces are sent.
+    pub otlp_address: String,
+    /// The share of statements that are traced for it, 0 to 1.
+    pub probability: f64,
+}
+
+impl Default for TracingSection {
+    fn default() -> Self {
+        TracingSection { otlp_address: String::new(), probability: 0.001 }
+    }
+}
+
 /// How log lines look.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

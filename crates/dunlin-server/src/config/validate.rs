@@ -28,6 +28,7 @@ pub(super) fn all(config: &Config) -> Vec<ConfigError> {
     let advertised = [
         ("internode.advertise", &config.internode.advertise),
         ("client.advertise", &config.client.advertise),
+        ("tracing.otlp_address", &config.tracing.otlp_address),
     ];
     checked.extend(advertised.into_iter().filter(|(_, at)| !at.is_empty()).map(|(key, at)| address(key, at)));
     checked.push(levels(&config.log.level).map(drop).or_else(|wrong| invalid("log.level", wrong)));
@@ -105,6 +106,9 @@ fn numbers(config: &Config, checked: &mut Checked) {
     }
     if !(1.0..=64.0).contains(&config.gossip.phi_threshold) {
         checked.push(invalid("gossip.phi_threshold", "must be 1 to 64; 8 is usual"));
+    }
+    if !(0.0..=1.0).contains(&config.tracing.probability) {
+        checked.push(invalid("tracing.probability", "must be 0 to 1"));
     }
     let bounds = &config.limits;
     for (key, value, most) in [

@@ -102,6 +102,8 @@ const KEYS: &[(&str, &str, Shows)] = &[
     ("limits.latency_target_ms", "7", Parts),
     ("limits.queue_wait_ms", "7", Parts),
     ("limits.admin_requests", "1", Start(&[])),
+    ("tracing.otlp_address", "'127.0.0.1:4318'", Parts),
+    ("tracing.probability", "0.5", Parts),
     ("log.level", "'warn'", Log),
     ("log.format", "'json'", Log),
     ("log.file", "'/dev/null'", Log),

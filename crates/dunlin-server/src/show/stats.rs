@@ -169,6 +169,8 @@ pub(super) fn samples(node: &Node, transport: Option<&QuicTransport>) -> Vec<Sam
     let mut all = Vec::new();
     let help = "Log lines that were not written: standard error is gone, full or too slow";
     all.push(Sample::counter("log_lines_lost", help, crate::process::log::lines_lost()));
+    let help = "Traces that did not reach tracing.otlp_address";
+    all.push(Sample::counter("traces_dropped", help, count(&node.clients.traces.dropped)));
     all.push(Sample::gauge("build_info", "The software, always 1", 1_u64).with("version", VERSION));
     cluster(node, &mut all);
     requests(node, &mut all);

@@ -43,9 +43,9 @@ fn micros(n: u64) -> Cell {
     int(i32::try_from(n).unwrap_or(i32::MAX))
 }
 
-/// This node's own address and port.
-fn here(seen: &Seen<'_>) -> (Cell, Cell) {
-    let at = seen.services.backend.native_address(seen.view.me);
+/// A node's address and port.
+fn place(seen: &Seen<'_>, host: dunlin_types::HostId) -> (Cell, Cell) {
+    let at = seen.services.backend.native_address(host);
     (at.and_then(|at| inet(at.ip())), at.and_then(|at| int(at.port().into())))
 }
 
@@ -57,7 +57,7 @@ fn traces<T>(seen: &Seen<'_>, of: impl FnMut(&Traced) -> T) -> Vec<T> {
 }
 
 fn sessions(seen: &Seen<'_>) -> Vec<Vec<Cell>> {
-    let (address, port) = here(seen);
+    let (address, port) = place(seen, seen.view.me);
     let row = |traced: &Traced| {
         vec![
             Some(traced.id.as_bytes().to_vec()),
@@ -75,15 +75,16 @@ fn sessions(seen: &Seen<'_>) -> Vec<Vec<Cell>> {
 }
 
 fn events(seen: &Seen<'_>) -> Vec<Vec<Cell>> {
-    let (address, port) = here(seen);
     let rows = |traced: &Traced| -> Vec<Vec<Cell>> {
         let row = |line: &dunlin_cql::reply::TraceLine| {
+            let source = seen.view.peers.values().find(|peer| peer.name == line.node);
+            let (address, port) = place(seen, source.map_or(seen.view.me, |peer| peer.host));
             vec![
                 Some(traced.id.as_bytes().to_vec()),
                 Some(traced.event_id(line.micros).as_bytes().to_vec()),
                 text(&line.text),
-                address.clone(),
-                port.clone(),
+                address,
+                port,
                 micros(line.micros),
                 text(&line.node),
             ]
