@@ -35,7 +35,7 @@ pub use storage::{
     ClusterSnapshot, DamagedPlace, Defined, NodeSnapshot, Origin, OriginMember, OriginTable, Scrubbed,
     ScrubbedTable, Snapshot, Snapshots, Verified,
 };
-pub use task::Task;
+pub use task::{Task, TaskList};
 pub use traffic::{Partition, Percentiles, ProxyHistograms, TableHistograms, TopPartitions};
 
 #[cfg(test)]
@@ -109,6 +109,6 @@ mod tests {
         check::<Origin>(
             "archived_us cluster_id cluster_name completed_us host_id keyspaces layout_version members node tables tables_in_doubt vnodes",
         );
-        check::<Task>("bytes_done bytes_total error file id result running table verb");
+        check::<Task>("bytes_done bytes_total error eta_s file id result running share table verb");
     }
 }

@@ -84,6 +84,12 @@ pub enum Verb {
     },
     /// Flushes and compactions: running, pending, write amplification; tasks that operators have started
     Compactionstats,
+    /// What operators have started here (repair, compact, verify, scrub, cleanup, restore): number, progress, time left, outcome
+    Tasks {
+        /// End the task of this number; what it has done stays done
+        #[arg(long, value_name = "ID")]
+        cancel: Option<u64>,
+    },
     /// Tables: size, SSTables, memtables, damage; how the block cache and the filters do
     Tablestats,
     /// Open connections of clients: from where, what they speak, who has logged in, with which driver, and their statements
@@ -434,6 +440,7 @@ impl Verb {
             Verb::Netstats => "netstats",
             Verb::Tpstats { .. } => "tpstats",
             Verb::Compactionstats => "compactionstats",
+            Verb::Tasks { .. } => "tasks",
             Verb::Tablestats => "tablestats",
             Verb::Clientstats => "clientstats",
             Verb::Toppartitions { .. } => "toppartitions",

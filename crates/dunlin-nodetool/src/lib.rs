@@ -109,6 +109,7 @@ fn question(verb: &Verb) -> Option<String> {
         | Verb::Netstats
         | Verb::Tpstats { reset: false }
         | Verb::Compactionstats
+        | Verb::Tasks { cancel: None }
         | Verb::Tablestats
         | Verb::Clientstats
         | Verb::Proxyhistograms
@@ -171,6 +172,7 @@ async fn ask(cli: &Cli, admin: &mut Admin, progress: &mut Progress) -> anyhow::R
                 .post(&format!("/api/v1/config?key={}&value={}", http::escape(key), http::escape(value)))
                 .await?
         }
+        Verb::Tasks { cancel: Some(id) } => admin.post(&format!("/api/v1/cancel?id={id}")).await?,
         Verb::Drain => admin.work("/api/v1/drain", progress).await?,
         Verb::Tpstats { reset: true } => admin.post("/api/v1/tpstats").await?,
         Verb::Reloadcerts => admin.post("/api/v1/reloadcerts").await?,
@@ -220,14 +222,12 @@ async fn task(admin: &mut Admin, path: &str, progress: &mut Progress) -> anyhow:
     let mut now: Task = http::read(&admin.post(path).await?)?;
     let verb = now.verb.clone();
     while now.running {
-        let Task { id, table, bytes_done: done, bytes_total: total, .. } = &now;
-        let (id, done, total) = (*id, *done, *total);
-        let far = format!("{verb} {table}: {} of {}", render::size(done), render::size(total));
-        progress.show(&far, (total > 0).then(|| done as f64 / total as f64));
+        let id = now.id;
+        progress.show(&render::tasks::line(&now), Some(now.share));
         sleep().await;
         if admin.is_late() {
             bail!(
-                "{verb} is not done within --timeout; it goes on, and `nodetool compactionstats` shows how far it is"
+                "{verb} is not done within --timeout; it goes on, and `nodetool tasks --cancel {id}` ends it"
             );
         }
         now = http::read(&admin.look(&format!("/api/v1/task?id={id}")).await?)?;

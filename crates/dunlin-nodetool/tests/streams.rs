@@ -23,7 +23,7 @@ fn words(verb: &str) -> Option<&'static [&'static str]> {
         "config" | "failuredetector" | "decommission" | "plan" | "plan decommission" | "wait" | "version"
         | "ready" | "reloadcerts" => &[],
         "hints" | "hints list" | "hints wait" | "hints pause" | "hints resume" | "hints truncate" => &[],
-        "clientstats" | "toppartitions" | "proxyhistograms" => &[],
+        "tasks" | "clientstats" | "toppartitions" | "proxyhistograms" => &[],
         "tablehistograms" => &["shop", "baskets"],
         "config get" => &["log.level"],
         "config set" => &["log.level", "warn"],

@@ -113,6 +113,11 @@ impl AdminBackend for AdminDoor {
             "toppartitions" => json!(traffic::top_partitions(node, params)?),
             "proxyhistograms" => json!(traffic::proxy_histograms(node)),
             "tombstones" => tombstones::tombstones(node, params)?,
+            "tasks" => {
+                let mut tasks = [self.tasks.all(), self.repairs.as_tasks(node.runtime.mono())].concat();
+                tasks.sort_by_key(|task| task.id);
+                json!(dunlin_admin::TaskList { tasks })
+            }
             "task" => self.tasks.show(params)?,
             "repair" => self.repairs.show(params)?,
             other => return Err(AdminError::Unknown(other.to_owned())),
@@ -148,7 +153,8 @@ impl AdminBackend for AdminDoor {
                 "define" => written(define::define(&node, &params).await),
                 "restore" => written(restore::start(&node, &tasks, &params).await),
                 "clearsnapshot" => storage::clear_snapshot(&node, &params).await,
-                "repair" => repairs.start(&node, &params),
+                "repair" => repairs.start(&node, &tasks, &params),
+                "cancel" => cancel(&tasks, &repairs, &params),
                 "hints" => written(hints::act(&node, &params)),
                 "tpstats" => {
                     let before = stats::tasks(&node, runtime.as_deref());
@@ -184,6 +190,17 @@ fn set_logging_level(params: &Params) -> Result<LoggingLevel, AdminError> {
         crate::process::log::set_level(level).map_err(|error| AdminError::Wrong(format!("{error:#}")))?;
     tracing::info!(from = was, to = level, "an operator has changed the log's level");
     Ok(LoggingLevel { level: level.to_owned(), was })
+}
+
+/// Ends the task or the repair that `id=` names.
+fn cancel(tasks: &Tasks, repairs: &Repairs, params: &Params) -> Result<Value, AdminError> {
+    let id = work::given(params, "id")?;
+    match id.parse().is_ok_and(|id| tasks.cancel(id)) || repairs.cancel(params)?.cancelled > 0 {
+        true => Ok(json!(dunlin_admin::Cancelled { cancelled: 1 })),
+        false => {
+            Err(AdminError::Conflict(format!("no task {id} runs here: `nodetool tasks` shows what does")))
+        }
+    }
 }
 
 /// An answer as it travels.

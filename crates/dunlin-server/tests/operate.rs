@@ -203,3 +203,31 @@ fn what_clients_ask_for_and_how_long_it_takes_is_known() {
         nodes[0].stop().await;
     });
 }
+
+#[test]
+fn a_task_that_is_cancelled_does_nothing_and_the_next_one_runs() {
+    run(async {
+        let node = start(&Arc::new(Hub::default()), &MemFs::new(), config(1, 1), 1);
+        until("one node", || whole(std::slice::from_ref(&node), 1)).await;
+        for key in ["a", "b"] {
+            ok(&node, &format!("INSERT INTO dunlin.kv (key, value) VALUES ('{key}', 'v')")).await;
+            node.flush().await.expect("an SSTable");
+        }
+        let (free, held) = std::sync::mpsc::channel::<()>();
+        let _before = node.store.run_long(Box::new(move |_| held.recv().or(Ok(()))));
+        let door = AdminDoor::new(node.clone(), None, None);
+        for verb in ["compact", "repair", "verify"] {
+            door.act(verb.to_owned(), Params::new()).await.expect("it is started");
+        }
+        let cancel = || door.act("cancel".to_owned(), Params::from([("id".to_owned(), "1".to_owned())]));
+        cancel().await.expect("it waits");
+        drop(free);
+        let tasks = || door.show("tasks", &Params::new()).expect("a list")["tasks"].clone();
+        until("all have ended", || (0..3).all(|at| tasks()[at]["running"] == false)).await;
+        let tasks = tasks();
+        assert!(tasks[0]["error"] == "it was cancelled" && tasks[0]["result"].is_null(), "{tasks}");
+        assert!(tasks[1]["verb"] == "repair" && tasks[1]["id"] == 2 && tasks[2]["share"] == 1.0, "{tasks}");
+        assert!(cancel().await.is_err());
+        node.stop().await;
+    });
+}

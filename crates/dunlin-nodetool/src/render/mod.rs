@@ -9,6 +9,7 @@ mod repair;
 mod ring;
 mod status;
 mod storage;
+pub(crate) mod tasks;
 mod traffic;
 mod versions;
 
@@ -40,6 +41,8 @@ fn rendered(verb: &Verb, answer: &Value) -> anyhow::Result<String> {
         Verb::Status => status::text(&read(answer)?),
         Verb::Failuredetector => hearing::text(&read(answer)?),
         Verb::Selftest(_) => read::<dunlin_check::real::Report>(answer)?.to_string(),
+        Verb::Tasks { cancel: None } => tasks::text(&read(answer)?),
+        Verb::Tasks { cancel: Some(id) } => format!("task {id} ends at its next step\n"),
         Verb::Ring => ring::text(&read(answer)?),
         Verb::Listsnapshots => storage::snapshots(&read(answer)?),
         Verb::Snapshot { cluster: true, .. } => storage::taken_everywhere(&read(answer)?),

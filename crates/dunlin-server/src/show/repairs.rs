@@ -1,11 +1,13 @@
 //! Repairs that operators asked for: how far each is, and how it ended, under a number.
 
+use super::tasks::{Tasks, eta_s};
 use super::work;
 use crate::admin::{AdminError, Params};
 use crate::node::Node;
-use dunlin_admin::{Cancelled, Compared, Repair, RepairPeer};
+use dunlin_admin::{Cancelled, Compared, Repair, RepairPeer, Task};
 use dunlin_replication::repair::{PairOutcome, RepairProgress, RepairScope};
 use dunlin_replication::view::View;
+use dunlin_types::Mono;
 use dunlin_types::runtime::TaskHandle;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -33,6 +35,7 @@ fn add(all: &mut Compared, more: &PairOutcome) {
 #[derive(Default)]
 struct State {
     shown: Repair,
+    began: Mono,
     /// Tables not repaired, by peer and reason.
     failures: BTreeMap<(String, String), Vec<String>>,
 }
@@ -98,7 +101,12 @@ pub(super) struct Repairs {
 
 impl Repairs {
     /// Starts one; its progress is shown under its number.
-    pub(super) fn start(self: &Arc<Self>, node: &Arc<Node>, params: &Params) -> Result<Value, AdminError> {
+    pub(super) fn start(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        others: &Tasks,
+        params: &Params,
+    ) -> Result<Value, AdminError> {
         if work::is_on(params, "cancel") {
             return self.cancel(params).map(|cancelled| json!(cancelled));
         }
@@ -124,9 +132,9 @@ impl Repairs {
                 };
                 states.remove(&oldest);
             }
-            let id = states.last_key_value().map_or(1, |(id, _)| id + 1);
+            let id = others.next_id();
             let shown = Repair { id, running: true, preview: scope.preview, total: 1, ..Repair::default() };
-            states.insert(id, State { shown: shown.clone(), ..State::default() });
+            states.insert(id, State { shown: shown.clone(), began: node.runtime.mono(), ..State::default() });
             (id, shown)
         };
         let (repairs, repairer, view) = (Arc::clone(self), node.repairer.clone(), node.view());
@@ -143,7 +151,7 @@ impl Repairs {
     }
 
     /// Ends the repair that `id=` names, or all that run. What they moved is moved.
-    fn cancel(&self, params: &Params) -> Result<Cancelled, AdminError> {
+    pub(super) fn cancel(&self, params: &Params) -> Result<Cancelled, AdminError> {
         let only: Option<u64> = match params.get("id") {
             Some(id) => Some(id.parse().map_err(|_| AdminError::Wrong(format!("id={id} is not a number")))?),
             None => None,
@@ -165,6 +173,23 @@ impl Repairs {
         if let Some(state) = self.states.lock().get_mut(&id) {
             change(state);
         }
+    }
+
+    /// Each as a task.
+    pub(super) fn as_tasks(&self, now: Mono) -> Vec<Task> {
+        let task = |State { shown, began, .. }: &State| {
+            let share = shown.done as f64 / shown.total.max(1) as f64;
+            Task {
+                id: shown.id,
+                verb: "repair".to_owned(),
+                running: shown.running,
+                share,
+                eta_s: eta_s(now.since(*began), share).filter(|_| shown.running),
+                error: shown.error.clone(),
+                ..Task::default()
+            }
+        };
+        self.states.lock().values().map(task).collect()
     }
 
     /// The progress of one, or of all.

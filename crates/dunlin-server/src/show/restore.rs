@@ -48,8 +48,9 @@ pub(super) async fn start(node: &Arc<Node>, tasks: &Arc<Tasks>, params: &Params)
         "" => present(node, &table)?,
         definition => define::table(node, definition).await?,
     };
+    let sizes = vec![(table.clone(), *bytes)];
     let work = pour(node, name, table, tables.clone(), *bytes, target);
-    tasks.start(node, "restore", work)
+    tasks.start(node, "restore", sizes, work)
 }
 
 fn find(engine: &Engine, name: &str, table: &str) -> Result<Kept, EngineError> {

@@ -1,6 +1,6 @@
 //! What operators do to the data on this node: compaction, verify, scrub, cleanup, snapshots.
 
-use super::tasks::{Tasks, Work};
+use super::tasks::{Sizes, Tasks, Work};
 use super::work;
 use crate::admin::{AdminError, Params};
 use crate::kept;
@@ -15,6 +15,7 @@ use dunlin_replication::store::KeepRequest;
 use dunlin_storage::{Damage, Engine, EngineError, Snapshot, snapshot};
 use dunlin_types::{TableId, TokenRange, TokenRanges};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 /// Damaged places that an answer names.
@@ -52,13 +53,19 @@ pub(super) fn start(
         _ => return None,
     };
     let tables = tables(node, params);
-    Some(tables.and_then(|tables| tasks.start(node, verb, work(node, tables)?)))
+    Some(tables.and_then(|tables| tasks.start(node, verb, sizes(node, &tables), work(node, tables)?)))
+}
+
+fn sizes(node: &Node, tables: &Named) -> Sizes {
+    let all: BTreeMap<TableId, u64> =
+        node.store.engine().stats().tables.iter().map(|t| (t.table, t.sstable_bytes)).collect();
+    tables.iter().map(|(id, name)| (name.clone(), all.get(id).copied().unwrap_or_default())).collect()
 }
 
 fn compact(_: &Arc<Node>, tables: Named) -> Result<Work, AdminError> {
-    Ok(Box::new(move |engine, _| {
-        for (table, _) in &tables {
-            engine.compact(Some(*table))?;
+    Ok(Box::new(move |engine, report| {
+        for (table, name) in &tables {
+            engine.compact_watched(Some(*table), &mut |step| report(name, step))?;
         }
         Ok(json!({ "tables_compacted": tables.len() }))
     }))
@@ -129,12 +136,12 @@ fn cleanup(node: &Arc<Node>, tables: Named) -> Result<Work, AdminError> {
         return Err(AdminError::Conflict(message.to_owned()));
     }
     let node = Arc::downgrade(node);
-    Ok(Box::new(move |engine, _| {
+    Ok(Box::new(move |engine, report| {
         let mut cleaned = 0;
-        for (table, _) in &tables {
+        for (table, name) in &tables {
             // Looked up when the engine asks: the layout may have changed while the task waited.
             let keep = || node.upgrade().and_then(|node| leftovers::keep(node.membership.views(), *table));
-            cleaned += usize::from(engine.cleanup(*table, &keep)?);
+            cleaned += usize::from(engine.cleanup_watched(*table, &keep, &mut |step| report(name, step))?);
             if let Some(node) = node.upgrade() {
                 node.repairer.forget(*table, &[TokenRange::ALL]);
             }

@@ -5,11 +5,13 @@ use super::background::Step;
 use super::job::{Job, Part, Work};
 use super::jobs::Jobs;
 use super::table::Table;
+use super::verify::{Progress, Watch};
 use crate::compaction::{Candidate, Choice, LEVEL_MAX, Why, choose, choose_quiet, pending_bytes};
 use crate::error::EngineError;
 use crate::options::{CompactionOptions, Strategy};
 use crate::sstable::{SsTable, SstStatistics};
 use dunlin_types::{Micros, TableId, TokenRange};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -25,13 +27,18 @@ impl Engine {
     /// Merges all SSTables of a table, or of all, into as few as there may be. Memtables are not flushed before.
     /// Other merges of the table are given up for it. Fails if an SSTable is damaged: scrub it first.
     pub fn compact(&self, table: Option<TableId>) -> Result<(), EngineError> {
+        self.compact_watched(table, &mut |_| ControlFlow::Continue(()))
+    }
+
+    /// The same with a watch, which may end it: the SSTables of the table are then as they were.
+    pub fn compact_watched(&self, table: Option<TableId>, watch: Watch<'_>) -> Result<(), EngineError> {
         for table in self.selected(table)? {
             let inputs = |table: &Table| {
                 let all: Vec<_> = table.state().sstables.iter().map(|(_, s)| s.clone()).collect();
                 let level = if table.strategy() == Strategy::Leveled { LEVEL_MAX } else { 0 };
                 (all, level)
             };
-            self.run_alone(&table, |jobs, table| {
+            self.run_alone(&table, watch, |jobs, table| {
                 let (all, level) = inputs(table);
                 if all.is_empty() || (all.len() == 1 && table.purge().is_none()) {
                     return Ok(None);
@@ -46,10 +53,11 @@ impl Engine {
     }
 
     /// Gives up the merges of a table, starts the one that `start` makes and waits until it has ended;
-    /// returns it.
+    /// returns it. The watch must not call the engine.
     pub(super) fn run_alone(
         &self,
         table: &Arc<Table>,
+        watch: Watch<'_>,
         start: impl FnOnce(&mut Jobs, &Arc<Table>) -> Result<Option<(Arc<Job>, Vec<Part>)>, EngineError>,
     ) -> Result<Option<Arc<Job>>, EngineError> {
         let merge = |job: &Job| !job.is_flush() && job.table.id == table.id;
@@ -80,6 +88,14 @@ impl Engine {
             return Ok(Some(job));
         }
         while jobs.any(|j| j.id == job.id) {
+            let bytes_done = job.bytes_done.load(Ordering::Relaxed).min(job.bytes_total);
+            if watch(Progress { file: table.dir.clone(), bytes_done, bytes_total: job.bytes_total })
+                .is_break()
+            {
+                let rest = jobs.cancel(|j| j.id == job.id);
+                drop(jobs);
+                return self.end_cancelled(rest).and(Err(EngineError::Interrupted));
+            }
             match self.work_on(jobs, |j| j.id == job.id) {
                 Ok(guard) => jobs = guard,
                 Err(error) => {

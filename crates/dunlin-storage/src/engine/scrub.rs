@@ -45,7 +45,7 @@ impl Engine {
             return Ok(scrubbed);
         }
         let is_damaged = |s: &SsTable| damaged.iter().any(|d| d.sequence() == s.sequence());
-        let job = self.run_alone(&table, |jobs, table| {
+        let job = self.run_alone(&table, watch, |jobs, table| {
             let state = table.state();
             let all = state.sstables.iter().filter(|(_, s)| is_damaged(s));
             let inputs: Vec<_> = all.map(|(level, s)| (level, s.clone())).collect();

@@ -466,3 +466,20 @@ fn flushes_do_not_wait_for_merges() {
                 .any(|(path, _)| path.contains(&format!("/t{:x}/", running[0].table.0)))
     );
 }
+
+#[test]
+fn a_compaction_tells_how_far_it_is_and_ends_when_its_watch_says_so() {
+    let mut driver = Driver::new(5, tiny());
+    driver.start().expect("open");
+    for _ in 0..4 {
+        (0..80).for_each(|_| driver.write().expect("write"));
+        driver.engine().flush(None).expect("flush");
+    }
+    let before = driver.fs.files();
+    let ended = driver.engine().compact_watched(Some(TABLES[1]), &mut |step| match step.bytes_done {
+        0 => std::ops::ControlFlow::Continue(()),
+        _ => std::ops::ControlFlow::Break(()),
+    });
+    assert_eq!((ended, driver.fs.files()), (Err(EngineError::Interrupted), before));
+    driver.check_reads();
+}
