@@ -113,3 +113,20 @@ fn settings_change_while_a_node_runs_or_say_that_they_cannot() {
     cluster.signal(1, "HUP");
     wait_until("the file is in force again", || cluster.nodetool_json(1, &["config"]) == from_file);
 }
+
+#[test]
+fn every_node_is_asked_and_one_that_is_down_is_named() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut cluster = LocalCluster::start(dir.path(), 3);
+    let all = cluster.nodetool_json(2, &["info", "--all"]);
+    assert_eq!([0, 1, 2].map(|at| &all["nodes"][at]["answer"]["name"]), ["n1", "n2", "n3"]);
+    cluster.nodetool_json(1, &["--all", "config", "set", "repair.interval_s", "77"]);
+    assert_eq!(cluster.nodetool_json(3, &["config", "get", "repair.interval_s"])["value"], 77);
+    assert!(refused(&cluster, &["stopdaemon", "--all"]).contains("takes no --all"));
+    cluster.nodetool_json(1, &["snapshot", "--name", "a"]);
+    assert!(!cluster.nodetool(1, &["--all", "clearsnapshot", "a"]).status.success());
+    assert_eq!(cluster.nodetool_json(1, &["clearsnapshot", "--all"])["snapshots_cleared"], 1);
+    cluster.kill(3);
+    let said = refused(&cluster, &["ready", "--all"]);
+    assert!(said.contains("== n2 ==\nready : yes") && said.contains("ready failed on n3"), "{said}");
+}

@@ -26,6 +26,10 @@ pub struct Cli {
     /// [default: the variable DUNLIN_ADMIN_TOKEN, or the file that DUNLIN_ADMIN_TOKEN_FILE names]
     #[arg(long, value_name = "FILE", global = true)]
     pub token_file: Option<PathBuf>,
+    /// On every node, each asked at its own admin port: for verbs that only look, and for config set, setlogginglevel, hints, flush
+    /// and reloadcerts. Exit status 1 if a node fails
+    #[arg(long, global = true)]
+    pub all: bool,
     /// text or json
     #[arg(long, value_enum, default_value_t = Format::Text, global = true)]
     pub format: Format,

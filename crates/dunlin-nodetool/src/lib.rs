@@ -10,6 +10,7 @@
 mod args;
 mod change;
 mod hints;
+mod members;
 mod offline;
 mod render;
 mod repair;
@@ -42,6 +43,10 @@ pub fn main() -> ExitCode {
 
 /// Carries the verb out and prints what it gives.
 async fn run(cli: &Cli) -> anyhow::Result<()> {
+    // These two have an --all of their own.
+    if cli.all && !matches!(cli.verb, Verb::Clearsnapshot { name: None, .. } | Verb::Version { .. }) {
+        return everywhere(cli).await;
+    }
     match &cli.verb {
         Verb::Restore { name, data_dir: Some(data_dir), .. } => {
             return Ok(write(print(cli, &offline::restore(data_dir, name)?)?.as_bytes())?);
@@ -73,6 +78,49 @@ async fn run(cli: &Cli) -> anyhow::Result<()> {
     drop(progress);
     write(print(cli, &answer)?.as_bytes())?;
     verdict(&cli.verb, &answer)
+}
+
+/// Carries the verb out on every node, and prints what each gives.
+async fn everywhere(cli: &Cli) -> anyhow::Result<()> {
+    use Verb::{Config, Flush, Hints, Listpendinghints, Ready, Reloadcerts, Setlogginglevel};
+    let is_light = matches!(
+        cli.verb,
+        Config { .. }
+            | Flush { .. }
+            | Hints { .. }
+            | Listpendinghints
+            | Ready
+            | Reloadcerts
+            | Setlogginglevel { .. }
+    );
+    if !is_light && question(&cli.verb).is_none() {
+        bail!("{} takes no --all: name one node after the other with --host", cli.verb.name());
+    }
+    let mut admin = Admin::connect(&Place::named(cli.host.as_deref(), cli.port)?, cli.timeout, None).await?;
+    let members = members::Members::of(&mut admin).await?;
+    let answers =
+        members.each(cli, cli.timeout, async |admin, _| ask(cli, admin, &mut Progress::silent()).await).await;
+    let (mut texts, mut nodes, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+    for (node, answer) in answers {
+        let error = answer.as_ref().err().map(dunlin_terminal::explain);
+        failed.extend(error.as_ref().map(|_| node.name.as_str()));
+        let text = match &answer {
+            Ok(answer) => print(cli, answer)?,
+            Err(_) => dunlin_terminal::printable(error.as_deref().unwrap_or_default()) + "\n",
+        };
+        texts.push(format!("== {} ==\n{text}", dunlin_terminal::printable(&node.name)));
+        nodes.push(
+            json!({ "name": node.name, "host_id": node.host_id, "answer": answer.ok(), "error": error }),
+        );
+    }
+    match cli.format {
+        Format::Text => write(texts.join("\n").as_bytes())?,
+        Format::Json => write(print(cli, &json!({ "nodes": nodes }))?.as_bytes())?,
+    }
+    if !failed.is_empty() {
+        bail!("{} failed on {}", cli.verb.name(), failed.join(", "));
+    }
+    Ok(())
 }
 
 /// Error: the answer, which has been printed, is bad news.

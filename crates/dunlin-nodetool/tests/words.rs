@@ -146,3 +146,13 @@ fn a_token_goes_with_what_changes_something() {
     let (status, _, err) = outcome(&nodetool(&["--host", &at, "drain"], &[]));
     assert!(status == 1 && err.contains("wrong headers"), "{err}");
 }
+
+#[test]
+fn one_node_does_not_answer_for_another_that_has_the_same_address() {
+    let this_computers = admin(|_| json!({ "version": "1", "name": "n1", "host_id": "1" }));
+    let port = admin(
+        move |_| json!({ "version": "1", "nodes": [{ "name": "n2", "host_id": "2", "admin": format!("127.0.0.1:{this_computers}") }] }),
+    );
+    let (status, out, _) = outcome(&nodetool(&["--port", &port, "info", "--all"], &[]));
+    assert!(status == 1 && out.contains("is n1 from here"), "{out}");
+}
