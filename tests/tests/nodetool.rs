@@ -127,6 +127,11 @@ fn every_node_is_asked_and_one_that_is_down_is_named() {
     assert!(!cluster.nodetool(1, &["--all", "clearsnapshot", "a"]).status.success());
     assert_eq!(cluster.nodetool_json(1, &["clearsnapshot", "--all"])["snapshots_cleared"], 1);
     cluster.kill(3);
+    wait_until("top shows the hints", || {
+        ask(&cluster, "INSERT INTO kv (key, value) VALUES ('k', 'v')");
+        let nodes = &cluster.nodetool_json(2, &["top", "--every", "0.1"])["nodes"];
+        nodes[2]["state"] == "down" && nodes[0]["hints"].as_u64() > Some(0) && nodes[1]["reads_per_s"] == 0.0
+    });
     let said = refused(&cluster, &["ready", "--all"]);
     assert!(said.contains("== n2 ==\nready : yes") && said.contains("ready failed on n3"), "{said}");
 }

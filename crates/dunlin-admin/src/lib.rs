@@ -75,7 +75,7 @@ mod tests {
         check::<Info>(
             "client_connections client_reads client_writes cluster_id cluster_name commit_log_bytes commit_log_syncs \
              data_center data_dir generation hints host_id incarnation layout_version load_bytes memtable_bytes name rack ready \
-             state store_failure tables_incomplete uptime_s version vnodes writes_waiting",
+             records_repaired state store_failure tables_incomplete uptime_s version vnodes writes_waiting",
         );
         check::<Ring>("version vnodes");
         check::<RingVnode>("first_token last_token owner vnode");
@@ -90,7 +90,7 @@ mod tests {
         );
         check::<TopPartitions>("over_s reads writes");
         check::<Partition>("count error key table");
-        check::<ProxyHistograms>("over_s range_us read_us write_us");
+        check::<ProxyHistograms>("over_s range_us read_us reads_total write_us writes_total");
         check::<TableHistograms>("cells read_us row_bytes sstables table write_us");
         check::<Percentiles>("count max min p50 p75 p95 p98 p99");
         check::<ClientStats>("clients connections");

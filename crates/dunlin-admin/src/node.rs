@@ -72,6 +72,8 @@ pub struct Info {
     pub client_writes: u64,
     /// Hints that wait here.
     pub hints: u64,
+    /// Records that repair has sent or received on this node's account.
+    pub records_repaired: u64,
     /// Syncs of the commit log.
     pub commit_log_syncs: u64,
     /// Its length.

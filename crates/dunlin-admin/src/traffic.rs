@@ -40,6 +40,10 @@ pub struct ProxyHistograms {
     pub write_us: Percentiles,
     /// Pages of scans, microseconds.
     pub range_us: Percentiles,
+    /// Statements that read, since the node's start.
+    pub reads_total: u64,
+    /// Those that wrote.
+    pub writes_total: u64,
 }
 
 /// Answer to `tablehistograms`.

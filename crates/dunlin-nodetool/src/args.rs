@@ -52,6 +52,12 @@ fn seconds(text: &str) -> Result<Duration, String> {
 pub enum Verb {
     /// Nodes of the cluster: up or down, load, ownership, and what needs attention
     Status,
+    /// A live screen of all nodes: rates, latencies, hints, repair, compaction; q ends it. Without a terminal, one look
+    Top {
+        /// Between two looks
+        #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "1")]
+        every: Duration,
+    },
     /// This node: identity, uptime, load, counters
     Info,
     /// This node's configuration as it is in force, environment included: text that a file may hold
@@ -430,6 +436,7 @@ impl Verb {
     pub fn name(&self) -> &'static str {
         match self {
             Verb::Status => "status",
+            Verb::Top { .. } => "top",
             Verb::Info => "info",
             Verb::Config { .. } => "config",
             Verb::Ready => "ready",

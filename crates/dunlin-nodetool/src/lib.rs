@@ -15,6 +15,7 @@ mod offline;
 mod render;
 mod repair;
 mod selftest;
+mod top;
 mod wait;
 
 use anyhow::{Context, bail};
@@ -54,6 +55,7 @@ async fn run(cli: &Cli) -> anyhow::Result<()> {
         Verb::Scrub { data_dir: Some(data_dir), .. } => {
             return Ok(write(print(cli, &offline::scrub(data_dir)?)?.as_bytes())?);
         }
+        Verb::Top { every } => return top::run(cli, *every).await,
         Verb::Completions { shell } => {
             let mut text = Vec::new();
             clap_complete::generate(*shell, &mut Cli::command(), "nodetool", &mut text);

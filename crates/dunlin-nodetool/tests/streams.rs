@@ -25,6 +25,7 @@ fn words(verb: &str) -> Option<&'static [&'static str]> {
         "hints" | "hints list" | "hints wait" | "hints pause" | "hints resume" | "hints truncate" => &[],
         "tasks" | "clientstats" | "toppartitions" | "proxyhistograms" => &[],
         "tablehistograms" => &["shop", "baskets"],
+        "top" => &["--every", "0.01"],
         "config get" => &["log.level"],
         "config set" => &["log.level", "warn"],
         "setlogginglevel" => &["debug"],

@@ -177,7 +177,7 @@ fn table(list: &[Value], pad: &str) -> String {
 }
 
 /// A table's lines, two spaces between columns and none at their ends.
-fn lines(table: &mut Table) -> String {
+pub(crate) fn lines(table: &mut Table) -> String {
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
@@ -201,7 +201,7 @@ fn named(name: &str, value: &Value) -> String {
 }
 
 /// Microseconds for people.
-fn duration_us(micros: f64) -> String {
+pub(crate) fn duration_us(micros: f64) -> String {
     match micros.abs() {
         0.0..1000.0 => format!("{micros:.0} us"),
         1000.0..1_000_000.0 => format!("{:.1} ms", micros / 1000.0),

@@ -39,7 +39,7 @@ impl Metrics {
     }
 
     /// Since the start.
-    fn latencies(&self) -> ByOperation {
+    pub fn latencies(&self) -> ByOperation {
         let mut text = String::new();
         encode_registry(&mut text, &self.registry).expect("writing to a String cannot fail");
         read(&text)

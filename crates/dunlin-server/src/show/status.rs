@@ -99,6 +99,10 @@ pub(super) fn info(node: &Node) -> Info {
         client_reads: reads,
         client_writes: writes,
         hints: node.hints.count(),
+        records_repaired: [&node.repairer.stats.records_sent, &node.repairer.stats.records_received]
+            .iter()
+            .map(|count| count.load(std::sync::atomic::Ordering::Relaxed))
+            .sum(),
         commit_log_syncs: stats.log.syncs,
         commit_log_bytes: stats.log.bytes,
         memtable_bytes: stats.memtable_bytes,

@@ -77,11 +77,17 @@ pub(super) fn proxy_histograms(node: &Node) -> ProxyHistograms {
         operations.iter().filter_map(|name| lately.get(*name)).for_each(|found| all.join(found));
         percentiles(&all)
     };
+    let ever = node.metrics.latencies();
+    let total = |operations: &[&str]| {
+        operations.iter().filter_map(|name| ever.get(*name)).map(Latencies::count).sum()
+    };
     ProxyHistograms {
         over_s: over.as_secs(),
         read_us: all(&["get", "get_many"]),
         write_us: all(&["put", "delete", "batch"]),
         range_us: all(&["scan"]),
+        reads_total: total(&["get", "get_many", "scan"]),
+        writes_total: total(&["put", "delete", "batch"]),
     }
 }
 
