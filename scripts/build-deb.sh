@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A Debian package with both commands, the service, completions, documentation, alerts and dashboard.
+# A Debian package with both commands, the service, completions, man pages, documentation, alerts and dashboard.
 #
 #   scripts/build-deb.sh [FOLDER]    prints the path of the package, in FOLDER (target/debian)
 #
@@ -30,6 +30,8 @@ for command in dunlin nodetool; do
   "$bin/$command" completions bash | install -D -m 644 /dev/stdin "$share/bash-completion/completions/$command"
   "$bin/$command" completions zsh | install -D -m 644 /dev/stdin "$share/zsh/vendor-completions/_$command"
   "$bin/$command" completions fish | install -D -m 644 /dev/stdin "$share/fish/vendor_completions.d/$command.fish"
+  "$bin/$command" manpages "$share/man/man1" >/dev/null
+  gzip -9n "$share/man/man1/"*.1
 done
 install -D -m 644 conf/dunlin.service "$root/lib/systemd/system/dunlin.service"
 sed -e 's|^data_dir = .*|data_dir = "/var/lib/dunlin"|' -e 's|"certs/|"/etc/dunlin/certs/|' conf/dunlin.toml |

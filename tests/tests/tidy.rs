@@ -357,6 +357,7 @@ fn files_are_touched_behind_the_fs_seam_only() {
         "crates/dunlin-nodetool/",
         "crates/dunlin-operator/",
         "crates/dunlin-sim/src/cli/",
+        "crates/dunlin-terminal/src/manual.rs",
         "tests/",
     ];
     let mut found = Vec::new();

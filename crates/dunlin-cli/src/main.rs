@@ -51,6 +51,9 @@ fn main() -> ExitCode {
         Verb::Backup(args) => block_on(backup::run(args)),
         Verb::Bench(args) => block_on(bench::run(args)),
         Verb::Certs(args) => certs::run(args),
+        Verb::Manpages { dir } => {
+            dunlin_terminal::write_manpages(Cli::command(), &dir).map(|()| ExitCode::SUCCESS)
+        }
         Verb::Completions { shell } => completions(shell),
     };
     dunlin_terminal::finish_as("dunlin", format, done)

@@ -141,6 +141,7 @@ fn every_verb_ends_as_it_should_whatever_becomes_of_what_it_says() {
                 Run::new(&["check-config", config], 0),
                 Run::new(&["check-config", "/nonexistent.toml"], 1),
             ],
+            "manpages" => vec![Run::new(&["manpages", data], 0)],
             "completions" => vec![Run::new(&["completions", "bash"], 0)],
             _ => Vec::new(),
         }

@@ -275,6 +275,11 @@ pub enum Verb {
         /// Which shell
         shell: clap_complete::Shell,
     },
+    /// Write man pages
+    Manpages {
+        /// Into this folder, such as /usr/local/share/man/man1
+        dir: PathBuf,
+    },
 }
 
 #[derive(Subcommand, Debug)]
@@ -480,6 +485,7 @@ impl Verb {
             Verb::Removenode { .. } => "removenode",
             Verb::Abort { .. } => "abort",
             Verb::Version { .. } => "version",
+            Verb::Manpages { .. } => "manpages",
             Verb::Completions { .. } => "completions",
         }
     }

@@ -56,6 +56,7 @@ async fn run(cli: &Cli) -> anyhow::Result<()> {
             return Ok(write(print(cli, &offline::scrub(data_dir)?)?.as_bytes())?);
         }
         Verb::Top { every } => return top::run(cli, *every).await,
+        Verb::Manpages { dir } => return dunlin_terminal::write_manpages(Cli::command(), dir),
         Verb::Completions { shell } => {
             let mut text = Vec::new();
             clap_complete::generate(*shell, &mut Cli::command(), "nodetool", &mut text);

@@ -57,6 +57,9 @@ fn every_verb_ends_as_it_should_whatever_becomes_of_what_it_says() {
         } else if let Some(words) = words(verb) {
             lines.push([&verb_words, words].concat());
         }
+        if verb == "manpages" {
+            lines.push(vec!["manpages", stopped]);
+        }
         if verb == "wait" {
             lines.push(vec!["wait", "ready"]);
         }
@@ -85,6 +88,8 @@ fn every_verb_ends_as_it_should_whatever_becomes_of_what_it_says() {
         }
         runs
     });
+    let page = std::fs::read_to_string(dir.path().join("nodetool-config-set.1")).unwrap();
+    assert!(page.contains(".SH SYNOPSIS") && page.contains("SECTION.KEY"), "{page}");
 }
 
 #[test]

@@ -11,6 +11,7 @@
 mod command_line;
 pub mod conformance;
 mod environment;
+mod manual;
 mod output;
 mod printable;
 mod progress;
@@ -18,6 +19,7 @@ mod status;
 
 pub use command_line::parse;
 pub use environment::{WrongVariable, variable};
+pub use manual::write_manpages;
 pub use output::{Output, Unwritten, complain_line, write_line};
 pub use printable::{printable, turns};
 pub use progress::Progress;

@@ -64,6 +64,11 @@ pub enum Verb {
         /// Which shell
         shell: clap_complete::Shell,
     },
+    /// Write man pages
+    Manpages {
+        /// Into this folder, such as /usr/local/share/man/man1
+        dir: PathBuf,
+    },
 }
 
 impl Verb {
