@@ -7,3 +7,4 @@
 
 pub mod binaries;
 pub mod cluster;
+pub mod tools;

@@ -1,0 +1,147 @@
+//! The status page of a real cluster in headless Chromium. With `DUNLIN_SCREENSHOTS=DIR` its pictures are kept, to be looked at.
+
+#![allow(clippy::disallowed_methods, reason = "tests of real processes use real time, files and threads")]
+
+use dunlin_tests::cluster::{LocalCluster, PATIENCE, statement, wait_until};
+use dunlin_tests::tools::works;
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+
+/// One tab, driven by the DevTools protocol over a pipe.
+struct Browser {
+    process: Child,
+    messages: Receiver<Vec<u8>>,
+    session: Option<Value>,
+    /// Exceptions, and what the page's own policy has refused.
+    complaints: Vec<Value>,
+}
+
+impl Browser {
+    fn open(profile: &Path, url: &str) -> Browser {
+        let line = "exec chromium --headless --no-sandbox --disable-gpu --disable-dev-shm-usage --no-proxy-server \
+                    --disable-background-networking --remote-debugging-pipe --user-data-dir=\"$0\" 3<&0 4>&1 >/dev/null 2>&1";
+        let mut command = Command::new("sh");
+        command.args(["-c", line]).arg(profile).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = command.spawn().expect("a shell runs");
+        let (out, (heard, messages)) = (BufReader::new(process.stdout.take().expect("a pipe")), channel());
+        std::thread::spawn(move || {
+            out.split(0).map_while(Result::ok).try_for_each(|message| heard.send(message))
+        });
+        let mut browser = Browser { process, messages, session: None, complaints: Vec::new() };
+        let tab = browser.call("Target.createTarget", json!({ "url": "about:blank" }));
+        let attached =
+            browser.call("Target.attachToTarget", json!({ "targetId": tab["targetId"], "flatten": true }));
+        browser.session = Some(attached["sessionId"].clone());
+        browser.call("Runtime.enable", json!({}));
+        browser.call("Log.enable", json!({}));
+        browser.call("Page.navigate", json!({ "url": url }));
+        browser
+    }
+
+    fn call(&mut self, method: &str, params: Value) -> Value {
+        let mut call = json!({ "id": 1, "method": method, "params": params });
+        if let Some(session) = &self.session {
+            call["sessionId"] = session.clone();
+        }
+        self.process
+            .stdin
+            .as_ref()
+            .expect("a pipe")
+            .write_all(format!("{call}\0").as_bytes())
+            .expect("Chromium reads");
+        loop {
+            let message = self.messages.recv_timeout(2 * PATIENCE).expect("Chromium answers");
+            let mut message: Value = serde_json::from_slice(&message).expect("JSON");
+            if message["id"] == 1 {
+                return message["result"].take();
+            }
+            if message["method"] == "Runtime.exceptionThrown"
+                || message["params"]["entry"]["source"] == "security"
+            {
+                self.complaints.push(message);
+            }
+        }
+    }
+
+    fn value(&mut self, expression: &str) -> Value {
+        self.call("Runtime.evaluate", json!({ "expression": expression }))["result"]["value"].take()
+    }
+
+    fn shows(&mut self, id: &str, words: &str) -> bool {
+        let text = self.value(&format!("document.getElementById('{id}').innerText"));
+        text.as_str().is_some_and(|text| text.contains(words))
+    }
+
+    fn count(&mut self, selector: &str) -> Value {
+        self.value(&format!("document.querySelectorAll('{selector}').length"))
+    }
+
+    /// Nothing sticks out to the side of such a screen. How bright the page is there, 0 to 255.
+    fn fits(&mut self, (width, height): (u32, u32), scheme: &str) -> u64 {
+        let screen =
+            json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 500 });
+        self.call("Emulation.setDeviceMetricsOverride", screen);
+        self.call(
+            "Emulation.setEmulatedMedia",
+            json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] }),
+        );
+        wait_until("the page fits", || {
+            self.value(&format!("document.documentElement.scrollWidth <= {width}")) == true
+        });
+        if let Some(dir) = std::env::var_os("DUNLIN_SCREENSHOTS") {
+            let picture = self.call("Page.captureScreenshot", json!({ "captureBeyondViewport": true }));
+            let png = data_encoding::BASE64.decode(picture["data"].as_str().expect("a picture").as_bytes());
+            std::fs::write(Path::new(&dir).join(format!("{width}-{scheme}.png")), png.expect("base64"))
+                .expect("a file");
+        }
+        self.value("parseInt(getComputedStyle(document.body).backgroundColor.slice(4))")
+            .as_u64()
+            .expect("a colour")
+    }
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+#[test]
+fn the_page_follows_its_cluster_on_any_screen() {
+    if !works("chromium --version") {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut cluster = LocalCluster::start(&dir.path().join("cluster"), 3);
+    let mut page =
+        Browser::open(&dir.path().join("profile"), &format!("http://127.0.0.1:{}/", cluster.admin_port(1)));
+    let client = cluster.client(1);
+    let work = || {
+        ["INSERT INTO kv (key, value) VALUES ('k', 'v')", "SELECT * FROM kv WHERE key = 'k'"]
+            .map(|text| statement(client, text).expect("a reply"))
+    };
+    wait_until("nodes, rates and latencies are drawn", || {
+        work();
+        page.shows("up", "3 of 3 up")
+            && page.count(".chart path:not(.errors)[d*=L]") == 6
+            && page.count("#matrix .itself") == 6
+    });
+    assert!(page.count("#ring .share") == 3 && page.shows("layout", "256 vnodes"));
+    assert!(page.fits((1280, 800), "light") > 200);
+
+    cluster.kill(3);
+    wait_until("the page has noticed by itself", || {
+        work();
+        page.shows("attention", "n3 is down")
+            && page.shows("work", "hints for n3")
+            && page.count("#matrix .down") == 2
+    });
+    assert!(page.fits((360, 740), "dark") < 50);
+    cluster.kill(1);
+    wait_until("the page says that it is stale", || page.shows("silent", "No answer from n1"));
+    assert!(page.complaints.is_empty(), "{:#?}", page.complaints);
+}
