@@ -1,0 +1,147 @@
+//! Every alert is raised by real nodes to which the thing is done that it is about.
+
+#![allow(clippy::disallowed_methods, reason = "tests of real processes use real time, files and threads")]
+
+mod rules;
+
+use dunlin_tests::cluster::{Connection, LocalCluster, statement, wait_until};
+use dunlin_tests::tools::works;
+use rules::{Scrape, comes_to, fire, raises};
+use std::process::Command;
+use tempfile::TempDir;
+
+/// `None` where promtool is not.
+fn start(nodes: u16) -> Option<(TempDir, LocalCluster)> {
+    let dir = works("promtool --version").then(|| tempfile::tempdir().expect("a folder"))?;
+    let cluster = LocalCluster::start(dir.path(), nodes);
+    Some((dir, cluster))
+}
+
+fn put(cluster: &LocalCluster, key: &str, value: &str, using: &str) -> String {
+    statement(cluster.client(1), &format!("INSERT INTO kv (key, value) VALUES ('{key}', '{value}') {using}"))
+        .expect("a reply")
+}
+
+/// Kills a node, and starts it again after lines of the shell that run in the cluster's folder.
+fn restart(cluster: &mut LocalCluster, node: u16, before: &str) {
+    cluster.kill(node);
+    cluster.restart_under(node, &format!("set -e; cd '{}'\n{before}", cluster.dir.display()));
+    wait_until("it answers operators", || cluster.nodetool(node, &["info"]).status.success());
+}
+
+#[test]
+fn no_alert_is_left_out_here() {
+    for alert in rules::text().lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
+        assert!(include_str!("main.rs").contains(&format!("\"{alert}\"")), "nothing raises {alert}");
+    }
+}
+
+#[test]
+fn nodes_go_away() {
+    let Some((_dir, mut cluster)) = start(3) else { return };
+    let write = |cluster: &LocalCluster| drop(put(cluster, "k", "v", ""));
+    // These two may be true of the machine that the test runs on.
+    comes_to(&cluster, 180, "!~\"DunlinLongSteps|DunlinDiskFilling\"", &[], || write(&cluster));
+    wait_until("a repair reaches every replica", || cluster.nodetool(1, &["repair"]).status.success());
+    restart(&mut cluster, 3, r#"mv certs ours; "$0" certs init; "$0" certs issue n3"#);
+    raises(&cluster, 20, &["DunlinNodesApart", "DunlinNotServing"], || {});
+    cluster.kill(3);
+    cluster.nodetool_json(2, &["decommission", "--force", "--no-wait"]);
+    let lasting = ["DunlinNodeDown", "DunlinHintsGrowing", "DunlinChangeStuck"];
+    raises(&cluster, 180, &lasting, || write(&cluster));
+    raises(&cluster, 26 * 60, &["DunlinRepairBehind"], || {});
+    cluster.kill(2);
+    raises(&cluster, 20, &["DunlinNodesDown", "DunlinRequestsFail"], || write(&cluster));
+}
+
+#[test]
+fn data_goes_wrong() {
+    let Some((dir, mut cluster)) = start(1) else { return };
+    let first = put(&cluster, "k", "v", "");
+    let stale = format!("USING CONTEXT '{}'", first.split_once("context=").expect("a context").1.trim());
+    (0..30).for_each(|n| drop(put(&cluster, "k", &n.to_string(), &stale)));
+    raises(&cluster, 20, &["DunlinManySiblings"], || {});
+
+    cluster.nodetool_json(1, &["flush"]);
+    let files = std::fs::read_dir(dir.path().join("n1/data/tables/dunlin/kv")).expect("a folder").flatten();
+    for path in files.map(|file| file.path()).filter(|path| path.extension().is_some_and(|end| end == "sst"))
+    {
+        let mut bytes = std::fs::read(&path).expect("a file");
+        bytes[20] ^= 1;
+        std::fs::write(path, bytes).expect("a file");
+    }
+    raises(&cluster, 4, &["DunlinDataDamaged", "DunlinOnlyCopyDamaged"], || {
+        drop(cluster.nodetool(1, &["verify"]))
+    });
+
+    let mut scrapes = vec![Scrape::of(&cluster)];
+    for before in ["", "", "rm n1/data/system/schema"] {
+        // Times of starts may be whole seconds.
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        restart(&mut cluster, 1, before);
+        scrapes.push(Scrape::of(&cluster));
+    }
+    let alerts = ["DunlinRestarting", "DunlinTablesWithoutSchema"];
+    assert_eq!(fire(&scrapes, 20, &format!("=~\"{}\"", alerts.join("|")), &alerts), Ok(()));
+}
+
+#[test]
+fn a_node_does_not_keep_up() {
+    let Some((dir, mut cluster)) = start(1) else { return };
+    restart(
+        &mut cluster,
+        1,
+        "export DUNLIN_LIMITS__STATEMENTS=1 DUNLIN_STORAGE__ARCHIVE=true DUNLIN_STORAGE__MEMTABLE_SIZE=64KiB",
+    );
+    cluster.await_node(1);
+    let connect = || Connection::open(cluster.client(1)).expect("node 1 accepts");
+    raises(&cluster, 30, &["DunlinOverloaded", "DunlinArchiveBehind"], || {
+        let burst: Vec<String> = (0..50).map(|n| format!("DELETE FROM kv WHERE key = '{n}'")).collect();
+        connect().statement(&burst.join(";")).expect("a reply");
+    });
+
+    // No SSTable can be written any more.
+    let tables = dir.path().join("n1/data/tables");
+    std::fs::rename(&tables, dir.path().join("away"))
+        .and_then(|()| std::fs::write(&tables, ""))
+        .expect("a file");
+    raises(&cluster, 20, &["DunlinStoreBehind"], || drop(put(&cluster, "large", &"v".repeat(100_000), "")));
+
+    let mut idle: Vec<Connection> = (0..200).map(|_| connect()).collect();
+    idle.iter_mut().for_each(|connection| drop(connection.statement("SHOW VERSION")));
+    let open = std::fs::read_dir(format!("/proc/{}/fd", cluster.pid(1))).expect("a process").count();
+    let limited = Command::new("prlimit")
+        .args([format!("--pid={}", cluster.pid(1)), format!("--nofile={}", open + 16)])
+        .status();
+    assert!(limited.expect("prlimit runs").success());
+    raises(&cluster, 20, &["DunlinFewDescriptors"], || {});
+}
+
+#[test]
+fn machines_go_wrong() {
+    if !works("faketime -f +1 true && strace true && unshare -rm mount -t tmpfs none /tmp") {
+        return;
+    }
+    let Some((_dir, mut cluster)) = start(3) else { return };
+    let small_disk = "cp -a n1/data n1/copy; mount -t tmpfs -o size=64m none n1/data; cp -a n1/copy/. n1/data; \
+                      fallocate -l $(($(df --output=avail n1/data | tail -1) - 2048))K n1/data/other";
+    restart(&mut cluster, 1, &format!(r#"exec unshare -rm sh -ec '{small_disk}; exec "$0" "$@"' "$0" "$@""#));
+    restart(
+        &mut cluster,
+        2,
+        "export LD_PRELOAD=\"$(faketime -m -f +0 printenv LD_PRELOAD)\" FAKETIME=+30 DONT_FAKE_MONOTONIC=1",
+    );
+    // A certificate is good for 730 days. Each packet holds the node's thread up.
+    let old_and_slow = r#"rm certs/n3.*; faketime -f -729d "$0" certs issue n3
+        exec strace -D -o /dev/null -e trace=sendmsg -e inject=sendmsg:delay_enter=15000 "$0" "$@""#;
+    restart(&mut cluster, 3, old_and_slow);
+    let alerts = [
+        "DunlinDiskFull",
+        "DunlinDiskFilling",
+        "DunlinClockSkew",
+        "DunlinCertificateEnds",
+        "DunlinCertificateEnding",
+        "DunlinLongSteps",
+    ];
+    raises(&cluster, 40, &alerts, || {});
+}

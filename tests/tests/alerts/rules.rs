@@ -1,0 +1,105 @@
+//! Gives what real nodes say to the rules as they are shipped.
+//!
+//! Rules wait for minutes or days. So the last two scrapes are continued, for `promtool test rules`: a counter at its rate, an age
+//! that has grown at one second a second, everything else as it stands.
+
+use dunlin_tests::cluster::{LocalCluster, PATIENCE, scrape};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::net::TcpStream;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../conf/prometheus/alerts.yaml");
+const STEP_MINUTES: u32 = 2;
+const AGES: [&str; 4] = ["_age_seconds{", "_oldest_seconds{", "_lag_seconds{", "_uptime_seconds{"];
+
+pub fn text() -> String {
+    std::fs::read_to_string(RULES).expect("the rules")
+}
+
+/// The series of all nodes that any rule names, as Prometheus would label them.
+pub struct Scrape(Instant, BTreeMap<String, f64>);
+
+impl Scrape {
+    pub fn of(cluster: &LocalCluster) -> Scrape {
+        let (rules, mut series) = (text(), BTreeMap::new());
+        for node in (1..).take_while(|node| cluster.dir.join(format!("n{node}")).exists()) {
+            let scraped = match TcpStream::connect(("127.0.0.1", cluster.admin_port(node))) {
+                Ok(_) => scrape(cluster, node) + "up 1",
+                Err(_) => "up 0".to_owned(),
+            };
+            for (sample, value) in
+                scraped.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '))
+            {
+                let (name, labels) = sample.split_once('{').unwrap_or((sample, "}"));
+                // The tool's time begins at zero.
+                let zero =
+                    if name.ends_with("_timestamp_seconds") { jiff::Timestamp::now().as_second() } else { 0 };
+                if rules.contains(name) {
+                    let value = value.parse::<f64>().expect("a number") - zero as f64;
+                    series.insert(format!("{name}{{job=\"dunlin\",instance=\"n{node}\",{labels}"), value);
+                }
+            }
+        }
+        Scrape(Instant::now(), series)
+    }
+}
+
+fn continued(scrapes: &[Scrape], minutes: u32) -> Vec<Value> {
+    let [.., before, last] = scrapes else { panic!("two scrapes at least") };
+    let series = |(name, value): (&String, &f64)| {
+        let grown = before.1.get(name).map_or(0.0, |before| (value - before).max(0.0));
+        let per_second = match name.contains("_total{") {
+            true => grown / (last.0 - before.0).as_secs_f64(),
+            false => f64::from(grown > 0.0 && AGES.iter().any(|age| name.contains(age))),
+        };
+        let seen: Vec<String> =
+            scrapes.iter().map(|scrape| scrape.1.get(name).unwrap_or(value).to_string()).collect();
+        let (step, steps) = (per_second * f64::from(STEP_MINUTES * 60), minutes / STEP_MINUTES);
+        json!({ "series": name, "values": format!("{} {value}+{step}x{steps}", seen.join(" ")) })
+    };
+    last.1.iter().map(series).collect()
+}
+
+/// Whether, of the alerts that the matcher selects, just these fire after so many minutes. Error: what promtool says.
+pub fn fire(scrapes: &[Scrape], minutes: u32, matcher: &str, alerts: &[&str]) -> Result<(), String> {
+    let expected =
+        alerts.iter().map(|alert| json!({ "labels": format!("{{alertname=\"{alert}\"}}"), "value": 1 }));
+    let asked = json!({
+        "expr": format!("group by (alertname) (ALERTS{{alertstate=\"firing\", alertname{matcher}}})"),
+        "eval_time": format!("{minutes}m"),
+        "exp_samples": expected.collect::<Vec<_>>(),
+    });
+    let step = format!("{STEP_MINUTES}m");
+    let test =
+        json!({ "interval": step, "input_series": continued(scrapes, minutes), "promql_expr_test": [asked] });
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let tests = json!({ "rule_files": [RULES], "evaluation_interval": step, "tests": [test] });
+    std::fs::write(&file, format!("{tests:#}")).expect("it is written");
+    let output =
+        Command::new("promtool").args(["test", "rules"]).arg(file.path()).output().expect("promtool runs");
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    }
+}
+
+/// Scrapes before and after some work, until [`fire`] holds.
+pub fn comes_to(cluster: &LocalCluster, minutes: u32, matcher: &str, alerts: &[&str], work: impl Fn()) {
+    let deadline = Instant::now() + 2 * PATIENCE;
+    loop {
+        let before = Scrape::of(cluster);
+        work();
+        // Ages are whole seconds.
+        std::thread::sleep(Duration::from_millis(1100));
+        let Err(said) = fire(&[before, Scrape::of(cluster)], minutes, matcher, alerts) else { return };
+        assert!(Instant::now() < deadline, "{said}");
+    }
+}
+
+/// The cluster raises these alerts if it goes on like this for so many minutes.
+pub fn raises(cluster: &LocalCluster, minutes: u32, alerts: &[&str], work: impl Fn()) {
+    comes_to(cluster, minutes, &format!("=~\"{}\"", alerts.join("|")), alerts, work);
+}
