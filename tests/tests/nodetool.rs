@@ -132,6 +132,10 @@ fn every_node_is_asked_and_one_that_is_down_is_named() {
         let nodes = &cluster.nodetool_json(2, &["top", "--every", "0.1"])["nodes"];
         nodes[2]["state"] == "down" && nodes[0]["hints"].as_u64() > Some(0) && nodes[1]["reads_per_s"] == 0.0
     });
+    wait_until("explain says who misses n3", || {
+        String::from_utf8_lossy(&cluster.nodetool(1, &["explain", "dunlin", "kv", "k"]).stdout)
+            .contains("no (down to n1, n2)")
+    });
     let said = refused(&cluster, &["ready", "--all"]);
     assert!(said.contains("== n2 ==\nready : yes") && said.contains("ready failed on n3"), "{said}");
 }

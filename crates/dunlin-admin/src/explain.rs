@@ -46,6 +46,8 @@ pub struct KeyReplica {
     pub why: String,
     /// Whether it is up.
     pub up: bool,
+    /// The nodes that take it for down, as they last said.
+    pub down_to: Vec<String>,
     /// Whether reads ask it; writes go to all.
     pub serves_reads: bool,
     /// Values that it holds: more than one are siblings.

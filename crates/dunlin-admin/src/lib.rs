@@ -85,7 +85,7 @@ mod tests {
             "first_token key last_token layout_version node replicas table token vnode vnodes",
         );
         check::<KeyReplica>(
-            "address bytes data_center error expired hints host_id is_behind name rack repaired_s_ago serves_reads tombstones up \
+            "address bytes data_center down_to error expired hints host_id is_behind name rack repaired_s_ago serves_reads tombstones up \
              values why written",
         );
         check::<TopPartitions>("over_s reads writes");

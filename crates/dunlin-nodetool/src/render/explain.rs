@@ -28,11 +28,15 @@ pub fn text(key: &Explained) -> String {
 }
 
 fn row(replica: &KeyReplica) -> [String; 9] {
+    let down_to = match replica.down_to.as_slice() {
+        [] => String::new(),
+        names => format!(" (down to {})", printable(&names.join(", "))),
+    };
     let waits = if replica.serves_reads { "" } else { "; takes writes, and is not read from yet" };
     [
         printable(&replica.name),
         printable(&format!("{}/{}", replica.data_center, replica.rack)),
-        if replica.up { "yes" } else { "no" }.to_owned(),
+        if replica.up { "yes" } else { "no" }.to_owned() + &down_to,
         printable(&replica.why) + waits,
         holds(replica),
         if replica.bytes == 0 { "-".to_owned() } else { size(replica.bytes as u64) },

@@ -4,7 +4,7 @@ use super::status::named_key;
 use crate::admin::{AdminError, Params};
 use crate::node::Node;
 use crate::way::{Owner, Way};
-use dunlin_admin::{Explained, KeyReplica};
+use dunlin_admin::{Explained, Heard, KeyReplica};
 use dunlin_cql::Cell;
 use dunlin_cql::value::key_literal;
 use dunlin_replication::view::View;
@@ -37,7 +37,12 @@ pub(super) async fn explain(node: &Node, params: &Params) -> Result<Explained, A
         all.merge(&copy);
         all
     });
+    let hearers = super::hearing::failure_detector(node).nodes;
     for (replica, copy) in replicas.iter_mut().zip(copies) {
+        let is_down = |link: &Heard| link.host_id == replica.host_id && link.through == "down";
+        replica.down_to =
+            hearers.iter().filter(|by| by.hears.iter().any(is_down)).map(|by| by.name.clone()).collect();
+        replica.down_to.sort_unstable();
         match copy {
             Ok(copy) => {
                 replica.is_behind = copy != whole;
