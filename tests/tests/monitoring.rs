@@ -110,6 +110,9 @@ fn every_metric_is_described() {
         );
     }
     promtool(&["check", "metrics"], &scraped);
+    let bounded = "code consistency file holder lane operation peer reason rule table target task version";
+    let labels: BTreeSet<String> = metrics(&scraped).into_values().flat_map(|metric| metric.labels).collect();
+    assert_eq!(Vec::from_iter(labels).join(" "), bounded, "docs/metrics.md has to say what bounds a label");
 }
 
 /// The metrics that a text names; a histogram's series go by its own name.
