@@ -123,7 +123,7 @@ fn machines_go_wrong() {
         return;
     }
     let Some((_dir, mut cluster)) = start(3) else { return };
-    let small_disk = "cp -a n1/data n1/copy; mount -t tmpfs -o size=64m none n1/data; cp -a n1/copy/. n1/data; \
+    let small_disk = "rm -f n1/data/reserve; cp -a n1/data n1/copy; mount -t tmpfs -o size=64m none n1/data; cp -a n1/copy/. n1/data; \
                       fallocate -l $(($(df --output=avail n1/data | tail -1) - 2048))K n1/data/other";
     restart(&mut cluster, 1, &format!(r#"exec unshare -rm sh -ec '{small_disk}; exec "$0" "$@"' "$0" "$@""#));
     restart(
