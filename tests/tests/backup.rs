@@ -13,6 +13,8 @@ const KEYS: usize = 300;
 const ARCHIVING: &[(&str, &str)] = &[("DUNLIN_STORAGE__ARCHIVE", "true")];
 /// Where the tests' own object storage listens; only the tests of this file use it.
 const S3: &str = "127.0.0.1:19732";
+/// A backup is independent of the partitioner.
+const MURMUR3: &[(&str, &str)] = &[("DUNLIN_CLUSTER__PARTITIONER", "murmur3")];
 
 fn backup(args: &[&str]) -> Output {
     Command::new(&binaries().dunlin)
@@ -126,7 +128,7 @@ fn the_rows_of_a_lost_cluster_come_back_on_another_number_of_nodes() {
     }
     drop(lost);
 
-    let fresh = LocalCluster::start(&dir.path().join("fresh"), 2);
+    let fresh = LocalCluster::start_with(&dir.path().join("fresh"), 2, MURMUR3);
     let host = format!("127.0.0.1:{}", fresh.admin_port(2));
     let foreign = refused(&["create", "tuesday", "--to", store, "--host", &host]);
     assert!(foreign.contains("take another name"), "nodes of both clusters have the same names: {foreign}");

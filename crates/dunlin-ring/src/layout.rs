@@ -3,6 +3,7 @@
 use crate::altered::{self, AlteredKeyspaces};
 use crate::assignment::assign;
 use crate::member::{Member, read_text, read_u32};
+use crate::partitioner::Partitioner;
 use crate::staging::Folded;
 use crate::vnode::{BadVnodeCount, Vnode, VnodeCount};
 use crate::walk::Walker;
@@ -37,7 +38,9 @@ pub struct Layout {
     /// The cluster's name.
     pub cluster_name: String,
     /// Makes tokens of keys.
-    pub partitioner: PartitionerKey,
+    pub partitioner: Partitioner,
+    /// The cluster's secret. Whatever the partitioner, contexts are sealed and Merkle trees hashed with it.
+    pub partitioner_key: PartitionerKey,
     /// How many virtual nodes there are.
     pub vnodes: VnodeCount,
     /// Members, sorted by host.
@@ -70,7 +73,7 @@ impl Layout {
     pub fn found(
         cluster: ClusterId,
         cluster_name: impl Into<String>,
-        partitioner: PartitionerKey,
+        partitioner_key: PartitionerKey,
         vnodes: VnodeCount,
         founder: Member,
     ) -> Layout {
@@ -79,7 +82,8 @@ impl Layout {
             parent: LayoutDigest::default(),
             cluster,
             cluster_name: cluster_name.into(),
-            partitioner,
+            partitioner: Partitioner::default(),
+            partitioner_key,
             vnodes,
             members: vec![founder],
             removed: Vec::new(),
@@ -88,6 +92,12 @@ impl Layout {
             digest: LayoutDigest::default(),
         }
         .sealed()
+    }
+
+    /// A founding layout with another partitioner than the default. Panics for a later one.
+    pub fn with_partitioner(self, partitioner: Partitioner) -> Layout {
+        assert_eq!(self.version, 1, "the partitioner is chosen at founding");
+        Layout { partitioner, ..self }.sealed()
     }
 
     /// The layout that follows this one as `version` with these members. `removed` names the members
@@ -118,6 +128,7 @@ impl Layout {
             cluster: self.cluster,
             cluster_name: self.cluster_name.clone(),
             partitioner: self.partitioner,
+            partitioner_key: self.partitioner_key,
             vnodes: self.vnodes,
             members,
             removed,
@@ -167,7 +178,7 @@ impl Layout {
 
     /// The token of a key.
     pub fn token(&self, key: &Key) -> Token {
-        self.partitioner.token(key)
+        self.partitioner.token(&self.partitioner_key, key)
     }
 
     /// The virtual node that holds a token.
@@ -225,12 +236,16 @@ impl Layout {
 
     /// Appends the canonical bytes: what the digest is taken of, and what goes to disk.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.push(if self.altered.is_empty() { FORMAT } else { FORMAT_ALTERED });
+        let format = if self.altered.is_empty() { FORMAT } else { FORMAT_ALTERED };
+        out.push(match self.partitioner {
+            Partitioner::SipHash => format,
+            Partitioner::Murmur3 => format | MURMUR3,
+        });
         put_varint(out, self.version);
         out.extend_from_slice(&self.parent);
         out.extend_from_slice(&self.cluster.0);
         put_bytes(out, self.cluster_name.as_bytes());
-        out.extend_from_slice(&self.partitioner.0);
+        out.extend_from_slice(&self.partitioner_key.0);
         put_varint(out, self.members.len() as u64);
         for member in &self.members {
             member.encode(out);
@@ -251,6 +266,8 @@ impl Layout {
     /// Reads canonical bytes and checks the invariants; never panics.
     pub fn decode(reader: &mut Reader<'_>) -> Result<Layout, LayoutError> {
         let format = reader.u8("layout: format")?;
+        let partitioner = if format & MURMUR3 == 0 { Partitioner::SipHash } else { Partitioner::Murmur3 };
+        let format = format & !MURMUR3;
         if format != FORMAT && format != FORMAT_ALTERED {
             return Err(LayoutError::Inconsistent("unknown format"));
         }
@@ -258,7 +275,7 @@ impl Layout {
         let parent = reader.array("layout: parent")?;
         let cluster = ClusterId(reader.array("layout: cluster")?);
         let cluster_name = read_text(reader, "layout: cluster name")?;
-        let partitioner = PartitionerKey(reader.array("layout: partitioner key")?);
+        let partitioner_key = PartitionerKey(reader.array("layout: partitioner key")?);
         let mut members = Vec::new();
         for _ in 0..reader.count(16, "layout: members")? {
             members.push(Member::decode(reader)?);
@@ -290,6 +307,7 @@ impl Layout {
             cluster,
             cluster_name,
             partitioner,
+            partitioner_key,
             vnodes,
             members,
             removed,
@@ -322,6 +340,8 @@ impl Layout {
 const FORMAT: u8 = 1;
 /// With altered keyspaces at the end.
 const FORMAT_ALTERED: u8 = 2;
+/// A bit of the format, so that a build without this partitioner refuses the layout.
+const MURMUR3: u8 = 0x80;
 
 impl From<Layout> for Bytes {
     fn from(layout: Layout) -> Bytes {

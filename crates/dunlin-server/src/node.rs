@@ -159,7 +159,7 @@ impl Node {
         let disk = Disk::open(fs.clone(), door.clone(), options.log_segment_bytes);
         let identity = Arc::new(Identity::open(fs.clone(), &dir, &config.cluster.name, &*runtime)?);
         identity::probe(&*fs, &dir)?;
-        membership::examine(&*fs, config.cluster.vnodes)?;
+        membership::examine(&*fs, config.cluster.vnodes, config.cluster.partitioner)?;
         let started = runtime.mono();
         let engine = Engine::open(fs.clone(), options)
             .map_err(|source| StartError::Store { dir: dir.display().to_string(), source })?;

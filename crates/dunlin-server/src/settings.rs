@@ -113,6 +113,7 @@ pub(crate) fn membership(config: &Config, entry: Entry, is_new: bool) -> Members
     MembershipSettings {
         cluster_name: config.cluster.name.clone(),
         vnodes: config.cluster.vnodes,
+        partitioner: config.cluster.partitioner,
         entry,
         is_new,
         default_replication_factor: config.cluster.default_replication_factor,

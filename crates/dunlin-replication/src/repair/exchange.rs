@@ -224,7 +224,7 @@ impl Exchange<'_> {
 
     /// Compares a slice after `from` and up to `upto` with the peer's list of the same part, reading the
     /// own copy in bounded pieces. Records of one token that a piece's end parts travel in vain; there
-    /// are none with 64-bit tokens.
+    /// are none with 64-bit tokens, unless keys were made to collide.
     async fn compare_slice(
         &self,
         Slice { tokens, horizon }: Slice,

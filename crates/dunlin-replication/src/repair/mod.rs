@@ -328,7 +328,7 @@ impl Repairer {
         let view = self.core.views.peek();
         let layout =
             view.newest_layout().ok_or(RepairError::Refused(Refusal::NotServing(Obstacle::Joining)))?;
-        Ok(layout.partitioner)
+        Ok(layout.partitioner_key)
     }
 
     async fn rest(&self, attempt: u32) {
@@ -424,7 +424,7 @@ impl Knowledge for ViewKnowledge {
     }
 
     fn partitioner(&self) -> Option<PartitionerKey> {
-        self.0.peek().newest_layout().map(|layout| layout.partitioner)
+        self.0.peek().newest_layout().map(|layout| layout.partitioner_key)
     }
 }
 

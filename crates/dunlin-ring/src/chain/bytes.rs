@@ -82,7 +82,8 @@ impl LayoutChain {
             let after = candidates
                 .last()
                 .is_none_or(|l| (l.version, l.digest()) < (candidate.version, candidate.digest()));
-            if !after || candidate.vnodes != base.vnodes || candidate.partitioner != base.partitioner {
+            let ring = |layout: &Layout| (layout.vnodes, layout.partitioner, layout.partitioner_key);
+            if !after || ring(&candidate) != ring(&base) {
                 return Err(ChainError::Inconsistent("candidates out of order or of another ring"));
             }
             candidates.push(Arc::new(candidate));

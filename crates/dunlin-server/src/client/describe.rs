@@ -41,7 +41,7 @@ fn cluster(services: &ClientServices) -> Reply {
     if let Some(layout) = view.newest_layout() {
         row("name", layout.cluster_name.clone());
         row("id", layout.cluster.to_string());
-        row("partitioner", "SipHash-2-4".to_owned());
+        row("partitioner", layout.partitioner.algorithm().to_owned());
         row("vnodes", layout.vnodes.get().to_string());
         row("layout", layout.version.to_string());
         for member in &layout.members {

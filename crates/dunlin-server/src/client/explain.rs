@@ -6,6 +6,7 @@ use super::services::ClientServices;
 use crate::way::Way;
 use dunlin_cql::{Cell, Reply};
 use dunlin_replication::view::Counted;
+use dunlin_ring::Partitioner;
 use dunlin_types::{Consistency, ErrorCode, Key, TableDef};
 
 /// Rows of `item`, `value`, `note`.
@@ -25,11 +26,11 @@ pub(super) fn explain(
         rows.push(vec![Cell::text(item), Cell::text(value), Cell::text(note)]);
     };
     let Way { token, vnode, vnodes, range, layouts } = way;
-    row(
-        "token",
-        token.0.to_string(),
-        "SipHash-2-4 of the key under the cluster's partitioner key".to_owned(),
-    );
+    let how = match view.read_layout().map(|layout| layout.partitioner) {
+        Some(Partitioner::Murmur3) => "Murmur3 of the key: Cassandra's token plus 2^63",
+        _ => "SipHash-2-4 of the key under the cluster's partitioner key",
+    };
+    row("token", token.0.to_string(), how.to_owned());
     row("vnode", vnode.to_string(), format!("of {vnodes}; tokens {} to {}", range.first.0, range.last.0));
     row("coordinator", view.name_of(view.me), "the node that was asked".to_owned());
     for owners in layouts {

@@ -221,7 +221,7 @@ impl ClientServices {
         }
         let view = self.view();
         let layout = view.read_layout()?;
-        let mut material = layout.partitioner.0.to_vec();
+        let mut material = layout.partitioner_key.0.to_vec();
         material.extend_from_slice(&layout.cluster.0);
         Some(self.tokens.get_or_init(|| ContextTokens::new(&material)))
     }

@@ -1,6 +1,7 @@
 //! The sections of the configuration with their defaults.
 
 use super::Size;
+use dunlin_ring::Partitioner;
 use dunlin_types::limits;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -18,6 +19,8 @@ pub struct ClusterSection {
     pub default_replication_factor: u32,
     /// Virtual nodes of the ring, a power of two; fixed at founding.
     pub vnodes: u32,
+    /// How keys become tokens; fixed at founding.
+    pub partitioner: Partitioner,
 }
 
 impl Default for ClusterSection {
@@ -27,6 +30,7 @@ impl Default for ClusterSection {
             seeds: Vec::new(),
             default_replication_factor: 3,
             vnodes: 256,
+            partitioner: Partitioner::default(),
         }
     }
 }

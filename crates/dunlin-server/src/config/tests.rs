@@ -69,6 +69,7 @@ fn wrong_types_and_broken_text_name_the_line() {
 #[test]
 fn values_are_checked() {
     check_error("[cluster]\nvnodes = 100\n", "cluster.vnodes: must be a power of two");
+    check_error("[cluster]\npartitioner = 'random'\n", "`siphash` or `murmur3`");
     check_error("[cluster]\nseeds = ['nowhere']\n", "cluster.seeds");
     check_error("[cluster]\nname = ''\n", "cluster.name");
     check_error("[limits]\nconnections = 0\n", "limits.connections");

@@ -274,7 +274,7 @@ impl Membership {
             }
             let layout =
                 Layout::found(cluster, name, PartitionerKey(partitioner), vnodes, state.member.clone());
-            let chain = LayoutChain::found(layout);
+            let chain = LayoutChain::found(layout.with_partitioner(self.settings.partitioner));
             let stamp = (self.clock.tick(self.runtime.wall()), state.me());
             let first = schema::default_schema(stamp, word() | 1, self.settings.default_replication_factor);
             // A crash in between leaves files that belong together or a directory that founds anew.

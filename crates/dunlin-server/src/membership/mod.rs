@@ -40,7 +40,7 @@ use dunlin_replication::door::Door;
 use dunlin_replication::repair::Repairer;
 use dunlin_replication::view::{LayoutNews, View, ViewParts, Views};
 use dunlin_ring::LayoutStamp;
-use dunlin_ring::{LayoutChain, Member};
+use dunlin_ring::{LayoutChain, Member, Partitioner};
 use dunlin_storage::fs::{Fs, create_dirs, replace_file};
 use dunlin_storage::snapshot::RESTORED;
 use dunlin_transport::Transport;
@@ -104,6 +104,8 @@ pub struct MembershipSettings {
     pub cluster_name: String,
     /// Vnodes of the cluster, fixed when it is founded.
     pub vnodes: u32,
+    /// Its partitioner, fixed then too.
+    pub partitioner: Partitioner,
     /// How this node gets into a cluster, if it is in none.
     pub entry: Entry,
     /// The cluster is being set up: silent seeds are not waited for for ever.
@@ -213,6 +215,17 @@ pub enum MembershipError {
         /// When the cluster was founded.
         founded: u32,
     },
+    /// The configuration names another partitioner than the cluster has.
+    #[error(
+        "cluster.partitioner is \"{configured}\", but this cluster was founded with \"{founded}\", which cannot be changed: set \
+         cluster.partitioner = \"{founded}\""
+    )]
+    Partitioner {
+        /// In the configuration.
+        configured: Partitioner,
+        /// When the cluster was founded.
+        founded: Partitioner,
+    },
     /// `node.toml` cannot be written.
     #[error(transparent)]
     Identity(#[from] crate::identity::IdentityError),
@@ -275,7 +288,7 @@ impl Membership {
             _ => {}
         }
         if let Some(chain) = &chain {
-            same_vnodes(settings.vnodes, chain)?;
+            same_ring(settings.vnodes, settings.partitioner, chain)?;
         }
         // Without any schema nothing is dropped: its file may be lost, and the others have another copy.
         let dropped = match *schema == Schema::default() {
@@ -500,7 +513,8 @@ impl Membership {
                     let (cluster, mut theirs) = (theirs.cluster(), theirs);
                     // What it came for is known from then on, whenever it ends.
                     state.take_place(&mut theirs).map_err(|e| e.to_string())?;
-                    same_vnodes(self.settings.vnodes, &theirs).map_err(|e| e.to_string())?;
+                    same_ring(self.settings.vnodes, self.settings.partitioner, &theirs)
+                        .map_err(|e| e.to_string())?;
                     persist::save_chain(&*self.fs, &theirs).map_err(|e| e.to_string())?;
                     self.identity.set_cluster(cluster).map_err(|e| e.to_string())?;
                     state.gossip.set_cluster(cluster);
@@ -517,20 +531,24 @@ impl Membership {
     }
 }
 
-/// What would keep a node with that number of vnodes from going on in a data directory, without changing it.
-pub(crate) fn examine(fs: &dyn Fs, vnodes: u32) -> Result<(), MembershipError> {
+/// What would keep a node with these settings from going on in a data directory, without changing it.
+pub(crate) fn examine(fs: &dyn Fs, vnodes: u32, partitioner: Partitioner) -> Result<(), MembershipError> {
     match persist::load_chain(fs)? {
-        Some(chain) => same_vnodes(vnodes, &chain),
+        Some(chain) => same_ring(vnodes, partitioner, &chain),
         None => Ok(()),
     }
 }
 
 /// Error: the configuration is not that of the cluster.
-fn same_vnodes(configured: u32, chain: &LayoutChain) -> Result<(), MembershipError> {
-    match chain.completed().vnodes.get() {
-        founded if founded == configured => Ok(()),
-        founded => Err(MembershipError::Vnodes { configured, founded }),
+fn same_ring(vnodes: u32, partitioner: Partitioner, chain: &LayoutChain) -> Result<(), MembershipError> {
+    let founded = chain.completed();
+    if founded.vnodes.get() != vnodes {
+        return Err(MembershipError::Vnodes { configured: vnodes, founded: founded.vnodes.get() });
     }
+    if founded.partitioner != partitioner {
+        return Err(MembershipError::Partitioner { configured: partitioner, founded: founded.partitioner });
+    }
+    Ok(())
 }
 
 /// Coordinators report peers that know newer layouts.

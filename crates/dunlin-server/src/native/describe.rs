@@ -13,7 +13,8 @@ pub(super) fn rows(view: &View, what: &Describe) -> Rows {
     let (columns, rows): (&[&str], Vec<Vec<String>>) = match what {
         Describe::Cluster => {
             let name = view.newest_layout().map_or_else(String::new, |layout| layout.cluster_name.clone());
-            let row = vec![name, "SipHash-2-4".to_owned(), "gossip".to_owned()];
+            let partitioner = view.newest_layout().map_or("", |layout| layout.partitioner.algorithm());
+            let row = vec![name, partitioner.to_owned(), "gossip".to_owned()];
             (&["cluster", "partitioner", "snitch"], vec![row])
         }
         Describe::Keyspaces => {

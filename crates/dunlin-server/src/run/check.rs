@@ -113,7 +113,7 @@ fn data_dir(config: &Config, found: &mut Findings) -> bool {
         .and_then(|fs| Ok((identity::examine(&fs, dir, &config.cluster.name)?, fs)));
     match examined {
         Ok((runs, fs)) => {
-            if let Err(error) = membership::examine(&fs, config.cluster.vnodes) {
+            if let Err(error) = membership::examine(&fs, config.cluster.vnodes, config.cluster.partitioner) {
                 found.problems.push(error.to_string());
             }
             if runs {

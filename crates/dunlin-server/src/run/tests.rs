@@ -47,6 +47,7 @@ const KEYS: &[(&str, &str, Shows)] = &[
     ("cluster.seeds", "['127.0.0.1:7000']", Parts),
     ("cluster.default_replication_factor", "2", Parts),
     ("cluster.vnodes", "64", Parts),
+    ("cluster.partitioner", "'murmur3'", Parts),
     ("node.name", "'n2'", Parts),
     ("node.data_dir", "'DIR/other'", Start(&[])),
     ("node.rack", "'r2'", Parts),
@@ -170,6 +171,7 @@ fn check_config_finds_what_a_server_stumbles_over() {
         ("admin.token_file", "'nowhere'", "admin.token_file"),
         ("cluster.name", "'other'", "cluster.name"),
         ("cluster.vnodes", "64", "cluster.vnodes"),
+        ("cluster.partitioner", "'murmur3'", "cluster.partitioner"),
     ] {
         let set = [("node.data_dir", &*founded), (key, value)];
         let (checked, started) = (check(&set), start(certs, &set));

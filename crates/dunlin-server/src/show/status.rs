@@ -152,7 +152,7 @@ pub(super) fn describe_cluster(node: &Node) -> Value {
     json!({
         "name": node.config.cluster.name,
         "cluster_id": layout.map(|l| l.cluster.to_string()),
-        "partitioner": "SipHash-2-4",
+        "partitioner": node.config.cluster.partitioner.algorithm(),
         "vnodes": layout.map_or(0, |l| l.vnodes.get()),
         "members": layout.map_or(0, |l| l.members.len()),
         "layout_version": view.newest_layout().map_or(0, |l| l.version),

@@ -5,13 +5,13 @@ use super::{
     Cell, ColumnType, INET, INT, Scalar, Seen, TEXT, TEXT_SET, UUID, VirtualTable, inet, int, text, texts,
 };
 use crate::native::RELEASE_VERSION;
-use dunlin_ring::{Layout, Member};
+use dunlin_ring::{Layout, Member, Partitioner};
 use dunlin_types::HostId;
 use std::net::SocketAddr;
 
-/// More tokens of a node are not told: drivers keep all of them, and need a few to spread the load.
+/// More tokens of a node are not told where drivers cannot route by them: they keep all, and need a few to spread the load.
 const TOKENS_MAX: usize = 256;
-/// By this name drivers know how to hash keys. Dunlin hashes with another key for each cluster, so they reach an evenly
+/// By this name drivers know how to hash keys. Where the cluster has the other partitioner they reach an evenly
 /// drawn node; to an unknown name some answer with errors.
 const PARTITIONER: &str = "org.apache.cassandra.dht.Murmur3Partitioner";
 
@@ -172,8 +172,12 @@ fn port(address: SocketAddr) -> Cell {
 /// The last token of each range that the node owns first, as Cassandra counts them: from -2^63.
 fn tokens(layout: &Layout, host: HostId) -> Cell {
     let owned = layout.vnodes.iter().filter(|vnode| layout.owner(*vnode) == host);
+    let told = match layout.partitioner {
+        Partitioner::SipHash => TOKENS_MAX,
+        Partitioner::Murmur3 => usize::MAX,
+    };
     let tokens: Vec<String> = owned
-        .take(TOKENS_MAX)
+        .take(told)
         .map(|vnode| crate::native::signed(layout.range_of(vnode).last).to_string())
         .collect();
     match tokens.is_empty() {

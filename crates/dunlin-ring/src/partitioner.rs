@@ -1,0 +1,106 @@
+//! How keys become tokens: chosen when a cluster is founded (`docs/decisions/partitioner.md`).
+
+use dunlin_types::{Key, PartitionerKey, Token};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The hash function of a ring. Displayed as the configuration spells it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Partitioner {
+    /// Keyed by the cluster: nobody outside can compute a token.
+    #[default]
+    SipHash,
+    /// That of Cassandra: its drivers compute tokens, and so can everybody else.
+    Murmur3,
+}
+
+impl Partitioner {
+    /// The token of a key in a cluster with that secret.
+    pub fn token(self, secret: &PartitionerKey, key: &Key) -> Token {
+        match self {
+            Partitioner::SipHash => secret.token(key),
+            // Cassandra counts from -2^63, and gives its lowest token to no key: ranges exclude their start.
+            Partitioner::Murmur3 => match murmur3(key.as_bytes()) ^ 1 << 63 {
+                0 => Token(u64::MAX),
+                token => Token(token),
+            },
+        }
+    }
+
+    /// The name of the algorithm.
+    pub fn algorithm(self) -> &'static str {
+        match self {
+            Partitioner::SipHash => "SipHash-2-4",
+            Partitioner::Murmur3 => "Murmur3",
+        }
+    }
+}
+
+impl fmt::Display for Partitioner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Partitioner::SipHash => "siphash",
+            Partitioner::Murmur3 => "murmur3",
+        })
+    }
+}
+
+/// The first half of `MurmurHash3` x64 128 (Appleby 2011) with seed 0, in Cassandra's variant: the bytes after the last
+/// whole block are sign-extended. Hash libraries do not do that (`findings/murmur3-cassandra.sh`).
+fn murmur3(bytes: &[u8]) -> u64 {
+    const C1: u64 = 0x87c3_7b91_1142_53d5;
+    const C2: u64 = 0x4cf5_ad43_2745_937f;
+    let mix_low = |word: u64| word.wrapping_mul(C1).rotate_left(31).wrapping_mul(C2);
+    let mix_high = |word: u64| word.wrapping_mul(C2).rotate_left(33).wrapping_mul(C1);
+    let (blocks, tail) = bytes.as_chunks::<16>();
+    let (mut low, mut high) = (0u64, 0u64);
+    for block in blocks {
+        let block = u128::from_le_bytes(*block);
+        low ^= mix_low(block as u64);
+        low = low.rotate_left(27).wrapping_add(high).wrapping_mul(5).wrapping_add(0x52dc_e729);
+        high ^= mix_high((block >> 64) as u64);
+        high = high.rotate_left(31).wrapping_add(low).wrapping_mul(5).wrapping_add(0x3849_5ab5);
+    }
+    let mut words = [0; 2];
+    for (at, byte) in tail.iter().enumerate() {
+        words[at / 8] ^= i64::from(byte.cast_signed()).cast_unsigned() << (at % 8 * 8);
+    }
+    low ^= mix_low(words[0]) ^ bytes.len() as u64;
+    high ^= mix_high(words[1]) ^ bytes.len() as u64;
+    low = low.wrapping_add(high);
+    avalanche(low).wrapping_add(avalanche(high.wrapping_add(low)))
+}
+
+fn avalanche(word: u64) -> u64 {
+    let word = (word ^ word >> 33).wrapping_mul(0xff51_afd7_ed55_8ccd);
+    let word = (word ^ word >> 33).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
+    word ^ word >> 33
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The expected tokens were computed by cassandra-driver 3.30.1.
+    #[test]
+    fn murmur3_tokens_are_those_that_drivers_compute() {
+        let hashes_to_the_lowest = 0x0407_747c_8ae7_0b7f_542c_82e6_fda3_7a5a_u128.to_be_bytes();
+        for (key, expected) in [
+            (&b"a"[..], -8839064797231613815),
+            (b"user-123", -1087763188275777157),
+            ("naïve".as_bytes(), -8781071836231099793),
+            (&[0xff; 8], 7071048584287372947),
+            (&[0x80; 9], -8549929301482172571),
+            (&[0xfe; 15], 8102345716022190393),
+            (b"0123456789abcdef", 5467490433528156583),
+            ("ééééééééé".as_bytes(), -4435790217887533966),
+            (&[0x90; 47], -7356998535281394721),
+            (&hashes_to_the_lowest, i64::MAX),
+        ] {
+            let key = Key::new(key.to_vec()).unwrap();
+            let token = Partitioner::Murmur3.token(&PartitionerKey([7; 16]), &key);
+            assert_eq!(i64::MIN.wrapping_add_unsigned(token.0), expected, "{key:?}");
+        }
+    }
+}
