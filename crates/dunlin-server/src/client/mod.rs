@@ -20,7 +20,7 @@ mod page;
 mod passwords;
 mod pipeline;
 mod read;
-pub(crate) mod receiving;
+pub mod receiving;
 pub(crate) mod roles;
 mod scan;
 pub(crate) mod seldom;

@@ -12,7 +12,7 @@ use std::time::Duration;
 const SILENT_MIN: Duration = Duration::from_secs(1);
 
 /// What all connections share.
-pub(crate) struct Receiving {
+pub struct Receiving {
     runtime: SharedRuntime,
     inner: Mutex<Inner>,
 }
@@ -45,7 +45,7 @@ impl Receiving {
     }
 
     /// A part without any bytes yet.
-    pub fn share(self: &Arc<Self>) -> Share {
+    pub(crate) fn share(self: &Arc<Self>) -> Share {
         let mut inner = self.inner.lock();
         inner.made += 1;
         let number = inner.made;

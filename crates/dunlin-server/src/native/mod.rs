@@ -4,9 +4,13 @@
 //! ([`plan`]) and turns replies into answers ([`reply`]). What drivers read when they connect is in [`tables`], what they
 //! are told later in [`events`]. `docs/native.md` says what holds for clients.
 
-pub(crate) mod connection;
+pub mod connection;
 mod describe;
 mod events;
+mod flight;
+mod input;
+mod job;
+mod output;
 mod plan;
 mod prepared;
 mod reply;
@@ -17,6 +21,7 @@ mod tests;
 mod traces;
 
 use crate::client::ClientServices;
+use crate::client::budget::Budget;
 use dunlin_native::answer::FailureKind;
 use dunlin_types::Token;
 use std::sync::Arc;
@@ -27,12 +32,30 @@ const RELEASE_VERSION: &str =
 /// Version of the language that drivers ask for.
 const CQL_VERSION: &str = "3.4.5";
 
+/// Memory of the reads that wait in all connections.
+const WAITING_BYTES: usize = 256 << 20;
+/// Memory of the rows that clients have yet to read, beyond what each connection may hold without asking.
+const UNREAD_BYTES: usize = 512 << 20;
+
 /// What the native sessions of a node share.
-#[derive(Default)]
 pub struct Native {
     statements: prepared::Statements,
     traces: traces::Traces,
     listeners: events::Listeners,
+    waiting: Arc<Budget>,
+    unread: Arc<Budget>,
+}
+
+impl Default for Native {
+    fn default() -> Native {
+        Native {
+            statements: prepared::Statements::default(),
+            traces: traces::Traces::default(),
+            listeners: events::Listeners::default(),
+            waiting: Arc::new(Budget::new(WAITING_BYTES)),
+            unread: Arc::new(Budget::new(UNREAD_BYTES)),
+        }
+    }
 }
 
 impl Native {

@@ -46,11 +46,13 @@ pub struct Answered {
     pub answer: Answer,
     /// Warnings and trace.
     pub beside: Beside,
+    /// Its statement may have changed something.
+    pub is_write: bool,
 }
 
 impl From<Answer> for Answered {
     fn from(answer: Answer) -> Answered {
-        Answered { answer, beside: Beside::default() }
+        Answered { answer, beside: Beside::default(), is_write: false }
     }
 }
 
@@ -71,7 +73,7 @@ impl Shape {
                 Answer::Error(Failure { kind: FailureKind::WriteFailure(self.replies(&[])), message })
             }
         };
-        Answered { answer, beside: Beside { warnings, trace: None } }
+        Answered { answer, beside: Beside { warnings, trace: None }, is_write: self.writes }
     }
 
     fn done(&self, fields: &[Field]) -> Answer {

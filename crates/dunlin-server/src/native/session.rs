@@ -1,5 +1,6 @@
 //! One connection's requests, without its socket: what each is answered, at once or after some work.
 
+use super::job::{Job, Piece, Text, listed, values};
 use super::plan::{self, Work};
 use super::prepared::{Statement, id_of};
 use super::reply::{Answered, Shape, failure};
@@ -11,13 +12,11 @@ use crate::client::logins::Login;
 use crate::client::session::{Prepared, not_serving};
 use crate::client::{ClientServices, execute};
 use bytes::Bytes;
-use dunlin_cql::binds::{Bound, Values};
 use dunlin_cql::limits::PAGE_ROWS_MAX;
 use dunlin_cql::needs::Need;
 use dunlin_cql::{Operation, Reply, SessionState, Sources};
 use dunlin_native::answer::{Event, FailureKind, Prepared as Ready};
 use dunlin_native::request::{Asked, BatchStatement, Batched, Parameters};
-use dunlin_native::wire::Value;
 use dunlin_native::{Answer, Columns, Frame, Request, RequestError};
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, blocking};
@@ -69,6 +68,23 @@ pub enum Outcome {
     Done(Answered),
     /// Work; others may go on meanwhile.
     Running(BoxFuture<'static, Answered>),
+    /// Work that changes nothing, and whose answer may be long.
+    Reading {
+        /// The work.
+        answered: BoxFuture<'static, Answered>,
+        /// About how much memory it takes before it begins.
+        bytes: usize,
+    },
+}
+
+impl Outcome {
+    /// Does the work, if there is any.
+    pub async fn answered(self) -> Answered {
+        match self {
+            Outcome::Done(answered) => answered,
+            Outcome::Running(answered) | Outcome::Reading { answered, .. } => answered.await,
+        }
+    }
 }
 
 impl From<Answered> for Outcome {
@@ -81,34 +97,6 @@ impl From<Answer> for Outcome {
     fn from(answer: Answer) -> Outcome {
         Outcome::Done(answer.into())
     }
-}
-
-/// A statement with its values.
-struct Piece {
-    text: Text,
-    values: Values,
-}
-
-enum Text {
-    Given(String),
-    Known(Arc<Statement>),
-}
-
-impl Piece {
-    fn text(&self) -> &str {
-        match &self.text {
-            Text::Given(text) => text,
-            Text::Known(statement) => &statement.text,
-        }
-    }
-}
-
-/// All that is needed to work out what a request means, here or on another thread.
-struct Job {
-    pieces: Vec<Piece>,
-    is_batch: bool,
-    parameters: Parameters,
-    state: SessionState,
 }
 
 impl NativeSession {
@@ -345,6 +333,15 @@ impl NativeSession {
         let started = services.runtime().mono();
         services.stats.statements.fetch_add(1, Ordering::Relaxed);
         self.client.count();
+        // An id is short, but its text is parsed again.
+        let bytes =
+            bytes + pieces.iter().filter_map(Piece::known).map(|known| known.text.len()).sum::<usize>();
+        let max = services.settings.statement_bytes;
+        if bytes > max {
+            let message =
+                format!("with its prepared texts the request has {bytes} bytes, and at most {max} are taken");
+            return failure(FailureKind::Invalid, message).into();
+        }
         let state = self.state(&parameters);
         let job = Job { pieces, is_batch, parameters, state };
         let run = Run { started, session: self.number, who: self.who.get().cloned(), tracing };
@@ -372,10 +369,7 @@ impl NativeSession {
                 Some((Err(reply), _)) => session.refused(reply).into(),
                 None => stopping().into(),
             };
-            match outcome {
-                Outcome::Done(answered) => answered,
-                Outcome::Running(answered) => answered.await,
-            }
+            outcome.answered().await
         }))
     }
 
@@ -396,7 +390,18 @@ impl NativeSession {
                     _ => job.pieces[0].text().to_owned(),
                 };
                 let (services, native) = (Arc::clone(&self.services), Arc::clone(&self.native));
-                Outcome::Running(Box::pin(run.run(services, native, operation, shape, text)))
+                let keys: Option<usize> = match &operation {
+                    Operation::Read(read) => {
+                        Some(read.keys.iter().map(|key| size_of_val(key) + key.as_bytes().len()).sum())
+                    }
+                    Operation::Scan(_) => Some(0),
+                    _ => None,
+                };
+                let answered = Box::pin(run.run(services, native, operation, shape, text));
+                match keys {
+                    Some(keys) => Outcome::Reading { bytes: keys + size_of_val(&*answered), answered },
+                    None => Outcome::Running(answered),
+                }
             }
         }
     }
@@ -450,53 +455,6 @@ impl Run {
     }
 }
 
-impl Job {
-    /// Reads and checks its statements.
-    fn work(&self, schema: &dunlin_types::schema::Schema) -> Result<Work, Reply> {
-        let work = |piece: &Piece| match &piece.text {
-            Text::Known(statement) if statement.keyspace != self.state.keyspace => {
-                let state = SessionState { keyspace: statement.keyspace.clone(), ..self.state.clone() };
-                plan::work(piece.text(), &piece.values, &self.parameters, &state, schema)
-            }
-            _ => plan::work(piece.text(), &piece.values, &self.parameters, &self.state, schema),
-        };
-        if !self.is_batch {
-            let mut work = work(&self.pieces[0])?;
-            if let (Work::Run(_, shape), Text::Known(statement)) = (&mut work, &self.pieces[0].text) {
-                // Also where null came for it: the client was told of a row.
-                shape.answers_context = statement.answers_context;
-            }
-            return Ok(work);
-        }
-        let mut writes = Vec::with_capacity(self.pieces.len());
-        for (i, piece) in (1..).zip(&self.pieces) {
-            match work(piece) {
-                Ok(Work::Run(Operation::Write(write), _)) => writes.push(write),
-                Ok(_) => {
-                    let message =
-                        format!("statement {i} of the batch: a batch has INSERT, UPDATE and DELETE");
-                    return Err(Reply::error(ErrorCode::Invalid, message));
-                }
-                Err(reply) => return Err(in_batch(reply, i)),
-            }
-        }
-        let shape = Shape {
-            consistency: self.parameters.consistency,
-            writes: true,
-            is_batch: true,
-            ..Shape::default()
-        };
-        Ok(Work::Run(Operation::Batch(writes), shape))
-    }
-}
-
-fn in_batch(mut reply: Reply, i: usize) -> Reply {
-    if let dunlin_cql::Body::Error { message, .. } = &mut reply.body {
-        *message = format!("statement {i} of the batch: {message}");
-    }
-    reply
-}
-
 /// Name and password of a SASL PLAIN message (RFC 4616): whom to act for, a zero byte, the name, a zero byte, the password.
 /// The first is empty with every driver, and not heeded.
 fn credentials(token: &[u8]) -> Option<(String, Secret)> {
@@ -512,28 +470,4 @@ fn supported() -> Answer {
         one("COMPRESSION", "lz4"),
         one("PROTOCOL_VERSIONS", "4/v4"),
     ])
-}
-
-fn bound(value: Value) -> Bound {
-    match value {
-        Value::Null => Bound::Null,
-        Value::Unset => Bound::Unset,
-        Value::Bytes(bytes) => Bound::Value(bytes),
-    }
-}
-
-fn listed(values: Vec<Value>) -> Values {
-    match values.is_empty() {
-        true => Values::None,
-        false => Values::Listed(values.into_iter().map(bound).collect()),
-    }
-}
-
-/// The values of a statement, by name if they have names.
-fn values(parameters: &mut Parameters) -> Values {
-    let (names, values) = (std::mem::take(&mut parameters.names), std::mem::take(&mut parameters.values));
-    match names.is_empty() {
-        true => listed(values),
-        false => Values::Named(names.into_iter().zip(values.into_iter().map(bound)).collect()),
-    }
 }

@@ -1,6 +1,7 @@
 //! What requests are answered, frame by frame, over one node that stands alone.
 #![allow(clippy::disallowed_methods)] // a test's own tasks and pauses
 
+mod bounds;
 mod wire;
 
 use super::Native;
@@ -71,10 +72,7 @@ impl Client {
     }
 
     async fn ask(&mut self, opcode: u8, body: Vec<u8>) -> Answered {
-        match self.session.take(Frame { flags: 0, stream: 1, opcode, body: body.into() }) {
-            Outcome::Done(answered) => answered,
-            Outcome::Running(answered) => answered.await,
-        }
+        self.session.take(Frame { flags: 0, stream: 1, opcode, body: body.into() }).answered().await
     }
 
     async fn query(&mut self, text: &str, with: With<'_>) -> Answered {

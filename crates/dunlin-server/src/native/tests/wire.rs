@@ -17,13 +17,13 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 /// A whole connection, over a socket if nothing else is said.
-struct Wire<S = TcpStream> {
-    stream: S,
-    input: BytesMut,
+pub(super) struct Wire<S = TcpStream> {
+    pub stream: S,
+    pub input: BytesMut,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
-    async fn send(&mut self, stream: i16, opcode: u8, body: &[u8]) {
+    pub async fn send(&mut self, stream: i16, opcode: u8, body: &[u8]) {
         let mut frame = vec![4, 0];
         frame.extend_from_slice(&stream.to_be_bytes());
         frame.push(opcode);
@@ -33,7 +33,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     }
 
     /// Stream, opcode and body of the next answer; `None` at the end.
-    async fn answer(&mut self) -> Option<(i16, u8, Bytes)> {
+    pub async fn answer(&mut self) -> Option<(i16, u8, Bytes)> {
         loop {
             if let Some(header) = self.input.first_chunk::<HEADER_BYTES>() {
                 let [version, _, high, low, opcode, length @ ..] = *header;

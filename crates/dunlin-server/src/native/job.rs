@@ -1,0 +1,118 @@
+//! The statements of one request with their values, ready to be parsed and planned on any thread.
+
+use super::plan::{self, Work};
+use super::prepared::Statement;
+use super::reply::Shape;
+use dunlin_cql::binds::{Bound, Values};
+use dunlin_cql::{Operation, Reply, SessionState};
+use dunlin_native::request::Parameters;
+use dunlin_native::wire::Value;
+use dunlin_types::ErrorCode;
+use std::sync::Arc;
+
+/// A statement with its values.
+pub(super) struct Piece {
+    pub text: Text,
+    pub values: Values,
+}
+
+pub(super) enum Text {
+    Given(String),
+    Known(Arc<Statement>),
+}
+
+impl Piece {
+    /// Its statement, if it was prepared.
+    pub fn known(&self) -> Option<&Statement> {
+        match &self.text {
+            Text::Given(_) => None,
+            Text::Known(statement) => Some(statement),
+        }
+    }
+
+    pub fn text(&self) -> &str {
+        match &self.text {
+            Text::Given(text) => text,
+            Text::Known(statement) => &statement.text,
+        }
+    }
+}
+
+/// All that is needed to work out what a request means, here or on another thread.
+pub(super) struct Job {
+    pub pieces: Vec<Piece>,
+    pub is_batch: bool,
+    pub parameters: Parameters,
+    pub state: SessionState,
+}
+
+impl Job {
+    /// Reads and checks its statements.
+    pub fn work(&self, schema: &dunlin_types::schema::Schema) -> Result<Work, Reply> {
+        let work = |piece: &Piece| match &piece.text {
+            Text::Known(statement) if statement.keyspace != self.state.keyspace => {
+                let state = SessionState { keyspace: statement.keyspace.clone(), ..self.state.clone() };
+                plan::work(piece.text(), &piece.values, &self.parameters, &state, schema)
+            }
+            _ => plan::work(piece.text(), &piece.values, &self.parameters, &self.state, schema),
+        };
+        if !self.is_batch {
+            let mut work = work(&self.pieces[0])?;
+            if let (Work::Run(_, shape), Text::Known(statement)) = (&mut work, &self.pieces[0].text) {
+                // Also where null came for it: the client was told of a row.
+                shape.answers_context = statement.answers_context;
+            }
+            return Ok(work);
+        }
+        let mut writes = Vec::with_capacity(self.pieces.len());
+        for (i, piece) in (1..).zip(&self.pieces) {
+            match work(piece) {
+                Ok(Work::Run(Operation::Write(write), _)) => writes.push(write),
+                Ok(_) => {
+                    let message =
+                        format!("statement {i} of the batch: a batch has INSERT, UPDATE and DELETE");
+                    return Err(Reply::error(ErrorCode::Invalid, message));
+                }
+                Err(reply) => return Err(in_batch(reply, i)),
+            }
+        }
+        let shape = Shape {
+            consistency: self.parameters.consistency,
+            writes: true,
+            is_batch: true,
+            ..Shape::default()
+        };
+        Ok(Work::Run(Operation::Batch(writes), shape))
+    }
+}
+
+fn in_batch(mut reply: Reply, i: usize) -> Reply {
+    if let dunlin_cql::Body::Error { message, .. } = &mut reply.body {
+        *message = format!("statement {i} of the batch: {message}");
+    }
+    reply
+}
+
+fn bound(value: Value) -> Bound {
+    match value {
+        Value::Null => Bound::Null,
+        Value::Unset => Bound::Unset,
+        Value::Bytes(bytes) => Bound::Value(bytes),
+    }
+}
+
+pub(super) fn listed(values: Vec<Value>) -> Values {
+    match values.is_empty() {
+        true => Values::None,
+        false => Values::Listed(values.into_iter().map(bound).collect()),
+    }
+}
+
+/// The values of a statement, by name if they have names.
+pub(super) fn values(parameters: &mut Parameters) -> Values {
+    let (names, values) = (std::mem::take(&mut parameters.names), std::mem::take(&mut parameters.values));
+    match names.is_empty() {
+        true => listed(values),
+        false => Values::Named(names.into_iter().zip(values.into_iter().map(bound)).collect()),
+    }
+}
