@@ -23,6 +23,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{Notify, watch};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 use tracing::{debug, info, warn};
 
 /// Connections that the system keeps while they wait to be taken.
@@ -239,13 +240,27 @@ async fn serve_one(
     let Some(tls) = tls else {
         return speaks.run(stream, services, false).await;
     };
+    // A connection without TLS is not to carry room for its state.
+    match apart(shake_hands(stream, peer, &services, tls)).await? {
+        Some(stream) => apart(speaks.run(stream, services, true)).await,
+        None => Ok(None),
+    }
+}
+
+/// `None`: the peer does not speak TLS, and was told.
+async fn shake_hands(
+    stream: TcpStream,
+    peer: SocketAddr,
+    services: &ClientServices,
+    tls: Arc<Tls>,
+) -> io::Result<Option<Box<TlsStream<TcpStream>>>> {
     let handshake = Handshake::begin(&tls);
     let runtime = Arc::clone(services.runtime());
     let shake = async {
         let mut first = [0; PEEKED_BYTES];
         let n = stream.peek(&mut first).await?;
         if n > 0 && first[0] != TLS_HANDSHAKE {
-            refuse_plain_text(stream, &first[..n], peer, &services, &tls).await?;
+            refuse_plain_text(stream, &first[..n], peer, services, &tls).await?;
             return Ok(None);
         }
         tls.acceptor.accept(stream).await.map(Some)
@@ -256,11 +271,7 @@ async fn serve_one(
         shaken = shaken => shaken.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))?,
         () = handshake.ended.notified() => return Err(io::Error::other("too many TLS handshakes")),
     };
-    drop(handshake);
-    match stream {
-        Some(stream) => speaks.run(stream, services, true).await,
-        None => Ok(None),
-    }
+    Ok(stream.map(Box::new))
 }
 
 /// Tells a peer that sent plain text that this port speaks TLS, in the protocol that it seems to speak.

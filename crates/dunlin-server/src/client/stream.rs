@@ -28,7 +28,8 @@ impl ClientStream for TcpStream {
     }
 }
 
-impl ClientStream for TlsStream<TcpStream> {
+/// Boxed: every future that the stream is handed through would have room for its state.
+impl ClientStream for Box<TlsStream<TcpStream>> {
     fn acknowledge(&self) {
         self.get_ref().0.acknowledge();
     }
