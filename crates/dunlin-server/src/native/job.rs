@@ -52,9 +52,11 @@ impl Job {
         let work = |piece: &Piece| match &piece.text {
             Text::Known(statement) if statement.keyspace != self.state.keyspace => {
                 let state = SessionState { keyspace: statement.keyspace.clone(), ..self.state.clone() };
-                plan::work(piece.text(), &piece.values, &self.parameters, &state, schema)
+                plan::work(piece.text(), piece.known(), &piece.values, &self.parameters, &state, schema)
             }
-            _ => plan::work(piece.text(), &piece.values, &self.parameters, &self.state, schema),
+            _ => {
+                plan::work(piece.text(), piece.known(), &piece.values, &self.parameters, &self.state, schema)
+            }
         };
         if !self.is_batch {
             let mut work = work(&self.pieces[0])?;

@@ -34,6 +34,7 @@ fn invalid(message: impl Into<String>) -> Reply {
 /// Reads and checks a statement.
 pub(super) fn work(
     text: &str,
+    known: Option<&Statement>,
     values: &Values,
     parameters: &Parameters,
     state: &SessionState,
@@ -72,7 +73,7 @@ pub(super) fn work(
             Err(invalid("a statement of the text protocol's sessions: here the driver has a setting for it"))
         }
         mut operation => {
-            let shape = shape(&mut operation, parameters);
+            let shape = shape(&mut operation, parameters, known);
             Ok(Work::Run(operation, shape))
         }
     }
@@ -90,7 +91,10 @@ fn made(statement: &Parsed, keyspace: &str) -> Option<(String, String)> {
 }
 
 /// Adds what came beside the text, and says how the reply is answered.
-fn shape(operation: &mut Operation, parameters: &Parameters) -> Shape {
+fn shape(operation: &mut Operation, parameters: &Parameters, known: Option<&Statement>) -> Shape {
+    let columns = |table: &Arc<TableDef>, projection: &Projection| {
+        known.and_then(|known| known.columns_of(table)).unwrap_or_else(|| columns(table, projection))
+    };
     let shape = Shape { consistency: parameters.consistency, ..Shape::default() };
     match operation {
         Operation::Write(write) => {
@@ -241,7 +245,7 @@ pub(super) fn prepare(
             ));
         }
     };
-    let Shape { columns, answers_context, .. } = shape(&mut operation, &Parameters::default());
+    let Shape { columns, answers_context, .. } = shape(&mut operation, &Parameters::default(), None);
     let columns = if answers_context { Some(context_column()) } else { columns };
     let Some(table) = table else {
         return Ok((ready(columns, false, None), Columns::default(), Vec::new()));

@@ -47,10 +47,17 @@ struct Inner {
     by_use: BTreeMap<u64, Bytes>,
     /// Ever.
     uses: u64,
+    /// What `uses` was when the last one was added.
+    added: u64,
     bytes: usize,
 }
 
 impl Statement {
+    /// What it answers, if that is the very table that it was prepared for.
+    pub fn columns_of(&self, table: &Arc<TableDef>) -> Option<Arc<Columns>> {
+        self.table.as_ref().filter(|then| Arc::ptr_eq(then, table)).and_then(|_| self.columns.clone())
+    }
+
     fn bytes(&self) -> usize {
         STATEMENT_BYTES + self.text.len()
     }
@@ -74,6 +81,7 @@ impl Statements {
         inner.bytes += statement.bytes();
         inner.uses += 1;
         let now = inner.uses;
+        inner.added = now;
         inner.by_use.insert(now, id.clone());
         inner.by_id.insert(id, (now, Arc::new(statement)));
         while inner.bytes > BYTES_MAX
@@ -93,6 +101,10 @@ impl Statements {
         if !statement.is_current(schema) {
             inner.remove(id);
             return None;
+        }
+        // Only an addition evicts, so one use between two of them is all that has to be noted.
+        if *used > inner.added {
+            return Some(Arc::clone(statement));
         }
         inner.uses += 1;
         let before = std::mem::replace(used, inner.uses);
