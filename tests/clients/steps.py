@@ -190,6 +190,23 @@ async def siblings(session):
     same([value for value, _ in (await session.run(read, ["cart"])).rows], ["milk, bread"])
 
 
+def payloads(session):
+    """Takes the driver's own session."""
+
+    def run(text, context=b""):
+        result = session.execute(text + " USING CONSISTENCY QUORUM", custom_payload={"dunlin.context": context})
+        return sorted(row.v for row in result), result.response_future.custom_payload["dunlin.context"]
+
+    read, write = f"SELECT v FROM {KEYSPACE}.plain WHERE k = 'bag'", f"INSERT INTO {KEYSPACE}.plain (k, v) VALUES ('bag', '%s')"
+    _, context = run(read)
+    for value in ("milk", "bread"):
+        run(write % value, context)
+    values, context = run(read)
+    same(values, ["bread", "milk"])
+    run(write % "both", context)
+    same(run(read)[0], ["both"])
+
+
 async def killed_node(session):
     await session.run(f"CREATE TABLE {KEYSPACE}.load (k text PRIMARY KEY, v bigint)")
     writers = await load.start(session, f"{KEYSPACE}.load")
@@ -221,6 +238,9 @@ async def main():
     ):
         async with step(name):
             await run(session)
+    if DRIVER != "acsylla":
+        async with step("contexts in custom payloads"):
+            payloads(session.session)
     async with step("another table under prepared statements"):
         await changed_tables(session, other)
     async with step("told of tables that others make and drop"):

@@ -43,6 +43,8 @@ pub struct Beside {
     pub warnings: Vec<String>,
     /// Under which id the trace is found that was asked for.
     pub trace: Option<[u8; 16]>,
+    /// Custom payload. Only for a client that asked: some drivers cannot read one.
+    pub payload: Vec<(&'static str, Bytes)>,
 }
 
 /// Rows of a result.
@@ -317,10 +319,18 @@ impl Answer {
     pub fn put(&self, out: &mut Vec<u8>, stream: i16, beside: &Beside, compress: bool) {
         let warned = if beside.warnings.is_empty() { 0 } else { flags::WARNING };
         let traced = if beside.trace.is_none() { 0 } else { flags::TRACING };
-        frame::put(out, (stream, self.opcode(), warned | traced), compress, |out| {
+        let loaded = if beside.payload.is_empty() { 0 } else { flags::PAYLOAD };
+        frame::put(out, (stream, self.opcode(), warned | traced | loaded), compress, |out| {
             out.extend(beside.trace.iter().flatten());
             if !beside.warnings.is_empty() {
                 put_string_list(out, &beside.warnings);
+            }
+            if !beside.payload.is_empty() {
+                put_short(out, u16::try_from(beside.payload.len()).expect("there are a few"));
+                for (name, value) in &beside.payload {
+                    put_string(out, name);
+                    put_bytes(out, Some(value));
+                }
             }
             self.put_body(out);
         });
@@ -386,7 +396,7 @@ mod tests {
 
     fn body(answer: &Answer, warnings: &[String]) -> Vec<u8> {
         let mut out = Vec::new();
-        let beside = Beside { warnings: warnings.to_vec(), trace: None };
+        let beside = Beside { warnings: warnings.to_vec(), ..Beside::default() };
         answer.put(&mut out, 7, &beside, false);
         assert_eq!(out[..4], [0x84, if warnings.is_empty() { 0 } else { 8 }, 0, 7]);
         out.split_off(frame::HEADER_BYTES)

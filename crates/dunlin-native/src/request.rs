@@ -77,6 +77,8 @@ pub struct Parameters {
     pub page: Option<Bytes>,
     /// The client's time for the statement, microseconds. Also a read has one.
     pub timestamp: Option<i64>,
+    /// The custom payload of its frame.
+    pub payload: Vec<(String, Option<Bytes>)>,
 }
 
 /// What a request carries beside itself.
@@ -86,8 +88,6 @@ pub struct Asked {
     pub request: Request,
     /// A trace is asked for.
     pub tracing: bool,
-    /// Custom payload.
-    pub payload: Vec<(String, Option<Bytes>)>,
     /// Length of its body once it is no longer compressed.
     pub bytes: usize,
 }
@@ -134,8 +134,14 @@ impl Asked {
         let mut reader = Reader::new(body);
         let payload =
             if frame.flags & flags::PAYLOAD != 0 { reader.bytes_map("payload")? } else { Vec::new() };
-        let request = Request::read(frame.opcode, &mut reader)?;
-        Ok(Asked { request, tracing: frame.flags & flags::TRACING != 0, payload, bytes })
+        let mut request = Request::read(frame.opcode, &mut reader)?;
+        if let Request::Query { parameters, .. }
+        | Request::Execute { parameters, .. }
+        | Request::Batch { parameters, .. } = &mut request
+        {
+            parameters.payload = payload;
+        }
+        Ok(Asked { request, tracing: frame.flags & flags::TRACING != 0, bytes })
     }
 }
 
@@ -283,6 +289,7 @@ mod tests {
             page_size: Some(100),
             page: Some(Bytes::from_static(&[7, 8])),
             timestamp: Some(5),
+            ..Parameters::default()
         };
         assert_eq!(read(7, &body), Ok(Request::Query { text: "x".to_owned(), parameters }));
         for end in 0..body.len() {

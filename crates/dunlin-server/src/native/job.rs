@@ -1,5 +1,6 @@
 //! The statements of one request with their values, ready to be parsed and planned on any thread.
 
+use super::payload;
 use super::plan::{self, Work};
 use super::prepared::Statement;
 use super::reply::Shape;
@@ -8,6 +9,7 @@ use dunlin_cql::{Operation, Reply, SessionState};
 use dunlin_native::request::Parameters;
 use dunlin_native::wire::Value;
 use dunlin_types::ErrorCode;
+use dunlin_types::schema::Schema;
 use std::sync::Arc;
 
 /// A statement with its values.
@@ -48,7 +50,16 @@ pub(super) struct Job {
 
 impl Job {
     /// Reads and checks its statements.
-    pub fn work(&self, schema: &dunlin_types::schema::Schema) -> Result<Work, Reply> {
+    pub fn work(&self, schema: &Schema) -> Result<Work, Reply> {
+        let mut work = self.plan(schema)?;
+        if let Work::Run(operation, shape) = &mut work {
+            payload::apply(&self.parameters.payload, operation, shape)
+                .map_err(|message| Reply::error(ErrorCode::Invalid, message))?;
+        }
+        Ok(work)
+    }
+
+    fn plan(&self, schema: &Schema) -> Result<Work, Reply> {
         let work = |piece: &Piece| match &piece.text {
             Text::Known(statement) if statement.keyspace != self.state.keyspace => {
                 let state = SessionState { keyspace: statement.keyspace.clone(), ..self.state.clone() };

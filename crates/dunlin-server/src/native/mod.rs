@@ -11,6 +11,7 @@ mod flight;
 mod input;
 mod job;
 mod output;
+mod payload;
 mod plan;
 mod prepared;
 mod reply;

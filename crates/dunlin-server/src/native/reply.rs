@@ -16,6 +16,9 @@ use std::sync::Arc;
 /// Bytes of an answer's cells, at most: drivers close a connection over a frame of more than 256 MiB.
 const CELLS_BYTES_MAX: usize = 255 << 20;
 
+/// Under which a custom payload has a context.
+pub(super) const CONTEXT_KEY: &str = "dunlin.context";
+
 /// What an answer is made of beside the reply.
 #[derive(Default)]
 pub(super) struct Shape {
@@ -37,6 +40,10 @@ pub(super) struct Shape {
     pub is_paged: bool,
     /// A key's context is all that is asked for: an absent key has one too.
     pub only_context: bool,
+    /// The context, if there is one, goes into the custom payload.
+    pub tells_context: bool,
+    /// Each row ends with a cell for that, behind the one for `newest_first`.
+    pub context_last: bool,
 }
 
 /// An answer with what goes beside it.
@@ -64,7 +71,9 @@ pub(super) fn failure(kind: FailureKind, message: impl Into<String>) -> Answered
 impl Shape {
     /// The answer that a reply comes to.
     pub fn answer(&self, reply: Reply) -> Answered {
-        let Reply { mut warnings, trace: _, body } = reply;
+        let Reply { mut warnings, trace: _, mut body } = reply;
+        let context = self.tells_context.then(|| self.take_context(&mut body)).flatten();
+        let payload = context.map(|context| (CONTEXT_KEY, context.into())).into_iter().collect();
         let answer = match body {
             Body::Ok(fields) => self.done(&fields),
             Body::Rows { columns, rows, end } => self.rows(columns, rows, &end, &mut warnings),
@@ -73,7 +82,18 @@ impl Shape {
                 Answer::Error(Failure { kind: FailureKind::WriteFailure(self.replies(&[])), message })
             }
         };
-        Answered { answer, beside: Beside { warnings, trace: None }, is_write: self.writes }
+        Answered { answer, beside: Beside { warnings, trace: None, payload }, is_write: self.writes }
+    }
+
+    fn take_context(&self, body: &mut Body) -> Option<String> {
+        let mut cell = None;
+        if let (true, Body::Rows { rows, .. }) = (self.context_last, &mut *body) {
+            rows.iter_mut().for_each(|row| cell = row.pop());
+        }
+        match cell {
+            Some(cell) => cell.to_text().map(String::from),
+            None => field(body.fields(), "context").map(str::to_owned),
+        }
     }
 
     fn done(&self, fields: &[Field]) -> Answer {

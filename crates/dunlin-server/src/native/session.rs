@@ -151,7 +151,7 @@ impl NativeSession {
 
     /// Takes a request up.
     pub fn take(&mut self, frame: Frame) -> Outcome {
-        let Asked { request, tracing, payload: _, bytes } = match Asked::read(frame, self.request_bytes()) {
+        let Asked { request, tracing, bytes } = match Asked::read(frame, self.request_bytes()) {
             Ok(asked) => asked,
             Err(RequestError::Protocol(message)) => {
                 return failure(FailureKind::Protocol, message).into();
