@@ -84,7 +84,7 @@ impl Function {
     }
 
     /// The type of what it gives.
-    pub(crate) fn result(self) -> ValueType {
+    pub fn result(self) -> ValueType {
         match self {
             Function::Uuid => ValueType::Uuid,
             Function::Now => ValueType::Timeuuid,

@@ -1,11 +1,12 @@
 //! What a statement means: checked against the schema and the session, typed, with every default filled in.
 
-use crate::statement::Durability;
+use crate::function::Function;
+use crate::statement::{Comparison, Durability};
 use crate::system::SystemTable;
 use bytes::Bytes;
 use dunlin_types::schema::KeyspaceDef;
 use dunlin_types::schema::role::{Permission, Resource, Secret};
-use dunlin_types::{Consistency, Key, Micros, TableDef, TokenRange};
+use dunlin_types::{Consistency, Key, Micros, TableDef, Token, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;
@@ -146,6 +147,10 @@ pub enum Show {
     Key,
     /// The value column of that number.
     Value(u16),
+    /// A function of the key.
+    KeyAs(Function),
+    /// A function of a value column.
+    ValueAs(u16, Function),
     /// The context token.
     Context,
     /// Seconds the value has left; null if for ever.
@@ -198,6 +203,8 @@ pub struct Scan {
     pub table: Arc<TableDef>,
     /// `None`: the bounds leave no token.
     pub range: Option<TokenRange>,
+    /// Further bounds, by the tokens of these keys: see [`Scan::tokens`].
+    pub key_bounds: Vec<(Comparison, Key)>,
     /// What to show.
     pub projection: Projection,
     /// At most so many keys in all pages; siblings of a key are never cut apart.
@@ -210,6 +217,29 @@ pub struct Scan {
     pub consistency: Consistency,
     /// `USING TIMEOUT`.
     pub timeout: Option<Duration>,
+}
+
+impl Scan {
+    /// The tokens within all its bounds, given the cluster's partitioner; `None` if there are none.
+    pub fn tokens(&self, token_of: impl Fn(&Key) -> Token) -> Option<TokenRange> {
+        self.key_bounds.iter().try_fold(self.range?, |range, (comparison, key)| {
+            narrow(range, *comparison, token_of(key).0.into())
+        })
+    }
+}
+
+/// The tokens of a range that satisfy a bound; `None` if there are none.
+pub(crate) fn narrow(range: TokenRange, comparison: Comparison, bound: i128) -> Option<TokenRange> {
+    let (mut first, mut last) = (i128::from(range.first.0), i128::from(range.last.0));
+    // Integers of the language have at most 39 digits, so one more or less may overflow.
+    match comparison {
+        Comparison::Less => last = last.min(bound.saturating_sub(1)),
+        Comparison::LessOrEqual => last = last.min(bound),
+        Comparison::Greater => first = first.max(bound.saturating_add(1)),
+        Comparison::GreaterOrEqual => first = first.max(bound),
+    }
+    let token = |n: i128| u64::try_from(n).ok().map(Token);
+    (first <= last).then_some(TokenRange { first: token(first)?, last: token(last)? })
 }
 
 /// A read of a system table. The server has the rows; [`SystemSelect::apply`] picks from them.

@@ -12,10 +12,12 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+use crate::function::Call;
 use crate::limits::PAGE_ROWS_DEFAULT;
 use crate::operation::{Describe, Operation};
 use crate::statement::{DescribeStatement, Statement};
 use crate::{help, system as system_tables};
+use bytes::Bytes;
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::Secret;
@@ -76,6 +78,12 @@ fn invalid(message: impl Into<String>) -> PlanError {
 
 fn too_large(message: impl Into<String>) -> PlanError {
     PlanError { code: ErrorCode::TooLarge, message: message.into() }
+}
+
+/// The stored bytes of what a function of constants gives.
+pub fn evaluate(call: &Call, session: &SessionState) -> Result<Bytes, PlanError> {
+    let lookup = Lookup { schema: &Schema::default(), session, now: OnceCell::new() };
+    lookup.result(call).map_err(|error| invalid(error.to_string()))
 }
 
 /// Checks a statement and fills in its defaults.

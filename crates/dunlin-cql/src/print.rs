@@ -3,8 +3,8 @@
 use crate::literal::write_string;
 use crate::name::Quoted;
 use crate::statement::{
-    Condition, DescribeStatement, Durability, OptionValue, SelectItem, SelectStatement, Statement, Using,
-    WithOption, WriteStatement,
+    Condition, DescribeStatement, Durability, OptionValue, SelectItem, SelectStatement, Statement,
+    TokenBound, Using, WithOption, WriteStatement,
 };
 use std::fmt::{Display, Formatter, Result};
 use std::time::Duration;
@@ -175,6 +175,8 @@ impl Display for SelectItem {
             SelectItem::Token(name) => write!(f, "TOKEN({})", Quoted(name)),
             SelectItem::Count => f.write_str("COUNT(*)"),
             SelectItem::Json(name) => write!(f, "TOJSON({})", Quoted(name)),
+            SelectItem::Converted(function, name) => write!(f, "{function}({})", Quoted(name)),
+            SelectItem::Constant(call) => call.fmt(f),
             SelectItem::Named { item, name } => write!(f, "{item} AS {}", Quoted(name)),
         }
     }
@@ -203,6 +205,15 @@ impl Display for Condition {
                 }
                 Ok(())
             }
+        }
+    }
+}
+
+impl Display for TokenBound {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            TokenBound::Token(token) => token.fmt(f),
+            TokenBound::OfKey(key) => write!(f, "TOKEN({key})"),
         }
     }
 }

@@ -4,6 +4,7 @@
 
 mod role;
 
+use crate::function::{Call, Function};
 use crate::literal::Literal;
 use crate::name::TableName;
 use dunlin_types::Consistency;
@@ -206,7 +207,7 @@ pub struct SelectStatement {
 }
 
 /// One item of a `SELECT`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum SelectItem {
     /// A column.
     Column(String),
@@ -222,6 +223,10 @@ pub enum SelectItem {
     Count,
     /// `toJson(c)`: of system tables only.
     Json(String),
+    /// A function of a column: `blobAsText(c)`.
+    Converted(Function, String),
+    /// A function of no column, `now()`: of the tables that drivers read only.
+    Constant(Box<Call>),
     /// `item AS name`.
     Named {
         /// What is shown.
@@ -257,8 +262,17 @@ pub enum Condition {
         /// The column, in each bound alike.
         column: String,
         /// One or two bounds.
-        bounds: Vec<(Comparison, i128)>,
+        bounds: Vec<(Comparison, TokenBound)>,
     },
+}
+
+/// What `TOKEN(k)` is compared with.
+#[derive(Debug, Clone, PartialEq)]
+pub enum TokenBound {
+    /// A number.
+    Token(i128),
+    /// `TOKEN(key)`.
+    OfKey(Literal),
 }
 
 /// Comparison of a token bound.

@@ -11,7 +11,7 @@ use crate::tokens::{Context, PageToken};
 use crate::value::Value;
 use dunlin_cql::Statement;
 use dunlin_cql::name::TableName;
-use dunlin_cql::statement::{Comparison, Condition, SelectItem, SelectStatement, Using};
+use dunlin_cql::statement::{Comparison, Condition, SelectItem, SelectStatement, TokenBound, Using};
 use dunlin_types::{ConflictMode, Consistency, Token};
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -122,8 +122,8 @@ impl Scan {
             Some(range) => Condition::Tokens {
                 column: columns.key.clone(),
                 bounds: vec![
-                    (Comparison::GreaterOrEqual, range.start().0.into()),
-                    (Comparison::LessOrEqual, range.end().0.into()),
+                    (Comparison::GreaterOrEqual, TokenBound::Token(range.start().0.into())),
+                    (Comparison::LessOrEqual, TokenBound::Token(range.end().0.into())),
                 ],
             },
         };

@@ -84,6 +84,10 @@ impl Parser<'_> {
 
     pub(super) fn batch(&mut self) -> Parsed<Statement> {
         self.advance()?;
+        // As every batch is.
+        if self.stands_at("UNLOGGED") {
+            self.advance()?;
+        }
         self.expect_word("BATCH")?;
         let using = self.using()?;
         // One `;` after the head does no harm to somebody who types line by line.
@@ -94,7 +98,8 @@ impl Parser<'_> {
                 return Err(self.error(format!("more than {KEYS_PER_STATEMENT_MAX} statements in a batch")));
             }
             writes.push(self.write()?);
-            if !self.accept_symbol(";")? && !self.is_word("APPLY") {
+            // In a frame of the native protocol the `;` is optional, as it is for Cassandra.
+            if !self.accept_symbol(";")? && !self.is_word("APPLY") && self.binding.is_none() {
                 return self.fail(Expected::Symbol(";"));
             }
         }

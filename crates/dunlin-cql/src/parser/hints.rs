@@ -45,5 +45,5 @@ pub(super) fn after(text: &str, found: &Token<'_>, tried: &[Expected]) -> String
 }
 
 fn is_kind_of_batch(word: &str) -> bool {
-    ["UNLOGGED", "LOGGED", "COUNTER"].iter().any(|kind| kind.eq_ignore_ascii_case(word))
+    ["LOGGED", "COUNTER"].iter().any(|kind| kind.eq_ignore_ascii_case(word))
 }

@@ -2,9 +2,10 @@
 
 use super::{Parsed, Parser};
 use crate::binds::Place;
+use crate::function::{Call, Function};
 use crate::lexer::TokenKind;
 use crate::limits::{COLUMNS_MAX, SELECT_ITEMS_MAX};
-use crate::statement::{Comparison, Condition, SelectItem, SelectStatement};
+use crate::statement::{Comparison, Condition, SelectItem, SelectStatement, TokenBound};
 use crate::syntax::Expected;
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 
@@ -63,6 +64,9 @@ impl Parser<'_> {
         if quoted || self.current.kind != TokenKind::Symbol("(") {
             return Ok(SelectItem::Column(name));
         }
+        if let Some(function) = Function::from_name(&name) {
+            return self.function_item(function);
+        }
         let wrap: fn(String) -> SelectItem = match name.as_str() {
             "context" => SelectItem::Context,
             "ttl" => SelectItem::Ttl,
@@ -71,8 +75,9 @@ impl Parser<'_> {
             "tojson" => SelectItem::Json,
             "count" => |_| SelectItem::Count,
             _ => {
-                let message =
-                    format!("expected CONTEXT, TTL, WRITETIME, TOKEN or COUNT before (, found {name}");
+                let message = format!(
+                    "expected CONTEXT, TTL, WRITETIME, TOKEN, COUNT, blobAsText or the like before (, found {name}"
+                );
                 return Err(crate::SyntaxError::at(self.text, start, message));
             }
         };
@@ -85,6 +90,21 @@ impl Parser<'_> {
         };
         self.expect_symbol(")")?;
         Ok(wrap(inner))
+    }
+
+    /// What follows the name of a function, which was taken.
+    fn function_item(&mut self, function: Function) -> Parsed<SelectItem> {
+        self.expect_symbol("(")?;
+        let is_name = matches!(self.current.kind, TokenKind::Word(_) | TokenKind::QuotedName(_));
+        let is_call = self.lexer.clone().take_token().is_ok_and(|next| next.kind == TokenKind::Symbol("("));
+        let constant = |argument| SelectItem::Constant(Box::new(Call { function, argument }));
+        let item = match function.takes_argument() {
+            true if is_name && !is_call => SelectItem::Converted(function, self.name(Expected::Column)?),
+            true => constant(Some(self.literal_or_call(1)?)),
+            false => constant(None),
+        };
+        self.expect_symbol(")")?;
+        Ok(item)
     }
 
     fn condition(&mut self) -> Parsed<Condition> {
@@ -135,16 +155,23 @@ impl Parser<'_> {
         Ok(Condition::Tokens { column, bounds })
     }
 
-    fn token_bound(&mut self) -> Parsed<(String, (Comparison, i128))> {
+    fn token_bound(&mut self) -> Parsed<(String, (Comparison, TokenBound))> {
         self.expect_symbol("(")?;
         let column = self.name(Expected::Column)?;
         self.expect_symbol(")")?;
         for (symbol, comparison) in COMPARISONS {
             if self.accept_symbol(symbol)? {
+                if self.stands_at("TOKEN") {
+                    self.advance()?;
+                    self.expect_symbol("(")?;
+                    let key = self.value_of(&column)?;
+                    self.expect_symbol(")")?;
+                    return Ok((column, (comparison, TokenBound::OfKey(key))));
+                }
                 let Some(token) = self.integer_or_marker("token", Place::Token)? else {
                     return Err(self.error("no value came for the token"));
                 };
-                return Ok((column, (comparison, token)));
+                return Ok((column, (comparison, TokenBound::Token(token))));
             }
         }
         self.fail(Expected::Symbol(">="))

@@ -29,7 +29,7 @@ fn errors_name_what_was_expected_and_where() {
         "SELECT MAX(key) FROM kv",
         1,
         8,
-        "expected CONTEXT, TTL, WRITETIME, TOKEN or COUNT before (, found max",
+        "expected CONTEXT, TTL, WRITETIME, TOKEN, COUNT, blobAsText or the like before (, found max",
     );
     check_error("SELECT * FROM kv LIMIT 0", 1, 24, "a LIMIT is 1 or more");
     check_error("SELECT * FROM kv; SELECT", 1, 19, "expected the end of the statement, found SELECT");
@@ -134,7 +134,7 @@ fn errors_say_what_may_have_been_meant() {
     check("SELECT \u{200b}* FROM kv", 8, "it is not seen, and does not belong there");
     check("SELECT\0*", 7, "It has to be in UTF-8");
     check("# all\nSELECT 1", 1, "; a comment begins with -- or //");
-    for kind in ["UNLOGGED", "logged", "COUNTER"] {
+    for kind in ["logged", "COUNTER"] {
         let text = format!("BEGIN {kind} BATCH APPLY BATCH");
         check(&text, 7, "; write BEGIN BATCH: each statement of a batch is applied on its own");
     }
@@ -266,12 +266,17 @@ fn select() -> BoxedStrategy<SelectStatement> {
         name().prop_map(SelectItem::Ttl),
         name().prop_map(SelectItem::WriteTime),
         name().prop_map(SelectItem::Token),
+        name().prop_map(|name| SelectItem::Converted(Function::ToDate, name)),
         Just(SelectItem::Count),
     ];
     let comparison = prop::sample::select(
         &[Comparison::Less, Comparison::LessOrEqual, Comparison::Greater, Comparison::GreaterOrEqual][..],
     );
-    let bounds = prop::collection::vec((comparison, any::<i64>().prop_map(i128::from)), 1..3);
+    let bound = prop_oneof![
+        any::<i64>().prop_map(|n| TokenBound::Token(n.into())),
+        value().prop_map(TokenBound::OfKey)
+    ];
+    let bounds = prop::collection::vec((comparison, bound), 1..3);
     let condition = prop_oneof![
         Just(Condition::All),
         (name(), value()).prop_map(|(column, key)| Condition::Equals { column, key }),

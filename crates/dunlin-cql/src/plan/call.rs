@@ -63,7 +63,7 @@ impl Lookup<'_> {
     }
 
     /// The stored bytes of what a function gives.
-    fn result(&self, call: &Call) -> Result<Bytes, TypeError> {
+    pub fn result(&self, call: &Call) -> Result<Bytes, TypeError> {
         let argument = call.argument.clone().unwrap_or(Literal::Null);
         Ok(match call.function {
             Function::Uuid => {
@@ -80,16 +80,9 @@ impl Lookup<'_> {
             Function::ToTimestamp | Function::ToUnixTimestamp => of_millis(self.time_of(call, argument)?),
             Function::ToDate => date(self.time_of(call, argument)?),
             Function::AsBlob(value_type) => value_bytes(value_type, self.constant(value_type, argument)?)?,
-            Function::FromBlob(value_type) => {
+            Function::FromBlob(_) => {
                 let bytes = value_bytes(ValueType::Blob, self.constant(ValueType::Blob, argument)?)?;
-                let length = bytes.len();
-                value_bytes(value_type, Literal::Bound(Bound::Value(bytes))).map_err(|_| {
-                    TypeError(format!(
-                        "the blob of {length} bytes in {} is no {}",
-                        call.function,
-                        value_type.name()
-                    ))
-                })?
+                call.function.apply(ValueType::Blob, bytes)?
             }
         })
     }
@@ -128,26 +121,51 @@ impl Lookup<'_> {
             _ => ValueType::Timestamp,
         };
         let bytes = value_bytes(value_type, self.constant(value_type, argument)?)?;
-        let millis = match value_type {
-            ValueType::Timestamp => <[u8; 8]>::try_from(bytes.as_ref()).ok().map(i64::from_be_bytes),
-            ValueType::Date => <[u8; 4]>::try_from(bytes.as_ref())
-                .ok()
-                .map(|days| (i64::from(u32::from_be_bytes(days)) - i64::from(DATE_EPOCH_DAYS)) * DAY_MS),
-            ValueType::Timeuuid => {
-                Uuid::from_slice(&bytes).ok().and_then(|id| id.get_timestamp()).and_then(|at| {
-                    let steps = i128::from(at.to_gregorian().0) - i128::from(UUID_TICKS_BETWEEN_EPOCHS);
-                    i64::try_from(steps.div_euclid(10_000)).ok()
-                })
-            }
-            _ => None,
-        };
-        millis.ok_or_else(|| {
+        millis_of(value_type, &bytes).ok_or_else(|| {
             TypeError(format!(
                 "{} takes a timeuuid, a timestamp or a date, not a {}",
                 call.function,
                 value_type.name()
             ))
         })
+    }
+}
+
+impl Function {
+    /// What it gives for the stored bytes of a value of that type.
+    pub fn apply(self, of: ValueType, bytes: Bytes) -> Result<Bytes, TypeError> {
+        let wrong = || TypeError(format!("{self} does not take this {}", of.name()));
+        match self {
+            Function::ToTimestamp | Function::ToUnixTimestamp => {
+                millis_of(of, &bytes).map(of_millis).ok_or_else(wrong)
+            }
+            Function::ToDate => millis_of(of, &bytes).map(date).ok_or_else(wrong),
+            Function::AsBlob(_) => Ok(bytes),
+            Function::FromBlob(value_type) => {
+                let length = bytes.len();
+                value_bytes(value_type, Literal::Bound(Bound::Value(bytes))).map_err(|_| {
+                    TypeError(format!("the blob of {length} bytes in {self} is no {}", value_type.name()))
+                })
+            }
+            _ => Err(wrong()),
+        }
+    }
+}
+
+/// Milliseconds since 1970 of a value that has a time.
+fn millis_of(value_type: ValueType, bytes: &[u8]) -> Option<i64> {
+    match value_type {
+        ValueType::Timestamp => <[u8; 8]>::try_from(bytes).ok().map(i64::from_be_bytes),
+        ValueType::Date => <[u8; 4]>::try_from(bytes)
+            .ok()
+            .map(|days| (i64::from(u32::from_be_bytes(days)) - i64::from(DATE_EPOCH_DAYS)) * DAY_MS),
+        ValueType::Timeuuid => {
+            Uuid::from_slice(bytes).ok().and_then(|id| id.get_timestamp()).and_then(|at| {
+                let steps = i128::from(at.to_gregorian().0) - i128::from(UUID_TICKS_BETWEEN_EPOCHS);
+                i64::try_from(steps.div_euclid(10_000)).ok()
+            })
+        }
+        _ => None,
     }
 }
 

@@ -3,11 +3,12 @@
 use super::lookup::{Lookup, check_key_column, unknown_column, value_column};
 use super::write::{check_token, conflict_option, timeout};
 use super::{Planned, invalid};
+use crate::function::Function;
 use crate::name::Quoted;
-use crate::operation::{Operation, Projection, Read, Scan, Show};
-use crate::statement::{Comparison, Condition, SelectItem, SelectStatement, Using};
+use crate::operation::{Operation, Projection, Read, Scan, Show, narrow};
+use crate::statement::{Comparison, Condition, SelectItem, SelectStatement, TokenBound, Using};
 use crate::system;
-use dunlin_types::{ConflictMode, Consistency, Key, TableDef, Token, TokenRange};
+use dunlin_types::{ConflictMode, Consistency, Key, TableDef, TokenRange};
 use std::collections::BTreeSet;
 
 impl Lookup<'_> {
@@ -26,16 +27,10 @@ impl Lookup<'_> {
             return Err(invalid("AFTER belongs to one key: it needs WHERE k = key"));
         }
         let keys = match condition {
-            Condition::All => return self.scan(table, Some(TokenRange::ALL), projection, limit, using),
+            Condition::All => return self.scan(table, Vec::new(), projection, limit, using),
             Condition::Tokens { column, bounds } => {
                 check_key_column(table, &column)?;
-                return self.scan(
-                    table,
-                    range(&bounds, self.session.signed_tokens),
-                    projection,
-                    limit,
-                    using,
-                );
+                return self.scan(table, bounds, projection, limit, using);
             }
             Condition::Equals { column, key: literal } => {
                 check_key_column(table, &column)?;
@@ -81,14 +76,25 @@ impl Lookup<'_> {
     fn scan(
         &self,
         table: &std::sync::Arc<TableDef>,
-        range: Option<TokenRange>,
+        bounds: Vec<(Comparison, TokenBound)>,
         projection: Projection,
         limit: Option<u64>,
         using: Using,
     ) -> Planned<Operation> {
+        let zero = if self.session.signed_tokens { 1i128 << 63 } else { 0 };
+        let (mut range, mut key_bounds) = (Some(TokenRange::ALL), Vec::new());
+        for (comparison, bound) in bounds {
+            match bound {
+                TokenBound::Token(token) => {
+                    range = range.and_then(|range| narrow(range, comparison, token.saturating_add(zero)))
+                }
+                TokenBound::OfKey(key) => key_bounds.push((comparison, self.key(table, key)?)),
+            }
+        }
         Ok(Operation::Scan(Scan {
             table: table.clone(),
             range,
+            key_bounds,
             projection,
             limit,
             page_rows: self.session.page_rows,
@@ -177,29 +183,28 @@ fn shown(table: &TableDef, item: SelectItem) -> Planned<(Show, String)> {
             check_key_column(table, &name)?;
             (Show::Token, format!("token({name})"))
         }
+        SelectItem::Converted(function, name) => {
+            let (show, of) = match table.value_column(&name) {
+                Some((number, of)) => (Show::ValueAs(number, function), of),
+                None if name == table.key_column => (Show::KeyAs(function), table.key_type.as_value()),
+                None => return Err(unknown_column(table, &name)),
+            };
+            if Function::between(of, function.result()) != Some(function) {
+                return Err(invalid(format!(
+                    "{} is {}, which {function} does not take",
+                    Quoted(&name),
+                    of.name()
+                )));
+            }
+            (show, format!("{}({name})", function.to_string().to_lowercase()))
+        }
+        SelectItem::Constant(call) => {
+            return Err(invalid(format!(
+                "{call} shows nothing of this table: select a function of a column"
+            )));
+        }
         SelectItem::Count => return Err(invalid("COUNT(*) stands alone")),
         SelectItem::Json(_) => return Err(invalid("TOJSON is for system tables")),
         SelectItem::Named { item, name } => (shown(table, *item)?.0, name),
     })
-}
-
-/// The tokens that satisfy every bound; `None` if there are none.
-fn range(bounds: &[(Comparison, i128)], signed: bool) -> Option<TokenRange> {
-    let (mut first, mut last) = (0i128, i128::from(u64::MAX));
-    let zero = if signed { 1i128 << 63 } else { 0 };
-    for (comparison, bound) in bounds {
-        let bound = bound.saturating_add(zero);
-        // Integers of the language have at most 39 digits, so one more or less may overflow.
-        match comparison {
-            Comparison::Less => last = last.min(bound.saturating_sub(1)),
-            Comparison::LessOrEqual => last = last.min(bound),
-            Comparison::Greater => first = first.max(bound.saturating_add(1)),
-            Comparison::GreaterOrEqual => first = first.max(bound),
-        }
-    }
-    if first > last {
-        return None;
-    }
-    let token = |n: i128| u64::try_from(n).ok().map(Token);
-    Some(TokenRange { first: token(first)?, last: token(last)? })
 }

@@ -41,10 +41,10 @@ impl Rows<'_> {
         let mut token = Some(token);
         for (show, _) in self.shown {
             first.push(match show {
-                Show::Key => value::key_cell(self.table.key_type, key.bytes()),
+                Show::Key | Show::KeyAs(_) => value::key_cell(self.table.key_type, key.bytes()),
                 Show::Token => token.take().and_then(|token| token()).map_or(Cell::Null, Cell::Token),
                 Show::Context => self.context(key, &context()),
-                Show::Value(_) | Show::Ttl(_) | Show::WriteTime(_) => Cell::Null,
+                Show::Value(_) | Show::ValueAs(..) | Show::Ttl(_) | Show::WriteTime(_) => Cell::Null,
             });
         }
         for value in others {
@@ -61,7 +61,7 @@ impl Rows<'_> {
         };
         for (cell, (show, _)) in row.iter_mut().zip(self.shown) {
             let shown = match show {
-                Show::Value(number) => {
+                Show::Value(number) | Show::ValueAs(number, _) => {
                     let data = of(*number).and_then(|value| value.data.clone());
                     data.map(|data| Cell::Value(self.table.type_of(*number), data))
                 }
@@ -71,7 +71,7 @@ impl Rows<'_> {
                 }
                 Show::WriteTime(0) => Some(Cell::Written(value.written)),
                 Show::WriteTime(number) => of(*number).map(|value| Cell::Written(value.written)),
-                Show::Key | Show::Token | Show::Context => continue,
+                Show::Key | Show::KeyAs(_) | Show::Token | Show::Context => continue,
             };
             *cell = shown.unwrap_or(Cell::Null);
         }
@@ -82,6 +82,19 @@ impl Rows<'_> {
         let tokens = self.services.tokens();
         tokens.map_or(Cell::Null, |tokens| Cell::text(tokens.seal(self.table.id, key, context)))
     }
+}
+
+/// Applies the selected functions to the cells of their columns.
+fn convert(shown: &[(Show, String)], rows: &mut [Vec<Cell>]) -> Result<(), value::TypeError> {
+    for (at, (show, _)) in shown.iter().enumerate() {
+        let (Show::KeyAs(function) | Show::ValueAs(_, function)) = show else { continue };
+        for row in &mut *rows {
+            if let Cell::Value(of, bytes) = &row[at] {
+                row[at] = Cell::Value(function.result(), function.apply(*of, bytes.clone())?);
+            }
+        }
+    }
+    Ok(())
 }
 
 fn seconds_left(at: Micros, now: Micros) -> u64 {
@@ -268,13 +281,16 @@ impl<'a> Answer<'a> {
     }
 
     /// The reply.
-    pub fn finish(self) -> Reply {
+    pub fn finish(mut self) -> Reply {
         match self.projection {
             Projection::Count(name) => {
                 let count = Bytes::copy_from_slice(&self.count.to_be_bytes());
                 Reply::rows(vec![name.clone()], vec![vec![Cell::Value(ValueType::Bigint, count)]])
             }
             Projection::Rows(shown) => {
+                if let Err(error) = convert(shown, &mut self.rows) {
+                    return not_applied(ErrorCode::Invalid, error.to_string());
+                }
                 let columns = shown.iter().map(|(_, name)| name.clone()).collect();
                 Body::Rows { columns, rows: self.rows, end: Vec::new() }.into()
             }

@@ -17,7 +17,8 @@ const STEP_ENTRIES_MAX: u64 = 1000;
 
 /// Reads one page.
 pub(super) async fn scan(services: &ClientServices, request: Scan, trace: &mut Trace) -> Reply {
-    let Some(range) = request.range else {
+    let Some(layout) = services.view().read_layout().cloned() else { return errors::no_cluster() };
+    let Some(range) = request.tokens(|key| layout.token(key)) else {
         return Answer::of(services, &request.table, &request.projection).finish();
     };
     let page = match &request.page {

@@ -44,7 +44,8 @@ pub(super) fn work(
     match &statement {
         Parsed::Select(select) => {
             if let Some(table) = table_of(&select.table, &state.keyspace) {
-                let selected = table.and_then(|table| Selected::new(table, select)).map_err(invalid)?;
+                let selected =
+                    table.and_then(|table| Selected::new(table, select, state)).map_err(invalid)?;
                 return Ok(Work::Virtual(selected));
             }
         }
@@ -199,6 +200,7 @@ fn columns(table: &TableDef, projection: &Projection) -> Arc<Columns> {
                 let scalar = match show {
                     Show::Key => scalar(table.key_type.name()),
                     Show::Value(number) => scalar(table.type_of(*number).name()),
+                    Show::KeyAs(function) | Show::ValueAs(_, function) => scalar(function.result().name()),
                     Show::Context => Scalar::Text,
                     Show::Ttl(_) => Scalar::Int,
                     Show::WriteTime(_) | Show::Token => Scalar::Bigint,
@@ -217,6 +219,9 @@ pub(super) fn prepare(
     schema: &Schema,
 ) -> Result<(Statement, Columns, Vec<u16>), Reply> {
     let (parsed, markers) = markers(text)?;
+    if markers.len() > usize::from(u16::MAX) {
+        return Err(invalid(format!("{} markers, and a request has at most 65535 values", markers.len())));
+    }
     let ready = |columns, answers_context, table| Statement {
         text: text.to_owned(),
         keyspace: state.keyspace.clone(),
@@ -228,7 +233,7 @@ pub(super) fn prepare(
         && let Some(table) = table_of(&select.table, &state.keyspace)
     {
         let table = table.map_err(invalid)?;
-        let selected = Selected::new(table, select).map_err(invalid)?;
+        let selected = Selected::new(table, select, state).map_err(invalid)?;
         let bound = bound(&markers, |column| table.column_type(column));
         let bound = Columns { columns: bound, ..(*selected.columns).clone() };
         return Ok((ready(Some(selected.columns), false, None), bound, Vec::new()));
@@ -238,10 +243,13 @@ pub(super) fn prepare(
         Operation::Write(write) => Some(Arc::clone(&write.table)),
         Operation::Read(read) => Some(Arc::clone(&read.table)),
         Operation::Scan(scan) => Some(Arc::clone(&scan.table)),
+        Operation::Batch(writes) if writes.iter().all(|write| write.table.id == writes[0].table.id) => {
+            writes.first().map(|write| Arc::clone(&write.table))
+        }
         _ if markers.is_empty() => None,
         _ => {
             return Err(invalid(
-                "markers are for INSERT, UPDATE, DELETE and SELECT; prepare those of a batch one by one",
+                "markers are for INSERT, UPDATE, DELETE, SELECT and batches of one table; prepare others one by one",
             ));
         }
     };

@@ -340,7 +340,7 @@ fn no_part_of_a_batch_is_done_alone() {
             ("\u{a0}", "BEGIN BATCH", "APPLY BATCH", false),
             ("(", "BEGIN BATCH", "APPLY BATCH)", false),
             ("x ", "BEGIN BATCH", "APPLY BATCH", false),
-            ("", "BEGIN UNLOGGED BATCH", "APPLY BATCH", false),
+            ("", "BEGIN UNLOGGED BATCH", "APPLY BATCH", true),
             ("", "BEGIN LOGGED BATCH", "APPLY BATCH", false),
             ("", "BEGIN COUNTER BATCH", "APPLY BATCH", false),
             ("", "BEGIN BATCH BEGIN BATCH", "APPLY BATCH; APPLY BATCH", false),

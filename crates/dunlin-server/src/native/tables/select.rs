@@ -2,11 +2,11 @@
 
 use super::{Cell, KEYSPACES, Seen, VirtualTable};
 use bytes::{Buf, Bytes};
-use dunlin_cql::Literal;
 use dunlin_cql::binds::Bound;
 use dunlin_cql::name::TableName;
 use dunlin_cql::statement::{Condition, SelectItem, SelectStatement};
 use dunlin_cql::value::value_bytes;
+use dunlin_cql::{Literal, SessionState, evaluate};
 use dunlin_native::answer::Rows;
 use dunlin_native::column::{Column, ColumnType, Columns, Scalar};
 use dunlin_types::schema::ValueType;
@@ -38,15 +38,19 @@ pub(in crate::native) struct Selected {
     pub columns: Arc<Columns>,
 }
 
-#[derive(Clone, Copy)]
 enum Shown {
     Column(usize),
     Json(usize),
+    Constant(Bytes),
 }
 
 impl Selected {
     /// Checks a statement about that table. The error is a sentence.
-    pub fn new(table: &'static VirtualTable, select: &SelectStatement) -> Result<Selected, String> {
+    pub fn new(
+        table: &'static VirtualTable,
+        select: &SelectStatement,
+        state: &SessionState,
+    ) -> Result<Selected, String> {
         let (mut shown, mut columns) = (Vec::new(), Vec::new());
         let mut counts = false;
         for item in &select.items {
@@ -63,6 +67,12 @@ impl Selected {
                     let (at, _) = table.place(column)?;
                     let name = name.unwrap_or_else(|| format!("system.tojson({column})"));
                     (Shown::Json(at), name, ColumnType::One(Scalar::Text))
+                }
+                SelectItem::Constant(call) => {
+                    let value = evaluate(call, state).map_err(|error| error.message)?;
+                    let name = name.unwrap_or_else(|| format!("system.{call}").to_lowercase());
+                    let scalar = Scalar::from_name(call.function.result().name()).unwrap_or(Scalar::Blob);
+                    (Shown::Constant(value), name, ColumnType::One(scalar))
                 }
                 SelectItem::Count if select.items.len() == 1 => {
                     counts = true;
@@ -108,6 +118,7 @@ impl Selected {
             for what in shown {
                 match what {
                     Shown::Column(at) => rows.put_cell(row[*at].as_deref()),
+                    Shown::Constant(value) => rows.put_cell(Some(value)),
                     Shown::Json(at) => {
                         let json = row[*at].as_ref().map(|cell| json(self.table.columns[*at].1, cell));
                         rows.put_cell(json.as_deref().map(str::as_bytes));

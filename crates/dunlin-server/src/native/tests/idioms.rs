@@ -1,0 +1,81 @@
+//! Statements as programs for Cassandra write them.
+
+use super::{Client, PREPARE, With, cells, failure, text};
+use crate::client::tests::{TestNode, run};
+use dunlin_native::Answer;
+use dunlin_native::wire::put_bytes;
+use std::sync::Arc;
+
+#[test]
+fn a_scan_goes_on_from_the_token_of_a_key() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = Client::new(&node, &Arc::default()).await;
+        for n in 0..10 {
+            client.query(&format!("INSERT INTO kv (key, value) VALUES ('{n}', '')"), With::default()).await;
+        }
+        let all = cells(&client.rows("SELECT key FROM kv", With::default()).await);
+        let id = client.prepare("SELECT key FROM kv WHERE token(key) >= token(?) LIMIT 3").await.id;
+        let read = client.execute(&id, With { values: &[all[4].as_deref()], ..With::default() }).await;
+        assert!(matches!(&read.answer, Answer::Rows(rows) if cells(rows) == all[4..7]), "{read:?}");
+        for (from, to, expected) in [(2, 5, &all[3..5]), (5, 2, &[])] {
+            let (from, to) = (text(&all[from]), text(&all[to]));
+            let select = format!(
+                "SELECT key FROM kv WHERE token(key) > token('{from}') AND token(key) < token('{to}')"
+            );
+            assert_eq!(cells(&client.rows(&select, With::default()).await), expected);
+        }
+    });
+}
+
+#[test]
+fn functions_are_selected() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = Client::new(&node, &Arc::default()).await;
+        client.query("CREATE TABLE t (k date PRIMARY KEY, a blob, b blob)", With::default()).await;
+        client.query("INSERT INTO t (k, a) VALUES ('1970-01-02', 0x6869)", With::default()).await;
+        let rows =
+            client.rows("SELECT toTimestamp(k), blobAsText(a), blobAsInt(b) FROM t", With::default()).await;
+        let types: Vec<_> = rows.columns.columns.iter().map(|c| c.column_type.to_string()).collect();
+        assert_eq!(types, ["timestamp", "text", "int"]);
+        assert_eq!(
+            cells(&rows),
+            [Some(86_400_000i64.to_be_bytes().to_vec().into()), Some("hi".into()), None]
+        );
+        for (item, message) in [
+            ("blobAsInt(a)", "the blob of 2 bytes in blobAsInt is no int"),
+            ("toDate(a)", "a is blob, which toDate does not take"),
+        ] {
+            assert_eq!(
+                failure(client.query(&format!("SELECT {item} FROM t"), With::default()).await).1,
+                message
+            );
+        }
+        let probe = client.rows("SELECT now(), toDate(now()) FROM system.local", With::default()).await;
+        assert_eq!(probe.columns.columns[0].name, "system.now()");
+        assert_eq!(cells(&probe).iter().flatten().map(|cell| cell.len()).collect::<Vec<_>>(), [16, 4]);
+    });
+}
+
+#[test]
+fn a_batch_is_prepared_as_one_text() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = Client::new(&node, &Arc::default()).await;
+        let batch = |write: &str, times| format!("BEGIN UNLOGGED BATCH {}APPLY BATCH", write.repeat(times));
+        let id = client.prepare(&batch("INSERT INTO kv (key, value) VALUES (?, 'x') ", 2)).await.id;
+        let done = client.execute(&id, With { values: &[Some(b"a"), Some(b"b")], ..With::default() }).await;
+        assert_eq!(done.answer, Answer::Void);
+        assert_eq!(client.rows("SELECT key FROM kv", With::default()).await.count, 2);
+        for (text, expected) in [
+            (batch("DELETE FROM kv WHERE key = ? DELETE FROM lww WHERE k = ? ", 1), "batches of one table"),
+            (batch("INSERT INTO t (a,b,c,d,e,f,g,h) VALUES (?,?,?,?,?,?,?,?) ", 8192), "65536 markers"),
+        ] {
+            let mut body = Vec::new();
+            put_bytes(&mut body, Some(text.as_bytes()));
+            let (_, message) = failure(client.ask(PREPARE, body).await);
+            assert!(message.contains(expected), "{message}");
+        }
+    });
+}
