@@ -112,7 +112,8 @@ impl From<Malformed> for RequestError {
 type Read<T> = Result<T, RequestError>;
 
 /// Numbers of the requests.
-mod opcode {
+#[allow(missing_docs, reason = "named as in section 2.4")]
+pub mod opcode {
     pub const STARTUP: u8 = 0x01;
     pub const OPTIONS: u8 = 0x05;
     pub const QUERY: u8 = 0x07;
@@ -252,7 +253,7 @@ fn consistency(code: u16) -> Read<Consistency> {
 }
 
 /// The number of a level.
-pub(crate) fn consistency_code(level: Consistency) -> u16 {
+pub fn consistency_code(level: Consistency) -> u16 {
     match level {
         Consistency::Any => 0x0,
         Consistency::One => 0x1,

@@ -12,6 +12,7 @@ pub mod disk;
 pub mod economy;
 pub mod executor;
 pub mod fault;
+mod native;
 pub mod network;
 pub mod options;
 pub mod planted;

@@ -7,6 +7,7 @@ use crate::network::Weather;
 use crate::oracle::{Copies, TableMode};
 use crate::planted::Bug;
 use crate::random::{Purpose, Stream};
+use dunlin_ring::Partitioner;
 use dunlin_types::Consistency;
 
 /// A grace period that outlasts every run. With a shorter one a hint may grow too old to be delivered, and a
@@ -95,6 +96,21 @@ pub struct Options {
     pub seed_lists: SeedLists,
     /// See [`Options::has_rows`].
     pub wants_rows: bool,
+    /// What clients speak.
+    pub clients_use: Protocols,
+    /// Of the cluster.
+    pub partitioner: Partitioner,
+}
+
+/// What the clients of a run speak.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocols {
+    /// All the text protocol.
+    Text,
+    /// Two in three the native protocol.
+    Both,
+    /// Those log in as a role, the others as the superuser.
+    BothWithLogins,
 }
 
 /// How the configurations of a cluster name its seeds.
@@ -172,6 +188,12 @@ impl Options {
                 SeedLists::OneName,
             ]),
             wants_rows: chance.chance(0.4),
+            clients_use: if planted.is_none() { draw_protocols(&mut chance) } else { Protocols::Text },
+            partitioner: if planted.is_none() && chance.chance(0.25) {
+                Partitioner::Murmur3
+            } else {
+                Partitioner::SipHash
+            },
         }
     }
 
@@ -223,7 +245,7 @@ impl Options {
         let sloppy = if self.sloppy { ", sloppy" } else { "" };
         let kinds: Vec<&str> = self.fault_kinds.iter().map(|kind| KINDS[*kind]).collect();
         format!(
-            "{} nodes + {} joining, seeds {:?}, RF {:?}, {:?}{}, {} vnodes, {} clients on {} keys, {} s{profile}{sloppy}, {} faults of [{}]",
+            "{} nodes + {} joining, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}, {} faults of [{}]",
             self.nodes,
             self.joiners,
             self.seed_lists,
@@ -231,12 +253,23 @@ impl Options {
             self.mode,
             if self.has_rows() { " rows" } else { "" },
             self.vnodes,
+            self.partitioner,
             self.clients,
+            self.clients_use,
             self.keys,
             self.duration / SECOND,
             self.faults,
             kinds.join(" ")
         )
+    }
+}
+
+/// Logins are rare: each process hashes the password at its real cost.
+fn draw_protocols(chance: &mut Stream) -> Protocols {
+    match chance.below(20) {
+        0 => Protocols::BothWithLogins,
+        1..6 => Protocols::Both,
+        _ => Protocols::Text,
     }
 }
 

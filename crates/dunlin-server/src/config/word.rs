@@ -26,6 +26,11 @@ impl Word {
         Ok(Some(Word { key, file: file.to_owned(), hash: Mutex::new(hash(key, file)?) }))
     }
 
+    /// One without a file, for nodes that have none to read. It cannot be reloaded.
+    pub fn fixed(key: &'static str, word: &str) -> Word {
+        Word { key, file: PathBuf::new(), hash: Mutex::new(blake3::hash(word.as_bytes())) }
+    }
+
     /// Reads the file again. Error: it cannot be used, and the word before counts on.
     pub(crate) fn reload(&self) -> anyhow::Result<()> {
         *self.hash.lock() = hash(self.key, &self.file)?;

@@ -3,10 +3,12 @@
 use super::Cluster;
 use crate::disk::SimDisk;
 use crate::executor::{HostId, World};
+use crate::native::{PASSWORD, Port};
 use crate::network::SimTransport;
+use crate::options::Protocols;
 use crate::planted;
 use crate::runtime::SimRuntime;
-use dunlin_server::config::Config;
+use dunlin_server::config::{Config, Word};
 use dunlin_server::membership::Entry;
 use dunlin_server::{Node, NodeParts, StoreMode};
 use parking_lot::Mutex;
@@ -16,7 +18,7 @@ pub(super) struct Machine {
     pub host: HostId,
     pub disk: SimDisk,
     /// The running node and its process.
-    pub node: Mutex<Option<(u32, Arc<Node>)>>,
+    pub node: Mutex<Option<(u32, Arc<Node>, Arc<Port>)>>,
     /// Whether the machine is part of the run by now.
     pub wanted: Mutex<bool>,
     /// Whether its node was asked to leave the cluster.
@@ -109,7 +111,11 @@ impl Cluster {
         match Node::start(parts) {
             Ok(node) if self.world.is_running(machine.host, process) => {
                 self.world.note("node started", &[u64::from(number)]);
-                *machine.node.lock() = Some((process, node));
+                if self.options.clients_use == Protocols::BothWithLogins {
+                    node.clients.superuser.get_or_init(|| Word::fixed("client.superuser_file", PASSWORD));
+                }
+                let port = Arc::new(Port::new(node.clients.clone()));
+                *machine.node.lock() = Some((process, node, port));
             }
             Ok(node) => drop(node),
             Err(error) => {
@@ -129,6 +135,7 @@ impl Cluster {
         config.cluster.seeds = self.seeds(number);
         config.cluster.default_replication_factor = self.options.replication_factor();
         config.cluster.vnodes = self.options.vnodes;
+        config.cluster.partitioner = self.options.partitioner;
         config.node.name = name;
         let center = self.options.center_of(number);
         config.node.data_center = format!("dc{}", center + 1);

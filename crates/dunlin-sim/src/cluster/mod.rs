@@ -13,6 +13,7 @@ pub use settle::{Records, Unsettled};
 use crate::disk::SimDisk;
 use crate::executor::{HostId, MILLISECOND, Nanos, SECOND, World};
 use crate::fault::Fault;
+use crate::native::Port;
 use crate::network::Network;
 use crate::options::Options;
 use crate::oracle::{Rule, Violation};
@@ -50,6 +51,8 @@ pub struct Running {
     pub host: HostId,
     /// Its process there.
     pub process: u32,
+    /// Where drivers connect.
+    pub(crate) port: Arc<Port>,
 }
 
 impl Cluster {
@@ -107,8 +110,13 @@ impl Cluster {
     /// The node that runs on a machine.
     pub fn running(&self, number: u32) -> Option<Running> {
         let machine = self.machine(number);
-        let (process, node) = machine.node.lock().clone()?;
-        self.world.is_running(machine.host, process).then_some(Running { node, host: machine.host, process })
+        let (process, node, port) = machine.node.lock().clone()?;
+        self.world.is_running(machine.host, process).then_some(Running {
+            node,
+            host: machine.host,
+            process,
+            port,
+        })
     }
 
     /// Number of the next process on a machine.

@@ -80,7 +80,7 @@ impl Cluster {
         for number in self.wanted() {
             let Some(running) = self.running(number) else { continue };
             account_for_hints(&running)?;
-            let Running { node, host, process } = running;
+            let Running { node, host, process, .. } = running;
             let stop = async move { node.stop().await };
             let stopping = self.world.spawn(host, "clean stop", Box::pin(stop));
             let deadline = self.world.now() + STOP_WITHIN;

@@ -4,12 +4,15 @@ use super::statement::{self, Using};
 use super::{KEYSPACE, PATIENCE, RECONNECT, TIMEOUTS_MS, Workload};
 use crate::cluster::{Cluster, Running};
 use crate::executor::{Nanos, SECOND};
-use crate::options::pick_level;
+use crate::native::PASSWORD;
+use crate::options::{Protocols, pick_level};
 use crate::oracle::{Copies, KeyId, Read, Rule, Seen, TableMode, Violation};
 use crate::planted::edge;
 use crate::random::{Purpose, Stream};
 use dunlin_check::token::Tokens;
 use dunlin_cql::Reply;
+use dunlin_server::Node;
+use dunlin_types::schema::role::SUPERUSER;
 use futures::future::{Either, select};
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -20,6 +23,7 @@ pub struct Client {
     pub(super) workload: Arc<Workload>,
     pub(super) chance: Stream,
     pub(super) tokens: Tokens,
+    is_native: bool,
     /// Replies that made no sense.
     complaints: Vec<Violation>,
 }
@@ -28,7 +32,8 @@ impl Client {
     /// The client of that number.
     pub fn new(cluster: Arc<Cluster>, workload: Arc<Workload>, number: u32) -> Client {
         let chance = Stream::new(cluster.world.seed(), Purpose::Client(number));
-        Client { cluster, workload, chance, tokens: Tokens::default(), complaints: Vec::new() }
+        let is_native = workload.options.clients_use != Protocols::Text && !number.is_multiple_of(3);
+        Client { cluster, workload, chance, is_native, tokens: Tokens::default(), complaints: Vec::new() }
     }
 
     /// Creates the keyspace and the table; `Err` if no node would within the time.
@@ -39,7 +44,7 @@ impl Client {
             TableMode::LastWriteWins => "last_write_wins",
         };
         let deadline = self.now() + within;
-        for text in statement::schema(options, conflicts) {
+        for text in statement::schema(options, conflicts).into_iter().chain(statement::roles(options)) {
             loop {
                 let reply = match self.node() {
                     Some(running) => self.execute(running, &text).await,
@@ -188,11 +193,18 @@ impl Client {
     pub(super) async fn execute(&self, running: Running, text: &str) -> Option<Reply> {
         let (answer, answered) = oneshot::channel();
         let (world, text) = (self.cluster.world.clone(), text.to_owned());
-        let Running { node, host, process } = running;
+        let Running { node, host, process, port } = running;
+        let (workload, is_native) = (self.workload.clone(), self.is_native);
         tracing::debug!(node = node.config.node.name, text, "asks");
         let asked = text.clone();
         let statement = async move {
-            let reply = edge::execute(&world, host, &node, &text).await;
+            let reply = match workload.options.clients_use {
+                _ if is_native => {
+                    workload.driver.execute(&world, host, &port, workload.options.mode, &text).await
+                }
+                Protocols::BothWithLogins => as_superuser(&node, &text).await,
+                _ => edge::execute(&world, host, &node, &text).await,
+            };
             // What a dying process says in its last poll never leaves the machine.
             if world.is_running(host, process) {
                 _ = answer.send(reply);
@@ -279,4 +291,10 @@ impl Client {
         };
         self.cluster.world.note(what, &[]);
     }
+}
+
+async fn as_superuser(node: &Node, text: &str) -> Reply {
+    let mut session = node.session();
+    let login = session.execute(&format!("LOGIN '{SUPERUSER}' '{PASSWORD}'")).await;
+    if login.code().is_some() { login } else { session.execute(text).await }
 }

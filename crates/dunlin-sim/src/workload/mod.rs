@@ -10,6 +10,7 @@ pub use recreate::Recreated;
 pub use statement::unpadded;
 
 use crate::executor::{MILLISECOND, Nanos, SECOND};
+use crate::native::Driver;
 use crate::options::Options;
 use crate::oracle::{History, KeyId};
 use dunlin_check::key::{KeyClass, class_of, key_text};
@@ -33,6 +34,7 @@ pub fn stored_key(key: KeyId) -> Key {
 /// What the clients of a run share.
 pub struct Workload {
     pub(crate) options: Options,
+    driver: Driver,
     history: Mutex<History>,
     timestamps: Mutex<BTreeSet<u64>>,
     recreated: Mutex<Vec<Recreated>>,
@@ -53,6 +55,7 @@ impl Workload {
         let running = Mutex::new(Progress { started: now, ..Progress::default() });
         Arc::new(Workload {
             options,
+            driver: Driver::default(),
             history: Mutex::default(),
             timestamps: Mutex::default(),
             recreated: Mutex::default(),

@@ -2,7 +2,8 @@
 
 use super::{KEYSPACE, SIDE_TABLE, TABLE, key_text};
 use crate::executor::Nanos;
-use crate::options::Options;
+use crate::native::{PASSWORD, ROLE};
+use crate::options::{Options, Protocols};
 use crate::oracle::{Copies, KeyId, Outcome, WriteId, value_of, write_of};
 use dunlin_cql::{Body, Reply};
 use dunlin_types::{Consistency, ErrorCode};
@@ -80,6 +81,17 @@ pub(super) fn schema(options: &Options, conflicts: &str) -> [String; 2] {
             "CREATE TABLE IF NOT EXISTS {KEYSPACE}.{TABLE} (k text PRIMARY KEY, v text{beside}) \
              WITH conflicts = '{conflicts}' AND gc_grace_seconds = {gc_grace_s};"
         ),
+    ]
+}
+
+/// Statements that set up the role of drivers, if they log in.
+pub(super) fn roles(options: &Options) -> Vec<String> {
+    if options.clients_use != Protocols::BothWithLogins {
+        return Vec::new();
+    }
+    vec![
+        format!("CREATE ROLE IF NOT EXISTS {ROLE} WITH PASSWORD = '{PASSWORD}' AND LOGIN = true;"),
+        format!("GRANT ALL PERMISSIONS ON KEYSPACE {KEYSPACE} TO {ROLE};"),
     ]
 }
 
