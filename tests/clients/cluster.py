@@ -28,11 +28,12 @@ def free_addresses():
 
 
 class Cluster:
-    def __init__(self, dunlin, folder, superuser=None):
+    def __init__(self, dunlin, folder, superuser, partitioner):
         """With a superuser's password clients have to log in."""
         self.dunlin, self.folder, self.again = dunlin, pathlib.Path(folder), {}
         self.folder.mkdir()
-        self.environment = {**os.environ}
+        self.partitioner = partitioner
+        self.environment = {**os.environ, "DUNLIN_CLUSTER__PARTITIONER": partitioner}
         if superuser:
             (self.folder / "superuser").write_text(superuser, encoding="utf-8")
             self.environment["DUNLIN_CLIENT__SUPERUSER_FILE"] = str(self.folder / "superuser")

@@ -98,7 +98,7 @@ def build_latte():
 
 def prepare(client, work):
     """Installs a client. Gives the commands of its programs, and what they need in their environment: the first for a cluster
-    that asks nobody who they are, the others for one whose clients log in."""
+    that asks nobody who they are, the others for one whose clients log in and whose partitioner is Murmur3."""
     if client in RUST:
         need("cargo")
         target = ROOT / "target" / "clients"
@@ -117,12 +117,14 @@ def prepare(client, work):
     cqlsh = [packages / "bin" / "cqlsh"] if client == "cqlsh" else []
     program = [HERE / "shell.py", *cqlsh] if cqlsh else [HERE / "steps.py", client]
     programs = [[python, *program], [python, HERE / "roles.py", client, *cqlsh]]
+    if client.endswith("-driver"):
+        programs.append([python, HERE / "routing.py", client])
     return programs, {"PYTHONPATH": str(packages), "PYTHONDONTWRITEBYTECODE": "1"}
 
 
 def run(command, environment, cluster, work):
     """Runs a client's program and does what it asks (runner.py). Gives how many steps passed, and what failed."""
-    environment = {**os.environ, **environment, "DUNLIN_NODES": ",".join(cluster.addresses)}
+    environment = {**os.environ, **environment, "DUNLIN_NODES": ",".join(cluster.addresses), "DUNLIN_PARTITIONER": cluster.partitioner}
     process = subprocess.Popen(command, env=environment, cwd=work, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     limit = threading.Timer(CLIENT_WITHIN, process.kill)
     limit.start()
@@ -175,9 +177,9 @@ def main():
         if not ready:
             return 0
         for logins, superuser in enumerate((None, secrets.token_hex(16))):
-            with contextlib.closing(Cluster(binary(), work / f"cluster-{logins}", superuser)) as cluster:
+            with contextlib.closing(Cluster(binary(), work / f"cluster-{logins}", superuser, "murmur3" if logins else "siphash")) as cluster:
                 for client, (commands, environment) in ready.items():
-                    for command in commands[logins : logins + 1]:
+                    for command in commands[1:] if logins else commands[:1]:
                         print(f"== {client}{' logs in' if superuser else ''}", flush=True)
                         began = time.monotonic()
                         passed, failed = run(command, {**environment, "DUNLIN_SUPERUSER": superuser or ""}, cluster, work)

@@ -9,7 +9,7 @@ use crate::vnode::{BadVnodeCount, Vnode, VnodeCount};
 use crate::walk::Walker;
 use bytes::Bytes;
 use dunlin_types::codec::{DecodeError, Reader, put_bytes, put_varint};
-use dunlin_types::schema::{KeyspaceDef, Replication};
+use dunlin_types::schema::{KeyType, KeyspaceDef, Replication};
 use dunlin_types::{ClusterId, HostId, Key, PartitionerKey, Token, TokenRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -176,9 +176,9 @@ impl Layout {
         altered::replication_of(&self.altered, keyspace)
     }
 
-    /// The token of a key.
-    pub fn token(&self, key: &Key) -> Token {
-        self.partitioner.token(&self.partitioner_key, key)
+    /// The token of a key of that type.
+    pub fn token(&self, key_type: KeyType, key: &Key) -> Token {
+        self.partitioner.token(&self.partitioner_key, key_type, key)
     }
 
     /// The virtual node that holds a token.

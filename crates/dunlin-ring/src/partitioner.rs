@@ -1,5 +1,6 @@
 //! How keys become tokens: chosen when a cluster is founded (`docs/decisions/partitioner.md`).
 
+use dunlin_types::schema::KeyType;
 use dunlin_types::{Key, PartitionerKey, Token};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -17,11 +18,11 @@ pub enum Partitioner {
 
 impl Partitioner {
     /// The token of a key in a cluster with that secret.
-    pub fn token(self, secret: &PartitionerKey, key: &Key) -> Token {
+    pub fn token(self, secret: &PartitionerKey, key_type: KeyType, key: &Key) -> Token {
         match self {
             Partitioner::SipHash => secret.token(key),
             // Cassandra counts from -2^63, and gives its lowest token to no key: ranges exclude their start.
-            Partitioner::Murmur3 => match murmur3(key.as_bytes()) ^ 1 << 63 {
+            Partitioner::Murmur3 => match drivers_hash(key_type, key.as_bytes()) ^ 1 << 63 {
                 0 => Token(u64::MAX),
                 token => Token(token),
             },
@@ -43,6 +44,14 @@ impl fmt::Display for Partitioner {
             Partitioner::SipHash => "siphash",
             Partitioner::Murmur3 => "murmur3",
         })
+    }
+}
+
+/// Drivers hash a key in the native protocol's form. That is the stored one, but for the sign bit of a `bigint`.
+fn drivers_hash(key_type: KeyType, stored: &[u8]) -> u64 {
+    match (key_type, <[u8; 8]>::try_from(stored)) {
+        (KeyType::Bigint, Ok(bytes)) => murmur3(&(u64::from_be_bytes(bytes) ^ 1 << 63).to_be_bytes()),
+        _ => murmur3(stored),
     }
 }
 
@@ -99,7 +108,7 @@ mod tests {
             (&hashes_to_the_lowest, i64::MAX),
         ] {
             let key = Key::new(key.to_vec()).unwrap();
-            let token = Partitioner::Murmur3.token(&PartitionerKey([7; 16]), &key);
+            let token = Partitioner::Murmur3.token(&PartitionerKey([7; 16]), KeyType::Blob, &key);
             assert_eq!(i64::MIN.wrapping_add_unsigned(token.0), expected, "{key:?}");
         }
     }

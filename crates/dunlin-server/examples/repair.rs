@@ -15,6 +15,7 @@ use dunlin_server::Node;
 use dunlin_storage::RangeDigest;
 use dunlin_storage::fs::MemFs;
 use dunlin_types::record::Latest;
+use dunlin_types::schema::KeyType;
 use dunlin_types::{HostId, Key, Micros, Record, RecordBytes, TableId, TokenRange, Value};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -93,7 +94,7 @@ async fn run(what: &str, hub: &Hub, nodes: &[Arc<Node>], table: TableId, data: u
 
 async fn put(node: &Node, table: TableId, i: u64, written: u64) {
     let key = Key::new(format!("user{i:012}")).expect("a short key");
-    let token = node.view().newest_layout().expect("a layout").token(&key);
+    let token = node.view().newest_layout().expect("a layout").token(KeyType::Text, &key);
     let mut data = vec![b'v'; VALUE_BYTES];
     data[..8].copy_from_slice(&i.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
     let value = Value { written: Micros(written), expires: None, data: Some(data.into()) };

@@ -6,6 +6,7 @@ use dunlin_replication::core::Core;
 use dunlin_replication::crowds::Crowd;
 use dunlin_replication::view::View;
 use dunlin_storage::{Engine, EngineError};
+use dunlin_types::schema::KeyType;
 use dunlin_types::{Key, TableId};
 use std::sync::Arc;
 
@@ -25,7 +26,9 @@ pub(crate) async fn look(core: &Core, store: &dyn LocalStore) {
         );
     }
     let (Some((table, key)), Some(layout)) = (core.crowds.next(), view.newest_layout()) else { return };
-    let (token, crowds) = (layout.token(&key), Arc::clone(&core.crowds));
+    // Of a table that is gone any token finds nothing.
+    let key_type = view.table(table).map_or(KeyType::Blob, |table| table.def.key_type);
+    let (token, crowds) = (layout.token(key_type, &key), Arc::clone(&core.crowds));
     let job = move |engine: &Engine| {
         match engine.get(table, token, &key) {
             Ok(found) => {

@@ -39,7 +39,7 @@ impl Way {
     /// `None` before the node is part of a cluster.
     pub fn to(view: &View, table: &TableView, key: &Key) -> Option<Way> {
         let layout = view.read_layout()?;
-        let token = layout.token(key);
+        let token = layout.token(table.def.key_type, key);
         let vnode = layout.vnode_of(token);
         let owners = |placed: &Placed| Owners {
             version: placed.layout.version,

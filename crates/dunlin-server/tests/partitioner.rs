@@ -48,6 +48,9 @@ fn keys_of_one_token_stay_apart_through_a_restart_a_join_and_pages() {
         let (hub, disks) = (Arc::new(Hub::default()), [MemFs::new(), MemFs::new()]);
         let first = start(&hub, &disks[0], murmur3(1), 1);
         until("ready", || first.door.obstacle().is_none()).await;
+        ok(&first, "CREATE TABLE numbers (k bigint PRIMARY KEY, v text)").await;
+        let way = ok(&first, "EXPLAIN SELECT * FROM numbers WHERE k = -1").await;
+        assert!(way.contains(&((1u64 << 63) + 7071048584287372947).to_string()), "a driver's token: {way}");
         ok(&first, "CREATE TABLE t (k blob PRIMARY KEY, v blob)").await;
         for key in COLLIDING {
             ok(&first, &format!("INSERT INTO t (k, v) VALUES ({key}, {key}) USING CONSISTENCY ONE")).await;

@@ -7,6 +7,7 @@ use crate::cluster::{Cluster, Records};
 use crate::executor::Nanos;
 use crate::oracle::{Rule, Violation};
 use dunlin_replication::store::Durability;
+use dunlin_types::schema::KeyType;
 use dunlin_types::{Actor, Context, Generation, HostId, Key, Record, RecordBytes, Token, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +57,7 @@ fn fullest<'a>(cluster: &Cluster, records: &'a Records) -> Option<(&'a Key, Toke
     let layout = view.read_layout()?;
     let mut by_vnode: BTreeMap<_, Vec<(&Key, Token, &Record)>> = BTreeMap::new();
     for (key, record) in records {
-        let token = layout.token(key);
+        let token = layout.token(KeyType::Text, key);
         if let Some(record) = record {
             let vnode = layout.vnodes.vnode_of(token);
             by_vnode.entry(vnode).or_default().push((key, token, record));

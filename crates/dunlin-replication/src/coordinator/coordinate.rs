@@ -49,7 +49,8 @@ impl Coordinator {
         let Some(table) = view.table(request.table).cloned() else {
             return Err(CoordinateError::Refused(Refusal::UnknownTable));
         };
-        let Some(token) = view.newest_layout().map(|layout| layout.token(&request.key)) else {
+        let Some(token) = view.newest_layout().map(|layout| layout.token(table.def.key_type, &request.key))
+        else {
             return Err(CoordinateError::Refused(Refusal::NotServing(Obstacle::Joining)));
         };
         let target = Target::of_write(view, table, token, request.consistency);

@@ -92,7 +92,8 @@ impl Coordinator {
     /// Where a client's read goes. Error: it cannot be done under that view.
     fn read_target(&self, view: Arc<View>, request: &GetRequest) -> Result<Box<Target>, Box<ClusterError>> {
         let table = self.table_view(&view, &request.table)?;
-        let Some(token) = view.newest_layout().map(|layout| layout.token(&request.key)) else {
+        let Some(token) = view.newest_layout().map(|layout| layout.token(table.def.key_type, &request.key))
+        else {
             return Err(Box::new(ClusterError::new(ErrorCode::NotReady, "no layout is known")));
         };
         let target = Box::new(Target::of_read(view, table, token, request.consistency));

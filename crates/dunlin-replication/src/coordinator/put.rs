@@ -153,7 +153,7 @@ impl Coordinator {
         level: Consistency,
     ) -> Result<Arc<Target>, Box<ClusterError>> {
         let table = self.table_view(&view, def).map_err(never_applied)?;
-        let Some(token) = view.newest_layout().map(|layout| layout.token(key)) else {
+        let Some(token) = view.newest_layout().map(|layout| layout.token(def.key_type, key)) else {
             return Err(not_applied(ErrorCode::NotReady, "no layout is known", level));
         };
         let target = Target::of_write(view, table, token, level);

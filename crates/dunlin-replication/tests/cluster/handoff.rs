@@ -9,7 +9,7 @@ use dunlin_replication::message::hints::{Hint, HintFate, HintsPurpose, HintsRequ
 use dunlin_replication::message::{Envelope, Refusal, Request, Response};
 use dunlin_replication::replica::Replica;
 use dunlin_replication::view::{View, ViewParts};
-use dunlin_types::schema::Replication;
+use dunlin_types::schema::{KeyType, Replication};
 use dunlin_types::{Consistency, Key, Micros, Record, Token};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ fn sent(cluster: &Cluster) -> (usize, usize) {
 /// A record that node 0 wrote, and its place.
 async fn record(cluster: &Cluster, key: &Key) -> (Token, Record) {
     cluster.put(0, cluster.write(key, "v", Consistency::One)).await.unwrap();
-    (cluster.layout.token(key), cluster.nodes[0].store.peek(key).unwrap())
+    (cluster.layout.token(KeyType::Text, key), cluster.nodes[0].store.peek(key).unwrap())
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn hints_that_become_too_old_while_others_are_sent_are_dropped_too() {
         cluster.put(0, write).await.unwrap();
         let large = cluster.nodes[0].store.peek(&key("k")).unwrap();
         let hints = &cluster.nodes[0].hints;
-        let token = cluster.layout.token(&key("k"));
+        let token = cluster.layout.token(KeyType::Text, &key("k"));
         for name in 0..4 {
             hints.add(host(1), cluster.siblings.id, token, &key(&format!("k{name}")), &large);
         }
@@ -207,7 +207,7 @@ fn joining() -> (Cluster, Arc<dunlin_ring::Layout>, Key, usize) {
     let next = Arc::new(cluster.layout.next(3, (0..4).map(member).collect(), Vec::new()));
     for i in 0..1000 {
         let key = key(&format!("k{i}"));
-        let owners = next.replicas(next.token(&key), &Replication::Simple(3));
+        let owners = next.replicas(next.token(KeyType::Text, &key), &Replication::Simple(3));
         if let Some(loser) = (1..3).find(|node| !owners.contains(&host(*node))) {
             return (cluster, next, key, loser);
         }

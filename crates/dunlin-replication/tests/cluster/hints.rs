@@ -5,7 +5,7 @@ use crate::{Cluster, host, key};
 use dunlin_replication::hints::{HintConfig, Hints, delivery};
 use dunlin_storage::fs::{Fs as _, MemFs, OpenMode};
 use dunlin_types::Consistency;
-use dunlin_types::schema::ConflictMode;
+use dunlin_types::schema::{ConflictMode, KeyType};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ fn hints_survive_a_restart_and_a_crash_after_sync() {
         cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
         cluster.nodes[0].store.peek(&key("k")).unwrap()
     });
-    let token = cluster.layout.token(&key("k"));
+    let token = cluster.layout.token(KeyType::Text, &key("k"));
     let hints = Hints::open(fs.clone(), Arc::clone(&runtime), HintConfig::default()).unwrap();
     for name in ["a", "b", "c"] {
         assert!(hints.add(host(1), cluster.siblings.id, token, &key(name), &record));
@@ -91,7 +91,7 @@ fn a_crash_takes_no_synced_hint_and_leaves_no_nonsense() {
         cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
         cluster.nodes[0].store.peek(&key("k")).unwrap()
     });
-    let token = cluster.layout.token(&key("k"));
+    let token = cluster.layout.token(KeyType::Text, &key("k"));
     for seed in 0..50 {
         let fs = Arc::new(MemFs::new());
         let config = HintConfig { segment_bytes: 400, ..HintConfig::default() };
@@ -119,7 +119,7 @@ fn the_window_and_the_byte_bound_hold() {
         cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
         cluster.nodes[0].store.peek(&key("k")).unwrap()
     });
-    let token = cluster.layout.token(&key("k"));
+    let token = cluster.layout.token(KeyType::Text, &key("k"));
     let config = HintConfig { target_bytes_max: 300.into(), ..HintConfig::default() };
     let hints = Hints::open(Arc::new(MemFs::new()), Arc::clone(&runtime), config).unwrap();
     let mut keys = 0;
@@ -145,7 +145,7 @@ fn hints_of_a_host_that_owns_nothing_any_more_go_to_the_owners() {
         cluster.put(0, cluster.write(&key("k"), "v", Consistency::One)).await.unwrap();
         let record = cluster.nodes[0].store.peek(&key("k")).unwrap();
         cluster.nodes[0].hints.truncate(None);
-        let token = cluster.layout.token(&key("k"));
+        let token = cluster.layout.token(KeyType::Text, &key("k"));
         cluster.believe_down(0, &[]);
         cluster.nodes[0].hints.add(host(12), cluster.siblings.id, token, &key("k"), &record);
         assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);

@@ -3,7 +3,7 @@
 use crate::net::Link;
 use crate::{Cluster, host, member};
 use dunlin_ring::{Layout, LayoutStamp};
-use dunlin_types::schema::Replication;
+use dunlin_types::schema::{KeyType, Replication};
 use dunlin_types::{Consistency, ErrorCode, Key};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,8 @@ fn joining() -> (Cluster, Arc<Layout>, Key) {
     let cluster = Cluster::with_joiners(3, 4, 3);
     let next = Arc::new(cluster.layout.next(3, (0..4).map(member).collect(), Vec::new()));
     let keys = (0..1000).map(|i| crate::key(&format!("k{i}")));
-    let gained = |key: &Key| next.replicas(next.token(key), &Replication::Simple(3)).contains(&host(3));
+    let gained =
+        |key: &Key| next.replicas(next.token(KeyType::Text, key), &Replication::Simple(3)).contains(&host(3));
     let key = keys.into_iter().find(gained).expect("node 3 gains some key");
     (cluster, next, key)
 }
@@ -57,7 +58,7 @@ fn a_replica_that_fails_is_stood_in_for_under_every_layout() {
     let cluster = Cluster::with_joiners(3, 6, 3);
     let next = Arc::new(cluster.layout.next(3, (0..6).map(member).collect(), Vec::new()));
     let stays = |key: &Key| {
-        let owners = next.replicas(next.token(key), &Replication::Simple(3));
+        let owners = next.replicas(next.token(KeyType::Text, key), &Replication::Simple(3));
         let mut old = (0..3).filter(|node| owners.contains(&host(*node)));
         old.next().filter(|_| old.next().is_none())
     };
@@ -89,9 +90,9 @@ fn a_coordinator_that_is_behind_is_refused_learns_and_goes_on() {
         let stamps: Vec<_> = cluster.nodes[0].news.layouts.lock().unwrap().iter().map(|n| n.1).collect();
         assert!(stamps.contains(&LayoutStamp::of(&next)));
     });
-    for node in
-        (0..4).filter(|n| next.replicas(next.token(&key), &Replication::Simple(3)).contains(&host(*n)))
-    {
+    for node in (0..4).filter(|n| {
+        next.replicas(next.token(KeyType::Text, &key), &Replication::Simple(3)).contains(&host(*n))
+    }) {
         assert_eq!(cluster.held(node, &key), ["v"], "node {node}");
     }
 }
@@ -140,7 +141,7 @@ fn a_coordinator_that_still_counts_a_retired_layout_learns_and_goes_on() {
     let (cluster, next, _) = joining();
     // A key that one old member no longer owns.
     let lost = |key: &Key| {
-        let owners = next.replicas(next.token(key), &Replication::Simple(3));
+        let owners = next.replicas(next.token(KeyType::Text, key), &Replication::Simple(3));
         (1..3).any(|n| !owners.contains(&host(n)))
     };
     let key = (0..1000).map(|i| crate::key(&format!("k{i}"))).find(lost).expect("some key moved");

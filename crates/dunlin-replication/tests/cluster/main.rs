@@ -288,7 +288,7 @@ impl Cluster {
     pub fn key_at(&self, layout: &Layout, factor: u32, wanted: &[usize]) -> Key {
         let wanted: Vec<HostId> = wanted.iter().map(|i| host(*i)).collect();
         let found = (0..100_000).map(|i| key(&format!("k{i}"))).find(|key| {
-            let replicas = layout.replicas(layout.token(key), &Replication::Simple(factor));
+            let replicas = layout.replicas(layout.token(KeyType::Text, key), &Replication::Simple(factor));
             replicas.len() >= wanted.len() && wanted.iter().all(|h| replicas.contains(h))
         });
         found.expect("some key has these replicas")
@@ -299,7 +299,8 @@ impl Cluster {
         let view = self.nodes[0].views.load();
         let table = view.table(self.siblings.id).unwrap();
         let mut keys = (0..100_000).map(|i| key(&format!("k{i}")));
-        keys.find(|key| view.owns(table, self.layout.token(key), host(node))).expect("some key is there")
+        keys.find(|key| view.owns(table, self.layout.token(KeyType::Text, key), host(node)))
+            .expect("some key is there")
     }
 
     /// (That the futures can move between threads is checked by their type here.)

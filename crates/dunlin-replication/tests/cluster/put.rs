@@ -12,6 +12,7 @@ use dunlin_types::error::Applied;
 use dunlin_types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use dunlin_types::record::{Latest, SiblingSet};
 use dunlin_types::runtime::PlantedBug;
+use dunlin_types::schema::KeyType;
 use dunlin_types::{
     Actor, Consistency, Context, Dot, ErrorCode, Generation, HostId, Micros, Obstacle, Record, RecordBytes,
     ReplicaOutcome, Value,
@@ -166,7 +167,7 @@ fn the_hundred_and_first_sibling_is_refused_with_their_context() {
 fn siblings_that_a_write_leaves_are_not_sent_again() {
     let cluster = Cluster::new(3, 3);
     let (key, core) = (key("k"), &cluster.nodes[0].core);
-    let token = cluster.layout.token(&key);
+    let token = cluster.layout.token(KeyType::Text, &key);
     cluster.sim.run(async {
         for n in 0..40 {
             let value = format!("{n:02}{}", "x".repeat(100_000));
@@ -236,7 +237,7 @@ fn last_write_wins_takes_the_larger_clock_and_refuses_the_future() {
 fn last_write_wins_comes_after_what_was_acknowledged_before_whatever_clock_stamped_it() {
     let cluster = Cluster::new(4, 3);
     let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
-    let token = cluster.layout.token(&key);
+    let token = cluster.layout.token(KeyType::Text, &key);
     let shown = async |value: &str| {
         let mut read = cluster.read(&key, Consistency::All);
         read.table = Arc::clone(&cluster.latest);
@@ -399,7 +400,7 @@ fn incarnations_that_have_ended_are_closed_once_that_is_proved() {
     cluster.nodes[0] = cluster.make_incarnation(0, Generation(old.generation.0 + 1));
     let node = &cluster.nodes[0];
     cluster.sim.run(async {
-        let token = cluster.layout.token(&key);
+        let token = cluster.layout.token(KeyType::Text, &key);
         let table = cluster.siblings.id;
         node.store.merge(table, token, key.clone(), record, Durability::Synced).await.unwrap();
         let vector = |node: usize| match cluster.nodes[node].store.peek(&key) {
@@ -465,7 +466,7 @@ fn where_its_copy_has_a_gap_a_nodes_dots_stand_for_themselves_alone() {
     let key = key("k");
     cluster.sim.run(async {
         let node = &cluster.nodes[0];
-        let (token, table) = (cluster.layout.token(&key), cluster.siblings.id);
+        let (token, table) = (cluster.layout.token(KeyType::Text, &key), cluster.siblings.id);
         let range = cluster.layout.range_of(cluster.layout.vnode_of(token));
         let dot_of = |outcome| context(outcome).dots()[0].actor;
         let put = || {
@@ -503,7 +504,7 @@ fn a_record_that_comes_back_is_joined_by_every_owner_as_it_was() {
             put_back().await.unwrap();
             put_back().await.unwrap();
             for node in &cluster.nodes[1..] {
-                let (table, token) = (cluster.siblings.id, cluster.layout.token(&key));
+                let (table, token) = (cluster.siblings.id, cluster.layout.token(KeyType::Text, &key));
                 assert_eq!(node.store.get(table, token, key.clone()).await.unwrap().as_ref(), Some(&record));
             }
             cluster.believe_down(0, &[3]);

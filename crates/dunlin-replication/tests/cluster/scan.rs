@@ -4,6 +4,7 @@ use crate::net::Link;
 use crate::{Cluster, key};
 use dunlin_replication::coordinator::{ScanPage, ScanRequest};
 use dunlin_types::runtime::BoxFuture;
+use dunlin_types::schema::KeyType;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, Token, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +52,7 @@ fn pages_of_any_size_give_every_key_once() {
         for key in &expected {
             cluster.put(0, cluster.write(key, "v", Consistency::All)).await.unwrap();
         }
-        expected.sort_by_key(|key| cluster.layout.token(key));
+        expected.sort_by_key(|key| cluster.layout.token(KeyType::Text, key));
         for limit in [1, 7, 100, 1000] {
             for level in [Consistency::One, Consistency::Quorum, Consistency::All] {
                 assert_eq!(scan_all(&cluster, 1, level, limit).await, expected, "{level}, {limit} a page");

@@ -7,7 +7,7 @@ use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::hints::{HintConfig, Hints};
 use dunlin_storage::fs::MemFs;
 use dunlin_types::error::Applied;
-use dunlin_types::schema::{ConflictMode, Replication};
+use dunlin_types::schema::{ConflictMode, KeyType, Replication};
 use dunlin_types::{Consistency, ErrorCode, Key, ReplicaOutcome};
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,8 @@ fn stand_ins_make_up_the_level_and_hand_off() {
             cluster.put(4, all).await.unwrap();
             let kept = hints(&cluster);
             assert_eq!(kept.iter().map(|(_, targets)| targets.len()).sum::<usize>(), 2, "{kept:?}");
-            let next = cluster.layout.fallbacks(cluster.layout.token(&key), &Replication::Simple(3));
+            let next =
+                cluster.layout.fallbacks(cluster.layout.token(KeyType::Text, &key), &Replication::Simple(3));
             assert!(
                 kept.iter().all(|(node, _)| next[..2].contains(&host(*node))),
                 "the next two along the ring stand in: {kept:?}"

@@ -190,7 +190,7 @@ impl Cluster {
             Value { written: Micros(written), expires: None, data: Some(Bytes::from_static(b"value")) };
         let record = Record::Latest(Latest::new(host(0), value));
         let key = Key::new(key.to_be_bytes().to_vec()).unwrap();
-        let token = self.layouts[0].token(&key);
+        let token = self.layouts[0].token(KeyType::Text, &key);
         run(self.nodes[i].store.merge(TABLE, token, key, RecordBytes::of(&record), Durability::Synced))
             .unwrap();
     }
@@ -211,7 +211,7 @@ impl Cluster {
     pub fn write_at_majorities(&self, keys: u32) {
         for k in 0..keys {
             let key = Key::new(k.to_be_bytes().to_vec()).unwrap();
-            let owners = self.owners(0, self.layouts[0].token(&key));
+            let owners = self.owners(0, self.layouts[0].token(KeyType::Text, &key));
             for (n, owner) in owners.iter().enumerate() {
                 if n != k as usize % 3 {
                     let i = (0..self.nodes.len()).find(|&i| host(i) == *owner).unwrap();
@@ -233,7 +233,7 @@ impl Cluster {
         let mut gained = 0;
         for k in 0..keys {
             let key = Key::new(k.to_be_bytes().to_vec()).unwrap();
-            let token = self.layouts[0].token(&key);
+            let token = self.layouts[0].token(KeyType::Text, &key);
             if self.owners(1, token).contains(&host(i)) {
                 assert!(held.contains_key(&(token, key)), "key {k} is missing");
                 gained += 1;

@@ -11,6 +11,7 @@ use dunlin_replication::repair::resync::ResyncOutcome;
 use dunlin_replication::store::Durability;
 use dunlin_replication::transfer::TransferError;
 use dunlin_types::record::Latest;
+use dunlin_types::schema::KeyType;
 use dunlin_types::{Key, Micros, Record, RecordBytes, TableId, Token, TokenRange, Value};
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -339,7 +340,7 @@ fn the_schedule_makes_all_replicas_equal() {
 fn a_write_that_a_new_layout_overtakes_is_not_acknowledged() {
     let mut cluster = Cluster::new(4, 3);
     let key = Key::new("k").unwrap();
-    let token = cluster.layouts[0].token(&key);
+    let token = cluster.layouts[0].token(KeyType::Text, &key);
     let value = Value { written: Micros(5), expires: None, data: None };
     let merge = MergeRequest {
         table: TABLE,

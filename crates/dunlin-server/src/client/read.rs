@@ -273,7 +273,11 @@ impl<'a> Answer<'a> {
         if let Projection::Rows(shown) = self.projection {
             let rows = Rows { services: self.services, table: self.table, shown, now: self.now };
             let services = self.services;
-            let token = || token.or_else(|| services.view().read_layout().map(|layout| layout.token(key)));
+            let token = || {
+                token.or_else(|| {
+                    services.view().read_layout().map(|layout| layout.token(self.table.key_type, key))
+                })
+            };
             rows.add(key, token, &values, context, &mut self.rows);
         }
         self.count += values.len() as u64;

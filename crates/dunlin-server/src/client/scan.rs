@@ -18,7 +18,7 @@ const STEP_ENTRIES_MAX: u64 = 1000;
 /// Reads one page.
 pub(super) async fn scan(services: &ClientServices, request: Scan, trace: &mut Trace) -> Reply {
     let Some(layout) = services.view().read_layout().cloned() else { return errors::no_cluster() };
-    let Some(range) = request.tokens(|key| layout.token(key)) else {
+    let Some(range) = request.tokens(|key| layout.token(request.table.key_type, key)) else {
         return Answer::of(services, &request.table, &request.projection).finish();
     };
     let page = match &request.page {

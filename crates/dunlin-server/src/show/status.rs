@@ -262,7 +262,7 @@ pub(super) fn named_key(node: &Node, params: &Params) -> Result<(TableDef, Key, 
         .read_layout()
         .ok_or_else(|| AdminError::Conflict("this node is not part of a cluster yet".to_owned()))?;
     let key = parse_key(def.key_type, text)?;
-    let token = layout.token(&key);
+    let token = layout.token(def.key_type, &key);
     Ok((def, key, token))
 }
 

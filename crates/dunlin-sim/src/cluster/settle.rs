@@ -224,7 +224,7 @@ async fn equal_records(
         let (Some(table_view), Some(layout)) = (view.table(id), view.read_layout()) else {
             return unsettled(Rule::NotHealed, "the table has no view".to_owned());
         };
-        let token = layout.token(key);
+        let token = layout.token(def.key_type, key);
         let grace_us = u64::from(def.gc_grace_s) * 1_000_000;
         // Where clocks were wrong, one replica may have forgotten what is of the future for another.
         let old = match clocks_bent {
