@@ -218,7 +218,7 @@ impl Speaks {
             Protocol::Text => {
                 let connection = Connection::new(stream, services, receiving);
                 let _entered = enter("text", connection.client());
-                connection.run(drained(drain)).await
+                apart(connection.run(drained(drain))).await
             }
             Protocol::Native(native) => {
                 let connection = NativeConnection::new(stream, services, native, receiving);
