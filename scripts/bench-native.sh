@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Cassandra's native protocol beside the text protocol, on the same three nodes and the same table: requests per second at
 # QUORUM (100-byte values) and the processor time of all nodes for each. The driver is Rust's scylla, with prepared statements;
-# the text protocol's load is `dunlin bench`. They take turns; medians. Then IDLE (9900) connections that do nothing.
+# the text protocol's load is `dunlin bench`. They take turns; medians.
 #
 #   scripts/bench-native.sh         prints Markdown tables
 #
@@ -9,7 +9,6 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 : "${DUNLIN_BENCH_PORT:=9041}"
-export DUNLIN_LIMITS__CONNECTIONS=10000
 . scripts/lib-cluster.sh
 trap 'stop; rm -rf "$work"' EXIT
 first=${FIRST_IP:-127.90.0.1} seconds=${SECONDS_EACH:-4}
@@ -54,27 +53,3 @@ for at in "${!figures[@]}"; do
     -v text_cpu="$(median "$work/text.$at.cpu")" -v native_cpu="$(median "$work/native.$at.cpu")" \
     'BEGIN { printf "| %s | %d | %d | %.2f | %.0f | %.0f |\n", what, text, native, native / text, text_cpu, native_cpu }'
 done
-
-# Connections that have said STARTUP and nothing more.
-resident() { for pid in "${pids[@]}"; do awk '/^VmRSS/ { print $2 }' "/proc/$pid/status"; done | sort -n | tail -1; }
-idle=${IDLE:-9900} before=$(resident)
-python3 - "$first" "$idle" > "$work/idle" << 'END' &
-import resource, socket, sys, time
-host, count = sys.argv[1], int(sys.argv[2])
-most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-startup = bytes.fromhex("0400000001000000160001000b43514c5f56455253494f4e0005332e302e30")
-connections = []
-for _ in range(count):
-    connection = socket.create_connection((host, 9042))
-    connection.sendall(startup)
-    assert connection.recv(9)[4] == 2, "READY"
-    connections.append(connection)
-print("ready", flush=True)
-time.sleep(600)
-END
-python=$!
-until grep -qs ready "$work/idle"; do kill -0 $python || exit 1; sleep 0.1; done
-echo
-echo "$idle idle connections to one node: its memory grew by $((($(resident) - before) * 1024 / idle)) bytes for each"
-kill $python
