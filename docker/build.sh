@@ -13,4 +13,6 @@ mkdir -p "$context/rootfs/usr/bin" "$context/rootfs/var/lib/dunlin" "$context/ro
 # Without what a debugger reads.
 strip -o "$context/rootfs/usr/bin/dunlin" "$bin/dunlin"
 ln -s dunlin "$context/rootfs/usr/bin/nodetool"
+# A build that is not static, as for a quick trial, brings its libraries.
+for library in $(ldd "$bin/dunlin" 2> /dev/null | grep -o '/[^ ]*'); do install -D "$library" "$context/rootfs$library"; done
 DOCKER_BUILDKIT=0 docker build --quiet -t dunlin:local -f docker/Dockerfile.scratch "$context"

@@ -31,7 +31,7 @@ def main():
     parser.add_argument("--minutes", type=float, default=0, help="repeat for about so long (default: each fault once)")
     parser.add_argument("--nodes", type=int, default=5, choices=range(3, 10))
     parser.add_argument("--clients", type=int, default=8, help="each sends up to 50 requests a second")
-    parser.add_argument("--docker", action="store_true", help="disconnect containers instead; needs a static build")
+    parser.add_argument("--docker", action="store_true", help="disconnect containers instead")
     args = parser.parse_args()
     known = containers.FAULTS if args.docker else faults.FAULTS
     if not args.docker:
