@@ -46,7 +46,7 @@ pub(super) struct Target {
     segments: VecDeque<Segment>,
     open: Option<Open>,
     /// Closed segments that are not synced.
-    unsynced: Vec<Arc<dyn File>>,
+    unsynced: Vec<Open>,
     pub pending: Pending,
     /// Pending hints that are being written.
     writing: Option<(u64, Micros)>,
@@ -173,13 +173,13 @@ impl Target {
 
     fn close(&mut self, open: Open) {
         if open.dirty {
-            self.unsynced.extend(open.file);
+            self.unsynced.push(open);
         }
     }
 
     /// Closed segments that a sync of everything has to reach too.
     pub(super) fn take_unsynced(&mut self) -> Vec<Arc<dyn File>> {
-        std::mem::take(&mut self.unsynced)
+        self.unsynced.drain(..).filter_map(|closed| closed.file).collect()
     }
 
     /// A write failed: its hints are lost, and the segment is left as it is.
@@ -216,6 +216,7 @@ impl Target {
         self.dropped.gc_grace += progress.gc_grace;
         self.dropped.table += progress.table;
         self.dropped.damaged += segment.count.saturating_sub(progress.total());
+        self.unsynced.retain(|closed| closed.number != number);
         remove_file(fs, host, number);
     }
 
@@ -287,4 +288,30 @@ fn directory(host: HostId) -> String {
 
 fn path(host: HostId, number: u64) -> String {
     format!("{DIR}/{host}/{number:016x}.hints")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dunlin_storage::fs::MemFs;
+    use dunlin_types::record::SiblingSet;
+    use dunlin_types::{Key, Record, TableId, Token};
+
+    #[test]
+    fn a_delivered_segment_is_closed_and_the_next_is_still_synced() {
+        let (fs, host, mut target) = (MemFs::new(), HostId([1; 16]), Target::default());
+        let [delivered, next] = [1, 2].map(|token| {
+            let (key, record) = (Key::new("k").unwrap(), Record::Siblings(SiblingSet::default()));
+            target.push(Hint { created: Micros(1), table: TableId(1), token: Token(token), key, record });
+            let (mut open, pending) = target.take_pending();
+            append(&fs, host, &mut open, &pending, false).unwrap();
+            let file = Arc::downgrade(open.file.as_ref().unwrap());
+            target.put_open(open, pending, 1);
+            file
+        });
+        let (number, progress) = target.first_segment().unwrap();
+        target.remove_first(&fs, host, number, &progress);
+        assert_eq!((delivered.strong_count(), next.strong_count()), (0, 1));
+        assert_eq!(target.take_unsynced().len(), 1);
+    }
 }
