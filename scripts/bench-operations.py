@@ -15,7 +15,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/chaos"))
 
 from cluster import ROOT, Cluster, binaries, isolate, run
 
-VERBS = """--version, version, version --all, status, info, ready, ring, layout, describecluster, gossipinfo, failuredetector, config,
+VERBS = """--version, version, status, info, ready, ring, layout, describecluster, gossipinfo, failuredetector, config,
 netstats, tpstats, tablestats, compactionstats, clientstats, proxyhistograms, toppartitions, tablehistograms dunlin kv, tombstones,
 explain dunlin kv key1, getendpoints dunlin kv key1, getsstables dunlin kv key1, hints list, plan, wait, listsnapshots,
 setlogginglevel info, reloadcerts, flush, compact, verify, scrub, cleanup, repair, snapshot --name s#, clearsnapshot s#"""

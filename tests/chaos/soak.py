@@ -18,7 +18,7 @@ from cluster import Cluster, Failed, isolate
 
 KEYS, VALUE_BYTES, MIB = 20_000, 1000, 1 << 20
 # Allowed from the third quarter of the run to the fourth, between medians.
-GROWTH_MAX = 1.25
+GROWTH_MAX = 1.1
 Sample = namedtuple("Sample", "hours memory descriptors sstables")
 
 
