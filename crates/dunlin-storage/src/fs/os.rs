@@ -88,7 +88,11 @@ impl Fs for OsFs {
                     format!("a file name that is not UTF-8: {}", name.display()),
                 )
             })?;
-            let metadata = entry.metadata()?;
+            let metadata = match entry.metadata() {
+                // Removed or renamed since the directory was read.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                other => other?,
+            };
             let is_dir = metadata.is_dir();
             entries.push(DirEntry { name, is_dir, bytes: if is_dir { 0 } else { metadata.len() } });
         }

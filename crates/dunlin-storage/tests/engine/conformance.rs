@@ -266,3 +266,17 @@ fn stops_at_an_operation_and_counts() {
     assert!(fs.flip_bit("f", 0, 1) && !fs.flip_bit("f", 1, 1));
     assert_eq!(read_file(&fs, "f").expect("read"), b"3");
 }
+
+#[test]
+fn a_directory_is_listed_while_its_files_are_removed() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let fs = OsFs::new(dir.path()).expect("open");
+    let names = || (0..2000).map(|number| format!("{number}"));
+    names().for_each(|name| drop(fs.open(&name, OpenMode::CreateNew).expect("a file")));
+    std::thread::scope(|scope| {
+        let remover = scope.spawn(|| names().for_each(|name| fs.remove(&name).expect("removed")));
+        while !remover.is_finished() {
+            fs.list("").expect("a list");
+        }
+    });
+}
