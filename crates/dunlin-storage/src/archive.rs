@@ -10,7 +10,7 @@ mod chunk;
 mod sorter;
 mod spool;
 
-pub use chunk::{Chunk, DIR, waiting};
+pub use chunk::{Chunk, DIR, path as chunk_path, waiting};
 pub use sorter::Sorter;
 pub use spool::ArchiveStats;
 pub(crate) use spool::Spool;

@@ -24,7 +24,7 @@ pub struct Chunk {
     pub since: Micros,
     /// Nothing in it was written later. Grows from chunk to chunk.
     pub until: Micros,
-    /// What the engine's owner said of that moment, if it differs from before; else empty.
+    /// What the engine's owner said of that moment, if it differs from before or a chunk was dropped; else empty.
     pub about: Vec<u8>,
     /// Where the next one begins.
     pub(super) position: LogPosition,
@@ -40,7 +40,8 @@ pub fn waiting(fs: &dyn Fs) -> io::Result<Vec<(Micros, String, u64)>> {
     Ok(found.collect())
 }
 
-pub(super) fn path(until: Micros) -> String {
+/// Where in a data directory the chunk is that ends at this time.
+pub fn path(until: Micros) -> String {
     format!("{DIR}/{:020}.chunk", until.0)
 }
 

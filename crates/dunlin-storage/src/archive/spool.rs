@@ -53,6 +53,8 @@ struct State {
     /// Where the newest one ends, if it can be continued.
     position: Option<LogPosition>,
     about: Vec<u8>,
+    /// A chunk was dropped, perhaps the only one with `about`.
+    repeat_about: bool,
     gaps: u64,
 }
 
@@ -79,7 +81,9 @@ impl Spool {
         let (files, mut state) = (chunk::waiting(&*fs)?, State::default());
         files.iter().for_each(|(until, _, bytes)| state.add(*until, *bytes));
         if let Some((_, path, _)) = files.last() {
-            let newest = Chunk::all(path, &read_file(&*fs, path)?).next().and_then(Result::ok);
+            // One that cannot be read is a gap, like a damaged one.
+            let file = read_file(&*fs, path).unwrap_or_default();
+            let newest = Chunk::all(path, &file).next().and_then(Result::ok);
             state.position = newest.filter(|_| is_gone(&*fs, RESTORED)).map(|chunk| chunk.position);
             state.gaps = u64::from(state.position.is_none());
         }
@@ -129,7 +133,13 @@ impl Spool {
             return Ok(());
         }
         let until = now.max(Micros(last.0 + 1));
-        let about = if is_news { about.to_vec() } else { Vec::new() };
+        let about = if is_news {
+            about.to_vec()
+        } else if state.repeat_about {
+            state.about.clone()
+        } else {
+            Vec::new()
+        };
         let mut chunk = Chunk { since: until, until, about, position: end, records: Vec::new() };
         if let Some(from) = state.position {
             match log.follow(from..end, CHUNK_BYTES_MAX, &mut |record| {
@@ -151,6 +161,7 @@ impl Spool {
         write().map_err(|error: io::Error| EngineError::io(format!("write {path}"), &error))?;
         state.add(until, bytes.len() as u64);
         state.position = Some(chunk.position);
+        state.repeat_about = false;
         if is_news {
             state.about = chunk.about;
         }
@@ -167,6 +178,7 @@ impl Spool {
                     return;
                 }
                 state.gaps += 1;
+                state.repeat_about = true;
             }
             state.waiting.pop_front();
             state.bytes -= bytes;

@@ -138,3 +138,25 @@ fn any_changed_byte_is_noticed() {
         assert!(Chunk::all("changed", &changed).all(|chunk| chunk.is_err()), "{at}");
     }
 }
+
+#[test]
+fn the_schema_outlives_the_chunk_that_told_it() {
+    let driver = started(5, 4 * 4096);
+    for second in 2..=10 {
+        driver.engine().archive(&|| Micros(second * 1_000_000), &[]).expect("a chunk");
+    }
+    assert!(chunks(&driver).iter().any(|chunk| chunk.about == b"schema"));
+}
+
+#[test]
+fn an_unreadable_newest_chunk_is_a_gap_and_the_engine_opens() {
+    let mut driver = started(6, 1 << 20);
+    driver.stop(None);
+    driver.fs.set_hook(Some(Box::new(|operation| {
+        operation.path.contains(".chunk").then_some(Fault::Error(std::io::ErrorKind::Other))
+    })));
+    driver.start().expect("open");
+    driver.fs.set_hook(None);
+    cut(&driver, 2).expect("a chunk");
+    assert_eq!(gaps(&chunks(&driver)), 1);
+}
