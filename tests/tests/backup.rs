@@ -241,7 +241,19 @@ fn archived(cluster: &LocalCluster, nodes: u16, store: &str) -> String {
         });
         done(&["archive", "--once", "--to", store, "--data-dir", data.to_str().expect("UTF-8")]);
     }
-    jiff::Timestamp::now().to_string()
+    // A restore refuses a moment at which a node had stalled.
+    let mut now = jiff::Timestamp::now();
+    wait_until("every node has a recent chunk", || {
+        let newest = (1..=nodes).map(|node| {
+            let names =
+                std::fs::read_dir(cluster.dir.join(format!("n{node}/data/archive"))).expect("a folder");
+            names.flatten().filter_map(|entry| entry.path().file_stem()?.to_str()?.parse::<i64>().ok()).max()
+        });
+        let slowest = newest.min().flatten().expect("a chunk");
+        now = jiff::Timestamp::now();
+        now.as_microsecond() - slowest < 1_500_000
+    });
+    now.to_string()
 }
 
 #[test]

@@ -6,9 +6,13 @@ use super::store::{COMMITLOG, Store};
 use super::time;
 use crate::args::ArchiveArgs;
 use anyhow::{Context, bail};
-use dunlin_storage::archive::{DIR, waiting};
+use dunlin_storage::archive::{Chunk, DIR, chunk_path, waiting};
 use dunlin_storage::fs::{Fs, OsFs, read_file};
 use dunlin_terminal::{complain, explain, say};
+use dunlin_types::Micros;
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::mem::take;
 use std::time::Duration;
 
 /// A file takes no more chunks beyond this.
@@ -56,43 +60,80 @@ pub async fn run(args: &ArchiveArgs) -> anyhow::Result<()> {
         );
     }
     let fs = OsFs::new(dir).with_context(|| format!("cannot use {}", dir.display()))?;
-    let mut sent_us = 0;
-    round(&store, &fs, &mut sent_us).with_context(|| dir.display().to_string())?;
-    match sent_us {
-        0 => say!("the node has archived nothing yet")?,
-        _ => say!("{} has the commit log until {}", args.to, time(sent_us))?,
+    let mut sent = BTreeSet::new();
+    let unreadable = round(&store, &fs, &mut sent).with_context(|| dir.display().to_string())?;
+    if args.once && unreadable > 0 {
+        bail!("{unreadable} chunks cannot be read, the others were moved: run this again, or take a backup");
+    }
+    match sent.last().copied() {
+        None => say!("the node has archived nothing yet")?,
+        Some(sent_us) => say!("{} has the commit log until {}", args.to, time(sent_us))?,
     }
     if args.once {
         return Ok(());
     }
     loop {
         tokio::time::sleep(Duration::from_secs(args.every)).await;
-        if let Err(error) = round(&store, &fs, &mut sent_us) {
+        if let Err(error) = round(&store, &fs, &mut sent) {
             complain!("{}; it is tried again in {} s", explain(&error), args.every);
         }
     }
 }
 
-fn round(store: &Store, fs: &dyn Fs, sent_us: &mut u64) -> anyhow::Result<()> {
+/// Sends the chunks that are not in `sent`, which has the times of those that are in the store and still here. Returns how many
+/// could not be read: they stay for the next round.
+pub(super) fn round(store: &Store, fs: &dyn Fs, sent: &mut BTreeSet<u64>) -> anyhow::Result<usize> {
     let node: toml::Table = toml::from_slice(&read_file(fs, "node.toml").context("node.toml")?)?;
     let host = node.get("host_id").and_then(toml::Value::as_str).context("node.toml names no host id")?;
     let chunks = waiting(fs).context(DIR)?;
-    let (mut first, mut removed) = (chunks.partition_point(|(until, ..)| until.0 <= *sent_us), 0);
-    let mut bundle = Vec::new();
-    for (at, (until, path, _)) in chunks.iter().enumerate().skip(first) {
-        bundle.extend(read_file(fs, path).with_context(|| path.clone())?);
-        if bundle.len() < BUNDLE_BYTES && at + 1 < chunks.len() {
-            continue;
+    let unsent: Vec<_> = chunks.iter().filter(|(until, ..)| !sent.contains(&until.0)).collect();
+    let mut send = |times: Vec<u64>, bundle: Vec<u8>| {
+        if let (Some(first), Some(last)) = (times.first(), times.last()) {
+            store.put(&format!("{COMMITLOG}/{host}/{first:020}-{last:020}.chunks"), &bundle)?;
         }
-        store
-            .put(&format!("{COMMITLOG}/{host}/{:020}-{:020}.chunks", chunks[first].0.0, until.0), &bundle)?;
-        *sent_us = until.0;
-        // The newest one stays: the node goes on from it.
-        for (_, path, _) in &chunks[removed..at] {
-            fs.remove(path).with_context(|| format!("cannot remove {path}: run this as the node's user"))?;
+        sent.extend(times);
+        remove_sent(fs, sent)
+    };
+    let (mut times, mut bundle, mut unreadable) = (Vec::new(), Vec::new(), 0);
+    for (until, path, _) in unsent {
+        let file = match read_file(fs, path) {
+            Ok(file) => file,
+            // The node has dropped it, and reports the gap.
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            Err(error) => {
+                if unreadable == 0 {
+                    complain!("cannot read {path}: {error}; the archive has a gap until it can be read");
+                }
+                unreadable += 1;
+                continue;
+            }
+        };
+        // A bundle has no hole, so a chunk that is read or listed only later finds its place between two.
+        let since = Chunk::all(path, &file).next().and_then(Result::ok).map(|chunk| chunk.since.0);
+        if times.last().is_some_and(|last| since != Some(*last)) {
+            send(take(&mut times), take(&mut bundle))?;
         }
-        (first, removed) = (at + 1, at);
-        bundle.clear();
+        times.push(until.0);
+        bundle.extend(file);
+        // A damaged length would hide the chunks behind it.
+        if since.is_none() || bundle.len() >= BUNDLE_BYTES {
+            send(take(&mut times), take(&mut bundle))?;
+        }
+    }
+    send(times, bundle)?;
+    Ok(unreadable)
+}
+
+/// The newest one stays: the node goes on from it.
+fn remove_sent(fs: &dyn Fs, sent: &mut BTreeSet<u64>) -> anyhow::Result<()> {
+    while let Some(oldest) = sent.first().filter(|_| sent.len() > 1) {
+        let path = chunk_path(Micros(*oldest));
+        match fs.remove(&path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                return Err(error).context(format!("cannot remove {path}: run this as the node's user"));
+            }
+            _ => sent.pop_first(),
+        };
     }
     Ok(())
 }

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 
 /// As a time: as far as the logs go.
 pub const LATEST: u64 = u64::MAX;
+/// A node that runs makes a chunk more often than this, with or without writes.
+const PAUSE_US_MAX: u64 = 2_000_000;
 
 /// A backup at a later time.
 pub struct Forward {
@@ -32,7 +34,11 @@ pub struct Log {
     covered_us: u64,
     /// Of the last chunk that is taken.
     pub reached_us: u64,
+    /// Sum of the times of the chunks that are taken, to compare two readings.
+    fingerprint: u64,
     gaps: Vec<(u64, u64)>,
+    /// A long time without a chunk, around the time asked for: writes from before that may be in later chunks.
+    pause: Option<(u64, u64)>,
     /// What cannot be read.
     pub damage: Vec<String>,
 }
@@ -93,11 +99,17 @@ impl Forward {
     /// What is missing, a sentence each.
     pub fn lacks(&self) -> Vec<String> {
         let mut lacks = Vec::new();
-        for (host, Log { node, after_us, covered_us, reached_us, gaps, damage }) in &self.logs {
+        for (host, Log { node, after_us, covered_us, reached_us, gaps, pause, damage, .. }) in &self.logs {
             let gap = |(from, to): &(u64, u64)| {
                 format!("the commit log of {node} has a gap from {} to {}", time(*from), time(*to))
             };
             lacks.extend(damage.iter().cloned().chain(gaps.iter().map(gap)));
+            lacks.extend(pause.map(|(from, to)| {
+                let (from, to) = (time(from), time(to));
+                format!(
+                    "{node} archived nothing from {from} to {to}: writes in between count as made at the end"
+                )
+            }));
             if *covered_us >= self.until_us {
                 continue;
             }
@@ -121,9 +133,9 @@ impl Forward {
         show: &mut dyn FnMut(&Chunk) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         for (host, found) in &self.logs {
-            let mut again = Log { reached_us: found.after_us, damage: Vec::new(), ..found.clone() };
+            let mut again = Log { reached_us: found.after_us, fingerprint: 0, ..found.clone() };
             again.read(store, host, found.reached_us, show)?;
-            if again.reached_us != found.reached_us || again.damage.len() > found.damage.len() {
+            if again.fingerprint != found.fingerprint {
                 bail!("the commit log of {} has changed while it was read: run this again", found.node);
             }
         }
@@ -146,7 +158,13 @@ impl Log {
                 continue;
             }
             progress.show(&format!("commit log of {}: {}", self.node, time(bundle.first_us)), None);
-            let file = read_file(&*store.fs, &bundle.path).with_context(|| bundle.path.clone())?;
+            let file = match read_file(&*store.fs, &bundle.path) {
+                Ok(file) => file,
+                Err(error) => {
+                    self.damage.push(format!("cannot read {}: {error}", bundle.path));
+                    continue;
+                }
+            };
             for chunk in Chunk::all(&bundle.path, &file) {
                 let chunk = match chunk {
                     Ok(chunk) if chunk.until.0 <= self.reached_us => continue,
@@ -159,14 +177,23 @@ impl Log {
                 if chunk.since.0 > self.covered_us && self.covered_us < until_us {
                     self.gaps.push((self.covered_us, chunk.since.0));
                 }
+                let from_us = self.covered_us.max(chunk.since.0);
                 self.covered_us = self.covered_us.max(chunk.until.0);
                 if chunk.until.0 > until_us {
+                    // Even if this one is empty: after a clock was ahead, the writes are in those behind it.
+                    if until_us.saturating_sub(from_us) > PAUSE_US_MAX {
+                        self.pause = Some((from_us, chunk.until.0));
+                    }
                     return Ok(());
                 }
                 self.reached_us = chunk.until.0;
+                self.fingerprint = self.fingerprint.wrapping_add(chunk.until.0);
                 show(&chunk)?;
             }
         }
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;
