@@ -18,7 +18,7 @@ use dunlin_storage::{Engine, EngineError, PurgeRule};
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{Micros, TableId, TokenRange};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +60,31 @@ pub(crate) struct Proved {
     pub(crate) since: Option<Micros>,
 }
 
+/// The margin, counted in looks as well as by the clock. Time in which the node stood still does not count then: messages of
+/// that time wait in its sockets, and a deletion among them has to outlast the older writes behind it.
+struct Margin {
+    length: Duration,
+    /// Between two looks.
+    pause: Duration,
+    /// When the last looks were, the oldest first.
+    looks: VecDeque<Micros>,
+}
+
+impl Margin {
+    fn new(length: Duration, now: Micros) -> Margin {
+        Margin { length, pause: (length / STEPS).clamp(EVERY_MIN, EVERY_MAX), looks: [now].into() }
+    }
+
+    /// Notes a look. Whatever was sent before the time returned has been taken in, or never will be.
+    fn settled_before(&mut self, now: Micros) -> Micros {
+        if self.looks.len() as u128 > self.length.as_micros().div_ceil(self.pause.as_micros()) {
+            self.looks.pop_front();
+        }
+        self.looks.push_back(now);
+        self.looks[0].min(Micros(now.0.saturating_sub(self.length.as_micros() as u64)))
+    }
+}
+
 impl Purge {
     /// Takes in what the last run saved; `clean` if it ended in order. A file that cannot be used is as none.
     pub(crate) fn load(fs: &dyn Fs, compared: &Compared, clean: bool) {
@@ -92,27 +117,29 @@ impl Purge {
                 purge.tell(table);
             }
         }));
+        let mut margin = Margin::new(self.margin, self.runtime.wall());
         loop {
-            self.runtime.sleep((self.margin / STEPS).clamp(EVERY_MIN, EVERY_MAX)).await;
+            self.runtime.sleep(margin.pause).await;
+            let settled = margin.settled_before(self.runtime.wall());
             let view = self.membership.views().load();
             // Before the cluster is known nothing is owned, and nothing to be dropped for it.
             if view.newest_layout().is_some() && view.tables().next().is_some() {
                 self.repairer.drop_unowned().await;
-                self.look(&view).await;
+                self.look(&view, settled).await;
             }
         }
     }
 
-    /// Moves on what may be forgotten.
-    async fn look(&self, view: &View) {
-        let now = self.runtime.wall();
+    /// Moves on what may be forgotten; no message from before `settled` is on its way.
+    async fn look(&self, view: &View, settled: Micros) {
         let (lost, mut all) = (self.lost.all(), BTreeMap::new());
         let mut steps: BTreeMap<TableId, Vec<(&OwnedVnode, Micros)>> = BTreeMap::new();
         let mut farther = false;
         for table in view.tables() {
             let id = table.def.id;
-            let kept_us = u64::from(table.def.gc_grace_s) * 1_000_000 + self.margin.as_micros() as u64;
-            let of_age = Micros(now.0.saturating_sub(kept_us));
+            let grace_us = u64::from(table.def.gc_grace_s) * 1_000_000;
+            let kept_us = grace_us + self.margin.as_micros() as u64;
+            let of_age = Micros(settled.0.saturating_sub(grace_us));
             let mut sum = Proved { missing: 0, since: Some(Micros(u64::MAX)) };
             for vnode in view.owned(table) {
                 let doubtful = lost.get(&id).is_some_and(|ranges| ranges.overlaps(vnode.range));
@@ -210,6 +237,19 @@ mod tests {
     use dunlin_storage::fs::{MemFs, create_dirs};
     use dunlin_types::{HostId, Token};
     use std::collections::BTreeSet;
+
+    #[test]
+    fn time_in_which_the_node_stood_still_is_no_part_of_the_margin() {
+        let at = |seconds: u64| Micros(seconds * 1_000_000);
+        let mut margin = Margin::new(Duration::from_secs(16), at(100));
+        for now in 101..=200 {
+            assert_eq!(margin.settled_before(at(now)), at(now - 16));
+        }
+        for now in 5000..5016 {
+            assert!(margin.settled_before(at(now)) <= at(200), "{now}");
+        }
+        assert_eq!(margin.settled_before(at(5016)), at(5000));
+    }
 
     #[test]
     fn times_of_comparisons_are_good_for_one_start_after_a_stop_in_order() {
