@@ -20,6 +20,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+/// A peer whose heartbeat is later than expected is asked itself, at every tick until it is convicted: that nobody else has news of
+/// it says little while a large cluster forms (the probe of SWIM; Das, Gupta, Motivala 2002, section 3.1).
+const SUSPECT_PHI: f64 = std::f64::consts::LOG10_2;
+
 /// One other node as seen from here.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerView {
@@ -128,9 +132,13 @@ impl Gossip {
         self.last_tick = now;
         self.own.beat();
         let threshold = self.config.phi_threshold;
-        for (&host, peer) in &mut self.peers {
-            if peer.up && peer.detector.phi(now) >= threshold {
+        let mut suspects = Vec::new();
+        for (&host, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.up) {
+            let phi = peer.detector.phi(now);
+            if phi >= threshold {
                 peer.down(host, &mut self.events);
+            } else if phi >= SUSPECT_PHI {
+                suspects.extend(peer.state.address().map(|address| (peer.last_advance, address)));
             }
         }
         let heard = self.peers.iter().map(|(&host, peer)| (host, peer.up, peer.last_word));
@@ -141,7 +149,11 @@ impl Gossip {
         }
         let peers = self.peers.iter().map(|(&host, peer)| (host, peer.up.then_some(peer.last_advance)));
         self.turns.deal(self.own.heartbeat(), peers);
-        self.choose(rng)
+        let mut chosen = self.choose(rng);
+        suspects.retain(|(_, address)| !chosen.contains(address) && *address != self.config.address);
+        suspects.sort_unstable();
+        chosen.extend(suspects.into_iter().take(fanout).map(|(_, address)| address));
+        chosen
     }
 
     /// Peers for a round out of turn, when news should not wait for the next tick.

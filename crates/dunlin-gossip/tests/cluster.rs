@@ -41,6 +41,25 @@ fn groups_form_and_news_spreads_in_logarithmic_time() {
     }
 }
 
+#[test]
+fn a_node_is_asked_itself_again_and_again_before_it_is_taken_for_dead() {
+    let mut cluster = Cluster::new(40, 1);
+    cluster.rounds(40);
+    cluster.running[0] = false;
+    cluster.running[39] = false;
+    let mut asked = Vec::new();
+    while cluster.nodes[0].is_up(host(39)) {
+        cluster.round();
+        asked.push(cluster.nodes[0].tick(cluster.now, &cluster.rng).contains(&address(39)));
+        // Its ticks are made here, and it hears of everybody else.
+        cluster.running[0] = true;
+        cluster.exchange(0, 1);
+        cluster.running[0] = false;
+    }
+    asked.pop();
+    assert!(asked.ends_with(&[true; 6]), "{asked:?}");
+}
+
 /// One message of five is lost.
 #[test]
 fn a_cluster_larger_than_a_digest_alarms_nobody_and_finds_the_dead() {
