@@ -12,7 +12,7 @@ use crate::trace::Tracer;
 use crate::view::Views;
 use bytes::Bytes;
 use dunlin_transport::{Lane, Transport, TransportError};
-use dunlin_types::runtime::{PlantedBug, SharedRuntime};
+use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{Actor, HlcClock, HostId, Mono, ReplicaOutcome};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -116,11 +116,6 @@ impl Core {
     /// The time left until a deadline.
     pub fn left(&self, deadline: Mono) -> Duration {
         deadline.since(self.runtime.mono())
-    }
-
-    /// Whether the bug is planted in this run.
-    pub(crate) fn planted(&self, bug: PlantedBug) -> bool {
-        self.runtime.planted(bug)
     }
 
     /// Calls a peer and decodes its answer.

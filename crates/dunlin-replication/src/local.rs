@@ -3,9 +3,8 @@
 use crate::message::ScanReplicaRequest;
 use crate::store::{Durability, ReplicaStore, Scanned, StoreError};
 use crate::trace::step;
-use dunlin_types::record::SiblingSet;
-use dunlin_types::runtime::{BoxFuture, PlantedBug, SharedRuntime};
-use dunlin_types::{Hlc, HlcClock, Key, Record, RecordBytes, TableId, Token, TokenRange};
+use dunlin_types::runtime::{BoxFuture, SharedRuntime};
+use dunlin_types::{Hlc, HlcClock, Key, RecordBytes, TableId, Token, TokenRange};
 use std::sync::Arc;
 
 /// The store with what surrounds it.
@@ -49,10 +48,6 @@ impl Local {
             .await
     }
 
-    pub(crate) fn planted(&self, bug: PlantedBug) -> bool {
-        self.runtime.planted(bug)
-    }
-
     /// Joins a record that another coordinator made (or this one, in last_write_wins tables).
     pub fn merge(
         &self,
@@ -66,42 +61,6 @@ impl Local {
         if let Ok(view) = record.view() {
             self.clock.observe(view.written_max, self.runtime.wall());
         }
-        if self.runtime.planted(PlantedBug::ReplicaOverwrites)
-            && let Ok(record) = record.open()
-        {
-            return self.overwrite(table, token, key, record, durability);
-        }
         step("commit log write", || self.store.merge(table, token, key, record, durability))
-    }
-
-    /// What [`PlantedBug::ReplicaOverwrites`] makes of a merge. The engine joins what it is given with what it
-    /// holds, so the values that were not sent have to count as superseded.
-    fn overwrite(
-        &self,
-        table: TableId,
-        token: Token,
-        key: Key,
-        sent: Record,
-        durability: Durability,
-    ) -> BoxFuture<'static, Result<(), StoreError>> {
-        let change = move |old: Option<Record>| {
-            let mut record = sent.clone();
-            old.iter().for_each(|old| record.merge(old));
-            if let (Record::Siblings(set), Record::Siblings(sent)) = (&mut record, &sent) {
-                set.supersede(|dot| sent.values().iter().all(|(other, _)| *other != dot));
-            }
-            Ok(record)
-        };
-        let update = self.store.update(table, token, key, Box::new(change), durability);
-        Box::pin(async move { update.await?.durable.await })
-    }
-}
-
-/// What [`PlantedBug::RepairDropsValue`] makes of a read's merge: the values that the first replica
-/// lacks are gone.
-pub(crate) fn drop_unknown_to(first: &Record, merged: &mut Record) {
-    if let (Record::Siblings(first), Record::Siblings(merged)) = (first, merged) {
-        let known = |set: &SiblingSet, dot| set.values().iter().any(|(d, _)| *d == dot);
-        merged.supersede(|dot| !known(first, dot));
     }
 }

@@ -5,6 +5,7 @@
 //! checkers that judge it ([`oracle`]). The same checkers judge clusters that really run ([`dunlin_check::real`]). It is a test
 //! instrument; nothing of a node depends on it.
 
+pub mod bug;
 pub mod cli;
 pub mod cluster;
 pub mod complaints;

@@ -1,18 +1,18 @@
 //! The shape of a run, drawn from its seed: every run leaves some faults out and stresses others
 //! ("swarm testing", Groce et al. 2012).
 
+use crate::bug::Bug;
 use crate::executor::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 use crate::fault::KINDS;
 use crate::network::Weather;
 use crate::oracle::{Copies, TableMode};
-use crate::planted::Bug;
 use crate::random::{Purpose, Stream};
 use dunlin_ring::Partitioner;
 use dunlin_types::Consistency;
 
 /// A grace period that outlasts every run. With a shorter one a hint may grow too old to be delivered, and a
 /// write at level ANY with it.
-const KEPT_S: u64 = 864_000;
+pub(crate) const KEPT_S: u64 = 864_000;
 
 /// Kinds of faults under which every replica goes on answering, a little late.
 const GENTLE: [&str; 4] = ["delay", "slow-node", "clock-jump", "schema"];

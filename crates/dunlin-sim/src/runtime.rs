@@ -1,7 +1,7 @@
 //! [`SimRuntime`]: the runtime doors of a node, standing on the simulated world.
 
+use crate::bug::Bug;
 use crate::executor::{HostId, SpawnedTask, World};
-use crate::planted::Bug;
 use dunlin_types::runtime::{BoxFuture, Clock, PlantedBug, Rng, Runtime, TaskControl, TaskHandle};
 use dunlin_types::{Micros, Mono};
 use std::sync::Arc;
@@ -84,7 +84,7 @@ impl Runtime for SimRuntime {
     }
 
     fn planted(&self, bug: PlantedBug) -> bool {
-        self.world.planted() == Some(Bug::Inside(bug))
+        self.world.planted() == Some(bug.into())
     }
 }
 

@@ -1,11 +1,11 @@
 //! Wall clocks that are hours wrong: what is promised all the same.
 
+use dunlin_sim::bug::Bug;
 use dunlin_sim::cli::run_all;
 use dunlin_sim::executor::SECOND;
 use dunlin_sim::fault::{Fault, KINDS, Planned};
 use dunlin_sim::options::Options;
 use dunlin_sim::oracle::TableMode;
-use dunlin_sim::planted::Bug;
 use dunlin_sim::run::{Plan, run};
 
 /// Violations under a few seeds, in runs whose only faults are clocks that jump: one in gentle runs, any in others.

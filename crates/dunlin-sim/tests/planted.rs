@@ -3,17 +3,17 @@
 //! Each bug is tried under seeds from 1 on, as `dunlin-sim planted` does; those that need many seeds are
 //! left to that command.
 
+use dunlin_sim::bug::Bug;
 use dunlin_sim::cli::run_all;
-use dunlin_sim::planted::{self, Bug};
+use dunlin_sim::planted;
 use dunlin_sim::run::Plan;
-use dunlin_types::runtime::PlantedBug;
 use std::collections::BTreeSet;
 
 /// Seeds tried; the bugs here are caught within the first ten or so.
 const SEEDS_MAX: u64 = 60;
 
 fn assert_caught(bug: Bug) {
-    let oracle = planted::oracle_of(bug);
+    let oracle = bug.oracle();
     let mut caught = false;
     let mut others = BTreeSet::new();
     let plan = |seed| Plan::of(planted::options(seed, bug));
@@ -42,16 +42,16 @@ caught! {
     hints_and_repair_that_do_nothing: Bug::HealingOff,
     a_write_acknowledged_one_replica_short: Bug::WriteQuorumShort,
     a_read_that_asks_one_replica: Bug::ReadOneOnly,
-    a_replica_that_overwrites: Bug::Inside(PlantedBug::ReplicaOverwrites),
-    a_context_that_is_ignored: Bug::Inside(PlantedBug::ContextIgnored),
+    a_replica_that_overwrites: Bug::ReplicaOverwrites,
+    a_context_that_is_ignored: Bug::ContextIgnored,
     a_server_that_repeats_a_write: Bug::WriteDuplicated,
     a_context_that_covers_too_much: Bug::ContextTooWide,
     dots_used_again_after_a_crash: Bug::DotsReused,
-    a_repair_that_drops_a_value: Bug::Inside(PlantedBug::RepairDropsValue),
+    a_repair_that_drops_a_value: Bug::RepairDropsValue,
     a_read_that_may_be_older_than_its_token: Bug::AfterIgnored,
     a_timestamp_that_is_ignored: Bug::TimestampIgnored,
     a_refusal_that_is_not_true: Bug::RefusalUntrue,
     a_task_that_outlives_its_node: Bug::TaskLeaked,
-    a_repair_that_sends_what_is_equal: Bug::Inside(PlantedBug::RepairSendsAll),
-    a_node_that_serves_before_it_knows_the_schema: Bug::Inside(PlantedBug::ServesEarly),
+    a_repair_that_sends_what_is_equal: Bug::RepairSendsAll,
+    a_node_that_serves_before_it_knows_the_schema: Bug::ServesEarly,
 }

@@ -168,24 +168,10 @@ pub async fn timeout<F: Future + Send>(
 /// are made outside.) Every one must be caught by a checker; production runtimes answer `false` to all of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PlantedBug {
-    /// A replica stores what it is sent over what it has.
-    ReplicaOverwrites,
-    /// The context of a write is ignored: it supersedes nothing.
-    ContextIgnored,
-    /// A read does not wait for its repairs.
-    RepairNotAwaited,
     /// Recovery does not check the commit log's checksums.
     LogUnchecked,
     /// A read may see what is not yet synced.
     VisibleBeforeSync,
-    /// A joining node counts as whole before it has its data.
-    JoinEarly,
-    /// Read repair's merge drops what the first replica lacks.
-    RepairDropsValue,
-    /// Hints count as delivered without being sent.
-    HintsForgotten,
-    /// An exchange sends everything of a leaf that differs.
-    RepairSendsAll,
     /// A node serves as soon as it has heard of one other member, whatever schema it knows.
     ServesEarly,
 }

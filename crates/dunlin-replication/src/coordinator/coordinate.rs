@@ -15,7 +15,6 @@ use dunlin_ring::Fence;
 use dunlin_types::error::Applied;
 use dunlin_types::record::{Latest, SiblingSet};
 use dunlin_types::row::Row;
-use dunlin_types::runtime::PlantedBug;
 use dunlin_types::{
     ClusterError, Consistency, Context, Dot, ErrorCode, HostId, Micros, Mono, Obstacle, Record, Value,
 };
@@ -96,10 +95,7 @@ impl Coordinator {
             key: key.clone(),
             value,
             is_row: target.table.def.row.is_some(),
-            context: match core.planted(PlantedBug::ContextIgnored) {
-                true => Some(Context::new()),
-                false => context.clone(),
-            },
+            context: context.clone(),
             request: request_id.map(|id| (id, Arc::clone(&self.requests))),
             known,
             alone_beside: if core.runtime.buggify("write_alone") { 0 } else { ALONE_BESIDE_BYTES },

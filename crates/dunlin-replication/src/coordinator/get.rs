@@ -16,7 +16,7 @@ use crate::store::StoreError;
 use crate::view::{ReplicaSet, View};
 use bytes::Bytes;
 use dunlin_transport::{Lane, TransportError};
-use dunlin_types::runtime::{BoxFuture, PlantedBug};
+use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{
     ClusterError, Consistency, Context as Seen, ErrorCode, Key, Mono, Record, RecordBytes, ReplicaOutcome,
 };
@@ -372,21 +372,15 @@ impl Reading {
     }
 
     /// Replicas differ: merges, writes back, and answers when the level's readers will see it again.
-    async fn settle(&mut self, mut merged: Option<Record>) -> Result<Option<Record>, Box<ClusterError>> {
+    async fn settle(&mut self, merged: Option<Record>) -> Result<Option<Record>, Box<ClusterError>> {
         count(&self.core.stats.read_repairs);
         self.core.runtime.event(
             "read_repair",
             self.target.token.0,
             self.tracker.tally().done().count_ones().into(),
         );
-        if self.core.planted(PlantedBug::RepairDropsValue)
-            && let (Some(merged), Some(first)) = (&mut merged, self.tracker.first())
-        {
-            crate::local::drop_unknown_to(&first, merged);
-        }
         let Some(record) = merged else { return Ok(None) };
-        let wait = is_strong(self.target.level) && !self.core.planted(PlantedBug::RepairNotAwaited);
-        match self.repair(&record, wait).await {
+        match self.repair(&record, is_strong(self.target.level)).await {
             true => Ok(Some(record)),
             false => {
                 count(&self.core.stats.timeouts);

@@ -232,13 +232,6 @@ impl ReadTracker {
     pub fn stale(&self, merged: &RecordBytes) -> Mask {
         self.tally.done() & !self.holders(merged)
     }
-
-    /// The record of the first replica, in their order, that sent one.
-    pub fn first(&self) -> Option<Record> {
-        let first =
-            self.replies.iter().filter(|r| matches!(r.1, Reply::Record(Some(_)))).min_by_key(|r| r.0)?;
-        if let Reply::Record(Some(copy)) = &first.1 { copy.open().ok() } else { None }
-    }
 }
 
 impl Reply {

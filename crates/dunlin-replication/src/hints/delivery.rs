@@ -12,7 +12,6 @@ use crate::message::{Envelope, Refusal, Request, Response};
 use crate::store::Durability;
 use crate::view::View;
 use dunlin_transport::Lane;
-use dunlin_types::runtime::PlantedBug;
 use dunlin_types::{HostId, Mono, Record, RecordBytes};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -198,7 +197,7 @@ impl Hints {
                 }
             }
         }
-        if !direct.is_empty() && !core.planted(PlantedBug::HintsForgotten) {
+        if !direct.is_empty() {
             sent.bytes += direct.iter().map(|hint| weight(&hint.key, &hint.record)).sum::<u64>();
             let answer = self.call(core, &view, host, HintsPurpose::Deliver, direct).await?;
             if answer.fates.iter().any(|fate| *fate != HintFate::Taken) {

@@ -10,7 +10,7 @@ use crate::message::repair::{
     RepairRequest, RepairResponse, SLICES_MAX, Slice,
 };
 use crate::store::{Entry, StoreError, are_records};
-use dunlin_types::runtime::{BoxFuture, PlantedBug};
+use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Key, Micros, Mono, TableId, Token, TokenRange, TokenRanges};
 use futures::future::join;
 use std::collections::{BTreeMap, VecDeque};
@@ -239,10 +239,7 @@ impl Exchange<'_> {
             let (mine, cut) =
                 self.reader.list(self.table, tokens, horizon, from.as_ref(), upto, LISTED_MAX).await?;
             let until = cut.as_ref().map_or(theirs.len(), |cut| theirs.partition_point(|l| l.token <= cut.0));
-            let (mut piece, rest) = theirs.split_at(until);
-            if self.local.planted(PlantedBug::RepairSendsAll) {
-                piece = &[];
-            }
+            let (piece, rest) = theirs.split_at(until);
             found.add(mine, piece);
             if found.theirs.len() + found.mine.len() >= LISTED_MAX {
                 self.mend(std::mem::take(found), ranges).await?;

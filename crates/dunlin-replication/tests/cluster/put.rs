@@ -11,7 +11,6 @@ use dunlin_storage::fs::memory::{Fault, OperationKind};
 use dunlin_types::error::Applied;
 use dunlin_types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use dunlin_types::record::{Latest, SiblingSet};
-use dunlin_types::runtime::PlantedBug;
 use dunlin_types::schema::KeyType;
 use dunlin_types::{
     Actor, Consistency, Context, Dot, ErrorCode, Generation, HostId, Micros, Obstacle, Record, RecordBytes,
@@ -296,17 +295,6 @@ fn any_is_content_with_a_hint() {
         cluster.put(0, latest).await.unwrap();
     });
     assert_eq!(cluster.nodes[0].hints.count(), 6);
-}
-
-#[test]
-fn a_context_that_is_ignored_supersedes_nothing() {
-    let cluster = Cluster::new(3, 3);
-    *cluster.sim.planted.lock().unwrap() = Some(PlantedBug::ContextIgnored);
-    cluster.sim.run(async {
-        cluster.put(0, cluster.write(&key("k"), "a", Consistency::All)).await.unwrap();
-        cluster.put(0, cluster.write(&key("k"), "b", Consistency::All)).await.unwrap();
-        assert_eq!(cluster.values(0, &key("k"), Consistency::All).await, ["a", "b"]);
-    });
 }
 
 #[test]

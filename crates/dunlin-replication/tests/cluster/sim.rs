@@ -1,6 +1,6 @@
 //! A one-thread executor on virtual time, enough to run a few nodes.
 
-use dunlin_types::runtime::{BoxFuture, Clock, PlantedBug, Rng, Runtime, TaskControl, TaskHandle};
+use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, TaskControl, TaskHandle};
 use dunlin_types::{Micros, Mono};
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -15,7 +15,6 @@ pub struct Sim {
     now: AtomicU64,
     state: Mutex<State>,
     random: AtomicU64,
-    pub planted: Mutex<Option<PlantedBug>>,
 }
 
 #[derive(Default)]
@@ -115,10 +114,6 @@ impl Runtime for NodeRuntime {
 
     fn die(&self, reason: &str) {
         panic!("{reason}");
-    }
-
-    fn planted(&self, bug: PlantedBug) -> bool {
-        *self.0.planted.lock().unwrap() == Some(bug)
     }
 }
 

@@ -6,7 +6,6 @@ use dunlin_gossip::key;
 use dunlin_replication::transfer::{TransferError, TransferProgress, sync_layout};
 use dunlin_ring::{Layout, LayoutDigest, LayoutStamp};
 use dunlin_types::Mono;
-use dunlin_types::runtime::PlantedBug;
 use parking_lot::Mutex;
 use std::fmt;
 use std::str::FromStr;
@@ -91,44 +90,41 @@ impl Membership {
         let version = layout.version;
         tracing::info!(version, "copying data for the new layout");
         let lost = self.state.lock().lost(&layout);
-        if !self.runtime.planted(PlantedBug::JoinEarly) {
-            // What this node has agreed on under the former layouts alone is in force before they retire.
-            drop(self.changing.lock().await);
-            // A node that has not heard of the tables would find nothing to copy.
-            while !self.knows_schema() {
-                self.runtime.sleep(SCHEMA_PAUSE).await;
-            }
-            loop {
-                let Some(repairer) = self.repairer.get() else { return };
-                let started = self.runtime.mono();
-                let told = Mutex::new(started);
-                let progress = |p: &TransferProgress| {
-                    *self.progress.lock() =
-                        Some(SyncProgress { version, started, transfer: Some(p.clone()) });
-                    let now = self.runtime.mono();
-                    if now.since(*told.lock()) >= TOLD_EVERY {
-                        *told.lock() = now;
-                        self.tell_far(CopyingFar::new(p, now.since(started)));
-                    }
-                };
-                match sync_layout(repairer, LayoutStamp::of(&layout), &lost, &progress).await {
-                    Ok(done) => {
-                        self.tell_far(CopyingFar::new(&done, self.runtime.mono().since(started)));
-                        let received = done.outcome.records_received;
-                        tracing::info!(
-                            version,
-                            ranges = done.ranges,
-                            records = received,
-                            "data for the new layout is here"
-                        );
-                        break;
-                    }
-                    // The next layout starts its own task.
-                    Err(TransferError::Superseded(_)) => {}
-                    Err(error) => tracing::warn!(version, %error, "copying data failed; trying again"),
+        // What this node has agreed on under the former layouts alone is in force before they retire.
+        drop(self.changing.lock().await);
+        // A node that has not heard of the tables would find nothing to copy.
+        while !self.knows_schema() {
+            self.runtime.sleep(SCHEMA_PAUSE).await;
+        }
+        loop {
+            let Some(repairer) = self.repairer.get() else { return };
+            let started = self.runtime.mono();
+            let told = Mutex::new(started);
+            let progress = |p: &TransferProgress| {
+                *self.progress.lock() = Some(SyncProgress { version, started, transfer: Some(p.clone()) });
+                let now = self.runtime.mono();
+                if now.since(*told.lock()) >= TOLD_EVERY {
+                    *told.lock() = now;
+                    self.tell_far(CopyingFar::new(p, now.since(started)));
                 }
-                self.runtime.sleep(RETRY).await;
+            };
+            match sync_layout(repairer, LayoutStamp::of(&layout), &lost, &progress).await {
+                Ok(done) => {
+                    self.tell_far(CopyingFar::new(&done, self.runtime.mono().since(started)));
+                    let received = done.outcome.records_received;
+                    tracing::info!(
+                        version,
+                        ranges = done.ranges,
+                        records = received,
+                        "data for the new layout is here"
+                    );
+                    break;
+                }
+                // The next layout starts its own task.
+                Err(TransferError::Superseded(_)) => {}
+                Err(error) => tracing::warn!(version, %error, "copying data failed; trying again"),
             }
+            self.runtime.sleep(RETRY).await;
         }
         if self.runtime.buggify("synced_late") {
             self.runtime.sleep(Duration::from_millis(700)).await;

@@ -5,8 +5,8 @@ use super::check::{CheckArgs, check};
 use super::clock::Stopwatch;
 use super::log;
 use super::summary::Summary;
-use crate::options::Options;
-use crate::planted::{self, ALL};
+use crate::bug::Bug;
+use crate::planted;
 use crate::run::{Plan, Report};
 use clap::{Parser, Subcommand};
 use std::collections::BTreeMap;
@@ -120,8 +120,8 @@ pub fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
 }
 
 fn plan_of(seed: u64, planted: Option<&str>, only: Option<&[usize]>) -> anyhow::Result<Plan> {
-    let bug = planted.map(|name| planted::by_name(name).ok_or_else(|| no_such_bug(name))).transpose()?;
-    let mut plan = Plan::of(Options::draw(seed, bug));
+    let bug = planted.map(|name| Bug::by_name(name).ok_or_else(|| no_such_bug(name))).transpose()?;
+    let mut plan = bug.map_or_else(|| Plan::of_seed(seed), |bug| Plan::of(planted::options(seed, bug)));
     if let Some(only) = only {
         let kept = only.iter().filter_map(|number| plan.faults.get(*number).cloned());
         plan.faults = kept.collect();
@@ -130,7 +130,7 @@ fn plan_of(seed: u64, planted: Option<&str>, only: Option<&[usize]>) -> anyhow::
 }
 
 fn no_such_bug(name: &str) -> anyhow::Error {
-    let names: Vec<String> = ALL.iter().map(ToString::to_string).collect();
+    let names: Vec<String> = Bug::ALL.iter().map(ToString::to_string).collect();
     anyhow::anyhow!("no planted bug {name:?}; there are {}", names.join(", "))
 }
 
@@ -235,9 +235,9 @@ fn determinism(start: u64, seeds: u64, print: bool) -> ExitCode {
 }
 
 fn find_planted(start: u64, seeds: u64, only: Option<&str>, jobs: usize) -> anyhow::Result<ExitCode> {
-    let only = only.map(|name| planted::by_name(name).ok_or_else(|| no_such_bug(name))).transpose()?;
+    let only = only.map(|name| Bug::by_name(name).ok_or_else(|| no_such_bug(name))).transpose()?;
     let mut missed = 0;
-    for bug in ALL.into_iter().filter(|bug| only.is_none_or(|only| only == *bug)) {
+    for bug in Bug::ALL.iter().copied().filter(|bug| only.is_none_or(|only| only == *bug)) {
         let watch = Stopwatch::start();
         // By oracle: after how many seeds it saw the bug, and what it said.
         let mut caught: BTreeMap<u8, (u64, String)> = BTreeMap::new();
@@ -249,20 +249,20 @@ fn find_planted(start: u64, seeds: u64, only: Option<&str>, jobs: usize) -> anyh
                 let says = || (tried, format!("seed {seed}: {violation}"));
                 caught.entry(violation.rule.oracle()).or_insert_with(says);
             }
-            !caught.contains_key(&planted::oracle_of(bug))
+            !caught.contains_key(&bug.oracle())
         });
         let cpu = watch.cpu().as_secs_f64();
-        match caught.get(&planted::oracle_of(bug)) {
+        match caught.get(&bug.oracle()) {
             Some((after, says)) => println!("{bug}: after {after} seeds ({cpu:.1} s of CPU), {says}"),
             None => {
                 missed += 1;
                 println!(
                     "{bug}: NOT caught by oracle {} within {seeds} seeds ({cpu:.1} s of CPU)",
-                    planted::oracle_of(bug)
+                    bug.oracle()
                 );
             }
         }
-        for (oracle, (after, says)) in caught.iter().filter(|(o, _)| **o != planted::oracle_of(bug)) {
+        for (oracle, (after, says)) in caught.iter().filter(|(o, _)| **o != bug.oracle()) {
             println!("    oracle {oracle} after {after} seeds, {says}");
         }
     }

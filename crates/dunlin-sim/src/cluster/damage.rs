@@ -1,15 +1,14 @@
 //! Disks that lose what was synced, and what operators do about it.
 
 use super::Cluster;
+use crate::bug::Bug;
 use crate::executor::{Nanos, SECOND};
-use crate::planted::Bug;
 use dunlin_server::AdminDoor;
 use dunlin_server::admin::{AdminBackend, Params};
 use dunlin_server::membership::Entry;
 use dunlin_storage::fs::{Fs, replace_file};
 use dunlin_storage::snapshot::{self, RESTORED};
 use dunlin_storage::{EngineOptions, scrub_log};
-use dunlin_types::runtime::PlantedBug;
 use dunlin_types::{HostId as NodeId, Micros};
 use serde_json::Value;
 use std::sync::Arc;
@@ -181,7 +180,7 @@ impl Cluster {
         if !std::mem::take(&mut *self.machine(machine).log_flipped.lock()) {
             return;
         }
-        if self.world.planted() == Some(Bug::Inside(PlantedBug::LogUnchecked)) {
+        if self.world.planted() == Some(Bug::LogUnchecked) {
             return;
         }
         let fs = self.disk(machine).fs();

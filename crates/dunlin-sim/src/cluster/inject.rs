@@ -1,10 +1,11 @@
 //! Faults as they strike, and as they are undone.
 
 use super::Cluster;
+use crate::bug::Bug;
 use crate::executor::{Nanos, SECOND};
 use crate::fault::{Fault, Planned};
 use crate::network::Link;
-use crate::planted::{self, Bug};
+use crate::planted;
 use dunlin_server::membership::OperateError;
 use std::sync::Arc;
 

@@ -95,7 +95,7 @@ impl Cluster {
             config: self.config(number, name),
             runtime: SimRuntime::new(self.world.clone(), machine.host, process),
             fs: Arc::new(machine.disk.fs().clone()),
-            transport,
+            transport: planted::wire::around(transport, self.world.planted()),
             store_mode: StoreMode::Inline,
             certificates: Arc::default(),
             names: self.names(number),

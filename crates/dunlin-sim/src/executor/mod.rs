@@ -15,7 +15,7 @@ pub use host::WALL_START_MICROS;
 pub use timer::Sleep;
 pub use trace::Trace;
 
-use crate::planted::Bug;
+use crate::bug::Bug;
 use crate::random::{Purpose, Stream, hash};
 use dunlin_types::runtime::BoxFuture;
 use host::Host;

@@ -1,6 +1,6 @@
 //! Bugs made at the edge of a node: what a client asks reaches it changed, or its answer reaches the client changed.
 
-use super::Bug;
+use crate::bug::Bug;
 use crate::executor::{HostId, World};
 use dunlin_cql::{Body, Reply};
 use dunlin_server::node::Node;
@@ -52,6 +52,15 @@ fn asked(bug: Bug, text: &str, is_write: bool, copies: u32, now: u64) -> String 
         Bug::ReadOneOnly if !is_write => with_level(&|_| "ONE".to_owned()),
         Bug::TimestampIgnored => rewrite(text, " AND TIMESTAMP", |_| String::new()),
         Bug::AfterIgnored => rewrite(text, " AND AFTER", |_| String::new()),
+        Bug::RequestIdIgnored => rewrite(text, " AND REQUEST", |_| String::new()),
+        Bug::TtlIgnored => rewrite(text, " AND TTL", |_| String::new()),
+        Bug::TtlInvented if text.starts_with("INSERT") && !text.contains("TTL") => {
+            with_level(&|level| format!("{level} AND TTL 1"))
+        }
+        Bug::BatchCutShort if text.starts_with("BEGIN") => match text.rsplitn(3, "; ").nth(2) {
+            Some(first) => format!("{first}; APPLY BATCH;"),
+            None => text.to_owned(),
+        },
         _ => text.to_owned(),
     }
 }

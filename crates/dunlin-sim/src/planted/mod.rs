@@ -1,95 +1,19 @@
-//! The bugs that can be planted, to prove that the checkers see them. Most are made where the simulator meets a node: in what
-//! it is asked and answers (`edge`), in its configuration and on its disk (`node`). Only decisions that no seam shows are
-//! switched inside the product ([`PlantedBug`]).
+//! Plants bugs, to prove that the checkers see them. They are made where the simulator meets a node: in what clients ask and
+//! are told (`edge`), in what nodes say to one another (`wire`), in its configuration and on its disk (`node`). Three decisions
+//! that no seam shows are switched inside the product ([`dunlin_types::runtime::PlantedBug`]).
 
 pub(crate) mod edge;
 pub(crate) mod node;
+pub(crate) mod wire;
 
+use crate::bug::Bug;
 use crate::fault::KINDS;
-use crate::options::Options;
+use crate::options::{KEPT_S, Options};
 use crate::oracle::TableMode;
 use dunlin_types::Consistency;
-use dunlin_types::runtime::PlantedBug;
 
-/// What can be wrong with the nodes of a run.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Bug {
-    /// A write is acknowledged before the commit log is synced.
-    AckBeforeSync,
-    /// A siblings table shows only one of concurrent values, with the context of all.
-    SiblingsCollapse,
-    /// No hint is kept, and Merkle repair never runs.
-    HealingOff,
-    /// A write is acknowledged one replica short of its level.
-    WriteQuorumShort,
-    /// A read asks one replica whatever its level.
-    ReadOneOnly,
-    /// A server makes a write twice.
-    WriteDuplicated,
-    /// The context a write returns covers siblings that its client never saw.
-    ContextTooWide,
-    /// A node that crashed takes that for a clean stop, and reuses the dots of its lost writes.
-    DotsReused,
-    /// `USING AFTER` is not heeded.
-    AfterIgnored,
-    /// `USING TIMESTAMP` is not heeded.
-    TimestampIgnored,
-    /// A last_write_wins write keeps its time although a replica holds a later one.
-    LaterIgnored,
-    /// A write that ended in doubt is reported as certainly not applied.
-    RefusalUntrue,
-    /// A node whose data was restored does not know it, and answers reads at once.
-    LostVotes,
-    /// A node that stops leaves a task running.
-    TaskLeaked,
-    /// Deletions are forgotten once they are old enough, whoever has yet to hear of them.
-    PurgedEarly,
-    /// One that is switched inside the product.
-    Inside(PlantedBug),
-}
-
-/// Every bug.
-pub const ALL: [Bug; 25] = [
-    Bug::AckBeforeSync,
-    Bug::SiblingsCollapse,
-    Bug::HealingOff,
-    Bug::WriteQuorumShort,
-    Bug::ReadOneOnly,
-    Bug::WriteDuplicated,
-    Bug::ContextTooWide,
-    Bug::DotsReused,
-    Bug::AfterIgnored,
-    Bug::TimestampIgnored,
-    Bug::LaterIgnored,
-    Bug::RefusalUntrue,
-    Bug::LostVotes,
-    Bug::TaskLeaked,
-    Bug::PurgedEarly,
-    Bug::Inside(PlantedBug::ReplicaOverwrites),
-    Bug::Inside(PlantedBug::ContextIgnored),
-    Bug::Inside(PlantedBug::RepairNotAwaited),
-    Bug::Inside(PlantedBug::LogUnchecked),
-    Bug::Inside(PlantedBug::VisibleBeforeSync),
-    Bug::Inside(PlantedBug::JoinEarly),
-    Bug::Inside(PlantedBug::RepairDropsValue),
-    Bug::Inside(PlantedBug::HintsForgotten),
-    Bug::Inside(PlantedBug::RepairSendsAll),
-    Bug::Inside(PlantedBug::ServesEarly),
-];
-
-impl std::fmt::Display for Bug {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Bug::Inside(bug) => write!(f, "{bug:?}"),
-            bug => write!(f, "{bug:?}"),
-        }
-    }
-}
-
-/// The bug of that name.
-pub fn by_name(name: &str) -> Option<Bug> {
-    ALL.into_iter().find(|bug| bug.to_string().eq_ignore_ascii_case(name))
-}
+/// Faults after which replicas differ.
+const PARTING: &[&str] = &["one-way", "cut", "loss", "delay"];
 
 /// A run in which the bug may show. Those that show under a few kinds of faults or levels only get these.
 pub fn options(seed: u64, bug: Bug) -> Options {
@@ -100,45 +24,23 @@ pub fn options(seed: u64, bug: Bug) -> Options {
         hints_only: false,
         ..drawn.clone()
     };
+    let one = || vec![(Consistency::One, 1)];
     match bug {
-        Bug::Inside(PlantedBug::ServesEarly) => under(&["recreate"]),
-        Bug::AckBeforeSync => under(&["power", "power-all"]),
-        Bug::AfterIgnored => {
-            let one = vec![(Consistency::One, 1)];
-            Options {
-                write_levels: one.clone(),
-                read_levels: one,
-                ..under(&["one-way", "cut", "loss", "delay"])
-            }
+        Bug::ServesEarly => under(&["recreate"]),
+        Bug::AckBeforeSync | Bug::ReplicaBuffers => under(&["power", "power-all"]),
+        Bug::JoinEarly => Options { joiners: 2, ..under(&["join", "leave"]) },
+        Bug::LostVotes | Bug::ResyncSkipped => under(&["restore", "cut"]),
+        Bug::LogUnchecked => Options { padding_max: 3000, ..under(&["flip-log"]) },
+        Bug::RefusalAcknowledges => under(&["failed-sync", "full-disk"]),
+        Bug::AfterIgnored => Options { write_levels: one(), read_levels: one(), ..under(PARTING) },
+        Bug::RepairNotAwaited => Options { write_levels: one(), double_reads: 0.3, ..under(PARTING) },
+        Bug::DeletionsUnscanned => Options { scans: 0.3, ..under(PARTING) },
+        Bug::RequestIdIgnored => Options { gentle: true, repeated: 1.0, ..under(&["delay", "slow-node"]) },
+        Bug::StandInForgets => Options { sloppy: true, gc_grace_s: KEPT_S, ..under(&["isolate", "split"]) },
+        Bug::TimestampIgnored => Options { mode: TableMode::LastWriteWins, ..drawn },
+        Bug::LaterIgnored | Bug::OutrankedUntold => {
+            Options { mode: TableMode::LastWriteWins, gc_grace_s: KEPT_S, ..under(&["clock-jump"]) }
         }
-        Bug::TimestampIgnored | Bug::LaterIgnored => Options { mode: TableMode::LastWriteWins, ..drawn },
         _ => drawn,
-    }
-}
-
-/// The oracle that has to see the bug; others may as well.
-pub fn oracle_of(bug: Bug) -> u8 {
-    match bug {
-        Bug::AckBeforeSync => 1,
-        Bug::RefusalUntrue | Bug::Inside(PlantedBug::LogUnchecked) => 2,
-        Bug::SiblingsCollapse
-        | Bug::Inside(PlantedBug::ReplicaOverwrites)
-        | Bug::ContextTooWide
-        | Bug::Inside(PlantedBug::RepairDropsValue) => 3,
-        Bug::Inside(PlantedBug::ContextIgnored) | Bug::WriteDuplicated => 4,
-        Bug::WriteQuorumShort
-        | Bug::ReadOneOnly
-        | Bug::Inside(PlantedBug::JoinEarly)
-        | Bug::DotsReused
-        | Bug::LostVotes => 5,
-        Bug::Inside(PlantedBug::RepairNotAwaited) | Bug::Inside(PlantedBug::VisibleBeforeSync) => 6,
-        Bug::AfterIgnored => 7,
-        Bug::PurgedEarly => 8,
-        Bug::HealingOff => 9,
-        Bug::Inside(PlantedBug::HintsForgotten) => 10,
-        Bug::Inside(PlantedBug::RepairSendsAll) => 11,
-        Bug::Inside(PlantedBug::ServesEarly) => 12,
-        Bug::TimestampIgnored | Bug::LaterIgnored => 13,
-        Bug::TaskLeaked => 14,
     }
 }

@@ -1,6 +1,6 @@
 //! Bugs made around a node: in its configuration, on its disk, by what an operator could do to its engine.
 
-use super::Bug;
+use crate::bug::Bug;
 use crate::cluster::Cluster;
 use crate::executor::{MILLISECOND, World};
 use dunlin_server::config::{Config, Size};

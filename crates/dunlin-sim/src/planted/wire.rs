@@ -1,0 +1,150 @@
+//! Bugs made between nodes: a request is answered without being sent, reaches its replica changed, or its answer comes back changed.
+
+use crate::bug::Bug;
+use bytes::Bytes;
+use dunlin_replication::message::hints::{HintFate, HintsAnswer, HintsPurpose};
+use dunlin_replication::message::repair::{Purpose, RepairRequest, RepairResponse};
+use dunlin_replication::message::{Envelope, MergeReason, Request, Response};
+use dunlin_replication::store::Durability;
+use dunlin_transport::{Handler, Lane, Transport, TransportError};
+use dunlin_types::runtime::BoxFuture;
+use dunlin_types::{Consistency, Context, Record, RecordBytes};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+const MERGED: Response = Response::Merged { outranked_by: None };
+
+type Answer = Result<Response, TransportError>;
+
+/// The transport that a node gets.
+pub fn around(inner: Arc<dyn Transport>, bug: Option<Bug>) -> Arc<dyn Transport> {
+    match bug {
+        Some(bug) => Arc::new(Wire { inner, bug }),
+        None => inner,
+    }
+}
+
+struct Wire {
+    inner: Arc<dyn Transport>,
+    bug: Bug,
+}
+
+impl Transport for Wire {
+    fn call(
+        &self,
+        to: SocketAddr,
+        lane: Lane,
+        body: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        if lane == Lane::Gossip {
+            return self.inner.call(to, lane, body, timeout);
+        }
+        let (inner, bug) = (self.inner.clone(), self.bug);
+        Box::pin(async move {
+            let mut envelope = Envelope::decode(&body).expect("a node of this build wrote it");
+            if let Some(answer) = unsent(bug, &envelope.request) {
+                return Ok(answer.encode());
+            }
+            change(bug, &mut envelope.request);
+            let send = || inner.call(to, lane, envelope.encode(), timeout);
+            if let (Bug::ForwardedTwice, Request::Coordinate(_)) = (bug, &envelope.request) {
+                send().await?;
+            }
+            let answer =
+                send().await.map(|bytes| Response::decode(&bytes).expect("a node of this build wrote it"));
+            answered(bug, &envelope.request, answer).map(|answer| answer.encode())
+        })
+    }
+
+    fn listen(&self, handler: Arc<dyn Handler>) {
+        self.inner.listen(handler);
+    }
+
+    fn local_addr(&self) -> SocketAddr {
+        self.inner.local_addr()
+    }
+
+    fn close(&self) {
+        self.inner.close();
+    }
+}
+
+/// The answer to a request that never leaves.
+fn unsent(bug: Bug, request: &Request) -> Option<Response> {
+    match (bug, request) {
+        (Bug::RepairNotAwaited, Request::Merge(merge)) if merge.reason == MergeReason::Repair => Some(MERGED),
+        (Bug::DeletionsUnsent, Request::Merge(merge)) if is_deleted(&merge.record) => Some(MERGED),
+        (_, Request::Hints(request)) => match (bug, request.purpose) {
+            (Bug::HintsForgotten, HintsPurpose::Deliver)
+            | (Bug::StandInForgets, HintsPurpose::StandIn(_)) => {
+                let fates = vec![HintFate::Taken; request.hints.len()];
+                Some(Response::Hints(HintsAnswer { fates, rate_bytes: 1 << 20 }))
+            }
+            _ => None,
+        },
+        (_, Request::Repair(RepairRequest::Roots { purpose, ranges, .. })) => match (bug, purpose) {
+            (Bug::JoinEarly, Purpose::Transfer | Purpose::Handover)
+            | (Bug::ResyncSkipped, Purpose::Resync)
+            | (Bug::RootsAlwaysEqual, Purpose::Repair) => Some(Response::Repair(RepairResponse::Differ {
+                compared: u32::try_from(ranges.len()).ok()?,
+                differing: Vec::new(),
+                doubtful: Vec::new(),
+            })),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// What reaches the replica.
+fn change(bug: Bug, request: &mut Request) {
+    match (bug, request) {
+        (Bug::ContextIgnored, Request::Coordinate(write)) => write.context = Some(Context::new()),
+        (Bug::ForwardedAsUpsert, Request::Coordinate(write)) => write.context = None,
+        (Bug::ForwardedAtOne, Request::Coordinate(write)) => write.consistency = Consistency::One,
+        (_, Request::Merge(merge)) => match (bug, merge.reason) {
+            (Bug::ReplicaBuffers, _) => merge.durability = Durability::Buffered,
+            (Bug::ReplicaOverwrites, MergeReason::Write) | (Bug::RepairDropsValue, MergeReason::Repair) => {
+                keep_newest(&mut merge.record);
+            }
+            _ => {}
+        },
+        _ => {}
+    }
+}
+
+/// What comes back.
+fn answered(bug: Bug, request: &Request, mut answer: Answer) -> Answer {
+    match (bug, request, &mut answer) {
+        (Bug::SilenceAcknowledges, Request::Merge(_), Err(_))
+        | (Bug::RefusalAcknowledges, Request::Merge(_), Ok(Response::Refused(_)))
+        | (Bug::OutrankedUntold, _, Ok(Response::Merged { .. })) => return Ok(MERGED),
+        (Bug::FailureIsAbsence, Request::Read(_), Err(_) | Ok(Response::Refused(_))) => {
+            return Ok(Response::Record(None));
+        }
+        (Bug::DeletionsUnread, _, Ok(Response::Record(record))) => drop(record.take_if(|r| is_deleted(r))),
+        (Bug::DeletionsUnscanned, _, Ok(Response::Entries { entries, truncated: false })) => {
+            entries.retain(|entry| !is_deleted(&entry.record));
+        }
+        (Bug::ScanEndsEarly, _, Ok(Response::Entries { entries, truncated: false })) => drop(entries.pop()),
+        (Bug::RepairSendsAll, _, Ok(Response::Repair(RepairResponse::Lists { lists, .. }))) => {
+            lists.iter_mut().for_each(Vec::clear);
+        }
+        _ => {}
+    }
+    answer
+}
+
+fn is_deleted(record: &RecordBytes) -> bool {
+    record.view().is_ok_and(|view| view.tombstone)
+}
+
+/// Has all other siblings count as superseded.
+fn keep_newest(record: &mut RecordBytes) {
+    let Ok(Record::Siblings(mut set)) = record.open() else { return };
+    let newest = set.values().iter().max_by_key(|(_, value)| value.written).map(|(dot, _)| *dot);
+    set.supersede(|dot| Some(dot) != newest);
+    *record = RecordBytes::of(&Record::Siblings(set));
+}
