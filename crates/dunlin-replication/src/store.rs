@@ -90,8 +90,8 @@ pub struct KeepRequest {
 }
 
 /// Decides from the present record, under the key's lock, what is to be joined into it: read, merge and write are one
-/// step. It must be quick and must not block.
-pub type Change = Box<dyn FnOnce(Option<Record>) -> Result<Record, Box<dunlin_types::ClusterError>> + Send>;
+/// step. Called once at most; it must be quick and must not block.
+pub type Change<'a> = &'a mut dyn FnMut(Option<Record>) -> Result<Record, Box<dunlin_types::ClusterError>>;
 
 /// Told of every write that a copy takes in: merges and updates, whoever sent them.
 pub trait WriteObserver: Send + Sync {
@@ -155,16 +155,16 @@ pub trait ReplicaStore: Send + Sync {
         durability: Durability,
     ) -> BoxFuture<'static, Result<(), StoreError>>;
 
-    /// Reads, changes and writes in one step. The outer result comes at once, with what the change returned and
+    /// Reads, changes and writes in one step. Returns at once, with what the change returned and
     /// a future that ends when it is durable: a coordinator sends to the others meanwhile.
     fn update(
         &self,
         table: TableId,
         token: Token,
-        key: Key,
-        change: Change,
+        key: &Key,
+        change: Change<'_>,
         durability: Durability,
-    ) -> BoxFuture<'static, Result<Updated, StoreError>>;
+    ) -> Result<Updated, StoreError>;
 
     /// Ends when all that was applied before the call is durable, writes that nobody waited for included.
     fn sync(&self) -> BoxFuture<'static, Result<(), StoreError>> {

@@ -9,18 +9,19 @@ use super::spread::Spread;
 use super::target::Target;
 use crate::core::count;
 use crate::hints::Kept;
-use crate::message::{CoordinateRequest, Identified, Refusal, WriteMark};
-use crate::store::StoreError;
+use crate::message::{CoordinateRequest, Identified, Recalled, Refusal, WriteMark};
+use crate::store::{StoreError, Updated};
 use dunlin_ring::Fence;
 use dunlin_types::error::Applied;
 use dunlin_types::record::{Latest, SiblingSet};
 use dunlin_types::row::Row;
+use dunlin_types::runtime::apart;
 use dunlin_types::{
     ClusterError, Consistency, Context, Dot, ErrorCode, HostId, Micros, Mono, Obstacle, Record, Value,
 };
 use smallvec::SmallVec;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
 
 /// Siblings of so many bytes are not written and sent again with a write that leaves them.
 const ALONE_BESIDE_BYTES: usize = 16 << 10;
@@ -53,13 +54,13 @@ impl Coordinator {
             return Err(CoordinateError::Refused(Refusal::NotServing(Obstacle::Joining)));
         };
         let target = Target::of_write(view, table, token, request.consistency);
-        self.coordinate(request, Arc::new(target), deadline).await
+        self.coordinate(&request, Arc::new(target), deadline).await
     }
 
     /// Coordinates a write of a siblings table as one of its replicas.
     pub(super) async fn coordinate(
         &self,
-        request: CoordinateRequest,
+        request: &CoordinateRequest,
         mut target: Arc<Target>,
         deadline: Mono,
     ) -> Result<Context, CoordinateError> {
@@ -80,62 +81,67 @@ impl Coordinator {
         let room = core.local.store.takes_client_write(request.value.is_none());
         room.map_err(|error| self.update_error(error, level))?;
         count(&core.stats.writes);
-        let CoordinateRequest { key, value, expires, context, request_id, durability, .. } = request;
-        let (table_id, token) = (target.table_id(), target.token);
-        let value = Value { written: core.clock.tick(core.runtime.wall()), expires, data: value };
-        let made = Arc::new(OnceLock::new());
+        let CoordinateRequest { ref key, ref context, request_id, durability, .. } = *request;
         let known = match request_id {
-            Some(id) => self.recall(&target, &key, id, deadline).await,
+            Some(id) => apart(self.recall(&target, key, id, deadline)).await,
             None => None,
         };
+        let (Updated { record, durable }, made) = self.mint(request, &target, known)?;
+        let identified = request_id.and_then(|id| self.requests.recall(id, target.table_id(), key));
+        let answer = match identified.filter(|_| made.is_none()) {
+            Some(write) => context_of_repeated(context.clone(), write),
+            None => own_context(made, &record, context.as_ref()),
+        };
+        // An upsert leaves no other value beside it.
+        let beside_others = made.filter(|_| context.is_some());
+        let write_alone =
+            beside_others.and_then(|dot| write_alone(dot, &record, &answer, target.table.def.gc_grace_s));
+        let (coordinator, key) = (self.clone(), key.clone());
+        let spread =
+            Spread { coordinator, target, key, record, durability, deadline, identified, write_alone };
+        spread.run(Some(durable)).await.map_err(CoordinateError::Failed)?;
+        Ok(answer)
+    }
+
+    /// Makes the write on the own copy; with its dot, unless it had been made before.
+    fn mint(
+        &self,
+        request: &CoordinateRequest,
+        target: &Target,
+        known: Option<Recalled>,
+    ) -> Result<(Updated, Option<Dot>), CoordinateError> {
+        let (core, table, token) = (&*self.core, target.table_id(), target.token);
+        let written = core.clock.tick(core.runtime.wall());
         let mint = Mint {
             actor: core.actor,
-            dots: Arc::clone(&core.dots),
-            table: table_id,
-            key: key.clone(),
-            value,
+            dots: &core.dots,
+            table,
+            key: &request.key,
+            value: Value { written, expires: request.expires, data: request.value.clone() },
             is_row: target.table.def.row.is_some(),
-            context: context.clone(),
-            request: request_id.map(|id| (id, Arc::clone(&self.requests))),
+            context: request.context.as_ref(),
+            request: request.request_id.map(|id| (id, &*self.requests)),
             known,
             alone_beside: if core.runtime.buggify("write_alone") { 0 } else { ALONE_BESIDE_BYTES },
-            crowds: Arc::clone(&core.crowds),
-            copy: OwnCopy { core: Arc::clone(core), watch: Arc::clone(&self.watch), table: table_id, token },
-            made: Arc::clone(&made),
+            crowds: &core.crowds,
+            copy: OwnCopy { core, watch: &self.watch, table, token },
         };
-        let change = Box::new(move |old| mint.run(old));
-        let updated = core.local.store.update(table_id, token, key.clone(), change, durability).await;
-        let updated = updated.map_err(|error| {
-            if let (Some(id), true) = (request_id, made.get().is_some()) {
-                self.requests.forget(id);
+        let mut made = None;
+        let mut change = |old| {
+            let (record, dot) = mint.run(old)?;
+            made = dot;
+            Ok(record)
+        };
+        match core.local.store.update(table, token, &request.key, &mut change, request.durability) {
+            Ok(updated) => Ok((updated, made)),
+            Err(error) => {
+                // The next write of the key would cover the dot, and a repetition would take this one for made.
+                if let (Some(id), Some(_)) = (request.request_id, made) {
+                    self.requests.forget(id);
+                }
+                Err(self.update_error(error, request.consistency))
             }
-            self.update_error(error, level)
-        })?;
-        let identified = request_id.and_then(|id| self.requests.recall(id, table_id, &key));
-        let repeated = identified.filter(|_| made.get().is_none());
-        let is_alone = context.is_none() || repeated.is_some();
-        let answer = match repeated {
-            Some(write) => context_of_repeated(context, write),
-            None => own_context(made.get().copied(), &updated.record, context.as_ref()),
-        };
-        let write_alone = match is_alone {
-            true => None,
-            false => made
-                .get()
-                .and_then(|dot| write_alone(*dot, &updated.record, &answer, target.table.def.gc_grace_s)),
-        };
-        let spread = Spread {
-            coordinator: self.clone(),
-            target,
-            key,
-            record: updated.record,
-            durability,
-            deadline,
-            identified,
-            write_alone,
-        };
-        spread.run(Some(updated.durable)).await.map_err(CoordinateError::Failed)?;
-        Ok(answer)
+        }
     }
 
     fn update_error(&self, error: StoreError, level: Consistency) -> CoordinateError {

@@ -12,62 +12,59 @@ use dunlin_types::{
     Actor, ClusterError, Context, Dot, ErrorCode, Generation, HostId, Key, Record, TableId, Value,
 };
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 
 /// Single dots of one actor in a record, from which on its next write has it stand for all that it wrote before: so
 /// versions stay short where writes are joined alone.
 const ALONE_MAX: usize = 32;
 
 /// A write that is about to be made.
-pub(super) struct Mint<C> {
+pub(super) struct Mint<'a, C> {
     pub actor: Actor,
-    pub dots: Arc<AtomicU64>,
+    pub dots: &'a AtomicU64,
     pub table: TableId,
-    pub key: Key,
+    pub key: &'a Key,
     pub value: Value,
     /// The value is a write to some cells of a row: the others are those of what it takes the place of.
     pub is_row: bool,
     /// What it has seen; an upsert has seen what is there.
-    pub context: Option<Context>,
-    pub request: Option<(RequestId, Arc<RequestMemory>)>,
+    pub context: Option<&'a Context>,
+    pub request: Option<(RequestId, &'a RequestMemory)>,
     /// The same write, known to another replica by its request id.
     pub known: Option<Recalled>,
     /// The write alone is joined into all copies, its own included, where it leaves siblings of more bytes than
     /// that: nobody has to write or send them again.
     pub alone_beside: usize,
     /// Told how many siblings the key has.
-    pub crowds: Arc<Crowds>,
+    pub crowds: &'a Crowds,
     /// The copy that it is made on.
     pub copy: C,
-    /// Tells the dot that the write got; none if it was made before.
-    pub made: Arc<OnceLock<Dot>>,
 }
 
-impl<C: CopyFacts> Mint<C> {
-    /// What is to be joined into `old`, which it may hold or not. A write that was made already, by its request id, is not made again: the
-    /// record that has seen it is joined instead.
-    pub fn run(self, old: Option<Record>) -> Result<Record, Box<ClusterError>> {
-        let Mint { actor, table, ref key, ref request, .. } = self;
+impl<C: CopyFacts> Mint<'_, C> {
+    /// What is to be joined into `old`, which it may hold or not, and the dot that the write got.
+    /// A write that was made already, by its request id, gets none: the record that has seen it is joined instead.
+    pub fn run(&self, old: Option<Record>) -> Result<(Record, Option<Dot>), Box<ClusterError>> {
+        let Mint { actor, table, key, request, .. } = *self;
         let mut set = match old {
             Some(Record::Siblings(set)) => set,
             _ => SiblingSet::default(),
         };
         if let (Some((id, requests)), Some(known)) = (request, &self.known) {
-            requests.remember(Identified { id: *id, mark: known.mark }, table, key);
+            requests.remember(Identified { id, mark: known.mark }, table, key);
             let mut record = Record::Siblings(set);
             record.merge(&known.record);
-            return Ok(record);
+            return Ok((record, None));
         }
         if let Some((id, requests)) = request
-            && let Some(WriteMark::Dot(dot)) = requests.recall(*id, table, key).map(|write| write.mark)
+            && let Some(WriteMark::Dot(dot)) = requests.recall(id, table, key).map(|write| write.mark)
             && set.seen().covers(dot)
         {
-            return Ok(Record::Siblings(set));
+            return Ok((Record::Siblings(set), None));
         }
-        let supersedes = self.context.unwrap_or_else(|| set.seen().clone());
+        let supersedes = self.context.unwrap_or(set.seen()).clone();
         let value = match self.is_row && self.value.data.is_some() {
-            true => over(&set, &supersedes, actor.host, self.value),
-            false => self.value,
+            true => over(&set, &supersedes, actor.host, self.value.clone()),
+            false => self.value.clone(),
         };
         let bytes = |value: &Value| value.data.as_ref().map_or(0, |data| data.len());
         let left = set.values().iter().filter(|(dot, _)| !supersedes.covers(*dot));
@@ -90,7 +87,6 @@ impl<C: CopyFacts> Mint<C> {
             (false, true) => set.write(&supersedes, actor, counter, value),
             (false, false) => set.merge(&SiblingSet::detached(&supersedes, dot, value)),
         }
-        let _ = self.made.set(dot);
         // A write alone cannot say that nothing else is left of them.
         for actor in [actor, actor.without_copy()].into_iter().filter(|_| !alone) {
             if let Some(last) = actor.generation.0.checked_sub(1)
@@ -102,9 +98,9 @@ impl<C: CopyFacts> Mint<C> {
         }
         if let Some((id, requests)) = request {
             let mark = WriteMark::Dot(dot);
-            requests.remember(Identified { id: *id, mark }, table, key);
+            requests.remember(Identified { id, mark }, table, key);
         }
-        Ok(Record::Siblings(set))
+        Ok((Record::Siblings(set), Some(dot)))
     }
 }
 
@@ -157,29 +153,29 @@ mod tests {
     fn a_copy_that_is_not_whole_takes_back_nothing_that_its_node_wrote_before() {
         let actor = Actor { host: HostId::from_words(1, 2), generation: Generation(7) };
         for (whole, kept) in [(true, false), (false, true)] {
-            let made = Arc::new(OnceLock::new());
+            let nothing = Context::new();
             let mint = Mint {
                 actor,
-                dots: Arc::new(AtomicU64::new(5)),
+                dots: &AtomicU64::new(5),
                 table: TableId(1),
-                key: Key::new("k".to_owned()).expect("a key"),
+                key: &Key::new("k".to_owned()).expect("a key"),
                 value: Value { written: Hlc::default(), expires: None, data: Some("new".into()) },
                 is_row: false,
-                context: Some(Context::new()),
+                context: Some(&nothing),
                 request: None,
                 known: None,
                 alone_beside: usize::MAX,
-                crowds: Arc::default(),
+                crowds: &Crowds::default(),
                 copy: Copy(whole),
-                made: Arc::clone(&made),
             };
             let value = Value { written: Hlc::default(), expires: None, data: Some("old".into()) };
             let before = SiblingSet::detached(&Context::new(), Dot { actor, counter: 3 }, value);
             let mut elsewhere = Record::Siblings(before);
-            elsewhere.merge(&mint.run(None).expect("room for it"));
+            let (record, made) = mint.run(None).expect("room for it");
+            elsewhere.merge(&record);
             let Record::Siblings(set) = &elsewhere else { panic!("siblings stay siblings") };
             assert_eq!(set.values().len() == 2, kept, "whole: {whole}");
-            let made = made.get().copied().expect("a dot was given");
+            let made = made.expect("a dot was given");
             assert!(set.values().iter().any(|(dot, _)| *dot == made));
         }
     }

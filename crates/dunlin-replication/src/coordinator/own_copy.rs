@@ -4,10 +4,9 @@ use crate::core::Core;
 use crate::repair::watch::Watch;
 use crate::view::{TableView, View};
 use dunlin_types::{TableId, Token};
-use std::sync::Arc;
 
 /// Asked under the key's lock: the layouts may have changed since the request was let in.
-pub(super) trait CopyFacts: Send + 'static {
+pub(super) trait CopyFacts {
     /// Whether the copy holds all that this incarnation wrote. (The store itself refuses a copy in doubt.)
     fn is_whole(&self) -> bool;
 
@@ -16,14 +15,14 @@ pub(super) trait CopyFacts: Send + 'static {
 }
 
 /// The node's own copy.
-pub(super) struct OwnCopy {
-    pub core: Arc<Core>,
-    pub watch: Arc<Watch>,
+pub(super) struct OwnCopy<'a> {
+    pub core: &'a Core,
+    pub watch: &'a Watch,
     pub table: TableId,
     pub token: Token,
 }
 
-impl OwnCopy {
+impl OwnCopy<'_> {
     /// Whether this incarnation has compared the vnode with every other owner: a start after a crash, and a loss,
     /// forget what was compared before.
     fn is_compared(&self, view: &View, table: &TableView) -> bool {
@@ -35,11 +34,11 @@ impl OwnCopy {
     }
 }
 
-impl CopyFacts for OwnCopy {
+impl CopyFacts for OwnCopy<'_> {
     /// It owns the token in the layout that reads use, and has not given it away or lost anything of it in this
     /// incarnation, or was compared since.
     fn is_whole(&self) -> bool {
-        let view = self.core.views.load();
+        let view = self.core.views.peek();
         view.is_read_from(self.table, self.token, self.core.me())
             && (!self.core.gaps.meet(self.table, self.token)
                 || view.table(self.table).is_some_and(|table| self.is_compared(&view, table)))
@@ -47,7 +46,7 @@ impl CopyFacts for OwnCopy {
 
     /// It was compared, and this incarnation is so old that no hint of earlier ones is delivered any more.
     fn earlier_have_ended(&self) -> bool {
-        let view = self.core.views.load();
+        let view = self.core.views.peek();
         let Some(table) = view.table(self.table) else { return false };
         let began_us = self.core.actor.generation.0.saturating_mul(1_000_000);
         let margin_us = self.core.config.repair.purge_margin.as_micros() as u64;

@@ -15,9 +15,11 @@ use dunlin_transport::Lane;
 use dunlin_types::error::Applied;
 use dunlin_types::limits::{TIMESTAMP_AHEAD_MAX_US, VALUE_BYTES_MAX};
 use dunlin_types::record::Latest;
+use dunlin_types::runtime::apart;
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::{
-    ClusterError, Consistency, Context, ErrorCode, HostId, Key, Mono, Record, ReplicaOutcome, TableDef, Value,
+    ClusterError, Consistency, Context, ErrorCode, HostId, Key, Micros, Mono, Record, ReplicaOutcome,
+    TableDef, Value,
 };
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -71,7 +73,7 @@ impl Coordinator {
     async fn put_latest(
         &self,
         request: PutRequest,
-        expires: Option<dunlin_types::Micros>,
+        expires: Option<Micros>,
         deadline: Mono,
     ) -> Result<(), Box<ClusterError>> {
         let core = &self.core;
@@ -80,14 +82,7 @@ impl Coordinator {
             return Err(not_applied(ErrorCode::WriteTimeout, "no time was left to begin with it", level));
         }
         let wall = core.runtime.wall();
-        let written = match request.timestamp {
-            Some(at) if at.0 > wall.0.saturating_add(TIMESTAMP_AHEAD_MAX_US) => {
-                let message = format!("timestamp {} is more than 60 s ahead of this node's clock", at.0);
-                return Err(not_applied(ErrorCode::Invalid, message, level));
-            }
-            Some(at) => at,
-            None => core.clock.tick(wall),
-        };
+        let written = self.write_time(&request, wall)?;
         let heeds_later = request.timestamp.is_none();
         let target = self.target(core.views.load(), &request.table, &request.key, level)?;
         count(&core.stats.writes);
@@ -97,7 +92,7 @@ impl Coordinator {
             Some(id) if level == Consistency::Any && self.requests.recall(id, table_id, &key).is_some() => {
                 return Ok(());
             }
-            Some(id) => self.recall(&target, &key, id, deadline).await,
+            Some(id) => apart(self.recall(&target, &key, id, deadline)).await,
             None => None,
         };
         let is_replica = target.replicas.index_of(core.me()).is_some();
@@ -141,6 +136,18 @@ impl Coordinator {
                 }
                 _ => return Ok(()),
             }
+        }
+    }
+
+    /// The client's time for a last_write_wins write, or this node's.
+    fn write_time(&self, request: &PutRequest, wall: Micros) -> Result<Micros, Box<ClusterError>> {
+        match request.timestamp {
+            Some(at) if at.0 > wall.0.saturating_add(TIMESTAMP_AHEAD_MAX_US) => {
+                let message = format!("timestamp {} is more than 60 s ahead of this node's clock", at.0);
+                Err(not_applied(ErrorCode::Invalid, message, request.consistency))
+            }
+            Some(at) => Ok(at),
+            None => Ok(self.core.clock.tick(wall)),
         }
     }
 
@@ -200,7 +207,7 @@ impl Coordinator {
         for index in self.coordinators(target).await {
             let host = replicas.hosts[index];
             let result = if host == self.core.me() {
-                self.coordinate(request.clone(), Arc::clone(target), deadline).await
+                self.coordinate(request, Arc::clone(target), deadline).await
             } else {
                 match self.forward(view, host, request, deadline).await {
                     Ok(result) => result,
@@ -243,7 +250,7 @@ impl Coordinator {
             }
             // Past the check of who is alive, with no replica up: stand-ins can make up the level.
             _ if target.level == Consistency::Any || replicas.alive == 0 => {
-                return Attempt::Done(self.put_hinted(request.clone(), target, deadline).await);
+                return Attempt::Done(apart(self.put_hinted(request.clone(), target, deadline)).await);
             }
             _ => {}
         }

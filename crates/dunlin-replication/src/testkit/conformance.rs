@@ -82,7 +82,7 @@ async fn a_change_sees_what_is_there_and_is_written(store: &dyn ReplicaStore, ta
     let (before, added) = (sibling(1, "before"), sibling(2, "added"));
     merge(store, table, Token(13), &key("changed"), &before).await;
     let seen = Arc::new(Mutex::new(None));
-    let change = {
+    let mut change = {
         let (seen, added) = (seen.clone(), added.clone());
         move |old: Option<Record>| {
             let mut record = old.clone().unwrap_or_else(|| added.clone());
@@ -91,8 +91,8 @@ async fn a_change_sees_what_is_there_and_is_written(store: &dyn ReplicaStore, ta
             Ok(record)
         }
     };
-    let update = store.update(table, Token(13), key("changed"), Box::new(change), Durability::Synced);
-    let updated = update.await.expect("an update");
+    let update = store.update(table, Token(13), &key("changed"), &mut change, Durability::Synced);
+    let updated = update.expect("an update");
     updated.durable.await.expect("a working disk");
     assert_eq!(seen.lock().take(), Some(before.clone()));
     let mut both = before;
@@ -103,8 +103,8 @@ async fn a_change_sees_what_is_there_and_is_written(store: &dyn ReplicaStore, ta
 
 async fn a_change_that_refuses_writes_nothing(store: &dyn ReplicaStore, table: TableId) {
     let refusal = Box::new(ClusterError::new(ErrorCode::Invalid, "no"));
-    let change = Box::new(move |_| Err(refusal));
-    let update = store.update(table, Token(14), key("refused"), change, Durability::Synced).await;
+    let mut change = |_| Err(refusal.clone());
+    let update = store.update(table, Token(14), &key("refused"), &mut change, Durability::Synced);
     assert!(matches!(update, Err(StoreError::Refused(_))));
     assert_eq!(store.get(table, Token(14), key("refused")).await, Ok(None));
 }
@@ -166,9 +166,9 @@ impl Heard {
             let record = record(written, data);
             self.0.lock().clear();
             merge(store, table, Token(16), &key("watched"), &record).await;
-            let change = Box::new(move |_| Ok(record));
-            let update = store.update(table, Token(16), key("watched"), change, Durability::Buffered);
-            update.await.expect("an update").durable.await.expect("a working disk");
+            let mut change = |_| Ok(record.clone());
+            let update = store.update(table, Token(16), &key("watched"), &mut change, Durability::Buffered);
+            update.expect("an update").durable.await.expect("a working disk");
             let once = [("before", oldest_deletion), ("after", oldest_deletion)];
             assert_eq!(*self.0.lock(), [once, once].concat());
         }

@@ -226,22 +226,21 @@ impl ReplicaStore for MemoryStore {
         &self,
         table: TableId,
         token: Token,
-        key: Key,
-        change: Change,
+        key: &Key,
+        change: Change<'_>,
         durability: Durability,
-    ) -> BoxFuture<'static, Result<Updated, StoreError>> {
+    ) -> Result<Updated, StoreError> {
         let mut records = self.records.lock();
         let old = records.get(&(table, token, key.clone())).cloned();
         let changed = self.writable().and_then(|()| change(old).map_err(StoreError::Refused));
-        let result = match (changed, self.fails_late.load(Ordering::SeqCst)) {
+        match (changed, self.fails_late.load(Ordering::SeqCst)) {
             (Ok(_), true) => Err(StoreError::Overloaded),
             (Ok(record), false) => {
-                self.join(&mut records, table, token, key, record.clone());
+                self.join(&mut records, table, token, key.clone(), record.clone());
                 Ok(Updated { record, durable: self.durable(durability) })
             }
             (Err(error), _) => Err(error),
-        };
-        Box::pin(std::future::ready(result))
+        }
     }
 
     fn takes_client_write(&self, is_deletion: bool) -> Result<(), StoreError> {

@@ -137,11 +137,11 @@ impl ReplicaStore for InlineStore {
         &self,
         table: TableId,
         token: Token,
-        key: Key,
-        change: Change,
+        key: &Key,
+        change: Change<'_>,
         durability: Durability,
-    ) -> BoxFuture<'static, Result<Updated, StoreError>> {
-        ready(self.shared().update(table, token, &key, change, durability, || self.inner.work.notify_one()))
+    ) -> Result<Updated, StoreError> {
+        self.shared().update(table, token, key, change, durability, || self.inner.work.notify_one())
     }
 
     fn sync(&self) -> BoxFuture<'static, Result<(), StoreError>> {

@@ -243,7 +243,7 @@ impl Shared {
         table: TableId,
         token: Token,
         key: &Key,
-        change: Change,
+        change: Change<'_>,
         durability: Durability,
         wake: impl Fn(),
     ) -> Result<Updated, StoreError> {

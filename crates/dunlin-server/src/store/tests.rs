@@ -92,13 +92,12 @@ fn a_write_under_way_at_the_end_is_durable_or_refused() {
     let writer = std::thread::spawn({
         let (store, key, record) = (store.clone(), key.clone(), record.clone());
         move || {
-            let change = move |_| {
+            let mut change = move |_| {
                 inside.send(()).unwrap();
                 may_go.recv().unwrap();
-                Ok(record)
+                Ok(record.clone())
             };
-            let update = store.update(TableId(1), token, key, Box::new(change), Durability::Synced);
-            update.now_or_never().unwrap().is_ok()
+            store.update(TableId(1), token, &key, &mut change, Durability::Synced).is_ok()
         }
     });
     is_inside.recv().unwrap();

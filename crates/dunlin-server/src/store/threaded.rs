@@ -374,12 +374,11 @@ impl ReplicaStore for ThreadedStore {
         &self,
         table: TableId,
         token: Token,
-        key: Key,
-        change: Change,
+        key: &Key,
+        change: Change<'_>,
         durability: Durability,
-    ) -> BoxFuture<'static, Result<Updated, StoreError>> {
-        let wake = || self.workers.want();
-        ready(self.shared().update(table, token, &key, change, durability, wake))
+    ) -> Result<Updated, StoreError> {
+        self.shared().update(table, token, key, change, durability, || self.workers.want())
     }
 
     fn sync(&self) -> BoxFuture<'static, Result<(), StoreError>> {
