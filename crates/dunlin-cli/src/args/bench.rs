@@ -64,11 +64,14 @@ pub struct BenchArgs {
     pub keep: bool,
     /// Check instead of measuring: clients write, delete and read a few keys at ONE, QUORUM and ALL, and the simulator's oracles
     /// judge what they were told. Nodes may be hurt meanwhile. Exit status 1 if a promise was broken
-    #[arg(long, conflicts_with_all = ["table", "keep", "mix", "rate", "pipeline", "keys", "value_size", "durability", "consistency"])]
+    #[arg(long, conflicts_with_all = ["table", "keep", "mix", "rate", "pipeline", "keys", "value_size", "durability", "consistency", "timeline"])]
     pub check: bool,
     /// With --check: write the history here, as lines of JSON
     #[arg(long, value_name = "FILE", requires = "check")]
     pub history: Option<PathBuf>,
+    /// Add a line to this file each second: the time, statements answered and failed, their p50, p99 and longest
+    #[arg(long, value_name = "FILE")]
+    pub timeline: Option<PathBuf>,
     /// text or json
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub format: Format,

@@ -1,7 +1,8 @@
 //! `dunlin bench`: a load generator, closed or open loop, with latency histograms.
 //!
 //! [`place`] is the table that is worked in, and how it looks afterwards; [`plan`] are the statements; [`fill`] writes and
-//! removes every key once; [`load`] is what is measured; [`report`] prints it. [`check`] judges answers instead of timing them.
+//! removes every key once; [`load`] is what is measured, [`seen`] what comes of it; [`report`] prints it.
+//! [`check`] judges answers instead of timing them.
 
 #![allow(clippy::disallowed_methods, reason = "a load generator measures real time and runs tasks on tokio")]
 
@@ -11,6 +12,7 @@ mod load;
 mod place;
 mod plan;
 mod report;
+mod seen;
 
 use crate::args::{BenchArgs, Format};
 use anyhow::Context;

@@ -9,6 +9,7 @@ use dunlin_types::ConflictMode;
 use dunlin_types::schema::{KeyType, ValueType};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// One run.
@@ -19,12 +20,15 @@ pub struct Plan {
     /// The table that is worked in, and its columns.
     pub table: TableName,
     pub columns: Columns,
-    /// Keys begin with it.
+    /// Keys begin with it. Neither it nor the value has anything that needs quoting.
     pub prefix: String,
     /// Every value that is written.
     value: String,
     /// A bit for each key that was written, where they are removed one by one.
     written: Vec<AtomicU64>,
+    /// A write and a read, up to the key's number and from there on; made when the table is known.
+    put: OnceLock<[String; 2]>,
+    get: OnceLock<[String; 2]>,
 }
 
 impl Plan {
@@ -47,6 +51,8 @@ impl Plan {
             prefix: "key".to_owned(),
             value,
             written: Vec::new(),
+            put: OnceLock::new(),
+            get: OnceLock::new(),
             args,
         })
     }
@@ -74,28 +80,34 @@ impl Plan {
     }
 
     fn key(&self, n: u64) -> Literal {
-        Literal::Text(format!("{}{n:013}", self.prefix))
+        Literal::Text(self.prefix.clone() + &number(n))
     }
 
     pub fn put_statement(&self, n: u64) -> String {
         if let Some(bits) = self.bits(n) {
             bits.fetch_or(1 << (n % 64), Ordering::Relaxed);
         }
-        let durability = self.args.durability.name();
-        let value = Literal::Text(self.value.clone());
-        format!(
-            "INSERT INTO {} ({}, {}) VALUES ({}, {value}) USING DURABILITY {durability};",
-            self.table,
-            self.columns.key_name(),
-            self.columns.value_name(),
-            self.key(n),
-        )
+        let [before, after] = self.put.get_or_init(|| {
+            let Plan { table, columns, prefix, value, .. } = self;
+            [
+                format!(
+                    "INSERT INTO {table} ({}, {}) VALUES ('{prefix}",
+                    columns.key_name(),
+                    columns.value_name()
+                ),
+                format!("', '{value}') USING DURABILITY {};", self.args.durability.name()),
+            ]
+        });
+        [before.as_str(), &number(n), after].concat()
     }
 
     pub fn get_statement(&self, n: u64) -> String {
-        let columns = &self.columns;
-        let (key, value) = (columns.key_name(), columns.value_name());
-        format!("SELECT {value} FROM {} WHERE {key} = {};", self.table, self.key(n))
+        let [before, after] = self.get.get_or_init(|| {
+            let Plan { table, columns, prefix, .. } = self;
+            let (key, value) = (columns.key_name(), columns.value_name());
+            [format!("SELECT {value} FROM {table} WHERE {key} = '{prefix}"), "';".to_owned()]
+        });
+        [before.as_str(), &number(n), after].concat()
     }
 
     pub fn delete_statement(&self, n: u64) -> String {
@@ -105,4 +117,9 @@ impl Plan {
     pub fn scan_statement(&self, token: u64) -> String {
         format!("SELECT * FROM {} WHERE TOKEN({}) > {token} LIMIT 50;", self.table, self.columns.key_name())
     }
+}
+
+/// What the n-th key ends with.
+fn number(n: u64) -> String {
+    format!("{n:013}")
 }

@@ -1,7 +1,7 @@
 //! What was measured, for people and for programs.
 
-use super::load::Outcome;
 use super::plan::Plan;
+use super::seen::Outcome;
 use dunlin_terminal::{Unwritten, printable, say};
 use hdrhistogram::Histogram;
 use serde_json::{Map, Value, json};
