@@ -15,6 +15,7 @@ mod admission;
 mod contacts;
 mod ddl;
 mod founding;
+mod gathering;
 mod in_force;
 pub mod ledger;
 pub mod message;

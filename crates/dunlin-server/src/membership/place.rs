@@ -3,6 +3,7 @@
 //! The members are asked first, at their doors: they know who is up. What a new node came for is then part of the first layouts that
 //! it writes down, so that it goes on with it after any end of the process.
 
+use super::gathering::Gathering;
 use super::operate::LEFT;
 use super::state::State;
 use dunlin_ring::{LayoutChain, StageError, StagedChange};
@@ -40,11 +41,13 @@ pub(super) struct Wish {
     pub(super) error: Option<StageError>,
     /// Whether it was said that it is out.
     out: bool,
+    /// Its own and those of others, while they wait for a layout.
+    pub(super) gathering: Gathering,
 }
 
 impl Wish {
     pub(super) fn new(entry: Entry) -> Wish {
-        Wish { entry, asked: None, error: None, out: false }
+        Wish { entry, asked: None, error: None, out: false, gathering: Gathering::default() }
     }
 }
 

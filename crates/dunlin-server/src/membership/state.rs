@@ -150,7 +150,10 @@ impl State {
         self.draft();
         self.ask_for_place();
         let Some(chain) = &mut self.draft else { return };
-        if !runtime.buggify("propose_late") && chain.propose(me, &live) {
+        let waiting = if chain.in_transition() { 0 } else { chain.pending_changes().count() };
+        let load = self.gossip.state(me).and_then(|own| own.text(key::LOAD)?.parse().ok()).unwrap_or(0);
+        let gathers = self.wish.gathering.goes_on(waiting, load, runtime.mono());
+        if !gathers && !runtime.buggify("propose_late") && chain.propose(me, &live) {
             let newest = chain.newest();
             tracing::info!(
                 version = newest.version,
