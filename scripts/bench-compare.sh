@@ -9,6 +9,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 [ $# = 2 ] || { sed -n '2,9s/^# \{0,1\}//p' "$0"; exit 2; }
+# Ahead of whatever else the machine does, where that is allowed.
+chrt -r -p 1 $$ 2> /dev/null || true
 base_dir=$(realpath "$1") new_dir=$(realpath "$2")
 : "${DUNLIN_BENCH_PORT:=23041}"
 export DUNLIN_BIN_DIR=$new_dir
@@ -44,12 +46,20 @@ if command -v etcd > /dev/null; then
   etcd_load=$PWD/bench/etcd-load/target/release/etcd-load
 fi
 figures=("put|--clients 64" "put|--clients 256" "put|--clients 64 --durability buffered" "get|--clients 64" "get|--clients 256"
-  "put|--clients 1" "get|--clients 1" "put|--clients 50 --pipeline 16" "get|--clients 50 --pipeline 16")
+  "put|--clients 1" "get|--clients 1" "put|--clients 50 --pipeline 16" "get|--clients 50 --pipeline 16"
+  "put|--clients 64 --conflicts last_write_wins")
 measure() { # system, figure, load generator with its options; the nodes' process ids are in nodes
-  local before used rate
+  local before used rate load
+  rm -f "$work/timeline"
+  "${@:3}" > "$work/json" &
+  load=$!
+  # Of the measured seconds alone: not of making, filling and dropping the table.
+  [ "$1" = etcd ] || until [ -s "$work/timeline" ]; do kill -0 $load; sleep 0.01; done
   before=$(ticks "${nodes[@]}")
-  "${@:3}" > "$work/json"
-  used=$(($(ticks "${nodes[@]}") - before)) rate=$(field operations_per_second "$work/json" 1)
+  sleep "${SECONDS_EACH:-4}"
+  used=$(($(ticks "${nodes[@]}") - before))
+  wait $load
+  rate=$(field operations_per_second "$work/json" 1)
   echo "$rate" >> "$work/$1.$2.rate"
   awk -v used="$used" -v rate="$rate" -v seconds="$(field seconds "$work/json" 1)" 'BEGIN { print used * 10000 / (rate * seconds) }' >> "$work/$1.$2.cpu"
 }
@@ -62,7 +72,7 @@ for _ in $(seq "${RUNS:-5}"); do
       IFS='|' read -r mix options <<< "${figures[at]}"
       # The load comes from one and the same client. Its options are several words.
       # shellcheck disable=SC2086
-      measure "$build" "$at" "$new_dir/dunlin" bench --host "$hosts" --seconds "${SECONDS_EACH:-4}" --keys 20000 --mix "$mix" $options --format json
+      measure "$build" "$at" "$new_dir/dunlin" bench --host "$hosts" --seconds "${SECONDS_EACH:-4}" --keys 20000 --mix "$mix" $options --timeline "$work/timeline" --format json
     done
     stop
     rm -rf "${work:?}/$build"
@@ -72,7 +82,7 @@ for _ in $(seq "${RUNS:-5}"); do
   nodes=("${etcd_pids[@]}")
   for at in "${!figures[@]}"; do
     IFS='|' read -r mix options <<< "${figures[at]}"
-    [[ $options != *pipeline* ]] || continue
+    [[ $options != *pipeline* && $options != *conflicts* ]] || continue
     # shellcheck disable=SC2086
     measure etcd "$at" "$etcd_load" --host "$etcd_hosts" --seconds "${SECONDS_EACH:-4}" --mix "$mix" ${options%% --durability*}
   done
@@ -85,7 +95,7 @@ echo "| at QUORUM, 100 bytes | before, a second | now | ratio | ÷ etcd | proces
 echo "|---|---|---|---|---|---|---|---|"
 for at in "${!figures[@]}"; do
   IFS='|' read -r mix options <<< "${figures[at]}"
-  name="$mix, $(sed -E 's/--clients 1$/1 client/; s/--clients ([0-9]+)/\1 clients/; s/--durability //; s/--pipeline ([0-9]+)/\1 in flight on each/' <<< "$options")"
+  name="$mix, $(sed -E 's/--clients 1$/1 client/; s/--clients ([0-9]+)/\1 clients/; s/--(durability|conflicts) //; s/--pipeline ([0-9]+)/\1 in flight on each/' <<< "$options")"
   touch "$work/etcd.$at.rate" "$work/etcd.$at.cpu"
   awk -v name="$name" -v a="$(median "$work/base.$at.rate")" -v b="$(median "$work/new.$at.rate")" -v c="$(median "$work/base.$at.cpu")" -v d="$(median "$work/new.$at.cpu")" \
     -v e="$(median "$work/etcd.$at.rate")" -v f="$(median "$work/etcd.$at.cpu")" 'BEGIN {
