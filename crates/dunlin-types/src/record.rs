@@ -125,6 +125,8 @@ impl SiblingSet {
         let dot = Dot { actor, counter };
         let at = self.values.partition_point(|(d, _)| *d < dot);
         self.values.insert(at, (dot, value));
+        // `decode` refuses what breaks this.
+        assert!(self.seen.covers(dot), "a record has seen its values");
     }
 
     /// Closes an incarnation of a host and all before it, if no value of them is left; see [`Context::close`].

@@ -149,6 +149,8 @@ impl Context {
 
     /// Appends the canonical bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        // `decode` refuses what breaks this. Not in release builds: a peer's message may hold any context.
+        debug_assert!(self.vector.is_sorted_by(|a, b| a.0 < b.0) && self.dots.is_sorted_by(|a, b| a < b));
         put_varint(out, self.vector.len() as u64);
         for &(actor, counter) in &self.vector {
             put_dot(out, Dot { actor, counter });

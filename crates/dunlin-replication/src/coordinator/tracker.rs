@@ -64,6 +64,7 @@ impl Tally {
 
     /// How the needs stand.
     pub fn progress(&self) -> Progress {
+        assert_eq!(self.done & self.failed, 0, "a replica did it or failed, not both");
         let mut progress = Progress::Enough;
         for need in &self.needs {
             if reach(need, self.done) < need.required {

@@ -160,6 +160,9 @@ impl Compared {
         let of_table = vnodes.range((table, Token(0))..=(table, Token(u64::MAX)));
         of_table
             .filter(|(_, vnode)| vnode.purge > Micros(0))
+            .inspect(|(_, vnode)| {
+                assert!(vnode.purge <= vnode.horizon, "nothing is forgotten beyond the horizon")
+            })
             .map(|((_, first), vnode)| (TokenRange { first: *first, last: vnode.last }, vnode.purge))
             .collect()
     }

@@ -273,7 +273,10 @@ impl Table {
         }
         let successor = Arc::new(state.active.successor());
         let memtable = std::mem::replace(&mut state.active, successor);
-        state.frozen.push(Frozen { memtable, end: log.end() });
+        let end = log.end();
+        // The log is given up as far as `end` when the memtable is flushed.
+        assert!(memtable.start() <= Some(end), "a memtable ends behind its first write");
+        state.frozen.push(Frozen { memtable, end });
         self.state.store(Arc::new(state));
         true
     }
@@ -324,6 +327,7 @@ impl Table {
             state.sstables = Levels::new(sstables);
             let keep =
                 |f: &Frozen| change.flushed.is_none_or(|done| !Arc::ptr_eq(&f.memtable, &done.memtable));
+            assert!(state.frozen.iter().skip(1).all(keep), "memtables are flushed in the order of the log");
             state.frozen.retain(keep);
             self.state.store(Arc::new(state));
         }

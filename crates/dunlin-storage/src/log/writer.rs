@@ -224,6 +224,11 @@ impl Log {
             segment.end = end;
             segment.length = writer.file.length;
         }
+        // Recovery holds the same of the frames that it reads.
+        assert!(
+            synced <= frame.start && self.written().0 <= frame.start,
+            "a frame lies behind all that was written"
+        );
         writer.marked = synced;
         if frame.records > 0 {
             writer.records_end = end;

@@ -88,6 +88,8 @@ impl SstWriter {
     /// Appends an entry, which must lie behind the one before. Returns about how many bytes it took.
     /// Error: the record is not one, or the file cannot be written.
     pub(crate) fn push(&mut self, token: Token, key: &[u8], record: &[u8]) -> Result<u64, EngineError> {
+        // Readers search by token, and `verify` holds the same of what comes back.
+        assert!(self.block.last() <= Some(token), "{}: entries are written in order", self.path);
         let same_token = self.block.last() == Some(token);
         if self.block.bytes() >= self.block_bytes && !same_token {
             self.cut_block()?;
