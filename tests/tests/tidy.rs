@@ -59,6 +59,12 @@ fn layer(name: &str) -> Option<usize> {
 
 /// Every Rust file of the workspace's own crates, with its text.
 fn sources() -> Vec<(PathBuf, String)> {
+    let all = sources_in(&["crates", "tests"]);
+    assert!(all.len() > 50, "the walk found the sources");
+    all
+}
+
+fn sources_in(folders: &[&str]) -> Vec<(PathBuf, String)> {
     fn walk(dir: &Path, out: &mut Vec<(PathBuf, String)>) {
         let mut entries: Vec<_> = std::fs::read_dir(dir)
             .expect("the folder is readable")
@@ -76,9 +82,7 @@ fn sources() -> Vec<(PathBuf, String)> {
         }
     }
     let mut out = Vec::new();
-    walk(&root().join("crates"), &mut out);
-    walk(&root().join("tests"), &mut out);
-    assert!(out.len() > 50, "the walk found the sources");
+    folders.iter().for_each(|folder| walk(&root().join(folder), &mut out));
     out
 }
 
@@ -319,6 +323,60 @@ fn dependencies_are_used() {
         }
     }
     fail_if_any("a dependency that no source names is not needed", found);
+}
+
+#[test]
+fn public_functions_have_a_caller() {
+    let sources = sources_in(&["crates", "tests", "bench", "fuzz"]);
+    let is_end = |c: char| !c.is_alphanumeric() && c != '_';
+    let mut named: BTreeMap<&str, usize> = BTreeMap::new();
+    let code =
+        sources.iter().flat_map(|(_, text)| text.lines()).filter(|line| !line.trim_start().starts_with("//"));
+    for word in code.flat_map(|line| line.split(is_end)) {
+        *named.entry(word).or_default() += 1;
+    }
+    let mut found = Vec::new();
+    // The client's callers are its users.
+    for (path, text) in
+        sources.iter().filter(|(path, _)| !path.starts_with(root().join("crates/dunlin-client")))
+    {
+        let public = text.lines().filter(|line| line.trim_start().starts_with("pub "));
+        let names = public.filter_map(|line| line.split_once(" fn ")?.1.split(is_end).next());
+        found.extend(names.filter(|name| named[name] == 1).map(|name| format!("{}: {name}", path.display())));
+    }
+    fail_if_any("a public function that nobody names is not needed", found);
+}
+
+/// Casts to 32 bits or fewer in the crates that hold and move data: numbers that only get smaller.
+const NARROWING_CASTS: &[(&str, usize)] = &[
+    ("types", 4),
+    ("ring", 0),
+    ("gossip", 0),
+    ("storage", 26),
+    ("transport", 6),
+    ("replication", 15),
+    ("server", 6),
+];
+
+#[test]
+fn casts_that_may_cut_get_fewer() {
+    let mut found = Vec::new();
+    for (name, allowed) in NARROWING_CASTS {
+        let sources = sources_in(&[&format!("crates/dunlin-{name}/src")]);
+        let product =
+            sources.iter().filter(|(path, _)| !path.iter().any(|part| part == "tests" || part == "tests.rs"));
+        let code = product.filter_map(|(_, text)| text.split("\nmod tests {").next());
+        let is_narrow =
+            |to: &&str| ["u8", "u16", "u32", "i8", "i16", "i32"].iter().any(|narrow| to.starts_with(narrow));
+        let casts = code.flat_map(|code| code.split(" as ").skip(1)).filter(is_narrow).count();
+        if casts != *allowed {
+            found.push(format!("dunlin-{name}: {casts}, not {allowed}"));
+        }
+    }
+    fail_if_any(
+        "`as` cuts without a word: use `try_from`, and lower NARROWING_CASTS for each that goes",
+        found,
+    );
 }
 
 #[test]

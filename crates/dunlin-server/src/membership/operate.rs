@@ -135,11 +135,6 @@ impl Membership {
         self.state.lock().chain.clone()
     }
 
-    /// Why this node cannot join, if so.
-    pub fn join_error(&self) -> Option<String> {
-        self.state.lock().wish.error.as_ref().map(StageError::to_string)
-    }
-
     /// The member, or the node seen in gossip, of that host id or, if only one has it, that name.
     pub fn host_of(&self, text: &str) -> Result<HostId, String> {
         let named: Vec<HostId> =

@@ -106,11 +106,6 @@ impl Network {
         Arc::new(Network { world, state: Mutex::new(state) })
     }
 
-    /// Changes the general conditions.
-    pub fn set_weather(&self, weather: Weather) {
-        self.state.lock().weather = weather;
-    }
-
     /// Counters.
     pub fn statistics(&self) -> NetworkStatistics {
         self.state.lock().statistics
