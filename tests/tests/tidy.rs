@@ -146,7 +146,6 @@ fn files_are_not_too_long() {
 /// Functions that are longer, and by how much they may be: a list that only gets shorter.
 const LONG_FUNCTIONS: &[(&str, usize)] = &[
     ("dunlin-cli/copy/records.rs go_on", 92),
-    ("dunlin-replication/repair/mod.rs compare", 72),
     ("dunlin-server/membership/mod.rs new", 116),
     ("dunlin-server/node.rs start", 128),
     ("dunlin-server/schema.rs apply", 76),

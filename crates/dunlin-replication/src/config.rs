@@ -44,7 +44,7 @@ pub struct RepairConfig {
     pub page_records: usize,
     /// About the most bytes read at once.
     pub page_bytes: usize,
-    /// Rest between two pages while no client's request is at work; with each one that is, as long again.
+    /// Rest between two pages of a tree, besides what clients need.
     pub page_pause: Duration,
     /// Wait before what failed is tried again.
     pub retry_pause: Duration,

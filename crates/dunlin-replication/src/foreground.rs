@@ -2,17 +2,28 @@
 
 use crate::peer::Latency;
 use crate::samples::{Asked, Samples, Taken};
-use dunlin_types::runtime::SharedRuntime;
+use dunlin_types::runtime::{Runtime, SharedRuntime};
 use dunlin_types::{Key, Mono, TableId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+/// Clients count as present for so long after their last answer.
+const PRESENT_FOR: Duration = Duration::from_secs(1);
+/// Background work rests for so many times what their requests take,
+const REST_FACTOR: u32 = 3;
+/// and so long at most: it has to end under any load.
+const REST_MAX: Duration = Duration::from_millis(32);
 
 /// Requests of clients that this node coordinates, and how long they took lately.
 #[derive(Default)]
 pub struct Foreground {
     at_work: AtomicU64,
     latency: Latency,
+    /// Until when clients count as present, as [`Mono`].
+    present_until: AtomicU64,
+    /// Held by the background work that rests.
+    resting: tokio::sync::Mutex<()>,
     /// A sample of them.
     pub samples: Samples,
 }
@@ -26,6 +37,15 @@ impl Foreground {
     /// Smoothed time of those that ended.
     pub fn latency(&self) -> Duration {
         Duration::from_nanos(self.latency.nanos())
+    }
+
+    /// Rests between two pages of background work: not at all without clients, and the longer the longer their requests take. One
+    /// after the other, so that ten transfers take no more of the node than one. Safe to drop.
+    pub async fn stand_back(&self, runtime: &dyn Runtime) {
+        if runtime.mono().0 < self.present_until.load(Ordering::Relaxed) {
+            let _turn = self.resting.lock().await;
+            runtime.sleep((self.latency() * REST_FACTOR).min(REST_MAX)).await;
+        }
     }
 
     /// Counts a request that starts now until the guard is dropped.
@@ -52,7 +72,9 @@ pub(crate) struct AtWork {
 impl Drop for AtWork {
     fn drop(&mut self) {
         self.foreground.at_work.fetch_sub(1, Ordering::Relaxed);
-        let took = self.runtime.mono().since(self.started);
+        let now = self.runtime.mono();
+        let took = now.since(self.started);
+        self.foreground.present_until.store(now.after(PRESENT_FOR).0, Ordering::Relaxed);
         self.foreground.latency.observe(took);
         if let Some(taken) = self.taken {
             self.foreground.samples.end(taken, took);

@@ -15,7 +15,7 @@ use crate::unknown::UnknownTables;
 use crate::view::View;
 use bytes::Bytes;
 use dunlin_ring::Fence;
-use dunlin_transport::Incoming;
+use dunlin_transport::{Incoming, Lane};
 use dunlin_types::runtime::apart;
 use dunlin_types::{HostId, RecordBytes, TableId, Token, runtime};
 use std::sync::Arc;
@@ -55,7 +55,13 @@ impl Replica {
                 let handle = |envelope| self.handle(envelope, incoming.timeout);
                 apart(trace::serve(&self.core.runtime, self.core.me(), inner, handle)).await
             }
-            Ok(envelope) => self.handle(envelope, incoming.timeout).await,
+            Ok(envelope) => {
+                // A page of a range transfer.
+                if incoming.lane == Lane::Bulk && matches!(envelope.request, Request::Scan(_)) {
+                    apart(self.core.foreground.stand_back(&*self.core.runtime)).await;
+                }
+                self.handle(envelope, incoming.timeout).await
+            }
             Err(error) => {
                 tracing::warn!(peer = %incoming.peer_addr, %error, "a request could not be decoded");
                 Response::Refused(Refusal::Malformed)

@@ -72,7 +72,7 @@ pub trait Peer: Send + Sync {
 /// Oldest record that is sent: with the longest call, less than the margin of purging.
 const READ_AGE_MAX: Duration = Duration::from_secs(30);
 /// Oldest answer whose records are taken, counted from the question.
-const ANSWER_AGE_MAX: Duration = Duration::from_secs(130);
+pub(super) const ANSWER_AGE_MAX: Duration = Duration::from_secs(130);
 
 /// One exchange of some ranges of a table.
 pub struct Exchange<'a> {

@@ -11,7 +11,7 @@
 //!
 //! [`tree`] is what a tree is, [`kept`] keeps them up to date as writes come in, [`read`] reads what changed;
 //! [`compared`] notes what ended equal, and what may be forgotten for it. [`exchange`] asks, [`respond`] answers, [`schedule`] decides what to compare when. Range transfer
-//! (`crate::transfer`) is the same exchange, pulling only.
+//! (`crate::transfer`) is the same exchange, pulling only; what it has nothing of yet, it takes whole ([`stream`]).
 
 pub mod compared;
 pub mod exchange;
@@ -20,6 +20,7 @@ pub mod read;
 pub mod respond;
 pub mod resync;
 pub mod schedule;
+mod stream;
 #[cfg(test)]
 mod tests;
 pub mod tree;
@@ -188,12 +189,9 @@ impl Repairer {
         // A copy that lost data is no measure for others: it may lack the deletion of what it still has.
         let gives = matches!(with.purpose, Purpose::Repair | Purpose::Handover | Purpose::Preview);
         let sound = |range: &&TokenRange| !gives || self.core.local.store.serves(with.table, **range).is_ok();
-        let ranges: Vec<TokenRange> = {
-            let sound: Vec<TokenRange> = ranges.iter().filter(sound).copied().collect();
-            total.ranges_doubtful = (ranges.len() - sound.len()) as u64;
-            sound
-        };
-        let mut rest = &ranges[..];
+        let sound: Vec<TokenRange> = ranges.iter().filter(sound).copied().collect();
+        total.ranges_doubtful = (ranges.len() - sound.len()) as u64;
+        let mut rest = &sound[..];
         while !rest.is_empty() {
             let (mut roots, mut sizes): (Vec<RangeRoot>, Vec<u64>) = Default::default();
             let mut records = 0;
@@ -306,6 +304,11 @@ impl Repairer {
         let With { table, purpose, .. } = with;
         let exchange =
             Exchange { reader: &self.reader, hasher, local: &self.core.local, peer: &peer, table, purpose };
+        let mut streamed = BTreeMap::new();
+        for (first, mut differs) in std::mem::take(&mut batch.0) {
+            let is_done = self.stream(hasher, with, &mut differs).await?;
+            if is_done { &mut streamed } else { &mut batch.0 }.insert(first, differs);
+        }
         for attempt in 1.. {
             for Differs { theirs, done } in batch.0.values_mut() {
                 *done = Done { purged: theirs.purged, ..Done::new(done.range, done.doubtful) };
@@ -316,6 +319,7 @@ impl Repairer {
                 Err(error) => return Err(error),
             }
         }
+        batch.0.append(&mut streamed);
         for Differs { done, .. } in batch.0.values() {
             let RepairOutcome { records_sent, records_received, .. } = done.outcome;
             self.core.runtime.event("repair_exchange", records_sent, records_received);
@@ -434,24 +438,31 @@ pub(crate) struct CorePeer {
     host: HostId,
 }
 
+impl CorePeer {
+    /// A refusal is an error.
+    async fn call(&self, request: Request) -> Result<Response, RepairError> {
+        let view = self.core.views.load();
+        let peer = view.peers.get(&self.host).filter(|_| view.is_alive(self.host));
+        let Some(peer) = peer else {
+            return Err(RepairError::Unreachable("it is down or no member".to_owned()));
+        };
+        let body = Envelope { from: view.me, fence: view.fence, request }.encode();
+        let timeout = self.core.config.repair.timeout;
+        match decode_answer(self.core.transport.call(peer.address, Lane::Bulk, body, timeout).await) {
+            Ok(Response::Repair(RepairResponse::Refused(refusal)) | Response::Refused(refusal)) => {
+                Err(RepairError::Refused(refusal))
+            }
+            answer => answer.map_err(|error| RepairError::Unreachable(error.outcome().name().to_owned())),
+        }
+    }
+}
+
 impl Peer for CorePeer {
     fn ask(&self, request: RepairRequest) -> BoxFuture<'_, Result<RepairResponse, RepairError>> {
         Box::pin(async move {
-            let view = self.core.views.load();
-            let peer = view.peers.get(&self.host).filter(|_| view.is_alive(self.host));
-            let Some(peer) = peer else {
-                return Err(RepairError::Unreachable("it is down or no member".to_owned()));
-            };
-            let envelope = Envelope { from: view.me, fence: view.fence, request: Request::Repair(request) };
-            let timeout = self.core.config.repair.timeout;
-            let answer = self.core.transport.call(peer.address, Lane::Bulk, envelope.encode(), timeout).await;
-            match decode_answer(answer) {
-                Ok(Response::Repair(RepairResponse::Refused(refusal)) | Response::Refused(refusal)) => {
-                    Err(RepairError::Refused(refusal))
-                }
-                Ok(Response::Repair(response)) => Ok(response),
-                Ok(_) => Err(RepairError::Protocol("not an answer to a repair request")),
-                Err(error) => Err(RepairError::Unreachable(error.outcome().name().to_owned())),
+            match self.call(Request::Repair(request)).await? {
+                Response::Repair(response) => Ok(response),
+                _ => Err(RepairError::Protocol("not an answer to a repair request")),
             }
         })
     }

@@ -14,8 +14,6 @@ use std::time::Duration;
 /// A place in (token, key) order.
 pub type Place = (Token, Key);
 
-/// Requests of clients at work beyond which a page's rest grows no further.
-const STAND_BACK_MAX: u64 = 31;
 /// A scan costs about as much as so many records.
 const SCAN_RECORDS: usize = 8;
 /// A tree is made anew with more leaves once they have this many times the records that they should have.
@@ -36,7 +34,7 @@ pub struct Reader {
     pub page_records: usize,
     /// About the most bytes of a page.
     pub page_bytes: usize,
-    /// Rest after a page while no client's request is at work; with each one that is, as long again.
+    /// Rest after a page, besides what clients need ([`Foreground::stand_back`]).
     pub page_pause: Duration,
 }
 
@@ -145,12 +143,6 @@ impl Reader {
         self.store.scan(table, range, after, self.page_records, self.page_bytes).await
     }
 
-    /// Lets clients' requests come first.
-    async fn stand_back(&self) {
-        let at_work = self.foreground.at_work().min(STAND_BACK_MAX) as u32;
-        self.runtime.sleep(self.page_pause * (1 + at_work)).await;
-    }
-
     /// Tokens are evenly spread, so the first page tells how dense the range is.
     fn leaves_for(&self, range: TokenRange, first_page: &Scanned) -> u8 {
         let found = first_page.entries.len() as u128;
@@ -166,7 +158,7 @@ impl Reader {
     }
 }
 
-fn place_of_last(entries: &[Entry]) -> Option<Place> {
+pub(super) fn place_of_last(entries: &[Entry]) -> Option<Place> {
     entries.last().map(|last| (last.token, last.key.clone()))
 }
 
@@ -229,7 +221,8 @@ impl Reading<'_> {
             after = place_of_last(&page.entries);
             if self.unrested >= self.reader.page_records {
                 self.unrested = 0;
-                self.reader.stand_back().await;
+                self.reader.runtime.sleep(self.reader.page_pause).await;
+                self.reader.foreground.stand_back(&*self.reader.runtime).await;
             }
         }
         while current < run.end {

@@ -214,6 +214,24 @@ fn a_new_node_gets_every_write_that_a_majority_has() {
 }
 
 #[test]
+fn large_ranges_come_page_by_page_and_not_record_by_record() {
+    const KEYS: u32 = 16_000;
+    let mut cluster = Cluster::new(4, 3);
+    for key in 0..KEYS {
+        (0..3).for_each(|node| cluster.put(node, key, 10));
+    }
+    cluster.grow(&[0, 1, 2, 3]);
+    let received = cluster.sync(3).unwrap().outcome.records_received;
+    let mut expected = cluster.contents(0);
+    expected.retain(|(token, _), _| cluster.owners(1, *token).contains(&host(3)));
+    assert!(cluster.contents(3) == expected);
+    assert_eq!(received, expected.len() as u64, "each once");
+    let asked = cluster.net.bytes.load(Ordering::Relaxed);
+    assert!(asked < received, "{asked} bytes of questions for {received} records");
+    assert_eq!(cluster.sync(3).unwrap().outcome.records_received, 0, "and not again");
+}
+
+#[test]
 fn one_owner_of_three_may_be_down() {
     let mut cluster = Cluster::new(4, 3);
     cluster.write_at_majorities(600);
