@@ -42,7 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Failures after which an owner that is up, and not needed for a majority, is done without.
 const SPARE_TRIES_MAX: u32 = 3;
-/// Tables that are pulled at once: while one waits for an answer or a sync, another goes on.
+/// Tables, or parts of one where there are few, that are pulled at once: while one waits for an answer or a sync, another goes on.
 const TABLES_AT_ONCE: usize = 4;
 
 /// Why a transfer ended without its data.
@@ -302,7 +302,12 @@ async fn pull(
         let pull = |(table, ranges)| -> BoxFuture<'_, _> {
             Box::pin(pull_table(repairer, source, version, table, ranges, copying))
         };
-        let pulls: Vec<_> = by_table.into_iter().map(pull).collect();
+        let parts = TABLES_AT_ONCE.div_ceil(by_table.len().max(1));
+        let mut pulls = Vec::new();
+        for (table, ranges) in by_table {
+            pulls
+                .extend(ranges.chunks(ranges.len().div_ceil(parts)).map(|part| pull((table, part.to_vec()))));
+        }
         let mut pulls = futures::stream::iter(pulls).buffer_unordered(TABLES_AT_ONCE);
         let mut failed = Ok(());
         while let Some((mut ranges, result)) = pulls.next().await {
