@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 bin=${DUNLIN_BIN_DIR:-}
 if [ -z "$bin" ]; then
-  scripts/build-static.sh >/dev/null
+  scripts/build-static.sh --quick >/dev/null
   bin=target/$(rustc -vV | sed -n 's/^host: //p')/release
 fi
 export DUNLIN_BIN_DIR=$bin
