@@ -121,9 +121,9 @@ impl Cluster {
             let Some(running) = self.running(number) else { continue };
             let me = running.node.host();
             let others = self.wanted().into_iter().filter(|other| *other != number);
-            let forgotten = others
-                .filter_map(|other| self.running(other))
-                .all(|other| other.node.view().layouts.iter().all(|layout| !layout.contains(me)));
+            let forgotten = others.map(|other| self.running(other)).all(|other| {
+                other.is_some_and(|other| other.node.view().layouts.iter().all(|layout| !layout.contains(me)))
+            });
             if forgotten && running.node.hints.count() == 0 {
                 self.world.note("decommission ended", &[u64::from(number)]);
                 self.crash(number, false);
