@@ -4,7 +4,8 @@ Each key has one writer, which counts up. Half of the keys are written with the 
 driver or a node made twice leaves a sibling behind), half with plain upserts, which drivers send again by themselves when a
 connection breaks. A write whose outcome the driver could not tell may show up, at any time. A plain upsert replaces what the
 replica holds that makes it: when another one takes over, the write before may stand beside it, until it is seen to be gone.
-Nothing else may show.
+And a write that was under way while a node was killed may be in that node's log alone: the driver's repetition is then made
+as a new one, and the first shows when the node is back (docs/native.md). Those are counted. Nothing else may show.
 """
 import asyncio
 import time
@@ -26,11 +27,14 @@ class Key:
         self.next, self.value, self.open, self.acknowledged = 1, None, set(), 0
         # Acknowledged before, and perhaps not known to the replica that made the last one.
         self.beside = set()
+        # Under way while a node was killed, and those of them that came back with it.
+        self.cut, self.twice = set(), set()
 
     def check(self, values):
         """`values` are those of all siblings."""
         allowed = self.open | self.beside | ({self.value} if self.value is not None else set())
-        wrong = set(values) - allowed
+        self.twice |= (set(values) - allowed) & self.cut
+        wrong = set(values) - allowed - self.cut
         if wrong or len(set(values)) != len(values):
             raise AssertionError(f"{self.name} has {values}: {self.value} was acknowledged last, {sorted(self.open)} are open")
         if self.value is not None and self.value not in values and not self.open.intersection(values):
@@ -76,6 +80,12 @@ class Writers:
                     key.open.difference_update(seen)
             await asyncio.sleep(PAUSE)
 
+    async def during_kill(self, kill):
+        began = [key.next - 1 for key in self.keys]
+        await kill
+        for key, first in zip(self.keys, began):
+            key.cut.update(range(first, key.next))
+
     async def end(self):
         """Ends the load and reads every key from all replicas. Gives a remark."""
         await until(f"{ACKNOWLEDGED_MIN} writes acknowledged", lambda: sum(key.acknowledged for key in self.keys) >= ACKNOWLEDGED_MIN, 60)
@@ -84,7 +94,8 @@ class Writers:
         for key in self.keys:
             key.check([value for value, _ in await self.of_all_replicas(key)])
         acknowledged, opened = (sum(map(count, self.keys)) for count in (lambda key: key.acknowledged, lambda key: len(key.open)))
-        return f"{acknowledged} writes acknowledged, {opened} open, {self.unread} reads failed, at most {self.pause:.1f} s between two writes"
+        twice = sum(len(key.twice) for key in self.keys)
+        return f"{acknowledged} writes acknowledged, {opened} open, {twice} made twice, {self.unread} reads failed, at most {self.pause:.1f} s between two writes"
 
     async def of_all_replicas(self, key):
         """The node that was started last may not answer the others at once."""

@@ -212,7 +212,7 @@ async def killed_node(session):
     writers = await load.start(session, f"{KEYSPACE}.load")
     await asyncio.sleep(1)
     # The one that the driver was sent to first, which tells it of the others.
-    await ask("kill 2")
+    await writers.during_kill(ask("kill 2"))
     await until("the killed node is down for the driver", lambda: NODES[1] not in session.up())
     await asyncio.sleep(1)
     await ask("start 2")

@@ -58,6 +58,25 @@ fn a_replica_that_was_not_sent_the_write_asks_those_that_were() {
     });
 }
 
+/// The limit of request ids, as the guide tells it.
+#[test]
+fn a_write_that_only_an_absent_replica_holds_is_made_again_and_comes_back_as_a_sibling() {
+    let cluster = Cluster::new(3, 3);
+    cluster.sim.run(async {
+        cluster.link(1, Link::Lost);
+        cluster.link(2, Link::Lost);
+        cluster.put(0, identified(&cluster, "a")).await.unwrap_err();
+        cluster.link(0, Link::Lost);
+        cluster.link(1, Link::Up);
+        cluster.link(2, Link::Up);
+        cluster.put(1, identified(&cluster, "a")).await.unwrap();
+        cluster.put(1, cluster.write(&key("k"), "b", Consistency::Quorum)).await.unwrap();
+        assert_eq!(cluster.values(1, &key("k"), Consistency::Quorum).await, ["b"]);
+        cluster.link(0, Link::Up);
+        assert_eq!(cluster.values(1, &key("k"), Consistency::All).await, ["a", "b"]);
+    });
+}
+
 #[test]
 fn a_repetition_brings_the_write_to_its_level() {
     let cluster = Cluster::new(3, 3);
