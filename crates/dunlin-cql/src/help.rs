@@ -188,7 +188,7 @@ TRUNCATE [TABLE] t
     (
         &["describe", "desc"],
         "\
-DESCRIBE KEYSPACES | TABLES | CLUSTER | SCHEMA | KEYSPACE ks | TABLE t
+DESCRIBE KEYSPACES | TABLES | CLUSTER | SCHEMA | KEYSPACE [ks] | TABLE t | name
   The last three as statements that recreate what they describe; SCHEMA's can be played back into a new cluster.
   DESC is the same.",
     ),

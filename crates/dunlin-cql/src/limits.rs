@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Options of one `WITH` or entries of one map literal.
 pub const OPTIONS_MAX: usize = 64;
-/// Columns that a `CREATE TABLE` or `INSERT` may name before the parser gives up; any number but two is INVALID anyway.
+/// Columns that a `CREATE TABLE` or `INSERT` may name, the key included.
 pub const COLUMNS_MAX: usize = 64;
 /// Items of one `SELECT`.
 pub const SELECT_ITEMS_MAX: usize = 64;

@@ -144,7 +144,17 @@ impl Lookup<'_> {
             DescribeStatement::Cluster => Describe::Cluster,
             DescribeStatement::Schema => Describe::Schema,
             DescribeStatement::Keyspace(name) => Describe::Keyspace(self.keyspace(&name)?.name.clone()),
-            DescribeStatement::Table(name) => Describe::Table(self.table(&name)?.clone()),
+            DescribeStatement::OwnKeyspace => {
+                Describe::Keyspace(self.keyspace(&self.session.keyspace)?.name.clone())
+            }
+            DescribeStatement::Named(name)
+                if name.keyspace.is_none() && self.keyspace(&name.table).is_ok() =>
+            {
+                Describe::Keyspace(name.table)
+            }
+            DescribeStatement::Table(name) | DescribeStatement::Named(name) => {
+                Describe::Table(self.table(&name)?.clone())
+            }
         })
     }
 }

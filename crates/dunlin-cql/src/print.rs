@@ -290,6 +290,13 @@ impl Display for DescribeStatement {
             DescribeStatement::Cluster => f.write_str("DESCRIBE CLUSTER"),
             DescribeStatement::Schema => f.write_str("DESCRIBE SCHEMA"),
             DescribeStatement::Keyspace(name) => write!(f, "DESCRIBE KEYSPACE {}", Quoted(name)),
+            DescribeStatement::OwnKeyspace => f.write_str("DESCRIBE KEYSPACE"),
+            // Quoted, as `cluster` and the like are words of this statement.
+            DescribeStatement::Named(name) => {
+                let parts = name.keyspace.iter().chain([&name.table]);
+                let quoted: Vec<_> = parts.map(|part| format!("\"{}\"", part.replace('"', "\"\""))).collect();
+                write!(f, "DESCRIBE {}", quoted.join("."))
+            }
             DescribeStatement::Table(table) => write!(f, "DESCRIBE TABLE {table}"),
         }
     }

@@ -345,6 +345,10 @@ pub enum DescribeStatement {
     Schema,
     /// A keyspace and its tables, as statements.
     Keyspace(String),
+    /// The session's keyspace.
+    OwnKeyspace,
     /// A table, as a statement.
     Table(TableName),
+    /// The keyspace of that name, or else the table.
+    Named(TableName),
 }

@@ -8,6 +8,9 @@ use dunlin_types::Consistency;
 /// Statements of one batch, at most: the field has no room for more.
 type Statements = Vec<BatchStatement>;
 
+/// Values of all statements of a batch, at most: a null takes four bytes, less once compressed, and ten times that when read.
+pub const BATCH_VALUES_MAX: usize = 1 << 18;
+
 /// A request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
@@ -219,14 +222,19 @@ impl Parameters {
 fn batch(reader: &mut Reader) -> Read<Request> {
     const COUNTER: u8 = 2;
     let kind = reader.byte("kind of the batch")?;
-    let mut statements = Statements::new();
+    let (mut statements, mut all_values) = (Statements::new(), 0);
     for _ in 0..reader.short("statements")? {
         let what = match reader.byte("kind of a statement")? {
             0 => Batched::Text(reader.long_string("statement")?),
             1 => Batched::Prepared(reader.short_bytes("id")?),
             _ => return Err(Malformed("kind of a statement").into()),
         };
-        let values = (0..reader.short("values")?).map(|_| reader.value("value")).collect::<Result<_, _>>()?;
+        let count = reader.short("values")?;
+        all_values += usize::from(count);
+        if all_values > BATCH_VALUES_MAX {
+            return Err(RequestError::Invalid(format!("a batch has at most {BATCH_VALUES_MAX} values")));
+        }
+        let values = (0..count).map(|_| reader.value("value")).collect::<Result<_, _>>()?;
         statements.push(BatchStatement { what, values });
     }
     let level = reader.short("consistency")?;
@@ -308,6 +316,20 @@ mod tests {
         assert_eq!(parameters.consistency, Consistency::Quorum);
         let counters = [&[2][..], &body[1..]].concat();
         assert_eq!(read(13, &counters), Err(RequestError::Invalid("there are no counters".to_owned())));
+    }
+
+    #[test]
+    fn a_small_frame_does_not_become_millions_of_values() {
+        let nulls = [&[1, 0, 0, 0xff, 0xff][..], &[0xff; 4 * 65_535]].concat();
+        for (statements, is_taken) in [(4, true), (5, false)] {
+            let body = [&[1, 0, statements][..], &nulls.repeat(statements.into()), &[0, 4, 0]].concat();
+            let mut out = Vec::new();
+            frame::put(&mut out, (1, opcode::BATCH, 0), true, |out| out.extend_from_slice(&body));
+            assert!(out.len() < body.len() / 100);
+            let body = Bytes::from(out.split_off(frame::HEADER_BYTES));
+            let frame = Frame { flags: flags::COMPRESSED, stream: 1, opcode: opcode::BATCH, body };
+            assert_eq!(Asked::read(frame, 32 << 20).is_ok(), is_taken);
+        }
     }
 
     #[test]

@@ -57,9 +57,9 @@ impl Nature {
             );
         let is_text = match &statement {
             Statement::Help(_) => true,
-            Statement::Describe(what) => matches!(
+            Statement::Describe(what) => !matches!(
                 what,
-                DescribeStatement::Schema | DescribeStatement::Keyspace(_) | DescribeStatement::Table(_)
+                DescribeStatement::Keyspaces | DescribeStatement::Tables | DescribeStatement::Cluster
             ),
             _ => false,
         };

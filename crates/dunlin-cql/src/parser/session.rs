@@ -94,11 +94,19 @@ impl Parser<'_> {
             DescribeStatement::Cluster
         } else if self.accept_word("SCHEMA")? {
             DescribeStatement::Schema
+        } else if self.accept_word("FULL")? {
+            self.expect_word("SCHEMA")?;
+            DescribeStatement::Schema
         } else if self.accept_word("KEYSPACE")? {
-            DescribeStatement::Keyspace(self.name(Expected::Keyspace)?)
-        } else {
-            self.expect_word("TABLE")?;
+            self.note(Expected::Keyspace);
+            match self.is_end() {
+                true => DescribeStatement::OwnKeyspace,
+                false => DescribeStatement::Keyspace(self.name(Expected::Keyspace)?),
+            }
+        } else if self.accept_word("TABLE")? {
             DescribeStatement::Table(self.table()?)
+        } else {
+            DescribeStatement::Named(self.table()?)
         };
         Ok(Statement::Describe(what))
     }

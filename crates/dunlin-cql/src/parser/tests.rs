@@ -369,6 +369,8 @@ fn session() -> BoxedStrategy<Statement> {
         Just(DescribeStatement::Tables),
         Just(DescribeStatement::Cluster),
         Just(DescribeStatement::Schema),
+        Just(DescribeStatement::OwnKeyspace),
+        table().prop_map(DescribeStatement::Named),
         name().prop_map(DescribeStatement::Keyspace),
         table().prop_map(DescribeStatement::Table),
     ];

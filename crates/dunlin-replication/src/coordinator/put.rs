@@ -143,7 +143,10 @@ impl Coordinator {
     fn write_time(&self, request: &PutRequest, wall: Micros) -> Result<Micros, Box<ClusterError>> {
         match request.timestamp {
             Some(at) if at.0 > wall.0.saturating_add(TIMESTAMP_AHEAD_MAX_US) => {
-                let message = format!("timestamp {} is more than 60 s ahead of this node's clock", at.0);
+                let message = format!(
+                    "timestamp {} is more than 60 s ahead of this node's clock: is the client's clock right?",
+                    at.0
+                );
                 Err(not_applied(ErrorCode::Invalid, message, request.consistency))
             }
             Some(at) => Ok(at),

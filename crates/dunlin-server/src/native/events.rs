@@ -75,13 +75,8 @@ impl Nodes {
     fn look(&mut self, view: &View, services: &ClientServices) -> Vec<Event> {
         let mut events = Vec::new();
         let Some(layout) = view.newest_layout() else { return events };
-        self.0.retain(|host, told| {
-            let stays = layout.contains(*host);
-            if !stays {
-                events.push(Event::RemovedNode(told.address));
-            }
-            stays
-        });
+        let gone = self.0.extract_if(.., |host, _| !layout.contains(*host));
+        events.extend(gone.map(|(_, told)| Event::RemovedNode(told.address)));
         for host in layout.members.iter().map(|member| member.host) {
             if !view.is_alive(host) {
                 self.is_down(host, &mut events);

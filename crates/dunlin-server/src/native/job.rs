@@ -4,8 +4,8 @@ use super::payload;
 use super::plan::{self, Work};
 use super::prepared::Statement;
 use super::reply::Shape;
-use dunlin_cql::binds::{Bound, Values};
-use dunlin_cql::{Operation, Reply, SessionState};
+use dunlin_cql::binds::{Bound, Place, Values};
+use dunlin_cql::{Operation, Reply, SessionState, markers};
 use dunlin_native::request::Parameters;
 use dunlin_native::wire::Value;
 use dunlin_types::ErrorCode;
@@ -32,6 +32,17 @@ impl Piece {
         }
     }
 
+    /// Whether it is a write `USING CONTEXT ?`, whatever came for that. No other option of a write is a text.
+    fn names_context(&self) -> bool {
+        match &self.text {
+            Text::Known(statement) => statement.answers_context,
+            Text::Given(_) if self.values == Values::None => false,
+            Text::Given(text) => {
+                markers(text).is_ok_and(|(_, all)| all.iter().any(|marker| marker.place == Place::Text))
+            }
+        }
+    }
+
     pub fn text(&self) -> &str {
         match &self.text {
             Text::Given(text) => text,
@@ -53,6 +64,9 @@ impl Job {
     pub fn work(&self, schema: &Schema) -> Result<Work, Reply> {
         let mut work = self.plan(schema)?;
         if let Work::Run(operation, shape) = &mut work {
+            if let Some(micros) = self.parameters.timestamp {
+                plan::stamp(operation, micros);
+            }
             payload::apply(&self.parameters.payload, operation, shape)
                 .map_err(|message| Reply::error(ErrorCode::Invalid, message))?;
         }
@@ -71,9 +85,9 @@ impl Job {
         };
         if !self.is_batch {
             let mut work = work(&self.pieces[0])?;
-            if let (Work::Run(_, shape), Text::Known(statement)) = (&mut work, &self.pieces[0].text) {
-                // Also where null came for it: the client was told of a row.
-                shape.answers_context = statement.answers_context;
+            if let Work::Run(Operation::Write(_), shape) = &mut work {
+                // Also where null came for it: the client counts on a row.
+                shape.answers_context |= self.pieces[0].names_context();
             }
             return Ok(work);
         }

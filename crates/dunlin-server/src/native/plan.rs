@@ -98,14 +98,8 @@ fn shape(operation: &mut Operation, parameters: &Parameters, known: Option<&Stat
     };
     let shape = Shape { consistency: parameters.consistency, ..Shape::default() };
     match operation {
-        Operation::Write(write) => {
-            stamp(write, parameters.timestamp);
-            Shape { writes: true, answers_context: write.context.is_some(), ..shape }
-        }
-        Operation::Batch(writes) => {
-            writes.iter_mut().for_each(|write| stamp(write, parameters.timestamp));
-            Shape { writes: true, is_batch: true, ..shape }
-        }
+        Operation::Write(write) => Shape { writes: true, answers_context: write.context.is_some(), ..shape },
+        Operation::Batch(_) => Shape { writes: true, is_batch: true, ..shape },
         Operation::Read(read) => {
             let columns = Some(columns(&read.table, &read.projection));
             let siblings = read.table.conflicts == ConflictMode::Siblings;
@@ -140,10 +134,19 @@ fn shape(operation: &mut Operation, parameters: &Parameters, known: Option<&Stat
     }
 }
 
-/// The client's time for a write. Where the last write wins it decides. Elsewhere it tells a write that a driver sends
-/// again, with the time it had, from another one of the same value.
-fn stamp(write: &mut Write, timestamp: Option<i64>) {
-    let Some(micros) = timestamp else { return };
+/// Gives the writes of a request the client's time. Where the last write wins it decides. Elsewhere it tells a write that a
+/// driver sends again, with the time it had, from another one of the same value.
+pub(super) fn stamp(operation: &mut Operation, micros: i64) {
+    let writes = match operation {
+        Operation::Write(write) => std::slice::from_mut(write),
+        Operation::Batch(writes) => writes,
+        _ => return,
+    };
+    (0..).zip(writes).for_each(|(place, write)| stamp_write(write, micros, place));
+}
+
+/// `place` is that in its batch: equal statements of one batch are different writes.
+fn stamp_write(write: &mut Write, micros: i64, place: u32) {
     match write.table.conflicts {
         ConflictMode::LastWriteWins => {
             // Before 1970 is as old as anything can be.
@@ -152,6 +155,10 @@ fn stamp(write: &mut Write, timestamp: Option<i64>) {
         ConflictMode::Siblings if write.request.is_none() => {
             let mut hasher = blake3::Hasher::new();
             hasher.update(&micros.to_le_bytes());
+            // The first has the id that earlier builds give it, so that they know it again during an upgrade.
+            if place > 0 {
+                hasher.update(&place.to_le_bytes());
+            }
             hasher.update(&write.table.id.0.to_le_bytes());
             hasher.update(&(write.key.as_bytes().len() as u64).to_le_bytes());
             hasher.update(write.key.as_bytes());

@@ -376,7 +376,10 @@ impl NativeSession {
     fn carry_out(&self, work: Work, run: Run, job: &Job) -> Outcome {
         let view = || self.services.coordinator.core().views.load();
         match work {
-            Work::Use(keyspace) => Answer::Keyspace(keyspace).into(),
+            // A long request is worked out apart from its session, which it cannot change.
+            Work::Use(_) => {
+                failure(FailureKind::Invalid, format!("a USE has less than {LONG_BYTES} bytes")).into()
+            }
             Work::Virtual(selected) => {
                 let (services, native) = (&self.services, &self.native);
                 let seen = Seen { services, native, view: view(), who: run.who.as_deref() };

@@ -23,6 +23,10 @@ struct Port {
 }
 
 async fn port(settings: ClientSettings) -> Port {
+    port_of(Protocol::Text, settings).await
+}
+
+async fn port_of(protocol: Protocol, settings: ClientSettings) -> Port {
     let dir = tempfile::tempdir().unwrap();
     dunlin_transport::certs::init_ca(dir.path()).unwrap();
     let files = dunlin_transport::certs::issue(dir.path(), "n1", &["localhost".to_owned()]).unwrap();
@@ -46,7 +50,7 @@ async fn port(settings: ClientSettings) -> Port {
     let listener = ClientListener::bind(
         "127.0.0.1:0".parse().unwrap(),
         Arc::clone(&node.services),
-        Protocol::Text,
+        protocol,
         Some(acceptor),
     )
     .unwrap();
@@ -117,5 +121,19 @@ fn handshakes_that_do_not_go_on_keep_nobody_out() {
         assert!(matches!(stuck[0].read(&mut byte).await, Ok(0) | Err(_)), "the oldest is ended");
         let open = port.node.services.stats.connections.load(std::sync::atomic::Ordering::Relaxed);
         assert!(open <= 101, "{open} are open");
+    });
+}
+
+#[test]
+fn drivers_speak_tls_at_the_native_port() {
+    run(async {
+        let port = port_of(Protocol::Native(Arc::default()), ClientSettings::default()).await;
+        let name = ServerName::try_from("localhost").unwrap();
+        let mut stream = port.connector.connect(name, port.plain().await).await.unwrap();
+        // STARTUP without options, and READY.
+        stream.write_all(&[4, 0, 0, 7, 1, 0, 0, 0, 2, 0, 0]).await.unwrap();
+        let mut answer = [0; 9];
+        stream.read_exact(&mut answer).await.unwrap();
+        assert_eq!(answer, [0x84, 0, 0, 7, 2, 0, 0, 0, 0]);
     });
 }

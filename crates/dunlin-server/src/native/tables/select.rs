@@ -64,7 +64,13 @@ impl Selected {
                     (Shown::Column(at), name.unwrap_or_else(|| column.clone()), column_type)
                 }
                 SelectItem::Json(column) => {
-                    let (at, _) = table.place(column)?;
+                    let (at, of) = table.place(column)?;
+                    if !matches!(
+                        of,
+                        ColumnType::One(Scalar::Text) | ColumnType::Map(Scalar::Text, Scalar::Text)
+                    ) {
+                        return Err(format!("toJson takes text and maps of text, and {column} is {of}"));
+                    }
                     let name = name.unwrap_or_else(|| format!("system.tojson({column})"));
                     (Shown::Json(at), name, ColumnType::One(Scalar::Text))
                 }
@@ -169,7 +175,7 @@ fn cell(column: &str, column_type: ColumnType, value: &Literal) -> Result<Cell, 
     bytes.map(|bytes| Some(bytes.to_vec())).map_err(|error| format!("{column} is {column_type}: {error}"))
 }
 
-/// A cell as JSON. Only maps of text are asked for; of the rest a text is shown as it is.
+/// A cell as JSON. It is a text, or a map of texts.
 fn json(column_type: ColumnType, cell: &[u8]) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let value = match column_type {

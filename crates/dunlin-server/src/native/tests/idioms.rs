@@ -1,9 +1,9 @@
 //! Statements as programs for Cassandra write them.
 
-use super::{Client, PREPARE, With, cells, failure, text};
+use super::{Client, PREPARE, QUERY, With, cells, failure, text};
 use crate::client::tests::{TestNode, run};
 use dunlin_native::Answer;
-use dunlin_native::wire::put_bytes;
+use dunlin_native::wire::{put_bytes, put_int};
 use std::sync::Arc;
 
 #[test]
@@ -76,6 +76,55 @@ fn a_batch_is_prepared_as_one_text() {
             put_bytes(&mut body, Some(text.as_bytes()));
             let (_, message) = failure(client.ask(PREPARE, body).await);
             assert!(message.contains(expected), "{message}");
+        }
+    });
+}
+
+#[test]
+fn a_first_write_has_null_for_its_context_and_gets_one() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = Client::new(&node, &Arc::default()).await;
+        let write = "INSERT INTO kv (key, value) VALUES ('k', 'v') USING CONTEXT ?";
+        let with = With { values: &[None], ..With::default() };
+        assert_eq!(client.rows(write, with.clone()).await.count, 1);
+        let id = client.prepare(write).await.id;
+        assert!(matches!(client.execute(&id, with).await.answer, Answer::Rows(_)));
+    });
+}
+
+#[test]
+fn an_unset_value_leaves_its_cell_and_null_clears_it() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = Client::new(&node, &Arc::default()).await;
+        client.query("CREATE TABLE t (k text PRIMARY KEY, a text, b text)", With::default()).await;
+        client.query("INSERT INTO t (k, a, b) VALUES ('k', 'a', 'b')", With::default()).await;
+        let mut body = Vec::new();
+        put_bytes(&mut body, Some(b"INSERT INTO t (k, a, b) VALUES ('k', ?, ?)"));
+        body.extend([0, 4, 1, 0, 2]);
+        [-2, -1].into_iter().for_each(|length| put_int(&mut body, length));
+        assert_eq!(client.ask(QUERY, body).await.answer, Answer::Void);
+        assert_eq!(
+            cells(&client.rows("SELECT a, b FROM t", With::default()).await),
+            [Some("a".into()), None]
+        );
+    });
+}
+
+#[test]
+fn describe_takes_a_name_alone() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = Client::new(&node, &Arc::default()).await;
+        for (short, long) in [
+            ("DESC dunlin", "DESCRIBE KEYSPACE dunlin"),
+            ("DESC KEYSPACE;", "DESCRIBE KEYSPACE dunlin"),
+            ("DESC kv", "DESCRIBE TABLE dunlin.kv"),
+            ("DESC dunlin.kv", "DESCRIBE TABLE dunlin.kv"),
+            ("DESC FULL SCHEMA", "DESCRIBE SCHEMA"),
+        ] {
+            assert_eq!(client.rows(short, With::default()).await, client.rows(long, With::default()).await);
         }
     });
 }

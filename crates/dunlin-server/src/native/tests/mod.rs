@@ -227,6 +227,35 @@ fn what_a_driver_sends_again_is_written_once() {
 }
 
 #[test]
+fn equal_statements_of_a_batch_are_each_made_and_once_only() {
+    run(async {
+        let (node, native) = (TestNode::start().await, Arc::<Native>::default());
+        let mut client = Client::new(&node, &native).await;
+        let writes =
+            ["a", "b", "a"].map(|value| format!("INSERT INTO kv (key, value) VALUES ('k', '{value}');"));
+        let mut frame = vec![1, 0, 3];
+        for write in &writes {
+            frame.push(0);
+            put_bytes(&mut frame, Some(write.as_bytes()));
+            put_short(&mut frame, 0);
+        }
+        With { timestamp: Some(1000), ..With::default() }.put(&mut frame);
+        let mut as_text = Vec::new();
+        put_bytes(&mut as_text, Some(format!("BEGIN BATCH {} APPLY BATCH", writes.concat()).as_bytes()));
+        With { timestamp: Some(2000), ..With::default() }.put(&mut as_text);
+        for (opcode, body) in [(BATCH, frame), (QUERY, as_text)] {
+            // Sent again, it takes back nothing that came in between.
+            for expected in ["a", "later"] {
+                assert_eq!(client.ask(opcode, body.clone()).await.answer, Answer::Void);
+                let rows = client.rows("SELECT value FROM kv WHERE key = 'k'", With::default()).await;
+                assert_eq!(cells(&rows).iter().map(text).collect::<Vec<_>>(), [expected]);
+                client.query("INSERT INTO kv (key, value) VALUES ('k', 'later')", With::default()).await;
+            }
+        }
+    });
+}
+
+#[test]
 fn the_client_s_time_decides_where_the_last_write_wins() {
     run(async {
         let (node, native) = (TestNode::start().await, Arc::<Native>::default());
@@ -312,8 +341,11 @@ fn drivers_find_the_schema_where_cassandra_has_it() {
         let prepared =
             client.prepare("SELECT table_name FROM system_schema.tables WHERE keyspace_name IN ?").await;
         assert!(matches!(prepared.markers.columns[0].column_type, ColumnType::List(_)));
-        let unknown = client.query("SELECT * FROM system_schema.scylla_tables", With::default()).await;
-        assert_eq!(failure(unknown).0, FailureKind::Invalid);
+        for unknown in
+            ["SELECT * FROM system_schema.scylla_tables", "SELECT toJson(tokens) FROM system.local"]
+        {
+            assert_eq!(failure(client.query(unknown, With::default()).await).0, FailureKind::Invalid);
+        }
     });
 }
 
@@ -332,6 +364,8 @@ fn errors_say_what_is_wrong_and_the_session_goes_on() {
         assert!(message.starts_with("the key k is bigint: the 3 bytes that came are no bigint"), "{message}");
         let (kind, message) = failure(client.query("CONSISTENCY ONE", With::default()).await);
         assert_eq!((kind, message.contains("text protocol")), (FailureKind::Invalid, true), "{message}");
+        let long = client.query(&format!("USE system{}", " ".repeat(20_000)), With::default()).await;
+        assert_eq!(failure(long).0, FailureKind::Invalid);
         let (kind, _) =
             failure(client.query("CREATE TABLE lww (k text PRIMARY KEY, v text)", With::default()).await);
         let there = FailureKind::AlreadyExists { keyspace: "dunlin".into(), table: "lww".into() };
