@@ -3,6 +3,8 @@ import http.client
 import os
 import pathlib
 import random
+import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -14,10 +16,10 @@ NODES = 3
 
 
 def free_addresses():
-    """All nodes have one port, since drivers expect so, on addresses that nobody uses."""
+    """All nodes have one port, since drivers expect so, on addresses that nobody uses. The last is for one that joins."""
     for _ in range(100):
         start = f"127.{random.randint(1, 254)}.{random.randint(0, 255)}."
-        addresses = [f"{start}{n}" for n in range(1, NODES + 1)]
+        addresses = [f"{start}{n}" for n in range(1, NODES + 2)]
         try:
             for address in addresses:
                 socket.create_server((address, 9042)).close()
@@ -37,7 +39,7 @@ class Cluster:
         if superuser:
             (self.folder / "superuser").write_text(superuser, encoding="utf-8")
             self.environment["DUNLIN_CLIENT__SUPERUSER_FILE"] = str(self.folder / "superuser")
-        self.addresses = free_addresses()
+        *self.addresses, self.spare = free_addresses()
         command = [dunlin, "local", "--nodes", str(NODES), "--first-ip", self.addresses[0], "--dir", folder]
         self.log = open(self.folder / "local.log", "w", encoding="utf-8")
         self.launcher = subprocess.Popen(command, env=self.environment, stdout=subprocess.PIPE, stderr=self.log, text=True)
@@ -66,8 +68,24 @@ class Cluster:
         self.again[node] = subprocess.Popen(command, env=self.environment, stdout=subprocess.DEVNULL, stderr=log)
         self.wait(f"node {node} to serve", lambda: self.serves(node))
 
+    def join(self, node):
+        own, certificates = self.folder / f"n{node}", self.folder / "certs"
+        if not (certificates / f"n{node}.crt").exists():
+            issue = [self.dunlin, "certs", "issue", f"n{node}", "--san", self.spare, "--dir", certificates]
+            subprocess.run(issue, check=True, stdout=subprocess.DEVNULL)
+        shutil.rmtree(own, ignore_errors=True)
+        (own / "data").mkdir(parents=True)
+        config = re.sub(r"\bn1\b", f"n{node}", (self.folder / "n1" / "dunlin.toml").read_text(encoding="utf-8"))
+        (own / "dunlin.toml").write_text(re.sub(r'(?m)^address = "[\d.]+', f'address = "{self.spare}', config), encoding="utf-8")
+        self.start(node)
+
+    def leave(self, node):
+        decommission = ["nodetool", "--host", self.spare, "--timeout", str(PATIENCE), "decommission", "--wait"]
+        subprocess.run(decommission, executable=self.dunlin, check=True, stdout=subprocess.DEVNULL)
+        self.kill(node)
+
     def serves(self, node):
-        admin = http.client.HTTPConnection(self.addresses[node - 1], 7199, timeout=2)
+        admin = http.client.HTTPConnection([*self.addresses, self.spare][node - 1], 7199, timeout=2)
         try:
             admin.request("GET", "/health/ready")
             return admin.getresponse().status == 200

@@ -5,8 +5,10 @@ Makes a virtual environment in a temporary folder, installs the versions named b
 `dunlin local` on addresses of its own, and says for each client what passed. Needs the module venv (Debian package
 python3-venv), cargo for the Rust drivers, and for gocql Go 1.25 and the package lists of Debian 12 or newer. DUNLIN_BIN_DIR
 names a folder with a built `dunlin`; without it target/debug/dunlin is built. DUNLIN_KEEP=1 keeps the folder.
+With --build the clients are installed, and nothing is run.
 
-Exit status: 0 all passed, or could not be installed, which it says; 1 something failed.
+Exit status: 0 all passed, or could not be installed, which it says; 1 something failed, or could not be installed
+where DUNLIN_REQUIRE_TOOLS is set.
 """
 import contextlib
 import os
@@ -48,9 +50,9 @@ DEBIAN_GO = [
 # What pip, cargo and apt-get say when there is nobody to ask.
 UNREACHABLE = ("after connection broken by", "Could not resolve host", "Could not connect", "Couldn't connect", "Connection refused", "Timeout was reached", "Unable to locate package")
 
-CLIENTS = [*PACKAGES, *RUST, GO]
-# A load tool that takes minutes to build: tried when it is asked for. Its workloads come with its sources.
+# A load tool that takes minutes to build. Its workloads come with its sources.
 LATTE, LATTE_VERSION = "latte", "0.29.0"
+CLIENTS = [*PACKAGES, *RUST, GO, LATTE]
 
 
 class Missing(Exception):
@@ -90,7 +92,7 @@ def build_latte():
         raise Missing("it needs OpenSSL's headers (Debian package libssl-dev)")
     target = ROOT / "target" / LATTE
     crate = f"latte-cli@{LATTE_VERSION}"
-    install(["cargo", "install", crate, "--locked", "--debug", "--root", target, "--target-dir", target])
+    install(["cargo", "install", crate, "--locked", "--debug", "--config", "profile.dev.debug=false", "--root", target, "--target-dir", target])
     cargo = pathlib.Path(os.environ.get("CARGO_HOME") or pathlib.Path.home() / ".cargo")
     workloads = next(cargo.glob(f"registry/src/*/latte-cli-{LATTE_VERSION}/workloads/basic"))
     return [target / "bin" / "latte", workloads]
@@ -134,7 +136,7 @@ def run(command, environment, cluster, work):
         if kind == "ask":
             what, _, node = rest.partition(" ")
             try:
-                {"kill": cluster.kill, "start": cluster.start}[what](int(node))
+                {"kill": cluster.kill, "start": cluster.start, "join": cluster.join, "leave": cluster.leave}[what](int(node))
                 answer = "done"
             except TimeoutError as error:
                 answer = str(error)
@@ -162,10 +164,10 @@ def binary():
 
 
 def main():
-    wanted = sys.argv[1:] or CLIENTS
-    unknown = set(wanted) - {*CLIENTS, LATTE}
+    wanted = [word for word in sys.argv[1:] if word != "--build"] or CLIENTS
+    unknown = set(wanted) - set(CLIENTS)
     if unknown:
-        raise SystemExit(f"no client {', '.join(sorted(unknown))}: there are {', '.join([*CLIENTS, LATTE])}")
+        raise SystemExit(f"no client {', '.join(sorted(unknown))}: there are {', '.join(CLIENTS)}")
     work, results = pathlib.Path(tempfile.mkdtemp(prefix="dunlin-clients.")), {}
     try:
         ready = {}
@@ -173,8 +175,10 @@ def main():
             try:
                 ready[client] = prepare(client, work)
             except Missing as error:
+                if os.environ.get("DUNLIN_REQUIRE_TOOLS"):
+                    raise SystemExit(f"{client}: {error}") from None
                 print(f"{client} is SKIPPED: {error}")
-        if not ready:
+        if not ready or "--build" in sys.argv:
             return 0
         for logins, superuser in enumerate((None, secrets.token_hex(16))):
             with contextlib.closing(Cluster(binary(), work / f"cluster-{logins}", superuser, "murmur3" if logins else "siphash")) as cluster:

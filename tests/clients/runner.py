@@ -3,6 +3,7 @@
     passed NAME [(REMARK)]      a step, in the order of the program
     failed NAME: WHY
     ask kill N | ask start N    ends node N with SIGKILL, or starts it and waits until it serves; answered `done`
+    ask join N | ask leave N    adds node N to the cluster, or has it leave again
 """
 import asyncio
 import contextlib

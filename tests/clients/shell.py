@@ -44,6 +44,21 @@ def described():
     same(cqlsh(f"DESCRIBE KEYSPACE {KEYSPACE}"), statements)
 
 
+def typed():
+    values = {
+        "int": "-7", "bigint": "9223372036854775807", "decimal": "1.5", "double": "0.25", "boolean": "True", "blob": "0x00ff",
+        "inet": "'2001:db8::1'", "date": "'2026-12-24'", "uuid": "550e8400-e29b-41d4-a716-446655440000", "varint": str(10**40),
+    }
+    columns = [f"of_{name}" for name in values]
+    cqlsh(f"CREATE TABLE cqlsh.typed (k text PRIMARY KEY, {', '.join(f'of_{name} {name}' for name in values)})")
+    write = f"INSERT INTO cqlsh.typed (k, {', '.join(columns)}) VALUES ('%s', {', '.join(values.values())});"
+    printed = cqlsh(f"CONSISTENCY QUORUM; BEGIN UNLOGGED BATCH {write % 'a'} {write % 'b'} APPLY BATCH; SELECT * FROM cqlsh.typed")
+    contains(printed, "(2 rows)", *(value.strip("'") for value in values.values()))
+    contains(cqlsh("DESC cqlsh.typed"), "of_inet inet")
+    # As in docs/native.md.
+    contains(cqlsh("SELECT * FROM dunlin.kv"), "key | value")
+
+
 def refused():
     contains(cqlsh("SELECT * FROM cqlsh.none", status=2), "none")
     contains(cqlsh("SELEC 1", status=2), "Syntax")
@@ -80,6 +95,7 @@ def traced():
 async def main():
     for name, run in (
         ("DESCRIBE, and what it says makes the same again", described),
+        ("a batch of rows with columns of ten types", typed),
         ("what is wrong is refused", refused),
         (f"COPY FROM and TO of {ROWS:,} rows", copied),
         (f"{ROWS:,} rows in pages", paged),

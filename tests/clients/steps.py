@@ -6,6 +6,7 @@ import asyncio
 import datetime
 import decimal
 import os
+import pathlib
 import sys
 import time
 import uuid
@@ -221,6 +222,37 @@ async def killed_node(session):
     return await writers.end()
 
 
+async def members(session):
+    await ask("join 4")
+    await until("the driver knows the new node", lambda: len(session.hosts()) == 4)
+    await ask("leave 4")
+    await until("the driver has forgotten it", lambda: session.hosts() == set(NODES))
+
+
+async def page_after_restart(session):
+    """Takes the driver's own session."""
+    from cassandra.query import SimpleStatement
+
+    node = next(host for host in session.cluster.metadata.all_hosts() if host.endpoint.address == NODES[2])
+    scan = SimpleStatement(f"SELECT k FROM {KEYSPACE}.many", fetch_size=3000)
+    first = session.execute(scan, host=node)
+    await ask("kill 3")
+    await until("the node is down for the driver", lambda: not node.is_up)
+    await ask("start 3")
+    await until("the driver has connected again", lambda: node.is_up and node in session.get_pool_state(), 60)
+    rest = session.execute(scan, host=node, paging_state=first.paging_state)
+    same(sorted(row.k for row in [*first.current_rows, *rest]), list(range(5000)))
+
+
+def example():
+    """That of docs/native.md, as it is written."""
+    page = (pathlib.Path(__file__).parents[2] / "docs/native.md").read_text(encoding="utf-8")
+    names = {}
+    exec(page.split("```python\n")[1].split("```")[0].replace("127.0.0.1", NODES[0]), names)
+    same(names["session"].execute("SELECT value FROM kv WHERE key = 'alice' USING CONSISTENCY ALL").one().value, "3 apples")
+    names["session"].cluster.shutdown()
+
+
 async def main():
     session = other = None
     async with step("connect through one node, see three"):
@@ -247,6 +279,13 @@ async def main():
         await events(session, other)
     async with step("a node killed and back under load") as told:
         told.append(await killed_node(session))
+    if DRIVER == "cassandra-driver":
+        async with step("a page's state after its node was started anew"):
+            await page_after_restart(session.session)
+        async with step("told of a node that joins and leaves"):
+            await members(session)
+        async with step("the example of the documentation"):
+            example()
     await session.close()
     await other.close()
 
