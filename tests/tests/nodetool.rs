@@ -139,3 +139,43 @@ fn every_node_is_asked_and_one_that_is_down_is_named() {
     let said = refused(&cluster, &["ready", "--all"]);
     assert!(said.contains("== n2 ==\nready : yes") && said.contains("ready failed on n3"), "{said}");
 }
+
+#[test]
+fn hints_files_and_the_log_are_looked_after() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut cluster = LocalCluster::start(dir.path(), 3);
+    let said = |cluster: &LocalCluster, args: &[&str]| {
+        String::from_utf8(cluster.nodetool(1, args).stdout).expect("text")
+    };
+    assert!(said(&cluster, &["join", "--wait"]).contains("n1 is a member"));
+    assert!(refused(&cluster, &["replace", "n1"]).contains("a new node named n1"));
+    assert_eq!(said(&cluster, &["setlogginglevel", "warn"]), "log.level is warn, and was info\n");
+
+    ask(&cluster, "INSERT INTO kv (key, value) VALUES ('k', 'v') USING CONSISTENCY ALL");
+    cluster.nodetool_json(1, &["flush"]);
+    cluster.nodetool_json(1, &["cleanup"]);
+    assert!(
+        said(&cluster, &["getsstables", "dunlin", "kv", "k"]).trim_end().ends_with(".sst"),
+        "it is its own"
+    );
+    let tables = said(&cluster, &["tablestats", "dunlin", "kv"]);
+    assert!(tables.contains("dunlin.kv") && tables.contains("SSTable count"), "{tables}");
+    assert!(refused(&cluster, &["tablestats", "dunlin", "none"]).contains("no table"));
+
+    let hints = |cluster: &LocalCluster| cluster.nodetool_json(1, &["hints"])["targets"][0].clone();
+    let keep_one = |cluster: &LocalCluster| {
+        ask(cluster, "INSERT INTO kv (key, value) VALUES ('k', 'w')");
+        wait_until("a hint is kept", || hints(cluster)["count"] == 1);
+    };
+    cluster.kill(3);
+    keep_one(&cluster);
+    cluster.nodetool_json(1, &["hints", "truncate"]);
+    assert_eq!(hints(&cluster)["count"], 0);
+    keep_one(&cluster);
+    cluster.nodetool_json(1, &["hints", "pause"]);
+    cluster.restart(3);
+    wait_until("it is seen", || cluster.up(1) == 3);
+    assert!(refused(&cluster, &["hints", "wait", "--timeout", "2"]).contains("1 of 1 hints"));
+    cluster.nodetool_json(1, &["hints", "resume"]);
+    cluster.nodetool_json(1, &["hints", "wait", "--timeout", "60"]);
+}

@@ -77,7 +77,7 @@ mod tests {
              data_center data_dir generation hints host_id incarnation layout_version load_bytes memtable_bytes name rack ready \
              records_repaired state store_failure tables_incomplete uptime_s version vnodes writes_waiting",
         );
-        check::<Ring>("version vnodes");
+        check::<Ring>("nodes version vnodes");
         check::<RingVnode>("first_token last_token owner vnode");
         check::<Endpoints>("endpoints token vnode");
         check::<Endpoint>("address host_id name rack up");

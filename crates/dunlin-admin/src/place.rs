@@ -1,5 +1,6 @@
 //! Where data is.
 
+use crate::status::NodeNow;
 use serde::{Deserialize, Serialize};
 
 /// Answer to `ring`.
@@ -10,6 +11,8 @@ pub struct Ring {
     pub version: u64,
     /// Every virtual node, in ring order.
     pub vnodes: Vec<RingVnode>,
+    /// Their owners, as in `status`.
+    pub nodes: Vec<NodeNow>,
 }
 
 /// One virtual node.

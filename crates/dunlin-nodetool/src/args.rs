@@ -101,7 +101,12 @@ pub enum Verb {
         cancel: Option<u64>,
     },
     /// Tables: size, SSTables, memtables, damage; how the block cache and the filters do
-    Tablestats,
+    Tablestats {
+        /// Only this keyspace
+        keyspace: Option<String>,
+        /// Only this table of it
+        table: Option<String>,
+    },
     /// Open connections of clients: from where, what they speak, who has logged in, with which driver, and their statements
     Clientstats,
     /// Keys that were read and written most at this node in the last minute or two
@@ -230,6 +235,18 @@ pub enum Verb {
         #[command(subcommand)]
         verb: Option<PlanVerb>,
     },
+    /// Stay with this new node until it is a member. A node asks for that when it starts; this asks again after `abort`
+    Join {
+        #[command(flatten)]
+        patience: Patience,
+    },
+    /// Let this new node take the place of the dead member whose name it has, as `dunlin server --replace` does
+    Replace {
+        /// That name
+        node: String,
+        #[command(flatten)]
+        patience: Patience,
+    },
     /// Take this node out of the cluster; its data moves to the others first
     Decommission {
         /// Also when fewer nodes remain than a keyspace asks for replicas
@@ -347,6 +364,21 @@ pub struct Patience {
 
 #[derive(Subcommand, Debug)]
 pub enum PlanVerb {
+    /// New nodes join, like the node that is asked in all that is not said
+    Join {
+        /// How many
+        #[arg(default_value_t = 1)]
+        nodes: u8,
+        /// Their node.data_center
+        #[arg(long)]
+        data_center: Option<String>,
+        /// Their node.rack
+        #[arg(long)]
+        rack: Option<String>,
+        /// Their node.weight
+        #[arg(long)]
+        weight: Option<u32>,
+    },
     /// A node leaves
     Decommission {
         /// Its host id or name; without it the node that is asked
@@ -457,7 +489,7 @@ impl Verb {
             Verb::Tpstats { .. } => "tpstats",
             Verb::Compactionstats => "compactionstats",
             Verb::Tasks { .. } => "tasks",
-            Verb::Tablestats => "tablestats",
+            Verb::Tablestats { .. } => "tablestats",
             Verb::Clientstats => "clientstats",
             Verb::Toppartitions { .. } => "toppartitions",
             Verb::Proxyhistograms => "proxyhistograms",
@@ -481,6 +513,8 @@ impl Verb {
             Verb::Reloadcerts => "reloadcerts",
             Verb::Plan { .. } => "plan",
             Verb::Wait { .. } => "wait",
+            Verb::Join { .. } => "join",
+            Verb::Replace { .. } => "replace",
             Verb::Decommission { .. } => "decommission",
             Verb::Removenode { .. } => "removenode",
             Verb::Abort { .. } => "abort",

@@ -1,23 +1,62 @@
 //! Changes of the cluster: begun, and waited for.
 
-use crate::args::{Patience, PlanVerb};
+use crate::args::{Goal, HintsVerb, Patience, PlanVerb, Verb};
 use crate::http::{self, Admin};
-use crate::render::{self, Done};
-use anyhow::bail;
-use dunlin_admin::{Copying, Info, Staged, Status, Transition};
+use crate::render::Done;
+use crate::wait::far;
+use anyhow::{Context, bail};
+use dunlin_admin::{Info, Staged, Status};
 use dunlin_terminal::Progress;
 use serde_json::{Value, json};
 use std::io::IsTerminal as _;
 
-/// Begins one, and stays with it to its end if that is wanted, or if a person looks on.
-pub async fn run(
+/// Carries out a verb that changes who is a member.
+pub async fn run(admin: &mut Admin, verb: &Verb, progress: &mut Progress) -> anyhow::Result<Value> {
+    let path = |host: &str| format!("/api/v1/{}?host={}", verb.name(), http::escape(host));
+    match verb {
+        Verb::Join { patience } => enter(admin, "/api/v1/join", patience, progress).await,
+        Verb::Replace { node, patience } => enter(admin, &path(node), patience, progress).await,
+        Verb::Decommission { force, patience } => {
+            leave(admin, &format!("/api/v1/decommission?force={force}"), patience, progress).await
+        }
+        Verb::Removenode { host_id, force, patience } => {
+            leave(admin, &format!("{}&force={force}", path(host_id)), patience, progress).await
+        }
+        Verb::Abort { host_id } => admin.post(&path(host_id)).await,
+        other => bail!("{} asks no node", other.name()),
+    }
+}
+
+/// Whether to stay with a change to its end: if that is wanted, or if a person looks on.
+fn stays(patience: &Patience) -> bool {
+    patience.wait || std::io::stdout().is_terminal() && !patience.no_wait
+}
+
+/// Has a new node ask for its place.
+async fn enter(
+    admin: &mut Admin,
+    path: &str,
+    patience: &Patience,
+    progress: &mut Progress,
+) -> anyhow::Result<Value> {
+    let Staged { name, .. } = http::read(&admin.post(path).await?)?;
+    match stays(patience) {
+        true => crate::wait::run(admin, Goal::Joined, progress).await,
+        false => Ok(json!(Done {
+            done: format!("{name} has asked for its place: `nodetool wait joined` returns once it has it")
+        })),
+    }
+}
+
+/// Has a node leave, or takes it out. One that leaves is done when it has handed its hints over, too.
+async fn leave(
     admin: &mut Admin,
     path: &str,
     patience: &Patience,
     progress: &mut Progress,
 ) -> anyhow::Result<Value> {
     let answer = admin.post(path).await?;
-    if !(patience.wait || std::io::stdout().is_terminal() && !patience.no_wait) {
+    if !stays(patience) {
         return Ok(answer);
     }
     let Staged { name, host_id, .. } = http::read(&answer)?;
@@ -27,13 +66,12 @@ pub async fn run(
     if node.is_some_and(|node| node.state != "left") {
         bail!("the change was taken back: {name} stays a member");
     }
-    let Info { host_id: asked, hints, .. } = http::read(&admin.look("/api/v1/info").await?)?;
-    let hints = match (asked == host_id, hints) {
-        (false, _) => "",
-        (true, 0) => ": its process can be stopped, and its data directory removed",
-        (true, _) => ": stop its process once `nodetool hints wait` has returned there",
-    };
-    Ok(json!(Done { done: format!("{name} has left the cluster{hints}") }))
+    let mut done = format!("{name} has left the cluster");
+    if http::read::<Info>(&admin.look("/api/v1/info").await?)?.host_id == host_id {
+        crate::hints::run(admin, &HintsVerb::Wait { target: None }, progress).await.context(done.clone())?;
+        done += ": its process can be stopped, and its data directory removed";
+    }
+    Ok(json!(Done { done }))
 }
 
 /// Returns when no change of the cluster is staged or under way.
@@ -76,37 +114,22 @@ async fn wait(
     }
 }
 
-/// All of it in one line, and its share that is done. Each range is copied, and then compared with other owners.
-fn far(transition: &Transition) -> (String, Option<f64>) {
-    let Transition { changes, waits_for, copying } = transition;
-    let mut text = match changes.as_slice() {
-        [] => "the last nodes take it in".to_owned(),
-        [change] => change.in_words(),
-        [first, rest @ ..] => format!("{} and {} more", first.in_words(), rest.len()),
-    };
-    if !waits_for.is_empty() {
-        text += &format!("; waits for {}, which must be started or taken out", waits_for.join(", "));
-    }
-    let sum = |of: fn(&Copying) -> u64| copying.iter().map(of).sum::<u64>();
-    let (ranges, copied, done) = (sum(|c| c.ranges), sum(|c| c.ranges_copied), sum(|c| c.ranges_done));
-    if ranges == 0 {
-        return (text, None);
-    }
-    let (bytes, rate) = (render::size(sum(|c| c.bytes)), render::size(sum(|c| c.rate_bytes)));
-    text += &format!(": {copied} of {ranges} ranges, {bytes} at {rate}/s");
-    if let Some(eta_s) = copying.iter().filter_map(|c| c.eta_s).max().filter(|eta_s| *eta_s > 0) {
-        text += &format!(", {} left", render::age(eta_s));
-    }
-    (text, Some((copied + done) as f64 / (2 * ranges) as f64))
-}
-
 /// The question that a plan answers.
 pub fn plan(verb: Option<&PlanVerb>) -> String {
     let named = |name: &str, value: &str| format!("&{name}={}", http::escape(value));
-    let host = |host: &Option<String>| host.as_ref().map_or_else(String::new, |host| named("host", host));
+    let said =
+        |name: &str, value: Option<&String>| value.map_or_else(String::new, |value| named(name, value));
     let change = match verb {
         None => return "/api/v1/plan".to_owned(),
-        Some(PlanVerb::Decommission { node }) => "decommission".to_owned() + &host(node),
+        Some(PlanVerb::Decommission { node }) => "decommission".to_owned() + &said("host", node.as_ref()),
+        Some(PlanVerb::Join { nodes, data_center, rack, weight }) => {
+            let weight = said("weight", weight.map(|weight| weight.to_string()).as_ref());
+            format!(
+                "join&nodes={nodes}{weight}{}{}",
+                said("data_center", data_center.as_ref()),
+                said("rack", rack.as_ref())
+            )
+        }
         Some(PlanVerb::Removenode { node }) => "removenode".to_owned() + &named("host", node),
         Some(PlanVerb::Replace { node }) => "replace".to_owned() + &named("host", node),
         Some(PlanVerb::Weight { node, weight }) => {
@@ -123,34 +146,6 @@ pub fn plan(verb: Option<&PlanVerb>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_admin::Change;
-
-    #[test]
-    fn how_far_it_is_stands_on_one_line() {
-        let change = |name: &str, change: &str| Change {
-            name: name.to_owned(),
-            host_id: Some("0f".to_owned()),
-            change: change.to_owned(),
-        };
-        let mut all = Transition { changes: vec![change("n4", "leave")], ..Transition::default() };
-        assert_eq!(far(&all), ("n4 leaves".to_owned(), None));
-        let copying = |ranges_copied, ranges_done| Copying {
-            ranges: 100,
-            ranges_copied,
-            ranges_done,
-            bytes: 1 << 20,
-            rate_bytes: 1 << 19,
-            eta_s: Some(75),
-            ..Copying::default()
-        };
-        all.copying = vec![copying(60, 0), copying(100, 40)];
-        let (text, share) = far(&all);
-        assert_eq!(text, "n4 leaves: 160 of 200 ranges, 2.0 MiB at 1.0 MiB/s, 1 min 15 s left");
-        assert_eq!(share, Some(0.5));
-        all = Transition { waits_for: vec!["n2".to_owned()], ..all };
-        all.changes.push(change("n5", "join"));
-        assert!(far(&all).0.starts_with("n4 leaves and 1 more; waits for n2, which"), "{}", far(&all).0);
-    }
 
     #[test]
     fn a_plan_asks_for_its_change() {

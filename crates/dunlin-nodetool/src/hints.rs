@@ -42,12 +42,12 @@ async fn wait(admin: &mut Admin, only: Option<&str>, progress: &mut Progress) ->
         if left == 0 {
             return Ok(json!(Waited { waited_for }));
         }
-        if admin.is_late() {
-            bail!("{left} of {waited_for} hints are still here; see `nodetool hints list`");
-        }
         let share = waited_for.saturating_sub(left) as f64 / waited_for.max(1) as f64;
         progress.show(&format!("{left} of {waited_for} hints are still here"), Some(share));
         crate::sleep().await;
+        if admin.is_late() {
+            bail!("{left} of {waited_for} hints are still here; see `nodetool hints list`");
+        }
         now = http::read(&admin.look("/api/v1/hints").await?)?;
     }
 }

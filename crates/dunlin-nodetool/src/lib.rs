@@ -161,7 +161,6 @@ fn question(verb: &Verb) -> Option<String> {
         | Verb::Tpstats { reset: false }
         | Verb::Compactionstats
         | Verb::Tasks { cancel: None }
-        | Verb::Tablestats
         | Verb::Clientstats
         | Verb::Proxyhistograms
         | Verb::Listsnapshots
@@ -175,7 +174,9 @@ fn question(verb: &Verb) -> Option<String> {
             let scope = scope(keyspace.as_deref(), table.as_deref());
             format!("{scope}{}top={top}", if scope.is_empty() { '?' } else { '&' })
         }
-        Verb::Tombstones { keyspace, table } => scope(keyspace.as_deref(), table.as_deref()),
+        Verb::Tablestats { keyspace, table } | Verb::Tombstones { keyspace, table } => {
+            scope(keyspace.as_deref(), table.as_deref())
+        }
         _ => return None,
     };
     Some(format!("/api/v1/{}{query}", verb.name()))
@@ -233,17 +234,7 @@ async fn ask(cli: &Cli, admin: &mut Admin, progress: &mut Progress) -> anyhow::R
         Verb::Setlogginglevel { level } => {
             admin.post(&format!("/api/v1/setlogginglevel?level={}", http::escape(level))).await?
         }
-        Verb::Decommission { force, patience } => {
-            change::run(admin, &format!("/api/v1/decommission?force={force}"), patience, progress).await?
-        }
-        Verb::Removenode { host_id, force, patience } => {
-            let path = format!("/api/v1/removenode?host={}&force={force}", http::escape(host_id));
-            change::run(admin, &path, patience, progress).await?
-        }
-        Verb::Abort { host_id } => {
-            admin.post(&format!("/api/v1/abort?host={}", http::escape(host_id))).await?
-        }
-        other => bail!("{} asks no node", other.name()),
+        other => change::run(admin, other, progress).await?,
     })
 }
 

@@ -7,9 +7,9 @@
 
 use crate::args::Goal;
 use crate::http::{self, Admin, Place};
-use crate::render::Done;
+use crate::render::{self, Done};
 use anyhow::bail;
-use dunlin_admin::{Info, Status};
+use dunlin_admin::{Copying, Info, Status, Transition};
 use dunlin_terminal::Progress;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -57,11 +57,16 @@ pub async fn run(admin: &mut Admin, goal: Goal, progress: &mut Progress) -> anyh
             };
             return Ok(json!(Done { done: format!("{} {done}", info.name) }));
         };
+        let (text, share) = if status.transition.changes.is_empty() {
+            (missing.clone(), None)
+        } else {
+            far(&status.transition)
+        };
+        progress.show(&text, share);
+        crate::sleep().await;
         if admin.is_late() {
             bail!("not within --timeout: {missing}");
         }
-        progress.show(&missing, None);
-        crate::sleep().await;
     }
 }
 
@@ -73,6 +78,7 @@ fn missing(goal: Goal, info: &Info, status: &Status) -> Option<String> {
     let now = status.nodes.iter().find(|node| node.host_id == *host_id).map_or("unknown", |node| &node.state);
     match goal {
         Goal::Ready => (!ready).then(|| format!("{name} is not ready: {state}")),
+        Goal::Joined if now != "normal" && !ready => Some(format!("{name} is no member yet: {state}")),
         Goal::Joined => (now != "normal" || changes.iter().any(|change| mine(&change.host_id)))
             .then(|| format!("{name} is no whole member yet: {now}")),
         Goal::Synced if !changes.is_empty() || status.layout.active > 1 => {
@@ -82,6 +88,30 @@ fn missing(goal: Goal, info: &Info, status: &Status) -> Option<String> {
             format!("{name} fetches what it lost of {tables_incomplete} tables from the other replicas")
         }),
     }
+}
+
+/// A change of the cluster in one line, and its share that is done. Each range is copied, and then compared with other owners.
+pub fn far(transition: &Transition) -> (String, Option<f64>) {
+    let Transition { changes, waits_for, copying } = transition;
+    let mut text = match changes.as_slice() {
+        [] => "the last nodes take it in".to_owned(),
+        [change] => change.in_words(),
+        [first, rest @ ..] => format!("{} and {} more", first.in_words(), rest.len()),
+    };
+    if !waits_for.is_empty() {
+        text += &format!("; waits for {}, which must be started or taken out", waits_for.join(", "));
+    }
+    let sum = |of: fn(&Copying) -> u64| copying.iter().map(of).sum::<u64>();
+    let (ranges, copied, done) = (sum(|c| c.ranges), sum(|c| c.ranges_copied), sum(|c| c.ranges_done));
+    if ranges == 0 {
+        return (text, None);
+    }
+    let (bytes, rate) = (render::size(sum(|c| c.bytes)), render::size(sum(|c| c.rate_bytes)));
+    text += &format!(": {copied} of {ranges} ranges, {bytes} at {rate}/s");
+    if let Some(eta_s) = copying.iter().filter_map(|c| c.eta_s).max().filter(|eta_s| *eta_s > 0) {
+        text += &format!(", {} left", render::age(eta_s));
+    }
+    (text, Some((copied + done) as f64 / (2 * ranges) as f64))
 }
 
 /// Ends the node and returns when its process is about to be gone.
@@ -100,7 +130,7 @@ pub async fn stop(admin: &mut Admin, place: &Place, progress: &mut Progress) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_admin::{Change, NodeNow, Transition};
+    use dunlin_admin::{Change, NodeNow};
 
     #[test]
     fn a_goal_is_reached_when_nothing_is_missing() {
@@ -126,5 +156,32 @@ mod tests {
         assert!(missing(Goal::Synced, &info, &status).is_some_and(|why| why.contains("2 tables")));
         info.tables_incomplete = 0;
         assert_eq!(missing(Goal::Synced, &info, &status), None);
+    }
+
+    #[test]
+    fn how_far_it_is_stands_on_one_line() {
+        let change = |name: &str, change: &str| Change {
+            name: name.to_owned(),
+            host_id: Some("0f".to_owned()),
+            change: change.to_owned(),
+        };
+        let mut all = Transition { changes: vec![change("n4", "leave")], ..Transition::default() };
+        assert_eq!(far(&all), ("n4 leaves".to_owned(), None));
+        let copying = |ranges_copied, ranges_done| Copying {
+            ranges: 100,
+            ranges_copied,
+            ranges_done,
+            bytes: 1 << 20,
+            rate_bytes: 1 << 19,
+            eta_s: Some(75),
+            ..Copying::default()
+        };
+        all.copying = vec![copying(60, 0), copying(100, 40)];
+        let (text, share) = far(&all);
+        assert_eq!(text, "n4 leaves: 160 of 200 ranges, 2.0 MiB at 1.0 MiB/s, 1 min 15 s left");
+        assert_eq!(share, Some(0.5));
+        all = Transition { waits_for: vec!["n2".to_owned()], ..all };
+        all.changes.push(change("n5", "join"));
+        assert!(far(&all).0.starts_with("n4 leaves and 1 more; waits for n2, which"), "{}", far(&all).0);
     }
 }

@@ -156,3 +156,17 @@ fn one_node_does_not_answer_for_another_that_has_the_same_address() {
     let (status, out, _) = outcome(&nodetool(&["--port", &port, "info", "--all"], &[]));
     assert!(status == 1 && out.contains("is n1 from here"), "{out}");
 }
+
+#[test]
+fn a_node_has_not_left_before_its_hints_have() {
+    for (gone, expected) in [(3, 0), (2, 1)] {
+        let port = admin(move |_| {
+            json!({ "version": "1", "staged": true, "name": "n4", "host_id": "h4",
+                "targets": [{ "target": "n2", "host_id": "h2", "count": 3 - gone, "kept_ever": 3, "gone_ever": gone }] })
+        });
+        let (status, out, err) =
+            outcome(&nodetool(&["--port", &port, "decommission", "--wait", "--timeout", "2"], &[]));
+        assert_eq!((status, out.contains("can be stopped")), (expected, expected == 0), "{out}{err}");
+        assert_eq!(err.contains("hints are still here"), expected == 1, "{err}");
+    }
+}

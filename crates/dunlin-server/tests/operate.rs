@@ -87,6 +87,38 @@ fn a_change_comes_to_what_its_plan_said() {
 }
 
 #[test]
+fn a_join_and_another_weight_come_to_what_their_plans_said() {
+    run(async {
+        let (hub, mut nodes) = cluster(3).await;
+        let shares = |plan: &Plan| {
+            let mut shares: Vec<u32> = plan.nodes.iter().map(|node| node.vnodes_after).collect();
+            shares.sort_unstable();
+            shares
+        };
+        let said = plan(&nodes[0], &[("change", "join"), ("nodes", "2"), ("rack", "r9")]).await;
+        assert_eq!((said.change.as_str(), shares(&said)), ("2 nodes join", vec![12, 13, 13, 13, 13]));
+        assert_eq!(said.nodes.iter().filter(|node| node.rack == "r9" && node.ranges_gained > 0).count(), 2);
+        assert_eq!(shares(&plan(&nodes[0], &[("change", "join"), ("nodes", "1")]).await), [16; 4]);
+        let disk = MemFs::new();
+        nodes.push(start(&hub, &disk, config(4, 3), 4));
+        until("four nodes in one layout", || whole(&nodes, 4)).await;
+        assert!(owned(&status(&nodes[0])).values().all(|vnodes| *vnodes == 16));
+
+        let mut heavier = config(4, 3);
+        heavier.node.weight *= 2;
+        let weight = heavier.node.weight.to_string();
+        let said = plan(&nodes[0], &[("change", "weight"), ("host", "n4"), ("weight", &weight)]).await;
+        let planned: BTreeMap<_, _> =
+            said.nodes.iter().map(|node| (node.name.clone(), node.vnodes_after)).collect();
+        assert!(planned["n4"] >= 25, "{planned:?}");
+        support::stop(nodes.pop().unwrap()).await;
+        nodes.push(start(&hub, &disk, heavier, 4));
+        until("it has its new share", || whole(&nodes, 4) && owned(&status(&nodes[0])) == planned).await;
+        join_all(nodes.iter().map(|node| node.stop())).await;
+    });
+}
+
+#[test]
 fn fewer_nodes_than_copies_are_refused_and_a_change_that_waits_is_taken_back() {
     run(async {
         let (hub, nodes) = cluster(3).await;

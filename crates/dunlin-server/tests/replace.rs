@@ -124,6 +124,26 @@ fn a_replacement_survives_its_own_end_and_that_of_another_node() {
 }
 
 #[test]
+fn a_node_that_lost_its_disk_is_told_to_take_its_own_place() {
+    run(async {
+        let hub = Arc::new(Hub::default());
+        let (mut nodes, _) = cluster(&hub, 4).await;
+        stop(nodes.pop().unwrap(), &nodes).await;
+        let forgetful = start(&hub, &MemFs::new(), config(4, 3), 4);
+        refused(&forgetful, "nodetool replace n4").await;
+        assert!(forgetful.membership.replace_namesake("n3").is_err(), "another name");
+        assert!(nodes[2].membership.replace_namesake("n3").is_err(), "a member");
+        forgetful.membership.replace_namesake("n4").unwrap();
+        nodes.push(forgetful);
+        until("four nodes in one layout", || whole(&nodes, 4)).await;
+        read_back(&nodes[3]).await;
+        for node in nodes {
+            node.stop().await;
+        }
+    });
+}
+
+#[test]
 fn a_replacement_can_be_taken_back_and_asked_for_again() {
     run(async {
         let hub = Arc::new(Hub::default());
@@ -133,6 +153,11 @@ fn a_replacement_can_be_taken_back_and_asked_for_again() {
         refused(&new, "no word from n4").await;
         let place = || nodes[1].membership.chain().unwrap().place_of(new.host());
         until("n2 knows", || place().is_some()).await;
+        nodes[1].membership.abort_change(new.host()).await.unwrap();
+        refused(&new, "was taken back").await;
+        // By `nodetool join`, and then by a new start.
+        new.membership.ask_again().unwrap();
+        until("n2 knows again", || place().is_some()).await;
         nodes[1].membership.abort_change(new.host()).await.unwrap();
         refused(&new, "was taken back").await;
         new.stop().await;

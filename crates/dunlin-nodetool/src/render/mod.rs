@@ -4,6 +4,7 @@ mod clients;
 mod explain;
 mod hearing;
 mod hints;
+mod names;
 mod plan;
 mod repair;
 mod ring;
@@ -23,6 +24,9 @@ use dunlin_terminal::printable;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::fmt::Write as _;
+
+/// Ends of names that say in what their values are counted.
+const UNITS: [&str; 3] = ["_bytes", "_s", "_us"];
 
 /// What is said of a change that has come about.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -57,7 +61,9 @@ fn rendered(verb: &Verb, answer: &Value) -> anyhow::Result<String> {
         Verb::Repair(what) if what.cancel => repair::cancelled(read(answer)?),
         Verb::Repair(_) => repair::text(&read(answer)?),
         Verb::Plan { .. } => plan::text(&read(answer)?),
-        Verb::Wait { .. } | Verb::Stopdaemon => read::<Done>(answer)?.done + "\n",
+        Verb::Wait { .. } | Verb::Join { .. } | Verb::Replace { .. } | Verb::Stopdaemon => {
+            read::<Done>(answer)?.done + "\n"
+        }
         Verb::Setlogginglevel { .. } => {
             let LoggingLevel { level, was } = read(answer)?;
             format!("log.level is {level}, and was {was}\n")
@@ -80,7 +86,7 @@ fn rendered(verb: &Verb, answer: &Value) -> anyhow::Result<String> {
         Verb::Getsstables(_) => {
             read::<Sstables>(answer)?.sstables.iter().map(|path| printable(path) + "\n").collect()
         }
-        _ => tree(answer, 0),
+        _ => tree(names::for_people(verb.name(), answer).as_ref().unwrap_or(answer), 0),
     })
 }
 
@@ -163,7 +169,8 @@ fn table(list: &[Value], pad: &str) -> String {
         }
     }
     // What a row is about comes first; the rest is in the order of the alphabet.
-    columns.sort_by_key(|name| !["name", "node", "peer", "table", "task", "target"].contains(&name.as_str()));
+    let subjects = ["name", "node", "peer", "table", "task", "target", "pool name", "snapshot name"];
+    columns.sort_by_key(|name| !subjects.contains(&name.to_lowercase().as_str()));
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(columns.iter().map(|name| {
         // The unit goes with the values that have it.
@@ -186,14 +193,14 @@ pub(crate) fn lines(table: &mut Table) -> String {
 
 /// A name without the unit that its value shows.
 fn label<'a>(name: &'a str, value: &Value) -> &'a str {
-    let with_unit = ["_bytes", "_s", "_us"].into_iter().find_map(|unit| name.strip_suffix(unit));
+    let with_unit = UNITS.into_iter().find_map(|unit| name.strip_suffix(unit));
     with_unit.filter(|_| value.is_number()).unwrap_or(name)
 }
 
 /// A value whose name gives its unit.
 fn named(name: &str, value: &Value) -> String {
     match (value.as_u64(), value.as_f64()) {
-        (Some(bytes), _) if name.ends_with("bytes") => size(bytes),
+        (Some(bytes), _) if name.ends_with("bytes") || name == "Bytes" => size(bytes),
         (_, Some(seconds)) if name.ends_with("_s") => age(seconds.max(0.0) as u64),
         (_, Some(micros)) if name.ends_with("_us") => duration_us(micros),
         _ => cell(value),

@@ -80,7 +80,7 @@ fn balance(nodes: &[&NodeNow]) -> Option<String> {
     })
 }
 
-fn known(text: &Option<String>) -> String {
+pub(super) fn known(text: &Option<String>) -> String {
     text.as_deref().map_or("-".to_owned(), printable)
 }
 

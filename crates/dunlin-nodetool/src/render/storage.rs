@@ -11,7 +11,7 @@ pub fn snapshots(answer: &Snapshots) -> String {
     if answer.snapshots.is_empty() {
         return "There are no snapshots. `nodetool snapshot --name NAME` takes one.\n".to_owned();
     }
-    let row = |s: &Snapshot| json!({ "name": s.name, "age": age(s.age_s), "size_bytes": s.size_bytes, "files": s.files, "tables": s.tables });
+    let row = |s: &Snapshot| json!({ "Snapshot name": s.name, "Age": age(s.age_s), "Size on disk_bytes": s.size_bytes, "Files": s.files, "Tables": s.tables });
     let rows: Vec<Value> = answer.snapshots.iter().map(row).collect();
     format!("{}\nin {}\n", table(&rows, ""), printable(&answer.directory))
 }

@@ -220,7 +220,7 @@ impl State {
                     ),
                     false => format!(
                         "the cluster has a member {name:?}{place} ({host}), which is down: if this is that node without its data, start it \
-                         with --replace {name}, and it takes that one's place"
+                         with --replace {name} or tell it `nodetool replace {name}`, and it takes that one's place"
                     ),
                 });
             }

@@ -137,7 +137,8 @@ impl Membership {
             if self.has_cluster() {
                 return;
             }
-            if let Some(dead) = self.settings.entry.replaces().filter(|_| agreed) {
+            let entry = self.state.lock().wish.entry.clone();
+            if let Some(dead) = entry.replaces().filter(|_| agreed) {
                 let nobody =
                     format!("no seed knows a cluster with a {dead} to replace: look at cluster.seeds");
                 self.act(|state| state.search = nobody);

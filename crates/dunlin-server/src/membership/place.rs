@@ -3,12 +3,14 @@
 //! The members are asked first, at their doors: they know who is up. What a new node came for is then part of the first layouts that
 //! it writes down, so that it goes on with it after any end of the process.
 
+use super::Membership;
 use super::gathering::Gathering;
 use super::operate::LEFT;
 use super::state::State;
 use dunlin_ring::{LayoutChain, StageError, StagedChange};
 use dunlin_types::HostId;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// An operator's word on how a node without a cluster comes to one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,6 +58,31 @@ fn member(chain: &LayoutChain, named: &str) -> Result<HostId, StageError> {
     let mut members = chain.completed().members.iter();
     let found = members.find(|member| member.name == named || member.host.to_string() == named);
     found.map(|member| member.host).ok_or_else(|| StageError::NoSuchMember(named.to_owned()))
+}
+
+impl Membership {
+    /// Has this node ask for its place again, after that was taken back. Error: it is out for good.
+    pub fn ask_again(self: &Arc<Self>) -> Result<(), &'static str> {
+        self.act(|state| {
+            state.wish.asked = None;
+            if state.wish.out { Err(LEFT) } else { Ok(()) }
+        })
+    }
+
+    /// Has a new node, which is kept out by a member of its name, ask for that one's place. Under another name it may be let in at
+    /// any moment, without the members having looked whether that one is dead. Error: why not, for its operator.
+    pub fn replace_namesake(self: &Arc<Self>, dead: &str) -> Result<(), String> {
+        self.act(|state| {
+            if state.chain.is_some() || state.member.name != dead {
+                return Err(format!(
+                    "this is for a new node named {dead} that waits to be let in: start one with an empty data directory, or under \
+                     any name with `dunlin server --replace {dead}`"
+                ));
+            }
+            state.wish.entry = Entry::Replace(dead.to_owned());
+            Ok(())
+        })
+    }
 }
 
 impl State {

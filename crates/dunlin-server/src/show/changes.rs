@@ -133,7 +133,9 @@ pub(super) fn lines(Transition { changes, waits_for, copying }: &Transition) -> 
 fn far_in_words(far: &Copying) -> String {
     let Copying { node, ranges, ranges_copied, bytes, rate_bytes, .. } = far;
     let (size, rate) = (ByteSize(*bytes).display().iec(), ByteSize(*rate_bytes).display().iec());
-    let left = far.eta_s.map_or_else(String::new, |eta_s| format!(", about {eta_s} s left"));
+    let left = far.bytes_left.zip(far.eta_s).map_or_else(String::new, |(bytes, eta_s)| {
+        format!(", about {} and {eta_s} s left", ByteSize(bytes).display().iec())
+    });
     format!("{node} copies data: {ranges_copied} of {ranges} ranges, {size} at {rate}/s{left}")
 }
 
@@ -157,9 +159,39 @@ pub(super) fn samples(node: &Node) -> Vec<Sample> {
                 far.ranges_copied,
             ),
             ("copying_received_bytes", "Bytes that have come to a node in the change under way", far.bytes),
+            (
+                "copying_left_bytes",
+                "Bytes that have yet to come to it, about; 0 until that can be told",
+                far.bytes_left.unwrap_or(0),
+            ),
+            (
+                "copying_left_seconds",
+                "Time that this will take, about; 0 until that can be told",
+                far.eta_s.unwrap_or(0),
+            ),
         ] {
             all.push(Sample::gauge(name, help, value).with("peer", far.node.clone()));
         }
     }
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_left_is_told_once_enough_has_come_to_tell_by() {
+        let said = |copied| {
+            let far = CopyingFar { ranges: 100, copied, done: 0, bytes: copied << 20, took_ms: copied * 500 };
+            // As it comes by gossip.
+            far_in_words(&copying("n4".to_owned(), far.to_string().parse().unwrap()))
+        };
+        assert_eq!(said(0), "n4 copies data: 0 of 100 ranges, 0 B at 0 B/s");
+        assert_eq!(said(4), "n4 copies data: 4 of 100 ranges, 4.0 MiB at 2.0 MiB/s");
+        assert_eq!(
+            said(20),
+            "n4 copies data: 20 of 100 ranges, 20.0 MiB at 2.0 MiB/s, about 80.0 MiB and 40 s left"
+        );
+    }
 }

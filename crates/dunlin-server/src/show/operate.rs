@@ -1,4 +1,4 @@
-//! What operators ask of the cluster: nodes leave, are taken out, and what was asked is taken back. Each begins at once and
+//! What operators ask of the cluster: nodes join, leave, are taken out, and what was asked is taken back. Each begins at once and
 //! goes on in the background.
 
 use super::plan;
@@ -8,6 +8,18 @@ use crate::membership::OperateError;
 use crate::node::Node;
 use dunlin_admin::Staged;
 use dunlin_types::HostId;
+
+/// Has this node ask to be a member: again, if that was taken back.
+pub(super) fn join(node: &Node) -> Result<Staged, AdminError> {
+    node.membership.ask_again().map_err(|why| AdminError::Conflict(why.to_owned()))?;
+    staged(node.config.node.name.clone(), Some(node.host()), Ok(()))
+}
+
+/// Has this new node ask for the place of the dead one that `host=` names, whose name it has.
+pub(super) fn replace(node: &Node, params: &Params) -> Result<Staged, AdminError> {
+    node.membership.replace_namesake(work::given(params, "host")?).map_err(AdminError::Conflict)?;
+    join(node)
+}
 
 /// Lets this node leave. Where a keyspace would be left with fewer nodes than it asks for replicas, only with `force=true`.
 pub(super) async fn decommission(node: &Node, params: &Params) -> Result<Staged, AdminError> {

@@ -15,8 +15,8 @@ use dunlin_types::HostId;
 use dunlin_types::schema::{KeyspaceDef, Replication};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// `change=decommission|removenode|replace|weight|replication` with `host=`, `weight=`, `keyspace=` and `replication=`; without a change
-/// what is staged and under way.
+/// `change=join|decommission|removenode|replace|weight|replication` with `host=`, `nodes=`, `data_center=`, `rack=`, `weight=`,
+/// `keyspace=` and `replication=`; without a change what is staged and under way.
 pub(super) fn plan(node: &Node, params: &Params) -> Result<Plan, AdminError> {
     let (view, mut chain) = (node.view(), chain(node)?);
     let staged = changes::pending(&chain, &view).iter().map(Change::in_words).collect();
@@ -103,6 +103,15 @@ fn stage(
     };
     let refused = |error: StageError| AdminError::Conflict(error.to_string());
     match change {
+        "join" => {
+            let new = newcomers(chain, me, params)?;
+            let words =
+                if new.len() == 1 { "a node joins".to_owned() } else { format!("{} nodes join", new.len()) };
+            for member in new {
+                chain.stage(me, member.host, StagedChange::Join(member)).map_err(refused)?;
+            }
+            Ok(words)
+        }
         "decommission" => {
             let host = host()?;
             chain.stage(me, host, StagedChange::Leave).map_err(refused)?;
@@ -145,9 +154,28 @@ fn stage(
             Ok(change)
         }
         other => Err(AdminError::Wrong(format!(
-            "change={other} is none: decommission, removenode, replace, weight or replication"
+            "change={other} is none: join, decommission, removenode, replace, weight or replication"
         ))),
     }
+}
+
+/// New nodes that are like this one in all that is not said.
+fn newcomers(chain: &LayoutChain, me: HostId, params: &Params) -> Result<Vec<Member>, AdminError> {
+    let like = chain.newest().member(me).unwrap_or(&chain.newest().members[0]);
+    let said = |name: &str, own: &String| params.get(name).unwrap_or(own).clone();
+    let weight = if params.contains_key("weight") { number(params, "weight")? } else { like.weight };
+    let count = u8::try_from(number(params, "nodes")?).ok().filter(|count| *count > 0);
+    let count = count.ok_or_else(|| AdminError::Wrong("a plan is for 1 to 255 new nodes".to_owned()))?;
+    let new = |number: u8| Member {
+        host: HostId::from_words(0, number.into()),
+        name: format!("new {number}"),
+        data_center: said("data_center", &like.data_center),
+        rack: said("rack", &like.rack),
+        weight,
+        internode: ([0, 0, 0, 0], number.into()).into(),
+        ..like.clone()
+    };
+    Ok((1..=count).map(new).collect())
 }
 
 /// A new node in the place of that member, on the same rack and with the same weight.

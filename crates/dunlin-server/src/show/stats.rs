@@ -9,7 +9,7 @@ use crate::settings::VERSION;
 use dunlin_gossip::key;
 use dunlin_storage::Why;
 use dunlin_transport::quic::QuicTransport;
-use dunlin_types::Obstacle;
+use dunlin_types::{Obstacle, TableId};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -135,13 +135,14 @@ fn percent(part: u64, whole: u64) -> Option<f64> {
     (whole > 0).then(|| ratio(part * 100, whole))
 }
 
-/// Size and SSTables of each table, and how reads of all of them fare.
-pub(super) fn tables(node: &Node) -> Value {
+/// Size and SSTables of each of these tables, and how reads of all fare.
+pub(super) fn tables(node: &Node, wanted: &[TableId]) -> Value {
     let view = node.view();
     let stats = node.store.engine().stats();
     let tables: Vec<Value> = stats
         .tables
         .iter()
+        .filter(|t| wanted.contains(&t.table))
         .map(|t| {
             let def = view.schema.table_by_id(t.table);
             json!({

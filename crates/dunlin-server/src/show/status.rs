@@ -132,7 +132,7 @@ pub(super) fn ring(node: &Node) -> Ring {
             owner: view.name_of(layout.owner(vnode)),
         }
     });
-    Ring { version: layout.version, vnodes: vnodes.collect() }
+    Ring { version: layout.version, vnodes: vnodes.collect(), nodes: status(node).nodes }
 }
 
 /// What all nodes share.

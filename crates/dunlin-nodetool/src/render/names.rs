@@ -1,0 +1,92 @@
+//! Cassandra's words for what its nodetool shows too. They are for the text only: JSON keeps its names.
+
+use serde_json::{Map, Value};
+
+/// By verb: a name in the node's answer, and what people read. A unit at its end goes with the value.
+const CASSANDRA: &[(&str, &[(&str, &str)])] = &[
+    ("info", &[("host_id", "ID"), ("generation", "Generation No"), ("data_center", "Data Center")]),
+    ("tpstats", &[("task", "Pool Name"), ("running", "Active")]),
+    (
+        "tablestats",
+        &[
+            ("sstables", "SSTable count"),
+            ("sstable_bytes", "Space used (live)_bytes"),
+            ("sstable_entries", "Number of partitions (estimate)"),
+            ("memtable_entries", "Memtable cell count"),
+            ("memtable_bytes", "Memtable data size_bytes"),
+            ("sstables_level0", "SSTables in level 0"),
+            ("sstables_damaged", "SSTables damaged"),
+        ],
+    ),
+    ("compactionstats", &[("why", "Compaction type"), ("done_bytes", "Completed_bytes")]),
+    ("netstats", &[("calls_in_flight", "Pending"), ("calls", "Completed"), ("overloaded", "Dropped")]),
+    ("describecluster", &[("members", "Nodes")]),
+];
+
+/// The answer under the names that people read, if the verb is one of those.
+pub(super) fn for_people(verb: &str, answer: &Value) -> Option<Value> {
+    let (_, names) = CASSANDRA.iter().find(|(known, _)| *known == verb)?;
+    Some(renamed(answer, names))
+}
+
+fn renamed(value: &Value, names: &[(&str, &str)]) -> Value {
+    let field = |(name, value): (&String, &Value)| {
+        let label =
+            names.iter().find(|(known, _)| known == name).map_or_else(|| spaced(name), |n| n.1.to_owned());
+        match name.as_str() {
+            // Their names are the cluster's own.
+            "keyspaces" | "schema_versions" => (label, value.clone()),
+            // Too many columns for a line each.
+            "tables" if value.is_array() => (label, blocks(&renamed(value, names))),
+            _ => (label, renamed(value, names)),
+        }
+    };
+    match value {
+        Value::Object(fields) => Value::Object(fields.iter().map(field).collect()),
+        Value::Array(list) => list.iter().map(|value| renamed(value, names)).collect(),
+        other => other.clone(),
+    }
+}
+
+/// Tables by their names.
+fn blocks(tables: &Value) -> Value {
+    let block = |table: &Value| {
+        let mut fields = table.as_object()?.clone();
+        Some((super::cell(&fields.remove("Table")?), Value::Object(fields)))
+    };
+    Value::Object(tables.as_array().into_iter().flatten().filter_map(block).collect::<Map<_, _>>())
+}
+
+/// `layout_version` as `Layout version`.
+fn spaced(name: &str) -> String {
+    let unit = super::UNITS.into_iter().find(|unit| name.ends_with(unit)).unwrap_or_default();
+    capital(&name[..name.len() - unit.len()].replace('_', " ")) + unit
+}
+
+pub(super) fn capital(word: &str) -> String {
+    let mut letters = word.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tree;
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn people_read_cassandra_s_words() {
+        let shown = |verb, answer| tree(&for_people(verb, &answer).unwrap(), 0);
+        let info = json!({ "host_id": "0f", "load_bytes": 2048, "client_reads": 3 });
+        assert_eq!(shown("info", info), "Client reads : 3\nID           : 0f\nLoad         : 2.0 KiB\n");
+        let tables = json!({ "tables": [{ "table": "shop.open_orders", "sstable_bytes": 1024 }] });
+        assert_eq!(
+            shown("tablestats", tables),
+            "Tables:\n  shop.open_orders:\n    Space used (live) : 1.0 KiB\n"
+        );
+        assert_eq!(
+            shown("describecluster", json!({ "keyspaces": { "my_shop": 3 } })),
+            "Keyspaces:\n  my_shop : 3\n"
+        );
+    }
+}
