@@ -6,7 +6,7 @@ use dunlin_tests::binaries::binaries;
 use dunlin_tests::cluster::{Connection, LocalCluster, wait_until};
 use serde_json::{Value, json};
 use std::net::TcpStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
 const KEYS: usize = 300;
@@ -16,12 +16,18 @@ const S3: &str = "127.0.0.1:19732";
 /// A backup is independent of the partitioner.
 const MURMUR3: &[(&str, &str)] = &[("DUNLIN_CLUSTER__PARTITIONER", "murmur3")];
 
+/// Of the tests' own object storage, and of its authority.
+fn s3_certificates() -> PathBuf {
+    Path::new(env!("CARGO_TARGET_TMPDIR")).join("s3-certificates")
+}
+
 fn backup(args: &[&str]) -> Output {
     Command::new(&binaries().dunlin)
         .arg("backup")
         .args(args)
         .envs([("AWS_ACCESS_KEY_ID", "dunlin"), ("AWS_SECRET_ACCESS_KEY", "a long secret")])
-        .envs([("AWS_ENDPOINT", format!("http://{S3}").as_str()), ("AWS_ALLOW_HTTP", "true")])
+        .env("AWS_ENDPOINT", format!("https://{S3}"))
+        .env("SSL_CERT_FILE", s3_certificates().join("ca.crt"))
         .output()
         .expect("dunlin runs")
 }
@@ -188,6 +194,52 @@ fn the_rows_of_a_lost_cluster_come_back_on_another_number_of_nodes() {
 }
 
 #[test]
+fn a_backup_goes_on_where_it_broke_off_and_is_restored_from_where_nothing_can_be_written() {
+    let (dir, folder) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
+    let (cluster, store) = (LocalCluster::start(dir.path(), 2), folder.path().to_str().expect("UTF-8"));
+    let mut connection = Connection::open(cluster.client(1)).expect("node 1 accepts");
+    fill(&mut connection);
+    let hosts = [1, 2].map(|node| format!("127.0.0.1:{}", cluster.admin_port(node)));
+    let create = |name, node: usize| ["create", name, "--to", store, "--host", &hosts[node - 1]];
+    done(&create("monday", 1));
+    let entries = |dir: &Path| std::fs::read_dir(dir).expect("a folder").flatten().map(|entry| entry.path());
+    let of_host = entries(&folder.path().join("sstables")).next().expect("a host");
+    let file = entries(&of_host).next().expect("an SSTable");
+
+    // It is damaged, and removed as `verify` advises; then the disk fails while it is sent anew.
+    let bytes = std::fs::read(&file).expect("a file");
+    std::fs::write(&file, vec![0; bytes.len()]).expect("a file");
+    assert!(refused(&["verify", "monday", "--from", store]).contains("remove them"));
+    std::fs::remove_file(&file).expect("it is removed");
+    let half = file.with_extension("sst.tmp");
+    std::fs::create_dir(&half).expect("an obstacle");
+    assert!(refused(&create("tuesday", 1)).contains("cannot copy"));
+    assert!(refused(&create("wednesday", 1)).contains("nodetool clearsnapshot backup-tuesday"));
+    std::fs::remove_dir(&half).expect("it is removed");
+    std::fs::write(&half, &bytes[..bytes.len() / 2]).expect("half of a file");
+    let said = done(&create("tuesday", 1));
+    let sizes: Vec<&str> = said.split(", ").skip(1).collect();
+    assert!(!sizes[1].contains(sizes[0]) && !said.contains("of which 0 B"), "only what was missing: {said}");
+    done(&create("tuesday", 2));
+    done(&["verify", "tuesday", "--from", store]);
+
+    std::os::unix::fs::symlink("nowhere", folder.path().join("restoring")).expect("no place for notes");
+    done(&[
+        "restore",
+        "tuesday",
+        "--from",
+        store,
+        "--host",
+        &hosts[0],
+        "--table",
+        "shop.orders",
+        "--as",
+        "shop.again",
+    ]);
+    assert_eq!(rows(&mut connection, "shop.again"), rows(&mut connection, "shop.orders"));
+}
+
+#[test]
 fn a_copy_in_doubt_brings_no_deleted_row_back() {
     let dir = tempfile::tempdir().expect("a folder");
     let store = tempfile::tempdir().expect("a folder");
@@ -327,8 +379,17 @@ impl Drop for Stopped {
 fn object_storage_holds_backups_as_a_folder_does() {
     let dir = tempfile::tempdir().expect("a folder");
     std::fs::create_dir_all(dir.path().join("s3/backups")).expect("a folder, which is a bucket");
+    let certificates = s3_certificates();
+    let _ = std::fs::remove_dir_all(&certificates);
+    dunlin_transport::certs::init_ca(&certificates).expect("an authority");
+    let files = dunlin_transport::certs::issue(&certificates, "s3", &["127.0.0.1".to_owned()])
+        .expect("a certificate");
+    for (file, name) in [(files.cert, "public.crt"), (files.key, "private.key")] {
+        std::fs::rename(file, certificates.join(name)).expect("a file");
+    }
     let started = Command::new("minio")
-        .args(["server", "--quiet", "--address", S3])
+        .args(["server", "--quiet", "--address", S3, "--certs-dir"])
+        .arg(&certificates)
         .arg(dir.path().join("s3"))
         .envs([("MINIO_ROOT_USER", "dunlin"), ("MINIO_ROOT_PASSWORD", "a long secret")])
         .stdout(Stdio::null())

@@ -8,7 +8,7 @@ use dunlin_admin::{Info, Origin, Snapshots};
 use dunlin_operator::{Admin, Place, escape, read};
 use dunlin_storage::fs::{Fs, OsFs, read_file};
 use dunlin_storage::snapshot::{self, SstFile};
-use dunlin_terminal::{Progress, say};
+use dunlin_terminal::{Progress, complain, say};
 use std::path::{Path, PathBuf};
 
 /// Sends what the store lacks of the snapshot of that name. If there is none, of one that is made for it, and removed once
@@ -32,6 +32,12 @@ pub async fn run(name: &str, to: &str, data_dir: Option<PathBuf>, node: &AdminNo
     let present: Snapshots = read(&admin.get("/api/v1/listsnapshots").await?)?;
     let is_there = |name: &str| present.snapshots.iter().any(|snapshot| snapshot.name == name);
     let own = format!("backup-{name}");
+    for left in present.snapshots.iter().filter(|left| left.name.starts_with("backup-") && left.name != own) {
+        let (name, bytes) = (&left.name, size(left.size_bytes));
+        complain!(
+            "snapshot {name} holds {bytes} for a backup that has not ended: `nodetool clearsnapshot {name}` removes it"
+        );
+    }
     let taken = if is_there(name) { name } else { &own };
     if !is_there(taken) {
         check_is_new(&store, name, (info.cluster_id.as_deref(), &info.host_id), None)?;

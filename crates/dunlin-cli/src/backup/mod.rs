@@ -82,6 +82,7 @@ fn verify(name: &str, from: &str) -> anyhow::Result<()> {
         );
     }
     let total: u64 = parts.iter().map(Part::bytes).sum();
+    let before = wrong.len();
     for stored in parts.iter().flat_map(|part| &part.files) {
         if let Err(error) = stored.file()?.check(&*store.fs, stored.bytes) {
             wrong.push(error.to_string());
@@ -90,6 +91,9 @@ fn verify(name: &str, from: &str) -> anyhow::Result<()> {
         show(&mut progress, done, total, "read");
     }
     drop(progress);
+    if wrong.len() > before {
+        wrong.push("later backups share these files: remove them, and the next `dunlin backup create` sends them anew".to_owned());
+    }
     if let Some(latest) =
         restore::latest(&parts).filter(|_| parts.iter().any(|part| part.of.archived_us.is_some()))
     {

@@ -69,21 +69,28 @@ pub async fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     for table in &tables {
         begun.push(prepare(&mut link, table, store.read(&table.note)?, &taken, args.merge).await?);
     }
-    for (table, reached) in tables.iter().zip(&begun) {
-        store.write(&table.note, reached)?;
+    // Backups may be kept where nobody can change them.
+    let noted = tables.iter().zip(&begun).try_for_each(|(table, reached)| store.write(&table.note, reached));
+    if let Err(error) = &noted {
+        complain!("{error:#}: if this restore is interrupted it begins anew, with --merge");
     }
+    let keeps_notes = noted.is_ok();
     for (table, mut reached) in tables.iter().zip(begun) {
         if reached.done {
             say!("{}: was restored before", table.name)?;
             continue;
         }
         let (name, rest) = (&table.name, if reached.token > 0 { " more" } else { "" });
-        let mut keep = |reached: &Reached| store.write(&table.note, reached);
+        let mut keep =
+            |reached: &Reached| if keeps_notes { store.write(&table.note, reached) } else { Ok(()) };
         let rows = Rows { table: name, of: &table.was.id, files: table.files.clone(), partial: args.partial };
         let count = pour(&store, &mut link, rows, &mut reached, &mut keep).await.with_context(|| {
             format!("{name} is not whole yet: the same command goes on from there (DROP TABLE {name} takes it back)")
         })?;
         say!("{name}: {count}{rest} keys")?;
+    }
+    if !keeps_notes {
+        return Ok(());
     }
     remove_tree(&*store.fs, &sorted).with_context(|| format!("cannot remove {sorted}"))?;
     tables.iter().try_for_each(|table| store.forget(&table.note))
