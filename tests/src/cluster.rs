@@ -77,11 +77,13 @@ impl LocalCluster {
 
     /// Kills node `i` with SIGKILL and waits until it is gone.
     pub fn kill(&mut self, i: u16) {
+        self.end(i, "KILL");
+    }
+
+    /// The same with any signal that ends it.
+    pub fn end(&mut self, i: u16, signal: &str) {
         let config = self.config(i);
-        self.signal(i, "KILL");
-        for child in &mut self.restarted {
-            let _ = child.try_wait();
-        }
+        self.signal(i, signal);
         wait_until("the killed node is gone", || {
             for child in &mut self.restarted {
                 let _ = child.try_wait();

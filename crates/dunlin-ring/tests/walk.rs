@@ -38,6 +38,20 @@ fn the_owner_comes_first_and_the_rest_in_ring_order() {
     }
 }
 
+/// Its vnodes are dealt out anew, for an even load, and do not all go to their second replicas. What matters of that rule holds.
+#[test]
+fn when_a_node_leaves_each_vnode_keeps_a_replica() {
+    let (rf, old) = (Replication::Simple(3), racked(&[("a", "x"); 6]));
+    for leaver in old.members.iter().map(|member| member.host) {
+        let new = ring::shrink(&old, &[leaver]);
+        for vnode in old.vnodes.iter() {
+            let (before, after) =
+                (old.replicas(old.range_of(vnode).first, &rf), new.replicas(new.range_of(vnode).first, &rf));
+            assert!(after.iter().any(|host| before.contains(host)), "{vnode} has nobody left who held it");
+        }
+    }
+}
+
 #[test]
 fn unequal_racks_are_used_as_evenly_as_they_can() {
     let layout = racked(&[("a", "x"), ("a", "x"), ("a", "x"), ("b", "x"), ("c", "x")]);

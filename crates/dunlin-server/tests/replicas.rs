@@ -13,7 +13,10 @@ const ROWS: usize = 200;
 
 /// Four nodes, and a table of which each row has so many copies.
 async fn four_with_rows(hub: &Arc<Hub>, copies: usize) -> Vec<Arc<Node>> {
-    let nodes: Vec<_> = (1..=4u16).map(|i| start(hub, &MemFs::new(), config(i, 3), i)).collect();
+    with_rows((1..=4u16).map(|i| start(hub, &MemFs::new(), config(i, 3), i)).collect(), copies).await
+}
+
+async fn with_rows(nodes: Vec<Arc<Node>>, copies: usize) -> Vec<Arc<Node>> {
     until("four nodes in one layout", || whole(&nodes, 4)).await;
     make_table(&nodes[0], copies).await;
     for row in 0..ROWS {
@@ -97,6 +100,30 @@ fn while_a_node_is_missing_the_former_replicas_answer_and_the_change_can_be_take
         })
         .await;
         all_rows(&nodes[3], "ALL", "after it was taken back").await;
+        join_all(nodes.iter().map(|node| node.stop())).await;
+    });
+}
+
+#[test]
+fn the_class_changes_there_and_back_while_rows_are_read() {
+    run(async {
+        let hub = Arc::new(Hub::default());
+        let in_two_centers = |i: u16| {
+            let mut config = config(i, 3);
+            config.node.data_center = format!("dc{}", 1 + i % 2);
+            start(&hub, &MemFs::new(), config, i)
+        };
+        let nodes = with_rows((1..=4).map(in_two_centers).collect(), 1).await;
+        let by_center = "replication = {'class': 'NetworkTopologyStrategy', 'dc1': 2, 'dc2': 1}";
+        for (replication, wanted, level) in [(by_center, 3, "LOCAL_ONE"), (&replication(2), 2, "ONE")] {
+            let altered = format!("ALTER KEYSPACE ks WITH {replication}");
+            futures::join!(ok(&nodes[1], &altered), all_rows(&nodes[2], "QUORUM", "on the way"));
+            until("it is so everywhere", || whole(&nodes, 4) && copies(&nodes) == [wanted; 4]).await;
+            // Whichever copy is asked, in either data centre.
+            for node in &nodes {
+                all_rows(node, level, replication).await;
+            }
+        }
         join_all(nodes.iter().map(|node| node.stop())).await;
     });
 }

@@ -272,3 +272,49 @@ fn rows_that_come_back_are_beside_what_was_written_since() {
     let record = Record::Siblings(joined);
     assert_eq!(Record::decode(&record.to_bytes()), Ok(record));
 }
+
+fn actor(host: u8) -> Actor {
+    Actor { host: HostId([host; 16]), generation: Generation(1) }
+}
+
+fn deletion_at(micros: u64) -> Value {
+    Value { written: Micros(micros), expires: None, data: None }
+}
+
+#[test]
+fn a_write_that_comes_out_of_order_does_not_close_the_gap() {
+    let write = |counter| {
+        SiblingSet::detached(&Context::new(), Dot { actor: actor(1), counter }, deletion_at(counter))
+    };
+    let mut copy = write(3);
+    for counter in [1, 2] {
+        assert!(!copy.seen().covers(Dot { actor: actor(1), counter }));
+        copy.merge(&write(counter));
+    }
+    assert_eq!(copy.values().len(), 3);
+}
+
+/// Why entries of hosts that left are kept: `docs/decisions/closed-incarnations.md`.
+#[test]
+fn without_the_entry_of_a_host_that_left_a_restored_copy_brings_an_overwritten_value_back() {
+    let (gone, heir) = (actor(1), actor(2));
+    let mut snapshot = SiblingSet::default();
+    snapshot.write(&Context::new(), gone, 1, deletion_at(1));
+    for (seen, siblings) in [(snapshot.seen().clone(), 1), (Context::new(), 2)] {
+        let mut today = SiblingSet::default();
+        today.write(&seen, heir, 1, deletion_at(2));
+        today.merge(&snapshot);
+        assert_eq!(today.values().len(), siblings);
+    }
+}
+
+proptest! {
+    #[test]
+    fn times_keep_their_order_as_bytes(a: u64, b: u64) {
+        let stored = |micros| {
+            let record = Record::Siblings(SiblingSet::detached(&Context::new(), Dot { actor: actor(1), counter: 1 }, deletion_at(micros)));
+            Record::decode(&record.to_bytes()).expect("it was just written").written_max()
+        };
+        prop_assert_eq!((stored(a), stored(a).cmp(&stored(b))), (Micros(a), a.cmp(&b)));
+    }
+}

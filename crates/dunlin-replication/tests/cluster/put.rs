@@ -123,6 +123,53 @@ fn a_replica_that_was_not_reached_or_refused_is_passed_over() {
 }
 
 #[test]
+fn a_silent_or_slow_replica_costs_a_moment_once_and_is_handed_no_write() {
+    for (link, silent) in
+        [Link::Lost, Link::Slow(2000)].into_iter().flat_map(|link| (1..4).map(move |n| (link, n)))
+    {
+        let cluster = Cluster::new(5, 3);
+        let key = cluster.key_at(&cluster.layout, 3, &[1, 2, 3]);
+        cluster.link(silent, link);
+        cluster.sim.run(async {
+            let mut took_ms = Vec::new();
+            for _ in 0..4 {
+                let began = cluster.sim.now_ms();
+                cluster.put(0, cluster.write(&key, "v", Consistency::Quorum)).await.unwrap();
+                took_ms.push(cluster.sim.now_ms() - began);
+            }
+            took_ms.sort_unstable();
+            assert!(took_ms[2] < 20 && took_ms[3] < 100, "n{silent} is {link:?}: {took_ms:?}");
+        });
+        let calls = cluster.net.calls.lock().unwrap();
+        let handed: Vec<_> =
+            calls.iter().filter(|(_, e)| matches!(e.request, Request::Coordinate(_))).collect();
+        assert!(handed.len() == 4 && handed.iter().all(|(to, _)| *to != cluster.nodes[silent].address));
+    }
+}
+
+#[test]
+fn background_work_rests_the_longer_the_longer_clients_wait() {
+    let cluster = Cluster::new(3, 3);
+    let core = &cluster.nodes[0].core;
+    let rest_ms = async || {
+        let began = cluster.sim.now_ms();
+        core.foreground.stand_back(&*core.runtime).await;
+        cluster.sim.now_ms() - began
+    };
+    cluster.sim.run(async {
+        assert_eq!(rest_ms().await, 0, "without clients");
+        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
+        let took_ms = core.foreground.latency().as_millis() as u64;
+        assert!(took_ms > 0 && rest_ms().await == 3 * took_ms);
+        cluster.link(1, Link::Slow(200));
+        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
+        assert_eq!(rest_ms().await, 32, "it has to end under any load");
+        cluster.pause(1000).await;
+        assert_eq!(rest_ms().await, 0, "the clients are gone");
+    });
+}
+
+#[test]
 fn an_upsert_supersedes_and_a_stale_context_does_not() {
     let cluster = Cluster::new(3, 3);
     cluster.sim.run(async {

@@ -9,10 +9,12 @@ use dunlin_replication::message::{Envelope, MergeReason, MergeRequest, Refusal, 
 use dunlin_replication::repair::RepairScope;
 use dunlin_replication::repair::resync::ResyncOutcome;
 use dunlin_replication::store::Durability;
-use dunlin_replication::transfer::TransferError;
+use dunlin_replication::transfer::{self, TransferError, TransferProgress};
+use dunlin_ring::LayoutStamp;
 use dunlin_types::record::Latest;
 use dunlin_types::schema::KeyType;
 use dunlin_types::{Key, Micros, Record, RecordBytes, TableId, Token, TokenRange, Value};
+use futures::FutureExt;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
@@ -211,6 +213,30 @@ fn a_new_node_gets_every_write_that_a_majority_has() {
     assert_eq!(cluster.sync(4).unwrap().outcome.records_received, 0);
     // Nodes that gained nothing are done at once.
     assert_eq!(cluster.sync(0).map(|p| p.outcome.records_received), Ok(0));
+}
+
+#[test]
+fn an_interrupted_transfer_fetches_the_rest_only() {
+    let mut cluster = Cluster::new(4, 3);
+    for key in 0..2000 {
+        (0..3).for_each(|node| cluster.put(node, key, 10));
+    }
+    cluster.grow(&[0, 1, 2, 3]);
+    // All owners fall silent when a third has come, and the transfer is dropped while it waits for them.
+    let cut_off = |progress: &TransferProgress| {
+        if progress.ranges > 0 && progress.ranges_copied * 3 >= progress.ranges {
+            (0..3).for_each(|node| cluster.set_down(node));
+        }
+    };
+    cluster.runtime.stops_after.store(1, Ordering::Relaxed);
+    let (layout, lost) = (LayoutStamp::of(&cluster.layouts[1]), BTreeSet::new());
+    assert!(
+        transfer::sync_layout(&cluster.nodes[3].repairer, layout, &lost, &cut_off).now_or_never().is_none()
+    );
+    let first = cluster.contents(3).len() as u64;
+    cluster.net.down.lock().clear();
+    let rest = cluster.sync(3).unwrap().outcome.records_received;
+    assert!(first > 0 && rest > 0 && first + rest == cluster.contents(3).len() as u64, "{first} and {rest}");
 }
 
 #[test]
