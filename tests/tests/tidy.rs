@@ -457,7 +457,7 @@ fn nothing_is_left_undone_or_ignored() {
 /// flattened types. A type that is read through another (`from`) leaves out there what is skipped.
 #[test]
 fn what_travels_has_no_attributes_that_bincode_reads_wrongly() {
-    let crates = ["types", "ring", "gossip", "transport", "replication", "server/src/membership"];
+    let crates = ["types", "ring", "gossip", "transport", "replication", "storage", "server/src/membership"];
     let mut found = Vec::new();
     for (path, text) in sources() {
         let place = path.strip_prefix(root().join("crates")).unwrap_or(&path).display().to_string();

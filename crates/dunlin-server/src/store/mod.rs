@@ -6,6 +6,7 @@
 //!
 //! Thin as yet: a read that misses the caches blocks its runtime for the time of a disk read.
 
+mod bell;
 mod disk;
 pub mod inline;
 mod lost;
@@ -29,6 +30,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use steps::Steps;
 use waiters::{Goal, Waiters};
+
+// By these names `tests/interleavings.rs` gives `bell` and `waiters` a model of them.
+use {parking_lot::Mutex, std::sync::atomic, std::thread};
 
 pub use disk::Disk;
 pub use inline::InlineStore;

@@ -3,6 +3,7 @@
 // This file implements the seam behind which threads live.
 #![allow(clippy::disallowed_methods)]
 
+use super::bell::Bell;
 use super::pacer::{Load, Pacer};
 use super::waiters::Goal;
 use super::{Disk, EngineJob, LocalStore, LostRanges, Meters, Shared, ready, store_error};
@@ -15,9 +16,9 @@ use dunlin_types::{Hlc, Key, Record, RecordBytes, TableId, Token, TokenRange};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
-use std::sync::{Arc, OnceLock};
-use std::thread::{self, Builder, JoinHandle, Thread};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
@@ -39,45 +40,6 @@ pub struct ThreadOptions {
     pub flush_every_bytes: u64,
     /// As [`dunlin_storage::CompactionOptions::level0_max`].
     pub level0_max: usize,
-}
-
-/// A bell for one thread, with memory: a ring before the wait is not lost. There is no lock that whoever rings could find taken:
-/// the node's thread has to go on.
-#[derive(Default)]
-struct Bell {
-    rung: AtomicBool,
-    listener: OnceLock<Thread>,
-}
-
-impl Bell {
-    fn ring(&self) {
-        // In one order with the listener's steps: either this sees the listener, or the listener the ring.
-        if !self.rung.swap(true, Ordering::SeqCst) {
-            fence(Ordering::SeqCst);
-            self.listener.get().inspect(|listener| listener.unpark());
-        }
-    }
-
-    /// Whether it was rung since the last call.
-    fn heard(&self) -> bool {
-        self.listener.get_or_init(thread::current);
-        fence(Ordering::SeqCst);
-        self.rung.swap(false, Ordering::SeqCst)
-    }
-
-    fn wait(&self) {
-        while !self.heard() {
-            thread::park();
-        }
-    }
-
-    /// Now and then it ends early.
-    fn wait_for(&self, most: Duration) {
-        if !self.heard() {
-            thread::park_timeout(most);
-            self.heard();
-        }
-    }
 }
 
 type Job = (EngineJob, oneshot::Sender<Result<(), StoreError>>);
@@ -469,28 +431,5 @@ impl Drop for ThreadedStore {
     fn drop(&mut self) {
         self.tasks.iter().for_each(|task| task.abort());
         self.workers.stop();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_ring_is_lost() {
-        let [there, back]: [Arc<Bell>; 2] = Default::default();
-        let (rings, answers) = (Arc::clone(&there), Arc::clone(&back));
-        let other = thread::spawn(move || {
-            for _ in 0..10_000 {
-                rings.wait();
-                answers.ring();
-            }
-        });
-        for _ in 0..10_000 {
-            there.ring();
-            back.wait();
-        }
-        other.join().unwrap();
-        assert!(!there.rung.load(Ordering::SeqCst) && !back.rung.load(Ordering::SeqCst));
     }
 }

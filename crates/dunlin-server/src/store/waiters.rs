@@ -1,11 +1,11 @@
 //! Who waits for which place of the commit log.
 
+use super::Mutex;
+use super::atomic::{AtomicU64, AtomicUsize, Ordering};
 use dunlin_replication::store::{Durability, StoreError};
 use dunlin_storage::LogPosition;
-use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::oneshot;
 
 /// Most writes and reads that wait at a time; more are refused.
@@ -160,32 +160,5 @@ impl Waiters {
             // Whoever waited may be gone.
             let _ = waiter.send(answer.clone());
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn those_below_the_position_are_woken() {
-        let waiters = Waiters::default();
-        let mut late = waiters.add(LogPosition(9), Goal::Durable).unwrap();
-        let mut early = waiters.add(LogPosition(3), Goal::Durable).unwrap();
-        let mut buffered = waiters.add(LogPosition(7), Goal::Written).unwrap();
-        assert_eq!(waiters.most_wanted(LogPosition(8), LogPosition(8)), Some(Goal::Durable));
-        assert_eq!(waiters.most_wanted(LogPosition(9), LogPosition(9)), None);
-        assert!(!waiters.reached(LogPosition(2), LogPosition(6)));
-        assert!(
-            waiters.reached(LogPosition(3), LogPosition(3))
-                && waiters.reached(LogPosition(2), LogPosition(7))
-        );
-        waiters.complete(LogPosition(5), LogPosition(7));
-        assert_eq!(early.try_recv(), Ok(Ok(())));
-        assert_eq!(buffered.try_recv(), Ok(Ok(())));
-        assert!(late.try_recv().is_err());
-        waiters.fail(&StoreError::Overloaded);
-        assert_eq!(late.try_recv(), Ok(Err(StoreError::Overloaded)));
-        assert_eq!(waiters.count(), 0);
     }
 }

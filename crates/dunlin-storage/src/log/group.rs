@@ -6,7 +6,8 @@
 //! is not his. Without company the caller leads at once and wakes nobody.
 
 // Not parking_lot's condition: that one wakes a crowd one by one, each when the one before it lets the lock go.
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use super::sync::{Condvar, Mutex, MutexGuard};
+use std::sync::PoisonError;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Leadership {

@@ -39,6 +39,8 @@ use recovery::{Recovered, Replay, Segment};
 use segment::{BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, SegmentHeader};
 use statistics::Counters;
 use std::collections::VecDeque;
+// By this name `tests/interleavings.rs` gives `group` a model of them.
+use std::sync;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use writer::{Appender, Reach, Writer};
