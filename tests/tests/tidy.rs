@@ -379,6 +379,18 @@ fn casts_that_may_cut_get_fewer() {
 }
 
 #[test]
+fn the_simulator_knows_every_rare_branch() {
+    let sources = sources_in(&["crates"]);
+    let product = sources.iter().filter(|(path, _)| !path.starts_with(root().join("crates/dunlin-sim")));
+    let points = product.flat_map(|(_, text)| text.split(concat!(".bugg", "ify(\"")).skip(1));
+    let marked: BTreeSet<&str> = points.filter_map(|rest| rest.split('"').next()).collect();
+    let (_, list) =
+        sources.iter().find_map(|(_, text)| text.split_once("pub const BRANCHES")).expect("it is there");
+    let known = list.split("\n];").next().unwrap_or_default().split('"').skip(1).step_by(2).collect();
+    assert_eq!(marked, known, "BRANCHES of the simulator names the points that are marked with buggify");
+}
+
+#[test]
 fn every_select_is_biased() {
     let mut found = Vec::new();
     for (path, text) in sources() {

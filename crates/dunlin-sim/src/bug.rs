@@ -29,6 +29,8 @@ bugs! {
     AckBeforeSync => 1,
     /// The last write of a batch is left out.
     BatchCutShort => 1,
+    /// A write to one cell of a row clears another.
+    CellCleared => 1,
     /// A write that ended in doubt is reported as certainly not applied.
     RefusalUntrue => 2,
     /// Recovery does not check the commit log's checksums.
@@ -105,6 +107,12 @@ bugs! {
     RepairSendsAll => 11,
     /// A node serves as soon as it has heard of one other member, whatever schema it knows.
     ServesEarly => 12,
+    /// A node founds a cluster without asking its seeds.
+    FoundsAlone => 12,
+    /// A new owner is told of all records of a range but the last.
+    TransferCutShort => 12,
+    /// A replica serves whoever does not know its layouts.
+    FenceIgnored => 12,
     /// `USING TIMESTAMP` is not heeded.
     TimestampIgnored => 13,
     /// A last_write_wins write keeps its time although a replica holds a later one.
@@ -113,6 +121,10 @@ bugs! {
     OutrankedUntold => 13,
     /// A node that stops leaves a task running.
     TaskLeaked => 14,
+    /// A node takes up more statements than it may.
+    AdmissionUnbounded => 14,
+    /// A node takes up more requests of other nodes than it may.
+    CallsUnbounded => 14,
 }
 
 impl Bug {

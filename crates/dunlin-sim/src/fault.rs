@@ -41,8 +41,8 @@ pub const KINDS: [&str; 33] = [
     "abort",
 ];
 
-/// Kinds that take synced data from a machine. All of a run strike the same one: what every copy of lost cannot be
-/// kept by anything.
+/// Kinds that take synced data from a machine. All of a run strike the same one or two ([`Options::damaged`]): what
+/// every copy has lost cannot be kept by anything.
 pub(crate) const DAMAGE: [&str; 6] = ["remove", "wipe", "replace", "restore", "flip-log", "flip-table"];
 
 /// Kinds after which a node's name belongs to nobody.
@@ -141,7 +141,9 @@ pub fn plan(options: &Options) -> Vec<Planned> {
     let mut chance = Stream::new(options.seed, Purpose::Faults);
     let mut planned: Vec<Planned> = Vec::new();
     let (mut joined, mut left) = (0, false);
-    let damaged = chance.below(u64::from(options.nodes)) as u32;
+    let first = chance.below(u64::from(options.nodes)) as u32;
+    let second = (first + 1 + chance.below(u64::from(options.nodes) - 1) as u32) % options.nodes;
+    let damaged = &[first, second][..options.damaged as usize];
     for _ in 0..options.faults {
         if options.fault_kinds.is_empty() {
             break;
@@ -167,6 +169,13 @@ pub fn plan(options: &Options) -> Vec<Planned> {
                 left = true;
                 planned.push(Planned { at, fault: Fault::Replace { machine, by } });
             }
+            // Both machines of a pair, if a majority and enough nodes for every copy are left meanwhile.
+            Fault::Wipe { machine }
+                if options.nodes > options.replication_factor().max(3) + 1
+                    && wiped(&planned).is_some_and(|other| other != machine) =>
+            {
+                planned.push(Planned { at, fault });
+            }
             // Enough nodes must be left for every copy.
             Fault::Leave { .. } | Fault::Remove { .. } | Fault::Wipe { .. }
                 if left || options.nodes <= options.replication_factor().max(3) =>
@@ -183,12 +192,21 @@ pub fn plan(options: &Options) -> Vec<Planned> {
     planned
 }
 
-fn draw(options: &Options, kind: &str, damaged: u32, chance: &mut Stream) -> Fault {
+/// The machine that is wiped, if that is one.
+fn wiped(planned: &[Planned]) -> Option<u32> {
+    let mut machines = planned.iter().filter_map(|planned| match planned.fault {
+        Fault::Wipe { machine } => Some(machine),
+        _ => None,
+    });
+    machines.next().filter(|_| machines.next().is_none())
+}
+
+fn draw(options: &Options, kind: &str, damaged: &[u32], chance: &mut Stream) -> Fault {
     let machines = u64::from(options.nodes);
     let machine = match chance.below(machines) as u32 {
-        _ if DAMAGE.contains(&kind) => damaged,
+        _ if DAMAGE.contains(&kind) => chance.pick(damaged),
         // One wrong clock is outvoted by the others.
-        _ if options.gentle && kind == "clock-jump" => damaged,
+        _ if options.gentle && kind == "clock-jump" => damaged[0],
         any => any,
     };
     let other = (machine + 1 + chance.below(machines - 1) as u32) % options.nodes;

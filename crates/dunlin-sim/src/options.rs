@@ -100,6 +100,10 @@ pub struct Options {
     pub clients_use: Protocols,
     /// Of the cluster.
     pub partitioner: Partitioner,
+    /// Statements that a node works on at once.
+    pub statements: usize,
+    /// Machines that may lose synced data: one, or two where there are three copies or more.
+    pub damaged: u32,
 }
 
 /// What the clients of a run speak.
@@ -194,7 +198,16 @@ impl Options {
             } else {
                 Partitioner::SipHash
             },
+            statements: if gentle { 8192 } else { chance.pick(&[32, 8192, 8192]) },
+            damaged: 1 + u32::from(planted.is_none() && copies[0] + copies[1] >= 3 && chance.chance(0.3)),
         }
+    }
+
+    /// Five nodes with the default pace of repair, that nobody asks anything and nothing happens to.
+    pub fn idle(duration: Nanos) -> Options {
+        let (nodes, copies, vnodes, repair_interval_s) = (5, [3, 0], 256, 600);
+        let drawn = Options { nodes, copies, vnodes, repair_interval_s, duration, ..Options::draw(1, None) };
+        Options { clients: 0, faults: 0, wants_rows: false, buggify: false, gc_grace_s: KEPT_S, ..drawn }
     }
 
     /// Whether the table has another value column beside the one that is read, so that rows are stored. Not where values

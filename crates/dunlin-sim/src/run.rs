@@ -181,6 +181,9 @@ impl Scenario {
 
     async fn play_until_wrong(&self, faults: &[Planned]) -> Result<(), Violation> {
         let (cluster, world) = (&self.cluster, &self.cluster.world);
+        let begun = self.workload.clone();
+        let keys = move || begun.lock().iter().flat_map(|workload| workload.keys()).map(stored_key).collect();
+        world.drive("inspector", cluster.clone().inspect((KEYSPACE, TABLE), keys));
         self.form().await?;
         let workload = Workload::new(cluster.options.clone(), world.now());
         *self.workload.lock() = Some(workload.clone());
@@ -194,6 +197,14 @@ impl Scenario {
             let findings = self.findings.clone();
             world.drive("client", async move {
                 let complaints = client.run().await;
+                findings.lock().violations.extend(complaints);
+            });
+        }
+        if cluster.options.has_rows() {
+            let client = Client::new(cluster.clone(), workload.clone(), workload.next_client());
+            let findings = self.findings.clone();
+            world.drive("cells", async move {
+                let complaints = client.fill_cells().await;
                 findings.lock().violations.extend(complaints);
             });
         }

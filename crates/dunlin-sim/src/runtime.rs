@@ -12,6 +12,25 @@ const LEAKED: &str = "hints";
 /// Events whose numbers oracles look at.
 const RECORDED: [&str; 1] = ["repair_exchange"];
 
+/// The rare branches of the product, so that a report can name those that were never taken.
+pub const BRANCHES: [&str; 15] = [
+    "acknowledge_late",
+    "digest_of_short",
+    "forward_although_replica",
+    "propose_late",
+    "read_early_speculation",
+    "read_order_reversed",
+    "small_digests",
+    "spread_late",
+    "spread_linger_delay",
+    "store_slow_sync",
+    "store_stuck_sync",
+    "stream_by_record",
+    "stream_small",
+    "synced_late",
+    "write_alone",
+];
+
 /// The doors of one process on one machine. Once that process has ended they lead nowhere: nothing is
 /// spawned, sleeps do not end, events are not heard.
 pub struct SimRuntime {

@@ -54,4 +54,9 @@ caught! {
     a_task_that_outlives_its_node: Bug::TaskLeaked,
     a_repair_that_sends_what_is_equal: Bug::RepairSendsAll,
     a_node_that_serves_before_it_knows_the_schema: Bug::ServesEarly,
+    a_write_that_clears_another_cell: Bug::CellCleared,
+    two_complete_layouts_of_one_version: Bug::FoundsAlone,
+    a_new_owner_that_lacks_records: Bug::TransferCutShort,
+    statements_beyond_their_bound: Bug::AdmissionUnbounded,
+    calls_beyond_their_bound: Bug::CallsUnbounded,
 }

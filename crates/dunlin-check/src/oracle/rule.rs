@@ -7,6 +7,8 @@ use std::fmt;
 pub enum Rule {
     /// An acknowledged write is neither there at the end nor superseded by one that may have seen it.
     AcknowledgedWriteLost,
+    /// An acknowledged cell of a row is gone, though nothing else was written to it.
+    CellLost,
     /// A value was read that was never written, not to that key, not yet, or whose write was refused.
     FromNowhere,
     /// An acknowledged write is gone, and beside what is there at the end it should be a sibling.
@@ -25,6 +27,12 @@ pub enum Rule {
     ExpiredShown,
     /// A row of a dropped table was read in the one that has its name now.
     DroppedShown,
+    /// Two layouts of one version are complete.
+    LayoutsForked,
+    /// A layout is complete, and a new owner lacks what the former ones held.
+    OwnedUnheld,
+    /// A replica served a read or a write under a retired layout.
+    ServedRetired,
     /// Replicas differ after healing.
     Divergence,
     /// A hint was neither delivered nor dropped by a rule.
@@ -43,7 +51,7 @@ pub enum Rule {
     Complained,
     /// A node that was stopped in order left tasks behind.
     TaskLeaked,
-    /// A queue or a memory of a node grew beyond its bound.
+    /// A queue of a node grew beyond its bound, or kept a place for work that had ended.
     Unbounded,
     /// The cluster did not become whole again in time after healing.
     NotHealed,
@@ -57,7 +65,7 @@ impl Rule {
     /// The oracle that the rule belongs to.
     pub fn oracle(self) -> u8 {
         match self {
-            Rule::AcknowledgedWriteLost => 1,
+            Rule::AcknowledgedWriteLost | Rule::CellLost => 1,
             Rule::FromNowhere => 2,
             Rule::FalseSupersession => 3,
             Rule::FalseSiblings => 4,
@@ -68,7 +76,7 @@ impl Rule {
             Rule::Divergence => 9,
             Rule::HintUnaccounted => 10,
             Rule::RepairWaste => 11,
-            Rule::DroppedShown => 12,
+            Rule::DroppedShown | Rule::LayoutsForked | Rule::OwnedUnheld | Rule::ServedRetired => 12,
             Rule::SeveralWinners | Rule::WrongWinner => 13,
             Rule::SeveralTables
             | Rule::Panic

@@ -5,12 +5,14 @@
 //! file later. Time, timers, sockets, files, signals and threads are touched in `nodes.rs` only.
 
 mod client;
+mod jepsen;
 mod nodes;
 mod record;
 mod report;
 mod silence;
 mod trial;
 
+pub use jepsen::Dialect;
 pub use nodes::{Nodes, block_on, connector};
 pub use record::{Note, Record, Verdict};
 pub use report::Report;

@@ -6,11 +6,11 @@ use crate::executor::SECOND;
 use crate::oracle::TableMode;
 use anyhow::Context;
 use clap::{Args, ValueEnum};
-use dunlin_check::real::{Nodes, Options, Record, Report, Trial, block_on, connector};
+use dunlin_check::real::{Dialect, Nodes, Options, Record, Report, Trial, block_on, connector};
 use dunlin_client::NodeAddress;
 use std::fs::File;
-use std::io::BufReader;
-use std::path::PathBuf;
+use std::io::{BufReader, BufWriter};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -67,12 +67,22 @@ pub struct CheckArgs {
 /// Checks and tells.
 pub fn check(args: &CheckArgs) -> anyhow::Result<ExitCode> {
     let Some(file) = &args.from else { return block_on(check_nodes(args))? };
-    let opened = File::open(file).with_context(|| format!("cannot open {}", file.display()))?;
-    let record = Record::load(BufReader::new(opened)).with_context(|| file.display().to_string())?;
+    let record = load(file)?;
     if record.end.is_none() {
         println!("the history does not say what was there in the end: only its reads are judged");
     }
     Ok(tell(&Report::of(&record)))
+}
+
+/// Writes a saved history to the standard output as Jepsen would.
+pub fn export(file: &Path, dialect: Dialect) -> anyhow::Result<ExitCode> {
+    load(file)?.export(dialect, &mut BufWriter::new(std::io::stdout().lock()))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn load(file: &Path) -> anyhow::Result<Record> {
+    let opened = File::open(file).with_context(|| format!("cannot open {}", file.display()))?;
+    Record::load(BufReader::new(opened)).with_context(|| file.display().to_string())
 }
 
 async fn check_nodes(args: &CheckArgs) -> anyhow::Result<ExitCode> {

@@ -1,15 +1,19 @@
 //! What each command does.
 
 use super::batch::{run_all, run_apart};
-use super::check::{CheckArgs, check};
+use super::check::{CheckArgs, check, export};
 use super::clock::Stopwatch;
 use super::log;
 use super::summary::Summary;
 use crate::bug::Bug;
+use crate::executor::SECOND;
+use crate::options::Options;
 use crate::planted;
 use crate::run::{Plan, Report};
 use clap::{Parser, Subcommand};
+use dunlin_check::real::Dialect;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Whole clusters in one thread under a seed: faults, workload, checkers.
@@ -91,8 +95,22 @@ enum Command {
         #[arg(long)]
         planted: Option<String>,
     },
+    /// Measures how fast time passes for five idle nodes.
+    Idle {
+        /// Simulated seconds.
+        #[arg(long, default_value_t = 1200, value_parser = clap::value_parser!(u64).range(1..=1500))]
+        seconds: u64,
+    },
     /// Writes to and reads from a real cluster while you hurt it, and judges what clients were told.
     Check(CheckArgs),
+    /// Prints a saved history in Jepsen's form, for Knossos and Porcupine.
+    Export {
+        /// As `check --history` wrote it.
+        file: PathBuf,
+        /// As transactions, for Elle's model rw-register.
+        #[arg(long)]
+        elle: bool,
+    },
 }
 
 /// Executes a command.
@@ -115,7 +133,9 @@ pub fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Det { seeds, start, print } => Ok(determinism(start, seeds, print)),
         Command::Planted { seeds, start, bug, jobs } => find_planted(start, seeds, bug.as_deref(), jobs),
         Command::Shrink { seed, planted } => shrink(plan_of(seed, planted.as_deref(), None)?),
+        Command::Idle { seconds } => one(&Plan::of(Options::idle(seconds * SECOND))),
         Command::Check(args) => check(&args),
+        Command::Export { file, elle } => export(&file, if elle { Dialect::Elle } else { Dialect::Register }),
     }
 }
 
@@ -151,7 +171,8 @@ fn one(plan: &Plan) -> anyhow::Result<ExitCode> {
     let mut alone = Summary::default();
     alone.add(plan.options.seed, &report);
     print!("{alone}");
-    println!("{:.2} s of CPU", watch.cpu().as_secs_f64());
+    let cpu = watch.cpu().as_secs_f64();
+    println!("{cpu:.2} s of CPU: {:.0} simulated seconds for each", report.simulated as f64 / 1e9 / cpu);
     Ok(verdict(plan, &report))
 }
 

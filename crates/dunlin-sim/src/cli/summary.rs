@@ -1,7 +1,9 @@
 //! What a batch of runs went through.
 
 use crate::executor::Nanos;
+use crate::fault::KINDS;
 use crate::run::Report;
+use crate::runtime::BRANCHES;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -70,6 +72,10 @@ impl fmt::Display for Summary {
         writeln!(f, "faults: {}{}", faults.iter().map(|(_, n)| n).sum::<u64>(), list(faults.into_iter()))?;
         let branches = self.branches.iter().map(|(what, times)| (*what, *times));
         writeln!(f, "rare branches: {}{}", self.branches.values().sum::<u64>(), list(branches))?;
+        let struck = |kind: &&str| self.coverage.contains_key(format!("fault {kind}").as_str());
+        let untaken = BRANCHES.into_iter().filter(|branch| !self.branches.contains_key(branch));
+        let never: Vec<&str> = KINDS.into_iter().filter(|kind| !struck(kind)).chain(untaken).collect();
+        writeln!(f, "faults and rare branches that never occurred: {never:?}")?;
         let is_code = |what: &str| what.starts_with(|first: char| first.is_ascii_uppercase());
         writeln!(f, "errors:{}", list(self.of(is_code)))?;
         writeln!(f, "happenings:{}", list(self.of(|what| !is_code(what) && !what.starts_with("fault "))))

@@ -217,6 +217,9 @@ impl Cluster {
     }
 
     fn mark_damaged(&self, machine: u32) {
-        *self.machine(machine).damaged.lock() = true;
+        let was_damaged = std::mem::replace(&mut *self.machine(machine).damaged.lock(), true);
+        if !was_damaged && self.disks_lost() > 1 {
+            self.world.note("second machine lost data", &[u64::from(machine)]);
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! One machine, and how a node starts on it.
 
-use super::Cluster;
+use super::{Cluster, inspect};
 use crate::disk::SimDisk;
 use crate::executor::{HostId, World};
 use crate::native::{PASSWORD, Port};
@@ -106,14 +106,17 @@ impl Cluster {
         self.world.spawn(machine.host, "node start", Box::pin(start));
     }
 
-    fn started(&self, number: u32, process: u32, parts: NodeParts) {
+    fn started(self: &Arc<Self>, number: u32, process: u32, parts: NodeParts) {
         let machine = self.machine(number);
+        let address = parts.transport.local_addr();
         match Node::start(parts) {
             Ok(node) if self.world.is_running(machine.host, process) => {
                 self.world.note("node started", &[u64::from(number)]);
                 if self.options.clients_use == Protocols::BothWithLogins {
                     node.clients.superuser.get_or_init(|| Word::fixed("client.superuser_file", PASSWORD));
                 }
+                let handler = planted::wire::before(node.handler.clone(), self.world.planted());
+                self.network.listen(address, inspect::watched(Arc::downgrade(self), number, handler));
                 let port = Arc::new(Port::new(node.clients.clone()));
                 *machine.node.lock() = Some((process, node, port));
             }
@@ -144,6 +147,7 @@ impl Cluster {
         config.repair.interval_s = self.options.repair_interval_s;
         config.repair.purge_margin_s = self.options.purge_margin_s;
         config.limits.internode_requests = self.options.internode_requests;
+        config.limits.statements = self.options.statements;
         planted::node::configure(&self.world, &mut config);
         config
     }

@@ -3,6 +3,7 @@
 mod damage;
 mod haunt;
 mod inject;
+mod inspect;
 mod machine;
 mod places;
 mod regret;
@@ -33,6 +34,7 @@ pub struct Cluster {
     machines: Vec<Machine>,
     /// What is wrong with the nodes themselves.
     complaints: Mutex<Vec<Violation>>,
+    layouts: Mutex<inspect::Layouts>,
     /// From then on nothing may fail any more.
     healed: Mutex<Option<Nanos>>,
     /// Does what takes statements: changes of the schema, bursts.
@@ -69,6 +71,7 @@ impl Cluster {
             options,
             machines,
             complaints: Mutex::default(),
+            layouts: Mutex::default(),
             healed: Mutex::new(None),
             asker: Mutex::default(),
         })
@@ -204,9 +207,13 @@ impl Cluster {
     }
 
     fn complain(&self, message: String) {
+        self.violate(Rule::NodeHealth, message);
+    }
+
+    fn violate(&self, rule: Rule, message: String) {
         let mut complaints = self.complaints.lock();
-        if complaints.len() < 10 {
-            complaints.push(Violation { rule: Rule::NodeHealth, message });
+        if complaints.iter().filter(|before| before.rule == rule).count() < 5 {
+            complaints.push(Violation { rule, message });
         }
     }
 

@@ -1,6 +1,6 @@
 //! Waiting for the cluster to be whole: at the start, and after healing.
 
-use super::{Cluster, Running};
+use super::{Cluster, Running, inspect};
 use crate::executor::{MILLISECOND, Nanos, SECOND};
 use crate::oracle::{Rule, Violation};
 use crate::workload::unpadded;
@@ -81,7 +81,8 @@ impl Cluster {
             let Some(running) = self.running(number) else { continue };
             account_for_hints(&running)?;
             let Running { node, host, process, .. } = running;
-            let stop = async move { node.stop().await };
+            let stopped = node.clone();
+            let stop = async move { stopped.stop().await };
             let stopping = self.world.spawn(host, "clean stop", Box::pin(stop));
             let deadline = self.world.now() + STOP_WITHIN;
             let ended = || self.world.is_finished(stopping) && self.world.task_names(host).is_empty();
@@ -92,6 +93,9 @@ impl Cluster {
             if !left.is_empty() && self.world.is_running(host, process) {
                 let message = format!("n{} was stopped, and these tasks run on: {left:?}", number + 1);
                 return Err(Violation { rule: Rule::TaskLeaked, message });
+            }
+            if self.world.is_running(host, process) {
+                inspect::are_drained(&node)?;
             }
             self.crash(number, false);
             *self.machine(number).wanted.lock() = false;

@@ -174,7 +174,8 @@ impl Network {
         Some(())
     }
 
-    fn listen(&self, addr: SocketAddr, handler: Arc<dyn Handler>) {
+    /// Calls to the address go to this handler from now on.
+    pub(crate) fn listen(&self, addr: SocketAddr, handler: Arc<dyn Handler>) {
         if let Some(endpoint) = self.state.lock().endpoints.get_mut(&addr) {
             endpoint.handler = Some(handler);
         }

@@ -50,6 +50,7 @@ fn asked(bug: Bug, text: &str, is_write: bool, copies: u32, now: u64) -> String 
         }
         Bug::WriteQuorumShort if is_write => with_level(&|level| one_short(level, copies).to_owned()),
         Bug::ReadOneOnly if !is_write => with_level(&|_| "ONE".to_owned()),
+        Bug::CellCleared => text.replace("SET a =", "SET b = null, a ="),
         Bug::TimestampIgnored => rewrite(text, " AND TIMESTAMP", |_| String::new()),
         Bug::AfterIgnored => rewrite(text, " AND AFTER", |_| String::new()),
         Bug::RequestIdIgnored => rewrite(text, " AND REQUEST", |_| String::new()),

@@ -29,6 +29,15 @@ pub fn options(seed: u64, bug: Bug) -> Options {
         Bug::ServesEarly => under(&["recreate"]),
         Bug::AckBeforeSync | Bug::ReplicaBuffers => under(&["power", "power-all"]),
         Bug::JoinEarly => Options { joiners: 2, ..under(&["join", "leave"]) },
+        Bug::TransferCutShort => {
+            Options { joiners: 2, gc_grace_s: KEPT_S, buffered: 0.0, ..under(&["join"]) }
+        }
+        Bug::FenceIgnored => Options { joiners: 2, ..under(&["join", "leave", "cut", "one-way", "delay"]) },
+        Bug::CellCleared => Options { wants_rows: true, expiring: 0.0, ..under(PARTING) },
+        Bug::AdmissionUnbounded => Options { statements: 32, ..under(&["burst"]) },
+        Bug::CallsUnbounded => {
+            Options { statements: 8192, internode_requests: 10, ..under(&["burst", "slow-disk"]) }
+        }
         Bug::LostVotes | Bug::ResyncSkipped => under(&["restore", "cut"]),
         Bug::LogUnchecked => Options { padding_max: 3000, ..under(&["flip-log"]) },
         Bug::RefusalAcknowledges => under(&["failed-sync", "full-disk"]),

@@ -15,9 +15,15 @@ const IDENTITY: &str = "node.toml";
 
 /// What the node is configured with.
 pub fn configure(world: &World, config: &mut Config) {
-    if world.planted() == Some(Bug::HealingOff) {
-        config.repair.interval_s = 0;
-        config.replication.hints_target_size_max = Size(0);
+    match world.planted() {
+        Some(Bug::HealingOff) => {
+            config.repair.interval_s = 0;
+            config.replication.hints_target_size_max = Size(0);
+        }
+        Some(Bug::FoundsAlone) => config.cluster.seeds.clear(),
+        Some(Bug::AdmissionUnbounded) => config.limits.statements *= 100,
+        Some(Bug::CallsUnbounded) => config.limits.internode_requests *= 50,
+        _ => {}
     }
 }
 

@@ -4,9 +4,10 @@ use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_replication::message::hints::{HintFate, HintsAnswer, HintsPurpose};
 use dunlin_replication::message::repair::{Purpose, RepairRequest, RepairResponse};
-use dunlin_replication::message::{Envelope, MergeReason, Request, Response};
+use dunlin_replication::message::{Envelope, MergeReason, Refusal, Request, Response};
 use dunlin_replication::store::Durability;
-use dunlin_transport::{Handler, Lane, Transport, TransportError};
+use dunlin_ring::Fence;
+use dunlin_transport::{Handler, Incoming, Lane, Transport, TransportError};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Consistency, Context, Record, RecordBytes};
 use std::net::SocketAddr;
@@ -22,6 +23,27 @@ pub fn around(inner: Arc<dyn Transport>, bug: Option<Bug>) -> Arc<dyn Transport>
     match bug {
         Some(bug) => Arc::new(Wire { inner, bug }),
         None => inner,
+    }
+}
+
+/// The handler that other nodes' calls reach.
+pub fn before(inner: Arc<dyn Handler>, bug: Option<Bug>) -> Arc<dyn Handler> {
+    if bug == Some(Bug::FenceIgnored) { Arc::new(Unfenced(inner)) } else { inner }
+}
+
+/// Takes what was refused for its layouts as if it had come under the right ones.
+struct Unfenced(Arc<dyn Handler>);
+
+impl Handler for Unfenced {
+    fn handle(self: Arc<Self>, mut incoming: Incoming) -> BoxFuture<'static, Bytes> {
+        Box::pin(async move {
+            let answer = self.0.clone().handle(incoming.clone()).await;
+            let response = Response::decode(&answer).ok().filter(|_| incoming.lane == Lane::Request);
+            let Some(Response::Refused(Refusal::StaleLayout(newest))) = response else { return answer };
+            let envelope = Envelope::decode(&incoming.body).expect("a node of this build wrote it");
+            incoming.body = Envelope { fence: Fence { newest, read: newest.version }, ..envelope }.encode();
+            self.0.clone().handle(incoming).await
+        })
     }
 }
 
@@ -129,6 +151,11 @@ fn answered(bug: Bug, request: &Request, mut answer: Answer) -> Answer {
             entries.retain(|entry| !is_deleted(&entry.record));
         }
         (Bug::ScanEndsEarly, _, Ok(Response::Entries { entries, truncated: false })) => drop(entries.pop()),
+        (
+            Bug::TransferCutShort,
+            Request::Repair(RepairRequest::List { purpose: Purpose::Transfer, .. }),
+            Ok(Response::Repair(RepairResponse::Lists { lists, .. })),
+        ) => lists.iter_mut().for_each(|list| list.truncate(list.len().saturating_sub(1))),
         (Bug::RepairSendsAll, _, Ok(Response::Repair(RepairResponse::Lists { lists, .. }))) => {
             lists.iter_mut().for_each(Vec::clear);
         }

@@ -126,10 +126,10 @@ impl Client {
     }
 
     /// Has the keyspace keep one copy less for a while. (One more would be promised less by a write than the checker counts on;
-    /// and where disks are lost two copies have to be left.)
+    /// and one has to outlive the disks that are lost.)
     pub async fn thin_out(mut self) {
         let options = &self.workload.options;
-        let (copies, least) = (options.copies, if options.loses_disks() { 3 } else { 2 });
+        let (copies, least) = (options.copies, 2 + if options.loses_disks() { options.damaged } else { 0 });
         let mut fewer = copies;
         let most = if copies[1] > copies[0] { 1 } else { 0 };
         if options.replication_factor() < least || copies[most] < 2 || options.hints_only {

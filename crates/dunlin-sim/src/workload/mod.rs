@@ -1,5 +1,6 @@
 //! Clients: each executes statements on nodes of its choice, one after another, and keeps the history.
 
+mod cells;
 mod client;
 mod recreate;
 mod statement;
@@ -23,6 +24,8 @@ use std::sync::Arc;
 pub const KEYSPACE: &str = "sim";
 /// Its table.
 pub const TABLE: &str = "t";
+/// One whose rows are written cell by cell.
+const CELLS_TABLE: &str = "cells";
 /// One that comes and goes.
 const SIDE_TABLE: &str = "side";
 

@@ -1,6 +1,6 @@
 //! Statements as text, and what their replies say.
 
-use super::{KEYSPACE, SIDE_TABLE, TABLE, key_text};
+use super::{CELLS_TABLE, KEYSPACE, SIDE_TABLE, TABLE, key_text};
 use crate::executor::Nanos;
 use crate::native::{PASSWORD, ROLE};
 use crate::options::{Options, Protocols};
@@ -68,20 +68,42 @@ fn replication([first, second]: Copies) -> String {
     }
 }
 
-/// Statements that set the table up.
-pub(super) fn schema(options: &Options, conflicts: &str) -> [String; 2] {
+/// Statements that set the tables up.
+pub(super) fn schema(options: &Options, conflicts: &str) -> Vec<String> {
     let Options { copies, gc_grace_s, sloppy, .. } = options;
     let beside = if options.has_rows() { ", w int" } else { "" };
-    [
+    let table = |name: &str, columns: &str| {
+        format!(
+            "CREATE TABLE IF NOT EXISTS {KEYSPACE}.{name} (k text PRIMARY KEY, {columns}) \
+             WITH conflicts = '{conflicts}' AND gc_grace_seconds = {gc_grace_s};"
+        )
+    };
+    let mut statements = vec![
         format!(
             "CREATE KEYSPACE IF NOT EXISTS {KEYSPACE} WITH replication = {} AND sloppy_quorum = {sloppy};",
             replication(*copies)
         ),
-        format!(
-            "CREATE TABLE IF NOT EXISTS {KEYSPACE}.{TABLE} (k text PRIMARY KEY, v text{beside}) \
-             WITH conflicts = '{conflicts}' AND gc_grace_seconds = {gc_grace_s};"
-        ),
-    ]
+        table(TABLE, &format!("v text{beside}")),
+    ];
+    statements.extend(options.has_rows().then(|| table(CELLS_TABLE, &(CELLS.join(" text, ") + " text"))));
+    statements
+}
+
+/// The value columns of the table whose rows are written cell by cell.
+pub(super) const CELLS: [&str; 3] = ["a", "b", "c"];
+
+/// The one value that a cell ever gets.
+pub(super) fn cell_value(row: usize, cell: &str) -> String {
+    format!("{cell}{row}")
+}
+
+pub(super) fn set_cell(row: usize, cell: &str, using: &Using<'_>) -> String {
+    let (using, value) = (using.text(), cell_value(row, cell));
+    format!("UPDATE {KEYSPACE}.{CELLS_TABLE} {using} SET {cell} = '{value}' WHERE k = 'r{row}';")
+}
+
+pub(super) fn select_cells(row: usize, using: &Using<'_>) -> String {
+    format!("SELECT {} FROM {KEYSPACE}.{CELLS_TABLE} WHERE k = 'r{row}' {};", CELLS.join(", "), using.text())
 }
 
 /// Statements that set up the role of drivers, if they log in.
