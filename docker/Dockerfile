@@ -7,7 +7,8 @@ COPY . .
 RUN scripts/build-static.sh \
  && mkdir -p /out/usr/bin /out/var/lib/dunlin /out/etc/dunlin /out/tmp \
  && strip -o /out/usr/bin/dunlin target/*/release/dunlin \
- && ln -s dunlin /out/usr/bin/nodetool
+ && ln -s dunlin /out/usr/bin/nodetool \
+ && install -D -m 644 -t /out/etc/ssl/certs /etc/ssl/certs/ca-certificates.crt
 
 FROM scratch
 COPY --from=build --chown=65532:65532 /out/ /

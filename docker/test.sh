@@ -1,64 +1,55 @@
 #!/usr/bin/env bash
-# Builds the image from scratch, starts three containers, writes through one and reads through the others, stops
-# one and goes on, then removes everything. Needs a Docker engine, and docker-compose or docker run alone.
+# Builds the image from scratch, starts the three nodes of compose.yaml as compose.prometheus.yaml sets them, writes through one and
+# reads through the others, kills one and goes on, then removes everything. Needs a Docker engine and Compose; nothing is pulled.
+# DUNLIN_BIN_DIR: a folder that has the binaries already; else static ones are built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 bin=${DUNLIN_BIN_DIR:-}
 if [ -z "$bin" ]; then
-  scripts/build-static.sh --quick >/dev/null
+  scripts/build-static.sh >/dev/null
   bin=target/$(rustc -vV | sed -n 's/^host: //p')/release
 fi
-export DUNLIN_BIN_DIR=$bin
-project=dunlin-test-$$
-certs=$(mktemp -d)
+DUNLIN_CERTS=$(mktemp -d)
+# Any free ports.
+export DUNLIN_BIN_DIR=$bin DUNLIN_CERTS DUNLIN_PORT=0 DUNLIN_CQL_PORT=0
+compose=(docker compose)
+docker compose version >/dev/null 2>&1 || compose=(docker-compose)
+compose+=(-p "dunlin-test-$$" -f docker/compose.yaml -f docker/compose.prometheus.yaml)
 finish() {
   status=$?
-  [ "$status" = 0 ] || for n in n1 n2 n3; do echo "--- $n"; docker logs --tail 20 "$project-$n" 2>&1 || true; done
-  docker rm -f -v "$project-n1" "$project-n2" "$project-n3" >/dev/null 2>&1 || true
-  docker network rm "$project" >/dev/null 2>&1 || true
-  rm -rf "$certs"
+  [ "$status" = 0 ] || "${compose[@]}" logs --tail 20 || true
+  "${compose[@]}" down --volumes >/dev/null 2>&1 || true
+  rm -rf "$DUNLIN_CERTS"
   exit "$status"
 }
 trap finish EXIT
+inside() { docker exec "${container[$1]}" "${@:2}"; }
+await() { # what, command
+  local until=$((SECONDS + 60))
+  until "${@:2}" >/dev/null 2>&1; do
+    ((SECONDS < until)) || { echo "not within a minute: $1"; exit 1; }
+    sleep 0.2
+  done
+}
+are_three() { [ "$(inside n1 nodetool status | grep -c '^UN')" = 3 ]; }
+reads() { [ "$(inside "$1" dunlin get "$2")" = "$3" ]; }
+is_healthy() { [ "$(docker inspect --format '{{.State.Health.Status}}' "${container[$1]}")" = healthy ]; }
 
 docker/build.sh >/dev/null
-docker/certs.sh "$certs" >/dev/null
-chmod 755 "$certs"
-docker network create "$project" >/dev/null
-for n in n1 n2 n3; do
-  docker run -d --name "$project-$n" --hostname "$n" --network "$project" --network-alias "$n" \
-    -v "$certs:/etc/dunlin/certs:ro" -v "$PWD/docker/dunlin.toml:/etc/dunlin/dunlin.toml:ro" \
-    -e DUNLIN_CLUSTER__NAME=docker-test -e "DUNLIN_CLUSTER__SEEDS=n1:7000,n2:7000" \
-    -e "DUNLIN_NODE__NAME=$n" -e DUNLIN_NODE__DATA_DIR=/var/lib/dunlin -e "DUNLIN_INTERNODE__ADDRESS=$n:7000" \
-    -e "DUNLIN_INTERNODE__CERTIFICATE=/etc/dunlin/certs/$n.crt" -e "DUNLIN_INTERNODE__KEY=/etc/dunlin/certs/$n.key" \
-    -e DUNLIN_CLIENT__ADDRESS=0.0.0.0:9041 -e DUNLIN_CLIENT__ALLOW_PLAINTEXT=true \
-    dunlin:local >/dev/null
-done
-inside() { n=$1; shift; docker exec "$project-$n" "$@"; }
-up=0
-for _ in $(seq 1 300); do
-  up=$(inside n1 /usr/bin/nodetool --format json status 2>/dev/null | grep -Eo '"up": *true' | wc -l || true)
-  state=$(inside n1 /usr/bin/nodetool --format json status 2>/dev/null | grep -Eio '"state": *"normal"' | wc -l || true)
-  [ "$up" = 3 ] && [ "$state" = 3 ] && break
-  sleep 0.2
-done
-[ "$up" = 3 ] || { echo "three containers did not form a cluster: $up up"; exit 1; }
-inside n1 /usr/bin/dunlin put alice "3 apples"
-[ "$(inside n2 /usr/bin/dunlin get alice)" = "3 apples" ] || { echo "n2 does not read what n1 wrote"; exit 1; }
-docker kill "$project-n3" >/dev/null
-inside n1 /usr/bin/dunlin put bob "1 pear"
-[ "$(inside n2 /usr/bin/dunlin get bob)" = "1 pear" ] || { echo "QUORUM fails with one node down"; exit 1; }
-docker start "$project-n3" >/dev/null
-for _ in $(seq 1 150); do
-  [ "$(inside n3 /usr/bin/dunlin get bob 2>/dev/null || true)" = "1 pear" ] && break
-  sleep 0.2
-done
-[ "$(inside n3 /usr/bin/dunlin get bob)" = "1 pear" ] || { echo "the restarted container does not answer"; exit 1; }
-health=
-for _ in $(seq 1 100); do
-  health=$(docker inspect --format '{{.State.Health.Status}}' "$project-n1")
-  [ "$health" = healthy ] && break
-  sleep 0.2
-done
-[ "$health" = healthy ] || { echo "the health check says $health"; exit 1; }
+docker/certs.sh "$DUNLIN_CERTS" >/dev/null
+chmod 755 "$DUNLIN_CERTS"
+"${compose[@]}" up -d n1 n2 n3
+declare -A container
+for n in n1 n2 n3; do container[$n]=$("${compose[@]}" ps -q $n); done
+await "three containers form a cluster" are_three
+for n in n1 n2 n3; do await "the health check of $n passes" is_healthy $n; done
+inside n1 dunlin put alice "3 apples"
+reads n2 alice "3 apples" || { echo "n2 does not read what n1 wrote"; exit 1; }
+# As Prometheus reaches it.
+inside n1 nodetool --host n2:7199 ready
+docker kill "${container[n3]}" >/dev/null
+inside n1 dunlin put bob "1 pear"
+reads n2 bob "1 pear" || { echo "QUORUM fails with one node down"; exit 1; }
+docker start "${container[n3]}" >/dev/null
+await "the restarted container answers" reads n3 bob "1 pear"
 echo "three containers: joined, written, one killed, read at QUORUM, restarted; image $(docker image inspect --format '{{.Size}}' dunlin:local) bytes"

@@ -47,6 +47,7 @@ Version: $version
 Architecture: $architecture
 Maintainer: The Dunlin authors <dunlin@localhost>
 Depends: $depends
+Recommends: ca-certificates
 Conflicts: cassandra, cassandra-tools
 Section: database
 Priority: optional

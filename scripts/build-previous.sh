@@ -16,7 +16,8 @@ if [ ! -x "$out/nodetool" ]; then
   if [ -d target/debug/deps ]; then
     (cd target/debug && find .fingerprint/* build/* deps/lib* -prune ! -name '*dunlin*' -exec cp -a --parents -t "$work/target/debug" {} +)
   fi
-  (cd "$work" && CARGO_INCREMENTAL=0 cargo build --locked --target-dir target --bins -p dunlin-cli -p dunlin-nodetool)
+  # With an example, dependencies have the features that they have in tests.
+  (cd "$work" && CARGO_INCREMENTAL=0 cargo build --locked --target-dir target --workspace --bin dunlin --bin nodetool --example balance)
   mv "$work"/target/debug/{dunlin,nodetool} "$out"
 fi
 echo "$out"

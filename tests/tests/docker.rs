@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real time, files and threads")]
 
+use dunlin_tests::binaries::packaged;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -17,16 +18,20 @@ fn has(command: &str, args: &[&str]) -> bool {
 
 #[test]
 fn three_containers_form_a_cluster_and_answer() {
-    if !has("docker", &["info"]) {
+    if !has("docker", &["info"])
+        || !(has("docker", &["compose", "version"]) || has("docker-compose", &["version"]))
+    {
         assert!(
             std::env::var_os("DUNLIN_REQUIRE_DOCKER").is_none(),
-            "DUNLIN_REQUIRE_DOCKER is set and no engine answers"
+            "DUNLIN_REQUIRE_DOCKER is set, and the engine or Compose is missing"
         );
-        println!("skipped: no Docker engine answers `docker info`");
+        println!("skipped: no Docker engine answers `docker info`, or Compose is missing");
         return;
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
-    let output = Command::new("bash").arg(root.join("docker/test.sh")).output().expect("bash runs");
+    let mut test = Command::new("bash");
+    test.arg(root.join("docker/test.sh")).env("DUNLIN_BIN_DIR", packaged());
+    let output = test.output().expect("bash runs");
     println!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "docker/test.sh failed");
 }

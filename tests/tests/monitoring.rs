@@ -23,17 +23,17 @@ fn read(path: &str) -> String {
 
 /// Runs promtool, if it is there, and fails with what it complains of.
 fn promtool(args: &[&str], input: &str) {
-    let spawned = Command::new("promtool")
+    if !dunlin_tests::tools::works("promtool --version") {
+        return;
+    }
+    let mut promtool = Command::new("promtool")
         .args(args)
         .current_dir(root())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .spawn();
-    let Ok(mut promtool) = spawned else {
-        println!("skipped: no promtool here (Debian package prometheus) for promtool {}", args.join(" "));
-        return;
-    };
+        .spawn()
+        .expect("promtool starts");
     promtool.stdin.take().expect("stdin is piped").write_all(input.as_bytes()).expect("promtool reads");
     let output = promtool.wait_with_output().expect("promtool ends");
     let said = [output.stdout, output.stderr].concat();

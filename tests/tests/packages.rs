@@ -3,7 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real time, files and threads")]
 
-use dunlin_tests::binaries::binaries;
+use dunlin_tests::binaries::{binaries, packaged};
 use dunlin_tests::cluster::{LocalCluster, PATIENCE};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
@@ -33,10 +33,8 @@ fn the_debian_package_has_a_node_that_could_start() {
         return;
     }
     let dir = tempfile::tempdir().expect("a folder");
-    let bin = std::env::var_os("DUNLIN_BIN_DIR").map(PathBuf::from);
-    let bin = bin.unwrap_or_else(|| binaries().dunlin.parent().expect("a folder").to_owned());
     let mut build = Command::new("scripts/build-deb.sh");
-    let path = run(build.arg(dir.path()).env("DUNLIN_BIN_DIR", bin)).expect("the script is there");
+    let path = run(build.arg(dir.path()).env("DUNLIN_BIN_DIR", packaged())).expect("the script is there");
     let unpacked = dir.path().join("unpacked");
     run(Command::new("dpkg-deb").arg("--raw-extract").arg(path.trim()).arg(&unpacked));
 
@@ -67,6 +65,11 @@ fn called_nodetool_dunlin_is_nodetool() {
 
 #[test]
 fn the_manifests_for_kubernetes_are_put_together() {
+    run(Command::new(&binaries().dunlin).args([
+        "check-config",
+        "--text-only",
+        "conf/kubernetes/dunlin.toml",
+    ]));
     let Some(manifests) = run(Command::new("kubectl").args(["kustomize", "conf/kubernetes"])) else { return };
     for kind in ["ConfigMap", "Service", "StatefulSet", "PodDisruptionBudget"] {
         assert!(manifests.contains(&format!("\nkind: {kind}\n")), "no {kind} in {manifests}");

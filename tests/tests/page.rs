@@ -132,6 +132,8 @@ fn the_page_follows_its_cluster_on_any_screen() {
     });
     assert!(page.count("#ring .share") == 3 && page.shows("layout", "256 vnodes"));
     assert!(page.fits((1280, 800), "light") > 200);
+    cluster.nodetool_json(1, &["repair"]);
+    wait_until("the repair is told of", || page.shows("work-done", "records differed"));
 
     cluster.kill(3);
     wait_until("the page has noticed by itself", || {
