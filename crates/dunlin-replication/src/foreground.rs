@@ -12,8 +12,12 @@ use std::time::Duration;
 const PRESENT_FOR: Duration = Duration::from_secs(1);
 /// Background work rests for so many times what their requests take,
 const REST_FACTOR: u32 = 3;
-/// and so long at most: it has to end under any load.
-const REST_MAX: Duration = Duration::from_millis(32);
+/// but no longer than this for what they take without it: a far replica is no reason to rest,
+const USUAL_REST_MAX: Duration = Duration::from_millis(32);
+/// and no longer than this in all: it has to end under any load.
+const REST_MAX: Duration = Duration::from_millis(500);
+/// After so long without a rest, what requests take is none of the background work's doing.
+const SPELL_ENDS_AFTER: Duration = Duration::from_secs(5);
 
 /// Requests of clients that this node coordinates, and how long they took lately.
 #[derive(Default)]
@@ -23,9 +27,16 @@ pub struct Foreground {
     /// Until when clients count as present, as [`Mono`].
     present_until: AtomicU64,
     /// Held by the background work that rests.
-    resting: tokio::sync::Mutex<()>,
+    resting: tokio::sync::Mutex<Option<Spell>>,
     /// A sample of them.
     pub samples: Samples,
+}
+
+/// Background work that has gone on without a longer break.
+struct Spell {
+    /// The least that requests took meanwhile, its begin included.
+    usual: Duration,
+    rested: Mono,
 }
 
 impl Foreground {
@@ -43,8 +54,13 @@ impl Foreground {
     /// after the other, so that ten transfers take no more of the node than one. Safe to drop.
     pub async fn stand_back(&self, runtime: &dyn Runtime) {
         if runtime.mono().0 < self.present_until.load(Ordering::Relaxed) {
-            let _turn = self.resting.lock().await;
-            runtime.sleep((self.latency() * REST_FACTOR).min(REST_MAX)).await;
+            let mut spell = self.resting.lock().await;
+            let (latency, rested) = (self.latency(), runtime.mono());
+            let lasts = spell.take().filter(|spell| rested.since(spell.rested) < SPELL_ENDS_AFTER);
+            let usual = lasts.map_or(latency, |spell| spell.usual.min(latency));
+            *spell = Some(Spell { usual, rested });
+            let rest = (usual * REST_FACTOR).min(USUAL_REST_MAX) + (latency - usual) * REST_FACTOR;
+            runtime.sleep(rest.min(REST_MAX)).await;
         }
     }
 

@@ -162,10 +162,18 @@ fn background_work_rests_the_longer_the_longer_clients_wait() {
         let took_ms = core.foreground.latency().as_millis() as u64;
         assert!(took_ms > 0 && rest_ms().await == 3 * took_ms);
         cluster.link(1, Link::Slow(200));
-        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
-        assert_eq!(rest_ms().await, 32, "it has to end under any load");
-        cluster.pause(1000).await;
+        for _ in 0..8 {
+            cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
+        }
+        assert_eq!(
+            rest_ms().await,
+            500,
+            "they take longer than when it began, and it has to end all the same"
+        );
+        cluster.pause(5000).await;
         assert_eq!(rest_ms().await, 0, "the clients are gone");
+        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
+        assert_eq!(rest_ms().await, 32, "they were as slow before it began");
     });
 }
 
