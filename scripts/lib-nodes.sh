@@ -33,7 +33,11 @@ stop_all() { stop_load; signal KILL '[0-9]*' || true; stop; }
 
 rows() { # MiB of values of 1 KiB, as CSV
   awk -v rows=$(($1 * 1024)) 'BEGIN {
-    for (i = 0; i < 1048576; i++) text = text sprintf("%c", 97 + int(26 * rand()))
+    # In pieces: each addition copies the whole text.
+    for (i = 1; i <= 1048576; i++) {
+      piece = piece sprintf("%c", 97 + int(26 * rand()))
+      if (i % 1024 == 0) { text = text piece; piece = "" }
+    }
     for (i = 0; i < rows; i++) printf "key%08d,%08d%s\n", i, i, substr(text, 1 + int(1040000 * rand()), 1016)
   }'
 }
