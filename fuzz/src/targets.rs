@@ -60,6 +60,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "client_reply", run: client_reply, seeds: reply_seeds },
     Target { name: "native_request", run: native_request, seeds: native_seeds },
     Target { name: "bound_value", run: bound_value, seeds: Vec::new },
+    Target { name: "page", run: dunlin_server::client::fuzz_page, seeds: Vec::new },
 ];
 
 /// Runs the target of that name: for the fuzzer's binaries.

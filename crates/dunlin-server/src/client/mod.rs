@@ -33,5 +33,6 @@ mod system;
 pub(crate) mod tests;
 pub(crate) mod turns;
 
+pub use page::fuzz_page;
 pub use services::{ClientBackend, ClientServices, ClientSettings};
 pub use session::Session;

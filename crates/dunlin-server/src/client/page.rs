@@ -52,6 +52,15 @@ impl Page {
     }
 }
 
+/// For fuzzers: the check is no secret, so a client can have any bytes read. What is taken is sealed and opened again.
+#[doc(hidden)]
+pub fn fuzz_page(data: &[u8]) {
+    let text = BASE64URL_NOPAD.encode(&[data, &check(TableId(1), data)].concat());
+    if let Some(page) = Page::open(TableId(1), &text) {
+        assert_eq!(Page::open(TableId(1), &page.seal(TableId(1))), Some(page));
+    }
+}
+
 fn check(table: TableId, bytes: &[u8]) -> [u8; CHECK_BYTES] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&table.0.to_le_bytes());
