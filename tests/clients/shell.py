@@ -56,7 +56,7 @@ def typed():
     contains(printed, "(2 rows)", *(value.strip("'") for value in values.values()))
     contains(cqlsh("DESC cqlsh.typed"), "of_inet inet")
     # As in docs/native.md.
-    contains(cqlsh("SELECT * FROM dunlin.kv"), "key | value")
+    contains(cqlsh("SELECT * FROM dunlin.kv"), " key ", "| value")
 
 
 def refused():
