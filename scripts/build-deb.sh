@@ -33,6 +33,7 @@ for command in dunlin nodetool; do
   "$bin/$command" manpages "$share/man/man1" >/dev/null
   gzip -9n "$share/man/man1/"*.1
 done
+[ ! "$bin/nodetool" -ef "$bin/dunlin" ] || ln -sf dunlin "$root/usr/bin/nodetool"
 install -D -m 644 conf/dunlin.service "$root/lib/systemd/system/dunlin.service"
 sed -e 's|^data_dir = .*|data_dir = "/var/lib/dunlin"|' -e 's|"certs/|"/etc/dunlin/certs/|' conf/dunlin.toml |
   install -m 644 /dev/stdin "$root/etc/dunlin/dunlin.toml"

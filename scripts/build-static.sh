@@ -6,6 +6,13 @@ cd "$(dirname "$0")/.."
 target=$(rustc -vV | sed -n 's/^host: //p')
 # A node aborts at a panic in any case.
 options=(--config 'profile.release.lto="fat"' --config profile.release.codegen-units=1 --config 'profile.release.panic="abort"')
+# The commands are made small, not fast; a node's crates stay as they are. That keeps the image below 20 MB.
+for cold in dunlin-cli dunlin-nodetool object_store; do options+=(--config "profile.release.package.$cold.opt-level='s'"); done
+link=(-C link-arg=-Wl,-z,pack-relative-relocs)
+# Where Rust links with lld.
+[ "$target" != x86_64-unknown-linux-gnu ] || link+=(-C link-arg=-Wl,--icf=all)
 RUSTFLAGS="${RUSTFLAGS:-} -C target-feature=+crt-static" \
-  cargo build --release --locked --quiet --target "$target" --bins -p dunlin-cli -p dunlin-nodetool "${options[@]}"
-ls -l "target/$target/release/dunlin" "target/$target/release/nodetool"
+  cargo rustc --release --locked --quiet --target "$target" -p dunlin-cli --bin dunlin "${options[@]}" -- "${link[@]}"
+# Called so, it is nodetool.
+ln -f "target/$target/release/dunlin" "target/$target/release/nodetool"
+ls -l "target/$target/release/dunlin"
