@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 target=$(rustc -vV | sed -n 's/^host: //p')
 # A node aborts at a panic in any case.
 options=(--config 'profile.release.lto="fat"' --config profile.release.codegen-units=1 --config 'profile.release.panic="abort"')
-# The commands are made small, not fast; a node's crates stay as they are. That keeps the image below 20 MB.
+# Built for size, which keeps the image below 20 MB. The last pass over the whole program, a node's code too, goes by dunlin-cli's level.
 for cold in dunlin-cli dunlin-nodetool object_store; do options+=(--config "profile.release.package.$cold.opt-level='s'"); done
 link=(-C link-arg=-Wl,-z,pack-relative-relocs)
 # Where Rust links with lld.
