@@ -48,16 +48,16 @@ fi
 figures=("put|--clients 64" "put|--clients 256" "put|--clients 64 --durability buffered" "get|--clients 64" "get|--clients 256"
   "put|--clients 1" "get|--clients 1" "put|--clients 50 --pipeline 16" "get|--clients 50 --pipeline 16"
   "put|--clients 64 --conflicts last_write_wins")
-measure() { # system, figure, load generator with its options; the nodes' process ids are in nodes
+measure() { # system, figure, load generator with its options; the nodes' process ids are in pids
   local before used rate load
   rm -f "$work/timeline"
   "${@:3}" > "$work/json" &
   load=$!
   # Of the measured seconds alone: not of making, filling and dropping the table.
   [ "$1" = etcd ] || until [ -s "$work/timeline" ]; do kill -0 $load; sleep 0.01; done
-  before=$(ticks "${nodes[@]}")
+  before=$(ticks "${pids[@]}")
   sleep "${SECONDS_EACH:-4}"
-  used=$(($(ticks "${nodes[@]}") - before))
+  used=$(($(ticks "${pids[@]}") - before))
   wait $load
   rate=$(field operations_per_second "$work/json" 1)
   echo "$rate" >> "$work/$1.$2.rate"
@@ -67,7 +67,7 @@ for _ in $(seq "${RUNS:-5}"); do
   for build in base new; do
     dir=${build}_dir bin=${!dir}
     start "$work/$build"
-    mapfile -t nodes < <(pgrep -P "$launcher")
+    mapfile -t pids < <(pgrep -P "$launcher")
     for at in "${!figures[@]}"; do
       IFS='|' read -r mix options <<< "${figures[at]}"
       # The load comes from one and the same client. Its options are several words.
@@ -79,7 +79,7 @@ for _ in $(seq "${RUNS:-5}"); do
   done
   [ -n "$etcd_load" ] || continue
   start_etcd "$work/etcd"
-  nodes=("${etcd_pids[@]}")
+  pids=("${etcd_pids[@]}")
   for at in "${!figures[@]}"; do
     IFS='|' read -r mix options <<< "${figures[at]}"
     [[ $options != *pipeline* && $options != *conflicts* ]] || continue

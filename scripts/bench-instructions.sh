@@ -17,32 +17,32 @@ if [ -z "${DUNLIN_BIN_DIR:-}" ]; then
   export DUNLIN_BIN_DIR=$PWD/target/release
 fi
 . scripts/lib-cluster.sh
-nodes=()
-trap 'stop; [ ${#nodes[@]} = 0 ] || kill -KILL "${nodes[@]}" 2> /dev/null; rm -rf "$work"' EXIT
+pids=()
+trap 'stop; [ ${#nodes[@]} = 0 ] || kill -KILL "${pids[@]}" 2> /dev/null; rm -rf "$work"' EXIT
 # Makes certificates and configurations.
 start "$work/data"
 stop
 
 count() { # name, command that takes seconds, seconds: "seconds|operations|", then lines "function|instructions|allocations" in a file of that name
-  nodes=()
+  pids=()
   for n in 1 2 3; do
     valgrind --tool=callgrind --instr-atstart=no --callgrind-out-file="$work/out.$1.%p" "$bin/dunlin" server --config "$work/data/n$n/dunlin.toml" > "$work/log.$n" 2>&1 &
-    nodes+=($!)
+    pids+=($!)
   done
   until "$bin/dunlin" put --host "$hosts" warm up > /dev/null 2>&1; do
-    kill -0 "${nodes[@]}" 2> /dev/null || { cat "$work"/log.*; exit 1; }
+    kill -0 "${pids[@]}" 2> /dev/null || { cat "$work"/log.*; exit 1; }
     sleep 0.5
   done
   $2 1 > /dev/null
   local since=$EPOCHREALTIME
-  for node in "${nodes[@]}"; do callgrind_control -i on "$node" > /dev/null 2>&1; done
+  for node in "${pids[@]}"; do callgrind_control -i on "$node" > /dev/null 2>&1; done
   $2 "$3" > "$work/json"
-  for node in "${nodes[@]}"; do callgrind_control -i off "$node" > /dev/null 2>&1; done
+  for node in "${pids[@]}"; do callgrind_control -i off "$node" > /dev/null 2>&1; done
   awk -v from="$since" -v to="$EPOCHREALTIME" -v r="$(field operations_per_second "$work/json" 1)" -v s="$(field seconds "$work/json" 1)" '
     BEGIN { printf "%f|%.0f|\n", to - from, r * s }' > "$work/$1"
-  kill -TERM "${nodes[@]}"
-  wait "${nodes[@]}" || true
-  nodes=()
+  kill -TERM "${pids[@]}"
+  wait "${pids[@]}" || true
+  pids=()
   # The format names each function once, then gives its number: "fn=(7) name", "fn=(7)". A line behind "calls=" is the cost of a call.
   awk '
     FNR == 1 { delete name }

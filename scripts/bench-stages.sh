@@ -31,11 +31,11 @@ coordinator and replica|dunlin_replication::
 client session, admission, metrics|dunlin_server::|prometheus
 EOF
 profile() { # build, operation: adds lines "stage|microseconds"
-  perf record -q -F 499 --call-graph dwarf,8192 -o "$work/perf" -p "$(IFS=,; echo "${nodes[*]}")" -- sleep "${SECONDS_EACH:-6}" 2> /dev/null &
+  perf record -q -F 499 --call-graph dwarf,8192 -o "$work/perf" -p "$(IFS=,; echo "${pids[*]}")" -- sleep "${SECONDS_EACH:-6}" 2> /dev/null &
   local recorder=$! before used rate
-  before=$(ticks "${nodes[@]}")
+  before=$(ticks "${pids[@]}")
   "$new_dir/dunlin" bench --host "$hosts" --seconds "${SECONDS_EACH:-6}" --keys 20000 --mix "$2" --clients 64 --format json > "$work/json"
-  used=$(($(ticks "${nodes[@]}") - before)) rate=$(field operations_per_second "$work/json" 1)
+  used=$(($(ticks "${pids[@]}") - before)) rate=$(field operations_per_second "$work/json" 1)
   wait $recorder || true
   perf script -i "$work/perf" --no-inline -F ip,sym 2> /dev/null | awk -v us="$(awk -v used="$used" -v rate="$rate" -v s="$(field seconds "$work/json" 1)" 'BEGIN { print used * 10000 / (rate * s) }')" '
     FNR == NR { at = index($0, "|"); name[++n] = substr($0, 1, at - 1); pattern[n] = substr($0, at + 1); next }
@@ -47,7 +47,7 @@ profile() { # build, operation: adds lines "stage|microseconds"
 for build in base new; do
   dir=${build}_dir bin=${!dir}
   start "$work/$build"
-  mapfile -t nodes < <(pgrep -P "$launcher")
+  mapfile -t pids < <(pgrep -P "$launcher")
   for mix in put get; do
     # Every key is there, and code and memory are warm.
     "$new_dir/dunlin" bench --host "$hosts" --seconds 1 --keys 20000 --mix "$mix" --clients 64 > /dev/null

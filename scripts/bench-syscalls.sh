@@ -13,11 +13,11 @@ command -v perf > /dev/null || { echo "this needs perf (Debian package linux-per
 . scripts/lib-cluster.sh
 trap 'stop; rm -rf "$work"' EXIT
 start "$work/data"
-mapfile -t nodes < <(pgrep -P "$launcher")
+mapfile -t pids < <(pgrep -P "$launcher")
 for mix in put get; do
   load=("$bin/dunlin" bench --host "$hosts" --keys 2000 --mix "$mix" --clients "${1:-64}" --format json --seconds)
   "${load[@]}" 1 > /dev/null
-  perf stat -x ';' -e 'raw_syscalls:sys_enter,sched:sched_switch,syscalls:sys_enter_*' -p "$(IFS=,; echo "${nodes[*]}")" -o "$work/calls" -- "${load[@]}" "${SECONDS_EACH:-4}" > "$work/json"
+  perf stat -x ';' -e 'raw_syscalls:sys_enter,sched:sched_switch,syscalls:sys_enter_*' -p "$(IFS=,; echo "${pids[*]}")" -o "$work/calls" -- "${load[@]}" "${SECONDS_EACH:-4}" > "$work/json"
   awk -F ';' -v r="$(field operations_per_second "$work/json" 1)" -v s="$(field seconds "$work/json" 1)" '
     BEGIN { name["raw_syscalls:sys_enter"] = "all"; name["sched:sched_switch"] = "(switches from one thread to another)" }
     $1 ~ /^[0-9]+$/ { if ($3 in name) $3 = name[$3]; sub("syscalls:sys_enter_", "", $3); printf "%s|%.2f\n", $3, $1 / (r * s) }' "$work/calls" > "$work/$mix"
