@@ -69,7 +69,7 @@ pub struct BenchArgs {
     /// With --check: write the history here, as lines of JSON
     #[arg(long, value_name = "FILE", requires = "check")]
     pub history: Option<PathBuf>,
-    /// Add a line to this file each second: the time, statements answered and failed, their p50, p99 and longest
+    /// Add a line to this file each second: the time, statements answered and failed, their p50, p99 and longest; errors as comments
     #[arg(long, value_name = "FILE")]
     pub timeline: Option<PathBuf>,
     /// text or json

@@ -47,7 +47,8 @@ pub struct Seen {
 struct Timeline {
     file: File,
     answered: Histogram<u64>,
-    failed: u64,
+    /// By error.
+    failed: BTreeMap<String, u64>,
 }
 
 impl Seen {
@@ -56,7 +57,7 @@ impl Seen {
         let begin = |path: &Path| -> std::io::Result<Timeline> {
             let mut file = File::options().create(true).append(true).open(path)?;
             writeln!(file, "# {}: unix_ms answered failed p50_us p99_us max_us", mix.name())?;
-            Ok(Timeline { file, answered: histogram(), failed: 0 })
+            Ok(Timeline { file, answered: histogram(), failed: BTreeMap::new() })
         };
         let timeline =
             timeline.map(|path| begin(path).with_context(|| format!("cannot write {}", path.display())));
@@ -77,18 +78,20 @@ impl Seen {
 
     /// A statement or a connection failed.
     pub fn failed(&mut self, error: String) {
-        *self.all.errors.entry(error).or_default() += 1;
         if let Some(timeline) = &mut self.timeline {
-            timeline.failed += 1;
+            *timeline.failed.entry(error.clone()).or_default() += 1;
         }
+        *self.all.errors.entry(error).or_default() += 1;
     }
 
-    /// Writes a line of the timeline.
+    /// Writes a line of the timeline, and a comment for each error in it.
     pub fn end_second(&mut self) -> anyhow::Result<()> {
         let Some(Timeline { file, answered, failed }) = &mut self.timeline else { return Ok(()) };
         let now = UNIX_EPOCH.elapsed()?.as_millis();
         let [p50, p99, max] = [50.0, 99.0, 100.0].map(|p| answered.value_at_percentile(p) / 1000);
-        let line = format!("{now} {} {} {p50} {p99} {max}\n", answered.len(), std::mem::take(failed));
+        let mut line =
+            format!("{now} {} {} {p50} {p99} {max}\n", answered.len(), failed.values().sum::<u64>());
+        line.extend(std::mem::take(failed).iter().map(|(error, times)| format!("# {error}: {times}\n")));
         answered.reset();
         file.write_all(line.as_bytes()).context("cannot write the timeline")
     }
@@ -121,6 +124,6 @@ mod tests {
         assert_eq!((all.total(), all.errors.len()), (2, 1));
         let text = std::fs::read_to_string(file.path()).unwrap();
         let lines: Vec<&str> = text.lines().skip(1).map(|line| line.split_once(' ').unwrap().1).collect();
-        assert_eq!(lines, ["1 1 900 900 900", "1 0 20 20 20"]);
+        assert_eq!(lines, ["1 1 900 900 900", "UNAVAILABLE: 1", "1 0 20 20 20"]);
     }
 }
