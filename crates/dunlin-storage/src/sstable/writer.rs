@@ -15,6 +15,8 @@ use std::sync::Arc;
 
 /// Stored bytes that are gathered before they go to the file.
 const BUFFER_BYTES: usize = 256 << 10;
+/// A file is synced each time it has grown by so much: all of it at once would keep the commit log from the disk.
+const SYNC_EVERY_BYTES: u64 = 2 << 20;
 /// Compresses as fast as LZ4 and a little better; level 1 costs two to three times the time for a tenth
 /// less space (docs/benchmarks.md).
 const ZSTD_LEVEL: i32 = -5;
@@ -113,7 +115,7 @@ impl SstWriter {
         let footer = Footer { table, sequence, salt, index, filter, statistics };
         self.buffer.extend_from_slice(&footer.encode());
         self.write_out()?;
-        self.file.sync().map_err(|e| EngineError::io(format!("sync {}", self.path), &e))?;
+        self.sync()?;
         Ok(self.written)
     }
 
@@ -126,9 +128,17 @@ impl SstWriter {
         self.raw = raw;
         self.index.push(first, self.written + self.buffer.len() as u64 - offset);
         if self.buffer.len() >= BUFFER_BYTES {
+            let before = self.written;
             self.write_out()?;
+            if self.written / SYNC_EVERY_BYTES > before / SYNC_EVERY_BYTES {
+                self.sync()?;
+            }
         }
         Ok(())
+    }
+
+    fn sync(&self) -> Result<(), EngineError> {
+        self.file.sync().map_err(|e| EngineError::io(format!("sync {}", self.path), &e))
     }
 
     /// Stores index or filter as they are: both are close to random bits.
