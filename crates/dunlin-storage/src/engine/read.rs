@@ -98,6 +98,11 @@ impl Engine {
                 more = true;
                 return ControlFlow::Break(());
             }
+            let length = page.len() + key.len() + record.len();
+            if length > page.capacity() && places.len() < ahead {
+                // At once what the rest will take if it is like these: doubling copies, and fresh memory is dear.
+                page.reserve((length / (places.len() + 1) * ahead).min(bytes).max(length) - page.len());
+            }
             page.extend_from_slice(key);
             let key_end = page.len();
             page.extend_from_slice(record);

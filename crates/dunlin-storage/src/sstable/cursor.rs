@@ -73,12 +73,14 @@ impl SstCursor {
     pub(crate) fn new(table: Arc<SsTable>, from: Place, last: Token, keep: bool) -> SstCursor {
         let ahead = if keep { 0 } else { READ_AHEAD_BYTES };
         let blocks = if last < from.token { Some(0..0) } else { None };
+        // After a key a scan goes on that has had its share: repair reads whole tables, page by page.
+        let keep = keep.then_some(if from.after.is_some() { 0 } else { KEPT_BLOCKS_MAX });
         SstCursor {
             table,
             from,
             last,
             blocks,
-            keep: keep.then_some(KEPT_BLOCKS_MAX),
+            keep,
             lost: None,
             held: Held::Raw,
             number: 0,

@@ -261,6 +261,12 @@ fn long_scans_do_not_fill_the_cache() {
     assert_eq!(scan(&table, start(), Token(u64::MAX), true).unwrap().len(), 2000);
     let kept = table.shared.cache.bytes();
     assert!(kept > 0 && kept < 40 << 10, "{kept} bytes");
+    let ((token, key), _) = scan(&table, start(), Token(u64::MAX), false).unwrap().swap_remove(1000);
+    assert_eq!(
+        scan(&table, Place { token, after: Some(key.into()) }, Token(u64::MAX), true).unwrap().len(),
+        999
+    );
+    assert_eq!(table.shared.cache.bytes(), kept, "nor does its next page");
     let reads = || fs.statistics().operations[&OperationKind::Read];
     let before = reads();
     assert_eq!(scan(&table, start(), Token(u64::MAX), false).unwrap().len(), 2000);
