@@ -199,6 +199,14 @@ fn siblings(bytes: &[u8]) -> Result<Option<SiblingSet<&[u8]>>, DecodeError> {
     Ok(Some(set))
 }
 
+/// Checks as much as [`Record::decode`], without copying values.
+pub fn check(bytes: &[u8]) -> Result<(), DecodeError> {
+    match bytes.first() {
+        Some(&Record::ROW) => Record::decode_slice(bytes).map(drop),
+        _ => siblings(bytes).map(drop),
+    }
+}
+
 /// Rows are built: nearly always both of them have something.
 fn join_rows(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<Joined, DecodeError> {
     let mut merged = Record::decode_slice(first)?;

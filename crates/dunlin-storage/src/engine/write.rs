@@ -6,7 +6,7 @@ use super::table::Table;
 use crate::LogPosition;
 use crate::entry::decode;
 use crate::error::{EngineError, UpdateError};
-use dunlin_types::view::RecordView;
+use dunlin_types::view;
 use dunlin_types::{Key, Record, TableId, Token};
 use std::sync::atomic::Ordering;
 
@@ -121,9 +121,5 @@ fn check(key: &[u8], record: &[u8]) -> Result<(), EngineError> {
     if key.is_empty() || key.len() > usize::from(u16::MAX) {
         return Err(EngineError::Malformed { what: "a key has 1 to 65535 bytes", offset: 0 });
     }
-    let checked = match record.first() {
-        Some(&Record::LATEST) => RecordView::parse(record).map(drop),
-        _ => Record::decode_slice(record).map(drop),
-    };
-    checked.map_err(|e| EngineError::Malformed { what: e.what, offset: e.offset })
+    view::check(record).map_err(|e| EngineError::Malformed { what: e.what, offset: e.offset })
 }
