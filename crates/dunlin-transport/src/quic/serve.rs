@@ -1,7 +1,7 @@
 //! The accepting side: peers' connections, their calls, and the answers.
 //!
 //! A call's future is polled once where it was read; most answers are ready then and go out in one
-//! write with all others of that read. The rest finish in tasks of their own. A reader stops reading
+//! write with all others of that read. The rest finish beside the reading, in the same task. A reader stops reading
 //! while too much of its stream is unanswered, and QUIC's flow control passes that on to the peer.
 
 use super::complaints::Complaints;
@@ -13,11 +13,13 @@ use super::{Shared, calls, standing};
 use crate::seam::{Incoming, Lane};
 use crate::tls::{Peer, peer_name};
 use bytes::{Bytes, BytesMut};
+use dunlin_types::runtime::BoxFuture;
 use futures::future::{Either, select};
+use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use quinn::{Connection, RecvStream, SendStream};
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -104,7 +106,7 @@ impl Drop for Held {
     }
 }
 
-/// A peer's connection, as its streams see it. Unfinished calls hold it weakly, so that they keep
+/// A peer's connection, as its streams see it. Unfinished calls do not hold it, so that they keep
 /// neither connection nor socket open.
 struct Session {
     shared: Arc<Shared>,
@@ -153,17 +155,28 @@ async fn serve_lane(session: Arc<Session>, lane: Lane, send: SendStream, mut rec
     let outbox = Arc::new(Outbox::default());
     let writer = session.shared.runtime.spawn(write_loop(session.shared.clone(), outbox.clone(), send));
     let mut buffer = BytesMut::new();
+    let mut unfinished = FuturesUnordered::new();
     'reads: loop {
-        outbox.wait_for_room().await;
         if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
             buffer.reserve(READ_BYTES);
         }
-        match receive.read_buf(&mut buffer).await {
-            Ok(1..) => {}
-            Ok(0) | Err(_) => break,
+        let read = async {
+            outbox.wait_for_room().await;
+            receive.read_buf(&mut buffer).await
+        };
+        tokio::select! {
+            biased;
+            Some((id, body)) = unfinished.next() => {
+                outbox.end();
+                session.answer(lane, &outbox, id, body);
+                continue;
+            }
+            read = read => if !matches!(read, Ok(1..)) {
+                break;
+            }
         }
         loop {
-            match session.handle_frames(lane, &outbox, &mut buffer) {
+            match session.handle_frames(lane, &outbox, &mut buffer, &unfinished) {
                 Ok(true) => break,
                 Ok(false) => tokio::task::yield_now().await,
                 Err(error) => {
@@ -175,6 +188,20 @@ async fn serve_lane(session: Arc<Session>, lane: Lane, send: SendStream, mut rec
     }
     outbox.close();
     writer.abort();
+    // Calls run on, without the connection.
+    drop((session, receive));
+    while unfinished.next().await.is_some() {}
+}
+
+/// A call whose answer is still to come, with its id. (A task for each would cost more than a write does.)
+struct Unfinished(u64, BoxFuture<'static, Bytes>);
+
+impl Future for Unfinished {
+    type Output = (u64, Bytes);
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<(u64, Bytes)> {
+        self.1.as_mut().poll(context).map(|body| (self.0, body))
+    }
 }
 
 impl Session {
@@ -184,6 +211,7 @@ impl Session {
         lane: Lane,
         outbox: &Arc<Outbox>,
         buffer: &mut BytesMut,
+        unfinished: &FuturesUnordered<Unfinished>,
     ) -> Result<bool, frame::FrameError> {
         for _ in 0..STEP_FRAMES {
             let Some(content) = frame::split_frame(buffer, LANE_FRAME_MAX)? else { return Ok(true) };
@@ -196,17 +224,10 @@ impl Session {
             match answer.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(body) => self.answer(lane, outbox, id, body),
                 Poll::Pending => {
-                    // Polled again by its task at once, so the waker that does nothing loses nothing.
+                    // Polled again before the next read, so the waker that does nothing loses nothing.
                     Counters::add(&self.shared.counters.handled_later, 1);
                     outbox.begin();
-                    let (session, outbox) = (Arc::downgrade(self), outbox.clone());
-                    self.shared.runtime.spawn(async move {
-                        let body = answer.await;
-                        outbox.end();
-                        if let Some(session) = session.upgrade() {
-                            session.answer(lane, &outbox, id, body);
-                        }
-                    });
+                    unfinished.push(Unfinished(id, answer));
                 }
             }
         }
@@ -214,11 +235,7 @@ impl Session {
     }
 
     /// The handler's future, if there is a handler.
-    fn start(
-        &self,
-        lane: Lane,
-        request: Request,
-    ) -> Option<dunlin_types::runtime::BoxFuture<'static, Bytes>> {
+    fn start(&self, lane: Lane, request: Request) -> Option<BoxFuture<'static, Bytes>> {
         let handler = self.shared.handler.get()?.clone();
         Counters::add(&self.shared.counters.handled, 1);
         Some(handler.handle(Incoming {
