@@ -61,7 +61,7 @@ impl Default for RepairConfig {
             interval: Duration::from_secs(600).into(),
             timeout: Duration::from_secs(120),
             page_records: 512,
-            page_bytes: 1 << 20,
+            page_bytes: 256 << 10,
             page_pause: Duration::from_millis(1),
             retry_pause: Duration::from_millis(300),
             purge_margin: Duration::from_secs(240),

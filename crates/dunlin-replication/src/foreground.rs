@@ -1,66 +1,56 @@
 //! How busy a node is with its clients, so that background work (repair, transfer, hints) can stand back; and what they ask for.
 
-use crate::peer::Latency;
+use crate::pace::Pace;
 use crate::samples::{Asked, Samples, Taken};
+use crate::store::Entry;
 use dunlin_types::runtime::{Runtime, SharedRuntime};
 use dunlin_types::{Key, Mono, TableId};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Clients count as present for so long after their last answer.
-const PRESENT_FOR: Duration = Duration::from_secs(1);
-/// Background work rests for so many times what their requests take,
-const REST_FACTOR: u32 = 3;
-/// but no longer than this for what they take without it: a far replica is no reason to rest,
-const USUAL_REST_MAX: Duration = Duration::from_millis(32);
-/// and no longer than this in all: it has to end under any load.
-const REST_MAX: Duration = Duration::from_millis(500);
-/// After so long without a rest, what requests take is none of the background work's doing.
-const SPELL_ENDS_AFTER: Duration = Duration::from_secs(5);
+/// A record is as much work as so many bytes, beside its own.
+const RECORD_WEIGHT: usize = 256;
 
-/// Requests of clients that this node coordinates, and how long they took lately.
+/// Requests of clients that this node works on, and how long they took lately.
 #[derive(Default)]
 pub struct Foreground {
     at_work: AtomicU64,
-    latency: Latency,
-    /// Until when clients count as present, as [`Mono`].
-    present_until: AtomicU64,
-    /// Held by the background work that rests.
-    resting: tokio::sync::Mutex<Option<Spell>>,
-    /// A sample of them.
+    pace: Mutex<Pace>,
+    /// A sample of those that it coordinates.
     pub samples: Samples,
 }
 
-/// Background work that has gone on without a longer break.
-struct Spell {
-    /// The least that requests took meanwhile, its begin included.
-    usual: Duration,
-    rested: Mono,
-}
-
 impl Foreground {
-    /// Requests being worked on.
+    /// Requests being coordinated.
     pub fn at_work(&self) -> u64 {
         self.at_work.load(Ordering::Relaxed)
     }
 
-    /// Smoothed time of those that ended.
-    pub fn latency(&self) -> Duration {
-        Duration::from_nanos(self.latency.nanos())
+    /// A request that this node coordinated, or served for another one, has ended now.
+    pub fn served(&self, now: Mono, took: Duration) {
+        self.pace.lock().observe(now, took);
     }
 
-    /// Rests between two pages of background work: not at all without clients, and the longer the longer their requests take. One
-    /// after the other, so that ten transfers take no more of the node than one. Safe to drop.
-    pub async fn stand_back(&self, runtime: &dyn Runtime) {
-        if runtime.mono().0 < self.present_until.load(Ordering::Relaxed) {
-            let mut spell = self.resting.lock().await;
-            let (latency, rested) = (self.latency(), runtime.mono());
-            let lasts = spell.take().filter(|spell| rested.since(spell.rested) < SPELL_ENDS_AFTER);
-            let usual = lasts.map_or(latency, |spell| spell.usual.min(latency));
-            *spell = Some(Spell { usual, rested });
-            let rest = (usual * REST_FACTOR).min(USUAL_REST_MAX) + (latency - usual) * REST_FACTOR;
-            runtime.sleep(rest.min(REST_MAX)).await;
+    /// A page of background work of so many records and bytes, cut to what clients do not feel.
+    pub(crate) fn page(&self, now: Mono, (records, bytes): (usize, usize)) -> (usize, usize) {
+        let piece = self.pace.lock().piece(now);
+        (records.min(piece / RECORD_WEIGHT), bytes.min(piece))
+    }
+
+    /// Rests after background work has read or written records: not at all without clients. Safe to drop.
+    pub(crate) fn stand_back(
+        &self,
+        runtime: &dyn Runtime,
+        entries: &[Entry],
+    ) -> impl Future<Output = ()> + use<> {
+        let weight = entries.iter().map(|entry| entry.record.length() + RECORD_WEIGHT).sum();
+        let rest = self.pace.lock().pay(runtime.mono(), weight).map(|rest| runtime.sleep(rest));
+        async move {
+            if let Some(rest) = rest {
+                rest.await;
+            }
         }
     }
 
@@ -90,8 +80,7 @@ impl Drop for AtWork {
         self.foreground.at_work.fetch_sub(1, Ordering::Relaxed);
         let now = self.runtime.mono();
         let took = now.since(self.started);
-        self.foreground.present_until.store(now.after(PRESENT_FOR).0, Ordering::Relaxed);
-        self.foreground.latency.observe(took);
+        self.foreground.served(now, took);
         if let Some(taken) = self.taken {
             self.foreground.samples.end(taken, took);
         }

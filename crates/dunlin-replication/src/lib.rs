@@ -21,6 +21,7 @@ pub mod latencies;
 pub mod live;
 pub mod local;
 pub mod message;
+mod pace;
 pub mod patience;
 pub mod peer;
 pub mod quorum;

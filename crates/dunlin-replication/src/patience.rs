@@ -42,7 +42,7 @@ impl Patience {
             Some(Patience::Percentile(known)) if known.share == share => {
                 Patience::Percentile(Arc::clone(known))
             }
-            _ => Patience::Percentile(Arc::new(Quantile { share, nanos: AtomicU64::new(0) })),
+            _ => Patience::Percentile(Arc::new(Quantile::new(share))),
         }
     }
 
@@ -84,13 +84,18 @@ pub struct Quantile {
 }
 
 impl Quantile {
-    fn estimate(&self) -> Option<Duration> {
+    /// Of what that share of the samples does not exceed.
+    pub(crate) fn new(share: f64) -> Quantile {
+        Quantile { share, nanos: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn estimate(&self) -> Option<Duration> {
         let nanos = self.nanos.load(Ordering::Relaxed);
         (nanos > 0).then(|| Duration::from_nanos(nanos))
     }
 
     /// Concurrent calls may lose one another's sample; it is an estimate.
-    fn observe(&self, took: Duration) {
+    pub(crate) fn observe(&self, took: Duration) {
         let sample = took.as_nanos() as f64;
         let old = self.nanos.load(Ordering::Relaxed) as f64;
         let new = match old {

@@ -55,19 +55,35 @@ impl Replica {
                 let handle = |envelope| self.handle(envelope, incoming.timeout);
                 apart(trace::serve(&self.core.runtime, self.core.me(), inner, handle)).await
             }
-            Ok(envelope) => {
-                // A page of a range transfer.
-                if incoming.lane == Lane::Bulk && matches!(envelope.request, Request::Scan(_)) {
-                    apart(self.core.foreground.stand_back(&*self.core.runtime)).await;
-                }
-                self.handle(envelope, incoming.timeout).await
+            Ok(Envelope { from, fence, request: Request::Scan(request) }) if incoming.lane == Lane::Bulk => {
+                apart(self.transfer_page(from, fence, request, incoming.timeout)).await
             }
+            Ok(envelope) => self.handle(envelope, incoming.timeout).await,
             Err(error) => {
                 tracing::warn!(peer = %incoming.peer_addr, %error, "a request could not be decoded");
                 Response::Refused(Refusal::Malformed)
             }
         };
         response.encode()
+    }
+
+    /// A page of a range transfer: clients come first.
+    async fn transfer_page(
+        &self,
+        from: HostId,
+        fence: Fence,
+        mut request: ScanReplicaRequest,
+        timeout: Duration,
+    ) -> Response {
+        let (runtime, foreground) = (&*self.core.runtime, &self.core.foreground);
+        let (limit, bytes) =
+            foreground.page(runtime.mono(), (request.limit as usize, request.bytes as usize));
+        [request.limit, request.bytes] = [limit, bytes].map(|most| u32::try_from(most).unwrap_or(u32::MAX));
+        let response = self.handle(Envelope { from, fence, request: Request::Scan(request) }, timeout).await;
+        if let Response::Entries { entries, .. } = &response {
+            foreground.stand_back(runtime, entries).await;
+        }
+        response
     }
 
     /// Answers a request whose sender waits that long.

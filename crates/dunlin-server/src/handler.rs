@@ -122,7 +122,11 @@ impl Handler for NodeHandler {
             };
             let (lane, started) = (incoming.lane, self.runtime.mono());
             let answer = parts.replica.serve(incoming).await;
-            self.metrics.replica_request(lane, self.runtime.mono().since(started));
+            let now = self.runtime.mono();
+            self.metrics.replica_request(lane, now.since(started));
+            if lane == Lane::Request {
+                parts.replica.coordinator().core().foreground.served(now, now.since(started));
+            }
             answer
         })
     }

@@ -285,7 +285,7 @@ impl Exchange<'_> {
             let chunk = &rest[..rest.len().min(RECORDS_MAX)];
             let (answered, merged) = join(
                 self.fetch_some(chunk),
-                merge_all(self.local, self.table, std::mem::take(&mut received)),
+                merge_all(self.reader, self.local, self.table, std::mem::take(&mut received)),
             )
             .await;
             merged?;
@@ -299,7 +299,7 @@ impl Exchange<'_> {
             received = answered.1;
             rest = &rest[answered.0..];
         }
-        Ok(merge_all(self.local, self.table, received).await?)
+        Ok(merge_all(self.reader, self.local, self.table, received).await?)
     }
 
     /// How many were looked for, and those that are still there.
@@ -369,6 +369,7 @@ impl Exchange<'_> {
         read_at: Mono,
         ranges: &mut Batch,
     ) -> Result<(), RepairError> {
+        self.reader.stand_back(&entries).await;
         // After a pause of this process they may have been deleted, and the deletion forgotten.
         if self.reader.runtime.mono().since(read_at) > READ_AGE_MAX {
             return Err(RepairError::Unreachable("what was to be sent is too old".to_owned()));

@@ -34,7 +34,7 @@ pub struct Reader {
     pub page_records: usize,
     /// About the most bytes of a page.
     pub page_bytes: usize,
-    /// Rest after a page, besides what clients need ([`Foreground::stand_back`]).
+    /// Rest after a page, besides what clients need.
     pub page_pause: Duration,
 }
 
@@ -48,18 +48,20 @@ impl Reader {
         range: TokenRange,
         horizon: Micros,
     ) -> Result<(MerkleTree, u64), StoreError> {
-        let (plan, first) = match self.trees.plan(table, range, horizon) {
-            Some(plan) => (plan, None),
-            None => {
-                // Most ranges of most tables are small: they are read once. The tree is there before, to hear of writes.
-                let plan = self.trees.open(table, range, 0);
-                let page = self.page(table, range, None).await?;
-                match self.leaves_for(range, &page) {
-                    0 => (plan, Some(page)),
-                    leaves_log2 => (self.trees.open(table, range, leaves_log2), None),
-                }
+        // The tree is there before anything is read, to hear of writes.
+        let mut plan =
+            self.trees.plan(table, range, horizon).unwrap_or_else(|| self.trees.open(table, range, 0));
+        let mut first = None;
+        // Nothing is known of it, so nothing is lost if it is made anew: it may be from when the table was empty.
+        if plan.leaves.iter().all(Result::is_err) {
+            let page = self.page(table, range, None).await?;
+            self.stand_back(&page.entries).await;
+            match self.leaves_for(range, &page) {
+                more if more > plan.leaves_log2 => plan = self.trees.open(table, range, more),
+                // Most ranges of most tables are small: they are read once.
+                _ => first = Some(page),
             }
-        };
+        }
         let mut leaves: Vec<LeafRead> = plan.leaves.iter().map(|leaf| leaf.unwrap_or_default()).collect();
         let mut records = 0;
         let mut reading =
@@ -92,6 +94,7 @@ impl Reader {
         let mut after = after.cloned();
         loop {
             let page = self.page(table, slice, after.take()).await?;
+            self.stand_back(&page.entries).await;
             for entry in page.entries {
                 if upto.is_some_and(|upto| (entry.token, &entry.key) > (upto.0, &upto.1)) {
                     return Ok((listed, None));
@@ -140,7 +143,18 @@ impl Reader {
         range: TokenRange,
         after: Option<Place>,
     ) -> Result<Scanned, StoreError> {
-        self.store.scan(table, range, after, self.page_records, self.page_bytes).await
+        let (records, bytes) = self.page_size();
+        self.store.scan(table, range, after, records, bytes).await
+    }
+
+    /// Most records and bytes of a page now.
+    pub(super) fn page_size(&self) -> (usize, usize) {
+        self.foreground.page(self.runtime.mono(), (self.page_records, self.page_bytes))
+    }
+
+    /// [`Foreground::stand_back`]: the rest runs from the call on.
+    pub(super) fn stand_back(&self, entries: &[Entry]) -> impl Future<Output = ()> + use<> {
+        self.foreground.stand_back(&*self.runtime, entries)
     }
 
     /// Tokens are evenly spread, so the first page tells how dense the range is.
@@ -202,7 +216,11 @@ impl Reading<'_> {
         loop {
             let page = match self.first.take() {
                 Some(page) => page,
-                None => self.reader.page(self.table, slice, after.take()).await?,
+                None => {
+                    let page = self.reader.page(self.table, slice, after.take()).await?;
+                    self.reader.stand_back(&page.entries).await;
+                    page
+                }
             };
             for entry in &page.entries {
                 let leaf = tree::leaf_of(self.range, depth, entry.token);
@@ -222,7 +240,6 @@ impl Reading<'_> {
             if self.unrested >= self.reader.page_records {
                 self.unrested = 0;
                 self.reader.runtime.sleep(self.reader.page_pause).await;
-                self.reader.foreground.stand_back(&*self.reader.runtime).await;
             }
         }
         while current < run.end {

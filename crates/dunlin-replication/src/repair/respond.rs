@@ -12,7 +12,7 @@ use crate::message::repair::{
 use crate::store::{Durability, Entry, StoreError, are_records};
 use dunlin_ring::LayoutStamp;
 use dunlin_types::{HostId, Micros, Obstacle, PartitionerKey, TableId, Token, TokenRange};
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -234,6 +234,7 @@ impl Responder {
             }
             answered += 1;
         }
+        self.reader.stand_back(&entries).await;
         Ok(RepairResponse::Records { answered, entries })
     }
 
@@ -243,17 +244,23 @@ impl Responder {
             (0u32..).zip(entries).partition(|(_, entry)| self.knowledge.owns(table, entry.token));
         let stored = owned.len() as u32;
         let owned = owned.into_iter().map(|(_, entry)| entry).collect();
-        merge_all(&self.local, table, owned).await.map_err(refusal)?;
+        merge_all(&self.reader, &self.local, table, owned).await.map_err(refusal)?;
         Ok(RepairResponse::Stored { stored, refused: others.into_iter().map(|(index, _)| index).collect() })
     }
 }
 
-/// Joins records into the own copy; ends when all are synced. They share syncs.
-pub(crate) async fn merge_all(local: &Local, table: TableId, entries: Vec<Entry>) -> Result<(), StoreError> {
+/// Joins records into the own copy; ends when all are synced, and clients have had their share. They share syncs.
+pub(super) async fn merge_all(
+    reader: &Reader,
+    local: &Local,
+    table: TableId,
+    entries: Vec<Entry>,
+) -> Result<(), StoreError> {
+    let rest = reader.stand_back(&entries);
     let merges = entries
         .into_iter()
         .map(|entry| local.merge(table, entry.token, entry.key, entry.record, Durability::Synced));
-    join_all(merges).await.into_iter().collect()
+    join(join_all(merges), rest).await.0.into_iter().collect()
 }
 
 /// Size of a record in a message, about.

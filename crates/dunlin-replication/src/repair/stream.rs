@@ -48,7 +48,7 @@ impl Repairer {
                 ..RepairOutcome::default()
             });
             let after = place_of_last(&page.entries);
-            let merged = merge_all(&self.core.local, with.table, page.entries);
+            let merged = merge_all(&self.reader, &self.core.local, with.table, page.entries);
             if !page.more {
                 merged.await?;
                 return Ok(true);
@@ -66,9 +66,9 @@ impl Repairer {
         range: TokenRange,
         after: Option<Place>,
     ) -> Result<Scanned, RepairError> {
-        let (runtime, config) = (&self.core.runtime, &self.core.config.repair);
-        let records = if runtime.buggify("stream_by_record") { 1 } else { config.page_records };
-        let [limit, bytes] = [records, config.page_bytes].map(|most| u32::try_from(most).unwrap_or(u32::MAX));
+        let (runtime, (records, bytes)) = (&self.core.runtime, self.reader.page_size());
+        let records = if runtime.buggify("stream_by_record") { 1 } else { records };
+        let [limit, bytes] = [records, bytes].map(|most| u32::try_from(most).unwrap_or(u32::MAX));
         let request = ScanReplicaRequest { table: with.table, range, after: after.clone(), limit, bytes };
         let asked = runtime.mono();
         let Response::Entries { entries, truncated: more } =

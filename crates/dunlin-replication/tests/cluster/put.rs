@@ -148,36 +148,6 @@ fn a_silent_or_slow_replica_costs_a_moment_once_and_is_handed_no_write() {
 }
 
 #[test]
-fn background_work_rests_the_longer_the_longer_clients_wait() {
-    let cluster = Cluster::new(3, 3);
-    let core = &cluster.nodes[0].core;
-    let rest_ms = async || {
-        let began = cluster.sim.now_ms();
-        core.foreground.stand_back(&*core.runtime).await;
-        cluster.sim.now_ms() - began
-    };
-    cluster.sim.run(async {
-        assert_eq!(rest_ms().await, 0, "without clients");
-        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
-        let took_ms = core.foreground.latency().as_millis() as u64;
-        assert!(took_ms > 0 && rest_ms().await == 3 * took_ms);
-        cluster.link(1, Link::Slow(200));
-        for _ in 0..8 {
-            cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
-        }
-        assert_eq!(
-            rest_ms().await,
-            500,
-            "they take longer than when it began, and it has to end all the same"
-        );
-        cluster.pause(5000).await;
-        assert_eq!(rest_ms().await, 0, "the clients are gone");
-        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
-        assert_eq!(rest_ms().await, 32, "they were as slow before it began");
-    });
-}
-
-#[test]
 fn an_upsert_supersedes_and_a_stale_context_does_not() {
     let cluster = Cluster::new(3, 3);
     cluster.sim.run(async {

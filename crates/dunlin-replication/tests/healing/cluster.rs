@@ -81,6 +81,7 @@ pub struct Node {
     pub store: Arc<MemoryStore>,
     pub views: Arc<Views>,
     pub repairer: Arc<Repairer>,
+    pub core: Arc<Core>,
 }
 
 pub struct Cluster {
@@ -277,5 +278,5 @@ pub fn node(i: usize, net: &Arc<Net>, runtime: &Arc<Instantly>, view: View) -> N
     let watch = Watch::over(&core);
     let coordinator = Coordinator::new(Arc::clone(&core), hints, Arc::clone(&watch));
     net.replicas.lock().insert(address(i), Replica::new(coordinator, Arc::default()));
-    Node { store, views, repairer: Repairer::new(core, watch) }
+    Node { store, views, repairer: Repairer::new(Arc::clone(&core), watch), core }
 }

@@ -13,7 +13,7 @@ use dunlin_replication::transfer::{self, TransferError, TransferProgress};
 use dunlin_ring::LayoutStamp;
 use dunlin_types::record::Latest;
 use dunlin_types::schema::KeyType;
-use dunlin_types::{Key, Micros, Record, RecordBytes, TableId, Token, TokenRange, Value};
+use dunlin_types::{Key, Micros, Mono, Record, RecordBytes, TableId, Token, TokenRange, Value};
 use futures::FutureExt;
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -243,6 +243,8 @@ fn an_interrupted_transfer_fetches_the_rest_only() {
 fn large_ranges_come_page_by_page_and_not_record_by_record() {
     const KEYS: u32 = 16_000;
     let mut cluster = Cluster::new(4, 3);
+    // The owners have trees from when the table was empty.
+    run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
     for key in 0..KEYS {
         (0..3).for_each(|node| cluster.put(node, key, 10));
     }
@@ -255,6 +257,34 @@ fn large_ranges_come_page_by_page_and_not_record_by_record() {
     let asked = cluster.net.bytes.load(Ordering::Relaxed);
     assert!(asked < received, "{asked} bytes of questions for {received} records");
     assert_eq!(cluster.sync(3).unwrap().outcome.records_received, 0, "and not again");
+}
+
+#[test]
+fn either_side_of_a_transfer_stands_back_for_its_clients() {
+    // Calls and waits of a transfer while these nodes have clients.
+    let cost = |serving: &[usize]| {
+        let mut cluster = Cluster::new(4, 3);
+        for key in 0..16_000 {
+            (0..3).for_each(|node| cluster.put(node, key, 10));
+        }
+        for node in serving {
+            cluster.nodes[*node].core.foreground.served(Mono(0), Duration::from_millis(1));
+        }
+        cluster.grow(&[0, 1, 2, 3]);
+        cluster.sync(3).unwrap();
+        cluster.assert_whole(3, 16_000);
+        (cluster.net.calls.load(Ordering::Relaxed), cluster.runtime.waits.load(Ordering::Relaxed))
+    };
+    let (calls, waits) = cost(&[]);
+    for serving in [&[0, 1, 2][..], &[3]] {
+        let (more_calls, more_waits) = cost(serving);
+        assert!(more_calls > calls, "{serving:?}: pages are smaller");
+        // Each page has a timeout; the other waits are rests.
+        assert!(
+            more_waits - waits > more_calls - calls,
+            "{serving:?}: {more_calls} calls, {more_waits} waits"
+        );
+    }
 }
 
 #[test]
