@@ -27,6 +27,12 @@ pub struct LimitSettings {
     pub target: Duration,
 }
 
+impl LimitSettings {
+    fn usual(&self) -> f64 {
+        (self.ceiling / 8).max(self.floor) as f64
+    }
+}
+
 /// The present limit and what it is judged by. Pure: time comes in with the samples.
 #[derive(Clone, Debug)]
 pub struct Limit {
@@ -47,10 +53,9 @@ struct Window {
 }
 
 impl Limit {
-    /// Begins at an eighth of the ceiling.
+    /// Begins at an eighth of the ceiling, and comes back there after too much load.
     pub fn new(settings: LimitSettings) -> Limit {
-        let limit = (settings.ceiling / 8).max(settings.floor) as f64;
-        Limit { settings, limit, base: None, window: Window::default() }
+        Limit { settings, limit: settings.usual(), base: None, window: Window::default() }
     }
 
     /// Statements that may be worked on at once.
@@ -78,11 +83,14 @@ impl Limit {
         }
         let target = u64::try_from(self.settings.target.as_nanos()).unwrap_or(u64::MAX);
         let base = self.base.unwrap_or(0);
-        if mean > target.max(base.saturating_mul(BASE_FACTOR)) {
-            self.limit = (self.limit * 0.9).max(floor);
-        } else if saturated {
-            self.limit = (self.limit + (self.limit / 20.0).max(1.0)).min(ceiling);
-        }
+        let more = self.limit + (self.limit / 20.0).max(1.0);
+        self.limit = match (mean > target.max(base.saturating_mul(BASE_FACTOR)), saturated) {
+            (true, true) => (self.limit * 0.9).max(floor),
+            // It is not for their number that they are slow: fewer places would only turn the next stall into refusals.
+            (true, false) => self.limit,
+            (false, true) => more.min(ceiling),
+            (false, false) => more.min(self.settings.usual()).max(self.limit),
+        };
     }
 }
 
@@ -132,6 +140,21 @@ mod tests {
             limit.observe(Mono(i * 10_000_000), Duration::from_millis(1), false);
         }
         assert_eq!(limit.current(), before);
+    }
+
+    #[test]
+    fn it_falls_only_while_it_is_reached_and_comes_back() {
+        let (mut limit, mut now) = (Limit::new(SETTINGS), Mono(0));
+        let usual = limit.current();
+        let mut after = |took_ms, saturated| {
+            for _ in 0..2000 {
+                now = now.after(WINDOW / 10);
+                limit.observe(now, Duration::from_millis(took_ms), saturated);
+            }
+            limit.current()
+        };
+        assert_eq!([after(1, false), after(500, false)], [usual; 2]);
+        assert_eq!([after(500, true), after(1, false)], [SETTINGS.floor, usual]);
     }
 
     #[test]
