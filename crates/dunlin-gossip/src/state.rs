@@ -30,7 +30,9 @@ pub struct NodeState {
     heartbeat: u64,
     version: u64,
     values: BTreeMap<String, Versioned>,
+    /// What the values say, at hand: every round asks it of every node.
     address: Option<SocketAddr>,
+    shut_down: bool,
 }
 
 /// What a delta did to a state.
@@ -45,7 +47,14 @@ pub struct Applied {
 impl NodeState {
     /// A start of a node of which nothing else is known yet.
     pub fn new(generation: Generation) -> NodeState {
-        NodeState { generation, heartbeat: 0, version: 0, values: BTreeMap::new(), address: None }
+        NodeState {
+            generation,
+            heartbeat: 0,
+            version: 0,
+            values: BTreeMap::new(),
+            address: None,
+            shut_down: false,
+        }
     }
 
     /// Which start of the node.
@@ -91,7 +100,7 @@ impl NodeState {
 
     /// Whether the node said that this start of it is over.
     pub fn is_shut_down(&self) -> bool {
-        self.text(key::STATUS) == Some(key::STATUS_SHUTDOWN)
+        self.shut_down
     }
 
     /// The node's own tick.
@@ -112,6 +121,9 @@ impl NodeState {
     fn insert(&mut self, name: String, version: u64, value: Bytes) -> bool {
         self.version = version;
         let is_address = name == key::INTERNODE;
+        if name == key::STATUS {
+            self.shut_down = value == key::STATUS_SHUTDOWN;
+        }
         let before = self.values.insert(name, Versioned { version, value: value.clone() });
         if is_address {
             self.address = self.text(key::INTERNODE).and_then(|text| text.parse().ok());

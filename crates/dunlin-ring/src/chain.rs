@@ -468,7 +468,9 @@ impl LayoutChain {
             self.active.iter().skip(1).filter(needs_me).cloned().partition(is_passed);
         let changed = self.renounce(passed.iter().map(|layout| layout.digest()));
         let Some(best) = open.last().filter(|best| !marks.acked(&best.digest())) else {
-            self.refresh();
+            if changed {
+                self.refresh();
+            }
             return changed;
         };
         let base_version = self.base.version;

@@ -191,11 +191,12 @@ impl State {
         address: Option<SocketAddr>,
     ) -> Result<(), String> {
         self.check_name(from, name)?;
-        if from == self.me() {
+        let is_member = self.members().any(|member| member.host == from);
+        // A member has its name, and most messages tell no address.
+        if from == self.me() || (is_member && address.is_none()) {
             return Ok(());
         }
         let place = place.or_else(|| self.chain.as_ref()?.place_of(from));
-        let is_member = self.members().any(|member| member.host == from);
         let own = self.member.internode.ip().is_loopback();
         if let Some(address) = address.filter(|address| address.ip().is_loopback() != own) {
             let (loopback, other) =

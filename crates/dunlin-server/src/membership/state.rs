@@ -146,6 +146,11 @@ impl State {
     /// Moves the chain on by everything that is for this node to do.
     fn step(&mut self, runtime: &dyn Runtime) {
         let me = self.me();
+        // So it is after nearly every message: no copy of the chain is made to find that out.
+        if self.draft.is_none() && self.chain.as_ref().is_some_and(|chain| self.is_at_rest(chain)) {
+            (self.wish.error, self.wish.gathering) = Default::default();
+            return;
+        }
         let live = self.gossip.live();
         self.draft();
         self.ask_for_place();
@@ -175,6 +180,14 @@ impl State {
         if layout.version != completed {
             tracing::info!(version = layout.version, members = layout.members.len(), "layout is complete");
         }
+    }
+
+    /// Whether nothing changes or waits to, and this node is the member that it wants to be.
+    fn is_at_rest(&self, chain: &LayoutChain) -> bool {
+        !chain.in_transition()
+            && chain.completed().member(self.me()) == Some(&self.member)
+            && chain.pending_changes().next().is_none()
+            && chain.pending_keyspaces().next().is_none()
     }
 
     /// Drops nodes from gossip that left the cluster and are down.
