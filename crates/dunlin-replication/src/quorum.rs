@@ -170,4 +170,22 @@ mod tests {
             &[(0b101, 2), (0b010, 1)],
         );
     }
+
+    #[test]
+    fn a_data_center_without_an_owner_under_a_layout_is_not_asked_for_it() {
+        check(
+            &Replication::Simple(1),
+            &["a", "b"],
+            &[0b01, 0b10],
+            Consistency::EachQuorum,
+            &[(0b01, 1), (0b10, 1)],
+        );
+    }
+
+    #[test]
+    fn levels_of_one_replica_are_not_strong() {
+        assert!(
+            is_strong(Consistency::Two) && !is_strong(Consistency::One) && !is_strong(Consistency::LocalOne)
+        );
+    }
 }

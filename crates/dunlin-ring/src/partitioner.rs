@@ -112,4 +112,24 @@ mod tests {
             assert_eq!(i64::MIN.wrapping_add_unsigned(token.0), expected, "{key:?}");
         }
     }
+
+    #[test]
+    fn a_bigint_is_hashed_as_drivers_send_it() {
+        let token = |key_type, bits: u64| {
+            Partitioner::Murmur3.token(
+                &PartitionerKey([7; 16]),
+                key_type,
+                &Key::new(bits.to_be_bytes().to_vec()).unwrap(),
+            )
+        };
+        assert_eq!(token(KeyType::Bigint, (1 << 63) + 42), token(KeyType::Blob, 42));
+    }
+
+    #[test]
+    fn names_are_those_of_the_configuration_and_of_the_algorithm() {
+        assert_eq!(
+            (&*Partitioner::Murmur3.to_string(), Partitioner::Murmur3.algorithm()),
+            ("murmur3", "Murmur3")
+        );
+    }
 }

@@ -181,3 +181,44 @@ fn check_movement_of_primaries(old: &Layout, new: &Layout) {
     let (moved, least) = movement(old, new);
     assert!(f64::from(moved) <= 1.2 * f64::from(least), "{moved} primaries moved, {least} had to");
 }
+
+/// `nodetool plan` asks any node, and another one proposes: while a cluster is upgraded they are of two builds. Whoever changes
+/// the assignment on purpose writes the new figure here, and into the changelog that plans may be off meanwhile.
+#[test]
+fn every_build_assigns_alike() {
+    let mut all = blake3::Hasher::new();
+    for (vnodes, racks, centers) in [(256, 1, 1), (64, 3, 1), (64, 2, 2), (128, 3, 3), (8, 2, 2)] {
+        let node = |n: u64| member_in(n, &format!("r{}", n / centers % racks), &format!("dc{}", n % centers));
+        let mut layout = found_with(vnodes, node(1));
+        for step in 0..9 {
+            let mut members = layout.members.clone();
+            match step {
+                0 | 4 => members.extend((2..5).map(|n| node(step + n))),
+                1 | 6 => members.push(node(10 + step)),
+                2 | 7 => members[1].weight += 2,
+                3 => members[2].weight = 0,
+                _ => drop(members.remove(0)),
+            }
+            layout = layout.next(layout.version + 1, members, Vec::new());
+            all.update(&layout.owners().iter().flat_map(|owner| owner.to_le_bytes()).collect::<Vec<u8>>());
+        }
+    }
+    assert_eq!(&all.finalize().to_hex()[..16], "9ba3fd323eed8c83");
+}
+
+#[test]
+fn shares_go_by_weight_and_the_largest_rests_get_what_is_left() {
+    let owned = |weights: [u32; 3]| {
+        let members = (1..).zip(weights).map(|(n, weight)| Member { weight, ..member(n) }).collect();
+        let layout = found(16).next(2, members, Vec::new());
+        [1, 2, 3].map(|n| layout.vnodes_owned(member(n).host))
+    };
+    assert_eq!(owned([1, 2, 7]), [2, 3, 11]);
+    assert_eq!(owned([0, 0, 0]), [6, 5, 5]);
+}
+
+#[test]
+fn a_node_is_a_replica_of_as_many_vnodes_as_its_load_says() {
+    let (placement, host) = (Placement::new(&grow(&found(16), 2..=4), &THREE), member(1).host);
+    assert_eq!((placement.vnodes_of(host).count(), placement.load(host)), (12, 12));
+}

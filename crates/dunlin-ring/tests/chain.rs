@@ -647,3 +647,93 @@ fn chains_of_former_formats_are_read() {
         assert_eq!(LayoutChain::decode(&chain.encode()), Ok(chain));
     }
 }
+
+#[test]
+fn a_member_has_nothing_to_join_and_nothing_to_acknowledge() {
+    let mut cluster = Cluster::new(3, 3);
+    let (me, chain) = (cluster.hosts[1], &mut cluster.chains[1]);
+    assert_eq!(chain.stage(me, me, StagedChange::Join(member(2))), Ok(false));
+    assert!(!StagedChange::Join(member(2)).ends_membership() && !chain.must_acknowledge(me));
+}
+
+#[test]
+fn only_others_that_are_given_up_count_against_a_removal() {
+    let mut cluster = Cluster::new(3, 3);
+    let (hosts, chain) = (cluster.hosts.clone(), &mut cluster.chains[0]);
+    assert_eq!(chain.stage(hosts[1], hosts[1], StagedChange::Leave), Ok(true));
+    for _ in 0..2 {
+        assert_eq!(chain.stage(hosts[0], hosts[2], StagedChange::Remove), Ok(true));
+    }
+    let refused = chain.stage(hosts[0], hosts[1], StagedChange::Remove);
+    assert_eq!(refused, Err(StageError::NoMajority { removed: 2, members: 3 }));
+}
+
+#[test]
+fn a_newcomer_is_known_by_the_place_that_it_is_to_get() {
+    let mut cluster = Cluster::new(4, 3);
+    let (hosts, chain) = (cluster.hosts.clone(), &mut cluster.chains[0]);
+    chain.stage(hosts[3], hosts[2], StagedChange::Replace(member(4))).unwrap();
+    assert_eq!((chain.place_of(hosts[3]), chain.place_of(hosts[1])), (Some(hosts[2]), None));
+}
+
+#[test]
+fn an_abort_that_is_heard_of_is_a_change() {
+    let mut cluster = Cluster::new(4, 3);
+    cluster.join(3);
+    cluster.meet(3, 0);
+    cluster.chains[0].abort(cluster.hosts[3]).unwrap();
+    let aborted = cluster.chains[0].clone();
+    assert!(cluster.chains[3].merge(&aborted) && !cluster.chains[3].merge(&aborted));
+}
+
+/// Three members that know that all have synced the candidate with the new node `chosen` (3 or 4), which has yet to hear of that;
+/// and a chain with a rival of the same version, for the other new node. Of the two ways one gives the rival the higher digest.
+fn rivals(chosen: usize) -> (Cluster, LayoutChain) {
+    let mut cluster = Cluster::new(5, 3);
+    let (all, other) = (cluster.live(), 7 - chosen);
+    cluster.join(other);
+    let mut rival = cluster.chains[other].clone();
+    assert!(cluster.hosts[..3].iter().any(|host| rival.propose(*host, &all)));
+    cluster.join(chosen);
+    for node in [chosen, 0, 1, 2, 0, 1, 2, chosen, 0, 1, 2, 0, 1] {
+        cluster.meet(node, 0);
+        cluster.step(node, &all);
+        cluster.meet(node, 0);
+    }
+    (cluster, rival)
+}
+
+#[test]
+fn what_a_member_has_vouched_for_is_written_to_whatever_it_hears_of() {
+    for chosen in [3, 4] {
+        let (mut cluster, rival) = rivals(chosen);
+        let (me, chain) = (cluster.hosts[0], &mut cluster.chains[0]);
+        let vouched = chain.newest().clone();
+        chain.merge(&rival);
+        chain.acknowledge(me);
+        assert!(chain.watermarks(me).vouched == vouched.version && chain.write_layouts().contains(&vouched));
+    }
+}
+
+#[test]
+fn a_commitment_blocks_the_rivals_that_need_the_node_and_comes_before_others() {
+    for chosen in [3, 4] {
+        let (mut cluster, rival) = rivals(chosen);
+        let (base, candidate) = (cluster.chains[0].completed().clone(), cluster.chains[0].newest().clone());
+        for (node, layouts) in [(chosen, 3), (0, 2)] {
+            cluster.meet(chosen, 0);
+            let (me, chain) = (cluster.hosts[node], &mut cluster.chains[node]);
+            assert!(chain.advance(me));
+            let mut chain = chain.clone();
+            chain.merge(&rival);
+            assert_eq!(chain.layouts_of(me)[..2], [base.clone(), candidate.clone()]);
+            assert_eq!((chain.read_layout(me), chain.write_layouts().len()), (&candidate, layouts));
+        }
+    }
+}
+
+#[test]
+fn a_node_that_a_candidate_does_not_need_acknowledges_nothing() {
+    let (cluster, mut rival) = rivals(3);
+    assert!(!rival.acknowledge(cluster.hosts[3]) && rival.acknowledge(cluster.hosts[4]));
+}

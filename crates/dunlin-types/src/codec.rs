@@ -202,4 +202,10 @@ mod tests {
             assert!(Reader::of_slice(&bytes[..bytes.len() - 1]).varint("n").is_err());
         }
     }
+
+    #[test]
+    fn a_varint_has_no_more_than_64_bits_and_no_byte_in_vain() {
+        let read = |last: u8| Reader::of_slice(&[&[0xff; 9][..], &[last]].concat()).varint("it").ok();
+        assert_eq!([0, 1, 2].map(read), [None, Some(u64::MAX), None]);
+    }
 }

@@ -185,3 +185,16 @@ impl ClusterError {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outcomes_are_named_as_in_the_protocol() {
+        assert_eq!(
+            [ReplicaOutcome::Ok, ReplicaOutcome::NotAsked].map(ReplicaOutcome::name),
+            ["ok", "not_asked"]
+        );
+    }
+}

@@ -164,4 +164,12 @@ mod tests {
             assert_eq!(all.into_iter().collect::<TokenRanges>(), range(3, u64::MAX - 7).into());
         }
     }
+
+    #[test]
+    fn one_token_in_common_is_an_overlap() {
+        let range = |first, last| TokenRange { first: Token(first), last: Token(last) };
+        assert!(range(1, 5).overlaps(range(5, 9)) && range(5, 9).overlaps(range(1, 5)));
+        assert!(!range(1, 4).overlaps(range(5, 9)));
+        assert_eq!(TokenRanges::from(vec![range(5, 9), range(1, 5)]), TokenRanges::from(range(1, 9)));
+    }
 }

@@ -106,4 +106,11 @@ mod tests {
         assert_eq!(clock.tick(NOON), NOON);
         assert!(clock.tick(NOON) > NOON);
     }
+
+    #[test]
+    fn a_reading_right_at_the_bound_is_learnt() {
+        let clock = HlcClock::default();
+        clock.observe(Micros(TIMESTAMP_AHEAD_MAX_US), Micros(0));
+        assert_eq!(clock.tick(Micros(0)), Micros(TIMESTAMP_AHEAD_MAX_US + 1));
+    }
 }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use dunlin_types::codec::Reader;
 use dunlin_types::record::{Latest, SiblingSet};
 use dunlin_types::row::Row;
-use dunlin_types::view::{Joined, RecordView, join};
-use dunlin_types::{Actor, Context, Dot, Generation, HostId, Micros, Record, RecordBytes, Value};
+use dunlin_types::view::{self, Joined, RecordView, join};
+use dunlin_types::{Actor, Context, Dot, Generation, HostId, Micros, Record, RecordBytes, TableId, Value};
 use proptest::prelude::*;
 
 fn actor(host: u8, generation: u64) -> Actor {
@@ -230,4 +230,92 @@ proptest! {
         };
         prop_assert_eq!(got, merged(&left, &right).to_bytes().to_vec());
     }
+}
+
+fn three_siblings() -> SiblingSet {
+    let mut set = SiblingSet::default();
+    for host in 1..=3 {
+        let value = Value { written: Micros(5), expires: None, data: Some(vec![host; 100].into()) };
+        set.write(&Context::new(), actor(host, 1), 7, value);
+    }
+    set
+}
+
+#[test]
+fn a_copy_that_has_all_of_the_other_is_the_join_and_nothing_is_built() {
+    let (old, mut new) = (three_siblings(), three_siblings());
+    new.supersede(|dot| dot.actor == actor(2, 1));
+    let hosts: Vec<u8> = new.values().iter().map(|(dot, _)| dot.actor.host.0[0]).collect();
+    assert_eq!(hosts, [1, 3]);
+    new.write(&Context::new(), actor(4, 1), 1, Value { written: Micros(6), expires: None, data: None });
+    let [old, new] = [old, new].map(|set| Record::Siblings(set).to_bytes());
+    assert_eq!(join(&old, &new, &mut Vec::new()), Ok(Joined::Second));
+    assert_eq!(join(&new, &old, &mut Vec::new()), Ok(Joined::First));
+}
+
+#[test]
+fn an_incarnation_is_not_closed_while_a_value_of_it_is_left() {
+    let mut set = three_siblings();
+    set.close(actor(2, 1));
+    assert_eq!(set, three_siblings());
+}
+
+#[test]
+fn entries_that_come_twice_and_values_that_were_not_seen_are_refused() {
+    // Of one host and generation, by their counters; the values are deletions.
+    let decodes = |vector: &[u8], dots: &[u8], values: &[u8]| {
+        let mut bytes = vec![Record::SIBLINGS];
+        for (counters, value) in [(vector, &[][..]), (dots, &[]), (values, &[0, 1])] {
+            bytes.push(counters.len() as u8);
+            bytes.extend(counters.iter().flat_map(|counter| [&[9; 16][..], &[1, *counter], value].concat()));
+        }
+        assert_eq!(view::check(&bytes).is_ok(), Record::decode_slice(&bytes).is_ok());
+        view::check(&bytes).is_ok()
+    };
+    assert!(decodes(&[2], &[4, 6], &[2, 4]));
+    assert!(!decodes(&[2, 3], &[], &[]) && !decodes(&[2], &[4, 4], &[]));
+    assert!(!decodes(&[2], &[4], &[4, 4]) && !decodes(&[2], &[4], &[3]));
+}
+
+#[test]
+fn a_record_weighs_about_what_its_bytes_do() {
+    let mut set = three_siblings();
+    let value = set.values()[0].1.clone();
+    set.merge(&SiblingSet::detached(&Context::new(), Dot { actor: actor(4, 1), counter: 9 }, value.clone()));
+    for (record, is_latest) in
+        [(Record::Siblings(set), false), (Record::Latest(Latest::new(HostId([1; 16]), value)), true)]
+    {
+        let bytes = RecordBytes::of(&record);
+        assert_eq!((bytes.as_slice(), bytes.is_latest()), (&record.to_bytes()[..], is_latest));
+        assert!(record.weight().abs_diff(bytes.length()) <= bytes.length() / 30, "{record:?}");
+    }
+}
+
+#[test]
+fn a_record_without_any_value_is_never_forgotten() {
+    let mut set = three_siblings();
+    set.supersede(|_| true);
+    assert!(!set.seen().is_empty() && Context::new().is_empty());
+    assert_eq!(RecordBytes::of(&Record::Siblings(set)).view().unwrap().forgettable_at(), None);
+}
+
+#[test]
+fn writers_stay_apart_in_a_table_that_their_rows_come_back_to() {
+    for table in [0, u64::MAX] {
+        let hosts: std::collections::BTreeSet<HostId> = (0..128u8)
+            .map(|bit| HostId((1u128 << bit).to_be_bytes()))
+            .flat_map(|host| {
+                let dot = Dot { actor: Actor { host, generation: Generation(1) }, counter: 1 };
+                let set = SiblingSet::detached(&Context::new(), dot, value_of(dot));
+                [host, set.of_table(TableId(table)).values()[0].0.actor.host]
+            })
+            .collect();
+        assert_eq!(hosts.len(), 256);
+    }
+}
+
+#[test]
+fn what_is_no_record_says_what_was_expected() {
+    let errors = [serde_json::from_str::<Record>("1").err(), serde_json::from_str::<RecordBytes>("1").err()];
+    assert!(errors.into_iter().all(|error| error.unwrap().to_string().contains("bytes of a record")));
 }

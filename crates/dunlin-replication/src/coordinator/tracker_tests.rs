@@ -120,3 +120,25 @@ fn check_read(needs: &Needs, slow: &[(Owners, usize)], pattern: &[usize]) {
         assert_eq!(tracker.holders(&merged) | mask(&stale), mask(&whole));
     }
 }
+
+#[test]
+fn what_a_replica_said_counts_no_more_once_it_is_asked_again() {
+    let mut tracker = ReadTracker::new(needs(Consistency::Quorum, &[vec![0, 1, 2]], 3, 3));
+    tracker.add_reply(0, Reply::Record(None));
+    tracker.add_reply(1, Reply::Digest(None));
+    tracker.add_failure(2);
+    assert_eq!((tracker.step(), tracker.tally().failed()), (ReadStep::Agreed, 0b100));
+    tracker.refetch(1);
+    tracker.refetch(2);
+    assert_eq!(
+        (tracker.step(), tracker.tally().done(), tracker.tally().failed()),
+        (ReadStep::Wait, 0b001, 0)
+    );
+}
+
+#[test]
+fn nobody_is_chosen_twice_or_for_a_need_that_it_cannot_meet() {
+    let mut tracker = ReadTracker::new(needs(Consistency::Quorum, &[vec![1, 2, 3]], 3, 4));
+    tracker.add_reply(1, Reply::Record(None));
+    assert_eq!(tracker.tally().choose(0..4), 0b0100);
+}
