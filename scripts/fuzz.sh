@@ -4,7 +4,6 @@
 #   scripts/fuzz.sh [TARGET...]      KEEP=1: what reaches new code is added to fuzz/corpus, as little as does
 #
 # The flags are those of cargo-fuzz without a sanitizer, so a stable toolchain will do. An input that fails is left in fuzz/artifacts.
-# Untried so far.
 set -euo pipefail
 cd "$(dirname "$0")/../fuzz"
 host=$(rustc -vV | sed -n 's/^host: //p')

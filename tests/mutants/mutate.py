@@ -109,4 +109,6 @@ def changes(node):
         gives = field(node.parent, "return_type")
         default = "Ok(Default::default())" if "Result" in gives.split("<")[0] else "Default::default()"
         for result in RESULTS.get(gives, [default]):
-            yield f"[gives {result.replace('Default::default()', 'default')}]", result
+            # One that does no more than that stays the same.
+            if result != (node.text[1:-1].decode().strip() or "()"):
+                yield f"[gives {result.replace('Default::default()', 'default')}]", result

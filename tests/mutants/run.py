@@ -6,9 +6,9 @@
 
 All mutants are compiled at once, in a copy under target/mutants; each then meets the tests that reach it, the quickest first.
 Exit status 1 if one survives that survivors.txt does not argue, or if that file argues one that does not survive.
-Untried so far: survivors.txt is empty because there has been no run.
 """
 
+import hashlib
 import itertools
 import json
 import os
@@ -70,12 +70,15 @@ def build():
     roots = {f"crates/dunlin-{crate}/src/lib.rs" for crate in MUTATED}
     for file in set(files.splitlines()) - set(sources):
         put(COPY / file, (ROOT / file).read_bytes() + (SWITCH.encode() if file in roots else b""))
-    unviable = set()
+    # Each look for those that do not compile is a whole build: what was found holds while the sources are the same.
+    known = WORK / f"unviable-{hashlib.sha256(repr([(s.text, [m.name for m in s.mutants]) for s in sources.values()]).encode()).hexdigest()[:16]}"
+    unviable = set(map(int, known.read_text().split())) if known.exists() else set()
     while True:
         for file, source in sources.items():
             put(COPY / file, source.written(unviable))
         is_built, messages = cargo("test", "--no-run", "--tests", crates=TESTED)
         if is_built:
+            known.write_text(" ".join(map(str, unviable)))
             viable = [mutant for source in sources.values() for mutant in source.mutants if mutant.number not in unviable]
             return viable, [(m["executable"], Path(m["manifest_path"]).parent) for m in messages if m.get("executable") and m["profile"]["test"]]
         errors = [m["message"] for m in messages if m["reason"] == "compiler-message" and m["message"]["level"] == "error"]
