@@ -250,8 +250,9 @@ impl Latest {
     /// wins on both sides alike.
     fn merge(&mut self, other: &Latest) {
         match (self.is_row, other.is_row) {
-            (true, true) => self.merge_row(other),
-            (true, false) => {}
+            // A row that meets itself stays as it is, also in a form that `Row::close` would not have written.
+            (true, true) if self != other => self.merge_row(other),
+            (true, _) => {}
             (false, false) if self.rank() >= other.rank() => {}
             (false, _) => *self = other.clone(),
         }
