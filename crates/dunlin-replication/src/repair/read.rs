@@ -54,8 +54,7 @@ impl Reader {
         let mut first = None;
         // Nothing is known of it, so nothing is lost if it is made anew: it may be from when the table was empty.
         if plan.leaves.iter().all(Result::is_err) {
-            let page = self.page(table, range, None).await?;
-            self.stand_back(&page.entries).await;
+            let page = self.paced_page(table, range, None).await?;
             match self.leaves_for(range, &page) {
                 more if more > plan.leaves_log2 => plan = self.trees.open(table, range, more),
                 // Most ranges of most tables are small: they are read once.
@@ -93,8 +92,7 @@ impl Reader {
         let mut listed: Vec<(Listed, Key)> = Vec::new();
         let mut after = after.cloned();
         loop {
-            let page = self.page(table, slice, after.take()).await?;
-            self.stand_back(&page.entries).await;
+            let page = self.paced_page(table, slice, after.take()).await?;
             for entry in page.entries {
                 if upto.is_some_and(|upto| (entry.token, &entry.key) > (upto.0, &upto.1)) {
                     return Ok((listed, None));
@@ -145,6 +143,18 @@ impl Reader {
     ) -> Result<Scanned, StoreError> {
         let (records, bytes) = self.page_size();
         self.store.scan(table, range, after, records, bytes).await
+    }
+
+    /// A page, and the rest that clients need after it.
+    async fn paced_page(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<Place>,
+    ) -> Result<Scanned, StoreError> {
+        let page = self.page(table, range, after).await?;
+        self.stand_back(&page.entries).await;
+        Ok(page)
     }
 
     /// Most records and bytes of a page now.
@@ -216,11 +226,7 @@ impl Reading<'_> {
         loop {
             let page = match self.first.take() {
                 Some(page) => page,
-                None => {
-                    let page = self.reader.page(self.table, slice, after.take()).await?;
-                    self.reader.stand_back(&page.entries).await;
-                    page
-                }
+                None => self.reader.paced_page(self.table, slice, after.take()).await?,
             };
             for entry in &page.entries {
                 let leaf = tree::leaf_of(self.range, depth, entry.token);
