@@ -156,13 +156,18 @@ async fn serve_lane(session: Arc<Session>, lane: Lane, send: SendStream, mut rec
     let writer = session.shared.runtime.spawn(write_loop(session.shared.clone(), outbox.clone(), send));
     let mut buffer = BytesMut::new();
     let mut unfinished = FuturesUnordered::new();
-    'reads: loop {
-        if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
-            buffer.reserve(READ_BYTES);
-        }
-        let read = async {
+    let mut has_frames = false;
+    loop {
+        let more = async {
+            if has_frames {
+                tokio::task::yield_now().await;
+                return true;
+            }
+            if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
+                buffer.reserve(READ_BYTES);
+            }
             outbox.wait_for_room().await;
-            receive.read_buf(&mut buffer).await
+            matches!(receive.read_buf(&mut buffer).await, Ok(1..))
         };
         tokio::select! {
             biased;
@@ -171,18 +176,15 @@ async fn serve_lane(session: Arc<Session>, lane: Lane, send: SendStream, mut rec
                 session.answer(lane, &outbox, id, body);
                 continue;
             }
-            read = read => if !matches!(read, Ok(1..)) {
+            more = more => if !more {
                 break;
             }
         }
-        loop {
-            match session.handle_frames(lane, &outbox, &mut buffer, &unfinished) {
-                Ok(true) => break,
-                Ok(false) => tokio::task::yield_now().await,
-                Err(error) => {
-                    close_malformed(&session.connection, &error);
-                    break 'reads;
-                }
+        match session.handle_frames(lane, &outbox, &mut buffer, &unfinished) {
+            Ok(are_all) => has_frames = !are_all,
+            Err(error) => {
+                close_malformed(&session.connection, &error);
+                break;
             }
         }
     }
