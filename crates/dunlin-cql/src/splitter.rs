@@ -16,6 +16,7 @@ mod pieces;
 #[cfg(test)]
 mod tests;
 
+use memchr::memchr;
 pub use pieces::{Piece, Pieces, Place, Unfinished, statements, without_comments};
 
 /// Finds statement ends in a stream of bytes.
@@ -214,11 +215,11 @@ impl Splitter {
     /// How many of the bytes change nothing in the present mode.
     fn skip(&mut self, bytes: &[u8]) -> usize {
         let stop = match self.mode {
-            Mode::Text => bytes.iter().position(|b| *b == b'\''),
-            Mode::QuotedName => bytes.iter().position(|b| *b == b'"'),
-            Mode::Raw => bytes.iter().position(|b| *b == b'$'),
-            Mode::LineComment => bytes.iter().position(|b| *b == b'\n'),
-            Mode::BlockComment => bytes.iter().position(|b| *b == b'*'),
+            Mode::Text => memchr(b'\'', bytes),
+            Mode::QuotedName => memchr(b'"', bytes),
+            Mode::Raw => memchr(b'$', bytes),
+            Mode::LineComment => memchr(b'\n', bytes),
+            Mode::BlockComment => memchr(b'*', bytes),
             // The one word of interest here begins with a B.
             Mode::Open if self.phase == Phase::Plain && matches!(self.word.length, 0 | 9) => {
                 let stop = bytes
