@@ -20,7 +20,7 @@ use dunlin_types::{Micros, TableId, TokenRange};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const FILE: &str = "system/repaired";
@@ -118,13 +118,18 @@ impl Purge {
             }
         }));
         let mut margin = Margin::new(self.margin, self.runtime.wall());
-        loop {
+        let mut swept = Weak::new();
+        for look in (0..STEPS).cycle() {
             self.runtime.sleep(margin.pause).await;
             let settled = margin.settled_before(self.runtime.wall());
             let view = self.membership.views().load();
             // Before the cluster is known nothing is owned, and nothing to be dropped for it.
             if view.newest_layout().is_some() && view.tables().next().is_some() {
-                self.repairer.drop_unowned().await;
+                // Under the same view little comes to be dropped: what an exchange had under way.
+                if look == 0 || !Weak::ptr_eq(&swept, &Arc::downgrade(&view)) {
+                    self.repairer.drop_unowned().await;
+                    swept = Arc::downgrade(&view);
+                }
                 self.look(&view, settled).await;
             }
         }
@@ -141,15 +146,16 @@ impl Purge {
             let kept_us = grace_us + self.margin.as_micros() as u64;
             let of_age = Micros(settled.0.saturating_sub(grace_us));
             let mut sum = Proved { missing: 0, since: Some(Micros(u64::MAX)) };
-            for vnode in view.owned(table) {
+            let owned = view.owned(table);
+            for (vnode, standing) in owned.iter().zip(self.compared().standings(id, owned)) {
                 let doubtful = lost.get(&id).is_some_and(|ranges| ranges.overlaps(vnode.range));
-                let Ok(proved) = self.compared().repaired_at(id, vnode.range, &vnode.peers) else {
+                let Ok(proved) = standing.repaired_at else {
                     sum = Proved { missing: sum.missing + 1, since: None };
                     continue;
                 };
                 sum.since = sum.since.map(|since| since.min(proved));
                 let before = of_age.min(proved);
-                let step = self.compared().allowed_before(id, vnode.range).0 + kept_us / u64::from(STEPS);
+                let step = standing.allowed_before.0 + kept_us / u64::from(STEPS);
                 if !doubtful && before.0 >= step.max(1) {
                     farther |= before > self.compared().horizon(id, vnode.range);
                     steps.entry(id).or_default().push((vnode, before));

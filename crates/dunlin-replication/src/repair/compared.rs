@@ -13,6 +13,7 @@
 //! before it is used: comparisons leave out what is gone since before it (see `exchange`), and a copy that was put
 //! back to an older state may tell by it what had been deleted (`Resync`).
 
+use crate::view::OwnedVnode;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -61,6 +62,15 @@ pub struct VnodeProof {
     pub with: Vec<(HostId, Micros)>,
     /// See the module's comment.
     pub horizon: Micros,
+}
+
+/// How far the deletions of a vnode are proved and forgotten.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Standing {
+    /// As [`Compared::repaired_at`], with all other owners.
+    pub repaired_at: Result<Micros, HostId>,
+    /// As [`Compared::allowed_before`].
+    pub allowed_before: Micros,
 }
 
 /// Everything that is noted, by table.
@@ -130,6 +140,20 @@ impl Compared {
     ) -> Result<Micros, HostId> {
         let vnodes = self.vnodes.lock();
         repaired_at(vnodes.get(&(table, range.first)), range, peers)
+    }
+
+    /// The standing of each of these vnodes, which are in the order of their tokens, in one walk.
+    pub fn standings(&self, table: TableId, owned: &[OwnedVnode]) -> Vec<Standing> {
+        let vnodes = self.vnodes.lock();
+        let mut noted = vnodes.range((table, Token(0))..=(table, Token(u64::MAX))).peekable();
+        let standing = |OwnedVnode { range, peers }: &OwnedVnode| {
+            while noted.next_if(|((_, first), _)| *first < range.first).is_some() {}
+            let same = noted.next_if(|((_, first), vnode)| (*first, vnode.last) == (range.first, range.last));
+            let vnode = same.map(|(_, vnode)| vnode);
+            let allowed_before = vnode.map_or(Micros(0), |vnode| vnode.purge);
+            Standing { repaired_at: repaired_at(vnode, *range, peers), allowed_before }
+        };
+        owned.iter().map(standing).collect()
     }
 
     /// The horizon of a vnode: zero before anything of it was forgotten.
@@ -364,5 +388,28 @@ mod tests {
         assert_eq!(next.allowed(TABLE), [], "is allowed anew once it is looked at");
         next.retain(TABLE, |range| range != RANGE);
         assert_eq!(next.proofs(), Proofs::new());
+    }
+
+    #[test]
+    fn standings_are_what_each_vnode_says_alone() {
+        let compared = Compared::default();
+        let range = |first, last| TokenRange { first: Token(first), last: Token(last) };
+        let exchange = ExchangeId { peer: host(1), side: Side::Asker, number: 1 };
+        for noted in [range(0, 4), range(5, 9), RANGE, range(20, 24), range(40, 49)] {
+            compared.begin(TABLE, noted, exchange, Micros(100 + noted.first.0));
+            compared.ended(TABLE, noted, exchange);
+            compared.allow(TABLE, noted, &peers(&[1]), Micros(50 + noted.first.0));
+        }
+        // Noted, noted with another end, not noted, noted for one peer of two.
+        let owned =
+            [(RANGE, &[1][..]), (range(20, 29), &[1]), (range(30, 39), &[]), (range(40, 49), &[1, 2])];
+        let owned = owned.map(|(range, ids)| OwnedVnode { range, peers: peers(ids) });
+        let alone = |vnode: &OwnedVnode| Standing {
+            repaired_at: compared.repaired_at(TABLE, vnode.range, &vnode.peers),
+            allowed_before: compared.allowed_before(TABLE, vnode.range),
+        };
+        let standings = compared.standings(TABLE, &owned);
+        assert_eq!(standings, owned.iter().map(alone).collect::<Vec<_>>());
+        assert_eq!(standings[0], Standing { repaired_at: Ok(Micros(110)), allowed_before: Micros(60) });
     }
 }
