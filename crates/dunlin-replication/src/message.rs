@@ -85,7 +85,7 @@ pub struct CoordinateRequest {
 pub enum MergeReason {
     /// A client's write: fenced by layout, refused on a full disk.
     Write,
-    /// Read repair: as a write, but goes on when the disk is too full for clients.
+    /// Read repair, or a write that was made already: as a write, but goes on when the disk is too full for clients.
     Repair,
 }
 
@@ -198,7 +198,7 @@ pub type RecordDigest = Option<[u8; 16]>;
 pub enum Response {
     /// To `Coordinate`: the context for the client, or why the write fell short.
     Coordinated(Result<Context, Box<ClusterError>>),
-    /// To `Merge`: joined, and durable as asked.
+    /// To `Merge`: joined, and durable as asked. Said again to `Recall`, of a write that was outranked.
     Merged {
         /// Of a client's last_write_wins write: when what was there before it was written, if not earlier.
         outranked_by: Option<Hlc>,

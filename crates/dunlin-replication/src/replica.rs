@@ -5,8 +5,7 @@ use crate::core::{Core, count};
 use crate::door::Door;
 use crate::keep::kept;
 use crate::message::{
-    Envelope, MergeReason, MergeRequest, ReadRequest, RecallRequest, Recalled, Refusal, Request, Response,
-    ScanReplicaRequest,
+    Envelope, MergeReason, MergeRequest, ReadRequest, Refusal, Request, Response, ScanReplicaRequest,
 };
 use crate::repair::Responder;
 use crate::store::{Scanned, StoreError};
@@ -111,7 +110,9 @@ impl Replica {
             Request::Merge(request) => self.merge(from, fence, request).await,
             Request::Read(request) => self.read(from, fence, request).await,
             Request::Scan(request) => apart(self.scan(from, fence, request, timeout)).await,
-            Request::Recall(request) => apart(self.recall(request)).await,
+            Request::Recall(request) => {
+                apart(self.coordinator.recall_own(request)).await.map_err(|error| self.refusal(error))
+            }
             Request::Hints(request) => apart(self.coordinator.hints.take(&self.core, from, fence, request))
                 .await
                 .map(Response::Hints),
@@ -154,20 +155,12 @@ impl Replica {
             self.check_write(&now, from, fence, table, token)?;
         }
         if let Some((write, key)) = identified {
-            self.coordinator.requests.remember(write, table, &key);
+            match outranked_by {
+                Some(by) => self.coordinator.requests.remember_outranked(write, table, &key, by),
+                None => self.coordinator.requests.remember(write, table, &key),
+            }
         }
         Ok(Response::Merged { outranked_by })
-    }
-
-    async fn recall(&self, request: RecallRequest) -> Result<Response, Refusal> {
-        let RecallRequest { table, token, key, id } = request;
-        let Some(write) = self.coordinator.requests.recall(id, table, &key) else {
-            return Ok(Response::Recalled(None));
-        };
-        let record =
-            self.core.local.store.get(table, token, key).await.map_err(|error| self.refusal(error))?;
-        let seen = record.filter(|record| write.mark.is_in(record));
-        Ok(Response::Recalled(seen.map(|record| Recalled { mark: write.mark, record })))
     }
 
     /// Who knows a newer layout than this node may know that it is an owner.

@@ -9,7 +9,7 @@ use super::spread::Spread;
 use super::target::Target;
 use crate::core::count;
 use crate::hints::Kept;
-use crate::message::{CoordinateRequest, Identified, Recalled, Refusal, WriteMark};
+use crate::message::{CoordinateRequest, Identified, MergeReason, Recalled, Refusal, WriteMark};
 use crate::store::{StoreError, Updated};
 use dunlin_ring::Fence;
 use dunlin_types::error::Applied;
@@ -96,9 +96,18 @@ impl Coordinator {
         let beside_others = made.filter(|_| context.is_some());
         let write_alone =
             beside_others.and_then(|dot| write_alone(dot, &record, &answer, target.table.def.gc_grace_s));
-        let (coordinator, key) = (self.clone(), key.clone());
-        let spread =
-            Spread { coordinator, target, key, record, durability, deadline, identified, write_alone };
+        let (coordinator, key, reason) = (self.clone(), key.clone(), MergeReason::Write);
+        let spread = Spread {
+            coordinator,
+            target,
+            key,
+            record,
+            reason,
+            durability,
+            deadline,
+            identified,
+            write_alone,
+        };
         spread.run(Some(durable)).await.map_err(CoordinateError::Failed)?;
         Ok(answer)
     }
@@ -200,6 +209,7 @@ impl Coordinator {
                 target: Arc::clone(target),
                 key: request.key,
                 record,
+                reason: MergeReason::Write,
                 durability: request.durability,
                 deadline,
                 identified,

@@ -7,7 +7,9 @@ use super::spread::Spread;
 use super::target::Target;
 use super::{Coordinator, PutOutcome, PutRequest};
 use crate::core::{CallError, count};
-use crate::message::{CoordinateRequest, Envelope, Identified, Refusal, Request, Response, WriteMark};
+use crate::message::{
+    CoordinateRequest, Envelope, Identified, MergeReason, Refusal, Request, Response, WriteMark,
+};
 use crate::quorum::is_local;
 use crate::samples::Asked;
 use crate::view::View;
@@ -106,9 +108,9 @@ impl Coordinator {
         }
         // A write that was made already is not made again, with a later time: what came after it stays.
         let mut may_repeat = heeds_later && known.is_none();
-        let (mut mark, mut record) = match known {
-            Some(recalled) => (recalled.mark, recalled.record),
-            None => latest(core.me(), &value, &target.table.def),
+        let (reason, (mut mark, mut record)) = match known {
+            Some(recalled) => (MergeReason::Repair, (recalled.mark, recalled.record)),
+            None => (MergeReason::Write, latest(core.me(), &value, &target.table.def)),
         };
         loop {
             let identified = request.request_id.map(|id| Identified { id, mark });
@@ -117,6 +119,7 @@ impl Coordinator {
                 target: Arc::clone(&target),
                 key: key.clone(),
                 record,
+                reason,
                 durability: request.durability,
                 deadline,
                 identified,

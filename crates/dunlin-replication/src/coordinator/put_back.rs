@@ -3,6 +3,7 @@
 use super::Coordinator;
 use super::errors::Outcomes;
 use super::spread::Spread;
+use crate::message::MergeReason;
 use crate::store::Durability;
 use dunlin_types::error::Applied;
 use dunlin_types::{ClusterError, Consistency, Key, Record, TableDef};
@@ -28,6 +29,7 @@ impl Coordinator {
             target,
             key,
             record,
+            reason: MergeReason::Write,
             durability: Durability::Synced,
             deadline: core.runtime.mono().after(timeout),
             identified: None,

@@ -1,7 +1,7 @@
 //! Request ids of recent writes, so that a client's repetition of a write is not a second write.
 
 use crate::message::{Identified, RequestId, WriteMark};
-use dunlin_types::{Actor, Dot, Generation, HostId, Key, Micros, TableId};
+use dunlin_types::{Actor, Dot, Generation, Hlc, HostId, Key, Micros, TableId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,7 +13,7 @@ pub(crate) struct RequestMemory {
     inner: Mutex<Inner>,
 }
 
-/// Id, place, and a dot's host, generation and counter; for a time, zeros and the time.
+/// Id, place, and a dot's host, generation and counter; for a time, zeros, the time that outranked it or zero, and the time.
 const ENTRY_BYTES: usize = 64;
 const NOBODY: HostId = HostId([0; 16]);
 
@@ -30,8 +30,16 @@ fn place(table: TableId, key: &Key) -> Place {
 
 #[derive(Debug, Default)]
 struct Inner {
-    done: BTreeMap<RequestId, (Place, WriteMark)>,
+    done: BTreeMap<RequestId, Entry>,
     order: VecDeque<RequestId>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    place: Place,
+    mark: WriteMark,
+    /// Of a last_write_wins write that has not taken effect here: the later time that the copy held when it first came.
+    outranked_by: Option<Hlc>,
 }
 
 impl RequestMemory {
@@ -42,16 +50,35 @@ impl RequestMemory {
     /// The write of that id, which has to be for the same key. It was remembered as it was made, and may not have
     /// been stored: what counts is a record that has seen it.
     pub(crate) fn recall(&self, id: RequestId, table: TableId, key: &Key) -> Option<Identified> {
-        let inner = self.inner.lock();
-        let (known, mark) = inner.done.get(&id)?;
-        (*known == place(table, key)).then_some(Identified { id, mark: *mark })
+        let entry = self.entry(id, table, key).filter(|entry| entry.outranked_by.is_none())?;
+        Some(Identified { id, mark: entry.mark })
+    }
+
+    /// The time that kept the write of that id from taking effect here, if one did.
+    pub(crate) fn outranked_by(&self, id: RequestId, table: TableId, key: &Key) -> Option<Hlc> {
+        self.entry(id, table, key)?.outranked_by
+    }
+
+    fn entry(&self, id: RequestId, table: TableId, key: &Key) -> Option<Entry> {
+        self.inner.lock().done.get(&id).copied().filter(|entry| entry.place == place(table, key))
     }
 
     /// Remembers a write that was applied.
     pub(crate) fn remember(&self, write: Identified, table: TableId, key: &Key) {
-        let Identified { id, mark } = write;
+        self.insert(write.id, Entry { place: place(table, key), mark: write.mark, outranked_by: None });
+    }
+
+    /// Remembers a write that met a copy of that time, which is not earlier. What counts is the copy that its id met first: whatever
+    /// has come since was not acknowledged when the write began, and may supersede it.
+    pub(crate) fn remember_outranked(&self, write: Identified, table: TableId, key: &Key, by: Hlc) {
+        let first = self.entry(write.id, table, key).map_or(Some(by), |entry| entry.outranked_by);
+        let outranked_by = first.filter(|first| matches!(write.mark, WriteMark::Time(at) if at <= *first));
+        self.insert(write.id, Entry { place: place(table, key), mark: write.mark, outranked_by });
+    }
+
+    fn insert(&self, id: RequestId, entry: Entry) {
         let mut inner = self.inner.lock();
-        if inner.done.insert(id, (place(table, key), mark)).is_none() {
+        if inner.done.insert(id, entry).is_none() {
             inner.order.push_back(id);
         }
         if inner.order.len() > self.max
@@ -73,10 +100,10 @@ impl RequestMemory {
         let inner = self.inner.lock();
         let mut bytes = Vec::with_capacity(inner.done.len() * ENTRY_BYTES);
         for id in &inner.order {
-            let Some((place, mark)) = inner.done.get(id) else { continue };
+            let Some(Entry { place, mark, outranked_by }) = inner.done.get(id) else { continue };
             let (host, generation, number) = match mark {
                 WriteMark::Dot(dot) => (dot.actor.host, dot.actor.generation, dot.counter),
-                WriteMark::Time(at) => (NOBODY, Generation(0), at.0),
+                WriteMark::Time(at) => (NOBODY, Generation(outranked_by.unwrap_or_default().0), at.0),
             };
             bytes.extend_from_slice(id);
             bytes.extend_from_slice(place);
@@ -94,11 +121,12 @@ impl RequestMemory {
             let half = |at: usize| entry[at..at + 16].try_into().expect("16 bytes");
             let number = |at: usize| u64::from_le_bytes(entry[at..at + 8].try_into().expect("8 bytes"));
             let actor = Actor { host: HostId(half(32)), generation: Generation(number(48)) };
-            let mark = match actor.host == NOBODY {
-                true => WriteMark::Time(Micros(number(56))),
-                false => WriteMark::Dot(Dot { actor, counter: number(56) }),
+            let (mark, outranked_by) = match actor.host == NOBODY {
+                true => (WriteMark::Time(Micros(number(56))), Some(Micros(number(48))).filter(|by| by.0 > 0)),
+                false => (WriteMark::Dot(Dot { actor, counter: number(56) }), None),
             };
-            if inner.order.len() < self.max && inner.done.insert(half(0), (half(16), mark)).is_none() {
+            let entry = Entry { place: half(16), mark, outranked_by };
+            if inner.order.len() < self.max && inner.done.insert(half(0), entry).is_none() {
                 inner.order.push_back(half(0));
             }
         }
@@ -141,5 +169,25 @@ mod tests {
         assert_eq!([recalled(0), recalled(1), recalled(2)], [Some(marks[0]), Some(marks[1]), None]);
         after.decode(&[1; ENTRY_BYTES - 1]);
         assert_eq!(after.encode(), before.encode());
+    }
+
+    #[test]
+    fn an_outranked_write_counts_once_it_has_passed_the_copy_that_it_met_first() {
+        let (memory, key, id) = (RequestMemory::new(9), Key::new("k").unwrap(), [1; 16]);
+        let meets = |at: u64, held: u64| {
+            memory.remember_outranked(
+                Identified { id, mark: WriteMark::Time(Micros(at)) },
+                TableId(1),
+                &key,
+                Micros(held),
+            );
+            let restarted = RequestMemory::new(9);
+            restarted.decode(&memory.encode());
+            (restarted.recall(id, TableId(1), &key).is_some(), restarted.outranked_by(id, TableId(1), &key))
+        };
+        assert_eq!(meets(10, 50), (false, Some(Micros(50))));
+        assert_eq!(meets(50, 60), (false, Some(Micros(50))));
+        assert_eq!(meets(51, 70), (true, None));
+        assert_eq!(meets(20, 80), (true, None));
     }
 }

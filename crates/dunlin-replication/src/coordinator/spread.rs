@@ -38,6 +38,7 @@ pub(crate) struct Spread {
     pub target: Arc<Target>,
     pub key: Key,
     pub record: Record,
+    pub reason: MergeReason,
     pub durability: Durability,
     pub deadline: Mono,
     /// The write's request id, for replicas to remember.
@@ -182,7 +183,7 @@ impl Spread {
             key: self.key.clone(),
             record,
             durability: self.durability,
-            reason: MergeReason::Write,
+            reason: self.reason,
             identified: self.identified,
         };
         Envelope {

@@ -3,10 +3,14 @@
 use crate::net::Link;
 use crate::{Cluster, context, key};
 use dunlin_replication::coordinator::PutRequest;
+use dunlin_replication::store::{Durability, ReplicaStore};
 use dunlin_types::error::Applied;
-use dunlin_types::{Consistency, Context};
+use dunlin_types::record::Latest;
+use dunlin_types::schema::KeyType;
+use dunlin_types::{Consistency, Context, Micros, Record, RecordBytes, Value};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 const ID: [u8; 16] = [9; 16];
 
@@ -112,6 +116,44 @@ fn a_repetition_does_not_take_back_what_came_after_it() {
             assert_eq!(crate::shown(cluster.get(2, read).await.unwrap()), ["b"], "repeated at {node}");
         }
     });
+}
+
+/// A clock an hour ahead has stamped what a quorum holds, and the first attempt hears none of them in time.
+#[test]
+fn a_repetition_comes_after_what_was_acknowledged_before_the_first_attempt() {
+    for (holders, first, second) in
+        [(&[0, 1, 2][..], 3, 3), (&[1, 2], 3, 3), (&[1, 2], 0, 0), (&[1, 2], 0, 1)]
+    {
+        let cluster = Cluster::new(4, 3);
+        let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
+        let token = cluster.layout.token(KeyType::Text, &key);
+        let mut write = cluster.write(&key, "next", Consistency::Quorum);
+        (write.table, write.request_id) = (Arc::clone(&cluster.latest), Some(ID));
+        let sync_ms =
+            |ms| holders.iter().for_each(|at| cluster.nodes[*at].store.sync_ms.store(ms, Ordering::SeqCst));
+        cluster.sim.run(async {
+            let written = Micros(cluster.wall().0 + 3_600_000_000);
+            let value = Value { written, expires: None, data: Some("ahead".into()) };
+            let record = RecordBytes::of(&Record::Latest(Latest::new(cluster.nodes[3].host, value)));
+            for holder in holders {
+                let store = &cluster.nodes[*holder].store;
+                store
+                    .merge(cluster.latest.id, token, key.clone(), record.clone(), Durability::Synced)
+                    .await
+                    .unwrap();
+            }
+            sync_ms(300);
+            let hasty = PutRequest { timeout: Duration::from_millis(100), ..write.clone() };
+            assert_eq!(cluster.put(first, hasty).await.unwrap_err().applied, Some(Applied::Maybe));
+            sync_ms(0);
+            cluster.pause(1000).await;
+            cluster.put(second, write.clone()).await.unwrap();
+            let mut read = cluster.read(&key, Consistency::All);
+            read.table = Arc::clone(&cluster.latest);
+            let shown = crate::shown(cluster.get(3, read).await.unwrap());
+            assert_eq!(shown, ["next"], "held by {holders:?}, asked at {first} and {second}");
+        });
+    }
 }
 
 #[test]
