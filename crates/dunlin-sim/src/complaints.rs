@@ -40,6 +40,7 @@ const EXPLAINED: [(&str, &[&str]); EXPLAINED_COUNT] = [
     ("an unfinished", DISK),
     ("files of a dropped table were not removed", DISK),
     ("a dropped table is still on disk", DISK),
+    ("an old snapshot cannot be removed", DISK),
     ("leftover files were not removed", DISK),
     ("a compacted SSTable was not removed", DISK),
     ("a compaction is put off", DISK),
@@ -53,7 +54,7 @@ const EXPLAINED: [(&str, &[&str]); EXPLAINED_COUNT] = [
     ("the footer cannot be read", &["flip-table"]),
     ("damaged SSTable", &["flip-table"]),
 ];
-const EXPLAINED_COUNT: usize = 36;
+const EXPLAINED_COUNT: usize = 37;
 
 /// Faults after which a file operation may fail.
 const DISK: &[&str] = &["failed-sync", "full-disk", "power-at-operation"];

@@ -36,8 +36,9 @@ impl<'a> Pasts<'a> {
         let write = self.writes[number];
         match &write.basis {
             Basis::Upsert => {
+                // An attempt that ended in doubt may be made at any time, also after a later one was acknowledged.
                 let end = match write.outcome {
-                    Outcome::Acknowledged(at) => at,
+                    Outcome::Acknowledged(at) if !write.may_be_double => at,
                     _ => Nanos::MAX,
                 };
                 self.insert_where(&mut may, |other| other.invoked < end);

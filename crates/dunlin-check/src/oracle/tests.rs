@@ -128,6 +128,16 @@ fn rule_1_a_lost_write() {
 }
 
 #[test]
+fn only_an_upsert_with_an_attempt_in_doubt_supersedes_what_comes_after_its_answer() {
+    let mut story = Story::default();
+    let upsert = story.put(Quorum, Basis::Upsert, acked);
+    story.put(Quorum, nothing(), acked);
+    assert_eq!(story.siblings(Some(&[upsert])), [Rule::FalseSupersession]);
+    story.history.writes[upsert].may_be_double = true;
+    assert_eq!(story.siblings(Some(&[upsert])), []);
+}
+
+#[test]
 fn rule_1_an_unknown_write_may_go_either_way() {
     let mut story = Story::default();
     let a = story.put(Quorum, nothing(), maybe);

@@ -211,7 +211,7 @@ fn hints_are_empty(nodes: &[Running]) -> Result<(), Unsettled> {
     Ok(())
 }
 
-/// Compares the stores of the replicas of each key, byte for byte.
+/// Compares the stores of the replicas of each key, byte for byte. Copies that differ and may all be forgotten count as none.
 async fn equal_records(
     nodes: &[Running],
     (keyspace, table): (&str, &str),
@@ -249,15 +249,19 @@ async fn equal_records(
                 }
             };
             let bytes = record.as_ref().map(Record::to_bytes).unwrap_or_default();
-            match &first {
+            match &mut first {
+                Some((_, _, their_bytes)) if *their_bytes == bytes => {}
+                // Repair leaves such copies as they are: the one that an expired value stays in need not be the latest.
                 Some((_, theirs, _))
-                    if is_forgettable(theirs.as_ref(), old) && is_forgettable(record.as_ref(), old) => {}
-                Some((other, theirs, their_bytes)) if *their_bytes != bytes => {
+                    if is_forgettable(theirs.as_ref(), old) && is_forgettable(record.as_ref(), old) =>
+                {
+                    *theirs = None;
+                }
+                Some((other, theirs, _)) => {
                     let (theirs, ours) = (show(theirs.as_ref()), show(record.as_ref()));
                     let message = format!("{key:?} on {other}: {theirs}; on {name}: {ours}");
                     return unsettled(Rule::Divergence, message);
                 }
-                Some(_) => {}
                 None => first = Some((name, record, bytes)),
             }
         }
