@@ -14,6 +14,8 @@ use std::ops::Range;
 /// Length of a frame's header.
 pub(crate) const FRAME_HEADER_BYTES: usize = 64;
 const MAGIC: u32 = u32::from_le_bytes(*b"DLFR");
+/// No log gets so far; lengths can be added to it.
+const POSITION_MAX: u64 = 1 << 63;
 
 /// Header of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -83,7 +85,7 @@ impl Frame {
         let payload = at + FRAME_HEADER_BYTES;
         let payload = payload..payload.checked_add(u32_at(bytes, 12)? as usize)?;
         let form = u32_at(bytes, 60)?;
-        if payload.end > file.len() || form > SHORT_RECORDS {
+        if payload.end > file.len() || form > SHORT_RECORDS || position > POSITION_MAX {
             return None;
         }
         let header = FrameHeader {

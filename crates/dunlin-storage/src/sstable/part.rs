@@ -24,6 +24,15 @@ const RAW_BYTES_MAX: usize = 1 << 30;
 /// A thread keeps memory for packed blocks up to this size.
 const SCRATCH_BYTES_MAX: usize = 1 << 20;
 
+/// Most raw bytes that so many stored ones are believed to stand for: a reader makes room before it decompresses.
+fn raw_bytes_max(codec: u8, stored: usize) -> usize {
+    /// What packing saves of a block, and more.
+    const PACKED_AWAY: usize = 1 << 20;
+    // A byte of LZ4 lengthens a match by 255; four of Zstandard repeat one byte for 128 KiB (RFC 8878, 3.1.1.2).
+    let ratio = if matches!(codec, CODEC_LZ4 | CODEC_PACKED_LZ4) { 255 } else { 32 << 10 };
+    RAW_BYTES_MAX.min(stored.saturating_mul(ratio).saturating_add(PACKED_AWAY))
+}
+
 fn seed(salt: u64, offset: u64) -> u64 {
     salt ^ offset.rotate_left(32)
 }
@@ -63,7 +72,9 @@ impl Sealer {
     pub(crate) fn seal_block(&mut self, out: &mut Vec<u8>, raw: &[u8], salt: u64, offset: u64) {
         let start = out.len();
         let most = raw.len() - raw.len().div_ceil(8);
-        match self.compress(out, raw).filter(|(_, length)| *length <= most) {
+        let serves =
+            |&(codec, length): &(u8, usize)| length <= most && raw.len() <= raw_bytes_max(codec, length);
+        match self.compress(out, raw).filter(serves) {
             Some((codec, length)) => {
                 out.truncate(start + length);
                 put_trailer(out, start, codec, raw.len(), seed(salt, offset));
@@ -127,7 +138,7 @@ impl<'a> Part<'a> {
         let (codec, raw_bytes) = (trailer[0], u32_at(trailer, 1)? as usize);
         let fits = match codec {
             CODEC_NONE => raw_bytes == stored.len(),
-            CODEC_LZ4..=CODEC_PACKED_ZSTD => raw_bytes <= RAW_BYTES_MAX,
+            CODEC_LZ4..=CODEC_PACKED_ZSTD => raw_bytes <= raw_bytes_max(codec, stored.len()),
             _ => false,
         };
         fits.then_some(Part { codec, raw_bytes, stored })
@@ -254,6 +265,19 @@ mod tests {
             let stored = |raw: &[u8]| seal(compression, raw, 1, 2).len() - TRAILER_BYTES;
             assert_eq!(stored(&noise), noise.len());
             assert_eq!(stored(&shrinks) < 200, compression != Compression::None);
+        }
+    }
+
+    #[test]
+    fn a_part_may_claim_no_more_than_its_codec_can_make_of_it() {
+        let raw = build(&[(1, b"key".to_vec(), vec![0; 16 << 20])]);
+        for compression in [Compression::Lz4, Compression::Zstd] {
+            let mut part = seal(compression, &raw, 1, 2);
+            assert!(part.len() < raw.len() / 200, "the best that there is to compress is compressed");
+            assert!(open(&part, 1, 2) == Some(raw.clone()));
+            let length = part.len() - TRAILER_BYTES + 1;
+            part[length..length + 4].copy_from_slice(&(1u32 << 29).to_le_bytes());
+            assert!(Part::parse(&part).is_none());
         }
     }
 }
