@@ -204,8 +204,8 @@ impl SstCursor {
             *kept -= 1;
             let block = unpacked(&part).and_then(|block| table.keep(number, block));
             self.held = Held::Cached(block.ok_or_else(damaged)?);
-        } else if part.plain().is_some() {
-            self.held = Held::Window(range);
+        } else if let Some(plain) = part.plain() {
+            self.held = Held::Window(range.start..range.start + plain.len());
         } else {
             self.raw.resize(part.raw_bytes(), 0);
             part.unpack(&mut self.raw).ok_or_else(damaged)?;
