@@ -127,7 +127,17 @@ fn hint_seeds() -> Vec<Vec<u8>> {
 }
 
 fn layout_chain(data: &[u8]) {
-    let _ = LayoutChain::decode(&Bytes::copy_from_slice(data));
+    let Ok(chain) = LayoutChain::decode(&Bytes::copy_from_slice(data)) else { return };
+    assert_eq!(LayoutChain::decode(&chain.encode()).as_ref(), Ok(&chain));
+    // A node works with what it has read.
+    let mut merged = chain.clone();
+    merged.merge(&chain);
+    for host in chain.required(chain.newest()) {
+        merged.acknowledge(host);
+        merged.advance(host);
+        merged.fence(host);
+    }
+    assert!(LayoutChain::decode(&merged.encode()).is_ok(), "and can read what it makes of it");
 }
 
 fn replica_message(data: &[u8]) {
@@ -176,7 +186,9 @@ fn message_seeds() -> Vec<Vec<u8>> {
 }
 
 fn membership_message(data: &[u8]) {
-    let _ = MembershipMessage::decode(&Bytes::copy_from_slice(data));
+    let Ok(message) = MembershipMessage::decode(&Bytes::copy_from_slice(data)) else { return };
+    let bytes = message.encode();
+    assert_eq!(MembershipMessage::decode(&bytes).map(|again| again.encode()), Ok(bytes));
 }
 
 fn frame_seeds() -> Vec<Vec<u8>> {
