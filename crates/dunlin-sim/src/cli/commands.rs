@@ -12,6 +12,7 @@ use crate::planted;
 use crate::run::{Plan, Report};
 use clap::{Parser, Subcommand};
 use dunlin_check::real::Dialect;
+use dunlin_terminal::Progress;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -218,13 +219,18 @@ fn sweep(start: u64, seeds: u64, jobs: usize, fail_fast: bool) -> ExitCode {
     println!("seeds {start}..{}", start + seeds);
     let watch = Stopwatch::start();
     let mut batch = Summary::default();
+    let (mut progress, mut done) = (Progress::start(), 0u64);
     run_all(start..start + seeds, jobs, Plan::of_seed, |seed, report| {
         batch.add(seed, &report);
+        done += 1;
+        let text = format!("{done} of {seeds} seeds, {} failed", batch.failed.len());
+        progress.show(&text, Some(done as f64 / seeds as f64));
         if !report.violations.is_empty() {
             tell_violations(seed, &report);
         }
         !fail_fast || batch.failed.is_empty()
     });
+    drop(progress);
     print!("{batch}");
     println!("time: {:.1} s, {:.1} s of CPU", watch.elapsed().as_secs_f64(), watch.cpu().as_secs_f64());
     if batch.failed.is_empty() {
