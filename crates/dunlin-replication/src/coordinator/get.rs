@@ -49,6 +49,8 @@ pub(super) struct Reading {
 const SILENCE_SHARE: u32 = 4;
 /// Shortest silence after which it does.
 const SILENCE_MIN: Duration = Duration::from_millis(200);
+/// Silence counts as an answer that took so many times what the replica's usually do: that about doubles its latency.
+const SILENCE_FACTOR: u32 = 8;
 
 impl Coordinator {
     /// Reads a key: the record with tombstones and expired values in it, or `None` if no replica asked
@@ -214,7 +216,9 @@ impl Reading {
                 && self.outcomes[index].is_none()
                 && let Some(peer) = self.target.view.peers.get(host)
             {
-                peer.latency.observe(self.patience.min(SILENCE_MIN));
+                // The patience alone may be less than others take with the writes that they are handed.
+                let usual = Duration::from_nanos(peer.latency.nanos());
+                peer.latency.observe(self.patience.max(usual * SILENCE_FACTOR).min(SILENCE_MIN));
             }
         }
     }

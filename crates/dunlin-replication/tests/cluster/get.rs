@@ -204,3 +204,25 @@ fn a_silent_replica_costs_a_moment_once_and_never_the_deadline() {
         assert!(slow <= 5, "{slow} of 200 reads waited for the silent replica");
     });
 }
+
+/// Its last answers were to reads, those of the others to writes that they synced.
+#[test]
+fn a_dead_replica_that_was_the_quickest_is_soon_not_asked_first() {
+    let cluster = Cluster::new(3, 3);
+    let view = cluster.nodes[0].core.views.load();
+    let latency = |node: usize| &view.peers[&cluster.nodes[node].host].latency;
+    cluster.sim.run(async {
+        for _ in 0..200 {
+            cluster.values(0, &key("k"), Consistency::Quorum).await;
+        }
+        cluster.link(1, Link::Lost);
+        let mut slowest = 0;
+        for _ in 0..100 {
+            (0..20).for_each(|_| latency(2).observe(std::time::Duration::from_millis(80)));
+            let began = cluster.sim.now_ms();
+            cluster.values(0, &key("k"), Consistency::Quorum).await;
+            slowest = slowest.max(cluster.sim.now_ms() - began);
+        }
+        assert!(slowest < 100, "a read waited {slowest} ms: too many went to it to ask another one early");
+    });
+}
