@@ -54,6 +54,7 @@ impl Latency {
 pub struct Presence {
     heard: AtomicU64,
     missed: AtomicU64,
+    looked_for: AtomicU64,
 }
 
 impl Presence {
@@ -73,10 +74,24 @@ impl Presence {
         heard > 0 && now.since(Mono(heard)) < FRESH
     }
 
+    /// Whether it was missed, and has not answered since.
+    pub fn is_missing(&self) -> bool {
+        self.missed.load(Ordering::Relaxed) > self.heard.load(Ordering::Relaxed)
+    }
+
+    /// Whether it is time to ask for one that is missing; if so, the caller does.
+    pub fn look_for(&self, now: Mono) -> bool {
+        let before = Mono(self.looked_for.load(Ordering::Relaxed));
+        let is_due = !self.is_silent(now) && now.since(before) >= LEFT_OUT;
+        if is_due {
+            self.looked_for.store(now.0, Ordering::Relaxed);
+        }
+        is_due
+    }
+
     /// Whether it is better not asked.
     pub fn is_silent(&self, now: Mono) -> bool {
-        let missed = self.missed.load(Ordering::Relaxed);
-        missed > self.heard.load(Ordering::Relaxed) && now.since(Mono(missed)) < LEFT_OUT
+        self.is_missing() && now.since(Mono(self.missed.load(Ordering::Relaxed))) < LEFT_OUT
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A write that is handed to a replica to be made stays in doubt if that one is gone, and must not be handed to another. So who was
 //! not heard from in this very moment is asked first whether it is there: that question may be lost, or asked of the next one.
+//! Once it was missed, no write waits for it: it is asked beside them until it answers.
 
 use crate::core::Core;
 use crate::message::{Envelope, Refusal, Request, Response};
@@ -10,6 +11,7 @@ use crate::view::{ReplicaSet, View};
 use dunlin_transport::Lane;
 use dunlin_types::HostId;
 use smallvec::SmallVec;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Shortest and longest wait for the answer; between them, this many times what the peer's answers take.
@@ -20,11 +22,14 @@ const WAIT_FACTOR: u64 = 8;
 impl Core {
     /// The same order of replicas, with those behind that are not there. The last one is not asked: there is nobody else.
     pub(crate) async fn who_is_there(
-        &self,
-        view: &View,
+        self: &Arc<Self>,
+        view: &Arc<View>,
         replicas: &ReplicaSet,
         mut order: SmallVec<[usize; 6]>,
     ) -> SmallVec<[usize; 6]> {
+        if order.first().is_some_and(|first| replicas.hosts[*first] != self.me()) {
+            order.iter().for_each(|index| self.look_for(view, replicas.hosts[*index]));
+        }
         for _ in 1..order.len() {
             if self.is_there(view, replicas.hosts[order[0]]).await {
                 break;
@@ -32,6 +37,16 @@ impl Core {
             order.rotate_left(1);
         }
         order
+    }
+
+    /// Asks a peer that is missing, now and then, with nobody waiting.
+    fn look_for(self: &Arc<Self>, view: &Arc<View>, host: HostId) {
+        let Some(peer) = view.peers.get(&host).filter(|peer| peer.presence.is_missing()) else { return };
+        if peer.presence.look_for(self.runtime.mono()) {
+            let (core, view, peer) = (Arc::clone(self), Arc::clone(view), Arc::clone(peer));
+            let ask = async move { _ = core.answers(&view, &peer).await };
+            drop(self.runtime.spawn("presence", Box::pin(ask)));
+        }
     }
 
     async fn is_there(&self, view: &View, host: HostId) -> bool {
@@ -42,7 +57,7 @@ impl Core {
         if peer.presence.is_fresh(now) {
             return true;
         }
-        !peer.presence.is_silent(now) && self.answers(view, peer).await
+        !peer.presence.is_missing() && self.answers(view, peer).await
     }
 
     async fn answers(&self, view: &View, peer: &Peer) -> bool {

@@ -148,6 +148,31 @@ fn a_silent_or_slow_replica_costs_a_moment_once_and_is_handed_no_write() {
 }
 
 #[test]
+fn no_write_waits_for_a_replica_that_was_missed_and_it_is_found_again() {
+    for silent in 1..4 {
+        let cluster = Cluster::new(5, 3);
+        let key = cluster.key_at(&cluster.layout, 3, &[1, 2, 3]);
+        let presence =
+            Arc::clone(&cluster.nodes[0].core.views.load().peers[&cluster.nodes[silent].host].presence);
+        cluster.link(silent, Link::Lost);
+        cluster.sim.run(async {
+            let mut waits = 0;
+            for round in 0..20 {
+                if round == 15 {
+                    cluster.link(silent, Link::Up);
+                }
+                let began = cluster.sim.now_ms();
+                cluster.put(0, cluster.write(&key, "v", Consistency::Quorum)).await.unwrap();
+                waits += usize::from(cluster.sim.now_ms() - began >= 20);
+                cluster.pause(700).await;
+            }
+            assert!(waits <= 1, "n{silent}: {waits} writes waited");
+            assert!(!presence.is_missing(), "n{silent}");
+        });
+    }
+}
+
+#[test]
 fn an_upsert_supersedes_and_a_stale_context_does_not() {
     let cluster = Cluster::new(3, 3);
     cluster.sim.run(async {
