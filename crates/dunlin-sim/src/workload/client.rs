@@ -132,7 +132,9 @@ impl Client {
         let (copies, least) = (options.copies, 2 + if options.loses_disks() { options.damaged } else { 0 });
         let mut fewer = copies;
         let most = if copies[1] > copies[0] { 1 } else { 0 };
-        if options.replication_factor() < least || copies[most] < 2 || options.hints_only {
+        // QUORUM meets LOCAL_QUORUM with two copies in each data centre, and does not with one less.
+        let promises_less = copies == [2, 2];
+        if options.replication_factor() < least || copies[most] < 2 || options.hints_only || promises_less {
             return;
         }
         fewer[most] -= 1;
