@@ -7,6 +7,7 @@ pub(crate) mod node;
 pub(crate) mod wire;
 
 use crate::bug::Bug;
+use crate::executor::MILLISECOND;
 use crate::fault::KINDS;
 use crate::options::{KEPT_S, Options};
 use crate::oracle::TableMode;
@@ -45,7 +46,22 @@ pub fn options(seed: u64, bug: Bug) -> Options {
         Bug::RepairNotAwaited => Options { write_levels: one(), double_reads: 0.3, ..under(PARTING) },
         Bug::DeletionsUnscanned => Options { scans: 0.3, ..under(PARTING) },
         Bug::RequestIdIgnored => Options { gentle: true, repeated: 1.0, ..under(&["delay", "slow-node"]) },
-        Bug::StandInForgets => Options { sloppy: true, gc_grace_s: KEPT_S, ..under(&["isolate", "split"]) },
+        // With one copy no other replica makes up for these two.
+        Bug::StandInForgets => {
+            Options { copies: [1, 0], sloppy: true, gc_grace_s: KEPT_S, ..under(&["isolate", "split"]) }
+        }
+        Bug::VisibleBeforeSync => Options {
+            copies: [1, 0],
+            mode: TableMode::Siblings,
+            read_levels: one(),
+            write_levels: one(),
+            buffered: 0.0,
+            expiring: 0.0,
+            clients: 12,
+            think_time: 20 * MILLISECOND,
+            faults: 20,
+            ..under(&["power-all", "power-at-operation", "slow-disk"])
+        },
         Bug::TimestampIgnored => Options { mode: TableMode::LastWriteWins, ..drawn },
         Bug::LaterIgnored | Bug::OutrankedUntold => {
             Options { mode: TableMode::LastWriteWins, gc_grace_s: KEPT_S, ..under(&["clock-jump"]) }
