@@ -31,8 +31,9 @@ pub async fn check(
     };
     let keys: Vec<Key> = records.keys().cloned().collect();
     let mut wasted = None;
-    // Copies that count as equal may differ in what has expired. That travels along with the first change, not again.
-    for change in 1..=2 {
+    // Copies that count as equal may differ in what has expired. That travels along with the first change, not again. And
+    // other tables may still be healing, one replica in a round. What is waste shows with every change.
+    for change in 1..=replicas.len().max(2) as u64 {
         cluster.world.take_recorded();
         let odd_record = RecordBytes::of(&changed(record, change));
         let merged = odd.node.store.merge(id, token, key.clone(), odd_record, Durability::Synced).await;
