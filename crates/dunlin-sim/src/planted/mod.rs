@@ -62,6 +62,16 @@ pub fn options(seed: u64, bug: Bug) -> Options {
             faults: 20,
             ..under(&["power-all", "power-at-operation", "slow-disk"])
         },
+        Bug::PurgedEarly => Options {
+            copies: [3, 0],
+            gc_grace_s: 0,
+            purge_margin_s: 1,
+            sloppy: false,
+            expiring: 0.0,
+            keys: 30,
+            write_levels: one(),
+            ..under(&["isolate", "split", "compact"])
+        },
         Bug::TimestampIgnored => Options { mode: TableMode::LastWriteWins, ..drawn },
         Bug::LaterIgnored | Bug::OutrankedUntold => {
             Options { mode: TableMode::LastWriteWins, gc_grace_s: KEPT_S, ..under(&["clock-jump"]) }
