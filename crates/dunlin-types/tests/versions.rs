@@ -318,3 +318,11 @@ proptest! {
         prop_assert_eq!((stored(a), stored(a).cmp(&stored(b))), (Micros(a), a.cmp(&b)));
     }
 }
+
+/// Two hosts with one actor would take each other's writes for their own.
+#[test]
+fn hosts_that_differ_in_a_bit_differ_without_their_copies() {
+    let of = |bit: u32| Actor { host: HostId((1u128 << bit).to_le_bytes()), generation: Generation(1) };
+    let actors = (0..128).flat_map(|bit| [of(bit), of(bit).without_copy()]);
+    assert_eq!(actors.collect::<std::collections::BTreeSet<_>>().len(), 256);
+}
