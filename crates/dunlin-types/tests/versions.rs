@@ -324,5 +324,5 @@ proptest! {
 fn hosts_that_differ_in_a_bit_differ_without_their_copies() {
     let of = |bit: u32| Actor { host: HostId((1u128 << bit).to_le_bytes()), generation: Generation(1) };
     let actors = (0..128).flat_map(|bit| [of(bit), of(bit).without_copy()]);
-    assert_eq!(actors.collect::<std::collections::BTreeSet<_>>().len(), 256);
+    assert_eq!(actors.collect::<BTreeSet<_>>().len(), 256);
 }
