@@ -18,6 +18,7 @@ mod endpoint;
 mod frame;
 mod peer;
 mod serve;
+mod socket;
 mod standing;
 mod stats;
 mod tasks;

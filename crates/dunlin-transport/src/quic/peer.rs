@@ -40,7 +40,7 @@ const UNSENT_BYTES_MAX: usize = 16 << 20;
 /// A buffer larger than this is not kept.
 pub(super) const BUFFER_KEPT_BYTES: usize = 1 << 20;
 /// Room made before each read.
-pub(super) const READ_BYTES: usize = 64 << 10;
+const READ_BYTES: usize = 64 << 10;
 
 type Outcome = Result<Bytes, TransportError>;
 
@@ -414,9 +414,7 @@ async fn write_loop(
 async fn read_loop(shared: Arc<Shared>, peer: Arc<Peer>, connection: Connection, mut stream: RecvStream) {
     let mut buffer = BytesMut::new();
     loop {
-        if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
-            buffer.reserve(READ_BYTES);
-        }
+        make_room(&mut buffer);
         match stream.read_buf(&mut buffer).await {
             Ok(1..) => {}
             Ok(0) => break,
@@ -436,6 +434,14 @@ async fn read_loop(shared: Arc<Shared>, peer: Arc<Peer>, connection: Connection,
     }
     // A peer that ends one lane has ended the connection.
     connection.close(VarInt::from_u32(0), b"lane closed");
+}
+
+/// Before a read: at the buffer's front if nothing of it is needed any more, since that is in the processor's caches.
+pub(super) fn make_room(buffer: &mut BytesMut) {
+    let is_reclaimed = buffer.is_empty() && buffer.try_reclaim(READ_BYTES);
+    if !is_reclaimed && buffer.capacity() - buffer.len() < READ_BYTES / 4 {
+        buffer.reserve(READ_BYTES);
+    }
 }
 
 pub(super) fn close_malformed(connection: &Connection, error: &frame::FrameError) {

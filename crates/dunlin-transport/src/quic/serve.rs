@@ -7,7 +7,7 @@
 use super::complaints::Complaints;
 use super::dial::{Cause, Failure};
 use super::frame::{self, LANE_BODY_MAX, LANE_FRAME_MAX, OWN_STREAM_MAX, Request, Status};
-use super::peer::{BUFFER_KEPT_BYTES, READ_BYTES, close_malformed};
+use super::peer::{BUFFER_KEPT_BYTES, close_malformed, make_room};
 use super::stats::Counters;
 use super::{Shared, calls, standing};
 use crate::seam::{Incoming, Lane};
@@ -163,9 +163,7 @@ async fn serve_lane(session: Arc<Session>, lane: Lane, send: SendStream, mut rec
                 tokio::task::yield_now().await;
                 return true;
             }
-            if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
-                buffer.reserve(READ_BYTES);
-            }
+            make_room(&mut buffer);
             outbox.wait_for_room().await;
             matches!(receive.read_buf(&mut buffer).await, Ok(1..))
         };

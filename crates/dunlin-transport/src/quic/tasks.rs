@@ -1,6 +1,7 @@
 //! Where the transport's tasks run: with others on one thread, so each of their steps is watched.
 
 use super::QuicError;
+use super::socket::Socket;
 use dunlin_types::runtime::{TaskWatch, watched};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use std::fmt;
@@ -67,7 +68,7 @@ impl Runtime for Tasks {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> std::io::Result<Arc<dyn AsyncUdpSocket>> {
-        TokioRuntime.wrap_udp_socket(socket)
+        Ok(Arc::new(Socket::new(socket)?))
     }
 
     fn now(&self) -> std::time::Instant {
