@@ -31,9 +31,8 @@ pub async fn check(
     };
     let keys: Vec<Key> = records.keys().cloned().collect();
     let mut wasted = None;
-    // Copies that count as equal may differ in what has expired. That travels along with the first change, not again. And
-    // other tables may still be healing, one replica in a round. What is waste shows with every change.
-    for change in 1..=replicas.len().max(2) as u64 {
+    // Copies that count as equal may differ in what has expired. That travels along with the first change, not again.
+    for change in 1..=2 {
         cluster.world.take_recorded();
         let odd_record = RecordBytes::of(&changed(record, change));
         let merged = odd.node.store.merge(id, token, key.clone(), odd_record, Durability::Synced).await;
@@ -42,13 +41,13 @@ pub async fn check(
         let equal = cluster.converged(within, (keyspace, table), &keys).await;
         equal.map_err(|why| Violation { rule: why.rule, message: why.message })?;
         let exchanges = cluster.world.take_recorded();
-        wasted = exchanges.into_iter().find(|(_, sent, received)| *sent.max(received) > 1);
+        wasted = exchanges.into_iter().find(|(_, of, moved)| *of == id.0 && *moved > 1);
         if wasted.is_none() {
             break;
         }
     }
-    let Some((what, sent, received)) = wasted else { return Ok(()) };
-    let message = format!("{what} sent {sent} and received {received} records while only {key:?} differed");
+    let Some((what, _, moved)) = wasted else { return Ok(()) };
+    let message = format!("{what} moved {moved} records one way while only {key:?} differed");
     Err(Violation { rule: Rule::RepairWaste, message })
 }
 

@@ -322,7 +322,7 @@ impl Repairer {
         batch.0.append(&mut streamed);
         for Differs { done, .. } in batch.0.values() {
             let RepairOutcome { records_sent, records_received, .. } = done.outcome;
-            self.core.runtime.event("repair_exchange", records_sent, records_received);
+            self.core.runtime.event("repair_exchange", table.0, records_sent.max(records_received));
         }
         Ok(())
     }
