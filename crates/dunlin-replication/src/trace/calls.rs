@@ -97,7 +97,9 @@ pub(crate) async fn serve<F: Future<Output = Response>>(
 fn name_of(request: &Request) -> &'static str {
     match request {
         Request::Coordinate(_) => "forwarded write",
-        Request::Merge(merge) if merge.reason == MergeReason::Repair => "read repair",
+        Request::Merge(merge) if merge.reason == MergeReason::Repair && merge.identified.is_none() => {
+            "read repair"
+        }
         Request::Merge(_) => "write",
         Request::Read(read) if read.digest => "digest read",
         Request::Read(_) => "read",
