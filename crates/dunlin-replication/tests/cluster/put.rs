@@ -161,6 +161,11 @@ fn no_write_waits_for_a_replica_that_was_missed_and_it_is_found_again() {
                 if round == 15 {
                     cluster.link(silent, Link::Up);
                 }
+                // The others seem slow: by its latency the silent one is asked first.
+                for other in (1..4).filter(|other| *other != silent) {
+                    let view = cluster.nodes[0].core.views.load();
+                    view.peers[&cluster.nodes[other].host].latency.observe(Duration::from_secs(10));
+                }
                 let began = cluster.sim.now_ms();
                 cluster.put(0, cluster.write(&key, "v", Consistency::Quorum)).await.unwrap();
                 waits += usize::from(cluster.sim.now_ms() - began >= 20);
