@@ -129,10 +129,7 @@ impl Core {
         let started = self.runtime.mono();
         let answer = self.transport.call(peer.address, lane, body, timeout).await;
         let now = self.runtime.mono();
-        peer.latency.observe(now.since(started));
-        if answer.is_ok() {
-            peer.presence.heard(now);
-        }
+        peer.call_ended(now, now.since(started), answer.is_ok());
         decode_answer(answer)
     }
 }

@@ -1,9 +1,10 @@
 //! This node's own copy, as coordinator and replica both use it: the store with the hybrid clock.
 
-use crate::message::ScanReplicaRequest;
+use crate::message::{MergeReason, MergeRequest, ScanReplicaRequest};
 use crate::store::{Durability, ReplicaStore, Scanned, StoreError};
 use crate::trace::step;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
+use dunlin_types::view::RecordView;
 use dunlin_types::{Hlc, HlcClock, Key, RecordBytes, TableId, Token, TokenRange};
 use std::sync::Arc;
 
@@ -59,8 +60,29 @@ impl Local {
     ) -> BoxFuture<'static, Result<(), StoreError>> {
         // What is no record is refused by the store.
         if let Ok(view) = record.view() {
-            self.clock.observe(view.written_max, self.runtime.wall());
+            self.observe(view.written_max);
         }
         step("commit log write", || self.store.merge(table, token, key, record, durability))
+    }
+
+    /// As [`Local::merge`], of a record whose `view` is at hand. Error: it is a client's write, and there is no room for it.
+    pub(crate) fn take(
+        &self,
+        write: MergeRequest,
+        view: &RecordView,
+    ) -> Result<BoxFuture<'static, Result<(), StoreError>>, StoreError> {
+        let MergeRequest { table, token, key, record, durability, reason, .. } = write;
+        if reason == MergeReason::Write {
+            self.store.takes_client_write(view.tombstone)?;
+        }
+        self.observe(view.written_max);
+        Ok(step("commit log write", || self.store.merge(table, token, key, record, durability)))
+    }
+
+    /// Tells the hybrid clock of a write's time.
+    pub(crate) fn observe(&self, written: Hlc) {
+        if self.clock.is_behind(written) {
+            self.clock.observe(written, self.runtime.wall());
+        }
     }
 }

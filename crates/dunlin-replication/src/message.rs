@@ -274,6 +274,20 @@ pub enum Refusal {
     Damaged(String),
 }
 
+/// The first two kinds of [`Request`], of a sender who keeps them: it may have to send them again.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) enum Lent<'a> {
+    Coordinate(&'a CoordinateRequest),
+    Merge(&'a MergeRequest),
+}
+
+impl Lent<'_> {
+    /// As [`Envelope::encode`].
+    pub(crate) fn encode(self, from: HostId, fence: Fence) -> Bytes {
+        codec::encode_behind(&from.0, &(fence, self))
+    }
+}
+
 impl Envelope {
     /// The bytes for the transport.
     pub fn encode(&self) -> Bytes {
@@ -382,7 +396,16 @@ mod tests {
             let envelope = envelope(request);
             assert_eq!(Envelope::decode(&envelope.encode()).unwrap(), envelope);
             assert_eq!(envelope.encode(), codec::encode(&envelope), "the form is that of the struct");
+            if let Request::Coordinate(request) = &envelope.request {
+                assert_eq!(
+                    Lent::Coordinate(request).encode(envelope.from, envelope.fence),
+                    envelope.encode()
+                );
+            }
         }
+        let merge = merge("k", vec![1]);
+        let Request::Merge(request) = &merge.request else { panic!("{merge:?}") };
+        assert_eq!(Lent::Merge(request).encode(merge.from, merge.fence), merge.encode());
         let entry = Entry { token: Token(2), key, record: RecordBytes::of(&record(vec![1])) };
         let answers = [
             Response::Coordinated(Ok(context)),

@@ -30,6 +30,16 @@ pub struct Peer {
     pub presence: Arc<Presence>,
 }
 
+impl Peer {
+    /// A call to it has ended now, after so long, with an answer or without.
+    pub(crate) fn call_ended(&self, now: Mono, took: Duration, is_heard: bool) {
+        self.latency.observe(took);
+        if is_heard {
+            self.presence.heard(now);
+        }
+    }
+}
+
 /// Exponentially smoothed latency of a peer's answers.
 #[derive(Debug, Default)]
 pub struct Latency(AtomicU64);

@@ -5,7 +5,8 @@ use crate::core::{Core, count};
 use crate::door::Door;
 use crate::keep::kept;
 use crate::message::{
-    Envelope, MergeReason, MergeRequest, ReadRequest, Refusal, Request, Response, ScanReplicaRequest,
+    Envelope, Identified, MergeReason, MergeRequest, ReadRequest, Refusal, Request, Response,
+    ScanReplicaRequest,
 };
 use crate::repair::Responder;
 use crate::store::{Scanned, StoreError};
@@ -13,10 +14,10 @@ use crate::trace;
 use crate::unknown::UnknownTables;
 use crate::view::View;
 use bytes::Bytes;
-use dunlin_ring::Fence;
+use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_transport::{Incoming, Lane};
-use dunlin_types::runtime::apart;
-use dunlin_types::{HostId, RecordBytes, TableId, Token, runtime};
+use dunlin_types::runtime::{BoxFuture, apart};
+use dunlin_types::{Hlc, HostId, Key, RecordBytes, TableId, Token, runtime};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +32,28 @@ pub struct Replica {
     door: Arc<Door>,
     repair: Arc<Responder>,
     unknown: Arc<UnknownTables>,
+}
+
+/// A request that is under way. Merges and reads keep as little as they can: a node has thousands of them, and what has waited is
+/// in no cache of the processor any more.
+enum Begun<'a> {
+    Merge(Merging),
+    Read { record: BoxFuture<'static, Result<Option<RecordBytes>, StoreError>>, digest: bool },
+    Other(BoxFuture<'a, Response>),
+    Refused(Refusal),
+}
+
+/// A record that the store works on.
+struct Merging {
+    merged: BoxFuture<'static, Result<(), StoreError>>,
+    from: HostId,
+    fence: Fence,
+    table: TableId,
+    token: Token,
+    /// The newest layout when it came.
+    checked: LayoutStamp,
+    outranked_by: Option<Hlc>,
+    identified: Option<Box<(Identified, Key)>>,
 }
 
 impl Replica {
@@ -48,22 +71,26 @@ impl Replica {
     }
 
     /// Answers a call of another node. Never panics on its bytes.
-    pub async fn serve(&self, incoming: Incoming) -> Bytes {
-        let response = match Envelope::decode(&incoming.body) {
+    pub async fn serve(&self, incoming: &Incoming) -> Bytes {
+        let (runtime, timeout) = (&self.core.runtime, incoming.timeout);
+        let begun = match Envelope::decode(&incoming.body) {
             Ok(Envelope { request: Request::Traced(inner), .. }) => {
-                let handle = |envelope| self.handle(envelope, incoming.timeout);
-                apart(trace::serve(&self.core.runtime, self.core.me(), inner, handle)).await
+                let handle = move |envelope| self.handle(envelope, timeout);
+                Begun::Other(apart(trace::serve(runtime, self.core.me(), inner, handle)))
             }
             Ok(Envelope { from, fence, request: Request::Scan(request) }) if incoming.lane == Lane::Bulk => {
-                apart(self.transfer_page(from, fence, request, incoming.timeout)).await
+                Begun::Other(apart(self.transfer_page(from, fence, request, timeout)))
             }
-            Ok(envelope) => self.handle(envelope, incoming.timeout).await,
+            Ok(envelope) if self.unknown.are_settled(&self.core, tables_of(&envelope.request)) => {
+                self.begin(envelope, timeout)
+            }
+            Ok(envelope) => Begun::Other(apart(self.handle(envelope, timeout))),
             Err(error) => {
                 tracing::warn!(peer = %incoming.peer_addr, %error, "a request could not be decoded");
-                Response::Refused(Refusal::Malformed)
+                Begun::Refused(Refusal::Malformed)
             }
         };
-        response.encode()
+        self.finish(begun).await.encode()
     }
 
     /// A page of a range transfer: clients come first.
@@ -87,78 +114,110 @@ impl Replica {
 
     /// Answers a request whose sender waits that long.
     pub async fn handle(&self, envelope: Envelope, timeout: Duration) -> Response {
-        let Envelope { from, fence, request } = envelope;
-        self.unknown.learn(&self.core, tables_of(&request), from, timeout).await;
-        let result = match request {
+        self.unknown.learn(&self.core, tables_of(&envelope.request), envelope.from, timeout).await;
+        self.finish(self.begin(envelope, timeout)).await
+    }
+
+    /// Does what of a request can be done at once.
+    fn begin(&self, Envelope { from, fence, request }: Envelope, timeout: Duration) -> Begun<'_> {
+        let begun = match request {
+            Request::Merge(request) => self.merge(from, fence, request),
+            Request::Read(request) => self.read(from, fence, request),
+            request => Ok(Begun::Other(apart(async move {
+                self.other(from, fence, request, timeout).await.unwrap_or_else(|refusal| self.refuse(refusal))
+            }))),
+        };
+        begun.unwrap_or_else(Begun::Refused)
+    }
+
+    async fn finish(&self, mut begun: Begun<'_>) -> Response {
+        let result = match &mut begun {
+            Begun::Merge(merging) => match (&mut merging.merged).await {
+                Ok(()) => self.merged(merging),
+                Err(error) => Err(self.refusal(error)),
+            },
+            Begun::Read { record, digest } => match record.await {
+                Ok(record) => Ok(self.show(record, *digest)),
+                Err(error) => Err(self.refusal(error)),
+            },
+            Begun::Other(response) => Ok(response.await),
+            Begun::Refused(refusal) => Err(refusal.clone()),
+        };
+        result.unwrap_or_else(|refusal| self.refuse(refusal))
+    }
+
+    fn refuse(&self, refusal: Refusal) -> Response {
+        if matches!(refusal, Refusal::StaleLayout(_) | Refusal::Behind(_) | Refusal::NotOwner(_)) {
+            count(&self.core.stats.stale_layouts);
+        }
+        Response::Refused(refusal)
+    }
+
+    /// All but merges and reads.
+    async fn other(
+        &self,
+        from: HostId,
+        fence: Fence,
+        request: Request,
+        timeout: Duration,
+    ) -> Result<Response, Refusal> {
+        let serving = || self.door.obstacle().map_or(Ok(()), |obstacle| Err(Refusal::NotServing(obstacle)));
+        match request {
             Request::Coordinate(request) => {
-                if let Some(obstacle) = self.door.obstacle() {
-                    return Response::Refused(Refusal::NotServing(obstacle));
-                }
+                serving()?;
                 // Ends a little before the sender gives up, so that the error in detail arrives.
                 let deadline =
                     self.core.runtime.mono().after(timeout - (timeout / 10).min(Duration::from_millis(50)));
-                match apart(self.coordinator.coordinate_for(request, (from, fence), deadline)).await {
+                match self.coordinator.coordinate_for(request, (from, fence), deadline).await {
                     Ok(context) => Ok(Response::Coordinated(Ok(context))),
                     Err(CoordinateError::Failed(error)) => Ok(Response::Coordinated(Err(error))),
                     Err(CoordinateError::Refused(refusal)) => Err(refusal),
                 }
             }
-            Request::AreYouThere => match self.door.obstacle() {
-                Some(obstacle) => Err(Refusal::NotServing(obstacle)),
-                None => Ok(Response::Here),
-            },
-            Request::Merge(request) => self.merge(from, fence, request).await,
-            Request::Read(request) => self.read(from, fence, request).await,
-            Request::Scan(request) => apart(self.scan(from, fence, request, timeout)).await,
+            Request::AreYouThere => serving().map(|()| Response::Here),
+            Request::Scan(request) => self.scan(from, fence, request, timeout).await,
             Request::Recall(request) => {
-                apart(self.coordinator.recall_own(request)).await.map_err(|error| self.refusal(error))
+                self.coordinator.recall_own(request).await.map_err(|error| self.refusal(error))
             }
             Request::Hints(request) => apart(self.coordinator.hints.take(&self.core, from, fence, request))
                 .await
                 .map(Response::Hints),
             Request::Repair(request) => Ok(Response::Repair(apart(self.repair.handle(from, request)).await)),
-            // One within another.
-            Request::Traced(_) => Err(Refusal::Malformed),
             Request::Keep(request) => Ok(Response::Kept(kept(&*self.core.local.store, request).await)),
-        };
-        result.unwrap_or_else(|refusal| {
-            if matches!(refusal, Refusal::StaleLayout(_) | Refusal::Behind(_) | Refusal::NotOwner(_)) {
-                count(&self.core.stats.stale_layouts);
-            }
-            Response::Refused(refusal)
-        })
+            // A trace within another; the other two do not come here.
+            Request::Traced(_) | Request::Merge(_) | Request::Read(_) => Err(Refusal::Malformed),
+        }
     }
 
-    async fn merge(&self, from: HostId, fence: Fence, request: MergeRequest) -> Result<Response, Refusal> {
-        let view = self.core.views.load();
-        let MergeRequest { table, token, key, record, durability, reason, identified } = request;
-        self.check_write(&view, from, fence, table, token)?;
+    fn merge(&self, from: HostId, fence: Fence, request: MergeRequest) -> Result<Begun<'_>, Refusal> {
+        let MergeRequest { table, token, ref key, ref record, reason, identified, .. } = request;
+        let checked = {
+            let view = self.core.views.peek();
+            self.check_write(&view, from, fence, table, token)?;
+            view.fence.newest
+        };
         let times = record.view().map_err(|_| Refusal::Malformed)?;
-        if reason == MergeReason::Write {
-            let taken = self.core.local.store.takes_client_write(times.tombstone);
-            taken.map_err(|error| self.refusal(error))?;
-        }
         let outranked_by = match reason == MergeReason::Write && record.is_latest() {
             // Damage is for reads to tell of.
-            true => {
-                self.core.local.store.written_since(table, token, &key, times.written_max).unwrap_or(None)
-            }
+            true => self.core.local.store.written_since(table, token, key, times.written_max).unwrap_or(None),
             false => None,
         };
-        let identified = identified.map(|write| (write, key.clone()));
-        let merged = self.core.local.merge(table, token, key, record, durability).await;
-        merged.map_err(|error| self.refusal(error))?;
+        let identified = identified.map(|write| Box::new((write, key.clone())));
+        let merged = self.core.local.take(request, &times).map_err(|error| self.refusal(error))?;
+        Ok(Begun::Merge(Merging { merged, from, fence, table, token, checked, outranked_by, identified }))
+    }
+
+    /// The store has it.
+    fn merged(&self, merging: &Merging) -> Result<Response, Refusal> {
+        let Merging { from, fence, table, token, checked, outranked_by, .. } = *merging;
         // A newer layout may have become known while the store worked, and its new owners may have read
         // this copy already: an acknowledgement now would count a write that they miss (see `transfer`).
-        let now = self.core.views.load();
-        if now.fence.newest != view.fence.newest {
+        let now = self.core.views.peek();
+        if now.fence.newest != checked {
             self.check_write(&now, from, fence, table, token)?;
         }
-        if let Some((write, key)) = identified {
-            match outranked_by {
-                Some(by) => self.coordinator.requests.remember_outranked(write, table, &key, by),
-                None => self.coordinator.requests.remember(write, table, &key),
-            }
+        if let Some((write, key)) = merging.identified.as_deref() {
+            self.coordinator.requests.remember_met(*write, table, key, outranked_by);
         }
         Ok(Response::Merged { outranked_by })
     }
@@ -180,16 +239,18 @@ impl Replica {
         }
     }
 
-    async fn read(&self, from: HostId, fence: Fence, request: ReadRequest) -> Result<Response, Refusal> {
-        let view = self.core.views.load();
-        self.check_read(&view, from, fence, request.table, &[request.token])?;
-        let record = self.core.local.read(request.table, request.token, request.key).await;
-        let record = record.map_err(|error| self.refusal(error))?;
+    fn read(&self, from: HostId, fence: Fence, request: ReadRequest) -> Result<Begun<'_>, Refusal> {
+        let ReadRequest { table, token, key, digest } = request;
+        self.check_read(&self.core.views.peek(), from, fence, table, &[token])?;
+        Ok(Begun::Read { record: self.core.local.read(table, token, key), digest })
+    }
+
+    fn show(&self, record: Option<RecordBytes>, digest: bool) -> Response {
         let is_long = record.as_ref().is_some_and(|record| record.length() > DIGEST_FROM_BYTES);
-        Ok(match request.digest && (is_long || self.core.runtime.buggify("digest_of_short")) {
+        match digest && (is_long || self.core.runtime.buggify("digest_of_short")) {
             true => Response::Digest(record.as_ref().map(RecordBytes::digest)),
             false => Response::Record(record),
-        })
+        }
     }
 
     async fn scan(

@@ -50,6 +50,11 @@ impl UnknownTables {
         apart(timeout(&*core.runtime, within.min(WAIT_MAX), learn)).await;
     }
 
+    /// Whether there is nothing to learn.
+    pub(crate) fn are_settled(&self, core: &Core, mut tables: impl Iterator<Item = TableId>) -> bool {
+        tables.all(|table| self.is_settled(core, table))
+    }
+
     fn is_settled(&self, core: &Core, table: TableId) -> bool {
         core.views.peek().table(table).is_some() || self.gone.lock().contains(&table)
     }

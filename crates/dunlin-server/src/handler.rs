@@ -121,7 +121,7 @@ impl Handler for NodeHandler {
                 return Response::Refused(Refusal::Overloaded { retry_after_ms: RETRY_AFTER_MS }).encode();
             };
             let (lane, started) = (incoming.lane, self.runtime.mono());
-            let answer = parts.replica.serve(incoming).await;
+            let answer = parts.replica.serve(&incoming).await;
             let now = self.runtime.mono();
             self.metrics.replica_request(lane, now.since(started));
             if lane == Lane::Request {

@@ -387,9 +387,7 @@ impl Record {
 
     /// The canonical bytes.
     pub fn to_bytes(&self) -> Bytes {
-        let mut out = Vec::with_capacity(128);
-        self.encode(&mut out);
-        out.into()
+        self.with_bytes(Bytes::copy_from_slice)
     }
 
     /// Reads canonical bytes whole; values share them.

@@ -57,6 +57,11 @@ impl HlcClock {
         self.tick(wall).max(Micros(other.0.saturating_add(1)))
     }
 
+    /// Whether that reading is later than all that were given out or observed.
+    pub fn is_behind(&self, other: Hlc) -> bool {
+        self.0.load(Ordering::Relaxed) < other.0
+    }
+
     /// Learns a reading of another node, unless it is beyond the bound.
     pub fn observe(&self, remote: Hlc, wall: Micros) {
         if remote.0 <= wall.0.saturating_add(TIMESTAMP_AHEAD_MAX_US) {

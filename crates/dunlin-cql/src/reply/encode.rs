@@ -39,7 +39,10 @@ impl Reply {
             }
             Body::Rows { rows, end, .. } => {
                 out.extend_from_slice(b"END\trows=");
-                out.extend_from_slice(rows.len().to_string().as_bytes());
+                match u8::try_from(rows.len()) {
+                    Ok(digit @ 0..10) => out.push(b'0' + digit),
+                    _ => out.extend_from_slice(rows.len().to_string().as_bytes()),
+                }
                 put_fields(out, end);
             }
             Body::Error { code, message, fields } => put_error(out, code.name(), message, fields),

@@ -9,15 +9,17 @@ use super::spread::Spread;
 use super::target::Target;
 use crate::core::count;
 use crate::hints::Kept;
-use crate::message::{CoordinateRequest, Identified, MergeReason, Recalled, Refusal, WriteMark};
+use crate::message::{CoordinateRequest, Identified, Recalled, Refusal, WriteMark};
 use crate::store::{StoreError, Updated};
+use crate::trace;
 use dunlin_ring::Fence;
 use dunlin_types::error::Applied;
 use dunlin_types::record::{Latest, SiblingSet};
 use dunlin_types::row::Row;
 use dunlin_types::runtime::apart;
 use dunlin_types::{
-    ClusterError, Consistency, Context, Dot, ErrorCode, HostId, Micros, Mono, Obstacle, Record, Value,
+    ClusterError, Consistency, Context, Dot, ErrorCode, HostId, Micros, Mono, Obstacle, Record, RecordBytes,
+    Value,
 };
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -81,38 +83,41 @@ impl Coordinator {
         let room = core.local.store.takes_client_write(request.value.is_none());
         room.map_err(|error| self.update_error(error, level))?;
         count(&core.stats.writes);
-        let CoordinateRequest { ref key, ref context, request_id, durability, .. } = *request;
-        let known = match request_id {
-            Some(id) => apart(self.recall(&target, key, id, deadline)).await,
+        let known = match request.request_id {
+            Some(id) => apart(self.recall(&target, &request.key, id, deadline)).await,
             None => None,
         };
+        let (mut spread, answer) = self.begin_spread(request, target, known, deadline)?;
+        spread.run().await.map_err(CoordinateError::Failed)?;
+        Ok(answer)
+    }
+
+    /// Makes the write on the own copy: what the others are to be sent, and what the client is told once they have it.
+    fn begin_spread(
+        &self,
+        request: &CoordinateRequest,
+        target: Arc<Target>,
+        known: Option<Recalled>,
+        deadline: Mono,
+    ) -> Result<(Spread<'_>, Context), CoordinateError> {
+        let CoordinateRequest { ref key, ref context, request_id, durability, .. } = *request;
         let (Updated { record, durable }, made) = self.mint(request, &target, known)?;
         let identified = request_id.and_then(|id| self.requests.recall(id, target.table_id(), key));
+        let gc_grace_s = target.table.def.gc_grace_s;
+        let mut spread = Spread::new(self, target, (key, &record), durability, deadline);
         let answer = match identified.filter(|_| made.is_none()) {
             Some(write) => context_of_repeated(context.clone(), write),
             None => own_context(made, &record, context.as_ref()),
         };
         // An upsert leaves no other value beside it.
         let beside_others = made.filter(|_| context.is_some());
-        let write_alone =
-            beside_others.and_then(|dot| write_alone(dot, &record, &answer, target.table.def.gc_grace_s));
-        let (coordinator, key, reason) = (self.clone(), key.clone(), MergeReason::Write);
-        let spread = Spread {
-            coordinator,
-            target,
-            key,
-            record,
-            reason,
-            durability,
-            deadline,
-            identified,
-            write_alone,
-        };
-        spread.run(Some(durable)).await.map_err(CoordinateError::Failed)?;
-        Ok(answer)
+        spread.write_alone = beside_others.and_then(|dot| write_alone(dot, &record, &answer, gc_grace_s));
+        spread.write.identified = identified;
+        spread.durable = Some(trace::step("commit log write", || durable));
+        Ok((spread, answer))
     }
 
-    /// Makes the write on the own copy; with its dot, unless it had been made before.
+    /// The step under the key's lock; with the write's dot, unless it had been made before.
     fn mint(
         &self,
         request: &CoordinateRequest,
@@ -204,18 +209,10 @@ impl Coordinator {
             hint_counts(kept, level)?;
         } else {
             count(&core.stats.writes);
-            let spread = Spread {
-                coordinator: self.clone(),
-                target: Arc::clone(target),
-                key: request.key,
-                record,
-                reason: MergeReason::Write,
-                durability: request.durability,
-                deadline,
-                identified,
-                write_alone: None,
-            };
-            spread.run(None).await?;
+            let mut spread =
+                Spread::new(self, Arc::clone(target), (&key, &record), request.durability, deadline);
+            spread.write.identified = identified;
+            spread.run().await?;
         }
         if let Some(write) = identified {
             self.requests.remember(write, table_id, &key);
@@ -266,16 +263,16 @@ fn own_context(made: Option<Dot>, record: &Record, given: Option<&Context>) -> C
 
 /// The write that was just made, with what it has seen, if the record holds another value that is so
 /// old that a hint with it could soon not be delivered any more: half of the table's `gc_grace`.
-fn write_alone(dot: Dot, record: &Record, answer: &Context, gc_grace_s: u32) -> Option<Record> {
+fn write_alone(dot: Dot, record: &Record, answer: &Context, gc_grace_s: u32) -> Option<RecordBytes> {
     let Record::Siblings(set) = record else { return None };
     let (_, value) = set.values().iter().find(|(other, _)| *other == dot)?;
     let old = value.written.0.saturating_sub(u64::from(gc_grace_s) * 1_000_000 / 2);
     let is_old = |(other, value): &(Dot, Value)| *other != dot && value.written.0 <= old;
-    let alone = || Record::Siblings(SiblingSet::detached(answer, dot, value.clone()));
+    let alone = || RecordBytes::of(&Record::Siblings(SiblingSet::detached(answer, dot, value.clone())));
     set.values().iter().any(is_old).then(alone)
 }
 
 /// The expiry of a value written now with that time to live.
-pub(super) fn expiry(now: Micros, ttl_s: u32) -> Option<Micros> {
-    (ttl_s > 0).then(|| Micros(now.0.saturating_add(u64::from(ttl_s) * 1_000_000)))
+pub(super) fn expiry(now: Micros, ttl_s: u32) -> Micros {
+    Micros(now.0.saturating_add(u64::from(ttl_s) * 1_000_000))
 }

@@ -9,14 +9,13 @@ use super::tracker::{ReadStep, ReadTracker, Reply};
 use super::{Coordinator, GetRequest, any_is_for_writes};
 use crate::core::{Core, count, decode_answer};
 use crate::message::{Envelope, ReadRequest, Refusal, Request, Response};
-use crate::peer::Peer;
 use crate::quorum::{Mask, is_strong};
 use crate::samples::Asked;
 use crate::store::StoreError;
 use crate::view::{ReplicaSet, View};
 use bytes::Bytes;
 use dunlin_transport::{Lane, TransportError};
-use dunlin_types::runtime::BoxFuture;
+use dunlin_types::runtime::{BoxFuture, apart};
 use dunlin_types::{
     ClusterError, Consistency, Context as Seen, ErrorCode, Key, Mono, Record, RecordBytes, ReplicaOutcome,
 };
@@ -29,10 +28,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 /// A read under way, under one view.
-pub(super) struct Reading {
-    pub core: Arc<Core>,
+pub(super) struct Reading<'a> {
+    pub coordinator: &'a Coordinator,
+    pub core: &'a Core,
     pub target: Box<Target>,
-    pub key: Key,
+    pub key: &'a Key,
+    /// When it began.
+    started: Mono,
     pub tracker: ReadTracker,
     pub outcomes: Outcomes,
     pub deadline: Mono,
@@ -55,7 +57,7 @@ const SILENCE_FACTOR: u32 = 8;
 impl Coordinator {
     /// Reads a key: the record with tombstones and expired values in it, or `None` if no replica asked
     /// has one. Safe to drop.
-    pub async fn get(&self, request: GetRequest) -> Result<Option<Record>, Box<ClusterError>> {
+    pub async fn get(&self, request: &GetRequest) -> Result<Option<Record>, Box<ClusterError>> {
         if request.consistency == Consistency::Any {
             return Err(any_is_for_writes());
         }
@@ -67,8 +69,8 @@ impl Coordinator {
         let mut course = Course::new(&self.core, deadline);
         let mut view = self.core.views.load();
         loop {
-            let target = self.read_target(Arc::clone(&view), &request)?;
-            let mut reading = Reading::new(&self.core, target, &request.key, deadline);
+            let target = self.read_target(Arc::clone(&view), request)?;
+            let mut reading = Reading::new(self, target, &request.key, deadline);
             let result = reading.run(request.after.as_ref()).await;
             if result.is_ok() && is_strong(request.consistency) && reading.target.is_overtaken(&self.core) {
                 // The answer may rest on layouts that this node has acknowledged to be incomplete since.
@@ -105,8 +107,8 @@ impl Coordinator {
 }
 
 /// Live replicas, those of the layout that reads use first, those that answer first among them, then this node, then the nearest.
-pub(super) fn read_order(core: &Core, view: &View, replicas: &ReplicaSet) -> SmallVec<[usize; 6]> {
-    let (me, now) = (core.me(), core.runtime.mono());
+pub(super) fn read_order(core: &Core, view: &View, replicas: &ReplicaSet, now: Mono) -> SmallVec<[usize; 6]> {
+    let me = core.me();
     let mut order = replicas.live_by(|index, host| {
         let peer = view.peers.get(&host).filter(|_| host != me);
         let is_silent = peer.is_some_and(|peer| peer.presence.is_silent(now));
@@ -119,17 +121,21 @@ pub(super) fn read_order(core: &Core, view: &View, replicas: &ReplicaSet) -> Sma
     order
 }
 
-impl Reading {
-    fn new(core: &Arc<Core>, target: Box<Target>, key: &Key, deadline: Mono) -> Reading {
+impl<'a> Reading<'a> {
+    fn new(coordinator: &'a Coordinator, target: Box<Target>, key: &'a Key, deadline: Mono) -> Reading<'a> {
+        let core = &*coordinator.core;
+        let started = core.runtime.mono();
         Reading {
-            core: Arc::clone(core),
-            key: key.clone(),
+            coordinator,
+            core,
+            key,
+            started,
             tracker: ReadTracker::new(target.needs.clone()),
             outcomes: SmallVec::from_elem(None, target.replicas.hosts.len()),
             deadline,
             patience: target.table.patience.wait(core.config.speculative_after),
             overtaken: Overtaken::default(),
-            order: read_order(core, &target.view, &target.replicas),
+            order: read_order(core, &target.view, &target.replicas, started),
             asked: 0,
             calls: Calls::new(),
             target,
@@ -137,39 +143,41 @@ impl Reading {
     }
 
     async fn run(&mut self, after: Option<&Seen>) -> Result<Option<Record>, Box<ClusterError>> {
+        self.ask_first();
+        let mut record = self.gather().await?;
+        if let Some(after) = after.filter(|seen| !seen.is_empty()) {
+            record = apart(self.reach(record, after)).await?;
+        }
+        if let Some(record) = &record {
+            // So that what this node writes next in a last_write_wins table is not older than what it showed.
+            self.core.local.observe(record.written_max());
+        }
+        Ok(record)
+    }
+
+    /// As many as the level needs: one for the record, the others for a digest.
+    fn ask_first(&mut self) {
         let chosen = self.tracker.tally().choose(self.order.iter().copied());
-        let mut whole = true;
-        for index in self.order.clone() {
-            if chosen & 1 << index != 0 {
-                self.ask(index, !whole);
-                whole = false;
+        for at in 0..self.order.len() {
+            if chosen & 1 << self.order[at] != 0 {
+                self.ask_at(self.order[at], self.asked != 0, self.started);
             }
         }
         if self.core.runtime.buggify("read_early_speculation") {
             self.ask_another();
         }
-        let after = after.filter(|seen| !seen.is_empty());
-        let mut record = self.gather().await?;
-        if let Some(after) = after {
-            record = self.reach(record, after).await?;
-        }
-        if let Some(record) = &record {
-            // So that what this node writes next in a last_write_wins table is not older than what it showed.
-            self.core.clock.observe(record.written_max(), self.core.runtime.wall());
-        }
-        Ok(record)
     }
 
     /// Waits until the level is met and settles what differs.
     async fn gather(&mut self) -> Result<Option<Record>, Box<ClusterError>> {
-        let patience = self.patience.min(self.core.left(self.deadline) / SILENCE_SHARE);
+        let patience = self.patience.min(self.deadline.since(self.started) / SILENCE_SHARE);
         let mut timer = self.core.runtime.sleep(patience);
         let mut waits = 0;
         loop {
             match self.tracker.step() {
                 step @ (ReadStep::Agreed | ReadStep::Differ) => match self.tracker.merged() {
                     Ok(merged) if step == ReadStep::Agreed => return Ok(merged),
-                    Ok(merged) => return self.settle(merged).await,
+                    Ok(merged) => return apart(self.settle(merged)).await,
                     Err(index) => {
                         self.note_outcome(index, ReplicaOutcome::Failed);
                         continue;
@@ -244,7 +252,7 @@ impl Reading {
         }
         for index in self.order.clone() {
             if self.asked & 1 << index == 0 {
-                self.ask(index, false);
+                self.ask(index);
             }
         }
         self.fetch(self.tracker.digest_only());
@@ -279,7 +287,7 @@ impl Reading {
         for index in 0..self.target.replicas.hosts.len() {
             if replicas & 1 << index != 0 {
                 self.tracker.refetch(index);
-                self.ask(index, false);
+                self.ask(index);
             }
         }
     }
@@ -288,12 +296,17 @@ impl Reading {
     fn ask_another(&mut self) -> bool {
         let next = self.order.iter().copied().find(|i| self.asked & 1 << i == 0);
         if let Some(index) = next {
-            self.ask(index, false);
+            self.ask(index);
         }
         next.is_some()
     }
 
-    fn ask(&mut self, index: usize, digest: bool) {
+    /// For the whole record.
+    fn ask(&mut self, index: usize) {
+        self.ask_at(index, false, self.core.runtime.mono());
+    }
+
+    fn ask_at(&mut self, index: usize, digest: bool, started: Mono) {
         self.asked |= 1 << index;
         let host = self.target.replicas.hosts[index];
         let kind = if host == self.core.me() {
@@ -311,10 +324,9 @@ impl Reading {
                 request: Request::Read(request),
             }
             .encode();
-            let started = self.core.runtime.mono();
             let timeout = self.deadline.since(started);
             let answer = self.core.transport.call(peer.address, Lane::Request, body, timeout);
-            CallKind::Remote { peer: Arc::clone(peer), started, answer }
+            CallKind::Remote { started, answer }
         } else {
             self.tracker.add_failure(index);
             return;
@@ -329,12 +341,11 @@ impl Reading {
                 ReplicaOutcome::Ok
             }
             Answer::Own(Err(error)) => outcome_here(error),
-            Answer::Remote { peer, started, answer } => {
+            Answer::Remote { started, answer } => {
                 let now = self.core.runtime.mono();
                 let took = now.since(started);
-                peer.latency.observe(took);
-                if answer.is_ok() {
-                    peer.presence.heard(now);
+                if let Some(peer) = self.target.view.peers.get(&self.target.replicas.hosts[index]) {
+                    peer.call_ended(now, took, answer.is_ok());
                 }
                 let outcome = self.take_remote(index, answer);
                 if outcome == ReplicaOutcome::Ok {
@@ -407,12 +418,12 @@ impl Reading {
 
 enum Answer {
     Own(Result<Option<RecordBytes>, StoreError>),
-    Remote { peer: Arc<Peer>, started: Mono, answer: Result<Bytes, TransportError> },
+    Remote { started: Mono, answer: Result<Bytes, TransportError> },
 }
 
 enum CallKind {
     Own(BoxFuture<'static, Result<Option<RecordBytes>, StoreError>>),
-    Remote { peer: Arc<Peer>, started: Mono, answer: BoxFuture<'static, Result<Bytes, TransportError>> },
+    Remote { started: Mono, answer: BoxFuture<'static, Result<Bytes, TransportError>> },
 }
 
 /// One replica's answer to come.
@@ -428,10 +439,9 @@ impl Future for Call {
         let index = self.index;
         let answer = match &mut self.kind {
             CallKind::Own(answer) => answer.as_mut().poll(context).map(Answer::Own),
-            CallKind::Remote { peer, started, answer } => answer
-                .as_mut()
-                .poll(context)
-                .map(|answer| Answer::Remote { peer: Arc::clone(peer), started: *started, answer }),
+            CallKind::Remote { started, answer } => {
+                answer.as_mut().poll(context).map(|answer| Answer::Remote { started: *started, answer })
+            }
         };
         answer.map(|answer| (index, answer))
     }

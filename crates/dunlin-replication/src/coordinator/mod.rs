@@ -17,6 +17,7 @@ mod put_back;
 mod read_repair;
 mod recall;
 mod requests;
+mod rest;
 pub mod scan;
 mod spread;
 mod stand_in;
@@ -39,6 +40,7 @@ use crate::view::{TableView, View};
 use bytes::Bytes;
 use dunlin_types::{ClusterError, Consistency, Context, ErrorCode, Key, Micros, TableDef, Token, TokenRange};
 use requests::RequestMemory;
+use rest::Rest;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +51,7 @@ pub struct Coordinator {
     pub(crate) hints: Arc<Hints>,
     pub(crate) watch: Arc<Watch>,
     pub(crate) requests: Arc<RequestMemory>,
+    rest: Arc<Rest>,
 }
 
 /// A write of one key.
@@ -128,7 +131,7 @@ impl Coordinator {
     /// A coordinator over a node's doors, with its hints for others and what repair knows of its copy.
     pub fn new(core: Arc<Core>, hints: Arc<Hints>, watch: Arc<Watch>) -> Coordinator {
         let requests = Arc::new(RequestMemory::new(core.config.requests_remembered_max));
-        Coordinator { core, hints, watch, requests }
+        Coordinator { core, hints, watch, requests, rest: Arc::default() }
     }
 
     /// The request ids that are remembered, for [`Coordinator::remember_requests`] at the next start after a stop in order.

@@ -7,9 +7,7 @@ use super::spread::Spread;
 use super::target::Target;
 use super::{Coordinator, PutOutcome, PutRequest};
 use crate::core::{CallError, count};
-use crate::message::{
-    CoordinateRequest, Envelope, Identified, MergeReason, Refusal, Request, Response, WriteMark,
-};
+use crate::message::{CoordinateRequest, Identified, Lent, MergeReason, Refusal, Response, WriteMark};
 use crate::quorum::is_local;
 use crate::samples::Asked;
 use crate::view::View;
@@ -36,7 +34,7 @@ enum Attempt {
 impl Coordinator {
     /// Writes a key. An error says whether it may have been applied. Not cancel-safe: a dropped write
     /// may still happen.
-    pub async fn put(&self, mut request: PutRequest) -> Result<PutOutcome, Box<ClusterError>> {
+    pub async fn put(&self, request: &PutRequest) -> Result<PutOutcome, Box<ClusterError>> {
         let started = self.core.runtime.mono();
         let asked = (Asked::Write, request.table.id, &request.key);
         let _at_work = self.core.foreground.enter(&self.core.runtime, started, asked);
@@ -47,24 +45,23 @@ impl Coordinator {
             let message = format!("a value is at most {VALUE_BYTES_MAX} bytes long, this one has {bytes}");
             return Err(not_applied(ErrorCode::TooLarge, message, level));
         }
-        let now = self.core.runtime.wall();
         let ttl_s = request.ttl_s.unwrap_or(request.table.default_time_to_live_s);
-        let expires = if request.value.is_some() { expiry(now, ttl_s) } else { None };
+        let expires = (ttl_s > 0 && request.value.is_some()).then(|| expiry(self.core.runtime.wall(), ttl_s));
         if request.table.conflicts == ConflictMode::LastWriteWins {
             self.put_latest(request, expires, deadline).await?;
             return Ok(PutOutcome { context: None });
         }
         let write = CoordinateRequest {
             table: request.table.id,
-            key: request.key,
-            value: request.value.take(),
+            key: request.key.clone(),
+            value: request.value.clone(),
             expires,
-            context: request.context.take(),
+            context: request.context.clone(),
             request_id: request.request_id,
             consistency: level,
             durability: request.durability,
         };
-        let context = self.put_siblings(write, &request.table, deadline).await?;
+        let context = self.put_siblings(&write, &request.table, deadline).await?;
         Ok(PutOutcome { context: Some(context) })
     }
 
@@ -74,7 +71,7 @@ impl Coordinator {
     /// Once is enough: what comes in between was not acknowledged when this write began.
     async fn put_latest(
         &self,
-        request: PutRequest,
+        request: &PutRequest,
         expires: Option<Micros>,
         deadline: Mono,
     ) -> Result<(), Box<ClusterError>> {
@@ -84,61 +81,50 @@ impl Coordinator {
             return Err(not_applied(ErrorCode::WriteTimeout, "no time was left to begin with it", level));
         }
         let wall = core.runtime.wall();
-        let written = self.write_time(&request, wall)?;
+        let written = self.write_time(request, wall)?;
         let heeds_later = request.timestamp.is_none();
         let target = self.target(core.views.load(), &request.table, &request.key, level)?;
         count(&core.stats.writes);
-        let (table_id, token, key) = (target.table_id(), target.token, request.key);
+        let (table_id, token, key) = (target.table_id(), target.token, &request.key);
         let known = match request.request_id {
             // A hint that this node has kept is in no record of its own.
-            Some(id) if level == Consistency::Any && self.requests.recall(id, table_id, &key).is_some() => {
+            Some(id) if level == Consistency::Any && self.requests.recall(id, table_id, key).is_some() => {
                 return Ok(());
             }
-            Some(id) => apart(self.recall(&target, &key, id, deadline)).await,
+            Some(id) => apart(self.recall(&target, key, id, deadline)).await,
             None => None,
         };
         let is_replica = target.replicas.index_of(core.me()).is_some();
-        let mut value = Value { written, expires, data: request.value };
         let later = match heeds_later && is_replica {
-            true => core.local.store.written_since(table_id, token, &key, written).unwrap_or(None),
+            true => core.local.store.written_since(table_id, token, key, written).unwrap_or(None),
             false => None,
         };
-        if let Some(later) = later {
-            value.written = core.clock.tick_after(later, wall);
-        }
-        // A write that was made already is not made again, with a later time: what came after it stays.
-        let mut may_repeat = heeds_later && known.is_none();
-        let (reason, (mut mark, mut record)) = match known {
-            Some(recalled) => (MergeReason::Repair, (recalled.mark, recalled.record)),
-            None => (MergeReason::Write, latest(core.me(), &value, &target.table.def)),
+        let stamped = |written| {
+            latest(core.me(), Value { written, expires, data: request.value.clone() }, &target.table.def)
         };
+        let spread_of = |(mark, record): (WriteMark, Record)| {
+            let mut spread =
+                Spread::new(self, Arc::clone(&target), (key, &record), request.durability, deadline);
+            spread.write.identified = request.request_id.map(|id| Identified { id, mark });
+            spread
+        };
+        // A write that was made already is not made again, with a later time: what came after it stays.
+        let (is_new, written) =
+            (known.is_none(), later.map_or(written, |later| core.clock.tick_after(later, wall)));
+        let mut spread =
+            spread_of(known.map_or_else(|| stamped(written), |known| (known.mark, known.record)));
+        spread.write.reason = if is_new { MergeReason::Write } else { MergeReason::Repair };
+        let mut may_repeat = heeds_later && is_new;
         loop {
-            let identified = request.request_id.map(|id| Identified { id, mark });
-            let spread = Spread {
-                coordinator: self.clone(),
-                target: Arc::clone(&target),
-                key: key.clone(),
-                record,
-                reason,
-                durability: request.durability,
-                deadline,
-                identified,
-                write_alone: None,
-            };
-            let result = spread.run(None).await;
+            let result = spread.run().await;
             // A replica knows it by its record, whatever became of the write; others only what was acknowledged.
-            if let Some(write) = identified.filter(|_| result.is_ok() || is_replica) {
-                self.requests.remember(write, table_id, &key);
+            if let Some(write) = spread.write.identified.filter(|_| result.is_ok() || is_replica) {
+                self.requests.remember(write, table_id, key);
             }
-            match result? {
-                Some(later) if may_repeat => {
-                    core.runtime.event("write_outranked", token.0, 0);
-                    may_repeat = false;
-                    value.written = core.clock.tick_after(later, core.runtime.wall());
-                    (mark, record) = latest(core.me(), &value, &target.table.def);
-                }
-                _ => return Ok(()),
-            }
+            let Some(later) = result?.filter(|_| may_repeat) else { return Ok(()) };
+            core.runtime.event("write_outranked", token.0, 0);
+            may_repeat = false;
+            spread = spread_of(stamped(core.clock.tick_after(later, core.runtime.wall())));
         }
     }
 
@@ -177,7 +163,7 @@ impl Coordinator {
     /// siblings: a live replica coordinates. Tries another only when the first certainly did nothing.
     async fn put_siblings(
         &self,
-        request: CoordinateRequest,
+        request: &CoordinateRequest,
         def: &TableDef,
         deadline: Mono,
     ) -> Result<Context, Box<ClusterError>> {
@@ -186,7 +172,7 @@ impl Coordinator {
         let mut view = self.core.views.load();
         loop {
             let target = self.target(Arc::clone(&view), def, &request.key, level)?;
-            let (refusal, why) = match self.attempt(&target, &request, &course, deadline).await {
+            let (refusal, why) = match self.attempt(&target, request, &course, deadline).await {
                 Attempt::Done(result) => return result,
                 Attempt::Refused(refusal, why) => (refusal, why),
             };
@@ -205,7 +191,6 @@ impl Coordinator {
         deadline: Mono,
     ) -> Attempt {
         let Target { view, replicas, .. } = &**target;
-        let tally = target.tally();
         let mut outcomes: Outcomes = SmallVec::from_elem(None, replicas.hosts.len());
         let mut why = Overtaken::default();
         let mut last: Option<Refusal> = None;
@@ -224,7 +209,9 @@ impl Coordinator {
                     Err(CallError::Unknown(outcome)) => {
                         outcomes[index] = Some(outcome);
                         count(&self.core.stats.timeouts);
-                        return Attempt::Done(Err(target.fell_short(&tally, &outcomes).unknown(host)));
+                        return Attempt::Done(Err(target
+                            .fell_short(&target.tally(), &outcomes)
+                            .unknown(host)));
                     }
                 }
             };
@@ -300,12 +287,7 @@ impl Coordinator {
         };
         count(&self.core.stats.forwarded_writes);
         self.core.runtime.event("write_forwarded", host.short(), 0);
-        let body = Envelope {
-            from: self.core.me(),
-            fence: view.fence,
-            request: Request::Coordinate(request.clone()),
-        }
-        .encode();
+        let body = Lent::Coordinate(request).encode(self.core.me(), view.fence);
         match self.core.call(peer, Lane::Request, body, self.core.left(deadline)).await? {
             Response::Coordinated(Ok(context)) => Ok(Ok(context)),
             Response::Coordinated(Err(error)) => Ok(Err(CoordinateError::Failed(error))),
@@ -335,12 +317,13 @@ impl Coordinator {
 }
 
 /// A last_write_wins write as it is stored, and by what it is known again.
-fn latest(host: HostId, value: &Value, table: &TableDef) -> (WriteMark, Record) {
+fn latest(host: HostId, value: Value, table: &TableDef) -> (WriteMark, Record) {
+    let mark = WriteMark::Time(value.written);
     let latest = match table.row {
-        Some(_) => Latest::row(host, value),
-        None => Latest::new(host, value.clone()),
+        Some(_) => Latest::row(host, &value),
+        None => Latest::new(host, value),
     };
-    (WriteMark::Time(value.written), Record::Latest(latest))
+    (mark, Record::Latest(latest))
 }
 
 fn never_applied(mut error: Box<ClusterError>) -> Box<ClusterError> {

@@ -3,7 +3,6 @@
 use super::Coordinator;
 use super::errors::Outcomes;
 use super::spread::Spread;
-use crate::message::MergeReason;
 use crate::store::Durability;
 use dunlin_types::error::Applied;
 use dunlin_types::{ClusterError, Consistency, Key, Record, TableDef};
@@ -24,17 +23,7 @@ impl Coordinator {
         if target.stand_ins.mask() != 0 {
             return Err(target.fell_short(&target.tally(), &Outcomes::new()).unavailable(Some(Applied::No)));
         }
-        let spread = Spread {
-            coordinator: self.clone(),
-            target,
-            key,
-            record,
-            reason: MergeReason::Write,
-            durability: Durability::Synced,
-            deadline: core.runtime.mono().after(timeout),
-            identified: None,
-            write_alone: None,
-        };
-        spread.run(None).await.map(drop)
+        let deadline = core.runtime.mono().after(timeout);
+        Spread::new(self, target, (&key, &record), Durability::Synced, deadline).run().await.map(drop)
     }
 }

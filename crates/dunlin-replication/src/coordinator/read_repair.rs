@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dunlin_transport::Lane;
 use dunlin_types::{Record, RecordBytes, ReplicaOutcome};
 
-impl Reading {
+impl Reading<'_> {
     /// Sends the merged record to the replicas that answered with less. With `wait`, ends when as many
     /// replicas hold it as the level reads (`true`), or when that cannot be done in time (`false`);
     /// replicas that were not read stand in for ones that fail or are slow. The rest goes on by itself.
@@ -26,16 +26,8 @@ impl Reading {
         let mut calls = Calls::new();
         let mut body = None;
         self.send_repairs(&merged, stale, &mut body, &mut calls);
-        let core = self.core.clone();
         let enough = !wait || self.await_repairs(&merged, &mut tally, &mut sent, &mut body, &mut calls).await;
-        if !calls.is_empty() {
-            drop(
-                core.runtime.spawn(
-                    "read-repair-rest",
-                    Box::pin(async move { while calls.next().await.is_some() {} }),
-                ),
-            );
-        }
+        self.coordinator.let_end(calls);
         enough
     }
 

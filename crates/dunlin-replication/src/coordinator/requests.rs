@@ -65,13 +65,14 @@ impl RequestMemory {
 
     /// Remembers a write that was applied.
     pub(crate) fn remember(&self, write: Identified, table: TableId, key: &Key) {
-        self.insert(write.id, Entry { place: place(table, key), mark: write.mark, outranked_by: None });
+        self.remember_met(write, table, key, None);
     }
 
-    /// Remembers a write that met a copy of that time, which is not earlier. What counts is the copy that its id met first: whatever
-    /// has come since was not acknowledged when the write began, and may supersede it.
-    pub(crate) fn remember_outranked(&self, write: Identified, table: TableId, key: &Key, by: Hlc) {
-        let first = self.entry(write.id, table, key).map_or(Some(by), |entry| entry.outranked_by);
+    /// As [`RequestMemory::remember`], of a write that may have met a copy of a time that is not earlier. What counts is the copy that
+    /// its id met first: whatever has come since was not acknowledged when the write began, and may supersede it.
+    pub(crate) fn remember_met(&self, write: Identified, table: TableId, key: &Key, later: Option<Hlc>) {
+        let first = later
+            .and_then(|by| self.entry(write.id, table, key).map_or(Some(by), |entry| entry.outranked_by));
         let outranked_by = first.filter(|first| matches!(write.mark, WriteMark::Time(at) if at <= *first));
         self.insert(write.id, Entry { place: place(table, key), mark: write.mark, outranked_by });
     }
@@ -175,11 +176,11 @@ mod tests {
     fn an_outranked_write_counts_once_it_has_passed_the_copy_that_it_met_first() {
         let (memory, key, id) = (RequestMemory::new(9), Key::new("k").unwrap(), [1; 16]);
         let meets = |at: u64, held: u64| {
-            memory.remember_outranked(
+            memory.remember_met(
                 Identified { id, mark: WriteMark::Time(Micros(at)) },
                 TableId(1),
                 &key,
-                Micros(held),
+                Some(Micros(held)),
             );
             let restarted = RequestMemory::new(9);
             restarted.decode(&memory.encode());

@@ -137,7 +137,7 @@ impl Scanning<'_> {
         let mut outcomes: Outcomes = SmallVec::from_elem(None, replicas.hosts.len());
         let none = Overtaken::default();
         target.check_reachable(core, None).map_err(|error| Failure(error, none))?;
-        let order = read_order(core, &self.view, replicas);
+        let order = read_order(core, &self.view, replicas, core.runtime.mono());
         let chosen = tally.choose(order.iter().copied());
         let (mut spare, first): (Vec<usize>, Vec<usize>) =
             order.iter().copied().partition(|i| chosen & 1 << i == 0);

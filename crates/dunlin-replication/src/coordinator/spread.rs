@@ -10,9 +10,9 @@ use super::stand_in;
 use super::target::Target;
 use super::tracker::{Progress, Tally};
 use crate::core::{Core, count, decode_answer};
-use crate::hints::Kept;
+use crate::hints::{Hints, Kept};
 use crate::message::hints::Hint;
-use crate::message::{Envelope, Identified, MergeReason, MergeRequest, Refusal, Request, Response};
+use crate::message::{Lent, MergeReason, MergeRequest, Refusal, Response};
 use crate::store::{Durability, StoreError};
 use crate::view::{ReplicaSet, View};
 use bytes::Bytes;
@@ -27,30 +27,28 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 /// Ends when the coordinator's own copy is durable.
 pub(crate) type Durable = BoxFuture<'static, Result<(), StoreError>>;
 
 /// A record on its way to its replicas.
-pub(crate) struct Spread {
-    pub coordinator: Coordinator,
+pub(super) struct Spread<'a> {
+    coordinator: &'a Coordinator,
     /// Where to, as worked out when the write began.
-    pub target: Arc<Target>,
-    pub key: Key,
-    pub record: Record,
-    pub reason: MergeReason,
-    pub durability: Durability,
-    pub deadline: Mono,
-    /// The write's request id, for replicas to remember.
-    pub identified: Option<Identified>,
+    target: Arc<Target>,
+    deadline: Mono,
+    /// What replicas are sent.
+    pub write: MergeRequest,
     /// The write alone, where the record holds old values of others too. Hints hold no more then: how long they
     /// may be delivered depends on the oldest value in them.
-    pub write_alone: Option<Record>,
+    pub write_alone: Option<RecordBytes>,
+    /// The own copy, if it was written already.
+    pub durable: Option<Durable>,
 }
 
 /// One round: the record sent under one view.
 struct Round {
-    target: Arc<Target>,
     tally: Tally,
     outcomes: Outcomes,
     calls: Calls<Call>,
@@ -59,50 +57,68 @@ struct Round {
     outranked_by: Option<Hlc>,
 }
 
-impl Spread {
-    /// Runs the write to its end. `durable` is the own copy, when it was written already. Of a last_write_wins
-    /// record: the latest time that a replica which counted held before, if not earlier than the record's own.
-    ///
-    /// Once enough replicas acknowledged, the rest goes on in a task of its own, which keeps hints for
-    /// those that fail. Not cancel-safe: dropped, replicas not yet reached are left to repair.
-    pub fn run(self, durable: Option<Durable>) -> BoxFuture<'static, Result<Option<Hlc>, Box<ClusterError>>> {
-        // Reads need no room for it.
-        apart(self.rounds(durable.map(|durable| crate::trace::step("commit log write", || durable))))
+impl<'a> Spread<'a> {
+    /// Of a client's write that has no request id.
+    pub fn new(
+        coordinator: &'a Coordinator,
+        target: Arc<Target>,
+        (key, record): (&Key, &Record),
+        durability: Durability,
+        deadline: Mono,
+    ) -> Spread<'a> {
+        let write = MergeRequest {
+            table: target.table_id(),
+            token: target.token,
+            key: key.clone(),
+            record: RecordBytes::of(record),
+            durability,
+            reason: MergeReason::Write,
+            identified: None,
+        };
+        Spread { coordinator, target, deadline, write, write_alone: None, durable: None }
     }
 
-    async fn rounds(mut self, durable: Option<Durable>) -> Result<Option<Hlc>, Box<ClusterError>> {
-        let core = Arc::clone(&self.coordinator.core);
-        let mut course = Course::new(&core, self.deadline);
-        let mut acked: SmallVec<[HostId; 6]> = SmallVec::new();
-        let (mut durable, mut outranked_by) = (durable, None);
-        let mut timer = core.runtime.sleep(core.left(self.deadline));
+    /// Runs the write to its end. Of a last_write_wins record: the latest time that a replica which counted held
+    /// before, if not earlier than the record's own.
+    ///
+    /// Once enough replicas acknowledged, the rest goes on beside the caller, and hints are kept for
+    /// those that fail. Not cancel-safe: dropped, replicas not yet reached are left to repair.
+    pub async fn run(&mut self) -> Result<Option<Hlc>, Box<ClusterError>> {
+        let core = &*self.coordinator.core;
+        let mut course = Course::new(core, self.deadline);
+        let (mut acked, mut outranked_by) = (Vec::new(), None);
+        let mut left = core.left(self.deadline);
+        let mut timer = core.runtime.sleep(left);
         // The layouts may have changed while the own copy was written: what counts is how they are now.
-        if self.target.is_overtaken(&core) {
+        if self.target.is_overtaken(core) {
             self.aim(core.views.load())?;
         }
         loop {
-            let mut round = self.start_round(durable.take(), &acked);
-            let progress = self.wait(&mut round, &mut timer).await;
+            let mut round = self.start_round(&acked, left);
+            let mut progress = self.wait(&mut round, &mut timer).await;
             outranked_by = outranked_by.max(round.outranked_by);
             // An acknowledgement must not rest on layouts that were overtaken meanwhile, nor on a table that was dropped, as
             // far as that can be known. Short of one, a refusing replica may just know better which layouts are active.
-            let again = progress != Progress::Enough
+            if progress != Progress::Enough
                 || round.overtaken.by_newer()
                 || course.doubts_table(&round.overtaken)
-                || self.target.is_overtaken(&core);
-            let next = match again {
-                true => course.next(&self.target.view, &round.overtaken).await,
-                false => return self.finish(round, progress).await.map(|()| outranked_by),
-            };
-            let Some(view) = next else {
-                let overtaken = progress == Progress::Enough;
-                let progress = if overtaken { Progress::Pending } else { progress };
-                return self.finish(round, progress).await.map(|()| outranked_by);
-            };
-            acked.extend(hosts(&round.target.replicas, round.tally.done()));
-            // Calls that are still under way go on by themselves; what they miss, the next round sends.
-            drain(&core, round);
-            self.aim(view)?;
+                || self.target.is_overtaken(core)
+            {
+                if let Some(view) = apart(course.next(&self.target.view, &round.overtaken)).await {
+                    acked.extend(hosts(&self.target.replicas, round.tally.done()));
+                    // Calls that are still under way go on by themselves; what they miss, the next round sends.
+                    self.coordinator.let_end(round.calls);
+                    self.aim(view)?;
+                    left = core.left(self.deadline);
+                    continue;
+                }
+                progress = Progress::Pending;
+            }
+            match progress {
+                Progress::Enough => self.finish(round),
+                _ => apart(self.fall_short(round)).await?,
+            }
+            return Ok(outranked_by);
         }
     }
 
@@ -118,83 +134,59 @@ impl Spread {
         Ok(())
     }
 
-    fn start_round(&self, durable: Option<Durable>, acked: &[HostId]) -> Round {
-        let Target { view, replicas, stand_ins, .. } = &*self.target;
+    fn start_round(&mut self, acked: &[HostId], timeout: Duration) -> Round {
+        let (core, Target { view, replicas, stand_ins, .. }) = (&self.coordinator.core, &*self.target);
         let mut tally = self.target.tally();
         let mut outcomes: Outcomes = SmallVec::from_elem(None, replicas.hosts.len());
         let mut calls = Calls::new();
         let mut body: Option<Bytes> = None;
-        let timeout = self.coordinator.core.left(self.deadline);
-        let record = RecordBytes::of(&self.record);
         let mut own = None;
         for (index, &host) in replicas.hosts.iter().enumerate() {
             if acked.contains(&host) {
                 tally.add_success(index);
                 outcomes[index] = Some(ReplicaOutcome::Ok);
-            } else if host == self.coordinator.core.me() {
+            } else if host == core.me() {
                 own = Some(index);
-            } else if let Some(stand_in) = stand_ins.of(index) {
-                let kept = stand_in::keep(&self.coordinator, view, stand_in, host, self.to_hint(), timeout);
-                calls.push(Call::stand_in(index, kept));
+            } else if let Some(stand_in) = stand_ins.of(index)
+                && let Some(hint) = self.hinted().to_hint(core)
+            {
+                calls.push(Call::stand_in(
+                    index,
+                    stand_in::keep(self.coordinator, view, stand_in, host, hint, timeout),
+                ));
             } else if replicas.alive & 1 << index == 0 {
                 tally.add_failure(index);
                 outcomes[index] = Some(ReplicaOutcome::Down);
             } else if let Some(peer) = view.peers.get(&host) {
-                let body = body.get_or_insert_with(|| self.body(record.clone())).clone();
-                let answer = self.coordinator.core.transport.call(peer.address, Lane::Request, body, timeout);
-                calls.push(Call::remote(index, answer));
+                let body = body.get_or_insert_with(|| Lent::Merge(&self.write).encode(core.me(), view.fence));
+                calls.push(Call::remote(
+                    index,
+                    core.transport.call(peer.address, Lane::Request, body.clone(), timeout),
+                ));
             }
         }
         // The own copy last: the others are on their way while it syncs.
+        let durable = self.durable.take();
         if let Some(index) = own {
-            calls.push(Call::own(index, durable.unwrap_or_else(|| self.join_own(record))));
+            calls.push(Call::own(index, durable.unwrap_or_else(|| self.join_own())));
         }
-        let (target, overtaken) = (Arc::clone(&self.target), Overtaken::default());
-        Round { target, tally, outcomes, calls, overtaken, outranked_by: None }
+        Round { tally, outcomes, calls, overtaken: Overtaken::default(), outranked_by: None }
     }
 
     /// Joins the record into the own copy: refused where there is no room for it.
-    fn join_own(&self, record: RecordBytes) -> Durable {
-        let local = &self.coordinator.core.local;
-        match local.store.takes_client_write(self.record.is_tombstone()) {
-            Ok(()) => {
-                let (table, token) = (self.target.table_id(), self.target.token);
-                local.merge(table, token, self.key.clone(), record, self.durability)
-            }
-            Err(error) => Box::pin(std::future::ready(Err(error))),
-        }
+    fn join_own(&self) -> Durable {
+        let write = MergeRequest { reason: MergeReason::Write, ..self.write.clone() };
+        let view = write.record.view().map_err(StoreError::from);
+        let joined = view.and_then(|view| self.coordinator.core.local.take(write, &view));
+        joined.unwrap_or_else(|error| Box::pin(std::future::ready(Err(error))))
     }
 
-    /// What a hint of this write holds.
-    fn hinted(&self) -> &Record {
-        self.write_alone.as_ref().unwrap_or(&self.record)
+    fn hinted(&self) -> Hinted {
+        let record = self.write_alone.as_ref().unwrap_or(&self.write.record).clone();
+        Hinted { target: Arc::clone(&self.target), key: self.write.key.clone(), record }
     }
 
-    fn to_hint(&self) -> Hint {
-        let (key, record) = (self.key.clone(), self.hinted().clone());
-        let (table, token) = (self.target.table_id(), self.target.token);
-        Hint { created: self.coordinator.core.runtime.wall(), table, token, key, record }
-    }
-
-    fn body(&self, record: RecordBytes) -> Bytes {
-        let request = MergeRequest {
-            table: self.target.table_id(),
-            token: self.target.token,
-            key: self.key.clone(),
-            record,
-            durability: self.durability,
-            reason: self.reason,
-            identified: self.identified,
-        };
-        Envelope {
-            from: self.coordinator.core.me(),
-            fence: self.target.view.fence,
-            request: Request::Merge(request),
-        }
-        .encode()
-    }
-
-    async fn wait(&self, round: &mut Round, timer: &mut BoxFuture<'static, ()>) -> Progress {
+    async fn wait(&mut self, round: &mut Round, timer: &mut BoxFuture<'static, ()>) -> Progress {
         loop {
             match round.tally.progress() {
                 Progress::Enough => return Progress::Enough,
@@ -208,7 +200,7 @@ impl Spread {
             tokio::select! {
                 biased;
                 answer = round.calls.next() => match answer {
-                    Some((index, answer)) => round.take_answer(index, answer),
+                    Some((index, answer)) => round.take_answer(&self.target, index, answer),
                     None => return round.tally.progress(),
                 },
                 () = &mut *timer => return Progress::Pending,
@@ -216,82 +208,84 @@ impl Spread {
         }
     }
 
-    async fn finish(self, round: Round, progress: Progress) -> Result<(), Box<ClusterError>> {
-        if progress == Progress::Enough {
-            self.keep_hints(&round);
-            if !round.calls.is_empty() {
-                self.linger(round);
-            }
-            return Ok(());
-        }
-        if self.target.level == Consistency::Any {
-            return self.finish_any(round).await;
-        }
-        let error = round.target.fell_short(&round.tally, &round.outcomes).failed(true);
-        if error.code == ErrorCode::WriteTimeout {
-            count(&self.coordinator.core.stats.timeouts);
-        }
-        self.keep_hints(&round);
-        if !round.calls.is_empty() {
-            self.linger(round);
-        }
-        Err(error)
-    }
-
-    /// At level ANY a stored hint counts; it is synced before it does.
-    async fn finish_any(self, round: Round) -> Result<(), Box<ClusterError>> {
-        let missing = round.target.replicas.all() & !round.tally.done();
-        let targets: SmallVec<[HostId; 6]> = hosts(&round.target.replicas, missing).collect();
-        let (table, token) = (self.target.table_id(), self.target.token);
-        let kept = self.coordinator.hints.add_synced(&targets, table, token, &self.key, self.hinted()).await;
-        if kept == Kept::Durable {
-            return Ok(());
-        }
-        Err(round.target.fell_short(&round.tally, &round.outcomes).failed(true))
-    }
-
-    /// Keeps hints for those known to have failed so far.
-    fn keep_hints(&self, round: &Round) {
-        for (index, host) in round.target.replicas.hosts.iter().enumerate() {
-            if round.outcomes[index].is_some_and(|outcome| !is_kept(outcome)) {
-                self.hint(*host);
+    /// Keeps hints for those that have failed, and for those that will: the transport's own timeouts bound the wait for them.
+    fn finish(&self, round: Round) {
+        let Coordinator { core, hints, rest, .. } = self.coordinator;
+        for (index, outcome) in round.outcomes.iter().enumerate() {
+            if outcome.is_some_and(|outcome| !is_kept(outcome)) {
+                self.hinted().keep(core, hints, index);
             }
         }
-    }
-
-    fn hint(&self, host: HostId) {
-        if host != self.coordinator.core.me() {
-            let (table, token) = (self.target.table_id(), self.target.token);
-            self.coordinator.hints.add(host, table, token, &self.key, self.hinted());
+        let mut calls = round.calls;
+        if calls.is_empty() {
+            return;
         }
-    }
-
-    /// Waits for the rest beside the answer; the transport's own timeouts bound it.
-    fn linger(self, mut round: Round) {
-        let core = Arc::clone(&self.coordinator.core);
-        let task = async move {
-            if self.coordinator.core.runtime.buggify("spread_linger_delay") {
-                let pause = self.coordinator.core.runtime.below(20_000);
-                self.coordinator.core.runtime.sleep(std::time::Duration::from_micros(pause)).await;
+        let (hinted, hints, own) = (self.hinted(), Arc::clone(hints), Arc::clone(core));
+        let linger = async move {
+            if own.runtime.buggify("spread_linger_delay") {
+                own.runtime.sleep(Duration::from_micros(own.runtime.below(20_000))).await;
             }
-            while let Some((index, answer)) = round.calls.next().await {
-                round.take_answer(index, answer);
-                if !round.outcomes[index].is_some_and(is_kept) {
-                    self.hint(round.target.replicas.hosts[index]);
+            while let Some((index, answer)) = calls.next().await {
+                if !is_kept(answer.read().outcome) {
+                    hinted.keep(&own, &hints, index);
                 }
             }
         };
-        drop(core.runtime.spawn("write-rest", Box::pin(task)));
+        rest.add(&*core.runtime, Box::pin(linger));
+    }
+
+    /// Too few have acknowledged. At level ANY a stored hint counts; it is synced before it does.
+    async fn fall_short(&mut self, round: Round) -> Result<(), Box<ClusterError>> {
+        let Target { replicas, level, token, .. } = &*self.target;
+        let error = self.target.fell_short(&round.tally, &round.outcomes).failed(true);
+        if *level == Consistency::Any {
+            let missing: Vec<HostId> = hosts(replicas, replicas.all() & !round.tally.done()).collect();
+            let Some(Hint { table, key, record, .. }) = self.hinted().to_hint(&self.coordinator.core) else {
+                return Err(error);
+            };
+            let kept = self.coordinator.hints.add_synced(&missing, table, *token, &key, &record).await;
+            return if kept == Kept::Durable { Ok(()) } else { Err(error) };
+        }
+        if error.code == ErrorCode::WriteTimeout {
+            count(&self.coordinator.core.stats.timeouts);
+        }
+        self.finish(round);
+        Err(error)
     }
 }
 
-/// Lets the calls of a given-up round run to their end.
-fn drain(core: &Arc<Core>, round: Round) {
-    let mut calls = round.calls;
-    if !calls.is_empty() {
-        drop(
-            core.runtime.spawn("write-rest", Box::pin(async move { while calls.next().await.is_some() {} })),
-        );
+/// What a hint of a write is made of.
+struct Hinted {
+    target: Arc<Target>,
+    key: Key,
+    record: RecordBytes,
+}
+
+impl Hinted {
+    /// `None` if no replica would take the record either: another node has handed on a context that is out of order.
+    fn to_hint(&self, core: &Core) -> Option<Hint> {
+        let (table, token, record) = (self.target.table_id(), self.target.token, self.record.open().ok()?);
+        Some(Hint { created: core.runtime.wall(), table, token, key: self.key.clone(), record })
+    }
+
+    /// For the replica of that index.
+    fn keep(&self, core: &Core, hints: &Hints, index: usize) {
+        let host = self.target.replicas.hosts[index];
+        if host != core.me()
+            && let Ok(record) = self.record.open()
+        {
+            hints.add(host, self.target.table_id(), self.target.token, &self.key, &record);
+        }
+    }
+}
+
+impl Coordinator {
+    /// Lets calls whose answers nobody needs run to their end.
+    pub(super) fn let_end(&self, mut calls: Calls<Call>) {
+        if !calls.is_empty() {
+            self.rest
+                .add(&*self.core.runtime, Box::pin(async move { while calls.next().await.is_some() {} }));
+        }
     }
 }
 
@@ -300,11 +294,11 @@ fn hosts(replicas: &ReplicaSet, mask: crate::quorum::Mask) -> impl Iterator<Item
 }
 
 impl Round {
-    fn take_answer(&mut self, index: usize, answer: Answer) {
+    fn take_answer(&mut self, target: &Target, index: usize, answer: Answer) {
         let Heard { outcome, refusal, outranked_by } = answer.read();
         self.outranked_by = self.outranked_by.max(outranked_by);
         if let Some(refusal) = refusal {
-            self.overtaken.note(&self.target.view, self.target.replicas.hosts[index], &refusal);
+            self.overtaken.note(&target.view, target.replicas.hosts[index], &refusal);
         }
         self.outcomes[index] = Some(outcome);
         match is_kept(outcome) {
@@ -389,9 +383,7 @@ impl Call {
     pub(super) fn remote(index: usize, answer: BoxFuture<'static, Result<Bytes, TransportError>>) -> Call {
         Call { index, kind: CallKind::Remote(answer) }
     }
-}
 
-impl Call {
     /// The answer of the one that stands in for the replica.
     pub(super) fn stand_in(index: usize, answer: BoxFuture<'static, Answer>) -> Call {
         Call { index, kind: CallKind::StandIn(answer) }

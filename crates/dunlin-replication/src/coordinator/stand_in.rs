@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// Stand-ins of one write, by the index of the replica each stands in for. Empty in other keyspaces.
 #[derive(Clone, Debug, Default)]
-pub(super) struct StandIns(SmallVec<[(usize, HostId); 2]>);
+pub(super) struct StandIns(Vec<(usize, HostId)>);
 
 impl StandIns {
     /// Chooses among the live nodes. Replicas for which nobody is left have no stand-in.

@@ -95,7 +95,7 @@ struct Server(Replica);
 
 impl Handler for Server {
     fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
-        Box::pin(async move { self.0.serve(incoming).await })
+        Box::pin(async move { self.0.serve(&incoming).await })
     }
 }
 
@@ -309,7 +309,7 @@ impl Cluster {
         node: usize,
         request: PutRequest,
     ) -> BoxFuture<'_, Result<PutOutcome, Box<ClusterError>>> {
-        Box::pin(self.nodes[node].coordinator.put(request))
+        Box::pin(async move { self.nodes[node].coordinator.put(&request).await })
     }
 
     pub fn write(&self, key: &Key, value: &str, level: Consistency) -> PutRequest {
@@ -342,7 +342,7 @@ impl Cluster {
         node: usize,
         request: GetRequest,
     ) -> BoxFuture<'_, Result<Option<Record>, Box<ClusterError>>> {
-        Box::pin(self.nodes[node].coordinator.get(request))
+        Box::pin(async move { self.nodes[node].coordinator.get(&request).await })
     }
 
     /// The values a client is shown, sorted.

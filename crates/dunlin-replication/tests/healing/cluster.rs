@@ -62,7 +62,7 @@ impl Transport for NetOf {
             net.bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
             let replica = net.replicas.lock()[&to].clone();
             let incoming = Incoming { peer_name: "peer".into(), peer_addr: from, lane, timeout, body };
-            Ok(replica.serve(incoming).await)
+            Ok(replica.serve(&incoming).await)
         })
     }
     fn listen(&self, _: Arc<dyn Handler>) {}

@@ -58,6 +58,10 @@ pub(crate) struct Connection<S> {
     linger: bool,
     /// Runs while the peer lets the server wait.
     stalled: Option<BoxFuture<'static, ()>>,
+    /// Runs while the peer is quiet between two statements. It is not begun anew for each: see [`Connection::poll_idle`].
+    idle: Option<BoxFuture<'static, ()>>,
+    /// Since when it is.
+    quiet: Option<Mono>,
     /// When the server began to wait for the rest of a statement.
     begun: Option<Mono>,
     turn: Turn,
@@ -95,6 +99,8 @@ impl<S: ClientStream> Connection<S> {
             closing: false,
             linger: false,
             stalled: None,
+            idle: None,
+            quiet: None,
             begun: None,
             turn: Turn::Mine,
         }
@@ -172,18 +178,19 @@ impl<S: ClientStream> Connection<S> {
             };
             let Some(prepared) = prepared else { continue };
             let alone = self.pipeline.is_empty();
-            match prepared.touched() {
-                Some(_) if alone && self.input.is_empty() && self.output.is_empty() => {
+            let at_once = alone && self.input.is_empty() && self.output.is_empty();
+            let touched = if at_once { None } else { prepared.touched() };
+            match prepared.is_concurrent() {
+                true if at_once => {
                     let reply = self.session.start(prepared).await;
                     self.put(&reply);
                 }
-                Some(touched) if !self.pipeline.conflicts(&touched) => {
-                    let reply = self.session.start(prepared);
-                    self.pipeline.push_running(touched, reply);
+                true if !self.pipeline.conflicts(touched) => {
+                    self.pipeline.push_running(touched, Box::pin(self.session.start(prepared)));
                 }
                 // What was answered before goes out first: this one may take long.
-                None if alone && self.output.is_empty() => {
-                    let reply = self.session.run(prepared).await;
+                false if alone && self.output.is_empty() => {
+                    let reply = apart(self.session.run(prepared)).await;
                     self.put(&reply);
                     if self.session.is_ended() {
                         self.closing = true;
@@ -316,7 +323,7 @@ impl<S: ClientStream> Connection<S> {
             return Poll::Pending;
         }
         if progress || (!self.reading && self.starved && !self.closing) {
-            self.stalled = None;
+            (self.stalled, self.quiet) = (None, None);
             self.starved &= self.reading;
             return Poll::Ready(Ok(()));
         }
@@ -381,7 +388,7 @@ impl<S: ClientStream> Connection<S> {
             let left = settings.receive_timeout.saturating_sub(receiving(begun));
             if large { left.min(settings.stall_timeout) } else { left }
         } else if waiting && !settings.idle_timeout.is_zero() {
-            settings.idle_timeout
+            return self.poll_idle(context).map(|()| Err(io::ErrorKind::TimedOut.into()));
         } else {
             return Poll::Pending;
         };
@@ -404,6 +411,20 @@ impl<S: ClientStream> Connection<S> {
         self.closing = true;
         self.linger = true;
         Poll::Ready(Ok(()))
+    }
+
+    /// Ready when the peer has been quiet for too long. A timer that ends before that is followed by one for the rest.
+    fn poll_idle(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let (runtime, most) = (self.services.runtime(), self.services.settings.idle_timeout);
+        let since = *self.quiet.get_or_insert_with(|| runtime.mono());
+        loop {
+            ready!(self.idle.get_or_insert_with(|| runtime.sleep(most)).as_mut().poll(context));
+            let left = since.after(most).since(runtime.mono());
+            self.idle = Some(runtime.sleep(left));
+            if left.is_zero() {
+                return Poll::Ready(());
+            }
+        }
     }
 
     fn finish_running(&mut self, context: &mut Context<'_>) -> Poll<()> {

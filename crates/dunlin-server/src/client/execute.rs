@@ -49,15 +49,17 @@ impl Trace {
     }
 }
 
-/// Executes a statement that does not change its session.
-pub(crate) async fn run(services: &Arc<ClientServices>, prepared: Prepared, tracing: bool) -> Reply {
-    let Prepared { operation, started, session, wait, held: _held, who } = prepared;
-    let (name, consistency) = name_of(&operation);
+/// Executes a statement that does not change its session, and uses it up.
+///
+/// It is lent from here on down: whatever is handed to an `async fn` has its room twice in the future, and a node has thousands
+/// of those.
+pub(crate) async fn run(services: &Arc<ClientServices>, prepared: &mut Prepared, tracing: bool) -> Reply {
+    let ((name, consistency), started) = (name_of(&prepared.operation), prepared.started);
     let mut trace = Trace::new(started, tracing);
     trace.add(services, || format!("parsed and planned as {name}"));
-    let traced = spans::begin(services, &operation, (name, consistency), started, tracing);
+    let traced = spans::begin(services, &prepared.operation, (name, consistency), started, tracing);
     let mut reply = {
-        let work = std::pin::pin!(dispatch(services, operation, (session, wait), who.as_deref(), &mut trace));
+        let work = std::pin::pin!(dispatch(services, prepared, &mut trace));
         within(traced.as_ref().map(|traced| &traced.trace), work).await
     };
     if let Some(traced) = traced {
@@ -85,48 +87,50 @@ fn name_of(operation: &Operation) -> (&'static str, Option<Consistency>) {
     }
 }
 
-async fn dispatch(
-    services: &Arc<ClientServices>,
-    mut operation: Operation,
-    (session, wait): (u64, Duration),
-    who: Option<&Login>,
-    trace: &mut Trace,
-) -> Reply {
-    match operation {
-        Operation::Help(text) => {
-            let lines = text.lines().map(|line| vec![Cell::text(line)]).collect();
-            return Reply::rows(vec!["help".to_owned()], lines);
-        }
-        Operation::ShowVersion => return describe::version(),
-        _ => {}
+async fn dispatch(services: &Arc<ClientServices>, prepared: &mut Prepared, trace: &mut Trace) -> Reply {
+    let (operation, who) = (&mut prepared.operation, prepared.who.as_deref());
+    if let Some(reply) = without_work(services, operation, who) {
+        return reply;
     }
-    if let Some(refusal) = not_serving(services) {
-        return refusal;
-    }
-    if let Err(refusal) = services.allow(who, || needs(&operation)) {
-        return refusal;
-    }
-    let wait = timeout_of(services, &mut operation).map_or(wait, |timeout| wait.min(*timeout));
-    let place = match services.admission.enter(session, wait).await {
+    let wait = timeout_of(services, operation).map_or(prepared.wait, |timeout| prepared.wait.min(*timeout));
+    let place = match services.admission.enter(prepared.session, wait).await {
         Ok(place) => place,
         Err(refused) => return overloaded(refused),
     };
     if !place.waited.is_zero()
-        && let Some(timeout) = timeout_of(services, &mut operation)
+        && let Some(timeout) = timeout_of(services, operation)
     {
         *timeout = timeout.saturating_sub(place.waited);
     }
     let begun = services.runtime().mono();
-    let single = matches!(&operation, Operation::Write(_))
-        || matches!(&operation, Operation::Read(read) if read.keys.len() == 1);
-    let reply = work(services, operation, who, trace).await;
+    let reply = match operation {
+        Operation::Write(write) => match put(services, write, trace).await {
+            Ok(reply) | Err(reply) => reply,
+        },
+        Operation::Read(request) if request.keys.len() == 1 => read::read(services, request, trace).await,
+        other => {
+            return apart(work(services, std::mem::replace(other, Operation::Nothing), who, trace)).await;
+        }
+    };
     // A statement that ran out of time says as much about load as one that took long.
     let late = [Some(ErrorCode::WriteTimeout), Some(ErrorCode::ReadTimeout)].contains(&reply.code());
-    if single && (late || reply.code().is_none()) {
+    if late || reply.code().is_none() {
         let now = services.runtime().mono();
         place.ended(now, now.since(begun));
     }
     reply
+}
+
+/// The reply to a statement that needs no cluster, or that may not be executed.
+fn without_work(services: &ClientServices, operation: &Operation, who: Option<&Login>) -> Option<Reply> {
+    match operation {
+        Operation::Help(text) => {
+            let lines = text.lines().map(|line| vec![Cell::text(line)]).collect();
+            Some(Reply::rows(vec!["help".to_owned()], lines))
+        }
+        Operation::ShowVersion => Some(describe::version()),
+        _ => not_serving(services).or_else(|| services.allow(who, || needs(operation)).err()),
+    }
 }
 
 /// The reply to a statement that is not taken up.
@@ -151,6 +155,7 @@ fn timeout_of<'a>(services: &ClientServices, operation: &'a mut Operation) -> Op
     }
 }
 
+/// All but what is about a single key.
 async fn work(
     services: &Arc<ClientServices>,
     operation: Operation,
@@ -158,17 +163,14 @@ async fn work(
     trace: &mut Trace,
 ) -> Reply {
     match operation {
-        Operation::Write(write) => match put(services, write, trace).await {
-            Ok(reply) | Err(reply) => reply,
-        },
-        Operation::Batch(writes) => apart(batch(services, writes)).await,
-        Operation::Read(request) => read::read(services, request, trace).await,
-        Operation::Scan(request) => apart(scan::scan(services, request, trace)).await,
+        Operation::Batch(writes) => batch(services, writes).await,
+        Operation::Read(request) => read::read_many(services, request, trace).await,
+        Operation::Scan(request) => scan::scan(services, request, trace).await,
         Operation::System(select) => select.apply(system::rows(services, select.table)),
-        Operation::Schema(change) => apart(change_schema(services, by(who, change), false)).await,
-        Operation::SchemaIfNeeded(change) => apart(change_schema(services, by(who, change), true)).await,
+        Operation::Schema(change) => change_schema(services, by(who, change), false).await,
+        Operation::SchemaIfNeeded(change) => change_schema(services, by(who, change), true).await,
         Operation::SetRole { role, password, if_needed } => {
-            apart(set_role(services, role, password, if_needed)).await
+            set_role(services, role, password, if_needed).await
         }
         Operation::ListRoles { of } => roles::roles(services, who, of),
         Operation::ListPermissions { permissions, on, of } => {
@@ -185,7 +187,7 @@ async fn work(
 }
 
 /// Writes one key.
-async fn put(services: &ClientServices, write: Write, trace: &mut Trace) -> Result<Reply, Reply> {
+async fn put(services: &ClientServices, write: &mut Write, trace: &mut Trace) -> Result<Reply, Reply> {
     let tokens = services.tokens().ok_or_else(errors::no_cluster)?;
     let context = match &write.context {
         Some(text) => Some(tokens.open(write.table.id, &write.key, text).map_err(bad_context)?),
@@ -194,7 +196,7 @@ async fn put(services: &ClientServices, write: Write, trace: &mut Trace) -> Resu
     let request = PutRequest {
         table: Arc::clone(&write.table),
         key: write.key.clone(),
-        value: write.value,
+        value: write.value.take(),
         // The planner filled in the table's default: no TTL is none.
         ttl_s: Some(write.ttl_s.unwrap_or(0)),
         context,
@@ -207,7 +209,7 @@ async fn put(services: &ClientServices, write: Write, trace: &mut Trace) -> Resu
             Durability::Buffered => StoreDurability::Buffered,
         },
     };
-    match services.coordinator.put(request).await {
+    match services.coordinator.put(&request).await {
         Ok(outcome) => {
             trace.add(services, || format!("acknowledged at {}", write.consistency));
             Ok(match outcome.context {
@@ -248,10 +250,10 @@ async fn batch(services: &Arc<ClientServices>, writes: Vec<Write>) -> Reply {
     let Some(by_key) = by_key else { return errors::stopping() };
     let turns = &Turns::default();
     let run = |mut queue: VecDeque<(usize, Write)>| async move {
-        let (index, write) = queue.pop_front()?;
+        let (index, mut write) = queue.pop_front()?;
         turns.take(&**services.runtime()).await;
         let mut trace = Trace::new(Mono(0), false);
-        let result = put(services, write, &mut trace).await;
+        let result = put(services, &mut write, &mut trace).await;
         Some((index, result, queue))
     };
     let mut waiting = by_key.into_values();

@@ -119,6 +119,8 @@ impl Input {
         }
         if self.buffer.is_empty() {
             self.share = None;
+            // Back to its front, which is in the processor's caches.
+            let _ = self.buffer.try_reclaim(self.buffer.capacity() + 1);
         }
     }
 

@@ -2,17 +2,21 @@
 
 use dunlin_cql::Reply;
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Key, TableId};
-use futures::FutureExt;
 use futures::stream::{FuturesUnordered, Stream};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// A key that a statement touches.
-pub(super) type Touched = (TableId, Key);
+/// A statement that is worked on, with its number.
+struct Running(u64, BoxFuture<'static, Reply>);
 
-type Running = BoxFuture<'static, (u64, Option<Touched>, Reply)>;
+impl Future for Running {
+    type Output = (u64, Reply);
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<(u64, Reply)> {
+        self.1.as_mut().poll(context).map(|reply| (self.0, reply))
+    }
+}
 
 /// The statements under way, oldest first.
 #[derive(Default)]
@@ -21,7 +25,8 @@ pub(super) struct Pipeline {
     /// Number of the oldest slot.
     first: u64,
     running: FuturesUnordered<Running>,
-    keys: BTreeSet<Touched>,
+    /// Of those that run and touch a key: its hash, and their number. They are few.
+    keys: Vec<(u64, u64)>,
     /// Of answers that wait for those before them.
     held_bytes: usize,
 }
@@ -48,8 +53,8 @@ impl Pipeline {
     }
 
     /// Whether an earlier statement that is not done touches the same key.
-    pub fn conflicts(&self, touched: &Option<Touched>) -> bool {
-        touched.as_ref().is_some_and(|key| self.keys.contains(key))
+    pub fn conflicts(&self, touched: Option<u64>) -> bool {
+        touched.is_some_and(|touched| self.keys.iter().any(|(key, _)| *key == touched))
     }
 
     /// A statement whose answer is known.
@@ -59,27 +64,19 @@ impl Pipeline {
     }
 
     /// A statement to be worked on beside the others.
-    pub fn push_running(
-        &mut self,
-        touched: Option<Touched>,
-        reply: impl Future<Output = Reply> + Send + 'static,
-    ) {
+    pub fn push_running(&mut self, touched: Option<u64>, reply: BoxFuture<'static, Reply>) {
         let number = self.first + self.slots.len() as u64;
         self.slots.push_back(None);
-        if let Some(key) = &touched {
-            self.keys.insert(key.clone());
-        }
-        // An async block would have room for the reply's future twice, and all of it is moved here.
-        self.running.push(Box::pin(reply.map(move |reply| (number, touched, reply))));
+        self.keys.extend(touched.map(|key| (key, number)));
+        self.running.push(Running(number, reply));
     }
 
     /// Lets the statements go on. Ready when at least one got done; pending if none did or none runs.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let mut done = false;
-        while let Poll::Ready(Some((number, touched, reply))) = Pin::new(&mut self.running).poll_next(context)
-        {
-            if let Some(key) = touched {
-                self.keys.remove(&key);
+        while let Poll::Ready(Some((number, reply))) = Pin::new(&mut self.running).poll_next(context) {
+            if let Some(at) = self.keys.iter().position(|(_, of)| *of == number) {
+                self.keys.swap_remove(at);
             }
             self.held_bytes += reply.weight();
             let place = usize::try_from(number - self.first).ok().and_then(|place| self.slots.get_mut(place));
@@ -112,24 +109,26 @@ mod tests {
     #[test]
     fn answers_come_in_order_whatever_is_done_first() {
         let mut pipeline = Pipeline::default();
-        let key = |n: u8| Some((TableId(1), Key::new(vec![n]).unwrap()));
         let mut senders = Vec::new();
         for n in 0..3 {
             let (sender, receiver) = oneshot::channel::<()>();
             senders.push(sender);
-            pipeline.push_running(key(n as u8), async move {
-                receiver.await.unwrap();
-                reply(n)
-            });
+            pipeline.push_running(
+                Some(n as u64),
+                Box::pin(async move {
+                    receiver.await.unwrap();
+                    reply(n)
+                }),
+            );
         }
         pipeline.push_done(reply(3));
         let mut context = Context::from_waker(Waker::noop());
         assert!(pipeline.poll(&mut context).is_pending());
-        assert!(pipeline.conflicts(&key(2)));
+        assert!(pipeline.conflicts(Some(2)));
         senders.pop().unwrap().send(()).unwrap();
         assert!(pipeline.poll(&mut context).is_ready());
-        assert!(!pipeline.conflicts(&key(2)));
-        assert!(pipeline.conflicts(&key(0)));
+        assert!(!pipeline.conflicts(Some(2)));
+        assert!(pipeline.conflicts(Some(0)));
         assert_eq!(pipeline.take_reply(), None);
         assert!(pipeline.held_bytes() > 0, "two answers wait");
         for sender in senders {

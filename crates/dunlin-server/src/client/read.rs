@@ -10,7 +10,6 @@ use dunlin_cql::{Body, Cell, Reply, value};
 use dunlin_replication::coordinator::GetRequest;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::row::Row;
-use dunlin_types::runtime::apart;
 use dunlin_types::schema::ValueType;
 use dunlin_types::{Context, ErrorCode, HostId, Key, Micros, Record, RecordBytes, TableDef, Token, Value};
 use futures::stream::StreamExt;
@@ -116,35 +115,33 @@ fn keep_rows(values: &mut Vec<impl Borrow<Value>>, now: Micros) {
     });
 }
 
-/// Reads keys.
-pub(super) async fn read(services: &Arc<ClientServices>, mut request: Read, trace: &mut Trace) -> Reply {
-    if request.keys.len() != 1 {
-        return apart(read_many(services, request, trace)).await;
-    }
-    let key = request.keys.remove(0);
-    let after = match open_after(services, &request, &key) {
-        Ok(after) => after,
+/// Reads the one key that is named.
+pub(super) async fn read(services: &ClientServices, request: &Read, trace: &mut Trace) -> Reply {
+    let key = &request.keys[0];
+    let get = match open_after(services, request, key) {
+        Ok(after) => get_request(services, request, key, after),
         Err(reply) => return reply,
     };
-    let record = match services.coordinator.get(get_request(services, &request, &key, after)).await {
+    let record = match services.coordinator.get(&get).await {
         Ok(record) => record,
-        Err(error) => return errors::reply(services, *error, Some((&request.table, &key))),
+        Err(error) => return errors::reply(services, *error, Some((&request.table, key))),
     };
     trace.add(services, || format!("read at {}", request.consistency));
-    let mut answer = Answer::new(services, &request);
-    let present = record.as_ref().is_some_and(|record| answer.add(&key, record));
+    let mut answer = Answer::new(services, request);
+    let present = record.as_ref().is_some_and(|record| answer.add(key, record));
     let mut reply = answer.finish();
     if !present
         && request.projection.shows_context()
         && let Some(tokens) = services.tokens()
     {
         let context = record.map(|record| record.context()).unwrap_or_default();
-        reply = reply.with("context", tokens.seal(request.table.id, &key, &context));
+        reply = reply.with("context", tokens.seal(request.table.id, key, &context));
     }
     reply
 }
 
-async fn read_many(services: &Arc<ClientServices>, mut request: Read, trace: &mut Trace) -> Reply {
+/// Reads several keys, some at a time.
+pub(super) async fn read_many(services: &Arc<ClientServices>, mut request: Read, trace: &mut Trace) -> Reply {
     let keys = std::mem::take(&mut request.keys);
     let mut answer = Answer::new(services, &request);
     let mut left = request.limit.unwrap_or(u64::MAX);
@@ -160,7 +157,7 @@ async fn read_many(services: &Arc<ClientServices>, mut request: Read, trace: &mu
         }
         async move {
             turns.take(&**services.runtime()).await;
-            (key, services.coordinator.get(get).await)
+            (key, services.coordinator.get(&get).await)
         }
     }))
     .buffered(services.settings.keys_in_parallel);

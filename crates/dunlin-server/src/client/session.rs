@@ -12,8 +12,9 @@ use dunlin_cql::{Operation, Reply, SessionState, Sources, parse, plan};
 use dunlin_types::runtime::blocking;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::Secret;
-use dunlin_types::{ErrorCode, Key, Mono, Obstacle, TableId};
+use dunlin_types::{ErrorCode, Mono, Obstacle};
 use std::future::Future;
+use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -45,18 +46,24 @@ pub struct Prepared {
     /// Longest wait for a place among those that are worked on.
     pub(crate) wait: Duration,
     /// Its share of the memory for long statements.
-    pub(crate) held: Option<Held>,
+    pub(crate) _held: Option<Held>,
     /// Who asks.
     pub(crate) who: Option<Arc<Login>>,
 }
 
 impl Prepared {
-    /// What it touches if it may run beside others: nothing, or one key. `None`: it runs alone.
-    pub fn touched(&self) -> Option<Option<(TableId, Key)>> {
-        match self.operation.touched()? {
-            Touched::Nothing => Some(None),
-            Touched::Key(table, key) => Some(Some((table.id, key.clone()))),
-        }
+    /// Whether it may run beside others: it touches one key at most.
+    pub fn is_concurrent(&self) -> bool {
+        self.operation.touched().is_some()
+    }
+
+    /// A hash of the one table and key that it touches: statements with the same go one after the other.
+    pub fn touched(&self) -> Option<u64> {
+        let Touched::Key(table, key) = self.operation.touched()? else { return None };
+        let mut hasher = DefaultHasher::new();
+        hasher.write_u64(table.id.0);
+        hasher.write(key.as_bytes());
+        Some(hasher.finish())
     }
 }
 
@@ -145,7 +152,7 @@ impl Session {
         match planned {
             Ok(operation) => {
                 let (wait, who) = (self.services.settings.admission.wait, self.who.clone());
-                Ok(Prepared { operation, started, session: self.number, wait, held, who })
+                Ok(Prepared { operation, started, session: self.number, wait, _held: held, who })
             }
             Err(reply) => Err(self.not_serving_instead(reply)),
         }
@@ -190,10 +197,10 @@ impl Session {
     }
 
     /// Executes a prepared statement that does not change the session, apart from it.
-    pub fn start(&self, prepared: Prepared) -> impl Future<Output = Reply> + Send + 'static {
+    pub fn start(&self, mut prepared: Prepared) -> impl Future<Output = Reply> + Send + 'static {
         let services = Arc::clone(&self.services);
         let tracing = self.state.tracing;
-        async move { execute::run(&services, prepared, tracing).await }
+        async move { execute::run(&services, &mut prepared, tracing).await }
     }
 
     fn show(&self) -> Reply {

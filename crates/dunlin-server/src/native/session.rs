@@ -440,8 +440,8 @@ impl Run {
         // What is left of the time is for the work.
         let wait = services.settings.write_timeout.get() / 2;
         let name = who.as_ref().filter(|_| tracing).map(|who| who.name.clone());
-        let prepared = Prepared { operation, started, session, wait, held: None, who };
-        let mut reply = execute::run(&services, prepared, tracing).await;
+        let mut prepared = Prepared { operation, started, session, wait, _held: None, who };
+        let mut reply = execute::run(&services, &mut prepared, tracing).await;
         let lines = std::mem::take(&mut reply.trace);
         let mut answered = shape.answer(reply);
         if tracing {

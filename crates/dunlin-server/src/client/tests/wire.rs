@@ -495,6 +495,21 @@ fn a_connection_that_says_nothing_has_an_end() {
 }
 
 #[test]
+fn a_connection_that_is_used_outlives_the_time_for_silence() {
+    run(async {
+        let idle_timeout = Duration::from_secs(1);
+        let node = TestNode::with(ClientSettings { idle_timeout, ..ClientSettings::default() }).await;
+        let mut wire = Wire::connect(&node);
+        for _ in 0..15 {
+            node.services.runtime().sleep(idle_timeout / 10).await;
+            wire.send("CONSISTENCY;").await;
+            assert_eq!(wire.reply().await.code(), None);
+        }
+        assert_eq!(wire.rest().await.0, b"");
+    });
+}
+
+#[test]
 fn peers_that_stop_in_a_long_statement_keep_no_other_from_one() {
     run(async {
         let settings = ClientSettings { input_bytes: 4 << 20, ..ClientSettings::default() };
