@@ -18,6 +18,7 @@ use dunlin_types::{
 use hints::{HintsAnswer, HintsRequest};
 use repair::{RepairRequest, RepairResponse};
 use serde::{Deserialize, Serialize};
+use std::sync::LazyLock;
 
 /// Counts additions to the messages between nodes, those of membership too. Existing messages never change; a new variant
 /// raises this, and is sent only once [`crate::view::View::revision`] has reached it.
@@ -304,7 +305,13 @@ impl Envelope {
 impl Response {
     /// The bytes for the transport.
     pub fn encode(&self) -> Bytes {
-        codec::encode(self)
+        /// What nearly every write is answered with.
+        static MERGED: LazyLock<Bytes> =
+            LazyLock::new(|| codec::encode(&Response::Merged { outranked_by: None }));
+        match self {
+            Response::Merged { outranked_by: None } => MERGED.clone(),
+            other => codec::encode(other),
+        }
     }
 
     /// From the transport's bytes.

@@ -160,14 +160,14 @@ impl<'a> Reader<'a> {
         Ok(slice)
     }
 
-    /// The bytes that `read` takes, after it has.
+    /// Where the bytes are that `read` takes, after it has.
     pub fn taken_by<T>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
-    ) -> Result<&'a [u8], DecodeError> {
+    ) -> Result<std::ops::Range<usize>, DecodeError> {
         let start = self.at;
         read(self)?;
-        Ok(&self.bytes[start..self.at])
+        Ok(start..self.at)
     }
 
     /// Error unless all was read.

@@ -199,14 +199,17 @@ impl<V: Clone> SiblingSet<V> {
         }
     }
 
-    /// Reads what comes after the kind.
-    pub(crate) fn decode<'a>(
+    /// Reads what comes after the kind, into the memory of this one; after an error it holds a part.
+    pub(crate) fn read<'a>(
+        &mut self,
         reader: &mut Reader<'a>,
         decode_value: impl Fn(&mut Reader<'a>) -> Result<V, DecodeError>,
-    ) -> Result<SiblingSet<V>, DecodeError> {
-        let seen = Context::decode(reader)?;
+    ) -> Result<(), DecodeError> {
+        let SiblingSet { seen, values } = self;
+        seen.read(reader)?;
         let count = reader.count(DOT_BYTES_MIN + 2, "siblings")?;
-        let mut values: Vec<(Dot, V)> = Vec::with_capacity(count);
+        values.clear();
+        values.reserve_exact(count);
         for _ in 0..count {
             let bad = reader.error("sibling: out of order or not covered");
             let dot = read_dot(reader)?;
@@ -215,7 +218,7 @@ impl<V: Clone> SiblingSet<V> {
             }
             values.push((dot, decode_value(reader)?));
         }
-        Ok(SiblingSet { seen, values })
+        Ok(())
     }
 }
 
@@ -403,7 +406,11 @@ impl Record {
     fn read(mut reader: Reader<'_>) -> Result<Record, DecodeError> {
         let bad = reader.error("record kind");
         let record = match reader.u8("record kind")? {
-            Record::SIBLINGS => Record::Siblings(SiblingSet::decode(&mut reader, Value::decode)?),
+            Record::SIBLINGS => {
+                let mut set = SiblingSet::default();
+                set.read(&mut reader, Value::decode)?;
+                Record::Siblings(set)
+            }
             kind @ (Record::LATEST | Record::ROW) => Record::Latest(Latest {
                 host: HostId(reader.array("host")?),
                 value: Value::decode(&mut reader)?,

@@ -164,27 +164,34 @@ impl Context {
     /// Reads canonical bytes; anything unsorted, doubled or covered is an error.
     pub fn decode(reader: &mut Reader<'_>) -> Result<Context, DecodeError> {
         let mut context = Context::new();
+        context.read(reader).map(|()| context)
+    }
+
+    /// As [`Context::decode`], into the memory of this one. After an error it holds a part.
+    pub(crate) fn read(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+        self.vector.clear();
+        self.dots.clear();
         let entries = reader.count(DOT_BYTES_MIN, "version vector")?;
-        context.vector.reserve_exact(entries);
+        self.vector.reserve_exact(entries);
         for _ in 0..entries {
             let at = reader.error("version vector: out of order");
             let dot = read_dot(reader)?;
-            let unsorted = context.vector.last().is_some_and(|last| last.0 >= dot.actor);
-            let of_host = context.vector.last().is_some_and(|last| last.0.host == dot.actor.host);
+            let unsorted = self.vector.last().is_some_and(|last| last.0 >= dot.actor);
+            let of_host = self.vector.last().is_some_and(|last| last.0.host == dot.actor.host);
             if dot.counter == 0 || unsorted || (dot.counter == CLOSED && of_host) {
                 return Err(at);
             }
-            context.vector.push((dot.actor, dot.counter));
+            self.vector.push((dot.actor, dot.counter));
         }
         for _ in 0..reader.count(DOT_BYTES_MIN, "dots")? {
             let at = reader.error("dots: out of order");
             let dot = read_dot(reader)?;
-            if context.covers(dot) || context.dots.last().is_some_and(|last| *last >= dot) {
+            if self.covers(dot) || self.dots.last().is_some_and(|last| *last >= dot) {
                 return Err(at);
             }
-            context.dots.push(dot);
+            self.dots.push(dot);
         }
-        Ok(context)
+        Ok(())
     }
 }
 

@@ -10,6 +10,8 @@ use crate::row::Row;
 use crate::time::{Hlc, Micros};
 use crate::version::{DOT_BYTES_MIN, read_dot};
 use bytes::{Buf, Bytes};
+use std::cell::RefCell;
+use std::ops::Range;
 
 /// A record's times, read from its bytes in one pass, without allocation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -185,25 +187,40 @@ pub enum Joined {
     New,
 }
 
-/// Siblings whose values are bytes still; `Ok(None)`: a record of the other kind.
-fn siblings(bytes: &[u8]) -> Result<Option<SiblingSet<&[u8]>>, DecodeError> {
+/// Siblings whose values are bytes still: of which of two records, and where in it.
+type Versions = SiblingSet<(usize, Range<usize>)>;
+
+/// What was needed for records of more bytes than this is not kept.
+const VERSIONS_BYTES_MAX: usize = 64 << 10;
+
+thread_local! {
+    /// Where versions are built: every copy checks and joins every write, and memory would cost it more than they do.
+    static VERSIONS: RefCell<[Versions; 2]> = RefCell::default();
+}
+
+/// Lends that memory for records of so many bytes.
+fn with_versions<T>(bytes: usize, work: impl FnOnce(&mut [Versions; 2]) -> T) -> T {
+    if bytes > VERSIONS_BYTES_MAX { work(&mut Default::default()) } else { VERSIONS.with_borrow_mut(work) }
+}
+
+/// Reads the versions of the first or the second record; `Ok(false)`: it is of the other kind.
+fn read_siblings(bytes: &[u8], which: usize, set: &mut Versions) -> Result<bool, DecodeError> {
     let mut reader = Reader::of_slice(bytes);
     let bad = reader.error("record kind");
     match reader.u8("record kind")? {
         Record::SIBLINGS => {}
-        Record::LATEST | Record::ROW => return RecordView::parse(bytes).map(|_| None),
+        Record::LATEST | Record::ROW => return RecordView::parse(bytes).map(|_| false),
         _ => return Err(bad),
     }
-    let set = SiblingSet::decode(&mut reader, |reader| reader.taken_by(ValueView::read))?;
-    reader.finish("end of record")?;
-    Ok(Some(set))
+    set.read(&mut reader, |reader| Ok((which, reader.taken_by(ValueView::read)?)))?;
+    reader.finish("end of record").map(|()| true)
 }
 
 /// Checks as much as [`Record::decode`], without copying values.
 pub fn check(bytes: &[u8]) -> Result<(), DecodeError> {
     match bytes.first() {
         Some(&Record::ROW) => Record::decode_slice(bytes).map(drop),
-        _ => siblings(bytes).map(drop),
+        _ => with_versions(bytes.len(), |[set, _]| read_siblings(bytes, 0, set).map(drop)),
     }
 }
 
@@ -235,23 +252,31 @@ pub fn join(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<Joined, De
     if let ([Record::ROW, ..], [Record::ROW, ..]) = (first, second) {
         return join_rows(first, second, out);
     }
-    let (one, other) = match (siblings(first)?, siblings(second)?) {
-        (Some(one), Some(other)) => (one, other),
+    with_versions(first.len() + second.len(), |versions| join_siblings([first, second], versions, out))
+}
+
+fn join_siblings(
+    records: [&[u8]; 2],
+    [one, other]: &mut [Versions; 2],
+    out: &mut Vec<u8>,
+) -> Result<Joined, DecodeError> {
+    let [first, second] = records;
+    match (read_siblings(first, 0, one)?, read_siblings(second, 1, other)?) {
+        (true, true) => {}
         // As when records are merged, should damage bring the two kinds together.
-        (Some(_), None) => return Ok(Joined::First),
-        (None, None) if first.first() == Some(&Record::ROW) => return Ok(Joined::First),
-        (None, _) => return Ok(Joined::Second),
-    };
+        (true, false) => return Ok(Joined::First),
+        (false, false) if first.first() == Some(&Record::ROW) => return Ok(Joined::First),
+        (false, _) => return Ok(Joined::Second),
+    }
     // Mostly the second has been written with the first in hand.
-    if other.includes(&one) {
+    if other.includes(one) {
         return Ok(Joined::Second);
     }
-    if one.includes(&other) {
+    if one.includes(other) {
         return Ok(Joined::First);
     }
-    let mut merged = one;
-    merged.merge(&other);
+    one.merge(other);
     out.reserve(first.len() + second.len());
-    merged.encode(out, |value, out| out.extend_from_slice(value));
+    one.encode(out, |(which, place), out| out.extend_from_slice(&records[*which][place.clone()]));
     Ok(Joined::New)
 }

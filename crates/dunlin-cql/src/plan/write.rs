@@ -27,7 +27,7 @@ impl Lookup<'_> {
             WriteStatement::Insert { columns, values, .. } => {
                 let cells = pairs(columns, values)?;
                 if table.row.is_some() {
-                    let (k, cells) = row::key_and_cells(table, cells)?;
+                    let (k, cells) = row::key_and_cells(table, cells.collect())?;
                     (self.written_key(table, k, &using)?, Some(self.row(table, cells, true)?))
                 } else {
                     let (k, v) = key_and_value(table, cells)?;
@@ -142,7 +142,7 @@ fn with_defaults(using: Using, defaults: &Using) -> Using {
 }
 
 /// The columns of an `INSERT`, each with its value.
-fn pairs(columns: Vec<String>, values: Vec<Literal>) -> Planned<Vec<(String, Literal)>> {
+fn pairs(columns: Vec<String>, values: Vec<Literal>) -> Planned<impl Iterator<Item = (String, Literal)>> {
     if columns.len() != values.len() {
         return Err(invalid(format!(
             "{} columns are named and {} values given",
@@ -150,11 +150,14 @@ fn pairs(columns: Vec<String>, values: Vec<Literal>) -> Planned<Vec<(String, Lit
             values.len()
         )));
     }
-    Ok(columns.into_iter().zip(values).collect())
+    Ok(columns.into_iter().zip(values))
 }
 
 /// Key and value of an `INSERT`, whose columns come in any order.
-fn key_and_value(table: &TableDef, cells: Vec<(String, Literal)>) -> Planned<(Literal, Literal)> {
+fn key_and_value(
+    table: &TableDef,
+    cells: impl Iterator<Item = (String, Literal)>,
+) -> Planned<(Literal, Literal)> {
     let (mut k, mut v) = (None, None);
     for (column, literal) in cells {
         let place = if column == table.key_column {

@@ -31,7 +31,7 @@ use std::time::Duration;
 pub(super) struct Reading<'a> {
     pub coordinator: &'a Coordinator,
     pub core: &'a Core,
-    pub target: Box<Target>,
+    pub target: Target,
     pub key: &'a Key,
     /// When it began.
     started: Mono,
@@ -69,8 +69,8 @@ impl Coordinator {
         let mut course = Course::new(&self.core, deadline);
         let mut view = self.core.views.load();
         loop {
-            let target = self.read_target(Arc::clone(&view), request)?;
-            let mut reading = Reading::new(self, target, &request.key, deadline);
+            let mut reading =
+                Reading::new(self, self.read_target(Arc::clone(&view), request)?, &request.key, deadline);
             let result = reading.run(request.after.as_ref()).await;
             if result.is_ok() && is_strong(request.consistency) && reading.target.is_overtaken(&self.core) {
                 // The answer may rest on layouts that this node has acknowledged to be incomplete since.
@@ -94,13 +94,13 @@ impl Coordinator {
     }
 
     /// Where a client's read goes. Error: it cannot be done under that view.
-    fn read_target(&self, view: Arc<View>, request: &GetRequest) -> Result<Box<Target>, Box<ClusterError>> {
+    fn read_target(&self, view: Arc<View>, request: &GetRequest) -> Result<Target, Box<ClusterError>> {
         let table = self.table_view(&view, &request.table)?;
         let Some(token) = view.newest_layout().map(|layout| layout.token(table.def.key_type, &request.key))
         else {
             return Err(Box::new(ClusterError::new(ErrorCode::NotReady, "no layout is known")));
         };
-        let target = Box::new(Target::of_read(view, table, token, request.consistency));
+        let target = Target::of_read(view, table, token, request.consistency);
         target.check_reachable(&self.core, None)?;
         Ok(target)
     }
@@ -122,7 +122,7 @@ pub(super) fn read_order(core: &Core, view: &View, replicas: &ReplicaSet, now: M
 }
 
 impl<'a> Reading<'a> {
-    fn new(coordinator: &'a Coordinator, target: Box<Target>, key: &'a Key, deadline: Mono) -> Reading<'a> {
+    fn new(coordinator: &'a Coordinator, target: Target, key: &'a Key, deadline: Mono) -> Reading<'a> {
         let core = &*coordinator.core;
         let started = core.runtime.mono();
         Reading {
