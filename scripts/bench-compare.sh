@@ -3,15 +3,16 @@
 # three local nodes (100-byte values), and the processor time of all three nodes for each. They take turns, each under its
 # own nodes and the same load; medians.
 #
-#   scripts/bench-compare.sh BASE_DIR NEW_DIR     folders with built binaries; prints a Markdown table
+#   scripts/bench-compare.sh BASE_DIR NEW_DIR...     folders with built binaries; prints a Markdown table for each new one
 #
 # RUNS (5) and SECONDS_EACH (4) can be set. etcd syncs every write, and its reads are linearizable.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-[ $# = 2 ] || { sed -n '2,9s/^# \{0,1\}//p' "$0"; exit 2; }
+[ $# -ge 2 ] || { sed -n '2,8s/^# \{0,1\}//p' "$0"; exit 2; }
 # Ahead of whatever else the machine does, where that is allowed.
 chrt -r -p 1 $$ 2> /dev/null || true
-base_dir=$(realpath "$1") new_dir=$(realpath "$2")
+mapfile -t dirs < <(realpath "$@")
+new_dir=${dirs[1]}
 : "${DUNLIN_BENCH_PORT:=23041}"
 export DUNLIN_BIN_DIR=$new_dir
 . scripts/lib-cluster.sh
@@ -47,7 +48,7 @@ if command -v etcd > /dev/null; then
 fi
 figures=("put|--clients 64" "put|--clients 256" "put|--clients 64 --durability buffered" "get|--clients 64" "get|--clients 256"
   "put|--clients 1" "get|--clients 1" "put|--clients 50 --pipeline 16" "get|--clients 50 --pipeline 16"
-  "put|--clients 64 --conflicts last_write_wins")
+  "put|--clients 64 --conflicts last_write_wins" "get|--clients 64 --consistency ONE")
 measure() { # system, figure, load generator with its options; the nodes' process ids are in pids
   local before used rate load
   rm -f "$work/timeline"
@@ -63,9 +64,12 @@ measure() { # system, figure, load generator with its options; the nodes' proces
   echo "$rate" >> "$work/$1.$2.rate"
   awk -v used="$used" -v rate="$rate" -v seconds="$(field seconds "$work/json" 1)" 'BEGIN { print used * 10000 / (rate * seconds) }' >> "$work/$1.$2.cpu"
 }
+# Ticks that went to other processes than this one's children, or to other guests of the host; then all that there were.
+others() { awk -v own="$(awk '{ print $14 + $15 + $16 + $17 }' /proc/$$/stat)" '/^cpu / { for (i = 2; i <= 9; i++) all += $i; print all - $5 - $6 - own, all }' /proc/stat; }
+others_before=$(others)
 for _ in $(seq "${RUNS:-5}"); do
-  for build in base new; do
-    dir=${build}_dir bin=${!dir}
+  for build in "${!dirs[@]}"; do
+    bin=${dirs[build]}
     start "$work/$build"
     mapfile -t pids < <(pgrep -P "$launcher")
     for at in "${!figures[@]}"; do
@@ -84,20 +88,22 @@ for _ in $(seq "${RUNS:-5}"); do
     IFS='|' read -r mix options <<< "${figures[at]}"
     [[ $options != *pipeline* && $options != *conflicts* ]] || continue
     # shellcheck disable=SC2086
-    measure etcd "$at" "$etcd_load" --host "$etcd_hosts" --seconds "${SECONDS_EACH:-4}" --mix "$mix" ${options%% --durability*}
+    measure etcd "$at" "$etcd_load" --host "$etcd_hosts" --seconds "${SECONDS_EACH:-4}" --mix "$mix" ${options%% --[dc]*}
   done
   stop_etcd
   rm -rf "${work:?}/etcd"
 done
 machine
-echo
-echo "| at QUORUM, 100 bytes | before, a second | now | ratio | ÷ etcd | processor time of all nodes, us: before | now | etcd |"
-echo "|---|---|---|---|---|---|---|---|"
-for at in "${!figures[@]}"; do
-  IFS='|' read -r mix options <<< "${figures[at]}"
-  name="$mix, $(sed -E 's/--clients 1$/1 client/; s/--clients ([0-9]+)/\1 clients/; s/--(durability|conflicts) //; s/--pipeline ([0-9]+)/\1 in flight on each/' <<< "$options")"
-  touch "$work/etcd.$at.rate" "$work/etcd.$at.cpu"
-  awk -v name="$name" -v a="$(median "$work/base.$at.rate")" -v b="$(median "$work/new.$at.rate")" -v c="$(median "$work/base.$at.cpu")" -v d="$(median "$work/new.$at.cpu")" \
-    -v e="$(median "$work/etcd.$at.rate")" -v f="$(median "$work/etcd.$at.cpu")" 'BEGIN {
-      printf "| %s | %.0f | %.0f | %.2f | %s | %.0f | %.0f | %s |\n", name, a, b, b / a, e ? sprintf("%.1f", b / e) : "–", c, d, f ? sprintf("%.0f", f) : "–" }'
+echo "$others_before $(others)" | awk '{ printf "others took %.0f %% of the processors meanwhile\n", 100 * ($3 - $1) / ($4 - $2) }'
+for ((build = 1; build < ${#dirs[@]}; build++)); do
+  printf '\n%s:\n\n' "${dirs[build]}"
+  echo "| at QUORUM, 100 bytes | before, a second | now | ratio | ÷ etcd | processor time of all nodes, us: before | now | etcd |"
+  echo "|---|---|---|---|---|---|---|---|"
+  for at in "${!figures[@]}"; do
+    IFS='|' read -r mix options <<< "${figures[at]}"
+    name="$mix, $(sed -E 's/--clients 1$/1 client/; s/--clients ([0-9]+)/\1 clients/; s/--(durability|conflicts) //; s/--consistency/at/; s/--pipeline ([0-9]+)/\1 in flight on each/' <<< "$options")"
+    awk -v name="$name" -v a="$(median "$work/0.$at.rate")" -v b="$(median "$work/$build.$at.rate")" -v c="$(median "$work/0.$at.cpu")" -v d="$(median "$work/$build.$at.cpu")" \
+      -v e="$(median "$work/etcd.$at.rate")" -v f="$(median "$work/etcd.$at.cpu")" 'BEGIN {
+        printf "| %s | %.0f | %.0f | %.2f | %s | %.0f | %.0f | %s |\n", name, a, b, b / a, e ? sprintf("%.1f", b / e) : "–", c, d, f ? sprintf("%.0f", f) : "–" }'
+  done
 done
