@@ -390,7 +390,9 @@ impl Record {
 
     /// The canonical bytes.
     pub fn to_bytes(&self) -> Bytes {
-        self.with_bytes(Bytes::copy_from_slice)
+        let mut out = Vec::with_capacity(self.weight() + 128);
+        self.encode(&mut out);
+        out.into()
     }
 
     /// Reads canonical bytes whole; values share them.
