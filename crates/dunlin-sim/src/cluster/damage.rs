@@ -35,9 +35,7 @@ impl Cluster {
         let Some(running) = self.running(machine) else { return };
         let host = running.node.host();
         drop(running);
-        self.mark_damaged(machine);
-        self.crash(machine, true);
-        self.disk(machine).fs().wipe();
+        self.lose_disk(machine);
         self.start_later(machine, SECOND);
         self.take_out(machine, host);
     }
@@ -47,14 +45,20 @@ impl Cluster {
         if self.running(machine).is_none() {
             return;
         }
-        self.mark_damaged(machine);
-        self.crash(machine, true);
-        self.disk(machine).fs().wipe();
+        self.lose_disk(machine);
         if by != machine {
             self.give_up(machine);
         }
         *self.machine(by).entry.lock() = Entry::Replace(format!("n{}", machine + 1));
         self.start_later(by, SECOND);
+    }
+
+    /// With all that was wrong on it.
+    fn lose_disk(self: &Arc<Self>, machine: u32) {
+        self.mark_damaged(machine);
+        self.crash(machine, true);
+        self.disk(machine).fs().wipe();
+        *self.machine(machine).log_flipped.lock() = false;
     }
 
     /// Nodes are told that one of them is gone for good until they agree that it is down.
