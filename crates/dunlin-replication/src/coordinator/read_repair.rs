@@ -4,7 +4,7 @@ use super::calls::Calls;
 use super::get::Reading;
 use super::spread::{Call, Heard};
 use super::tracker::{Progress, Tally};
-use crate::message::{Envelope, MergeReason, MergeRequest, Request};
+use crate::message::{Lent, MergeReason, MergeRequest};
 use crate::store::Durability;
 use bytes::Bytes;
 use dunlin_transport::Lane;
@@ -130,7 +130,6 @@ impl Reading<'_> {
             reason: MergeReason::Repair,
             identified: None,
         };
-        Envelope { from: self.core.me(), fence: self.target.view.fence, request: Request::Merge(request) }
-            .encode()
+        Lent::Merge(&request).encode(self.core.me(), self.target.view.fence)
     }
 }
