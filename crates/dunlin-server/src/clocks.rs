@@ -6,7 +6,7 @@
 //! by its own. A node stands on [`Clocks`] instead of the bare runtime, so everything it does goes by that time:
 //! write times, expiry, ages.
 
-use dunlin_types::runtime::{BoxFuture, Clock, PlantedBug, Rng, Runtime, SharedRuntime, TaskHandle};
+use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, SharedRuntime, TaskHandle};
 use dunlin_types::{HostId, Micros, Mono};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -187,10 +187,6 @@ impl Runtime for Clocks {
 
     fn buggify(&self, point: &'static str) -> bool {
         self.inner.buggify(point)
-    }
-
-    fn planted(&self, bug: PlantedBug) -> bool {
-        self.inner.planted(bug)
     }
 }
 

@@ -153,7 +153,7 @@ impl Node {
         let runtime: SharedRuntime = clocks.clone();
         config.validate()?;
         let dir = config.node.data_dir.clone();
-        let options = settings::engine(&config, store_mode, &*runtime);
+        let options = settings::engine(&config, store_mode);
         let door = Arc::new(Door::default());
         // First of all: what follows may need the room.
         let disk = Disk::open(fs.clone(), door.clone(), options.log_segment_bytes);

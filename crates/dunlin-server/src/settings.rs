@@ -13,7 +13,6 @@ use dunlin_ring::Member;
 use dunlin_storage::EngineOptions;
 use dunlin_storage::parallel::Threads;
 use dunlin_types::HostId;
-use dunlin_types::runtime::{PlantedBug, Runtime};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,11 +25,9 @@ pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 const STATEMENTS_MIN: usize = 64;
 
 /// Sizes of the engine; small ones inline, so that simulation meets every border.
-pub(crate) fn engine(config: &Config, mode: StoreMode, runtime: &dyn Runtime) -> EngineOptions {
-    let planted = [PlantedBug::LogUnchecked, PlantedBug::VisibleBeforeSync];
-    let planted = planted.into_iter().find(|bug| runtime.planted(*bug));
+pub(crate) fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
     match mode {
-        StoreMode::Inline => EngineOptions { planted, ..EngineOptions::small() },
+        StoreMode::Inline => EngineOptions::small(),
         StoreMode::Threads => EngineOptions {
             log_segment_bytes: config.storage.log_segment_size.0,
             log_bytes_max: config.storage.log_size_max.0,
@@ -40,7 +37,6 @@ pub(crate) fn engine(config: &Config, mode: StoreMode, runtime: &dyn Runtime) ->
             block_cache_bytes: config.storage.block_cache_size.0,
             direct_reads: config.storage.direct_reads,
             parallel: Arc::new(Threads::available()),
-            planted,
             ..EngineOptions::default()
         },
     }

@@ -1,7 +1,5 @@
 //! The bugs that can be planted, each with the oracle that has to see it. [`crate::planted`] makes them.
 
-use dunlin_types::runtime::PlantedBug;
-
 macro_rules! bugs {
     ($($(#[$doc:meta])* $name:ident => $oracle:literal,)*) => {
         /// What can be wrong with the nodes of a run.
@@ -131,16 +129,6 @@ impl Bug {
     /// The bug of that name.
     pub fn by_name(name: &str) -> Option<Bug> {
         Bug::ALL.iter().copied().find(|bug| bug.to_string().eq_ignore_ascii_case(name))
-    }
-}
-
-impl From<PlantedBug> for Bug {
-    fn from(bug: PlantedBug) -> Bug {
-        match bug {
-            PlantedBug::LogUnchecked => Bug::LogUnchecked,
-            PlantedBug::VisibleBeforeSync => Bug::VisibleBeforeSync,
-            PlantedBug::ServesEarly => Bug::ServesEarly,
-        }
     }
 }
 

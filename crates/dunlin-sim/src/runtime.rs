@@ -2,7 +2,7 @@
 
 use crate::bug::Bug;
 use crate::executor::{HostId, SpawnedTask, World};
-use dunlin_types::runtime::{BoxFuture, Clock, PlantedBug, Rng, Runtime, TaskControl, TaskHandle};
+use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, TaskControl, TaskHandle};
 use dunlin_types::{Micros, Mono};
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,10 +100,6 @@ impl Runtime for SimRuntime {
 
     fn buggify(&self, point: &'static str) -> bool {
         self.world.buggify(point)
-    }
-
-    fn planted(&self, bug: PlantedBug) -> bool {
-        self.world.planted() == Some(bug.into())
     }
 }
 

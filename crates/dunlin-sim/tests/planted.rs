@@ -53,6 +53,7 @@ caught! {
     a_refusal_that_is_not_true: Bug::RefusalUntrue,
     a_task_that_outlives_its_node: Bug::TaskLeaked,
     a_repair_that_sends_what_is_equal: Bug::RepairSendsAll,
+    a_log_whose_damage_passes_for_data: Bug::LogUnchecked,
     a_node_that_serves_before_it_knows_the_schema: Bug::ServesEarly,
     a_write_that_clears_another_cell: Bug::CellCleared,
     two_complete_layouts_of_one_version: Bug::FoundsAlone,

@@ -1,9 +1,10 @@
-//! Doors to the engine's decoders for fuzzing (`fuzz/`); no part of the crate's interface. Each takes any bytes
-//! and must not panic.
+//! Doors to the engine's decoders for fuzzing (`fuzz/`) and for the simulator; no part of the crate's interface. Each takes any
+//! bytes and must not panic.
 
 use crate::checksum::checksum;
 use crate::fs::{Fs, MemFs, OpenMode, create_dirs, parent, read_file};
 use crate::log::frame::{FRAME_HEADER_BYTES, Frame, FrameHeader, Records, seal};
+use crate::log::recovery::{Files, read_header};
 use crate::log::segment;
 use crate::{Engine, EngineOptions, Strategy, TableOptions, manifest};
 use dunlin_types::record::Latest;
@@ -40,6 +41,22 @@ fn read_all(mut records: Records<'_>) {
 /// A segment of the commit log, as the only one of a data directory.
 pub fn log_segment(data: &[u8]) {
     open_with(&segment::path(1), data);
+}
+
+/// Gives every frame of a commit log the checksum of what stands in it now: damage passes for data, as if none were checked.
+pub fn reseal_log(fs: &dyn Fs) -> Result<(), Box<dyn std::error::Error>> {
+    for (id, _) in Files::list(fs)?.segments {
+        let (header, mut previous) = read_header(fs, id)?;
+        let mut bytes = read_file(fs, &segment::path(id))?;
+        let mut at = header.block_bytes;
+        while let Some(frame) = Frame::parse(&bytes, at as usize, id, header.base + at) {
+            previous =
+                seal(&mut bytes[frame.at..], frame.payload.len(), &FrameHeader { previous, ..frame.header });
+            at += frame.bytes(header.block_bytes);
+        }
+        crate::fs::replace_file(fs, &segment::path(id), &bytes)?;
+    }
+    Ok(())
 }
 
 /// A catalog; also with a checksum that is right.

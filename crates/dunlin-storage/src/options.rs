@@ -1,7 +1,6 @@
 //! Sizes and bounds of the engine.
 
 use crate::parallel::{Parallel, Sequential};
-use dunlin_types::runtime::PlantedBug;
 use dunlin_types::schema::Compression;
 use std::sync::Arc;
 
@@ -38,8 +37,6 @@ pub struct EngineOptions {
     pub step_bytes: u64,
     /// Threads for the replay of the log.
     pub parallel: Arc<dyn Parallel>,
-    /// In simulation, the bug planted in the engine: `LogUnchecked` or `VisibleBeforeSync`.
-    pub planted: Option<PlantedBug>,
 }
 
 impl Default for EngineOptions {
@@ -58,7 +55,6 @@ impl Default for EngineOptions {
             compaction: CompactionOptions::default(),
             step_bytes: 4 << 20,
             parallel: Arc::new(Sequential),
-            planted: None,
         }
     }
 }
@@ -80,7 +76,6 @@ impl EngineOptions {
             compaction: CompactionOptions::small(),
             step_bytes: 32 << 10,
             parallel: Arc::new(Sequential),
-            planted: None,
         }
     }
 }

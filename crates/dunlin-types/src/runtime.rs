@@ -73,11 +73,6 @@ pub trait Runtime: Clock + Rng {
     fn buggify(&self, _point: &'static str) -> bool {
         false
     }
-
-    /// In simulation true for the one bug planted in a run, to prove that the checkers see it.
-    fn planted(&self, _bug: PlantedBug) -> bool {
-        false
-    }
 }
 
 /// Keeps what is seldom done out of the future of what is done always: that is moved and allocated whole each time.
@@ -162,16 +157,4 @@ pub async fn timeout<F: Future + Send>(
         futures::future::Either::Left((output, _)) => Some(output),
         futures::future::Either::Right(((), _)) => None,
     }
-}
-
-/// Bugs that are switched inside the product for the simulator, because no seam shows what they change. (Most of those that it plants
-/// are made outside.) Every one must be caught by a checker; production runtimes answer `false` to all of them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PlantedBug {
-    /// Recovery does not check the commit log's checksums.
-    LogUnchecked,
-    /// A read may see what is not yet synced.
-    VisibleBeforeSync,
-    /// A node serves as soon as it has heard of one other member, whatever schema it knows.
-    ServesEarly,
 }

@@ -1,6 +1,6 @@
 //! What the doors do for a runtime that brings nothing but the least.
 
-use dunlin_types::runtime::{BoxFuture, Clock, PlantedBug, Rng, Runtime, TaskHandle, TaskWatch, watched};
+use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, TaskHandle, TaskWatch, watched};
 use dunlin_types::{Micros, Mono};
 use futures::FutureExt;
 use std::sync::Arc;
@@ -47,8 +47,8 @@ fn chance_is_spread_over_all_that_is_below_the_bound() {
 }
 
 #[test]
-fn outside_the_simulator_no_bug_is_planted_and_no_rare_branch_forced() {
-    assert!(!Least(0).planted(PlantedBug::LogUnchecked) && !Least(0).buggify("write_alone"));
+fn outside_the_simulator_no_rare_branch_is_forced() {
+    assert!(!Least(0).buggify("write_alone"));
 }
 
 #[test]

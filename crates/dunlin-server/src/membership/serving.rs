@@ -13,7 +13,7 @@ use dunlin_gossip::key;
 use dunlin_gossip::state::NodeState;
 use dunlin_ring::{Layout, Member};
 use dunlin_types::consistency::majority;
-use dunlin_types::runtime::{PlantedBug, Runtime};
+use dunlin_types::runtime::Runtime;
 use dunlin_types::{HostId, Mono, Obstacle};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -146,14 +146,13 @@ impl State {
 
     /// Whom of the members this node has yet to meet before it serves, for a person.
     fn unmet(&mut self, layout: &Layout, runtime: &dyn Runtime) -> Option<String> {
-        let early = runtime.planted(PlantedBug::ServesEarly);
-        let has_met = |host| self.gossip.is_up(host) && (early || self.has_met(host));
+        let has_met = |host| self.gossip.is_up(host) && self.has_met(host);
         let (met, missing): (Vec<&Member>, Vec<&Member>) =
             layout.members.iter().partition(|member| member.host == self.me() || has_met(member.host));
         let (met, members) = (met.len(), layout.members.len());
         let names: Vec<String> =
             missing.iter().take(NAMED_MAX).map(|member| self.with_failure(member)).collect();
-        let (names, needed) = (names.join(", "), if early { members.min(2) } else { majority(members) });
+        let (names, needed) = (names.join(", "), majority(members));
         if met < needed {
             self.met.enough_since = None;
             return Some(format!(
@@ -163,9 +162,8 @@ impl State {
         }
         let since = *self.met.enough_since.get_or_insert(runtime.mono());
         let may_come = |host| !self.gossip.state(host).is_some_and(NodeState::is_shut_down);
-        let waits = !early
-            && runtime.mono().since(since) < REST_WITHIN
-            && missing.iter().any(|member| may_come(member.host));
+        let waits =
+            runtime.mono().since(since) < REST_WITHIN && missing.iter().any(|member| may_come(member.host));
         waits.then(|| format!("it waits a moment for {names}"))
     }
 

@@ -4,7 +4,6 @@ use super::Server;
 use crate::config::Config;
 use crate::membership::Entry;
 use crate::process::log;
-use crate::runtime::TokioRuntime;
 use crate::settings;
 use crate::store::StoreMode;
 use Shows::{Beside, Log, Parts, Start};
@@ -244,7 +243,7 @@ fn parts(config: &Config) -> String {
     let (host, at) = (HostId([7; 16]), SocketAddr::from(([127, 0, 0, 1], 7000)));
     format!(
         "{:?} {:?} {:?} {:?} {:?} {:?} {:?} {:?} {:?}",
-        settings::engine(config, StoreMode::Threads, &TokioRuntime::new()),
+        settings::engine(config, StoreMode::Threads),
         settings::threads(config),
         settings::hints(config),
         settings::replication(config),

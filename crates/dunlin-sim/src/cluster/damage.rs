@@ -1,8 +1,8 @@
 //! Disks that lose what was synced, and what operators do about it.
 
 use super::Cluster;
-use crate::bug::Bug;
 use crate::executor::{Nanos, SECOND};
+use crate::planted;
 use dunlin_server::AdminDoor;
 use dunlin_server::admin::{AdminBackend, Params};
 use dunlin_server::membership::Entry;
@@ -184,10 +184,10 @@ impl Cluster {
         if !std::mem::take(&mut *self.machine(machine).log_flipped.lock()) {
             return;
         }
-        if self.world.planted() == Some(Bug::LogUnchecked) {
+        let fs = self.disk(machine).fs();
+        if planted::node::hides_damage(&self.world, fs) {
             return;
         }
-        let fs = self.disk(machine).fs();
         let mend = || -> Result<bool, Box<dyn std::error::Error>> {
             let marked = fs.list("")?.iter().any(|entry| entry.name == RESTORED);
             replace_file(fs, RESTORED, b"scrub")?;

@@ -115,7 +115,7 @@ impl Cluster {
                 if self.options.clients_use == Protocols::BothWithLogins {
                     node.clients.superuser.get_or_init(|| Word::fixed("client.superuser_file", PASSWORD));
                 }
-                let handler = planted::wire::before(node.handler.clone(), self.world.planted());
+                let handler = planted::wire::before(&node, self.world.planted());
                 self.network.listen(address, inspect::watched(Arc::downgrade(self), number, handler));
                 let port = Arc::new(Port::new(node.clients.clone()));
                 *machine.node.lock() = Some((process, node, port));

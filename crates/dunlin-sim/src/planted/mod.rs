@@ -1,6 +1,6 @@
 //! Plants bugs, to prove that the checkers see them. They are made where the simulator meets a node: in what clients ask and
-//! are told (`edge`), in what nodes say to one another (`wire`), in its configuration and on its disk (`node`). Three decisions
-//! that no seam shows are switched inside the product ([`dunlin_types::runtime::PlantedBug`]).
+//! are told (`edge`), in what nodes say to one another (`wire`), in its configuration and on its disk (`node`). The product knows
+//! nothing of them.
 
 pub(crate) mod edge;
 pub(crate) mod node;

@@ -3,11 +3,14 @@
 use crate::bug::Bug;
 use crate::cluster::Cluster;
 use crate::executor::{MILLISECOND, World};
+use dunlin_replication::view::View;
+use dunlin_server::Node;
 use dunlin_server::config::{Config, Size};
-use dunlin_storage::PurgeRule;
 use dunlin_storage::fs::{Fs, MemFs, read_file, replace_file};
+use dunlin_storage::fuzzing::reseal_log;
 use dunlin_storage::snapshot::RESTORED;
-use dunlin_types::{Micros, TokenRange};
+use dunlin_storage::{Engine, EngineOptions, PurgeRule};
+use dunlin_types::{Micros, Obstacle, TokenRange};
 use std::io;
 use std::sync::Arc;
 
@@ -43,6 +46,23 @@ pub fn before_start(world: &World, fs: &MemFs) -> io::Result<()> {
             _ => Ok(()),
         },
         _ => Ok(()),
+    }
+}
+
+/// Whether a log with a flipped bit was made to pass for a whole one. That is done only where a node can start with it.
+pub fn hides_damage(world: &World, fs: &MemFs) -> bool {
+    let starts = |copy: MemFs| {
+        reseal_log(&copy).is_ok() && Engine::open(Arc::new(copy), EngineOptions::small()).is_ok()
+    };
+    world.planted() == Some(Bug::LogUnchecked) && starts(fs.fork()) && reseal_log(fs).is_ok()
+}
+
+/// What a node does before it takes a client's statement.
+pub fn before_statement(world: &World, node: &Node) {
+    let is_not_alone =
+        |view: Arc<View>| view.peers.keys().any(|host| *host != view.me && view.is_alive(*host));
+    if world.planted() == Some(Bug::ServesEarly) && is_not_alone(node.view()) {
+        node.door.open(Obstacle::Starting);
     }
 }
 

@@ -7,11 +7,13 @@ use dunlin_replication::message::repair::{Purpose, RepairRequest, RepairResponse
 use dunlin_replication::message::{Envelope, MergeReason, Refusal, Request, Response};
 use dunlin_replication::store::Durability;
 use dunlin_ring::Fence;
+use dunlin_server::Node;
+use dunlin_storage::Engine;
 use dunlin_transport::{Handler, Incoming, Lane, Transport, TransportError};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Consistency, Context, Record, RecordBytes};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const MERGED: Response = Response::Merged { outranked_by: None };
@@ -27,8 +29,34 @@ pub fn around(inner: Arc<dyn Transport>, bug: Option<Bug>) -> Arc<dyn Transport>
 }
 
 /// The handler that other nodes' calls reach.
-pub fn before(inner: Arc<dyn Handler>, bug: Option<Bug>) -> Arc<dyn Handler> {
-    if bug == Some(Bug::FenceIgnored) { Arc::new(Unfenced(inner)) } else { inner }
+pub fn before(node: &Node, bug: Option<Bug>) -> Arc<dyn Handler> {
+    let inner = node.handler.clone();
+    match bug {
+        Some(Bug::FenceIgnored) => Arc::new(Unfenced(inner)),
+        Some(Bug::VisibleBeforeSync) => Arc::new(Unsynced(inner, Arc::downgrade(node.store.engine()))),
+        _ => inner,
+    }
+}
+
+/// Answers at once the reads that have to wait for a sync.
+struct Unsynced(Arc<dyn Handler>, Weak<Engine>);
+
+impl Unsynced {
+    fn early(&self, incoming: &Incoming) -> Option<RecordBytes> {
+        let envelope = Envelope::decode(&incoming.body).ok().filter(|_| incoming.lane == Lane::Request)?;
+        let (Request::Read(read), engine) = (envelope.request, self.1.upgrade()?) else { return None };
+        let found = engine.get_bytes(read.table, read.token, read.key.as_bytes()).ok()??;
+        (found.visible_at > engine.durable()).then(|| RecordBytes::new(found.record))
+    }
+}
+
+impl Handler for Unsynced {
+    fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
+        match self.early(&incoming) {
+            Some(record) => Box::pin(std::future::ready(Response::Record(Some(record)).encode())),
+            None => self.0.clone().handle(incoming),
+        }
+    }
 }
 
 /// Takes what was refused for its layouts as if it had come under the right ones.

@@ -7,7 +7,7 @@ use crate::executor::{Nanos, SECOND};
 use crate::native::PASSWORD;
 use crate::options::{Protocols, pick_level};
 use crate::oracle::{Copies, KeyId, Read, Rule, Seen, TableMode, Violation};
-use crate::planted::edge;
+use crate::planted::{self, edge};
 use crate::random::{Purpose, Stream};
 use dunlin_check::token::Tokens;
 use dunlin_cql::Reply;
@@ -200,6 +200,7 @@ impl Client {
         tracing::debug!(node = node.config.node.name, text, "asks");
         let asked = text.clone();
         let statement = async move {
+            planted::node::before_statement(&world, &node);
             let reply = match workload.options.clients_use {
                 _ if is_native => {
                     workload.driver.execute(&world, host, &port, workload.options.mode, &text).await

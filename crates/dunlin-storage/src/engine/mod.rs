@@ -33,9 +33,8 @@ use crate::options::{EngineOptions, TableOptions};
 use crate::snapshot::{self, Snapshot};
 use crate::sstable::SstShared;
 use arc_swap::ArcSwap;
-use dunlin_types::runtime::PlantedBug;
 use dunlin_types::view::RecordView;
-use dunlin_types::{Micros, Record, TableId};
+use dunlin_types::{Micros, TableId};
 use jobs::Jobs;
 use parking_lot::{Condvar, Mutex};
 use stats::Counters;
@@ -358,7 +357,6 @@ fn open_log(
     tables: &Tables,
     expected: bool,
 ) -> Result<(Log, u64), OpenError> {
-    let checked = options.planted != Some(PlantedBug::LogUnchecked);
     let log_options = LogOptions::of(options);
     let held = AtomicU64::new(0);
     let take = |logged: &LogRecordRef<'_>| {
@@ -375,15 +373,8 @@ fn open_log(
             };
         };
         // The frame's checksum was right: what is looked at is whether this build can read the record.
-        let checked_record = match checked {
-            true => RecordView::parse(logged.record).map(drop),
-            false => Record::decode_slice(logged.record).map(drop),
-        };
-        match checked_record {
-            Ok(()) => {}
-            Err(_) if !checked => return Ok(()),
-            Err(e) => return Err(EngineError::damaged(segment::DIR, logged.position, e.what)),
-        }
+        RecordView::parse(logged.record)
+            .map_err(|e| EngineError::damaged(segment::DIR, logged.position, e.what))?;
         let position = LogPosition(logged.position - 1);
         let grown = table.write(|memtable| {
             memtable.merge(logged.token, logged.key, logged.record, position, LogPosition::default())

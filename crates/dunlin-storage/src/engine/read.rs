@@ -11,7 +11,6 @@ use crate::memtable::{MemtableCursor, Place};
 use crate::sstable::{FilterHash, SstCursor};
 use crate::{Found, FoundBytes, LogPosition, RangeDigest, Scanned};
 use bytes::Bytes;
-use dunlin_types::runtime::PlantedBug;
 use dunlin_types::view::RecordView;
 use dunlin_types::{Hlc, Key, Record, RecordBytes, TableId, Token, TokenRange};
 use std::ops::ControlFlow;
@@ -168,10 +167,7 @@ impl Engine {
     }
 
     fn visible_at(&self, position: LogPosition) -> LogPosition {
-        if position <= self.log.durable() || self.options.planted == Some(PlantedBug::VisibleBeforeSync) {
-            return LogPosition::default();
-        }
-        position
+        if position <= self.log.durable() { LogPosition::default() } else { position }
     }
 }
 

@@ -29,7 +29,6 @@ use crate::error::{EngineError, OpenError};
 use crate::fs::{AlignedBuffer, Fs};
 use crate::options::EngineOptions;
 use crate::parallel::Parallel;
-use dunlin_types::runtime::PlantedBug;
 use dunlin_types::{TableId, Token};
 use frame::{FRAME_HEADER_BYTES, FrameHeader, LogRecordRef, RECORD_OVERHEAD_BYTES_MAX};
 use group::Group;
@@ -61,8 +60,6 @@ pub(crate) struct LogOptions {
     /// Alignment of frames. A disk that asks for more gets no direct writes.
     pub(crate) block_bytes: u64,
     pub(crate) spares_max: usize,
-    /// False only for the planted bug that ignores checksums in recovery.
-    pub(crate) checked: bool,
 }
 
 impl LogOptions {
@@ -72,7 +69,6 @@ impl LogOptions {
             segment_bytes: options.log_segment_bytes,
             block_bytes: options.log_block_bytes,
             spares_max: options.log_spares_max,
-            checked: options.planted != Some(PlantedBug::LogUnchecked),
         }
     }
 

@@ -78,15 +78,15 @@ struct Scan<'a> {
 
 /// The files of the log's folder.
 #[derive(Default)]
-pub(super) struct Files {
+pub(crate) struct Files {
     /// Segments by id, with their lengths.
-    pub(super) segments: Vec<(u64, u64)>,
+    pub(crate) segments: Vec<(u64, u64)>,
     pub(super) spares: Vec<(u64, u64)>,
     pub(super) temporary: Vec<String>,
 }
 
 impl Files {
-    pub(super) fn list(fs: &dyn Fs) -> Result<Files, EngineError> {
+    pub(crate) fn list(fs: &dyn Fs) -> Result<Files, EngineError> {
         let mut files = Files::default();
         for entry in fs.list(segment::DIR).map_err(|e| EngineError::io("list the log", &e))? {
             match segment::parse_name(&entry.name) {
@@ -133,7 +133,7 @@ pub(crate) fn recover(replay: &Replay<'_>) -> Result<Recovered, OpenError> {
         let needed = valid_end.map_or(bytes, |end| end.saturating_sub(header.0.base).min(bytes));
         read_segment(fs, id, needed, replay.parallel, &mut file)?;
         let scan = replay.scan(header, &file, bytes);
-        check_end(&scan, valid_end, replay.options.checked)?;
+        check_end(&scan, valid_end)?;
         replay.apply(&scan, valid_end, &mut found)?;
         done += bytes;
         tracing::info!(
@@ -161,7 +161,7 @@ fn damaged(path: String, offset: u64, what: &str) -> OpenError {
 }
 
 /// Reads a segment's header; also returns its checksum.
-pub(super) fn read_header(fs: &dyn Fs, id: u64) -> Result<(SegmentHeader, u64), OpenError> {
+pub(crate) fn read_header(fs: &dyn Fs, id: u64) -> Result<(SegmentHeader, u64), OpenError> {
     let path = segment::path(id);
     let mut bytes = [0; HEADER_BYTES];
     let got = fs.open(&path, OpenMode::Read).and_then(|file| file.read_at(0, &mut bytes));
@@ -210,7 +210,7 @@ pub(super) fn read_segment(
 }
 
 /// Tells a torn tail from damage: nothing before a position that was once synced may be missing.
-fn check_end(scan: &Scan<'_>, must_reach: Option<u64>, checked: bool) -> Result<(), OpenError> {
+fn check_end(scan: &Scan<'_>, must_reach: Option<u64>) -> Result<(), OpenError> {
     let Scan { header, end, file, .. } = scan;
     let id = header.id;
     let synced = must_reach.unwrap_or_else(|| {
@@ -219,7 +219,7 @@ fn check_end(scan: &Scan<'_>, must_reach: Option<u64>, checked: bool) -> Result<
         (from..file.len())
             .step_by(header.block_bytes as usize)
             .filter_map(|at| Frame::parse(file, at, id, header.base + at as u64))
-            .filter(|frame| !checked || frame.is_whole(file))
+            .filter(|frame| frame.is_whole(file))
             .map(|frame| frame.header.synced)
             .max()
             .unwrap_or_default()
@@ -234,32 +234,29 @@ fn check_end(scan: &Scan<'_>, must_reach: Option<u64>, checked: bool) -> Result<
 impl Replay<'_> {
     /// Finds the frames of a segment, up to the first that is not whole.
     fn scan<'a>(&self, (header, mut chain): (SegmentHeader, u64), file: &'a [u8], length: u64) -> Scan<'a> {
-        let checked = self.options.checked;
         let mut frames: Vec<Frame> = Vec::new();
         let mut at = header.block_bytes;
         while let Some(frame) = Frame::parse(file, at as usize, header.id, header.base + at)
-            && (!checked || frame.header.previous == chain)
+            && frame.header.previous == chain
         {
             at += frame.bytes(header.block_bytes);
             chain = frame.checksum;
             frames.push(frame);
         }
-        if checked {
-            let broken = AtomicUsize::new(frames.len());
-            let workers = self.parallel.workers();
-            self.parallel.run(&|worker| {
-                for (i, frame) in frames.iter().enumerate().skip(worker).step_by(workers) {
-                    if i >= broken.load(Ordering::Relaxed) {
-                        break;
-                    }
-                    if !frame.is_whole(file) {
-                        broken.fetch_min(i, Ordering::Relaxed);
-                    }
+        let broken = AtomicUsize::new(frames.len());
+        let workers = self.parallel.workers();
+        self.parallel.run(&|worker| {
+            for (i, frame) in frames.iter().enumerate().skip(worker).step_by(workers) {
+                if i >= broken.load(Ordering::Relaxed) {
+                    break;
                 }
-            });
-            frames.truncate(broken.into_inner());
-            at = frames.last().map_or(header.block_bytes, |f| f.at as u64 + f.bytes(header.block_bytes));
-        }
+                if !frame.is_whole(file) {
+                    broken.fetch_min(i, Ordering::Relaxed);
+                }
+            }
+        });
+        frames.truncate(broken.into_inner());
+        at = frames.last().map_or(header.block_bytes, |f| f.at as u64 + f.bytes(header.block_bytes));
         Scan { header, frames, end: header.base + at, file, length }
     }
 
@@ -330,7 +327,6 @@ impl Replay<'_> {
                 Ok(record) if worker_of(record.token, workers) != worker => {}
                 Ok(record) if (self.needed)(record.table, record.position) => (self.take)(&record)?,
                 Ok(_) => {}
-                Err(_) if !self.options.checked => break,
                 Err(e) => {
                     let offset = (frame.at + FRAME_HEADER_BYTES + e.offset) as u64;
                     return Err(EngineError::damaged(segment::path(scan.header.id), offset, e.what));

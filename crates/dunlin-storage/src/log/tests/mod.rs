@@ -16,7 +16,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 fn tiny() -> LogOptions {
-    LogOptions { segment_bytes: 4 << 10, block_bytes: 512, spares_max: 2, checked: true }
+    LogOptions { segment_bytes: 4 << 10, block_bytes: 512, spares_max: 2 }
 }
 
 /// Opens the log. Records are numbers; returns those that were replayed, with what stands in their keys checked.
@@ -391,8 +391,7 @@ fn real_files_keep_what_they_were_given() {
         let fs = OsFs::new(dir.path()).expect("a folder");
         fs.create_dir(segment::DIR).expect("create");
         let fs: Arc<dyn Fs> = Arc::new(fs);
-        let options =
-            LogOptions { segment_bytes: 256 << 10, block_bytes: 4096, spares_max: 2, checked: true };
+        let options = LogOptions { segment_bytes: 256 << 10, block_bytes: 4096, spares_max: 2 };
         let mut expected: Vec<u64> = Vec::new();
         for round in 0..3 {
             let (log, replayed) = open_with(&fs, options, &Sequential).expect("open");
