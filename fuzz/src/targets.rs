@@ -11,9 +11,8 @@ use dunlin_native::request::Asked;
 use dunlin_replication::hints::segment::{HEADER_BYTES, Hints, header, put_hint};
 use dunlin_replication::message::{
     Envelope, Identified, MergeReason, MergeRequest, ReadRequest, RecallRequest, Request, Response,
-    ScanReplicaRequest, WriteMark,
+    ScanReplicaRequest, Wanted, WriteMark,
 };
-use dunlin_replication::store::Durability;
 use dunlin_ring::{Fence, LayoutChain};
 use dunlin_server::membership::message::MembershipMessage;
 use dunlin_storage::fuzzing;
@@ -21,7 +20,8 @@ use dunlin_types::record::{Latest, SiblingSet};
 use dunlin_types::schema::{Schema, ValueType};
 use dunlin_types::view::RecordView;
 use dunlin_types::{
-    Actor, Context, Generation, HostId, Key, Micros, Record, RecordBytes, TableId, Token, TokenRange, Value,
+    Actor, Context, Durability, Generation, HostId, Key, KeyAddress, KeyRef, Micros, Record, RecordBytes,
+    TableId, Token, TokenRange, Value,
 };
 
 /// One target.
@@ -121,7 +121,7 @@ fn hint_seeds() -> Vec<Vec<u8>> {
     let mut segment = header(HostId([1; 16])).to_vec();
     let key = Key::new("key").expect("a short key");
     for record in records() {
-        put_hint(&mut segment, Micros(5), TableId(3), Token(9), &key, &record);
+        put_hint(&mut segment, Micros(5), KeyRef::new(TableId(3), Token(9), &key), &record);
     }
     vec![segment.clone(), segment[HEADER_BYTES + 8..].to_vec()]
 }
@@ -154,7 +154,7 @@ fn message_seeds() -> Vec<Vec<u8>> {
     let key = || Key::new("key").expect("a short key");
     let (table, token) = (TableId(3), Token(9));
     let mut requests = vec![
-        Request::Read(ReadRequest { table, token, key: key(), digest: true }),
+        Request::Read(ReadRequest { at: KeyAddress { table, token, key: key() }, wanted: Wanted::Digest }),
         Request::Scan(ScanReplicaRequest {
             table,
             range: TokenRange::ALL,
@@ -167,16 +167,15 @@ fn message_seeds() -> Vec<Vec<u8>> {
         let (durability, reason) = (Durability::Synced, MergeReason::Write);
         let identified = Some(Identified { id: [4; 16], mark: WriteMark::Time(Micros(4)) });
         requests.push(Request::Merge(MergeRequest {
-            table,
-            token,
-            key: key(),
+            at: KeyAddress { table, token, key: key() },
             record: RecordBytes::of(&record),
             durability,
             reason,
             identified,
         }));
     }
-    requests.push(Request::Recall(RecallRequest { table, token, key: key(), id: [4; 16] }));
+    requests
+        .push(Request::Recall(RecallRequest { at: KeyAddress { table, token, key: key() }, id: [4; 16] }));
     let envelope = |request| Envelope { from: HostId([1; 16]), fence: Fence::default(), request };
     let mut seeds: Vec<_> = requests.into_iter().map(|r| envelope(r).encode().to_vec()).collect();
     seeds

@@ -11,7 +11,7 @@ use dunlin_storage::parallel::Threads;
 use dunlin_storage::{Engine, EngineError, EngineOptions, LogPosition, TableOptions, UpdateError};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::schema::Compression;
-use dunlin_types::{Actor, Generation, HostId, Key as KeyBytes, Micros, Record};
+use dunlin_types::{Actor, Durability, Generation, HostId, Key as KeyBytes, KeyRef, Micros, Record};
 use dunlin_types::{TableId, Token, TokenRange, Value};
 use siphasher::sip::SipHasher24;
 use std::cell::RefCell;
@@ -99,11 +99,11 @@ impl Dunlin {
         self.clock.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn write(&self, key: &Key, value: &[u8], synced: bool) -> Result<u64> {
+    fn write(&self, key: &Key, value: &[u8], durability: Durability) -> Result<u64> {
         loop {
             let result = match self.mode {
-                Mode::Bare => self.merge(key, value, synced),
-                Mode::Replica => self.update(key, value, synced),
+                Mode::Bare => self.merge(key, value, durability),
+                Mode::Replica => self.update(key, value, durability),
             };
             match result {
                 Err(EngineError::Overloaded { .. }) => std::thread::sleep(PAUSE),
@@ -112,15 +112,15 @@ impl Dunlin {
         }
     }
 
-    fn merge(&self, key: &Key, value: &[u8], synced: bool) -> Result<LogPosition, EngineError> {
+    fn merge(&self, key: &Key, value: &[u8], durability: Durability) -> Result<LogPosition, EngineError> {
         SCRATCH.with_borrow_mut(|bytes| {
             record::encode(self.now(), value, bytes);
-            self.engine.merge_bytes(TABLE, self.token(key), &key.text, bytes, synced)
+            self.engine.merge_bytes(KeyRef::new(TABLE, self.token(key), &key.text), bytes, durability)
         })
     }
 
     /// A client that has read the key and overwrites what it saw.
-    fn update(&self, key: &Key, value: &[u8], synced: bool) -> Result<LogPosition, EngineError> {
+    fn update(&self, key: &Key, value: &[u8], durability: Durability) -> Result<LogPosition, EngineError> {
         let change = |present: Option<Record>| {
             // Taken while the key is locked: counters of a key must grow.
             let now = self.now();
@@ -135,7 +135,7 @@ impl Dunlin {
             Ok::<_, Infallible>(Record::Siblings(set))
         };
         let bytes = key_bytes(key)?;
-        match self.engine.update(TABLE, self.token(key), &bytes, change, synced) {
+        match self.engine.update(KeyRef::new(TABLE, self.token(key), &bytes), change, durability) {
             Ok((_, position)) => Ok(position),
             Err(UpdateError::Engine(error)) => Err(error),
             Err(UpdateError::Refused(never)) => match never {},
@@ -160,11 +160,11 @@ fn key_bytes(key: &Key) -> Result<KeyBytes, EngineError> {
 
 impl Store for Dunlin {
     fn put(&self, key: &Key, value: &[u8]) -> Result<()> {
-        self.write(key, value, false).map(drop)
+        self.write(key, value, Durability::Buffered).map(drop)
     }
 
     fn put_durable(&self, key: &Key, value: &[u8]) -> Result<()> {
-        let position = self.write(key, value, true)?;
+        let position = self.write(key, value, Durability::Synced)?;
         while self.engine.durable().0 < position {
             self.engine.commit()?;
         }
@@ -172,7 +172,7 @@ impl Store for Dunlin {
     }
 
     fn get(&self, key: &Key, show: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        match self.engine.get_bytes(TABLE, self.token(key), &key.text)? {
+        match self.engine.get_bytes(KeyRef::new(TABLE, self.token(key), &key.text))? {
             Some(found) => self.show(&found.record, show),
             None => Ok(false),
         }
@@ -186,7 +186,8 @@ impl Store for Dunlin {
             for (_, key, record) in found.entries {
                 let values = record.into_visible(Micros(0))?;
                 let value = values.first().and_then(|value| value.data.as_ref());
-                let value = value.filter(|_| values.len() == 1).context("a scan met a key without a value")?;
+                let value =
+                    value.filter(|_| values.len() == 1).context("a scan met a key without a value")?;
                 show(key.as_bytes(), value);
             }
             return Ok(count);
@@ -247,7 +248,7 @@ impl Store for Dunlin {
 
 impl Asynchronous for Dunlin {
     fn submit(&self, key: &Key, value: &[u8]) -> Result<u64> {
-        let position = self.write(key, value, true)?;
+        let position = self.write(key, value, Durability::Synced)?;
         self.committer.ask(position);
         Ok(position)
     }

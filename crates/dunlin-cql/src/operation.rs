@@ -1,12 +1,12 @@
 //! What a statement means: checked against the schema and the session, typed, with every default filled in.
 
 use crate::function::Function;
-use crate::statement::{Comparison, Durability};
+use crate::statement::Comparison;
 use crate::system::SystemTable;
 use bytes::Bytes;
 use dunlin_types::schema::KeyspaceDef;
 use dunlin_types::schema::role::{Permission, Resource, Secret};
-use dunlin_types::{Consistency, Key, Micros, TableDef, Token, TokenRange};
+use dunlin_types::{Consistency, Durability, Key, Micros, TableDef, Token, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;

@@ -3,8 +3,8 @@
 use crate::literal::write_string;
 use crate::name::Quoted;
 use crate::statement::{
-    Condition, DescribeStatement, Durability, OptionValue, SelectItem, SelectStatement, Statement,
-    TokenBound, Using, WithOption, WriteStatement,
+    Condition, DescribeStatement, OptionValue, SelectItem, SelectStatement, Statement, TokenBound, Using,
+    WithOption, WriteStatement,
 };
 use std::fmt::{Display, Formatter, Result};
 use std::time::Duration;
@@ -252,16 +252,6 @@ impl Display for Using {
             option(f, "PAGE", &Text(token))?;
         }
         Ok(())
-    }
-}
-
-impl Durability {
-    /// As in `USING DURABILITY`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Durability::Synced => "synced",
-            Durability::Buffered => "buffered",
-        }
     }
 }
 

@@ -7,7 +7,7 @@ mod role;
 use crate::function::{Call, Function};
 use crate::literal::Literal;
 use crate::name::TableName;
-use dunlin_types::Consistency;
+use dunlin_types::{Consistency, Durability};
 use std::time::Duration;
 use uuid::Uuid;
 
@@ -298,15 +298,6 @@ impl Comparison {
             Comparison::GreaterOrEqual => ">=",
         }
     }
-}
-
-/// When a write is acknowledged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Durability {
-    /// After the replicas' logs were synced.
-    Synced,
-    /// Once handed to the operating systems.
-    Buffered,
 }
 
 /// `USING ... AND ...`.

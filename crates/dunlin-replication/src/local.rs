@@ -1,11 +1,11 @@
 //! This node's own copy, as coordinator and replica both use it: the store with the hybrid clock.
 
-use crate::message::{MergeReason, MergeRequest, ScanReplicaRequest};
-use crate::store::{Durability, ReplicaStore, Scanned, StoreError};
+use crate::message::ScanReplicaRequest;
+use crate::store::{ClientWrite, ReplicaStore, Scanned, StoreError};
 use crate::trace::step;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::view::RecordView;
-use dunlin_types::{Hlc, HlcClock, Key, RecordBytes, TableId, Token, TokenRange};
+use dunlin_types::{Durability, Hlc, HlcClock, KeyRef, RecordBytes, TokenRange};
 use std::sync::Arc;
 
 /// The store with what surrounds it.
@@ -29,14 +29,9 @@ impl Local {
     }
 
     /// Reads for a client.
-    pub fn read(
-        &self,
-        table: TableId,
-        token: Token,
-        key: Key,
-    ) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>> {
-        match self.store.serves(table, TokenRange { first: token, last: token }) {
-            Ok(()) => step("storage read", || self.store.get_bytes(table, token, key)),
+    pub fn read(&self, at: KeyRef<'_>) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>> {
+        match self.store.serves(at.table, TokenRange { first: at.token, last: at.token }) {
+            Ok(()) => step("storage read", || self.store.get_bytes(at)),
             Err(error) => Box::pin(std::future::ready(Err(error))),
         }
     }
@@ -52,31 +47,24 @@ impl Local {
     /// Joins a record that another coordinator made (or this one, in last_write_wins tables).
     pub fn merge(
         &self,
-        table: TableId,
-        token: Token,
-        key: Key,
-        record: RecordBytes,
+        at: KeyRef<'_>,
+        record: &RecordBytes,
         durability: Durability,
     ) -> BoxFuture<'static, Result<(), StoreError>> {
         // What is no record is refused by the store.
         if let Ok(view) = record.view() {
             self.observe(view.written_max);
         }
-        step("commit log write", || self.store.merge(table, token, key, record, durability))
+        step("commit log write", || self.store.merge(at, record, durability))
     }
 
-    /// As [`Local::merge`], of a record whose `view` is at hand. Error: it is a client's write, and there is no room for it.
-    pub(crate) fn take(
-        &self,
-        write: MergeRequest,
-        view: &RecordView,
-    ) -> Result<BoxFuture<'static, Result<(), StoreError>>, StoreError> {
-        let MergeRequest { table, token, key, record, durability, reason, .. } = write;
-        if reason == MergeReason::Write {
-            self.store.takes_client_write(view.tombstone)?;
-        }
-        self.observe(view.written_max);
-        Ok(step("commit log write", || self.store.merge(table, token, key, record, durability)))
+    /// Error: there is no room for that record as a client's write.
+    pub(crate) fn has_room_for(&self, record: &RecordView) -> Result<(), StoreError> {
+        self.store.takes_client_write(if record.tombstone {
+            ClientWrite::Deletion
+        } else {
+            ClientWrite::Value
+        })
     }
 
     /// Tells the hybrid clock of a write's time.

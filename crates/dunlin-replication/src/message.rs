@@ -7,13 +7,13 @@ pub mod hints;
 pub mod repair;
 pub mod trace;
 
-use crate::store::{Durability, Entry, KeepRequest};
+use crate::store::{Entry, KeepRequest};
 use bytes::Bytes;
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_transport::codec::{self, CodecError};
 use dunlin_types::{
-    ClusterError, Consistency, Context, Dot, Hlc, HostId, Key, Micros, Obstacle, Record, RecordBytes,
-    TableId, Token, TokenRange,
+    ClusterError, Consistency, Context, Dot, Durability, Hlc, HostId, Key, KeyAddress, Micros, Obstacle,
+    Record, RecordBytes, TableId, Token, TokenRange,
 };
 use hints::{HintsAnswer, HintsRequest};
 use repair::{RepairRequest, RepairResponse};
@@ -93,12 +93,8 @@ pub enum MergeReason {
 /// A record to join.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct MergeRequest {
-    /// The table.
-    pub table: TableId,
-    /// Place on the ring.
-    pub token: Token,
-    /// The key.
-    pub key: Key,
+    /// Of which key.
+    pub at: KeyAddress,
     /// The record.
     pub record: RecordBytes,
     /// When to acknowledge.
@@ -144,12 +140,8 @@ pub struct Identified {
 /// Asks for a write by its request id.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct RecallRequest {
-    /// The table.
-    pub table: TableId,
-    /// Place on the ring.
-    pub token: Token,
-    /// The key.
-    pub key: Key,
+    /// Of which key.
+    pub at: KeyAddress,
     /// The id.
     pub id: RequestId,
 }
@@ -166,14 +158,19 @@ pub struct Recalled {
 /// A read of one key.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ReadRequest {
-    /// The table.
-    pub table: TableId,
-    /// Place on the ring.
-    pub token: Token,
-    /// The key.
-    pub key: Key,
-    /// Answer with the digest, unless the record is short.
-    pub digest: bool,
+    /// Of which key.
+    pub at: KeyAddress,
+    /// What to answer with.
+    pub wanted: Wanted,
+}
+
+/// What a read asks a replica for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Wanted {
+    /// Its record.
+    Record,
+    /// The record's digest, unless the record is short.
+    Digest,
 }
 
 /// A read of a range, in (token, key) order.
@@ -341,9 +338,11 @@ mod tests {
 
     fn merge(key: &str, data: Vec<u8>) -> Envelope {
         envelope(Request::Merge(MergeRequest {
-            table: TableId(u64::MAX),
-            token: Token(u64::MAX),
-            key: Key::new(key.to_owned()).unwrap(),
+            at: KeyAddress {
+                table: TableId(u64::MAX),
+                token: Token(u64::MAX),
+                key: Key::new(key.to_owned()).unwrap(),
+            },
             record: RecordBytes::of(&record(data)),
             durability: Durability::Synced,
             reason: MergeReason::Write,
@@ -373,7 +372,10 @@ mod tests {
                 consistency: Consistency::EachQuorum,
                 durability: Durability::Buffered,
             }),
-            Request::Read(ReadRequest { table: TableId(1), token: Token(2), key: key.clone(), digest: true }),
+            Request::Read(ReadRequest {
+                at: KeyAddress { table: TableId(1), token: Token(2), key: key.clone() },
+                wanted: Wanted::Digest,
+            }),
             Request::Scan(ScanReplicaRequest {
                 table: TableId(1),
                 range: TokenRange::ALL,
@@ -386,16 +388,12 @@ mod tests {
                 purpose: HintsPurpose::StandIn(HostId([4; 16])),
                 hints: vec![Hint {
                     created: Micros(4),
-                    table: TableId(1),
-                    token: Token(2),
-                    key: key.clone(),
+                    at: KeyAddress { table: TableId(1), token: Token(2), key: key.clone() },
                     record: record(vec![1]),
                 }],
             }),
             Request::Recall(RecallRequest {
-                table: TableId(1),
-                token: Token(2),
-                key: key.clone(),
+                at: KeyAddress { table: TableId(1), token: Token(2), key: key.clone() },
                 id: [7; 16],
             }),
         ];

@@ -6,7 +6,7 @@ use crate::door::Door;
 use crate::keep::kept;
 use crate::message::{
     Envelope, Identified, MergeReason, MergeRequest, ReadRequest, Refusal, Request, Response,
-    ScanReplicaRequest,
+    ScanReplicaRequest, Wanted,
 };
 use crate::repair::Responder;
 use crate::store::{Scanned, StoreError};
@@ -38,7 +38,7 @@ pub struct Replica {
 /// in no cache of the processor any more.
 enum Begun<'a> {
     Merge(Merging),
-    Read { record: BoxFuture<'static, Result<Option<RecordBytes>, StoreError>>, digest: bool },
+    Read { record: BoxFuture<'static, Result<Option<RecordBytes>, StoreError>>, wanted: Wanted },
     Other(BoxFuture<'a, Response>),
     Refused(Refusal),
 }
@@ -136,8 +136,8 @@ impl Replica {
                 Ok(()) => self.merged(merging),
                 Err(error) => Err(self.refusal(error)),
             },
-            Begun::Read { record, digest } => match record.await {
-                Ok(record) => Ok(self.show(record, *digest)),
+            Begun::Read { record, wanted } => match record.await {
+                Ok(record) => Ok(self.show(record, *wanted)),
                 Err(error) => Err(self.refusal(error)),
             },
             Begun::Other(response) => Ok(response.await),
@@ -190,7 +190,8 @@ impl Replica {
     }
 
     fn merge(&self, from: HostId, fence: Fence, request: MergeRequest) -> Result<Begun<'_>, Refusal> {
-        let MergeRequest { table, token, ref key, ref record, reason, identified, .. } = request;
+        let MergeRequest { at, record, durability, reason, identified } = request;
+        let (local, table, token) = (&self.core.local, at.table, at.token);
         let checked = {
             let view = self.core.views.peek();
             self.check_write(&view, from, fence, table, token)?;
@@ -199,11 +200,14 @@ impl Replica {
         let times = record.view().map_err(|_| Refusal::Malformed)?;
         let outranked_by = match reason == MergeReason::Write && record.is_latest() {
             // Damage is for reads to tell of.
-            true => self.core.local.store.written_since(table, token, key, times.written_max).unwrap_or(None),
+            true => local.store.written_since(at.lend(), times.written_max).unwrap_or(None),
             false => None,
         };
-        let identified = identified.map(|write| Box::new((write, key.clone())));
-        let merged = self.core.local.take(request, &times).map_err(|error| self.refusal(error))?;
+        if reason == MergeReason::Write {
+            local.has_room_for(&times).map_err(|error| self.refusal(error))?;
+        }
+        let merged = local.merge(at.lend(), &record, durability);
+        let identified = identified.map(|write| Box::new((write, at.key)));
         Ok(Begun::Merge(Merging { merged, from, fence, table, token, checked, outranked_by, identified }))
     }
 
@@ -240,14 +244,14 @@ impl Replica {
     }
 
     fn read(&self, from: HostId, fence: Fence, request: ReadRequest) -> Result<Begun<'_>, Refusal> {
-        let ReadRequest { table, token, key, digest } = request;
-        self.check_read(&self.core.views.peek(), from, fence, table, &[token])?;
-        Ok(Begun::Read { record: self.core.local.read(table, token, key), digest })
+        let ReadRequest { at, wanted } = request;
+        self.check_read(&self.core.views.peek(), from, fence, at.table, &[at.token])?;
+        Ok(Begun::Read { record: self.core.local.read(at.lend()), wanted })
     }
 
-    fn show(&self, record: Option<RecordBytes>, digest: bool) -> Response {
+    fn show(&self, record: Option<RecordBytes>, wanted: Wanted) -> Response {
         let is_long = record.as_ref().is_some_and(|record| record.length() > DIGEST_FROM_BYTES);
-        match digest && (is_long || self.core.runtime.buggify("digest_of_short")) {
+        match wanted == Wanted::Digest && (is_long || self.core.runtime.buggify("digest_of_short")) {
             true => Response::Digest(record.as_ref().map(RecordBytes::digest)),
             false => Response::Record(record),
         }
@@ -301,8 +305,9 @@ impl Replica {
 fn tables_of(request: &Request) -> impl Iterator<Item = TableId> {
     let (one, hints) = match request {
         Request::Coordinate(request) => (Some(request.table), None),
-        Request::Merge(request) => (Some(request.table), None),
-        Request::Read(request) => (Some(request.table), None),
+        Request::Merge(MergeRequest { at, .. }) | Request::Read(ReadRequest { at, .. }) => {
+            (Some(at.table), None)
+        }
         Request::Scan(request) => (Some(request.table), None),
         Request::Hints(request) => (None, Some(&request.hints)),
         Request::Recall(_)
@@ -311,5 +316,5 @@ fn tables_of(request: &Request) -> impl Iterator<Item = TableId> {
         | Request::Keep(_)
         | Request::Traced(_) => (None, None),
     };
-    one.into_iter().chain(hints.into_iter().flatten().map(|hint| hint.table))
+    one.into_iter().chain(hints.into_iter().flatten().map(|hint| hint.at.table))
 }

@@ -6,17 +6,16 @@
 use bytes::Bytes;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Hlc, Key, Micros, Record, RecordBytes, TableId, Token, TokenRange};
+use dunlin_types::{Durability, Hlc, Key, KeyRef, Micros, Record, RecordBytes, TableId, Token, TokenRange};
 use std::sync::Arc;
 
-/// When a write is acknowledged.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize)]
-pub enum Durability {
-    /// After the commit log was synced.
-    #[default]
-    Synced,
-    /// Once handed to the operating system.
-    Buffered,
+/// What a client writes. The last of a disk's room is for deletions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ClientWrite {
+    /// A value.
+    Value,
+    /// A tombstone.
+    Deletion,
 }
 
 /// Why the store did not do it. After a failed write nothing was applied unless said.
@@ -115,43 +114,25 @@ pub trait ReplicaStore: Send + Sync {
 
     /// The record as of now, never one that a crash could take back (it waits for the shared sync). As it is stored: to pass
     /// it on, nobody has to read it.
-    fn get_bytes(
-        &self,
-        table: TableId,
-        token: Token,
-        key: Key,
-    ) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>>;
+    fn get_bytes(&self, at: KeyRef<'_>) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>>;
 
     /// The same, read.
-    fn get(
-        &self,
-        table: TableId,
-        token: Token,
-        key: Key,
-    ) -> BoxFuture<'static, Result<Option<Record>, StoreError>> {
-        let found = self.get_bytes(table, token, key);
+    fn get(&self, at: KeyRef<'_>) -> BoxFuture<'static, Result<Option<Record>, StoreError>> {
+        let found = self.get_bytes(at);
         Box::pin(async move { Ok(found.await?.map(|found| found.open()).transpose()?) })
     }
 
     /// When what is stored under a key was written last, if not before `since`, durable or not. Has to be quick
     /// where nothing is that new. A store without last_write_wins tables may leave it out.
-    fn written_since(
-        &self,
-        _table: TableId,
-        _token: Token,
-        _key: &Key,
-        _since: Hlc,
-    ) -> Result<Option<Hlc>, StoreError> {
+    fn written_since(&self, _at: KeyRef<'_>, _since: Hlc) -> Result<Option<Hlc>, StoreError> {
         Ok(None)
     }
 
     /// Joins the record into what is stored; ends when durable as asked. Bytes that are no record are refused.
     fn merge(
         &self,
-        table: TableId,
-        token: Token,
-        key: Key,
-        record: RecordBytes,
+        at: KeyRef<'_>,
+        record: &RecordBytes,
         durability: Durability,
     ) -> BoxFuture<'static, Result<(), StoreError>>;
 
@@ -159,9 +140,7 @@ pub trait ReplicaStore: Send + Sync {
     /// a future that ends when it is durable: a coordinator sends to the others meanwhile.
     fn update(
         &self,
-        table: TableId,
-        token: Token,
-        key: &Key,
+        at: KeyRef<'_>,
         change: Change<'_>,
         durability: Durability,
     ) -> Result<Updated, StoreError>;
@@ -171,9 +150,8 @@ pub trait ReplicaStore: Send + Sync {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Whether there is room for a client's write. The last of it is for deletions, and for what heals copies, which
-    /// does not ask.
-    fn takes_client_write(&self, _is_deletion: bool) -> Result<(), StoreError> {
+    /// Whether there is room for a client's write. What heals copies does not ask.
+    fn takes_client_write(&self, _write: ClientWrite) -> Result<(), StoreError> {
         Ok(())
     }
 

@@ -10,13 +10,14 @@
 mod support;
 
 use dunlin_replication::repair::RepairScope;
-use dunlin_replication::store::Durability;
 use dunlin_server::Node;
 use dunlin_storage::RangeDigest;
 use dunlin_storage::fs::MemFs;
 use dunlin_types::record::Latest;
 use dunlin_types::schema::KeyType;
-use dunlin_types::{HostId, Key, Micros, Record, RecordBytes, TableId, TokenRange, Value};
+use dunlin_types::{
+    Durability, HostId, Key, KeyRef, Micros, Record, RecordBytes, TableId, TokenRange, Value,
+};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -99,7 +100,10 @@ async fn put(node: &Node, table: TableId, i: u64, written: u64) {
     data[..8].copy_from_slice(&i.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
     let value = Value { written: Micros(written), expires: None, data: Some(data.into()) };
     let record = RecordBytes::of(&Record::Latest(Latest::new(HostId([1; 16]), value)));
-    node.store.merge(table, token, key, record, Durability::Buffered).await.expect("room for a write");
+    node.store
+        .merge(KeyRef::new(table, token, &key), &record, Durability::Buffered)
+        .await
+        .expect("room for a write");
 }
 
 fn digest(node: &Node, table: TableId) -> RangeDigest {

@@ -75,7 +75,7 @@ mod tests {
     use dunlin_storage::EngineOptions;
     use dunlin_storage::fs::MemFs;
     use dunlin_types::record::Latest;
-    use dunlin_types::{HostId, Key, Record, Token, Value};
+    use dunlin_types::{Durability, HostId, KeyRef, Record, Token, Value};
     use std::sync::Arc;
 
     #[test]
@@ -89,7 +89,7 @@ mod tests {
         for id in 1..=3 {
             engine.create_table(TableId(id), crate::store::table_options(def)).unwrap();
             if id != 2 {
-                engine.merge(TableId(id), Token(1), &Key::new("k").unwrap(), &record, true).unwrap();
+                engine.merge(KeyRef::new(TableId(id), Token(1), "k"), &record, Durability::Synced).unwrap();
             }
             let_go(&engine, TableId(id), at, true).unwrap();
         }

@@ -26,14 +26,14 @@ use dunlin_replication::hints::{Hints, delivery};
 use dunlin_replication::repair::Repairer;
 use dunlin_replication::repair::watch::Watch;
 use dunlin_replication::replica::Replica;
-use dunlin_replication::store::StoreError;
+use dunlin_replication::store::{ClientWrite, StoreError};
 use dunlin_replication::view::View;
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::snapshot::RESTORED;
 use dunlin_storage::{Engine, OpenError};
 use dunlin_transport::Transport;
 use dunlin_types::runtime::{SharedRuntime, TaskHandle};
-use dunlin_types::{HlcClock, HostId, Mono, Obstacle, TableId, TokenRange};
+use dunlin_types::{Durability, HlcClock, HostId, Mono, Obstacle, TableId, TokenRange};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
@@ -371,7 +371,7 @@ impl Node {
         }
         self.handler.stop();
         self.handler.answered().await;
-        self.hints.flush(true);
+        self.hints.flush(Durability::Synced);
         match self.store.close().await {
             Ok(()) => {
                 if let Some(Err(error)) = self.archiver().map(|archiver| archiver.cut(None)) {
@@ -477,7 +477,8 @@ impl Tell {
             let (found, damaged, snapshots) = (load.clone(), damage.clone(), self.snapshot_bytes.clone());
             let view = self.membership.views().load();
             let (now, keep) = (self.core.runtime.wall(), self.keep_dropped);
-            let is_full = matches!(self.store.takes_client_write(false), Err(StoreError::DiskFull(_)));
+            let is_full =
+                matches!(self.store.takes_client_write(ClientWrite::Value), Err(StoreError::DiskFull(_)));
             let job = Box::new(move |engine: &Engine| {
                 found.store(load_bytes(engine), Ordering::Relaxed);
                 *damaged.lock() = damage::find(engine, &view);

@@ -7,7 +7,7 @@ use dunlin_replication::crowds::Crowd;
 use dunlin_replication::view::View;
 use dunlin_storage::{Engine, EngineError};
 use dunlin_types::schema::KeyType;
-use dunlin_types::{Key, TableId};
+use dunlin_types::{Key, KeyRef, TableId};
 use std::sync::Arc;
 
 /// Longer keys are cut where they are shown.
@@ -30,7 +30,7 @@ pub(crate) async fn look(core: &Core, store: &dyn LocalStore) {
     let key_type = view.table(table).map_or(KeyType::Blob, |table| table.def.key_type);
     let (token, crowds) = (layout.token(key_type, &key), Arc::clone(&core.crowds));
     let job = move |engine: &Engine| {
-        match engine.get(table, token, &key) {
+        match engine.get(KeyRef::new(table, token, &key)) {
             Ok(found) => {
                 crowds.note(table, &key, found.map(|found| Crowd::of(&found.record)).unwrap_or_default())
             }

@@ -3,6 +3,7 @@
 
 mod support;
 
+use dunlin_replication::store::ClientWrite;
 use dunlin_server::admin::{AdminBackend, Params};
 use dunlin_server::{AdminDoor, Node};
 use dunlin_storage::fs::memory::{Fault, Operation, OperationKind};
@@ -124,7 +125,10 @@ fn a_real_disk_runs_full_and_is_cleared() {
         let why = door.ready().expect_err("it takes no writes");
         assert!(why.contains("disk_full") && why.contains("make room"), "{why}");
         assert!(ok(&node, "SELECT value FROM dunlin.kv WHERE key = 'k3'").await.contains("v3"));
-        until("the log has what was kept back", || node.store.takes_client_write(true).is_ok()).await;
+        until("the log has what was kept back", || {
+            node.store.takes_client_write(ClientWrite::Deletion).is_ok()
+        })
+        .await;
         assert!(!reserve.exists());
         ok(&node, "DELETE FROM dunlin.kv WHERE key = 'k3'").await;
         assert!(ok(&node, "SELECT value FROM dunlin.kv WHERE key = 'k3'").await.contains("rows=0"));

@@ -9,9 +9,10 @@ mod waiters;
 use bell::Bell;
 use dunlin_replication::store::StoreError;
 use dunlin_storage::LogPosition;
+use dunlin_types::Durability;
 use loom::sync::atomic::{self, AtomicU64, Ordering};
 use loom::sync::{Arc, MutexGuard};
-use waiters::{Goal, Waiters};
+use waiters::Waiters;
 
 mod thread {
     pub use loom::thread::*;
@@ -72,7 +73,7 @@ fn no_writer_is_forgotten_and_none_is_answered_early() {
         let others = [thread::spawn(move || committing.commit(2)), thread::spawn(move || flushing.sync())];
         let write = |_| {
             let position = LogPosition(store.appended.fetch_add(1, Ordering::Release) + 1);
-            let mut answer = store.waiters.add(position, Goal::Durable).unwrap();
+            let mut answer = store.waiters.add(position, Durability::Synced).unwrap();
             store.bell.ring();
             // A read-modify-write sees the latest value.
             let is_answered = answer.try_recv().is_ok();
@@ -92,10 +93,10 @@ fn no_writer_is_forgotten_and_none_is_answered_early() {
 fn those_below_the_position_are_woken() {
     loom::model(|| {
         let waiters = Waiters::default();
-        let mut late = waiters.add(LogPosition(9), Goal::Durable).unwrap();
-        let mut early = waiters.add(LogPosition(3), Goal::Durable).unwrap();
-        let mut buffered = waiters.add(LogPosition(7), Goal::Written).unwrap();
-        assert_eq!(waiters.most_wanted(LogPosition(8), LogPosition(8)), Some(Goal::Durable));
+        let mut late = waiters.add(LogPosition(9), Durability::Synced).unwrap();
+        let mut early = waiters.add(LogPosition(3), Durability::Synced).unwrap();
+        let mut buffered = waiters.add(LogPosition(7), Durability::Buffered).unwrap();
+        assert_eq!(waiters.most_wanted(LogPosition(8), LogPosition(8)), Some(Durability::Synced));
         assert_eq!(waiters.most_wanted(LogPosition(9), LogPosition(9)), None);
         assert!(!waiters.reached(LogPosition(2), LogPosition(6)));
         assert!(

@@ -6,9 +6,10 @@
 use crate::cluster::{Cluster, Records};
 use crate::executor::Nanos;
 use crate::oracle::{Rule, Violation};
-use dunlin_replication::store::Durability;
 use dunlin_types::schema::KeyType;
-use dunlin_types::{Actor, Context, Generation, HostId, Key, Record, RecordBytes, Token, Value};
+use dunlin_types::{
+    Actor, Context, Durability, Generation, HostId, Key, KeyRef, Record, RecordBytes, Token, Value,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -35,7 +36,8 @@ pub async fn check(
     for change in 1..=2 {
         cluster.world.take_recorded();
         let odd_record = RecordBytes::of(&changed(record, change));
-        let merged = odd.node.store.merge(id, token, key.clone(), odd_record, Durability::Synced).await;
+        let merged =
+            odd.node.store.merge(KeyRef::new(id, token, &key), &odd_record, Durability::Synced).await;
         merged
             .map_err(|error| Violation { rule: Rule::NotHealed, message: format!("a replica: {error}") })?;
         let equal = cluster.converged(within, (keyspace, table), &keys).await;

@@ -7,7 +7,7 @@ use dunlin_storage::fs::OsFs;
 use dunlin_storage::{Engine, EngineError, EngineOptions, EngineStats, Lane, Strategy, TableOptions};
 use dunlin_types::record::Latest;
 use dunlin_types::schema::Compression;
-use dunlin_types::{HostId, Micros, Record, TableId, Token, Value};
+use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, TableId, Token, Value};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
@@ -46,7 +46,11 @@ fn write_all(engine: &Engine, keys: u64, bytes: usize, generation: u64) -> Resul
         let number = mix(n);
         let key = format!("{number:016x}");
         loop {
-            match engine.merge_bytes(TABLE, Token(number), key.as_bytes(), &record, false) {
+            match engine.merge_bytes(
+                KeyRef::new(TABLE, Token(number), key.as_bytes()),
+                &record,
+                Durability::Buffered,
+            ) {
                 Err(EngineError::Overloaded { .. }) => sleep(Duration::from_millis(1)),
                 result => break result.map(drop)?,
             }

@@ -6,7 +6,7 @@ use dunlin_storage::fs::OsFs;
 use dunlin_storage::{Engine, EngineError, EngineOptions, TableOptions};
 use dunlin_types::record::Latest;
 use dunlin_types::schema::Compression;
-use dunlin_types::{HostId, Key, Micros, Record, TableId, Token, TokenRange, Value};
+use dunlin_types::{Durability, HostId, Key, KeyRef, Micros, Record, TableId, Token, TokenRange, Value};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -65,9 +65,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     })?;
 
     let records: Vec<_> = (0..entries).map(|n| (key(n), record(n))).collect();
-    let put = |range: std::ops::Range<usize>, synced| -> Result<(), EngineError> {
+    let put = |range: std::ops::Range<usize>, durability| -> Result<(), EngineError> {
         for ((token, key), record) in &records[range] {
-            while let Err(e) = engine.merge(TABLE, *token, key, record, synced) {
+            while let Err(e) = engine.merge(KeyRef::new(TABLE, *token, key), record, durability) {
                 if !matches!(e, EngineError::Overloaded { .. }) {
                     return Err(e);
                 }
@@ -78,25 +78,25 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     let all = records.len();
     let start = Instant::now();
-    put(0..all, false)?;
+    put(0..all, Durability::Buffered)?;
     engine.write_out()?;
     report("insert, 100 B, buffered, 1 thread", entries, start);
     let start = Instant::now();
     std::thread::scope(|scope| {
-        let halves = [0..all / 2, all / 2..all].map(|half| scope.spawn(|| put(half, false)));
+        let halves = [0..all / 2, all / 2..all].map(|half| scope.spawn(|| put(half, Durability::Buffered)));
         halves.into_iter().try_for_each(|half| half.join().expect("a writer"))
     })?;
     engine.write_out()?;
     report("overwrite, 2 threads", entries, start);
     let start = Instant::now();
     for chunk in 0..2_000 {
-        put(chunk * 64 % (all - 64)..chunk * 64 % (all - 64) + 64, true)?;
+        put(chunk * 64 % (all - 64)..chunk * 64 % (all - 64) + 64, Durability::Synced)?;
         engine.commit()?;
     }
     report("durable, 64 a sync", 128_000, start);
     let start = Instant::now();
     for n in 0..2_000 {
-        put(n..n + 1, true)?;
+        put(n..n + 1, Durability::Synced)?;
         engine.commit()?;
     }
     report("durable, 1 a sync", 2_000, start);
@@ -108,7 +108,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let mut found = 0;
         for n in 0..reads {
             let (token, key) = key(mix(n) % entries + offset);
-            found += u64::from(engine.get(TABLE, token, &key)?.is_some());
+            found += u64::from(engine.get(KeyRef::new(TABLE, token, &key))?.is_some());
         }
         Ok(found)
     };
@@ -133,7 +133,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     report("scan of 100", 10_000, start);
     let stats = engine.stats();
     println!("{stats:#?}");
-    put(0..all.min(500_000), true)?;
+    put(0..all.min(500_000), Durability::Synced)?;
     engine.commit()?;
     drop(engine);
     let start = Instant::now();

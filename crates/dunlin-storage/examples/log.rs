@@ -10,7 +10,7 @@ use dunlin_storage::parallel::Threads;
 use dunlin_storage::{Engine, EngineOptions, Lane, LogPosition, Strategy, TableOptions};
 use dunlin_types::record::Latest;
 use dunlin_types::schema::Compression;
-use dunlin_types::{HostId, Key, Micros, Record, TableId, Token, Value};
+use dunlin_types::{Durability, HostId, Key, KeyRef, Micros, Record, TableId, Token, Value};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ impl Rows {
 
     fn put(&self, engine: &Engine, n: u64) -> Outcome<LogPosition> {
         let (token, key, record) = &self.0[(n % RECORDS) as usize];
-        Ok(engine.merge(TABLE, *token, key, record, true)?)
+        Ok(engine.merge(KeyRef::new(TABLE, *token, key), record, Durability::Synced)?)
     }
 }
 

@@ -9,7 +9,7 @@ use crate::log::segment;
 use crate::{Engine, EngineOptions, Strategy, TableOptions, manifest};
 use dunlin_types::record::Latest;
 use dunlin_types::schema::Compression;
-use dunlin_types::{HostId, Micros, Record, TableId, Token, TokenRange, Value};
+use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, TableId, Token, TokenRange, Value};
 use std::sync::Arc;
 
 pub use crate::sstable::fuzzing as sstable;
@@ -129,7 +129,9 @@ fn files() -> &'static [(String, Vec<u8>)] {
             };
             let record = Record::Latest(Latest::new(HostId([3; 16]), value)).to_bytes();
             let key = format!("key-{n}");
-            engine.merge_bytes(TABLE, Token(n << 59), key.as_bytes(), &record, true).expect("a write");
+            engine
+                .merge_bytes(KeyRef::new(TABLE, Token(n << 59), key.as_bytes()), &record, Durability::Synced)
+                .expect("a write");
         }
         engine.commit().expect("a commit");
         drop(engine);

@@ -58,6 +58,26 @@ impl Consistency {
     }
 }
 
+/// When a replica acknowledges a write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Durability {
+    /// After its commit log was synced: safe from a loss of power.
+    #[default]
+    Synced,
+    /// Once handed to the operating system: safe from the end of the process.
+    Buffered,
+}
+
+impl Durability {
+    /// As in `USING DURABILITY`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Durability::Synced => "synced",
+            Durability::Buffered => "buffered",
+        }
+    }
+}
+
 /// `floor(replicas / 2) + 1`.
 pub fn majority(replicas: usize) -> usize {
     replicas / 2 + 1

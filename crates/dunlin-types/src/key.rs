@@ -1,6 +1,7 @@
 //! Where: keys, and their tokens on the ring.
 
 use crate::limits;
+use crate::schema::TableId;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher24;
@@ -41,6 +42,12 @@ impl Key {
     }
 }
 
+impl AsRef<[u8]> for Key {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
 impl TryFrom<Bytes> for Key {
     type Error = KeyLength;
     fn try_from(bytes: Bytes) -> Result<Key, KeyLength> {
@@ -63,6 +70,34 @@ impl fmt::Debug for Key {
 /// A point of the ring, which is the full circle of `u64`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Token(pub u64);
+
+/// Where a copy keeps a key's record. Ordered as copies are: by table, token and key. Travels as its three fields do.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct KeyAddress<K = Key> {
+    /// The table.
+    pub table: TableId,
+    /// The key's place on the ring.
+    pub token: Token,
+    /// The key.
+    pub key: K,
+}
+
+/// A [`KeyAddress`] whose key is lent.
+pub type KeyRef<'a> = KeyAddress<&'a [u8]>;
+
+impl KeyAddress {
+    /// The same, lent.
+    pub fn lend(&self) -> KeyRef<'_> {
+        KeyRef::new(self.table, self.token, &self.key)
+    }
+}
+
+impl<'a> KeyRef<'a> {
+    /// Of a [`Key`], or of a key's bytes.
+    pub fn new(table: TableId, token: Token, key: &'a (impl AsRef<[u8]> + ?Sized)) -> KeyRef<'a> {
+        KeyAddress { table, token, key: key.as_ref() }
+    }
+}
 
 /// The cluster's 128-bit key of the partitioner: drawn at founding, part of every layout, so that
 /// nobody outside can aim keys at one node.

@@ -25,10 +25,10 @@ pub mod time;
 pub mod version;
 pub mod view;
 
-pub use consistency::Consistency;
+pub use consistency::{Consistency, Durability};
 pub use error::{ClusterError, ErrorCode, ReplicaOutcome};
 pub use host::{Actor, ClusterId, Generation, HostId};
-pub use key::{Key, PartitionerKey, Token, TokenRange};
+pub use key::{Key, KeyAddress, KeyRef, PartitionerKey, Token, TokenRange};
 pub use obstacle::Obstacle;
 pub use ranges::TokenRanges;
 pub use record::{Record, Value};

@@ -53,6 +53,14 @@ impl<'a> Place<'a> {
         Parts(names.into_iter().map(part).collect::<Vec<_>>().into_iter())
     }
 
+    /// The fields of a key's address were their message's own when the golden bytes were made, and travel as those did.
+    fn of_struct(mut self, name: &str) -> Place<'a> {
+        if name == "KeyAddress" {
+            self.path.truncate(self.path.rfind('.').unwrap());
+        }
+        self
+    }
+
     fn fill<'de, S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
         seed.deserialize(Place { of_type: type_name::<S::Value>(), ..self })
     }
@@ -88,7 +96,7 @@ impl<'de> Deserializer<'de> for Place<'_> {
         deserialize_tuple(length: usize) => visitor.visit_seq(self.parts(0..length)),
         deserialize_newtype_struct(_: &str) => visitor.visit_newtype_struct(self),
         deserialize_tuple_struct(_: &str, length: usize) => visitor.visit_seq(self.parts(0..length)),
-        deserialize_struct(_: &str, fields: Names) => visitor.visit_seq(self.parts(fields)),
+        deserialize_struct(name: &str, fields: Names) => visitor.visit_seq(self.of_struct(name).parts(fields)),
     }
 
     // No message has these yet; the first that does fails here.

@@ -5,9 +5,9 @@ use crate::binds::Place;
 use crate::lexer::TokenKind;
 use crate::limits;
 use crate::literal::Literal;
-use crate::statement::{Durability, OptionValue, Using, WithOption};
+use crate::statement::{OptionValue, Using, WithOption};
 use crate::syntax::Expected;
-use dunlin_types::Consistency;
+use dunlin_types::{Consistency, Durability};
 use std::time::Duration;
 use uuid::Uuid;
 

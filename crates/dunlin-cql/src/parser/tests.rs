@@ -1,8 +1,8 @@
 use super::*;
 use crate::name::TableName;
 use crate::statement::*;
-use dunlin_types::Consistency;
 use dunlin_types::schema::role::Permission;
+use dunlin_types::{Consistency, Durability};
 use proptest::prelude::*;
 use std::time::Duration;
 use uuid::Uuid;

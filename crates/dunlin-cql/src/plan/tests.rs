@@ -5,12 +5,11 @@ mod roles;
 
 use super::*;
 use crate::operation::{Projection, Read, Scan, SchemaChange, Show, SystemSelect, Write};
-use crate::statement::Durability;
 use crate::system::SystemTable;
 use crate::{describe, parse};
 use bytes::Bytes;
 use dunlin_types::schema::{Compaction, TableDef, TableId};
-use dunlin_types::{HostId, Key, Micros, Token, TokenRange};
+use dunlin_types::{Durability, HostId, Key, Micros, Token, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
 

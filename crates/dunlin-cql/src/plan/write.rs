@@ -6,10 +6,10 @@ use crate::limits::{TIMEOUT_MAX, TOKEN_TEXT_BYTES_MAX, TTL_S_MAX};
 use crate::literal::Literal;
 use crate::name::Quoted;
 use crate::operation::{Operation, Write};
-use crate::statement::{Durability, Using, WriteStatement};
+use crate::statement::{Using, WriteStatement};
 use bytes::Bytes;
 use dunlin_types::limits::{KEYS_PER_STATEMENT_MAX, VALUE_BYTES_MAX};
-use dunlin_types::{ConflictMode, Key, Micros, TableDef};
+use dunlin_types::{ConflictMode, Durability, Key, Micros, TableDef};
 use std::time::Duration;
 
 impl Lookup<'_> {

@@ -10,7 +10,7 @@ use super::target::Target;
 use crate::core::count;
 use crate::hints::Kept;
 use crate::message::{CoordinateRequest, Identified, Recalled, Refusal, WriteMark};
-use crate::store::{StoreError, Updated};
+use crate::store::{ClientWrite, StoreError, Updated};
 use crate::trace;
 use dunlin_ring::Fence;
 use dunlin_types::error::Applied;
@@ -80,8 +80,8 @@ impl Coordinator {
             return Err(CoordinateError::Refused(Refusal::NotOwner(target.view.fence.newest)));
         }
         target.check_reachable(core, Some(Applied::No)).map_err(CoordinateError::Failed)?;
-        let room = core.local.store.takes_client_write(request.value.is_none());
-        room.map_err(|error| self.update_error(error, level))?;
+        let write = if request.value.is_some() { ClientWrite::Value } else { ClientWrite::Deletion };
+        core.local.store.takes_client_write(write).map_err(|error| self.update_error(error, level))?;
         count(&core.stats.writes);
         let known = match request.request_id {
             Some(id) => apart(self.recall(&target, &request.key, id, deadline)).await,
@@ -146,7 +146,8 @@ impl Coordinator {
             made = dot;
             Ok(record)
         };
-        match core.local.store.update(table, token, &request.key, &mut change, request.durability) {
+        match core.local.store.update(target.address(request.key.as_bytes()), &mut change, request.durability)
+        {
             Ok(updated) => Ok((updated, made)),
             Err(error) => {
                 // The next write of the key would cover the dot, and a repetition would take this one for made.
@@ -178,7 +179,7 @@ impl Coordinator {
         target: &Arc<Target>,
         deadline: Mono,
     ) -> Result<Context, Box<ClusterError>> {
-        let (core, level, token) = (&self.core, target.level, target.token);
+        let (core, level) = (&self.core, target.level);
         if core.left(deadline).is_zero() {
             return Err(not_applied(ErrorCode::WriteTimeout, "no time left to keep a hint", level));
         }
@@ -205,7 +206,7 @@ impl Coordinator {
         if level == Consistency::Any {
             let others: SmallVec<[HostId; 6]> =
                 target.replicas.hosts.iter().copied().filter(|host| *host != core.me()).collect();
-            let kept = self.hints.add_synced(&others, request.table, token, &request.key, &record).await;
+            let kept = self.hints.add_synced(&others, &target.address(key.clone()), &record).await;
             hint_counts(kept, level)?;
         } else {
             count(&core.stats.writes);

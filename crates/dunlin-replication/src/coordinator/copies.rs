@@ -1,10 +1,10 @@
 //! What each replica of a key holds, for operators: nothing is merged, and nothing is written back.
 
 use super::Coordinator;
-use crate::message::{Envelope, ReadRequest, Request, Response};
+use crate::message::{Envelope, ReadRequest, Request, Response, Wanted};
 use crate::view::View;
 use dunlin_transport::Lane;
-use dunlin_types::{HostId, Key, Record, ReplicaOutcome, TableId, Token};
+use dunlin_types::{HostId, KeyAddress, Record, ReplicaOutcome};
 use futures::future::join_all;
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ impl Coordinator {
     pub async fn copies(
         &self,
         view: &View,
-        (table, token, key): (TableId, Token, &Key),
+        at: &KeyAddress,
         hosts: &[HostId],
         timeout: Duration,
     ) -> Vec<Result<Option<Record>, String>> {
         let copy = |host: &HostId| {
-            let request = ReadRequest { table, token, key: key.clone(), digest: false };
+            let request = ReadRequest { at: at.clone(), wanted: Wanted::Record };
             self.copy(view, *host, request, timeout)
         };
         join_all(hosts.iter().map(copy)).await
@@ -34,7 +34,7 @@ impl Coordinator {
     ) -> Result<Option<Record>, String> {
         let core = &self.core;
         let copy = if host == core.me() {
-            let read = core.local.read(request.table, request.token, request.key);
+            let read = core.local.read(request.at.lend());
             read.await.map_err(|error| error.to_string())?
         } else {
             let peer = view.peers.get(&host).filter(|_| view.is_alive(host));

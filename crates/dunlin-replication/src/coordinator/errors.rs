@@ -3,6 +3,7 @@
 use super::target::Target;
 use super::tracker::Tally;
 use crate::message::Refusal;
+use crate::samples::Asked;
 use crate::store::StoreError;
 use dunlin_types::error::Applied;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Obstacle, ReplicaOutcome};
@@ -27,7 +28,8 @@ impl Shortfall<'_> {
     }
 
     /// Replicas were asked, and too few did it.
-    pub fn failed(&self, write: bool) -> Box<ClusterError> {
+    pub fn failed(&self, asked: Asked) -> Box<ClusterError> {
+        let write = asked == Asked::Write;
         let (required, received) = self.tally.shortfall(self.tally.done());
         let damaged = self.damaged();
         let late = damaged.is_empty()

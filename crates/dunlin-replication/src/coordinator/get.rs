@@ -8,7 +8,7 @@ use super::target::Target;
 use super::tracker::{ReadStep, ReadTracker, Reply};
 use super::{Coordinator, GetRequest, any_is_for_writes};
 use crate::core::{Core, count, decode_answer};
-use crate::message::{Envelope, ReadRequest, Refusal, Request, Response};
+use crate::message::{Envelope, ReadRequest, Refusal, Request, Response, Wanted};
 use crate::quorum::{Mask, is_strong};
 use crate::samples::Asked;
 use crate::store::StoreError;
@@ -160,7 +160,8 @@ impl<'a> Reading<'a> {
         let chosen = self.tracker.tally().choose(self.order.iter().copied());
         for at in 0..self.order.len() {
             if chosen & 1 << self.order[at] != 0 {
-                self.ask_at(self.order[at], self.asked != 0, self.started);
+                let wanted = if self.asked == 0 { Wanted::Record } else { Wanted::Digest };
+                self.ask_at(self.order[at], wanted, self.started);
             }
         }
         if self.core.runtime.buggify("read_early_speculation") {
@@ -303,21 +304,16 @@ impl<'a> Reading<'a> {
 
     /// For the whole record.
     fn ask(&mut self, index: usize) {
-        self.ask_at(index, false, self.core.runtime.mono());
+        self.ask_at(index, Wanted::Record, self.core.runtime.mono());
     }
 
-    fn ask_at(&mut self, index: usize, digest: bool, started: Mono) {
+    fn ask_at(&mut self, index: usize, wanted: Wanted, started: Mono) {
         self.asked |= 1 << index;
         let host = self.target.replicas.hosts[index];
         let kind = if host == self.core.me() {
-            CallKind::Own(self.core.local.read(self.target.table_id(), self.target.token, self.key.clone()))
+            CallKind::Own(self.core.local.read(self.target.address(self.key.as_bytes())))
         } else if let Some(peer) = self.target.view.peers.get(&host) {
-            let request = ReadRequest {
-                table: self.target.table_id(),
-                token: self.target.token,
-                key: self.key.clone(),
-                digest,
-            };
+            let request = ReadRequest { at: self.target.address(self.key.clone()), wanted };
             let body = Envelope {
                 from: self.core.me(),
                 fence: self.target.view.fence,
@@ -395,7 +391,7 @@ impl<'a> Reading<'a> {
             self.tracker.tally().done().count_ones().into(),
         );
         let Some(record) = merged else { return Ok(None) };
-        match self.repair(&record, is_strong(self.target.level)).await {
+        match self.repair(&record).await {
             true => Ok(Some(record)),
             false => {
                 count(&self.core.stats.timeouts);
@@ -407,7 +403,7 @@ impl<'a> Reading<'a> {
     }
 
     pub(super) fn shortfall(&self) -> Box<ClusterError> {
-        self.target.fell_short(self.tracker.tally(), &self.outcomes).failed(false)
+        self.target.fell_short(self.tracker.tally(), &self.outcomes).failed(Asked::Read)
     }
 
     /// Live replicas in the order of reading.

@@ -35,10 +35,12 @@ use crate::core::Core;
 use crate::hints::Hints;
 use crate::message::RequestId;
 use crate::repair::watch::Watch;
-use crate::store::{Durability, Entry};
+use crate::store::Entry;
 use crate::view::{TableView, View};
 use bytes::Bytes;
-use dunlin_types::{ClusterError, Consistency, Context, ErrorCode, Key, Micros, TableDef, Token, TokenRange};
+use dunlin_types::{
+    ClusterError, Consistency, Context, Durability, ErrorCode, Key, Micros, TableDef, Token, TokenRange,
+};
 use requests::RequestMemory;
 use rest::Rest;
 use std::sync::Arc;

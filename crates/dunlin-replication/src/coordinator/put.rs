@@ -96,7 +96,7 @@ impl Coordinator {
         };
         let is_replica = target.replicas.index_of(core.me()).is_some();
         let later = match heeds_later && is_replica {
-            true => core.local.store.written_since(table_id, token, key, written).unwrap_or(None),
+            true => core.local.store.written_since(target.address(key.as_bytes()), written).unwrap_or(None),
             false => None,
         };
         let stamped = |written| {

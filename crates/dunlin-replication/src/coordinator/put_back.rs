@@ -3,9 +3,8 @@
 use super::Coordinator;
 use super::errors::Outcomes;
 use super::spread::Spread;
-use crate::store::Durability;
 use dunlin_types::error::Applied;
-use dunlin_types::{ClusterError, Consistency, Key, Record, TableDef};
+use dunlin_types::{ClusterError, Consistency, Durability, Key, Record, TableDef};
 use std::time::Duration;
 
 impl Coordinator {

@@ -5,16 +5,16 @@ use super::get::Reading;
 use super::spread::{Call, Heard};
 use super::tracker::{Progress, Tally};
 use crate::message::{Lent, MergeReason, MergeRequest};
-use crate::store::Durability;
+use crate::quorum::{Mask, is_strong};
 use bytes::Bytes;
 use dunlin_transport::Lane;
-use dunlin_types::{Record, RecordBytes, ReplicaOutcome};
+use dunlin_types::{Durability, Record, RecordBytes, ReplicaOutcome};
 
 impl Reading<'_> {
-    /// Sends the merged record to the replicas that answered with less. With `wait`, ends when as many
+    /// Sends the merged record to the replicas that answered with less. At strong levels, ends when as many
     /// replicas hold it as the level reads (`true`), or when that cannot be done in time (`false`);
     /// replicas that were not read stand in for ones that fail or are slow. The rest goes on by itself.
-    pub(super) async fn repair(&mut self, record: &Record, wait: bool) -> bool {
+    pub(super) async fn repair(&mut self, record: &Record) -> bool {
         let merged = RecordBytes::of(record);
         let mut tally = self.target.tally();
         let holders = self.tracker.holders(&merged);
@@ -26,7 +26,8 @@ impl Reading<'_> {
         let mut calls = Calls::new();
         let mut body = None;
         self.send_repairs(&merged, stale, &mut body, &mut calls);
-        let enough = !wait || self.await_repairs(&merged, &mut tally, &mut sent, &mut body, &mut calls).await;
+        let enough = !is_strong(self.target.level)
+            || self.await_repairs(&merged, &mut tally, &mut sent, &mut body, &mut calls).await;
         self.coordinator.let_end(calls);
         enough
     }
@@ -35,7 +36,7 @@ impl Reading<'_> {
         &mut self,
         record: &RecordBytes,
         tally: &mut Tally,
-        sent: &mut crate::quorum::Mask,
+        sent: &mut Mask,
         body: &mut Option<Bytes>,
         calls: &mut Calls<Call>,
     ) -> bool {
@@ -78,8 +79,7 @@ impl Reading<'_> {
                 }
             }
             if widen {
-                let others =
-                    self.order().iter().fold(0, |mask: crate::quorum::Mask, i| mask | 1 << i) & !*sent;
+                let others = self.order().iter().fold(0, |mask: Mask, i| mask | 1 << i) & !*sent;
                 *sent |= others;
                 self.send_repairs(record, others, body, calls);
             }
@@ -89,7 +89,7 @@ impl Reading<'_> {
     fn send_repairs(
         &self,
         record: &RecordBytes,
-        targets: crate::quorum::Mask,
+        targets: Mask,
         body: &mut Option<Bytes>,
         calls: &mut Calls<Call>,
     ) {
@@ -97,13 +97,8 @@ impl Reading<'_> {
             self.target.replicas.hosts.iter().enumerate().filter(|(i, _)| targets & 1 << i != 0)
         {
             if host == self.core.me() {
-                let done = self.core.local.merge(
-                    self.target.table_id(),
-                    self.target.token,
-                    self.key.clone(),
-                    record.clone(),
-                    Durability::Synced,
-                );
+                let at = self.target.address(self.key.as_bytes());
+                let done = self.core.local.merge(at, record, Durability::Synced);
                 calls.push(Call::own(index, done));
             } else if let Some(peer) = self.target.view.peers.get(&host) {
                 let body = body.get_or_insert_with(|| self.repair_body(record)).clone();
@@ -122,9 +117,7 @@ impl Reading<'_> {
 
     fn repair_body(&self, record: &RecordBytes) -> Bytes {
         let request = MergeRequest {
-            table: self.target.table_id(),
-            token: self.target.token,
-            key: self.key.clone(),
+            at: self.target.address(self.key.clone()),
             record: record.clone(),
             durability: Durability::Synced,
             reason: MergeReason::Repair,

@@ -64,7 +64,7 @@ impl Coordinator {
         deadline: Mono,
     ) -> Option<Recalled> {
         let core = &self.core;
-        let request = RecallRequest { table: target.table_id(), token: target.token, key: key.clone(), id };
+        let request = RecallRequest { at: target.address(key.clone()), id };
         let mut memories = Memories::default();
         if let Ok(answer) = self.recall_own(request.clone()).await {
             // A node that is no replica any more may still hold the write.
@@ -86,14 +86,14 @@ impl Coordinator {
 
     /// This node's answer to a `Recall`.
     pub(crate) async fn recall_own(&self, request: RecallRequest) -> Result<Response, StoreError> {
-        let RecallRequest { table, token, key, id } = request;
-        let Some(write) = self.requests.recall(id, table, &key) else {
-            return Ok(match self.requests.outranked_by(id, table, &key) {
+        let RecallRequest { at, id } = request;
+        let Some(write) = self.requests.recall(id, at.table, &at.key) else {
+            return Ok(match self.requests.outranked_by(id, at.table, &at.key) {
                 None => Response::Recalled(None),
                 outranked_by => Response::Merged { outranked_by },
             });
         };
-        let record = self.core.local.store.get(table, token, key).await?;
+        let record = self.core.local.store.get(at.lend()).await?;
         let seen = record.filter(|record| write.mark.is_in(record));
         Ok(Response::Recalled(seen.map(|record| Recalled { mark: write.mark, record })))
     }

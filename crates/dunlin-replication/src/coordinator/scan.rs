@@ -9,6 +9,7 @@ use super::target::Target;
 use super::tracker::Progress;
 use super::{Coordinator, ScanPage, ScanRequest, any_is_for_writes};
 use crate::message::{Envelope, Refusal, Request, Response, ScanReplicaRequest};
+use crate::samples::Asked;
 use crate::store::{Entry, Scanned, are_records};
 use crate::view::{ReplicaSet, TableView, View};
 use dunlin_transport::Lane;
@@ -193,7 +194,7 @@ impl Scanning<'_> {
                 Err(index) => outcomes[index] = Some(ReplicaOutcome::Damaged),
             }
         }
-        Err(Failure(target.fell_short(&tally, &outcomes).failed(false), overtaken))
+        Err(Failure(target.fell_short(&tally, &outcomes).failed(Asked::Read), overtaken))
     }
 
     fn request(&self, range: TokenRange, after: Option<(Token, Key)>, limit: usize) -> ScanReplicaRequest {

@@ -13,14 +13,16 @@ use crate::core::{Core, count, decode_answer};
 use crate::hints::{Hints, Kept};
 use crate::message::hints::Hint;
 use crate::message::{Lent, MergeReason, MergeRequest, Refusal, Response};
-use crate::store::{Durability, StoreError};
+use crate::samples::Asked;
+use crate::store::StoreError;
 use crate::view::{ReplicaSet, View};
 use bytes::Bytes;
 use dunlin_transport::{Lane, TransportError};
 use dunlin_types::error::Applied;
 use dunlin_types::runtime::{BoxFuture, apart};
 use dunlin_types::{
-    ClusterError, Consistency, ErrorCode, Hlc, HostId, Key, Mono, Record, RecordBytes, ReplicaOutcome,
+    ClusterError, Consistency, Durability, ErrorCode, Hlc, HostId, Key, Mono, Record, RecordBytes,
+    ReplicaOutcome,
 };
 use smallvec::SmallVec;
 use std::future::Future;
@@ -67,9 +69,7 @@ impl<'a> Spread<'a> {
         deadline: Mono,
     ) -> Spread<'a> {
         let write = MergeRequest {
-            table: target.table_id(),
-            token: target.token,
-            key: key.clone(),
+            at: target.address(key.clone()),
             record: RecordBytes::of(record),
             durability,
             reason: MergeReason::Write,
@@ -175,15 +175,17 @@ impl<'a> Spread<'a> {
 
     /// Joins the record into the own copy: refused where there is no room for it.
     fn join_own(&self) -> Durable {
-        let write = MergeRequest { reason: MergeReason::Write, ..self.write.clone() };
-        let view = write.record.view().map_err(StoreError::from);
-        let joined = view.and_then(|view| self.coordinator.core.local.take(write, &view));
-        joined.unwrap_or_else(|error| Box::pin(std::future::ready(Err(error))))
+        let (local, MergeRequest { at, record, durability, .. }) =
+            (&self.coordinator.core.local, &self.write);
+        match record.view().map_err(StoreError::from).and_then(|view| local.has_room_for(&view)) {
+            Ok(()) => local.merge(at.lend(), record, *durability),
+            Err(error) => Box::pin(std::future::ready(Err(error))),
+        }
     }
 
     fn hinted(&self) -> Hinted {
         let record = self.write_alone.as_ref().unwrap_or(&self.write.record).clone();
-        Hinted { target: Arc::clone(&self.target), key: self.write.key.clone(), record }
+        Hinted { target: Arc::clone(&self.target), key: self.write.at.key.clone(), record }
     }
 
     async fn wait(&mut self, round: &mut Round, timer: &mut BoxFuture<'static, ()>) -> Progress {
@@ -236,14 +238,14 @@ impl<'a> Spread<'a> {
 
     /// Too few have acknowledged. At level ANY a stored hint counts; it is synced before it does.
     async fn fall_short(&mut self, round: Round) -> Result<(), Box<ClusterError>> {
-        let Target { replicas, level, token, .. } = &*self.target;
-        let error = self.target.fell_short(&round.tally, &round.outcomes).failed(true);
+        let Target { replicas, level, .. } = &*self.target;
+        let error = self.target.fell_short(&round.tally, &round.outcomes).failed(Asked::Write);
         if *level == Consistency::Any {
             let missing: Vec<HostId> = hosts(replicas, replicas.all() & !round.tally.done()).collect();
-            let Some(Hint { table, key, record, .. }) = self.hinted().to_hint(&self.coordinator.core) else {
+            let Some(Hint { at, record, .. }) = self.hinted().to_hint(&self.coordinator.core) else {
                 return Err(error);
             };
-            let kept = self.coordinator.hints.add_synced(&missing, table, *token, &key, &record).await;
+            let kept = self.coordinator.hints.add_synced(&missing, &at, &record).await;
             return if kept == Kept::Durable { Ok(()) } else { Err(error) };
         }
         if error.code == ErrorCode::WriteTimeout {
@@ -264,8 +266,8 @@ struct Hinted {
 impl Hinted {
     /// `None` if no replica would take the record either: another node has handed on a context that is out of order.
     fn to_hint(&self, core: &Core) -> Option<Hint> {
-        let (table, token, record) = (self.target.table_id(), self.target.token, self.record.open().ok()?);
-        Some(Hint { created: core.runtime.wall(), table, token, key: self.key.clone(), record })
+        let (at, record) = (self.target.address(self.key.clone()), self.record.open().ok()?);
+        Some(Hint { created: core.runtime.wall(), at, record })
     }
 
     /// For the replica of that index.
@@ -274,7 +276,7 @@ impl Hinted {
         if host != core.me()
             && let Ok(record) = self.record.open()
         {
-            hints.add(host, self.target.table_id(), self.target.token, &self.key, &record);
+            hints.add(host, self.target.address(self.key.clone()), record);
         }
     }
 }

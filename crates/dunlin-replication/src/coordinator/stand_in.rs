@@ -8,6 +8,7 @@
 use super::Coordinator;
 use super::spread::Answer;
 use crate::core::decode_answer;
+use crate::hints::Origin;
 use crate::message::hints::{Hint, HintFate, HintsPurpose, HintsRequest};
 use crate::message::{Envelope, Request, Response};
 use crate::quorum::Mask;
@@ -71,7 +72,7 @@ pub(super) fn keep(
     if stand_in == core.me() {
         let hints = Arc::clone(&coordinator.hints);
         return Box::pin(async move {
-            let kept = hints.keep_synced(target, vec![hint], true).await;
+            let kept = hints.keep_synced(target, vec![hint], Origin::Write).await;
             let durable = kept.iter().all(|kept| *kept == crate::hints::Kept::Durable);
             Answer::StandIn(if durable { ReplicaOutcome::Hinted } else { ReplicaOutcome::Failed })
         });

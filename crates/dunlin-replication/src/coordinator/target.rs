@@ -7,7 +7,7 @@ use crate::core::{Core, count};
 use crate::quorum::{Needs, is_strong};
 use crate::view::{Counted, ReplicaSet, TableView, View};
 use dunlin_types::error::Applied;
-use dunlin_types::{ClusterError, Consistency, TableId, Token};
+use dunlin_types::{ClusterError, Consistency, KeyAddress, TableId, Token};
 use std::sync::Arc;
 
 /// See the module's comment.
@@ -67,6 +67,11 @@ impl Target {
 
     pub fn table_id(&self) -> TableId {
         self.table.def.id
+    }
+
+    /// Where copies keep that key, which has this token.
+    pub fn address<K>(&self, key: K) -> KeyAddress<K> {
+        KeyAddress { table: self.table_id(), token: self.token, key }
     }
 
     /// With nothing in it.

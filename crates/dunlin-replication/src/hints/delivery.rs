@@ -1,7 +1,7 @@
 //! Sends hints to their targets once these are up.
 
 use super::Hints;
-use super::pending::{Place, weight};
+use super::pending::weight;
 use super::route::{Route, route};
 use super::target::{self, Progress};
 use crate::core::{CallError, Core};
@@ -9,10 +9,9 @@ use crate::message::hints::{
     HINTS_BYTES_MAX, HINTS_MAX, Hint, HintFate, HintsAnswer, HintsPurpose, HintsRequest,
 };
 use crate::message::{Envelope, Refusal, Request, Response};
-use crate::store::Durability;
 use crate::view::View;
 use dunlin_transport::Lane;
-use dunlin_types::{HostId, Mono, Record, RecordBytes};
+use dunlin_types::{Durability, HostId, KeyAddress, Mono, Record, RecordBytes};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,17 +64,17 @@ struct Joined {
 }
 
 /// The hints after that place, one for each key. Those too old, or of no table any more, are counted only.
-fn join(core: &Core, hints: Vec<Hint>, after: Option<Place>) -> BTreeMap<Place, Joined> {
+fn join(core: &Core, hints: Vec<Hint>, after: Option<KeyAddress>) -> BTreeMap<KeyAddress, Joined> {
     let view = core.views.load();
-    let mut all: BTreeMap<Place, Joined> = BTreeMap::new();
+    let mut all: BTreeMap<KeyAddress, Joined> = BTreeMap::new();
     for hint in hints {
-        let place = (hint.table, hint.token, hint.key.clone());
+        let place = hint.at.clone();
         if after.as_ref().is_some_and(|after| place <= *after) {
             continue;
         }
         let joined = all.entry(place).or_insert(Joined { hint: None, count: 0, gc_grace: 0, table: 0 });
         joined.count += 1;
-        if view.table(hint.table).is_none() {
+        if view.table(hint.at.table).is_none() {
             joined.table += 1;
         } else if is_too_old(core, &view, &hint) {
             joined.gc_grace += 1;
@@ -91,7 +90,7 @@ fn join(core: &Core, hints: Vec<Hint>, after: Option<Place>) -> BTreeMap<Place, 
 
 /// A value in it may have been deleted since it was written, and the deletion forgotten.
 fn is_too_old(core: &Core, view: &View, hint: &Hint) -> bool {
-    let grace_s = view.table(hint.table).map_or(0, |table| table.def.gc_grace_s);
+    let grace_s = view.table(hint.at.table).map_or(0, |table| table.def.gc_grace_s);
     let oldest = match &hint.record {
         Record::Siblings(set) => set.values().iter().map(|(_, value)| value.written).min(),
         Record::Latest(_) => None,
@@ -101,7 +100,7 @@ fn is_too_old(core: &Core, view: &View, hint: &Hint) -> bool {
 }
 
 /// Some became too old while others were sent.
-fn drop_old(core: &Core, batch: &mut [(Place, Joined)]) {
+fn drop_old(core: &Core, batch: &mut [(KeyAddress, Joined)]) {
     let view = core.views.load();
     for (_, joined) in batch {
         if joined.hint.take_if(|hint| is_too_old(core, &view, hint)).is_some() {
@@ -110,11 +109,11 @@ fn drop_old(core: &Core, batch: &mut [(Place, Joined)]) {
     }
 }
 
-fn take_batch(joined: &mut BTreeMap<Place, Joined>) -> Vec<(Place, Joined)> {
+fn take_batch(joined: &mut BTreeMap<KeyAddress, Joined>) -> Vec<(KeyAddress, Joined)> {
     let mut batch = Vec::new();
     let mut bytes = 0;
     while let Some(entry) = joined.first_entry() {
-        bytes += entry.get().hint.as_ref().map_or(0, |hint| weight(&hint.key, &hint.record));
+        bytes += entry.get().hint.as_ref().map_or(0, |hint| weight(&hint.at.key, &hint.record));
         if batch.len() == HINTS_MAX || (bytes > HINTS_BYTES_MAX && !batch.is_empty()) {
             break;
         }
@@ -177,14 +176,14 @@ impl Hints {
     }
 
     /// Sends a batch wherever its hints have to go; `None` if a part of it has to be tried again.
-    async fn send(&self, core: &Core, host: HostId, batch: &[(Place, Joined)]) -> Option<Sent> {
+    async fn send(&self, core: &Core, host: HostId, batch: &[(KeyAddress, Joined)]) -> Option<Sent> {
         let view = core.views.load();
         let mut sent = Sent { moved: vec![false; batch.len()], bytes: 0, rate_bytes: None };
         let is_up = view.is_alive(host) || !view.peers.contains_key(&host);
         let (mut direct, mut apart) = (Vec::new(), Vec::new());
         for (index, (_, joined)) in batch.iter().enumerate() {
             let (Some(hint), Some(table)) =
-                (&joined.hint, joined.hint.as_ref().and_then(|h| view.table(h.table)))
+                (&joined.hint, joined.hint.as_ref().and_then(|h| view.table(h.at.table)))
             else {
                 continue;
             };
@@ -192,13 +191,13 @@ impl Hints {
                 Route::Direct => direct.push(hint.clone()),
                 Route::Owners(_) if !is_up => apart.push((index, hint)),
                 Route::Owners(owners) => {
-                    sent.bytes += weight(&hint.key, &hint.record);
+                    sent.bytes += weight(&hint.at.key, &hint.record);
                     self.give_to_owners(core, &view, hint, &owners).await?;
                 }
             }
         }
         if !direct.is_empty() {
-            sent.bytes += direct.iter().map(|hint| weight(&hint.key, &hint.record)).sum::<u64>();
+            sent.bytes += direct.iter().map(|hint| weight(&hint.at.key, &hint.record)).sum::<u64>();
             let answer = self.call(core, &view, host, HintsPurpose::Deliver, direct).await?;
             if answer.fates.iter().any(|fate| *fate != HintFate::Taken) {
                 return None;
@@ -210,7 +209,7 @@ impl Hints {
                 return None;
             }
             let hints: Vec<Hint> = apart.iter().map(|(_, hint)| (*hint).clone()).collect();
-            sent.bytes += hints.iter().map(|hint| weight(&hint.key, &hint.record)).sum::<u64>();
+            sent.bytes += hints.iter().map(|hint| weight(&hint.at.key, &hint.record)).sum::<u64>();
             sent.rate_bytes = Some(self.move_elsewhere(core, &view, host, hints).await?);
             apart.iter().for_each(|(index, _)| sent.moved[*index] = true);
         }
@@ -269,9 +268,8 @@ impl Hints {
         let count = hints.len();
         if host == core.me() {
             let mut fates = Vec::with_capacity(count);
-            for Hint { table, token, key, record, .. } in hints {
-                let merged =
-                    core.local.merge(table, token, key, RecordBytes::of(&record), Durability::Synced).await;
+            for Hint { at, record, .. } in hints {
+                let merged = core.local.merge(at.lend(), &RecordBytes::of(&record), Durability::Synced).await;
                 fates.push(if merged.is_ok() { HintFate::Taken } else { HintFate::Failed });
             }
             return Some(HintsAnswer { fates, rate_bytes: self.config.rate_bytes.get() });

@@ -1,13 +1,13 @@
 //! The receiving side: takes hints of other nodes, and says how fast they may come.
 
-use super::{Hints, Kept};
+use super::{Hints, Kept, Origin};
 use crate::core::Core;
 use crate::foreground::Foreground;
 use crate::message::Refusal;
 use crate::message::hints::{HINTS_MAX, Hint, HintFate, HintsAnswer, HintsPurpose, HintsRequest};
-use crate::store::{Durability, StoreError};
+use crate::store::{ClientWrite, StoreError};
 use dunlin_ring::Fence;
-use dunlin_types::{HostId, Mono, RecordBytes};
+use dunlin_types::{Durability, HostId, Mono, RecordBytes};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -51,22 +51,24 @@ impl Hints {
         if request.hints.len() > HINTS_MAX {
             return Err(Refusal::Malformed);
         }
-        if request.purpose == HintsPurpose::Deliver && core.local.store.takes_client_write(false).is_err() {
+        if request.purpose == HintsPurpose::Deliver
+            && core.local.store.takes_client_write(ClientWrite::Value).is_err()
+        {
             // They were writes of clients; their sender keeps them until there is room.
             return Err(Refusal::DiskFull);
         }
         let fates = match request.purpose {
             HintsPurpose::Deliver => join_own(core, from, fence, request.hints).await?,
-            HintsPurpose::StandIn(target) => self.keep_all(target, request.hints, true).await,
-            HintsPurpose::Move(target) => self.keep_all(target, request.hints, false).await,
+            HintsPurpose::StandIn(target) => self.keep_all(target, request.hints, Origin::Write).await,
+            HintsPurpose::Move(target) => self.keep_all(target, request.hints, Origin::Leaver).await,
         };
         let now = core.runtime.mono();
         let rate_bytes = self.intake.grant(from, now, self.config.rate_bytes.get(), &core.foreground);
         Ok(HintsAnswer { fates, rate_bytes })
     }
 
-    async fn keep_all(self: &Arc<Self>, target: HostId, hints: Vec<Hint>, fresh: bool) -> Vec<HintFate> {
-        let kept = self.keep_synced(target, hints, fresh).await;
+    async fn keep_all(self: &Arc<Self>, target: HostId, hints: Vec<Hint>, origin: Origin) -> Vec<HintFate> {
+        let kept = self.keep_synced(target, hints, origin).await;
         let fate = |kept| match kept {
             Kept::Durable => HintFate::Taken,
             Kept::Nowhere => HintFate::Refused,
@@ -89,13 +91,13 @@ async fn join_own(
     core.views.check(&view, (from, fence), Fence::takes_write)?;
     let view_here = &view;
     let joins = hints.into_iter().map(|hint| async move {
-        let Hint { table, token, key, record, .. } = hint;
-        match view_here.table(table) {
+        let Hint { at, record, .. } = hint;
+        match view_here.table(at.table) {
             None => return HintFate::UnknownTable,
-            Some(table) if !view_here.owns(table, token, core.me()) => return HintFate::NotOwner,
+            Some(table) if !view_here.owns(table, at.token, core.me()) => return HintFate::NotOwner,
             Some(_) => {}
         }
-        match core.local.merge(table, token, key, RecordBytes::of(&record), Durability::Synced).await {
+        match core.local.merge(at.lend(), &RecordBytes::of(&record), Durability::Synced).await {
             Ok(()) => HintFate::Taken,
             Err(StoreError::UnknownTable(_)) => HintFate::UnknownTable,
             Err(_) => HintFate::Failed,

@@ -22,7 +22,7 @@ use crate::live::Live;
 use crate::message::hints::Hint;
 use dunlin_storage::fs::Fs;
 use dunlin_types::runtime::{SharedRuntime, blocking};
-use dunlin_types::{HostId, Key, Record, TableId, Token};
+use dunlin_types::{Durability, HostId, KeyAddress, Record};
 use intake::Intake;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -83,6 +83,15 @@ pub(crate) enum Kept {
     Durable,
 }
 
+/// Where a hint comes from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Origin {
+    /// A write of just now: the window of its target counts.
+    Write,
+    /// A node that leaves, and has kept it so far.
+    Leaver,
+}
+
 /// Hints of one node. See the module's comment.
 pub struct Hints {
     fs: Arc<dyn Fs>,
@@ -133,27 +142,24 @@ impl Hints {
 
     /// Keeps a record for a host. It reaches a file with the next tick, and survives a restart from
     /// then on. Returns whether it was kept; if not, the counters say why.
-    pub fn add(&self, target: HostId, table: TableId, token: Token, key: &Key, record: &Record) -> bool {
-        let created = self.runtime.wall();
-        let (key, record) = (key.clone(), record.clone());
-        self.push(target, Hint { created, table, token, key, record }, true)
+    pub fn add(&self, target: HostId, at: KeyAddress, record: Record) -> bool {
+        self.push(target, Hint { created: self.runtime.wall(), at, record }, Origin::Write)
     }
 
-    /// `fresh`: the window of its target counts.
-    fn push(&self, host: HostId, hint: Hint, fresh: bool) -> bool {
-        let token = hint.token;
+    fn push(&self, host: HostId, hint: Hint, origin: Origin) -> bool {
+        let token = hint.at.token;
         let large = {
             let mut targets = self.targets.lock();
             let total: u64 = if targets.len() > 1 { targets.values().map(|t| t.bytes).sum() } else { 0 };
             let target = targets.entry(host).or_default();
-            if !self.admits(target, total, fresh) {
+            if !self.admits(target, total, origin) {
                 return false;
             }
             target.push(hint);
             target.pending.bytes() >= self.config.segment_bytes / 4
         };
         if large {
-            self.write_target(host, false);
+            self.write_target(host, Durability::Buffered);
         }
         self.runtime.event("hint_kept", host.short(), token.0);
         self.wake.notify_one();
@@ -166,11 +172,11 @@ impl Hints {
         self: &Arc<Self>,
         target: HostId,
         hints: Vec<Hint>,
-        fresh: bool,
+        origin: Origin,
     ) -> Vec<Kept> {
         self.look_at_disk();
         let lost = self.lost(target);
-        let kept: Vec<bool> = hints.into_iter().map(|hint| self.push(target, hint, fresh)).collect();
+        let kept: Vec<bool> = hints.into_iter().map(|hint| self.push(target, hint, origin)).collect();
         let written = if kept.contains(&true) {
             let added = self.targets.lock().get(&target).map_or(0, |t| t.added);
             self.runtime.yield_now().await;
@@ -178,7 +184,9 @@ impl Hints {
             // Another task may have taken them along in a write of its own, or in one that failed.
             let synced = self.targets.lock().get(&target).is_none_or(|t| t.synced >= added);
             let hints = Arc::clone(self);
-            (synced || blocking(&*self.runtime, move || hints.write_target(target, true)).await == Some(true))
+            (synced
+                || blocking(&*self.runtime, move || hints.write_target(target, Durability::Synced)).await
+                    == Some(true))
                 && self.lost(target) == lost
         } else {
             false
@@ -195,16 +203,14 @@ impl Hints {
     pub(crate) async fn add_synced(
         self: &Arc<Self>,
         targets: &[HostId],
-        table: TableId,
-        token: Token,
-        key: &Key,
+        at: &KeyAddress,
         record: &Record,
     ) -> Kept {
         let mut best = Kept::Nowhere;
         for &target in targets {
-            let (key, record) = (key.clone(), record.clone());
-            let hint = Hint { created: self.runtime.wall(), table, token, key, record };
-            best = self.keep_synced(target, vec![hint], true).await.into_iter().fold(best, Kept::max);
+            let hint = Hint { created: self.runtime.wall(), at: at.clone(), record: record.clone() };
+            best =
+                self.keep_synced(target, vec![hint], Origin::Write).await.into_iter().fold(best, Kept::max);
         }
         best
     }
@@ -213,12 +219,12 @@ impl Hints {
         self.targets.lock().get(&target).map_or(0, |t| t.dropped.failed)
     }
 
-    fn admits(&self, target: &mut Target, total: u64, fresh: bool) -> bool {
+    fn admits(&self, target: &mut Target, total: u64, origin: Origin) -> bool {
         let now = self.runtime.wall();
         let age = target.oldest().map_or(0, |oldest| now.0.saturating_sub(oldest.0));
         if self.disk_full.load(Ordering::Relaxed) {
             target.dropped.disk += 1;
-        } else if fresh && u128::from(age) > self.config.window.get().as_micros() {
+        } else if origin == Origin::Write && u128::from(age) > self.config.window.get().as_micros() {
             target.dropped.window += 1;
         } else if target.bytes >= self.config.target_bytes_max.get()
             || total.max(target.bytes) >= self.total_bytes_max
@@ -244,35 +250,35 @@ impl Hints {
             return self.look_at_disk();
         }
         let hints = Arc::clone(self);
-        blocking(&*self.runtime, move || hints.flush(false)).await;
+        blocking(&*self.runtime, move || hints.flush(Durability::Buffered)).await;
     }
 
-    /// Writes what is pending to the files; with `sync`, makes it durable. At a clean stop the server
+    /// Writes what is pending to the files, as durably as asked. At a clean stop the server
     /// calls this last. Waits for the disk.
-    pub fn flush(&self, sync: bool) {
+    pub fn flush(&self, durability: Durability) {
         let pending: Vec<HostId> = self
             .targets
             .lock()
             .iter()
-            .filter(|(_, t)| sync || !t.pending.is_empty())
+            .filter(|(_, t)| durability == Durability::Synced || !t.pending.is_empty())
             .map(|(host, _)| *host)
             .collect();
         for host in pending {
-            self.write_target(host, sync);
+            self.write_target(host, durability);
         }
         self.look_at_disk();
     }
 
     /// Whether the pending hints of a target are in its file (and durable). On an error they are dropped.
-    fn write_target(&self, host: HostId, sync: bool) -> bool {
-        let _writing = self.writing.lock();
+    fn write_target(&self, host: HostId, durability: Durability) -> bool {
+        let (_writing, sync) = (self.writing.lock(), durability == Durability::Synced);
         let taken = self.targets.lock().get_mut(&host).map(|target| {
             let closed = if sync { target.take_unsynced() } else { Vec::new() };
             (target.take_pending(), closed, target.added)
         });
         let Some(((mut open, pending), closed, added)) = taken else { return true };
         let synced = closed.iter().try_for_each(|file| file.sync());
-        let written = synced.and_then(|()| target::append(&*self.fs, host, &mut open, &pending, sync));
+        let written = synced.and_then(|()| target::append(&*self.fs, host, &mut open, &pending, durability));
         let mut targets = self.targets.lock();
         let Some(target) = targets.get_mut(&host) else { return written.is_ok() };
         match written {

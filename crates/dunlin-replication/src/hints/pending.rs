@@ -2,17 +2,14 @@
 
 use super::segment;
 use crate::message::hints::Hint;
-use dunlin_types::{Key, Micros, Record, TableId, Token};
+use dunlin_types::{Key, KeyAddress, Micros, Record};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-
-/// A key of a table.
-pub(super) type Place = (TableId, Token, Key);
 
 /// See the module's comment. Its bytes are estimates until they are encoded.
 #[derive(Default)]
 pub(super) struct Pending {
-    records: BTreeMap<Place, (Micros, Record)>,
+    records: BTreeMap<KeyAddress, (Micros, Record)>,
     bytes: u64,
     oldest: Option<Micros>,
 }
@@ -29,16 +26,16 @@ pub(super) struct Encoded {
 impl Pending {
     /// Adds a hint; whether it is one more, and not joined into another of its key.
     pub(super) fn add(&mut self, hint: Hint) -> bool {
-        let weight = weight(&hint.key, &hint.record);
+        let weight = weight(&hint.at.key, &hint.record);
         self.oldest = Some(self.oldest.map_or(hint.created, |oldest| oldest.min(hint.created)));
-        match self.records.entry((hint.table, hint.token, hint.key)) {
+        match self.records.entry(hint.at) {
             Entry::Vacant(entry) => {
                 entry.insert((hint.created, hint.record));
                 self.bytes += weight;
                 true
             }
             Entry::Occupied(mut entry) => {
-                let key_weight = weight_of_key(&entry.key().2);
+                let key_weight = weight_of_key(&entry.key().key);
                 let (created, record) = entry.get_mut();
                 let before = key_weight + weight_of_record(record);
                 // As old as its oldest part: what is older than `gc_grace` must not be delivered.
@@ -77,8 +74,8 @@ impl Pending {
         let oldest = taken.oldest.unwrap_or_default();
         let mut bytes = Vec::with_capacity(usize::try_from(taken.bytes).unwrap_or(0));
         let count = taken.len();
-        for ((table, token, key), (created, record)) in &taken.records {
-            segment::put_hint(&mut bytes, *created, *table, *token, key, record);
+        for (at, (created, record)) in &taken.records {
+            segment::put_hint(&mut bytes, *created, at.lend(), record);
         }
         Encoded { bytes, count, oldest, estimate: taken.bytes }
     }
@@ -106,6 +103,7 @@ mod tests {
     use super::*;
     use dunlin_types::record::Latest;
     use dunlin_types::{HostId, Value};
+    use dunlin_types::{TableId, Token};
 
     fn hint(key: &str, created: u64, value: &str) -> Hint {
         let value =
@@ -113,9 +111,7 @@ mod tests {
         let record = Record::Latest(Latest::new(HostId([1; 16]), value));
         Hint {
             created: Micros(created),
-            table: TableId(1),
-            token: Token(2),
-            key: Key::new(key.to_owned()).unwrap(),
+            at: KeyAddress { table: TableId(1), token: Token(2), key: Key::new(key.to_owned()).unwrap() },
             record,
         }
     }

@@ -19,12 +19,12 @@ pub(super) enum Route {
 /// The route of a hint for that target.
 pub(super) fn route(view: &View, table: &TableView, hint: &Hint, target: HostId) -> Route {
     let placed = &table.keyspace.placed;
-    let is_owner = |placed: &crate::view::Placed| placed.replicas(hint.token).contains(&target);
+    let is_owner = |placed: &crate::view::Placed| placed.replicas(hint.at.token).contains(&target);
     if view.is_alive(target) && placed.iter().all(is_owner) {
         return Route::Direct;
     }
     let owners = placed.iter().map(|placed| {
-        let alive = placed.replicas(hint.token).iter().filter(|host| view.is_alive(**host));
+        let alive = placed.replicas(hint.at.token).iter().filter(|host| view.is_alive(**host));
         alive.copied().collect()
     });
     Route::Owners(owners.collect())

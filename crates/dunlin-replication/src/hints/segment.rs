@@ -4,7 +4,7 @@
 use crate::message::hints::Hint;
 use bytes::Bytes;
 use dunlin_types::codec::{DecodeError, Reader, put_bytes, put_varint};
-use dunlin_types::{HostId, Key, Micros, Record, TableId, Token};
+use dunlin_types::{HostId, Key, KeyAddress, KeyRef, Micros, Record, TableId, Token};
 
 /// First bytes of every segment; the last two are the format's version.
 pub const MAGIC: &[u8; 8] = b"DNLHNT01";
@@ -34,9 +34,7 @@ pub fn check_header(bytes: &[u8], target: HostId) -> bool {
 pub fn put_hint(
     out: &mut Vec<u8>,
     created: Micros,
-    table: TableId,
-    token: Token,
-    key: &Key,
+    KeyRef { table, token, key }: KeyRef<'_>,
     record: &Record,
 ) {
     let start = out.len();
@@ -44,7 +42,7 @@ pub fn put_hint(
     put_varint(out, created.0);
     out.extend_from_slice(&table.0.to_le_bytes());
     out.extend_from_slice(&token.0.to_le_bytes());
-    put_bytes(out, key.as_bytes());
+    put_bytes(out, key);
     record.encode(out);
     let body = &out[start + FRAME_BYTES..];
     let length = u32::try_from(body.len()).expect("a record is bounded by the limits of values");
@@ -99,7 +97,7 @@ fn decode(body: &Bytes) -> Result<Hint, DecodeError> {
     let bad = reader.error("hint key");
     let key = Key::new(reader.bytes("hint key")?).map_err(|_| bad)?;
     let record = Record::decode(&body.slice(body.len() - reader.remaining()..))?;
-    Ok(Hint { created, table, token, key, record })
+    Ok(Hint { created, at: KeyAddress { table, token, key }, record })
 }
 
 #[cfg(test)]
@@ -120,9 +118,7 @@ mod tests {
             put_hint(
                 &mut bytes,
                 Micros(i as u64),
-                TableId(3),
-                Token(9),
-                &Key::new("k").unwrap(),
+                KeyRef::new(TableId(3), Token(9), &Key::new("k").unwrap()),
                 &record(value.clone()),
             );
         }
@@ -135,9 +131,7 @@ mod tests {
         put_hint(
             &mut bytes,
             Micros(300),
-            TableId(3),
-            Token(9),
-            &Key::new("k").unwrap(),
+            KeyRef::new(TableId(3), Token(9), &Key::new("k").unwrap()),
             &record(b"v".to_vec()),
         );
         let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();

@@ -1,12 +1,12 @@
 //! The hints of one target host: what is in files, what is not yet, and the numbers about both.
 
-use super::pending::{Encoded, Pending, Place};
+use super::pending::{Encoded, Pending};
 use super::segment;
 use super::{DIR, HintsDropped};
 use crate::message::hints::Hint;
 use bytes::Bytes;
 use dunlin_storage::fs::{self, File, Fs, OpenMode};
-use dunlin_types::{HostId, Micros};
+use dunlin_types::{Durability, HostId, KeyAddress, Micros};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(super) struct Segment {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
     /// Everything up to this place is done.
-    pub done: Option<Place>,
+    pub done: Option<KeyAddress>,
     pub delivered: u64,
     pub moved: u64,
     pub gc_grace: u64,
@@ -245,7 +245,7 @@ pub(super) fn append(
     host: HostId,
     open: &mut Open,
     pending: &Encoded,
-    sync: bool,
+    durability: Durability,
 ) -> io::Result<()> {
     if pending.bytes.is_empty() && open.file.is_none() {
         return Ok(());
@@ -266,7 +266,7 @@ pub(super) fn append(
     file.write_at(open.length, &pending.bytes)?;
     open.length += pending.bytes.len() as u64;
     open.dirty |= !pending.bytes.is_empty();
-    if sync && open.dirty {
+    if durability == Durability::Synced && open.dirty {
         file.sync()?;
         open.dirty = false;
     }
@@ -302,9 +302,13 @@ mod tests {
         let (fs, host, mut target) = (MemFs::new(), HostId([1; 16]), Target::default());
         let [delivered, next] = [1, 2].map(|token| {
             let (key, record) = (Key::new("k").unwrap(), Record::Siblings(SiblingSet::default()));
-            target.push(Hint { created: Micros(1), table: TableId(1), token: Token(token), key, record });
+            target.push(Hint {
+                created: Micros(1),
+                at: KeyAddress { table: TableId(1), token: Token(token), key },
+                record,
+            });
             let (mut open, pending) = target.take_pending();
-            append(&fs, host, &mut open, &pending, false).unwrap();
+            append(&fs, host, &mut open, &pending, Durability::Buffered).unwrap();
             let file = Arc::downgrade(open.file.as_ref().unwrap());
             target.put_open(open, pending, 1);
             file

@@ -1,6 +1,6 @@
 //! What nodes say to one another about hints.
 
-use dunlin_types::{HostId, Key, Micros, Record, TableId, Token};
+use dunlin_types::{HostId, KeyAddress, Micros, Record};
 use serde::{Deserialize, Serialize};
 
 /// Most hints of one message.
@@ -13,12 +13,8 @@ pub const HINTS_BYTES_MAX: u64 = 1 << 20;
 pub struct Hint {
     /// When it was kept, by the wall clock of its keeper.
     pub created: Micros,
-    /// The table.
-    pub table: TableId,
-    /// Place on the ring.
-    pub token: Token,
-    /// The key.
-    pub key: Key,
+    /// Of which key.
+    pub at: KeyAddress,
     /// The record.
     pub record: Record,
 }

@@ -11,7 +11,7 @@ use crate::message::repair::{
 };
 use crate::store::{Entry, StoreError, are_records};
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Key, Micros, Mono, TableId, Token, TokenRange, TokenRanges};
+use dunlin_types::{Key, KeyRef, Micros, Mono, TableId, Token, TokenRange, TokenRanges};
 use futures::future::join;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -339,7 +339,7 @@ impl Exchange<'_> {
         for (token, key, peers) in mine {
             // It may have turned out meanwhile that data was lost here.
             self.local.store.serves(self.table, TokenRange { first: *token, last: *token })?;
-            let record = self.local.store.get_bytes(self.table, *token, key.clone()).await?;
+            let record = self.local.store.get_bytes(KeyRef::new(self.table, *token, &key)).await?;
             let Some(record) = record else { continue };
             if Some(record.digest()) == *peers {
                 continue;

@@ -9,9 +9,11 @@ use crate::message::repair::{
     Differing, Digest, LEVELS_MAX, LISTED_MAX, PARENTS_MAX, Purpose, RECORD_BYTES_MAX, RECORDS_MAX,
     ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RepairRequest, RepairResponse, SLICES_MAX, Slice,
 };
-use crate::store::{Durability, Entry, StoreError, are_records};
+use crate::store::{Entry, StoreError, are_records};
 use dunlin_ring::LayoutStamp;
-use dunlin_types::{HostId, Micros, Obstacle, PartitionerKey, TableId, Token, TokenRange};
+use dunlin_types::{
+    Durability, HostId, KeyRef, Micros, Obstacle, PartitionerKey, TableId, Token, TokenRange,
+};
 use futures::future::{join, join_all};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -257,9 +259,9 @@ pub(super) async fn merge_all(
     entries: Vec<Entry>,
 ) -> Result<(), StoreError> {
     let rest = reader.stand_back(&entries);
-    let merges = entries
-        .into_iter()
-        .map(|entry| local.merge(table, entry.token, entry.key, entry.record, Durability::Synced));
+    let merges = entries.into_iter().map(|entry| {
+        local.merge(KeyRef::new(table, entry.token, &entry.key), &entry.record, Durability::Synced)
+    });
     join(join_all(merges), rest).await.0.into_iter().collect()
 }
 

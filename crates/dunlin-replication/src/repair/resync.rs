@@ -19,10 +19,10 @@ use super::read::Place;
 use super::schedule::co_replicas;
 use super::{Done, Repairer, With};
 use crate::message::repair::Purpose;
-use crate::store::Durability;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{
-    Dot, HostId, Micros, Record, RecordBytes, TableId, Token, TokenRange, TokenRanges, Value,
+    Dot, Durability, HostId, KeyRef, Micros, Record, RecordBytes, TableId, Token, TokenRange, TokenRanges,
+    Value,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -142,7 +142,9 @@ impl Repairer {
         nowhere: bool,
     ) -> Result<bool, RepairError> {
         let local = &self.core.local;
-        let Some(mut record) = local.store.get(table, token, key.clone()).await? else { return Ok(false) };
+        let Some(mut record) = local.store.get(KeyRef::new(table, token, &key)).await? else {
+            return Ok(false);
+        };
         let written = record.written_max();
         let dated_by_client = matches!(record, Record::Latest(_));
         if written >= purged || written == Micros(0) || record.is_tombstone() || (dated_by_client && !nowhere)
@@ -159,7 +161,7 @@ impl Repairer {
                 *set = SiblingSet::detached(set.seen(), Dot { actor: self.core.actor, counter }, deletion);
             }
         }
-        local.merge(table, token, key, RecordBytes::of(&record), Durability::Synced).await?;
+        local.merge(KeyRef::new(table, token, &key), &RecordBytes::of(&record), Durability::Synced).await?;
         Ok(true)
     }
 }

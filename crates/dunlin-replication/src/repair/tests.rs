@@ -10,14 +10,15 @@ use super::watch::Watch;
 use crate::local::Local;
 use crate::message::Refusal;
 use crate::message::repair::{Purpose, RangeRoot, RepairRequest, RepairResponse, Slice};
-use crate::store::{Durability, ReplicaStore};
+use crate::store::ReplicaStore;
 use crate::testkit::{Instantly, MemoryStore, run};
 use dunlin_ring::LayoutStamp;
 use dunlin_transport::codec;
 use dunlin_types::record::Latest;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::{
-    HlcClock, HostId, Key, Micros, PartitionerKey, Record, RecordBytes, TableId, Token, TokenRange, Value,
+    Durability, HlcClock, HostId, Key, KeyRef, Micros, PartitionerKey, Record, RecordBytes, TableId, Token,
+    TokenRange, Value,
 };
 use parking_lot::Mutex;
 use proptest::prelude::*;
@@ -94,16 +95,24 @@ impl Node {
         };
         let record = Record::Latest(Latest::new(HostId([1; 16]), value));
         let key = Key::new(key.to_be_bytes().to_vec()).unwrap();
-        run(self.store.merge(TABLE, Token(token), key, RecordBytes::of(&record), Durability::Synced))
-            .unwrap();
+        run(self.store.merge(
+            KeyRef::new(TABLE, Token(token), &key),
+            &RecordBytes::of(&record),
+            Durability::Synced,
+        ))
+        .unwrap();
     }
 
     fn delete(&self, token: u64, key: u32, written: u64) {
         let value = Value { written: Micros(written), expires: None, data: None };
         let record = Record::Latest(Latest::new(HostId([1; 16]), value));
         let key = Key::new(key.to_be_bytes().to_vec()).unwrap();
-        run(self.store.merge(TABLE, Token(token), key, RecordBytes::of(&record), Durability::Synced))
-            .unwrap();
+        run(self.store.merge(
+            KeyRef::new(TABLE, Token(token), &key),
+            &RecordBytes::of(&record),
+            Durability::Synced,
+        ))
+        .unwrap();
     }
 
     /// As after a purge of what was deleted before.

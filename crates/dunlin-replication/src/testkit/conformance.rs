@@ -3,11 +3,11 @@
 //!
 //! A case that fails panics.
 
-use crate::store::{Durability, Entry, ReplicaStore, StoreError, WriteObserver};
+use crate::store::{Entry, ReplicaStore, StoreError, WriteObserver};
 use dunlin_types::record::{Latest, SiblingSet};
 use dunlin_types::{
-    Actor, ClusterError, Context, Dot, ErrorCode, Generation, Hlc, HostId, Key, Micros, Record, RecordBytes,
-    TableId, Token, TokenRange, Value,
+    Actor, ClusterError, Context, Dot, Durability, ErrorCode, Generation, Hlc, HostId, Key, KeyRef, Micros,
+    Record, RecordBytes, TableId, Token, TokenRange, Value,
 };
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -46,12 +46,12 @@ fn sibling(host: u8, data: &str) -> Record {
 }
 
 async fn merge(store: &dyn ReplicaStore, table: TableId, token: Token, key: &Key, record: &Record) {
-    let merged = store.merge(table, token, key.clone(), RecordBytes::of(record), Durability::Synced);
+    let merged = store.merge(KeyRef::new(table, token, &key), &RecordBytes::of(record), Durability::Synced);
     merged.await.expect("a merge");
 }
 
 async fn nothing_is_found_where_nothing_was_written(store: &dyn ReplicaStore, table: TableId) {
-    assert_eq!(store.get(table, Token(1), key("nobody")).await, Ok(None));
+    assert_eq!(store.get(KeyRef::new(table, Token(1), &key("nobody"))).await, Ok(None));
     let page = store.scan(table, TokenRange::ALL, None, 10, 1 << 20).await.expect("a page");
     assert_eq!((page.entries, page.more), (Vec::new(), false));
 }
@@ -66,16 +66,17 @@ async fn copies_are_joined_in_any_order(store: &dyn ReplicaStore, siblings: Tabl
         {
             merge(store, table, token, &key("joined"), copies[first]).await;
             merge(store, table, token, &key("joined"), copies[second]).await;
-            assert_eq!(store.get(table, token, key("joined")).await, Ok(Some(joined.clone())));
+            assert_eq!(store.get(KeyRef::new(table, token, &key("joined"))).await, Ok(Some(joined.clone())));
         }
     }
 }
 
 async fn what_is_no_record_is_refused(store: &dyn ReplicaStore, table: TableId) {
     let bytes = RecordBytes::new(vec![77, 1, 2].into());
-    let merged = store.merge(table, Token(12), key("damaged"), bytes, Durability::Synced).await;
+    let merged =
+        store.merge(KeyRef::new(table, Token(12), &key("damaged")), &bytes, Durability::Synced).await;
     assert!(merged.is_err());
-    assert_eq!(store.get(table, Token(12), key("damaged")).await, Ok(None));
+    assert_eq!(store.get(KeyRef::new(table, Token(12), &key("damaged"))).await, Ok(None));
 }
 
 async fn a_change_sees_what_is_there_and_is_written(store: &dyn ReplicaStore, table: TableId) {
@@ -91,28 +92,30 @@ async fn a_change_sees_what_is_there_and_is_written(store: &dyn ReplicaStore, ta
             Ok(record)
         }
     };
-    let update = store.update(table, Token(13), &key("changed"), &mut change, Durability::Synced);
+    let update =
+        store.update(KeyRef::new(table, Token(13), &key("changed")), &mut change, Durability::Synced);
     let updated = update.expect("an update");
     updated.durable.await.expect("a working disk");
     assert_eq!(seen.lock().take(), Some(before.clone()));
     let mut both = before;
     both.merge(&added);
     assert_eq!(updated.record, both);
-    assert_eq!(store.get(table, Token(13), key("changed")).await, Ok(Some(both)));
+    assert_eq!(store.get(KeyRef::new(table, Token(13), &key("changed"))).await, Ok(Some(both)));
 }
 
 async fn a_change_that_refuses_writes_nothing(store: &dyn ReplicaStore, table: TableId) {
     let refusal = Box::new(ClusterError::new(ErrorCode::Invalid, "no"));
     let mut change = |_| Err(refusal.clone());
-    let update = store.update(table, Token(14), &key("refused"), &mut change, Durability::Synced);
+    let update =
+        store.update(KeyRef::new(table, Token(14), &key("refused")), &mut change, Durability::Synced);
     assert!(matches!(update, Err(StoreError::Refused(_))));
-    assert_eq!(store.get(table, Token(14), key("refused")).await, Ok(None));
+    assert_eq!(store.get(KeyRef::new(table, Token(14), &key("refused"))).await, Ok(None));
 }
 
 async fn the_time_of_the_last_write_is_known(store: &dyn ReplicaStore, table: TableId) {
     merge(store, table, Token(15), &key("timed"), &record(20, Some("v"))).await;
     for (since, found) in [(19, true), (20, true), (21, false)] {
-        let written = store.written_since(table, Token(15), &key("timed"), Micros(since));
+        let written = store.written_since(KeyRef::new(table, Token(15), &key("timed")), Micros(since));
         assert_eq!(written, Ok(found.then_some(Micros(20))), "since {since}");
     }
 }
@@ -167,7 +170,11 @@ impl Heard {
             self.0.lock().clear();
             merge(store, table, Token(16), &key("watched"), &record).await;
             let mut change = |_| Ok(record.clone());
-            let update = store.update(table, Token(16), &key("watched"), &mut change, Durability::Buffered);
+            let update = store.update(
+                KeyRef::new(table, Token(16), &key("watched")),
+                &mut change,
+                Durability::Buffered,
+            );
             update.expect("an update").durable.await.expect("a working disk");
             let once = [("before", oldest_deletion), ("after", oldest_deletion)];
             assert_eq!(*self.0.lock(), [once, once].concat());

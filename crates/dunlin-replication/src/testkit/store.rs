@@ -1,8 +1,10 @@
 //! A copy in memory, with failures to switch on.
 
-use crate::store::{Change, Durability, Entry, ReplicaStore, Scanned, StoreError, Updated, WriteObserver};
+use crate::store::{Change, ClientWrite, Entry, ReplicaStore, Scanned, StoreError, Updated, WriteObserver};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
-use dunlin_types::{Hlc, Key, Record, RecordBytes, TableId, Token, TokenRange};
+use dunlin_types::{
+    Durability, Hlc, Key, KeyAddress, KeyRef, Record, RecordBytes, TableId, Token, TokenRange,
+};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -13,7 +15,7 @@ use tokio::sync::watch;
 
 /// A place in (token, key) order.
 type Place = (Token, Key);
-type Records = BTreeMap<(TableId, Token, Key), Record>;
+type Records = BTreeMap<KeyAddress, Record>;
 
 /// A replica's copy in memory. It knows every table. Everything of it can be made to fail or to take long.
 pub struct MemoryStore {
@@ -70,14 +72,14 @@ impl MemoryStore {
     /// The record of a key, in whichever table.
     pub fn peek(&self, key: &Key) -> Option<Record> {
         let records = self.records.lock();
-        records.iter().find(|((_, _, k), _)| k == key).map(|(_, record)| record.clone())
+        records.iter().find(|(at, _)| at.key == *key).map(|(_, record)| record.clone())
     }
 
     /// Everything in a table.
     pub fn contents(&self, table: TableId) -> BTreeMap<Place, Record> {
         let records = self.records.lock();
-        let inside = records.iter().filter(|((id, ..), _)| *id == table);
-        inside.map(|((_, token, key), record)| ((*token, key.clone()), record.clone())).collect()
+        let inside = records.iter().filter(|(at, _)| at.table == table);
+        inside.map(|(at, record)| ((at.token, at.key.clone()), record.clone())).collect()
     }
 
     /// Holds up reads of keys that begin so, until [`MemoryStore::release`].
@@ -124,12 +126,12 @@ impl MemoryStore {
         }
     }
 
-    fn join(&self, records: &mut Records, table: TableId, token: Token, key: Key, record: Record) {
+    fn join(&self, records: &mut Records, at: KeyRef<'_>, record: Record) {
         let oldest_deletion = record.oldest_deletion();
         let observer = self.observer.get();
-        observer.inspect(|observer| observer.taking(table, token, oldest_deletion));
-        records.entry((table, token, key)).and_modify(|old| old.merge(&record)).or_insert(record);
-        observer.inspect(|observer| observer.taken(table, token, oldest_deletion));
+        observer.inspect(|observer| observer.taking(at.table, at.token, oldest_deletion));
+        records.entry(owned(at)).and_modify(|old| old.merge(&record)).or_insert(record);
+        observer.inspect(|observer| observer.taken(at.table, at.token, oldest_deletion));
     }
 
     fn page(
@@ -143,13 +145,15 @@ impl MemoryStore {
         let lowest = (range.first, Key::new(vec![0]).expect("one byte is a key"));
         let from = match after {
             Some((token, key)) if (token, &key) >= (lowest.0, &lowest.1) => {
-                Bound::Excluded((table, token, key))
+                Bound::Excluded(KeyAddress { table, token, key })
             }
-            _ => Bound::Included((table, lowest.0, lowest.1)),
+            _ => Bound::Included(KeyAddress { table, token: lowest.0, key: lowest.1 }),
         };
         let mut page = Scanned::default();
         let mut left = bytes;
-        for ((id, token, key), record) in self.records.lock().range((from, Bound::Unbounded)) {
+        for (KeyAddress { table: id, token, key }, record) in
+            self.records.lock().range((from, Bound::Unbounded))
+        {
             if *id != table || *token > range.last {
                 break;
             }
@@ -165,20 +169,19 @@ impl MemoryStore {
     }
 }
 
+fn owned(KeyRef { table, token, key }: KeyRef<'_>) -> KeyAddress {
+    KeyAddress { table, token, key: Key::new(key.to_vec()).expect("a test's keys are keys") }
+}
+
 impl ReplicaStore for MemoryStore {
     fn observe(&self, observer: Arc<dyn WriteObserver>) {
         let _ = self.observer.set(observer);
     }
 
-    fn get_bytes(
-        &self,
-        table: TableId,
-        token: Token,
-        key: Key,
-    ) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>> {
-        let found = self.records.lock().get(&(table, token, key.clone())).map(RecordBytes::of);
+    fn get_bytes(&self, at: KeyRef<'_>) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>> {
+        let found = self.records.lock().get(&owned(at)).map(RecordBytes::of);
         let found = self.after(&self.read_ms, self.readable().map(|()| found));
-        let mut held = self.held.subscribe();
+        let (mut held, key) = (self.held.subscribe(), owned(at).key);
         Box::pin(async move {
             let is_free = |held: &Option<&str>| {
                 held.is_none_or(|beginning| !key.as_bytes().starts_with(beginning.as_bytes()))
@@ -189,28 +192,20 @@ impl ReplicaStore for MemoryStore {
         })
     }
 
-    fn written_since(
-        &self,
-        table: TableId,
-        token: Token,
-        key: &Key,
-        since: Hlc,
-    ) -> Result<Option<Hlc>, StoreError> {
+    fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> Result<Option<Hlc>, StoreError> {
         let records = self.records.lock();
-        let written = records.get(&(table, token, key.clone())).map(Record::written_max);
+        let written = records.get(&owned(at)).map(Record::written_max);
         Ok(written.filter(|written| *written >= since))
     }
 
     fn merge(
         &self,
-        table: TableId,
-        token: Token,
-        key: Key,
-        record: RecordBytes,
+        at: KeyRef<'_>,
+        record: &RecordBytes,
         durability: Durability,
     ) -> BoxFuture<'static, Result<(), StoreError>> {
         match self.writable().and_then(|()| Ok(record.open()?)) {
-            Ok(record) => self.join(&mut self.records.lock(), table, token, key, record),
+            Ok(record) => self.join(&mut self.records.lock(), at, record),
             Err(error) => return Box::pin(std::future::ready(Err(error))),
         }
         let (event, durable) = (self.after_merge.lock().take(), self.durable(durability));
@@ -224,27 +219,25 @@ impl ReplicaStore for MemoryStore {
 
     fn update(
         &self,
-        table: TableId,
-        token: Token,
-        key: &Key,
+        at: KeyRef<'_>,
         change: Change<'_>,
         durability: Durability,
     ) -> Result<Updated, StoreError> {
         let mut records = self.records.lock();
-        let old = records.get(&(table, token, key.clone())).cloned();
+        let old = records.get(&owned(at)).cloned();
         let changed = self.writable().and_then(|()| change(old).map_err(StoreError::Refused));
         match (changed, self.fails_late.load(Ordering::SeqCst)) {
             (Ok(_), true) => Err(StoreError::Overloaded),
             (Ok(record), false) => {
-                self.join(&mut records, table, token, key.clone(), record.clone());
+                self.join(&mut records, at, record.clone());
                 Ok(Updated { record, durable: self.durable(durability) })
             }
             (Err(error), _) => Err(error),
         }
     }
 
-    fn takes_client_write(&self, is_deletion: bool) -> Result<(), StoreError> {
-        match self.full.load(Ordering::SeqCst) && !is_deletion {
+    fn takes_client_write(&self, write: ClientWrite) -> Result<(), StoreError> {
+        match self.full.load(Ordering::SeqCst) && write == ClientWrite::Value {
             true => Err(StoreError::DiskFull("test".into())),
             false => Ok(()),
         }

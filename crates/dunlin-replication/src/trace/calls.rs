@@ -1,7 +1,7 @@
 //! Traced calls between nodes, on both sides.
 
 use super::{SpanKind, Trace, current, within};
-use crate::message::{Envelope, MergeReason, Refusal, Request, Response};
+use crate::message::{Envelope, MergeReason, Refusal, Request, Response, Wanted};
 use crate::view::Views;
 use bytes::Bytes;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
@@ -101,7 +101,7 @@ fn name_of(request: &Request) -> &'static str {
             "read repair"
         }
         Request::Merge(_) => "write",
-        Request::Read(read) if read.digest => "digest read",
+        Request::Read(read) if read.wanted == Wanted::Digest => "digest read",
         Request::Read(_) => "read",
         Request::Scan(_) => "scan",
         Request::Hints(_) => "hint",

@@ -2,7 +2,7 @@
 
 use crate::net::Link;
 use crate::{Cluster, context, key};
-use dunlin_replication::message::{MergeReason, Request};
+use dunlin_replication::message::{MergeReason, Request, Wanted};
 use dunlin_types::{Consistency, ErrorCode, ReplicaOutcome};
 use std::sync::atomic::Ordering;
 
@@ -45,7 +45,7 @@ fn equal_replicas_cost_one_record_and_a_digest() {
     });
     let calls = cluster.net.calls.lock().unwrap();
     assert_eq!(calls.len(), 1);
-    assert!(matches!(&calls[0].1.request, Request::Read(read) if read.digest));
+    assert!(matches!(&calls[0].1.request, Request::Read(read) if read.wanted == Wanted::Digest));
 }
 
 #[test]

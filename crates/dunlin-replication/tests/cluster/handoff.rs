@@ -10,7 +10,7 @@ use dunlin_replication::message::{Envelope, Refusal, Request, Response};
 use dunlin_replication::replica::Replica;
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_types::schema::{KeyType, Replication};
-use dunlin_types::{Consistency, Key, Micros, Record, Token};
+use dunlin_types::{Consistency, Durability, Key, KeyAddress, Micros, Record, Token};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,11 +111,14 @@ fn hints_older_than_gc_grace_are_dropped_by_that_rule() {
         cluster.believe_down(0, &[1, 2]);
         let hints = &cluster.nodes[0].hints;
         let late = key("late");
-        hints.add(host(1), cluster.siblings.id, token, &late, &old);
+        hints.add(host(1), KeyAddress { table: cluster.siblings.id, token, key: late.clone() }, old.clone());
         let grace = u64::from(cluster.siblings.gc_grace_s) * 1000;
         cluster.pause(grace + 1000).await;
-        hints.flush(false);
-        assert!(!hints.add(host(1), cluster.siblings.id, token, &key("k"), &old), "out of the window");
+        hints.flush(Durability::Buffered);
+        assert!(
+            !hints.add(host(1), KeyAddress { table: cluster.siblings.id, token, key: key("k") }, old.clone()),
+            "out of the window"
+        );
         start_delivery(&cluster, 0);
         cluster.believe_down(0, &[]);
         assert!(hints.wait_delivered(None, Duration::from_secs(10)).await);
@@ -190,7 +193,11 @@ fn hints_that_become_too_old_while_others_are_sent_are_dropped_too() {
         let hints = &cluster.nodes[0].hints;
         let token = cluster.layout.token(KeyType::Text, &key("k"));
         for name in 0..4 {
-            hints.add(host(1), cluster.siblings.id, token, &key(&format!("k{name}")), &large);
+            hints.add(
+                host(1),
+                KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{name}")) },
+                large.clone(),
+            );
         }
         // At 16 MiB a second the third of them is sent when the grace is over.
         cluster.pause(u64::from(cluster.siblings.gc_grace_s) * 1000 - 100).await;
@@ -221,7 +228,11 @@ fn a_hint_for_a_node_that_loses_the_key_goes_to_the_new_owners_too() {
     cluster.sim.run(async {
         let (token, record) = record(&cluster, &key).await;
         let hints = &cluster.nodes[0].hints;
-        hints.add(host(loser), cluster.siblings.id, token, &key, &record);
+        hints.add(
+            host(loser),
+            KeyAddress { table: cluster.siblings.id, token, key: key.clone() },
+            record.clone(),
+        );
         // Only the new owner that is not an old one can make up for the loser in the next layout.
         (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
         cluster.link(3, Link::Lost);
@@ -240,7 +251,11 @@ fn hints_of_a_sender_that_is_behind_are_refused() {
     cluster.sim.run(async {
         let (token, record) = record(&cluster, &key).await;
         cluster.set_layouts(loser, &[&cluster.layout, &next], 2);
-        let hint = Hint { created: Micros(1), table: cluster.siblings.id, token, key: key.clone(), record };
+        let hint = Hint {
+            created: Micros(1),
+            at: KeyAddress { table: cluster.siblings.id, token, key: key.clone() },
+            record,
+        };
         let request = HintsRequest { purpose: HintsPurpose::Deliver, hints: vec![hint] };
         let envelope = Envelope {
             from: host(0),

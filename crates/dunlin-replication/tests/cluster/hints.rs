@@ -4,8 +4,8 @@ use crate::net::Link;
 use crate::{Cluster, host, key};
 use dunlin_replication::hints::{HintConfig, Hints, delivery};
 use dunlin_storage::fs::{Fs as _, MemFs, OpenMode};
-use dunlin_types::Consistency;
 use dunlin_types::schema::{ConflictMode, KeyType};
+use dunlin_types::{Consistency, Durability, KeyAddress};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,9 +69,13 @@ fn hints_survive_a_restart_and_a_crash_after_sync() {
     let token = cluster.layout.token(KeyType::Text, &key("k"));
     let hints = Hints::open(fs.clone(), Arc::clone(&runtime), HintConfig::default()).unwrap();
     for name in ["a", "b", "c"] {
-        assert!(hints.add(host(1), cluster.siblings.id, token, &key(name), &record));
+        assert!(hints.add(
+            host(1),
+            KeyAddress { table: cluster.siblings.id, token, key: key(name) },
+            record.clone()
+        ));
     }
-    hints.flush(true);
+    hints.flush(Durability::Synced);
     let before = hints.stats();
     drop(hints);
     let hints = Hints::open(fs.clone(), Arc::clone(&runtime), HintConfig::default()).unwrap();
@@ -97,13 +101,17 @@ fn a_crash_takes_no_synced_hint_and_leaves_no_nonsense() {
         let config = HintConfig { segment_bytes: 400, ..HintConfig::default() };
         let hints = Hints::open(fs.clone(), Arc::clone(&runtime), config.clone()).unwrap();
         let add = |k: u32| {
-            assert!(hints.add(host(1), cluster.siblings.id, token, &key(&format!("k{k}")), &record));
+            assert!(hints.add(
+                host(1),
+                KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{k}")) },
+                record.clone()
+            ));
         };
         (0..20).for_each(add);
-        hints.flush(true);
+        hints.flush(Durability::Synced);
         for k in 20..30 {
             add(k);
-            hints.flush(false);
+            hints.flush(Durability::Buffered);
         }
         fs.crash(seed);
         let found = Hints::open(fs, Arc::clone(&runtime), config).unwrap().count();
@@ -125,7 +133,11 @@ fn the_window_and_the_byte_bound_hold() {
     let mut keys = 0;
     let mut add = |to: usize| {
         keys += 1;
-        hints.add(host(to), cluster.siblings.id, token, &key(&format!("k{keys}")), &record)
+        hints.add(
+            host(to),
+            KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{keys}")) },
+            record.clone(),
+        )
     };
     assert!(add(1));
     assert!((0..100).any(|_| !add(1)));
@@ -147,13 +159,21 @@ fn hints_of_a_host_that_owns_nothing_any_more_go_to_the_owners() {
         cluster.nodes[0].hints.truncate(None);
         let token = cluster.layout.token(KeyType::Text, &key("k"));
         cluster.believe_down(0, &[]);
-        cluster.nodes[0].hints.add(host(12), cluster.siblings.id, token, &key("k"), &record);
+        cluster.nodes[0].hints.add(
+            host(12),
+            KeyAddress { table: cluster.siblings.id, token, key: key("k") },
+            record.clone(),
+        );
         assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);
         assert_eq!(cluster.held(1, &key("k")), ["v"]);
         assert_eq!(cluster.held(2, &key("k")), ["v"]);
         // A table that is gone is nobody's.
         let gone = crate::table(77, ConflictMode::Siblings);
-        cluster.nodes[0].hints.add(host(1), gone.id, token, &key("k"), &record);
+        cluster.nodes[0].hints.add(
+            host(1),
+            KeyAddress { table: gone.id, token, key: key("k") },
+            record.clone(),
+        );
         assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);
         assert_eq!(cluster.nodes[0].hints.stats()[0].dropped.table, 1);
     });

@@ -22,7 +22,6 @@ use dunlin_replication::door::Door;
 use dunlin_replication::hints::{HintConfig, Hints};
 use dunlin_replication::repair::watch::Watch;
 use dunlin_replication::replica::Replica;
-use dunlin_replication::store::Durability;
 use dunlin_replication::testkit::MemoryStore;
 use dunlin_replication::view::{LayoutNews, View, ViewParts, Views};
 use dunlin_ring::LayoutStamp;
@@ -33,8 +32,8 @@ use dunlin_types::runtime::{BoxFuture, Clock, SharedRuntime};
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::schema::{Compaction, Compression, KeyType, Replication, Schema, ValueType};
 use dunlin_types::{
-    Actor, ClusterError, ClusterId, Consistency, Context, Generation, HlcClock, HostId, Key, KeyspaceDef,
-    Micros, PartitionerKey, Record, TableDef, TableId,
+    Actor, ClusterError, ClusterId, Consistency, Context, Durability, Generation, HlcClock, HostId, Key,
+    KeyspaceDef, Micros, PartitionerKey, Record, TableDef, TableId,
 };
 use net::{Link, Net, Port};
 use sim::{NodeRuntime, Sim};

@@ -5,7 +5,7 @@ use crate::{Cluster, context, key};
 use dunlin_replication::hints::{HintConfig, Hints};
 use dunlin_replication::message::Request;
 use dunlin_replication::repair::compared::{ExchangeId, Side};
-use dunlin_replication::store::{Durability, ReplicaStore};
+use dunlin_replication::store::ReplicaStore;
 use dunlin_storage::fs::MemFs;
 use dunlin_storage::fs::memory::{Fault, OperationKind};
 use dunlin_types::error::Applied;
@@ -13,8 +13,8 @@ use dunlin_types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use dunlin_types::record::{Latest, SiblingSet};
 use dunlin_types::schema::KeyType;
 use dunlin_types::{
-    Actor, Consistency, Context, Dot, ErrorCode, Generation, HostId, Micros, Obstacle, Record, RecordBytes,
-    ReplicaOutcome, Value,
+    Actor, Consistency, Context, Dot, Durability, ErrorCode, Generation, HostId, KeyRef, Micros, Obstacle,
+    Record, RecordBytes, ReplicaOutcome, Value,
 };
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -230,7 +230,7 @@ fn siblings_that_a_write_leaves_are_not_sent_again() {
             cluster.put(0, write).await.unwrap();
             let mut copies = Vec::new();
             for node in &cluster.nodes {
-                copies.push(node.store.get(cluster.siblings.id, token, key.clone()).await.unwrap());
+                copies.push(node.store.get(KeyRef::new(cluster.siblings.id, token, &key)).await.unwrap());
             }
             assert!(copies[0] == copies[1] && copies[1] == copies[2], "copies differ after write {n}");
             let Some(Record::Siblings(set)) = &copies[0] else { panic!("nothing is held") };
@@ -305,7 +305,7 @@ fn last_write_wins_comes_after_what_was_acknowledged_before_whatever_clock_stamp
             for holder in [1, 2] {
                 let store = &cluster.nodes[holder].store;
                 let (table, record) = (cluster.latest.id, RecordBytes::of(&record));
-                store.merge(table, token, key.clone(), record, Durability::Synced).await.unwrap();
+                store.merge(KeyRef::new(table, token, &key), &record, Durability::Synced).await.unwrap();
             }
             shown("ahead").await;
             let mut write = cluster.write(&key, "next", Consistency::Quorum);
@@ -445,7 +445,7 @@ fn incarnations_that_have_ended_are_closed_once_that_is_proved() {
     cluster.sim.run(async {
         let token = cluster.layout.token(KeyType::Text, &key);
         let table = cluster.siblings.id;
-        node.store.merge(table, token, key.clone(), record, Durability::Synced).await.unwrap();
+        node.store.merge(KeyRef::new(table, token, &key), &record, Durability::Synced).await.unwrap();
         let vector = |node: usize| match cluster.nodes[node].store.peek(&key) {
             Some(Record::Siblings(set)) => set.seen().vector().to_vec(),
             other => panic!("{other:?}"),
@@ -548,7 +548,10 @@ fn a_record_that_comes_back_is_joined_by_every_owner_as_it_was() {
             put_back().await.unwrap();
             for node in &cluster.nodes[1..] {
                 let (table, token) = (cluster.siblings.id, cluster.layout.token(KeyType::Text, &key));
-                assert_eq!(node.store.get(table, token, key.clone()).await.unwrap().as_ref(), Some(&record));
+                assert_eq!(
+                    node.store.get(KeyRef::new(table, token, &key)).await.unwrap().as_ref(),
+                    Some(&record)
+                );
             }
             cluster.believe_down(0, &[3]);
             let error = put_back().await.unwrap_err();

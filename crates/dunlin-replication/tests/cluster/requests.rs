@@ -3,11 +3,11 @@
 use crate::net::Link;
 use crate::{Cluster, context, key};
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::store::{Durability, ReplicaStore};
+use dunlin_replication::store::ReplicaStore;
 use dunlin_types::error::Applied;
 use dunlin_types::record::Latest;
 use dunlin_types::schema::KeyType;
-use dunlin_types::{Consistency, Context, Micros, Record, RecordBytes, Value};
+use dunlin_types::{Consistency, Context, Durability, KeyRef, Micros, Record, RecordBytes, Value};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -138,7 +138,7 @@ fn a_repetition_comes_after_what_was_acknowledged_before_the_first_attempt() {
             for holder in holders {
                 let store = &cluster.nodes[*holder].store;
                 store
-                    .merge(cluster.latest.id, token, key.clone(), record.clone(), Durability::Synced)
+                    .merge(KeyRef::new(cluster.latest.id, token, &key), &record, Durability::Synced)
                     .await
                     .unwrap();
             }

@@ -8,7 +8,7 @@ use dunlin_replication::hints::{HintConfig, Hints};
 use dunlin_replication::repair::Repairer;
 use dunlin_replication::repair::watch::Watch;
 use dunlin_replication::replica::Replica;
-use dunlin_replication::store::{Durability, ReplicaStore};
+use dunlin_replication::store::ReplicaStore;
 pub use dunlin_replication::testkit::{Instantly, MemoryStore, run};
 use dunlin_replication::transfer::{self, TransferError, TransferProgress};
 use dunlin_replication::view::{View, ViewParts, Views};
@@ -20,8 +20,8 @@ use dunlin_types::record::Latest;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::{Compaction, Compression, KeyType, Replication, Schema, ValueType};
 use dunlin_types::{
-    ConflictMode, HlcClock, HostId, Key, KeyspaceDef, Micros, PartitionerKey, Record, RecordBytes, TableDef,
-    TableId, Token, Value,
+    ConflictMode, Durability, HlcClock, HostId, Key, KeyRef, KeyspaceDef, Micros, PartitionerKey, Record,
+    RecordBytes, TableDef, TableId, Token, Value,
 };
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -192,8 +192,12 @@ impl Cluster {
         let record = Record::Latest(Latest::new(host(0), value));
         let key = Key::new(key.to_be_bytes().to_vec()).unwrap();
         let token = self.layouts[0].token(KeyType::Text, &key);
-        run(self.nodes[i].store.merge(TABLE, token, key, RecordBytes::of(&record), Durability::Synced))
-            .unwrap();
+        run(self.nodes[i].store.merge(
+            KeyRef::new(TABLE, token, &key),
+            &RecordBytes::of(&record),
+            Durability::Synced,
+        ))
+        .unwrap();
     }
 
     pub fn contents(&self, i: usize) -> BTreeMap<Place, Record> {

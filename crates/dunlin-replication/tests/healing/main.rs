@@ -8,12 +8,13 @@ use cluster::{Cluster, TABLE, address, host, run, schema, view};
 use dunlin_replication::message::{Envelope, MergeReason, MergeRequest, Refusal, Request, Response};
 use dunlin_replication::repair::RepairScope;
 use dunlin_replication::repair::resync::ResyncOutcome;
-use dunlin_replication::store::Durability;
 use dunlin_replication::transfer::{self, TransferError, TransferProgress};
 use dunlin_ring::LayoutStamp;
 use dunlin_types::record::Latest;
 use dunlin_types::schema::KeyType;
-use dunlin_types::{Key, Micros, Mono, Record, RecordBytes, TableId, Token, TokenRange, Value};
+use dunlin_types::{
+    Durability, Key, KeyAddress, Micros, Mono, Record, RecordBytes, TableId, Token, TokenRange, Value,
+};
 use futures::FutureExt;
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -417,9 +418,7 @@ fn a_write_that_a_new_layout_overtakes_is_not_acknowledged() {
     let token = cluster.layouts[0].token(KeyType::Text, &key);
     let value = Value { written: Micros(5), expires: None, data: None };
     let merge = MergeRequest {
-        table: TABLE,
-        token,
-        key,
+        at: KeyAddress { table: TABLE, token, key },
         record: RecordBytes::of(&Record::Latest(Latest::new(host(0), value))),
         durability: Durability::Synced,
         reason: MergeReason::Write,

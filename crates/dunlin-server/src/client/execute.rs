@@ -11,10 +11,8 @@ use crate::schema::too_few_nodes;
 use dunlin_cql::needs::needs;
 use dunlin_cql::operation::{RoleChange, SchemaChange, SetRole, Write};
 use dunlin_cql::reply::TraceLine;
-use dunlin_cql::statement::Durability;
 use dunlin_cql::{Cell, Operation, Reply};
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::store::Durability as StoreDurability;
 use dunlin_replication::trace::within;
 use dunlin_types::error::Applied;
 use dunlin_types::runtime::{apart, blocking};
@@ -204,10 +202,7 @@ async fn put(services: &ClientServices, write: &mut Write, trace: &mut Trace) ->
         request_id: write.request.map(|id| id.into_bytes()),
         consistency: write.consistency,
         timeout: write.timeout.unwrap_or(services.settings.write_timeout.get()),
-        durability: match write.durability {
-            Durability::Synced => StoreDurability::Synced,
-            Durability::Buffered => StoreDurability::Buffered,
-        },
+        durability: write.durability,
     };
     match services.coordinator.put(&request).await {
         Ok(outcome) => {

@@ -8,7 +8,7 @@ use dunlin_admin::{Explained, Heard, KeyReplica};
 use dunlin_cql::Cell;
 use dunlin_cql::value::key_literal;
 use dunlin_replication::view::View;
-use dunlin_types::{HostId, Micros, Record, TableId, Value};
+use dunlin_types::{HostId, KeyAddress, Micros, Record, TableId, Value};
 use std::time::Duration;
 
 /// Shorter than `nodetool` waits.
@@ -32,7 +32,10 @@ pub(super) async fn explain(node: &Node, params: &Params) -> Result<Explained, A
             }
         }
     }
-    let copies = node.coordinator().copies(&view, (def.id, token, &key), &hosts, READ_WITHIN).await;
+    let copies = node
+        .coordinator()
+        .copies(&view, &KeyAddress { table: def.id, token, key: key.clone() }, &hosts, READ_WITHIN)
+        .await;
     let whole = copies.iter().flatten().flatten().cloned().reduce(|mut all, copy| {
         all.merge(&copy);
         all

@@ -11,7 +11,7 @@ use crate::node::Node;
 use dunlin_admin::{Origin, Task};
 use dunlin_replication::store::StoreError;
 use dunlin_storage::{Engine, EngineError, Progress};
-use dunlin_types::{ConflictMode, Key, Record, TableDef, TableId, Token};
+use dunlin_types::{ConflictMode, Key, KeyRef, Record, TableDef, TableId, Token};
 use serde_json::json;
 use std::sync::{Arc, OnceLock};
 
@@ -141,7 +141,7 @@ fn put_back(
     let record = Record::decode_slice(record).map_err(|e| malformed(e.what))?;
     let record = as_row_of(table, from, record).map_err(EngineError::Refused)?;
     for _ in 0..TRIES {
-        match node.store.put_back(table.id, token, &key, &record) {
+        match node.store.put_back(KeyRef::new(table.id, token, &key), &record) {
             Err(StoreError::Overloaded) => engine.flush(Some(table.id))?,
             done => return done.map_err(|e| EngineError::Refused(reason(e))),
         }

@@ -4,7 +4,7 @@ use crate::admin::{AdminError, Params};
 use crate::node::Node;
 use dunlin_replication::store::StoreError;
 use dunlin_types::runtime::blocking;
-use dunlin_types::{HostId, TableId};
+use dunlin_types::{Durability, HostId, TableId};
 use serde_json::{Value, json};
 
 /// The tables that `keyspace=` and `table=` name; all without them.
@@ -57,7 +57,7 @@ pub(super) async fn flush(node: &Node, params: &Params) -> Result<Value, AdminEr
 pub(super) async fn drain(node: &Node) -> Result<Value, AdminError> {
     node.drain();
     let hints = node.hints.clone();
-    blocking(&*node.runtime, move || hints.flush(true)).await;
+    blocking(&*node.runtime, move || hints.flush(Durability::Synced)).await;
     node.flush().await.map_err(failed)?;
     Ok(json!({ "drained": true }))
 }

@@ -5,7 +5,7 @@
 
 use super::store_error;
 use dunlin_replication::door::Door;
-use dunlin_replication::store::StoreError;
+use dunlin_replication::store::{ClientWrite, StoreError};
 use dunlin_storage::fs::{Fs, OpenMode, Space};
 use dunlin_storage::{Engine, EngineError};
 use dunlin_types::Obstacle;
@@ -54,13 +54,13 @@ impl Disk {
     }
 
     /// Whether a client's write may be taken now.
-    pub(super) fn takes(&self, engine: &Engine, is_deletion: bool) -> Result<(), StoreError> {
+    pub(super) fn takes(&self, engine: &Engine, write: ClientWrite) -> Result<(), StoreError> {
         if !engine.takes_writes()
             && let Some(reason) = engine.failure()
         {
             return Err(store_error(reason));
         }
-        match !is_deletion && self.full.load(Ordering::Relaxed) {
+        match write == ClientWrite::Value && self.full.load(Ordering::Relaxed) {
             true => Err(StoreError::DiskFull(format!("it is {FULL}"))),
             false => Ok(()),
         }

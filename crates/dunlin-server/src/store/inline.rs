@@ -1,13 +1,12 @@
 //! The store of a simulated node: commits take virtual time, everything happens on one thread.
 
-use super::waiters::Goal;
 use super::{Disk, EngineJob, LocalStore, LostRanges, Meters, Shared, ready, store_error};
 use dunlin_replication::store::{
-    Change, Durability, KeepRequest, ReplicaStore, Scanned, StoreError, Updated, WriteObserver,
+    Change, ClientWrite, KeepRequest, ReplicaStore, Scanned, StoreError, Updated, WriteObserver,
 };
 use dunlin_storage::{Engine, Lane};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, TaskHandle};
-use dunlin_types::{Hlc, Key, Record, RecordBytes, TableId, Token, TokenRange};
+use dunlin_types::{Durability, Hlc, Key, KeyRef, Record, RecordBytes, TableId, Token, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -103,53 +102,38 @@ impl ReplicaStore for InlineStore {
         self.run_long(self.shared().snapshot_job(snapshot))
     }
 
-    fn get_bytes(
-        &self,
-        table: TableId,
-        token: Token,
-        key: Key,
-    ) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>> {
-        self.shared().get(table, token, &key, || self.inner.work.notify_one())
+    fn get_bytes(&self, at: KeyRef<'_>) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>> {
+        self.shared().get(at, || self.inner.work.notify_one())
     }
 
-    fn written_since(
-        &self,
-        table: TableId,
-        token: Token,
-        key: &Key,
-        since: Hlc,
-    ) -> Result<Option<Hlc>, StoreError> {
-        self.shared().engine.written_since(table, token, key, since).map_err(store_error)
+    fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> Result<Option<Hlc>, StoreError> {
+        self.shared().engine.written_since(at, since).map_err(store_error)
     }
 
     fn merge(
         &self,
-        table: TableId,
-        token: Token,
-        key: Key,
-        record: RecordBytes,
+        at: KeyRef<'_>,
+        record: &RecordBytes,
         durability: Durability,
     ) -> BoxFuture<'static, Result<(), StoreError>> {
-        self.shared().merge(table, token, &key, &record, durability, || self.inner.work.notify_one())
+        self.shared().merge(at, record, durability, || self.inner.work.notify_one())
     }
 
     fn update(
         &self,
-        table: TableId,
-        token: Token,
-        key: &Key,
+        at: KeyRef<'_>,
         change: Change<'_>,
         durability: Durability,
     ) -> Result<Updated, StoreError> {
-        self.shared().update(table, token, key, change, durability, || self.inner.work.notify_one())
+        self.shared().update(at, change, durability, || self.inner.work.notify_one())
     }
 
     fn sync(&self) -> BoxFuture<'static, Result<(), StoreError>> {
         ready(self.shared().engine.commit().map(drop).map_err(store_error))
     }
 
-    fn takes_client_write(&self, is_deletion: bool) -> Result<(), StoreError> {
-        self.shared().disk.takes(self.engine(), is_deletion)
+    fn takes_client_write(&self, write: ClientWrite) -> Result<(), StoreError> {
+        self.shared().disk.takes(self.engine(), write)
     }
 
     fn serves(&self, table: TableId, range: TokenRange) -> Result<(), StoreError> {
@@ -185,8 +169,8 @@ impl LocalStore for InlineStore {
         self.run(job)
     }
 
-    fn put_back(&self, table: TableId, token: Token, key: &Key, record: &Record) -> Result<(), StoreError> {
-        self.shared().join(table, token, key, &RecordBytes::of(record), Goal::Written).map(drop)
+    fn put_back(&self, at: KeyRef<'_>, record: &Record) -> Result<(), StoreError> {
+        self.shared().join(at, &RecordBytes::of(record), Durability::Buffered).map(drop)
     }
 
     fn stopping(&self) -> bool {

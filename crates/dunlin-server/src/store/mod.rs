@@ -19,17 +19,17 @@ mod tests;
 pub mod threaded;
 mod waiters;
 
-use dunlin_replication::store::{Change, Durability, StoreError, Updated, WriteObserver};
+use dunlin_replication::store::{Change, StoreError, Updated, WriteObserver};
 use dunlin_storage::{Engine, EngineError, LogPosition, Strategy, TableOptions, UpdateError};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::Compaction;
-use dunlin_types::{Hlc, Key, Record, RecordBytes, TableDef, TableId, Token, TokenRange};
+use dunlin_types::{Durability, Hlc, KeyRef, Record, RecordBytes, TableDef, TableId, Token, TokenRange};
 use meters::Average;
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use steps::Steps;
-use waiters::{Goal, Waiters};
+use waiters::Waiters;
 
 // By these names `tests/interleavings.rs` gives `bell` and `waiters` a model of them.
 use {parking_lot::Mutex, std::sync::atomic, std::thread};
@@ -62,7 +62,7 @@ pub trait LocalStore: dunlin_replication::store::ReplicaStore {
     fn run_long(&self, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>>;
 
     /// Merges a record as one of another replica, from any thread. It is durable with the next commit.
-    fn put_back(&self, table: TableId, token: Token, key: &Key, record: &Record) -> Result<(), StoreError>;
+    fn put_back(&self, at: KeyRef<'_>, record: &Record) -> Result<(), StoreError>;
 
     /// Whether the store is being closed.
     fn stopping(&self) -> bool;
@@ -169,17 +169,17 @@ impl Shared {
     fn wait(
         &self,
         position: LogPosition,
-        goal: Goal,
+        durability: Durability,
         wake: impl Fn(),
     ) -> BoxFuture<'static, Result<(), StoreError>> {
-        let reached = match goal {
-            Goal::Durable => self.engine.durable(),
-            Goal::Written => self.engine.written(),
+        let reached = match durability {
+            Durability::Synced => self.engine.durable(),
+            Durability::Buffered => self.engine.written(),
         };
         if reached >= position {
             return ready(Ok(()));
         }
-        let Some(waiting) = self.waiters.add(position, goal) else {
+        let Some(waiting) = self.waiters.add(position, durability) else {
             return ready(Err(StoreError::Overloaded));
         };
         // After a failure nobody else will come to say so.
@@ -192,12 +192,10 @@ impl Shared {
 
     fn get(
         &self,
-        table: TableId,
-        token: Token,
-        key: &Key,
+        at: KeyRef<'_>,
         wake: impl Fn(),
     ) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>> {
-        let (record, visible_at) = match self.engine.get_bytes(table, token, key.as_bytes()) {
+        let (record, visible_at) = match self.engine.get_bytes(at) {
             Ok(None) => return ready(Ok(None)),
             Ok(Some(found)) => (RecordBytes::new(found.record), found.visible_at),
             Err(error) => return ready(Err(store_error(error))),
@@ -205,22 +203,19 @@ impl Shared {
         if visible_at <= self.engine.durable() {
             return ready(Ok(Some(record)));
         }
-        let wait = self.wait(visible_at, Goal::Durable, wake);
+        let wait = self.wait(visible_at, Durability::Synced, wake);
         Box::pin(async move { wait.await.map(|()| Some(record)) })
     }
 
     fn merge(
         &self,
-        table: TableId,
-        token: Token,
-        key: &Key,
+        at: KeyRef<'_>,
         record: &RecordBytes,
         durability: Durability,
         wake: impl Fn(),
     ) -> BoxFuture<'static, Result<(), StoreError>> {
-        let goal = Goal::from(durability);
-        match self.join(table, token, key, record, goal) {
-            Ok(position) => self.wait(position, goal, wake),
+        match self.join(at, record, durability) {
+            Ok(position) => self.wait(position, durability, wake),
             Err(error) => ready(Err(error)),
         }
     }
@@ -228,39 +223,34 @@ impl Shared {
     /// A merge that nobody waits for yet.
     fn join(
         &self,
-        table: TableId,
-        token: Token,
-        key: &Key,
+        at: KeyRef<'_>,
         record: &RecordBytes,
-        goal: Goal,
+        durability: Durability,
     ) -> Result<LogPosition, StoreError> {
         let _entered = self.enter()?;
         let oldest_deletion = record.view()?.oldest_deletion;
-        self.taking(table, token, oldest_deletion);
-        let synced = goal == Goal::Durable;
-        let joined = self.engine.merge_bytes(table, token, key.as_bytes(), record.as_slice(), synced);
-        joined.inspect(|_| self.taken(table, token, oldest_deletion)).map_err(store_error)
+        self.taking(at.table, at.token, oldest_deletion);
+        let joined = self.engine.merge_bytes(at, record.as_slice(), durability);
+        joined.inspect(|_| self.taken(at.table, at.token, oldest_deletion)).map_err(store_error)
     }
 
     fn update(
         &self,
-        table: TableId,
-        token: Token,
-        key: &Key,
+        at: KeyRef<'_>,
         change: Change<'_>,
         durability: Durability,
         wake: impl Fn(),
     ) -> Result<Updated, StoreError> {
         let _entered = self.enter()?;
         // A write without a context supersedes what is held here, which must be all there is.
-        self.lost.check(table, TokenRange { first: token, last: token })?;
-        let goal = Goal::from(durability);
-        let change =
-            |present| change(present).inspect(|record| self.taking(table, token, record.oldest_deletion()));
-        match self.engine.update(table, token, key, change, goal == Goal::Durable) {
+        self.lost.check(at.table, TokenRange { first: at.token, last: at.token })?;
+        let change = |present| {
+            change(present).inspect(|record| self.taking(at.table, at.token, record.oldest_deletion()))
+        };
+        match self.engine.update(at, change, durability) {
             Ok((record, position)) => {
-                self.taken(table, token, record.oldest_deletion());
-                Ok(Updated { record, durable: self.wait(position, goal, wake) })
+                self.taken(at.table, at.token, record.oldest_deletion());
+                Ok(Updated { record, durable: self.wait(position, durability, wake) })
             }
             Err(UpdateError::Refused(error)) => Err(StoreError::Refused(error)),
             Err(UpdateError::Engine(error)) => Err(store_error(error)),
@@ -275,9 +265,9 @@ impl Shared {
     /// One round of the committer: makes durable what is waited for. Whether there was anything to do;
     /// [`Shared::settle`] then wakes those who waited.
     fn commit(&self) -> bool {
-        let goal = self.waiters.most_wanted(self.engine.durable(), self.engine.written());
-        let done = match goal {
-            Some(Goal::Durable) => {
+        let durability = self.waiters.most_wanted(self.engine.durable(), self.engine.written());
+        let done = match durability {
+            Some(Durability::Synced) => {
                 let started = self.runtime.mono();
                 let done = self.engine.commit().map(drop);
                 let took = self.runtime.mono().since(started);
@@ -285,7 +275,7 @@ impl Shared {
                 self.sync.take(took);
                 done
             }
-            Some(Goal::Written) => self.engine.write_out().map(drop),
+            Some(Durability::Buffered) => self.engine.write_out().map(drop),
             None => return false,
         };
         if done.is_err() {

@@ -1,10 +1,10 @@
 //! Reads of ranges in steps: they are done on the thread that serves everybody, one after the other, and after each
 //! step others have their turn, however many are asked for at once.
 
-use super::{Goal, Shared, store_error};
+use super::{Shared, store_error};
 use dunlin_replication::store::{Entry, Scanned, StoreError};
 use dunlin_storage::LogPosition;
-use dunlin_types::{Key, TableId, Token, TokenRange};
+use dunlin_types::{Durability, Key, TableId, Token, TokenRange};
 use tokio::sync::Mutex;
 
 /// Entries of a step. They take about half a millisecond, and whoever asked has to look at them too.
@@ -31,7 +31,7 @@ impl Shared {
     ) -> Result<Scanned, StoreError> {
         let (scanned, visible_at) = self.read_step(table, range, after, limit, bytes).await?;
         if visible_at > self.engine.durable() {
-            self.wait(visible_at, Goal::Durable, wake).await?;
+            self.wait(visible_at, Durability::Synced, wake).await?;
         }
         Ok(scanned)
     }

@@ -3,14 +3,16 @@
 
 use super::{Disk, InlineStore, LocalStore, LostRanges, ThreadOptions, ThreadedStore, table_options};
 use crate::runtime::TokioRuntime;
-use dunlin_replication::store::{Durability, ReplicaStore};
+use dunlin_replication::store::ReplicaStore;
 use dunlin_replication::testkit::conformance;
 use dunlin_storage::fs::MemFs;
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_types::record::Latest;
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::schema::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeyType, ValueType};
-use dunlin_types::{HostId, Key, Micros, Record, RecordBytes, TableDef, TableId, Token, TokenRange, Value};
+use dunlin_types::{
+    Durability, HostId, Key, KeyRef, Micros, Record, RecordBytes, TableDef, TableId, Token, TokenRange, Value,
+};
 use futures::FutureExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
@@ -97,7 +99,7 @@ fn a_write_under_way_at_the_end_is_durable_or_refused() {
                 may_go.recv().unwrap();
                 Ok(record.clone())
             };
-            store.update(TableId(1), token, &key, &mut change, Durability::Synced).is_ok()
+            store.update(KeyRef::new(TableId(1), token, &key), &mut change, Durability::Synced).is_ok()
         }
     });
     is_inside.recv().unwrap();
@@ -108,7 +110,7 @@ fn a_write_under_way_at_the_end_is_durable_or_refused() {
     let written = writer.join().unwrap();
     fs.crash(1);
     let engine = Engine::open(fs, EngineOptions::small()).unwrap();
-    let found = engine.get(TableId(1), token, &key).unwrap().map(|f| f.record);
+    let found = engine.get(KeyRef::new(TableId(1), token, &key)).unwrap().map(|f| f.record);
     assert_eq!(found, written.then_some(record), "what was sent to others under this node's dots is here");
 }
 
@@ -137,7 +139,7 @@ fn full_memtables_are_flushed_and_sstables_merged_beside_a_long_job() {
             let record = Record::Latest(Latest::new(HostId([1; 16]), value));
             let token = Token(i.wrapping_mul(0x9e37_79b9_7f4a_7c15));
             store
-                .merge(TableId(1), token, key, RecordBytes::of(&record), Durability::Buffered)
+                .merge(KeyRef::new(TableId(1), token, &key), &RecordBytes::of(&record), Durability::Buffered)
                 .await
                 .unwrap();
             if i % 100 == 99 {
@@ -173,7 +175,11 @@ fn long_reads_are_done_in_steps() {
             let value = Value { written: Micros(i + 1), expires: None, data: None };
             let record = Record::Latest(Latest::new(HostId([1; 16]), value));
             let key = Key::new(i.to_be_bytes().to_vec()).unwrap();
-            drop(store.merge(TableId(1), Token(i), key, RecordBytes::of(&record), Durability::Buffered));
+            drop(store.merge(
+                KeyRef::new(TableId(1), Token(i), &key),
+                &RecordBytes::of(&record),
+                Durability::Buffered,
+            ));
         }
         store.sync().await.unwrap();
         let read = AtomicU64::new(0);

@@ -5,14 +5,13 @@
 
 use super::bell::Bell;
 use super::pacer::{Load, Pacer};
-use super::waiters::Goal;
 use super::{Disk, EngineJob, LocalStore, LostRanges, Meters, Shared, ready, store_error};
 use dunlin_replication::store::{
-    Change, Durability, KeepRequest, ReplicaStore, Scanned, StoreError, Updated, WriteObserver,
+    Change, ClientWrite, KeepRequest, ReplicaStore, Scanned, StoreError, Updated, WriteObserver,
 };
 use dunlin_storage::{Engine, EngineError, Lane};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, TaskHandle};
-use dunlin_types::{Hlc, Key, Record, RecordBytes, TableId, Token, TokenRange};
+use dunlin_types::{Durability, Hlc, Key, KeyRef, Record, RecordBytes, TableId, Token, TokenRange};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;
@@ -302,53 +301,38 @@ impl ReplicaStore for ThreadedStore {
         self.run_long(self.shared().snapshot_job(snapshot))
     }
 
-    fn get_bytes(
-        &self,
-        table: TableId,
-        token: Token,
-        key: Key,
-    ) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>> {
-        self.shared().get(table, token, &key, || self.workers.want())
+    fn get_bytes(&self, at: KeyRef<'_>) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>> {
+        self.shared().get(at, || self.workers.want())
     }
 
-    fn written_since(
-        &self,
-        table: TableId,
-        token: Token,
-        key: &Key,
-        since: Hlc,
-    ) -> Result<Option<Hlc>, StoreError> {
-        self.shared().engine.written_since(table, token, key, since).map_err(store_error)
+    fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> Result<Option<Hlc>, StoreError> {
+        self.shared().engine.written_since(at, since).map_err(store_error)
     }
 
     fn merge(
         &self,
-        table: TableId,
-        token: Token,
-        key: Key,
-        record: RecordBytes,
+        at: KeyRef<'_>,
+        record: &RecordBytes,
         durability: Durability,
     ) -> BoxFuture<'static, Result<(), StoreError>> {
-        self.shared().merge(table, token, &key, &record, durability, || self.workers.want())
+        self.shared().merge(at, record, durability, || self.workers.want())
     }
 
     fn update(
         &self,
-        table: TableId,
-        token: Token,
-        key: &Key,
+        at: KeyRef<'_>,
         change: Change<'_>,
         durability: Durability,
     ) -> Result<Updated, StoreError> {
-        self.shared().update(table, token, key, change, durability, || self.workers.want())
+        self.shared().update(at, change, durability, || self.workers.want())
     }
 
     fn sync(&self) -> BoxFuture<'static, Result<(), StoreError>> {
         self.run(Box::new(|engine| engine.commit().map(drop)))
     }
 
-    fn takes_client_write(&self, is_deletion: bool) -> Result<(), StoreError> {
-        self.shared().disk.takes(self.engine(), is_deletion)
+    fn takes_client_write(&self, write: ClientWrite) -> Result<(), StoreError> {
+        self.shared().disk.takes(self.engine(), write)
     }
 
     fn serves(&self, table: TableId, range: TokenRange) -> Result<(), StoreError> {
@@ -390,8 +374,8 @@ impl LocalStore for ThreadedStore {
         }
     }
 
-    fn put_back(&self, table: TableId, token: Token, key: &Key, record: &Record) -> Result<(), StoreError> {
-        self.shared().join(table, token, key, &RecordBytes::of(record), Goal::Written).map(drop)
+    fn put_back(&self, at: KeyRef<'_>, record: &Record) -> Result<(), StoreError> {
+        self.shared().join(at, &RecordBytes::of(record), Durability::Buffered).map(drop)
     }
 
     fn stopping(&self) -> bool {

@@ -2,32 +2,15 @@
 
 use super::Mutex;
 use super::atomic::{AtomicU64, AtomicUsize, Ordering};
-use dunlin_replication::store::{Durability, StoreError};
+use dunlin_replication::store::StoreError;
 use dunlin_storage::LogPosition;
+use dunlin_types::Durability;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use tokio::sync::oneshot;
 
 /// Most writes and reads that wait at a time; more are refused.
 const WAITING_MAX: usize = 65_536;
-
-/// What is waited for.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Goal {
-    /// Handed to the operating system.
-    Written,
-    /// Safe from a crash.
-    Durable,
-}
-
-impl From<Durability> for Goal {
-    fn from(durability: Durability) -> Goal {
-        match durability {
-            Durability::Synced => Goal::Durable,
-            Durability::Buffered => Goal::Written,
-        }
-    }
-}
 
 type Answer = Result<(), StoreError>;
 
@@ -74,7 +57,7 @@ pub(super) struct Waiters {
 
 impl Waiters {
     /// Adds one; `None` if there are too many.
-    pub(super) fn add(&self, position: LogPosition, goal: Goal) -> Option<oneshot::Receiver<Answer>> {
+    pub(super) fn add(&self, position: LogPosition, goal: Durability) -> Option<oneshot::Receiver<Answer>> {
         if self.count.load(Ordering::Relaxed) >= WAITING_MAX {
             return None;
         }
@@ -83,11 +66,11 @@ impl Waiters {
         queues.number += 1;
         let waiter = Reverse(Waiter { position, number: queues.number, answer });
         match goal {
-            Goal::Durable => {
+            Durability::Synced => {
                 queues.durable.push(waiter);
                 self.wanted_durable.fetch_max(position.0, Ordering::Release);
             }
-            Goal::Written => {
+            Durability::Buffered => {
                 queues.written.push(waiter);
                 self.wanted_written.fetch_max(position.0, Ordering::Release);
             }
@@ -102,11 +85,11 @@ impl Waiters {
     }
 
     /// The strongest goal that somebody waits for beyond what is reached; `None` if nobody does.
-    pub(super) fn most_wanted(&self, durable: LogPosition, written: LogPosition) -> Option<Goal> {
+    pub(super) fn most_wanted(&self, durable: LogPosition, written: LogPosition) -> Option<Durability> {
         if self.wanted_durable.load(Ordering::Acquire) > durable.0 {
-            Some(Goal::Durable)
+            Some(Durability::Synced)
         } else if self.wanted_written.load(Ordering::Acquire) > written.max(durable).0 {
-            Some(Goal::Written)
+            Some(Durability::Buffered)
         } else {
             None
         }

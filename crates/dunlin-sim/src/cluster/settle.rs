@@ -5,7 +5,7 @@ use crate::executor::{MILLISECOND, Nanos, SECOND};
 use crate::oracle::{Rule, Violation};
 use crate::workload::unpadded;
 use bytes::Bytes;
-use dunlin_types::{HostId as NodeId, Key, Micros, Record, TableId, Value};
+use dunlin_types::{HostId as NodeId, Key, KeyRef, Micros, Record, TableId, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -242,7 +242,7 @@ async fn equal_records(
                 return unsettled(Rule::NotHealed, format!("replica {host} of {key:?} is no member"));
             };
             let name = running.node.config.node.name.clone();
-            let record = match running.node.store.get(id, token, key.clone()).await {
+            let record = match running.node.store.get(KeyRef::new(id, token, &key)).await {
                 Ok(record) => record,
                 Err(error) => {
                     return unsettled(Rule::NotHealed, format!("{name} cannot read {key:?}: {error}"));

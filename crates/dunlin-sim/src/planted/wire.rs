@@ -5,13 +5,12 @@ use bytes::Bytes;
 use dunlin_replication::message::hints::{HintFate, HintsAnswer, HintsPurpose};
 use dunlin_replication::message::repair::{Purpose, RepairRequest, RepairResponse};
 use dunlin_replication::message::{Envelope, MergeReason, Refusal, Request, Response};
-use dunlin_replication::store::Durability;
 use dunlin_ring::Fence;
 use dunlin_server::Node;
 use dunlin_storage::Engine;
 use dunlin_transport::{Handler, Incoming, Lane, Transport, TransportError};
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Consistency, Context, Record, RecordBytes};
+use dunlin_types::{Consistency, Context, Durability, Record, RecordBytes};
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -45,7 +44,7 @@ impl Unsynced {
     fn early(&self, incoming: &Incoming) -> Option<RecordBytes> {
         let envelope = Envelope::decode(&incoming.body).ok().filter(|_| incoming.lane == Lane::Request)?;
         let (Request::Read(read), engine) = (envelope.request, self.1.upgrade()?) else { return None };
-        let found = engine.get_bytes(read.table, read.token, read.key.as_bytes()).ok()??;
+        let found = engine.get_bytes(read.at.lend()).ok()??;
         (found.visible_at > engine.durable()).then(|| RecordBytes::new(found.record))
     }
 }

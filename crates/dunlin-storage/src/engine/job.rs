@@ -15,7 +15,7 @@ use crate::log::Log;
 use crate::manifest;
 use crate::memtable::{MemtableCursor, Place};
 use crate::sstable::writer::SstWriter;
-use crate::sstable::{FilterHash, SsTable, SstCursor, SstShared};
+use crate::sstable::{Blocks, FilterHash, SsTable, SstCursor, SstShared};
 use dunlin_types::view::RecordView;
 use dunlin_types::{Token, TokenRange, TokenRanges};
 use parking_lot::Mutex;
@@ -410,7 +410,7 @@ impl Part {
         if let Work::Flush(frozen) = &self.job.work {
             return Ok(Box::new(MemtableCursor::new(frozen.memtable.clone(), from, range.last, usize::MAX)));
         }
-        let cursor = |s: &Arc<SsTable>| SstCursor::new(s.clone(), from.clone(), range.last, false);
+        let cursor = |s: &Arc<SsTable>| SstCursor::new(s.clone(), from.clone(), range.last, Blocks::Streamed);
         if let [single] = &self.inputs[..]
             && self.job.salvages()
         {

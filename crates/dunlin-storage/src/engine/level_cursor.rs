@@ -4,7 +4,7 @@ use super::table::State;
 use crate::entry::Cursor;
 use crate::error::EngineError;
 use crate::memtable::Place;
-use crate::sstable::SstCursor;
+use crate::sstable::{Blocks, SstCursor};
 use dunlin_types::Token;
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ impl Cursor for LevelCursor {
             }
             let next = self.state.sstables.level(self.level).get(self.next);
             let Some(sstable) = next.filter(|s| s.statistics().first <= self.last) else { return Ok(false) };
-            self.open = Some(SstCursor::new(sstable.clone(), self.from.clone(), self.last, true));
+            self.open = Some(SstCursor::new(sstable.clone(), self.from.clone(), self.last, Blocks::Cached));
             self.next += 1;
         }
     }

@@ -8,11 +8,11 @@ use crate::compaction::LEVEL_MAX;
 use crate::entry::{Cursor, Merge, decode, join_into};
 use crate::error::EngineError;
 use crate::memtable::{MemtableCursor, Place};
-use crate::sstable::{FilterHash, SstCursor};
+use crate::sstable::{Blocks, FilterHash, SstCursor};
 use crate::{Found, FoundBytes, LogPosition, RangeDigest, Scanned};
 use bytes::Bytes;
 use dunlin_types::view::RecordView;
-use dunlin_types::{Hlc, Key, Record, RecordBytes, TableId, Token, TokenRange};
+use dunlin_types::{Hlc, Key, KeyRef, Record, RecordBytes, TableId, Token, TokenRange};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -25,8 +25,8 @@ const ENTRY_BYTES: usize = 192;
 
 impl Engine {
     /// The record of a key as of now, and from when on it may be shown.
-    pub fn get(&self, table: TableId, token: Token, key: &Key) -> Result<Option<Found>, EngineError> {
-        let Some(found) = self.get_bytes(table, token, key.as_bytes())? else { return Ok(None) };
+    pub fn get(&self, at: KeyRef<'_>) -> Result<Option<Found>, EngineError> {
+        let Some(found) = self.get_bytes(at)? else { return Ok(None) };
         let record = decode(&found.record, MEMTABLE, 0)?;
         Ok(Some(Found { record, visible_at: found.visible_at }))
     }
@@ -34,9 +34,7 @@ impl Engine {
     /// As [`Engine::get`], without building the record.
     pub fn get_bytes(
         &self,
-        table: TableId,
-        token: Token,
-        key: &[u8],
+        KeyRef { table, token, key }: KeyRef<'_>,
     ) -> Result<Option<FoundBytes>, EngineError> {
         let tables = self.tables.load();
         let table = tables.get(&table).ok_or(EngineError::UnknownTable(table))?;
@@ -48,9 +46,7 @@ impl Engine {
     /// writes are all older are not looked into: that is all of them, unless a clock was wrong.
     pub fn written_since(
         &self,
-        table: TableId,
-        token: Token,
-        key: &Key,
+        KeyRef { table, token, key }: KeyRef<'_>,
         since: Hlc,
     ) -> Result<Option<Hlc>, EngineError> {
         let tables = self.tables.load();
@@ -62,13 +58,13 @@ impl Engine {
         let mut latest = None;
         let memtables = std::iter::once(&state.active).chain(state.frozen.iter().map(|f| &f.memtable));
         for memtable in memtables {
-            let found = memtable.get(token, key.as_bytes(), |record, _| written(record, MEMTABLE));
+            let found = memtable.get(token, key, |record, _| written(record, MEMTABLE));
             latest = latest.max(found.transpose()?);
         }
         let hash = FilterHash::new(token);
         let sstables = state.sstables.covering(token).filter(|s| s.statistics().written_max >= since);
         for sstable in sstables.filter(|s| s.may_hold(token, hash)) {
-            let found = sstable.get_with(token, key.as_bytes(), |record| written(record, sstable.path()))?;
+            let found = sstable.get_with(token, key, |record| written(record, sstable.path()))?;
             latest = latest.max(found.transpose()?);
         }
         Ok(latest.filter(|latest| *latest >= since))
@@ -179,7 +175,7 @@ fn cursors(state: &Arc<State>, from: &Place, last: Token, expected: usize) -> Ve
     }
     let range = TokenRange { first: from.token, last };
     for sstable in state.sstables.level0().iter().filter(|s| Levels::meets(s, range)) {
-        cursors.push(Box::new(SstCursor::new(sstable.clone(), from.clone(), last, true)));
+        cursors.push(Box::new(SstCursor::new(sstable.clone(), from.clone(), last, Blocks::Cached)));
     }
     for level in 1..=usize::from(LEVEL_MAX) {
         if let Some(cursor) = LevelCursor::new(state, level, from, last) {

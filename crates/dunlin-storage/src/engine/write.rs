@@ -6,43 +6,37 @@ use super::table::Table;
 use crate::LogPosition;
 use crate::entry::decode;
 use crate::error::{EngineError, UpdateError};
-use dunlin_types::view;
-use dunlin_types::{Key, Record, TableId, Token};
+use dunlin_types::limits::KEY_BYTES_MAX;
+use dunlin_types::{Durability, KeyRef, Record, view};
 use std::sync::atomic::Ordering;
 
 impl Engine {
     /// Joins a record into what is stored. The write is durable once [`Engine::durable`] reaches the position,
-    /// and is with the operating system once [`Engine::written`] does. `synced` says for which of the two the
+    /// and is with the operating system once [`Engine::written`] does. `durability` says for which of the two the
     /// caller waits: readers are made to wait for synced writes only.
     ///
     /// After an error nothing was applied, nor will be after a restart.
     pub fn merge(
         &self,
-        table: TableId,
-        token: Token,
-        key: &Key,
+        at: KeyRef<'_>,
         record: &Record,
-        synced: bool,
+        durability: Durability,
     ) -> Result<LogPosition, EngineError> {
-        let table = self.table(table)?;
-        self.admit(&table)?;
-        self.put(&table, token, key.as_bytes(), record, synced)
+        record.with_bytes(|bytes| self.merge_bytes(at, bytes, durability))
     }
 
     /// As [`Engine::merge`], of a record in canonical bytes.
     pub fn merge_bytes(
         &self,
-        table: TableId,
-        token: Token,
-        key: &[u8],
+        at: KeyRef<'_>,
         record: &[u8],
-        synced: bool,
+        durability: Durability,
     ) -> Result<LogPosition, EngineError> {
-        check(key, record)?;
+        view::check(record).map_err(|e| EngineError::Malformed { what: e.what, offset: e.offset })?;
         let tables = self.tables.load();
-        let table = tables.get(&table).ok_or(EngineError::UnknownTable(table))?;
+        let table = tables.get(&at.table).ok_or(EngineError::UnknownTable(at.table))?;
         self.admit(table)?;
-        self.put_bytes(table, token, key, record, synced)
+        self.put(table, at, record, durability)
     }
 
     /// Reads, changes and writes a record; updates of one key happen one after the other. The change gets
@@ -50,21 +44,19 @@ impl Engine {
     /// joined into what is stored. Returns the record as the change made it and its position.
     pub fn update<E>(
         &self,
-        table: TableId,
-        token: Token,
-        key: &Key,
+        at: KeyRef<'_>,
         change: impl FnOnce(Option<Record>) -> Result<Record, E>,
-        synced: bool,
+        durability: Durability,
     ) -> Result<(Record, LogPosition), UpdateError<E>> {
-        let table = self.table(table)?;
+        let table = self.table(at.table)?;
         self.admit(&table)?;
-        let _updates = table.lock_updates(token);
-        let present = match gather(&table.state(), token, key.as_bytes())? {
+        let _updates = table.lock_updates(at.token);
+        let present = match gather(&table.state(), at.token, at.key)? {
             Some((record, _)) => Some(decode(&record, "the record to be changed", 0)?),
             None => None,
         };
         let record = change(present).map_err(UpdateError::Refused)?;
-        let position = self.put(&table, token, key.as_bytes(), &record, synced)?;
+        let position = record.with_bytes(|bytes| self.put(&table, at, bytes, durability))?;
         Ok((record, position))
     }
 
@@ -80,25 +72,19 @@ impl Engine {
     fn put(
         &self,
         table: &Table,
-        token: Token,
-        key: &[u8],
-        record: &Record,
-        synced: bool,
-    ) -> Result<LogPosition, EngineError> {
-        record.with_bytes(|bytes| self.put_bytes(table, token, key, bytes, synced))
-    }
-
-    fn put_bytes(
-        &self,
-        table: &Table,
-        token: Token,
-        key: &[u8],
+        KeyRef { token, key, .. }: KeyRef<'_>,
         record: &[u8],
-        synced: bool,
+        durability: Durability,
     ) -> Result<LogPosition, EngineError> {
+        if key.is_empty() || key.len() > KEY_BYTES_MAX {
+            return Err(EngineError::Malformed { what: "a key has 1 to 65535 bytes", offset: 0 });
+        }
         let appended = table.write(|memtable| {
             let appended = self.log.append(table.id, token, key, record)?;
-            let visible = if synced { appended.position } else { LogPosition::default() };
+            let visible = match durability {
+                Durability::Synced => appended.position,
+                Durability::Buffered => LogPosition::default(),
+            };
             let logged = LogPosition(appended.position.0 - 1);
             let grown = memtable.merge(token, key, record, logged, visible).inspect_err(|error| {
                 // It is in the log, so it must not be said that it was not applied.
@@ -114,12 +100,4 @@ impl Engine {
         let _ = self.log.relieve(appended.buffered);
         Ok(appended.position)
     }
-}
-
-/// What is stored must be readable.
-fn check(key: &[u8], record: &[u8]) -> Result<(), EngineError> {
-    if key.is_empty() || key.len() > usize::from(u16::MAX) {
-        return Err(EngineError::Malformed { what: "a key has 1 to 65535 bytes", offset: 0 });
-    }
-    view::check(record).map_err(|e| EngineError::Malformed { what: e.what, offset: e.offset })
 }

@@ -3,7 +3,7 @@
 use super::recovery::Segment;
 use super::segment::{self, SegmentFile};
 use super::statistics::Counters;
-use super::writer::Reach;
+use super::writer::{Empty, Reach};
 use super::{Log, LogOptions};
 use crate::LogPosition;
 use crate::error::EngineError;
@@ -55,7 +55,7 @@ impl Log {
             // a segment and the next, which begins further behind it after a restart.
             let kept = writer.segments.get(free.len()).map_or(0, |s| s.base);
             writer.low = writer.low.max(low.0).max(kept);
-            self.write_buffer(writer, true, Reach::Durable)?;
+            self.write_buffer(writer, Empty::Written, Reach::Durable)?;
             free
         };
         for segment in free {

@@ -42,7 +42,7 @@ use std::collections::VecDeque;
 use std::sync;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use writer::{Appender, Reach, Writer};
+use writer::{Appender, Empty, Reach, Writer};
 
 /// A buffer this full is written out by whoever filled it, if nobody writes already.
 const WRITE_OUT_BYTES: usize = 256 << 10;
@@ -223,7 +223,7 @@ impl Log {
         } else if buffered >= WRITE_OUT_BYTES
             && let Some(mut writer) = self.writer.try_lock()
         {
-            self.write_buffer(&mut writer, false, Reach::Written)?;
+            self.write_buffer(&mut writer, Empty::Skipped, Reach::Written)?;
         }
         Ok(())
     }
@@ -231,7 +231,7 @@ impl Log {
     /// Writes what was appended before the call, without a sync.
     pub(crate) fn write_out(&self) -> Result<LogPosition, EngineError> {
         let mut writer = self.writer.lock();
-        self.write_buffer(&mut writer, false, Reach::Written)?;
+        self.write_buffer(&mut writer, Empty::Skipped, Reach::Written)?;
         Ok(self.written())
     }
 
@@ -246,7 +246,7 @@ impl Log {
         let done = || self.durable().0 >= wanted || self.is_closed();
         if let Some(lead) = self.group.lead_or_wait(batch, done) {
             let mut writer = self.writer.lock();
-            self.write_buffer(&mut writer, false, Reach::Durable)?;
+            self.write_buffer(&mut writer, Empty::Skipped, Reach::Durable)?;
             let batch = writer.batch;
             drop(writer);
             lead.finish(batch);
@@ -265,7 +265,7 @@ impl Log {
         let needed = writer.marked < writer.records_end && writer.records_end <= self.durable().0;
         if needed {
             // Synced, although nobody needs that: the next commit finds nothing unsynced, and can be direct.
-            self.write_buffer(&mut writer, true, Reach::Durable)?;
+            self.write_buffer(&mut writer, Empty::Written, Reach::Durable)?;
         }
         Ok(needed)
     }

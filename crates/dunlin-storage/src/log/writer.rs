@@ -92,16 +92,24 @@ impl LogOptions {
     }
 }
 
+/// What becomes of a frame without records.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Empty {
+    Skipped,
+    /// For what its header says.
+    Written,
+}
+
 impl Log {
-    /// Writes the buffer as a frame; with `always`, even without records. Everything written before is as safe
+    /// Writes the buffer as a frame. Everything written before is as safe
     /// as `reach` says when this returns.
     pub(super) fn write_buffer(
         &self,
         writer: &mut Writer,
-        always: bool,
+        empty: Empty,
         reach: Reach,
     ) -> Result<(), EngineError> {
-        if let Some(frame) = self.take_buffer(writer, always, reach)? {
+        if let Some(frame) = self.take_buffer(writer, empty, reach)? {
             let end = writer.segments.back().map_or(0, |s| s.end);
             if frame.start == end {
                 self.write_frame(writer, frame, reach)?;
@@ -116,7 +124,7 @@ impl Log {
     fn take_buffer(
         &self,
         writer: &mut Writer,
-        always: bool,
+        empty: Empty,
         reach: Reach,
     ) -> Result<Option<Taken>, EngineError> {
         let mut appender = self.appender.lock();
@@ -125,7 +133,7 @@ impl Log {
             writer.batch = appender.batch;
             appender.batch += 1;
         }
-        if appender.records == 0 && !always {
+        if appender.records == 0 && empty == Empty::Skipped {
             return Ok(None);
         }
         let payload = appender.buffer.len() - FRAME_HEADER_BYTES;
@@ -274,7 +282,7 @@ impl Log {
         }
         tracing::info!("the commit log takes writes again");
         // Those who appended the rest have been told that it failed, and do not ask for it any more.
-        self.write_buffer(&mut writer, false, Reach::Durable)?;
+        self.write_buffer(&mut writer, Empty::Skipped, Reach::Durable)?;
         Ok(true)
     }
 

@@ -8,7 +8,7 @@ use crate::fs::{Fs, OpenMode, read_exact_at};
 use crate::manifest;
 use crate::memtable::Place;
 use crate::sstable::verify::SstVerifier;
-use crate::sstable::{FOOTER_BYTES, SsTable, SstCursor, SstShared};
+use crate::sstable::{Blocks, FOOTER_BYTES, SsTable, SstCursor, SstShared};
 use dunlin_types::{TableId, Token, TokenRange};
 use parking_lot::Mutex;
 use std::io;
@@ -146,7 +146,7 @@ impl Cursor for RunCursor {
             }
             let Some(sstable) = self.rest.next() else { return Ok(false) };
             let place = Place { token: self.from, after: None };
-            let cursor = SstCursor::new(sstable, place, Token(u64::MAX), false);
+            let cursor = SstCursor::new(sstable, place, Token(u64::MAX), Blocks::Streamed);
             self.open = Some(if self.lost.is_some() { cursor.past_damage() } else { cursor });
         }
     }

@@ -67,10 +67,18 @@ impl Window {
     }
 }
 
+/// How a cursor comes by its blocks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Blocks {
+    /// They are looked for in the cache, and the first ones that are read go there.
+    Cached,
+    /// The file is read in large pieces, and nothing is kept.
+    Streamed,
+}
+
 impl SstCursor {
-    /// `keep`: blocks are looked for in the cache, and the first ones that are read go there. Otherwise the
-    /// file is read in large pieces.
-    pub(crate) fn new(table: Arc<SsTable>, from: Place, last: Token, keep: bool) -> SstCursor {
+    pub(crate) fn new(table: Arc<SsTable>, from: Place, last: Token, blocks: Blocks) -> SstCursor {
+        let keep = blocks == Blocks::Cached;
         let ahead = if keep { 0 } else { READ_AHEAD_BYTES };
         let blocks = if last < from.token { Some(0..0) } else { None };
         // After a key a scan goes on that has had its share: repair reads whole tables, page by page.
@@ -97,7 +105,7 @@ impl SstCursor {
     /// Reads everything that can be read: damage is not an error, but adds to [`SstCursor::lost`].
     pub(crate) fn salvage(table: Arc<SsTable>) -> SstCursor {
         let from = Place { token: Token(0), after: None };
-        SstCursor::new(table, from, Token(u64::MAX), false).past_damage()
+        SstCursor::new(table, from, Token(u64::MAX), Blocks::Streamed).past_damage()
     }
 
     /// The same for any cursor that keeps nothing.

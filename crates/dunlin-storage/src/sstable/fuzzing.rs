@@ -7,7 +7,7 @@ use super::footer::{FOOTER_BYTES, Footer};
 use super::index::Index;
 use super::part::{Part, TRAILER_BYTES, seal_plain};
 use super::verify::SstVerifier;
-use super::{SsTable, SstCursor, SstShared, pack};
+use super::{Blocks, SsTable, SstCursor, SstShared, pack};
 use crate::checksum::checksum;
 use crate::entry::Cursor;
 use crate::error::EngineError;
@@ -142,12 +142,12 @@ fn read(data: &[u8]) {
         return;
     };
     let table = Arc::new(table);
-    let all = |keep| {
+    let all = |blocks| {
         let from = Place { token: Token(0), after: None };
-        collect(&mut SstCursor::new(table.clone(), from, Token(u64::MAX), keep))
+        collect(&mut SstCursor::new(table.clone(), from, Token(u64::MAX), blocks))
     };
-    let entries = all(true);
-    assert_eq!(entries, all(false), "with and without the cache");
+    let entries = all(Blocks::Cached);
+    assert_eq!(entries, all(Blocks::Streamed), "with and without the cache");
     for (token, key, _) in entries.iter().flatten().take(100) {
         if table.may_hold(*token, FilterHash::new(*token)) {
             let _ = table.get_with(*token, key, <[u8]>::to_vec);

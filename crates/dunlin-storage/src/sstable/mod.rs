@@ -24,7 +24,7 @@ pub(crate) mod verify;
 pub(crate) mod writer;
 
 pub(crate) use cache::BlockCache;
-pub(crate) use cursor::SstCursor;
+pub(crate) use cursor::{Blocks, SstCursor};
 pub(crate) use filter::FilterHash;
 pub(crate) use footer::FOOTER_BYTES;
 pub(crate) use statistics::SstStatistics;

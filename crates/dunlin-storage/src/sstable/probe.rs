@@ -1,7 +1,7 @@
 //! A door for measuring one SSTable alone (`examples/sstable.rs`); no part of the crate's interface.
 
 use super::writer::SstWriter;
-use super::{FilterHash, SsTable, SstCursor, SstShared};
+use super::{Blocks, FilterHash, SsTable, SstCursor, SstShared};
 use crate::entry::Cursor;
 use crate::error::EngineError;
 use crate::fs::Fs;
@@ -44,7 +44,7 @@ impl Probe {
     /// Reads up to `limit` entries from a token on; returns their bytes.
     pub fn scan(&self, from: Token, limit: usize) -> Result<usize, EngineError> {
         let from = Place { token: from, after: None };
-        let mut cursor = SstCursor::new(self.0.clone(), from, Token(u64::MAX), true);
+        let mut cursor = SstCursor::new(self.0.clone(), from, Token(u64::MAX), Blocks::Cached);
         let mut bytes = 0;
         for _ in 0..limit {
             if !cursor.advance()? {
@@ -58,7 +58,7 @@ impl Probe {
     /// Reads everything as a compaction does; returns the bytes.
     pub fn read_all(&self) -> Result<usize, EngineError> {
         let from = Place { token: Token(0), after: None };
-        let mut cursor = SstCursor::new(self.0.clone(), from, Token(u64::MAX), false);
+        let mut cursor = SstCursor::new(self.0.clone(), from, Token(u64::MAX), Blocks::Streamed);
         let mut bytes = 0;
         while cursor.advance()? {
             bytes += cursor.key().len() + cursor.record().len();

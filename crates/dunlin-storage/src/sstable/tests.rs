@@ -1,7 +1,7 @@
 //! Whole SSTables: what was written is read, in any order and by any way; damage never makes a wrong answer.
 
 use super::writer::SstWriter;
-use super::{FOOTER_BYTES, FilterHash, SsTable, SstCursor, SstShared, SstStatistics, verify};
+use super::{Blocks, FOOTER_BYTES, FilterHash, SsTable, SstCursor, SstShared, SstStatistics, verify};
 use crate::entry::Cursor;
 use crate::error::EngineError;
 use crate::fs::memory::OperationKind;
@@ -76,7 +76,7 @@ fn scan(
     last: Token,
     keep: bool,
 ) -> Result<Vec<((Token, Vec<u8>), Vec<u8>)>, EngineError> {
-    Ok(collect(SstCursor::new(table.clone(), from, last, keep))?.0)
+    Ok(collect(SstCursor::new(table.clone(), from, last, blocks(keep)))?.0)
 }
 
 fn verified(table: &Arc<SsTable>) -> Vec<verify::SstDamage> {
@@ -210,7 +210,7 @@ fn a_damaged_block_is_not_skipped() {
     assert!(fs.flip_bit(PATH, 20_000, 1));
     for keep in [true, false] {
         let mut cursor =
-            SstCursor::new(open(&fs), Place { token: Token(0), after: None }, Token(u64::MAX), keep);
+            SstCursor::new(open(&fs), Place { token: Token(0), after: None }, Token(u64::MAX), blocks(keep));
         let error = loop {
             match cursor.advance() {
                 Ok(true) => {}
@@ -311,4 +311,8 @@ fn golden_sstables() {
             assert!(scan(&table, start, Token(u64::MAX), true).unwrap().into_iter().eq(rows.clone()));
         }
     }
+}
+
+fn blocks(keep: bool) -> Blocks {
+    if keep { Blocks::Cached } else { Blocks::Streamed }
 }

@@ -4,7 +4,9 @@ use crate::support::{Driver, TABLES, key, latest, tiny};
 use bytes::Bytes;
 use dunlin_storage::{EngineError, RangeDigest};
 use dunlin_types::record::SiblingSet;
-use dunlin_types::{Actor, Context, Generation, HostId, Micros, Record, Token, TokenRange, Value};
+use dunlin_types::{
+    Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, Token, TokenRange, Value,
+};
 use std::ops::ControlFlow;
 
 fn value(written: u64) -> Value {
@@ -30,8 +32,10 @@ fn bytes_and_records_are_the_same_data() {
     for n in 0..60u64 {
         let (token, key) = key(n % 20);
         let (one, other) = (latest(value(n)), siblings(n + 1));
-        engine.merge_bytes(TABLES[0], token, key.as_bytes(), &one.to_bytes(), true).expect("write");
-        engine.merge(TABLES[1], token, &key, &other, true).expect("write");
+        engine
+            .merge_bytes(KeyRef::new(TABLES[0], token, key.as_bytes()), &one.to_bytes(), Durability::Synced)
+            .expect("write");
+        engine.merge(KeyRef::new(TABLES[1], token, &key), &other, Durability::Synced).expect("write");
         if n % 25 == 24 {
             engine.flush(None).expect("flush");
         }
@@ -39,8 +43,8 @@ fn bytes_and_records_are_the_same_data() {
     for n in 0..25 {
         let (token, key) = key(n);
         for table in TABLES {
-            let found = engine.get(table, token, &key).expect("get");
-            let bytes = engine.get_bytes(table, token, key.as_bytes()).expect("get");
+            let found = engine.get(KeyRef::new(table, token, &key)).expect("get");
+            let bytes = engine.get_bytes(KeyRef::new(table, token, key.as_bytes())).expect("get");
             assert_eq!(bytes.as_ref().map(|b| b.visible_at), found.as_ref().map(|f| f.visible_at));
             assert_eq!(bytes.map(|b| b.record), found.map(|f| f.record.to_bytes()), "{n}");
         }
@@ -66,15 +70,20 @@ fn what_is_no_record_is_refused() {
     driver.start().expect("open");
     let engine = driver.engine();
     let good = siblings(3).to_bytes();
-    let put = |key: &[u8], record: &[u8]| engine.merge_bytes(TABLES[1], Token(5), key, record, true);
+    let put = |key: &[u8], record: &[u8]| {
+        engine.merge_bytes(KeyRef::new(TABLES[1], Token(5), key), record, Durability::Synced)
+    };
     for cut in 0..good.len() {
         assert!(matches!(put(b"key", &good[..cut]), Err(EngineError::Malformed { .. })), "{cut}");
     }
     assert!(matches!(put(b"", &good), Err(EngineError::Malformed { .. })));
     assert!(matches!(put(&[7; 70_000], &good), Err(EngineError::Malformed { .. })));
-    assert_eq!(engine.get_bytes(TABLES[1], Token(5), b"key").expect("get"), None);
+    assert_eq!(engine.get_bytes(KeyRef::new(TABLES[1], Token(5), b"key")).expect("get"), None);
     put(b"key", &good).expect("a record");
-    assert_eq!(engine.get_bytes(TABLES[1], Token(5), b"key").expect("get").expect("there").record, good);
+    assert_eq!(
+        engine.get_bytes(KeyRef::new(TABLES[1], Token(5), b"key")).expect("get").expect("there").record,
+        good
+    );
 }
 
 #[test]
@@ -87,7 +96,9 @@ fn a_digest_tells_what_is_there_and_not_how_it_is_stored() {
     assert_eq!((empty.entries, empty.bytes), (0, 0));
     for n in 0..40 {
         let (token, key) = key(n);
-        engine.merge(TABLES[0], token, &key, &latest(value(n + 1)), true).expect("write");
+        engine
+            .merge(KeyRef::new(TABLES[0], token, &key), &latest(value(n + 1)), Durability::Synced)
+            .expect("write");
         if n % 10 == 9 {
             engine.flush(None).expect("flush");
         }
@@ -104,9 +115,11 @@ fn a_digest_tells_what_is_there_and_not_how_it_is_stored() {
     engine.compact(None).expect("compact");
     assert_eq!(digest(TokenRange::ALL), before);
     let (token, key) = key(7);
-    engine.merge(TABLES[0], token, &key, &latest(value(3)), true).expect("an older write");
+    engine
+        .merge(KeyRef::new(TABLES[0], token, &key), &latest(value(3)), Durability::Synced)
+        .expect("an older write");
     assert_eq!(digest(TokenRange::ALL), before);
-    engine.merge(TABLES[0], token, &key, &latest(value(99)), true).expect("write");
+    engine.merge(KeyRef::new(TABLES[0], token, &key), &latest(value(99)), Durability::Synced).expect("write");
     let after = digest(TokenRange::ALL);
     assert!(after.entries == 40 && after.digest != before.digest);
 }

@@ -4,7 +4,7 @@ use crate::support::{Driver, TABLES, all, key, latest, table_options, tiny, valu
 use dunlin_storage::fs::Fs;
 use dunlin_storage::fs::memory::{Fault, OperationKind};
 use dunlin_storage::{EngineError, Lane, Strategy, TableOptions, scrub_log};
-use dunlin_types::{Micros, Token, TokenRange, Value};
+use dunlin_types::{Durability, KeyRef, Micros, Token, TokenRange, Value};
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -24,7 +24,10 @@ fn old_deletions_go_and_nothing_comes_back() {
         driver.start().expect("open");
         let put = |driver: &Driver, n, record| {
             let (token, key) = key(n);
-            driver.engine().merge(TABLES[0], token, &key, &record, true).expect("write");
+            driver
+                .engine()
+                .merge(KeyRef::new(TABLES[0], token, &key), &record, Durability::Synced)
+                .expect("write");
         };
         for n in 0..30 {
             put(&driver, n, latest(value(&mut driver.chance.clone(), 10)));
@@ -55,7 +58,10 @@ fn a_scrubbed_log_brings_nothing_back() {
         for n in 0..30 {
             let (token, key) = key(n);
             let record = latest(value(&mut driver.chance.clone(), 10));
-            driver.engine().merge(TABLES[0], token, &key, &record, true).expect("write");
+            driver
+                .engine()
+                .merge(KeyRef::new(TABLES[0], token, &key), &record, Durability::Synced)
+                .expect("write");
         }
         driver.engine().commit().expect("commit");
         driver.engine().delete_range(TABLES[0], TokenRange::ALL).expect("delete");
@@ -89,7 +95,10 @@ fn deletions_stay_for_what_they_delete() {
     driver.start().expect("open");
     let (token, name) = key(1);
     let put = |driver: &Driver, record| {
-        driver.engine().merge(TABLES[0], token, &name, &record, true).expect("write");
+        driver
+            .engine()
+            .merge(KeyRef::new(TABLES[0], token, &name), &record, Durability::Synced)
+            .expect("write");
     };
     put(&driver, deleted(20));
     driver.engine().flush(None).expect("flush");
@@ -120,7 +129,10 @@ fn purges_start_by_themselves() {
             let expires = (n % 3 == 0).then_some(Micros(1_000));
             let data = (n % 3 != 1).then(|| "value".into());
             let value = Value { written: Micros(900 + n), expires, data };
-            driver.engine().merge(TABLES[0], token, &key, &latest(value), true).expect("write");
+            driver
+                .engine()
+                .merge(KeyRef::new(TABLES[0], token, &key), &latest(value), Durability::Synced)
+                .expect("write");
         }
         driver.engine().flush(None).expect("flush");
         driver.counter = 5_000;
@@ -146,7 +158,10 @@ fn level_0_is_merged_when_nobody_writes() {
     let put = |n| {
         let (token, key) = key(n);
         let record = latest(value(&mut driver.chance.clone(), 10));
-        driver.engine().merge(TABLES[0], token, &key, &record, true).expect("write");
+        driver
+            .engine()
+            .merge(KeyRef::new(TABLES[0], token, &key), &record, Durability::Synced)
+            .expect("write");
     };
     for n in 0..3 {
         put(n);
@@ -384,7 +399,9 @@ fn threads_share_the_work() {
                 engine.create_table(extra, options).expect("create");
                 for n in 0..100 {
                     let (token, key) = key(n);
-                    engine.merge(extra, token, &key, &deleted(n + round), false).expect("write");
+                    engine
+                        .merge(KeyRef::new(extra, token, &key), &deleted(n + round), Durability::Buffered)
+                        .expect("write");
                     if n % 30 == 0 {
                         fine(engine.flush(Some(extra)));
                     }
@@ -405,7 +422,9 @@ fn threads_share_the_work() {
         for n in 0..8_000u64 {
             let (token, key) = key(n % 500);
             let record = latest(Value { written: Micros(n), expires: None, data: Some("v".into()) });
-            while let Err(error) = engine.merge(TABLES[0], token, &key, &record, true) {
+            while let Err(error) =
+                engine.merge(KeyRef::new(TABLES[0], token, &key), &record, Durability::Synced)
+            {
                 assert!(matches!(error, EngineError::Overloaded { .. }), "{error}");
                 std::thread::yield_now();
             }
@@ -423,7 +442,7 @@ fn threads_share_the_work() {
     let check = |engine: &dunlin_storage::Engine| {
         for n in 7_500..8_000u64 {
             let (token, key) = key(n % 500);
-            let found = engine.get(TABLES[0], token, &key).expect("get").expect("there");
+            let found = engine.get(KeyRef::new(TABLES[0], token, &key)).expect("get").expect("there");
             assert_eq!(found.record.written_max(), Micros(n));
         }
     };

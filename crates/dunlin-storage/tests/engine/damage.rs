@@ -5,7 +5,7 @@ use crate::crash::workload;
 use crate::support::{Driver, Rows, TABLES, key, latest, tiny, try_all};
 use dunlin_storage::fs::{Fs, MemFs, read_file, replace_file};
 use dunlin_storage::{Engine, EngineError, Lane, OpenError};
-use dunlin_types::{Micros, Value};
+use dunlin_types::{Durability, KeyRef, Micros, Value};
 use std::sync::Arc;
 
 /// A data directory with all kinds of files, and its rows.
@@ -62,7 +62,7 @@ fn check(fs: &MemFs, path: &str, offset: u64, rows: &Rows) -> bool {
         }
     }
     for ((table, token, key), record) in rows.iter().step_by(3) {
-        match engine.get(*table, *token, key) {
+        match engine.get(KeyRef::new(*table, *token, key)) {
             Ok(found) => assert_eq!(found.map(|f| f.record).as_ref(), Some(record), "{path} byte {offset}"),
             Err(e) => named(&e),
         }
@@ -147,7 +147,10 @@ fn marks_protect_the_last_commit() {
         driver.start().expect("open");
         let (token, key) = key(1);
         let value = Value { written: Micros(1), expires: None, data: Some("value".into()) };
-        driver.engine().merge(TABLES[0], token, &key, &latest(value), true).expect("write");
+        driver
+            .engine()
+            .merge(KeyRef::new(TABLES[0], token, &key), &latest(value), Durability::Synced)
+            .expect("write");
         driver.engine().commit().expect("commit");
         if marked {
             driver.maintain();

@@ -4,7 +4,7 @@ use crate::crash::workload;
 use crate::support::{Driver, TABLES, all, key, latest, tiny, try_all, value};
 use dunlin_storage::fs::memory::{Fault, OperationKind};
 use dunlin_storage::{Engine, EngineError, Lane};
-use dunlin_types::{Micros, Value};
+use dunlin_types::{Durability, KeyRef, Micros, Value};
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -172,7 +172,7 @@ fn too_much_unflushed_is_refused() {
     driver.write().expect("there is room again");
     let (token, key) = key(1);
     let record = latest(value(&mut driver.chance, 1));
-    driver.engine().merge(TABLES[0], token, &key, &record, false).expect("write");
+    driver.engine().merge(KeyRef::new(TABLES[0], token, &key), &record, Durability::Buffered).expect("write");
 }
 
 #[test]
@@ -188,11 +188,14 @@ fn a_refused_write_is_nowhere() {
     let long = latest(Value { written: Micros(1), expires: None, data: Some(vec![b'x'; 400 << 10].into()) });
     let change = |_| Ok::<_, std::convert::Infallible>(long.clone());
     let engine = driver.engine();
-    match engine.update(TABLES[0], token, &key, change, true) {
+    match engine.update(KeyRef::new(TABLES[0], token, &key), change, Durability::Synced) {
         // Written so far as anybody knows: it fails when it is waited for.
         Ok((_, position)) => assert!(engine.commit().is_err() && engine.durable() < position),
-        Err(error) => assert!(engine.get(TABLES[0], token, &key).expect("reads go on").is_none(), "{error}"),
+        Err(error) => assert!(
+            engine.get(KeyRef::new(TABLES[0], token, &key)).expect("reads go on").is_none(),
+            "{error}"
+        ),
     }
-    let refused = engine.merge(TABLES[0], token, &key, &long, true);
+    let refused = engine.merge(KeyRef::new(TABLES[0], token, &key), &long, Durability::Synced);
     assert!(matches!(refused, Err(EngineError::LogClosed(_))), "closed from the beginning: {refused:?}");
 }

@@ -8,7 +8,9 @@ use dunlin_storage::fs::{Fs, MemFs, OpenMode, OsFs, create_dirs, parent, read_fi
 use dunlin_storage::{Engine, EngineOptions, Strategy, TableOptions};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::schema::Compression;
-use dunlin_types::{Actor, Context, Generation, HostId, Micros, Record, TableId, TokenRange, Value};
+use dunlin_types::{
+    Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, TableId, TokenRange, Value,
+};
 use std::sync::Arc;
 
 const TABLE: TableId = TableId(0x5a5a);
@@ -53,12 +55,12 @@ fn write() -> MemFs {
     engine.create_table(TABLE, table).expect("create");
     for (n, record) in (0..).zip(records()) {
         let (token, key) = key(n);
-        engine.merge(TABLE, token, &key, &record, true).expect("write");
+        engine.merge(KeyRef::new(TABLE, token, &key), &record, Durability::Synced).expect("write");
     }
     engine.commit().expect("commit");
     engine.flush(None).expect("flush");
     let (token, key) = key(9);
-    engine.merge(TABLE, token, &key, &records()[0], true).expect("write");
+    engine.merge(KeyRef::new(TABLE, token, &key), &records()[0], Durability::Synced).expect("write");
     engine.commit().expect("commit");
     drop(engine);
     fs
@@ -69,7 +71,7 @@ fn check(engine: &Engine) {
     assert_eq!(scanned.entries.len(), 5);
     for (n, record) in (0..).zip(records()).chain([(9, records()[0].clone())]) {
         let (token, key) = key(n);
-        assert_eq!(engine.get(TABLE, token, &key).expect("get").map(|f| f.record), Some(record));
+        assert_eq!(engine.get(KeyRef::new(TABLE, token, &key)).expect("get").map(|f| f.record), Some(record));
     }
 }
 

@@ -4,6 +4,7 @@ use crate::support::{Driver, TABLES, key, latest, tiny, value};
 use dunlin_storage::fs::Fs;
 use dunlin_storage::fuzzing::reseal_log;
 use dunlin_storage::{Engine, LogPosition};
+use dunlin_types::{Durability, KeyRef};
 use std::sync::Arc;
 
 #[test]
@@ -12,22 +13,22 @@ fn reads_wait_for_synced_writes_only() {
     driver.start().expect("open");
     let (token, key) = key(1);
     let engine = driver.engine.as_ref().expect("open");
-    let mut put = |counter, synced| {
+    let mut put = |counter, durability| {
         let record = latest(value(&mut driver.chance, counter));
-        engine.merge(TABLES[0], token, &key, &record, synced).expect("write")
+        engine.merge(KeyRef::new(TABLES[0], token, &key), &record, durability).expect("write")
     };
     let visible = || {
         let scanned = engine.scan(TABLES[0], dunlin_types::TokenRange::ALL, None, 9, 999).expect("scan");
-        let found = engine.get(TABLES[0], token, &key).expect("get").expect("found");
+        let found = engine.get(KeyRef::new(TABLES[0], token, &key)).expect("get").expect("found");
         assert_eq!(found.visible_at, scanned.visible_at);
         found.visible_at
     };
-    put(1, false);
+    put(1, Durability::Buffered);
     assert_eq!(visible(), LogPosition(0), "buffered");
-    let position = put(2, true);
+    let position = put(2, Durability::Synced);
     assert!(position > engine.durable());
     assert_eq!(visible(), position);
-    put(3, false);
+    put(3, Durability::Buffered);
     assert_eq!(visible(), position);
     assert!(engine.commit().expect("commit") >= position);
     assert_eq!(visible(), LogPosition(0), "durable");

@@ -9,7 +9,8 @@ use dunlin_types::record::{Latest, SiblingSet};
 use dunlin_types::schema::Compression;
 use dunlin_types::view::RecordView;
 use dunlin_types::{
-    Actor, Context, Generation, HostId, Key, Micros, Record, TableId, Token, TokenRange, Value,
+    Actor, Context, Durability, Generation, HostId, Key, KeyRef, Micros, Record, TableId, Token, TokenRange,
+    Value,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -155,7 +156,7 @@ impl Driver {
         self.forget();
         self.counter += 1;
         let (token, key) = key(self.chance.below(self.keys));
-        let synced = self.chance.below(4) > 0;
+        let durability = if self.chance.below(4) > 0 { Durability::Synced } else { Durability::Buffered };
         let table = TABLES[self.chance.below(2) as usize];
         let value = value(&mut self.chance, self.counter);
         let actor = Actor { host: HostId([self.chance.below(3) as u8; 16]), generation: Generation(1) };
@@ -165,13 +166,13 @@ impl Driver {
         let result = if table == TABLES[0] {
             let record = latest(value);
             logged = Some(record.clone());
-            engine.merge(table, token, &key, &record, synced)
+            engine.merge(KeyRef::new(table, token, &key), &record, durability)
         } else if whole {
             let mut set = SiblingSet::default();
             set.write(&Context::new(), actor, counter, value);
             let record = Record::Siblings(set);
             logged = Some(record.clone());
-            engine.merge(table, token, &key, &record, synced)
+            engine.merge(KeyRef::new(table, token, &key), &record, durability)
         } else {
             let change = |present: Option<Record>| {
                 let mut set = match present {
@@ -183,12 +184,13 @@ impl Driver {
                 logged = Some(Record::Siblings(set));
                 Ok::<_, std::convert::Infallible>(logged.clone().expect("just set"))
             };
-            engine.update(table, token, &key, change, synced).map(|(_, position)| position).map_err(|e| {
-                match e {
+            engine
+                .update(KeyRef::new(table, token, &key), change, durability)
+                .map(|(_, position)| position)
+                .map_err(|e| match e {
                     dunlin_storage::UpdateError::Engine(e) => e,
                     dunlin_storage::UpdateError::Refused(never) => match never {},
-                }
-            })
+                })
         };
         match result {
             Ok(position) => {
@@ -268,7 +270,7 @@ impl Driver {
             let engine = self.engine.as_ref().expect("the engine is open");
             let gone = |(table, token, key): &(TableId, Token, Key)| {
                 !self.open.iter().any(|(_, place, _)| place == &(*table, *token, key.clone()))
-                    && engine.get(*table, *token, key).is_ok_and(|found| found.is_none())
+                    && engine.get(KeyRef::new(*table, *token, key)).is_ok_and(|found| found.is_none())
             };
             let places: Vec<_> = self.certain.iter().filter(|(_, r)| self.may_be_forgotten(r)).collect();
             let gone: Vec<_> = places.into_iter().map(|(p, _)| p.clone()).filter(gone).collect();
@@ -313,7 +315,7 @@ impl Driver {
         for n in 0..self.keys + 3 {
             let (token, key) = key(n);
             for table in TABLES {
-                let found = self.engine().get(table, token, &key).expect("get");
+                let found = self.engine().get(KeyRef::new(table, token, &key)).expect("get");
                 let lasting = found.as_ref().map(|f| &f.record).filter(|r| !self.may_be_forgotten(r));
                 assert_eq!(lasting, rows.get(&(table, token, key.clone())));
                 if let Some(found) = found {

@@ -4,7 +4,7 @@ use crate::support::{Driver, TABLES, all, key, latest, table_options, tiny, valu
 use dunlin_storage::fs::OsFs;
 use dunlin_storage::{Engine, EngineError, EngineOptions, Lane, OpenError, UpdateError};
 use dunlin_types::record::{Latest, SiblingSet};
-use dunlin_types::{Actor, Context, Generation, HostId, Micros, Record, TableId, Value};
+use dunlin_types::{Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, TableId, Value};
 use std::sync::Arc;
 
 #[test]
@@ -24,8 +24,11 @@ fn dropped_tables_stay_dropped() {
     let (token, key) = key(1);
     let record = latest(value(&mut driver.chance, 1));
     let unknown = EngineError::UnknownTable(TABLES[0]);
-    assert_eq!(driver.engine().merge(TABLES[0], token, &key, &record, true), Err(unknown.clone()));
-    assert_eq!(driver.engine().get(TABLES[0], token, &key), Err(unknown.clone()));
+    assert_eq!(
+        driver.engine().merge(KeyRef::new(TABLES[0], token, &key), &record, Durability::Synced),
+        Err(unknown.clone())
+    );
+    assert_eq!(driver.engine().get(KeyRef::new(TABLES[0], token, &key)), Err(unknown.clone()));
     assert_eq!(driver.engine().flush(Some(TABLES[0])), Err(unknown));
     assert!(!driver.fs.files().iter().any(|(path, _)| path.contains("/t11/")));
     driver.fs.crash(5);
@@ -34,12 +37,12 @@ fn dropped_tables_stay_dropped() {
     // Another table of the same name has the same folder and another id.
     let again = TableId(0x33);
     engine.create_table(again, table_options(TABLES[0])).expect("create");
-    assert_eq!(engine.get(again, token, &key), Ok(None));
-    engine.merge(again, token, &key, &record, true).expect("write");
+    assert_eq!(engine.get(KeyRef::new(again, token, &key)), Ok(None));
+    engine.merge(KeyRef::new(again, token, &key), &record, Durability::Synced).expect("write");
     engine.flush(None).expect("flush");
     drop(engine);
     let engine = Engine::open(Arc::new(driver.fs.clone()), tiny()).expect("open");
-    assert_eq!(engine.get(again, token, &key).expect("get").map(|f| f.record), Some(record));
+    assert_eq!(engine.get(KeyRef::new(again, token, &key)).expect("get").map(|f| f.record), Some(record));
 }
 
 /// TRUNCATE makes the new table before it drops the old one; both have the table's folder.
@@ -52,9 +55,12 @@ fn a_dropped_table_leaves_the_folder_to_its_successor() {
     driver.engine().drop_table(TABLES[0]).expect("drop");
     let (token, key) = key(1);
     let record = latest(value(&mut driver.chance, 1));
-    driver.engine().merge(again, token, &key, &record, true).expect("write");
+    driver.engine().merge(KeyRef::new(again, token, &key), &record, Durability::Synced).expect("write");
     driver.engine().flush(None).expect("flush");
-    assert_eq!(driver.engine().get(again, token, &key).expect("get").map(|f| f.record), Some(record));
+    assert_eq!(
+        driver.engine().get(KeyRef::new(again, token, &key)).expect("get").map(|f| f.record),
+        Some(record)
+    );
 }
 
 #[test]
@@ -75,10 +81,11 @@ fn when_a_key_was_written_is_told_without_a_look_at_older_files() {
     let (token, key) = key(1);
     let write = |at: u64| {
         let value = Value { written: Micros(at), expires: None, data: Some("v".into()) };
-        engine.merge(TABLES[0], token, &key, &latest(value), true).expect("write");
+        engine.merge(KeyRef::new(TABLES[0], token, &key), &latest(value), Durability::Synced).expect("write");
     };
-    let since =
-        |at: u64| engine.written_since(TABLES[0], token, &key, Micros(at)).expect("a look").map(|at| at.0);
+    let since = |at: u64| {
+        engine.written_since(KeyRef::new(TABLES[0], token, &key), Micros(at)).expect("a look").map(|at| at.0)
+    };
     assert_eq!(since(0), None);
     write(100);
     assert_eq!((since(100), since(101)), (Some(100), None));
@@ -97,9 +104,10 @@ fn refused_updates_change_nothing() {
     let mut driver = Driver::new(1, tiny());
     driver.start().expect("open");
     let (token, key) = key(1);
-    let refused = driver.engine().update(TABLES[0], token, &key, |_| Err("no"), true);
+    let refused =
+        driver.engine().update(KeyRef::new(TABLES[0], token, &key), |_| Err("no"), Durability::Synced);
     assert_eq!(refused, Err(UpdateError::Refused("no")));
-    assert_eq!(driver.engine().get(TABLES[0], token, &key), Ok(None));
+    assert_eq!(driver.engine().get(KeyRef::new(TABLES[0], token, &key)), Ok(None));
 }
 
 #[test]
@@ -152,9 +160,13 @@ fn threads_share_an_engine() {
                         set.write(&own, actor, n, value.clone());
                         Ok::<_, ()>(Record::Siblings(set))
                     };
-                    engine.update(TABLES[1], token, &key, add, true).expect("update");
+                    engine
+                        .update(KeyRef::new(TABLES[1], token, &key), add, Durability::Synced)
+                        .expect("update");
                     let record = Record::Latest(Latest::new(actor.host, value.clone()));
-                    let position = engine.merge(TABLES[0], token, &key, &record, true).expect("merge");
+                    let position = engine
+                        .merge(KeyRef::new(TABLES[0], token, &key), &record, Durability::Synced)
+                        .expect("merge");
                     if n % 20 == 0 {
                         assert!(engine.commit().expect("commit") >= position);
                     }

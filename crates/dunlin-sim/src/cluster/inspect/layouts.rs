@@ -5,7 +5,7 @@ use crate::oracle::Rule;
 use dunlin_replication::view::View;
 use dunlin_ring::{Layout, LayoutStamp};
 use dunlin_types::consistency::majority;
-use dunlin_types::{HostId as NodeId, Key, Record, TableId, Token};
+use dunlin_types::{HostId as NodeId, Key, KeyRef, Record, TableId, Token};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -77,7 +77,7 @@ impl Cluster {
             };
             for key in keys {
                 let token = layout.token(def.key_type, key);
-                let found = engine.get(def.id, token, key).ok().flatten();
+                let found = engine.get(KeyRef::new(def.id, token, key)).ok().flatten();
                 if let Some(found) = found.filter(|found| found.visible_at <= engine.durable()) {
                     let of_key: &mut BTreeMap<_, _> =
                         holdings.entry((def.id, token, key.clone())).or_default();
@@ -91,7 +91,9 @@ impl Cluster {
     /// A new owner has joined into its copy what a majority of the former ones held.
     fn inspect_heir(&self, nodes: &[Running], owed: &Owed, version: u64) {
         let Some(heir) = find(nodes, owed.heir).filter(|_| self.disks_lost() == 0) else { return };
-        let Ok(found) = heir.node.store.engine().get(owed.table, owed.token, &owed.key) else { return };
+        let Ok(found) = heir.node.store.engine().get(KeyRef::new(owed.table, owed.token, &owed.key)) else {
+            return;
+        };
         let lacks = |held: &&Record| {
             found.as_ref().is_none_or(|found| {
                 let mut joined = found.record.clone();
