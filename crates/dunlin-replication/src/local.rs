@@ -3,7 +3,7 @@
 use crate::message::ScanReplicaRequest;
 use crate::store::{ClientWrite, ReplicaStore, Scanned, StoreError};
 use crate::trace::step;
-use dunlin_types::runtime::{BoxFuture, SharedRuntime};
+use dunlin_types::runtime::{BoxFuture, SharedRuntime, Soon};
 use dunlin_types::view::RecordView;
 use dunlin_types::{Durability, Hlc, HlcClock, KeyRef, RecordBytes, TokenRange};
 use std::sync::Arc;
@@ -29,10 +29,10 @@ impl Local {
     }
 
     /// Reads for a client.
-    pub fn read(&self, at: KeyRef<'_>) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>> {
+    pub fn read(&self, at: KeyRef<'_>) -> Soon<Result<Option<RecordBytes>, StoreError>> {
         match self.store.serves(at.table, TokenRange { first: at.token, last: at.token }) {
             Ok(()) => step("storage read", || self.store.get_bytes(at)),
-            Err(error) => Box::pin(std::future::ready(Err(error))),
+            Err(error) => Soon::now(Err(error)),
         }
     }
 

@@ -16,7 +16,7 @@ use crate::view::View;
 use bytes::Bytes;
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_transport::{Incoming, Lane};
-use dunlin_types::runtime::{BoxFuture, apart};
+use dunlin_types::runtime::{BoxFuture, Soon, apart};
 use dunlin_types::{Hlc, HostId, Key, RecordBytes, TableId, Token, runtime};
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub struct Replica {
 /// in no cache of the processor any more.
 enum Begun<'a> {
     Merge(Merging),
-    Read { record: BoxFuture<'static, Result<Option<RecordBytes>, StoreError>>, wanted: Wanted },
+    Read { record: Soon<Result<Option<RecordBytes>, StoreError>>, wanted: Wanted },
     Other(BoxFuture<'a, Response>),
     Refused(Refusal),
 }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use dunlin_types::codec::DecodeError;
-use dunlin_types::runtime::BoxFuture;
+use dunlin_types::runtime::{BoxFuture, Soon};
 use dunlin_types::{Durability, Hlc, Key, KeyRef, Micros, Record, RecordBytes, TableId, Token, TokenRange};
 use std::sync::Arc;
 
@@ -114,7 +114,7 @@ pub trait ReplicaStore: Send + Sync {
 
     /// The record as of now, never one that a crash could take back (it waits for the shared sync). As it is stored: to pass
     /// it on, nobody has to read it.
-    fn get_bytes(&self, at: KeyRef<'_>) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>>;
+    fn get_bytes(&self, at: KeyRef<'_>) -> Soon<Result<Option<RecordBytes>, StoreError>>;
 
     /// The same, read.
     fn get(&self, at: KeyRef<'_>) -> BoxFuture<'static, Result<Option<Record>, StoreError>> {

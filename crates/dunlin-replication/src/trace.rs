@@ -51,18 +51,18 @@ fn current() -> Option<Arc<Trace>> {
 }
 
 /// Begins some work on the own copy, as a span if the request is traced.
-pub(crate) fn step<T: Send + 'static, E: Display + Send + 'static>(
-    name: &'static str,
-    begin: impl FnOnce() -> BoxFuture<'static, Result<T, E>>,
-) -> BoxFuture<'static, Result<T, E>> {
+pub(crate) fn step<T, E: Display, F>(name: &'static str, begin: impl FnOnce() -> F) -> F
+where
+    F: Future<Output = Result<T, E>> + From<BoxFuture<'static, Result<T, E>>> + Send + 'static,
+{
     let span = current().and_then(|trace| Some((trace.open(SpanKind::Internal, name)?, trace)));
     let work = begin();
     let Some((span, trace)) = span else { return work };
-    Box::pin(async move {
+    F::from(Box::pin(async move {
         let done = work.await;
         trace.close(span, done.as_ref().err().map(ToString::to_string), Vec::new());
         done
-    })
+    }))
 }
 
 impl Trace {

@@ -12,6 +12,7 @@ use crate::version::{Context, DOT_BYTES_MIN, Dot, put_dot, read_dot};
 use bytes::Bytes;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use smallvec::SmallVec;
 use std::borrow::Borrow;
 use std::cell::Cell;
 use std::fmt;
@@ -61,8 +62,11 @@ impl Value {
     }
 }
 
+/// The values that a reader is shown: one, as a rule.
+pub type Shown<V = Value> = SmallVec<[V; 1]>;
+
 /// Adds a value to those that a reader at `now` is shown, unless an equal one is there.
-pub(crate) fn show<V: Borrow<Value>>(shown: &mut Vec<V>, value: V, now: Micros) {
+pub(crate) fn show<V: Borrow<Value>>(shown: &mut Shown<V>, value: V, now: Micros) {
     let is_new = |data| !shown.iter().any(|other| other.borrow().data.as_ref() == Some(data));
     if value.borrow().visible(now).is_some_and(is_new) {
         shown.push(value);
@@ -320,10 +324,10 @@ impl Record {
 
     /// The values a reader at `now` is shown: no tombstones, nothing expired, equal ones once, in an
     /// order that all replicas share.
-    pub fn visible(&self, now: Micros) -> Vec<&Value> {
+    pub fn visible(&self, now: Micros) -> Shown<&Value> {
         match self {
             Record::Siblings(set) => {
-                let mut shown = Vec::new();
+                let mut shown = Shown::new();
                 set.values.iter().for_each(|(_, value)| show(&mut shown, value, now));
                 shown
             }

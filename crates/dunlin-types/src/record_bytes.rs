@@ -1,7 +1,7 @@
 //! Records that are passed on, or compared, without being read.
 
 use crate::codec::DecodeError;
-use crate::record::{Record, Value};
+use crate::record::{Record, Shown};
 use crate::time::Micros;
 use crate::view::{self, Joined, RecordView};
 use bytes::Bytes;
@@ -30,6 +30,11 @@ impl RecordBytes {
         Record::decode(&self.0)
     }
 
+    /// Error: [`RecordBytes::open`] would be one. Builds no record.
+    pub fn check(&self) -> Result<(), DecodeError> {
+        view::check(&self.0)
+    }
+
     /// Whether it is of a last_write_wins table.
     pub fn is_latest(&self) -> bool {
         matches!(self.0.first(), Some(&(Record::LATEST | Record::ROW)))
@@ -42,7 +47,7 @@ impl RecordBytes {
 
     /// The values that a reader at `now` is shown, as [`Record::visible`] has them, without building the record. They share
     /// its bytes.
-    pub fn into_visible(self, now: Micros) -> Result<Vec<Value>, DecodeError> {
+    pub fn into_visible(self, now: Micros) -> Result<Shown, DecodeError> {
         view::visible(self.0, now)
     }
 

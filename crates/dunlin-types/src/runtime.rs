@@ -8,7 +8,7 @@ use crate::time::{Micros, Mono};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 /// A future that can be kept in a struct and moved between threads.
@@ -72,6 +72,38 @@ pub trait Runtime: Clock + Rng {
     /// In simulation sometimes true: take a rare but legal branch here.
     fn buggify(&self, _point: &'static str) -> bool {
         false
+    }
+}
+
+/// An answer that is known at once as a rule, and takes no memory of its own then.
+pub enum Soon<T> {
+    /// It is known.
+    Now(std::future::Ready<T>),
+    /// It has to be waited for.
+    Later(BoxFuture<'static, T>),
+}
+
+impl<T> Soon<T> {
+    /// This one.
+    pub fn now(answer: T) -> Soon<T> {
+        Soon::Now(std::future::ready(answer))
+    }
+}
+
+impl<T> From<BoxFuture<'static, T>> for Soon<T> {
+    fn from(answer: BoxFuture<'static, T>) -> Soon<T> {
+        Soon::Later(answer)
+    }
+}
+
+impl<T> Future for Soon<T> {
+    type Output = T;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        match self.get_mut() {
+            Soon::Now(answer) => Pin::new(answer).poll(context),
+            Soon::Later(answer) => answer.as_mut().poll(context),
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 
 use crate::codec::{DecodeError, Reader};
 use crate::host::HostId;
-use crate::record::{Record, SiblingSet, Value, rank, read_value, show};
+use crate::record::{Record, Shown, SiblingSet, Value, rank, read_value, show};
 use crate::row::Row;
 use crate::time::{Hlc, Micros};
 use crate::version::{DOT_BYTES_MIN, read_dot};
@@ -146,7 +146,7 @@ fn skip_context(reader: &mut Reader<'_>) -> Result<usize, DecodeError> {
 }
 
 /// [`Record::visible`] of canonical bytes, which the values share. Checks as much as [`RecordView::parse`].
-pub(crate) fn visible(mut bytes: Bytes, now: Micros) -> Result<Vec<Value>, DecodeError> {
+pub(crate) fn visible(mut bytes: Bytes, now: Micros) -> Result<Shown, DecodeError> {
     let mut reader = Reader::new(&bytes);
     let bad = reader.error("record kind");
     let siblings = match reader.u8("record kind")? {
@@ -161,13 +161,13 @@ pub(crate) fn visible(mut bytes: Bytes, now: Micros) -> Result<Vec<Value>, Decod
         }
         let ValueView { written, expires, data } = ValueView::read(&mut reader)?;
         reader.finish("end of record")?;
-        let Some(length) = data.map(<[u8]>::len) else { return Ok(Vec::new()) };
+        let Some(length) = data.map(<[u8]>::len) else { return Ok(Shown::new()) };
         // It ends with the record, and takes over the record's share of the memory.
         bytes.advance(bytes.len() - length);
         let value = Value { written, expires, data: Some(bytes) };
-        return Ok(if value.visible(now).is_some() { vec![value] } else { Vec::new() });
+        return Ok(if value.visible(now).is_some() { Shown::from_buf([value]) } else { Shown::new() });
     }
-    let mut shown = Vec::new();
+    let mut shown = Shown::new();
     for _ in 0..siblings.unwrap_or_default() {
         read_dot(&mut reader)?;
         show(&mut shown, Value::decode(&mut reader)?, now);

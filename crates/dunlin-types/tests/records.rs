@@ -210,7 +210,7 @@ proptest! {
         for now in (0..60_000).step_by(500).map(Micros) {
             prop_assert_eq!(view.gone_at.is_some_and(|at| at <= now), record.visible(now).is_empty());
             let shown = RecordBytes::of(&record).into_visible(now).unwrap();
-            prop_assert_eq!(shown.iter().collect::<Vec<_>>(), record.visible(now));
+            prop_assert_eq!(shown.iter().collect::<Vec<_>>(), record.visible(now).to_vec());
         }
         prop_assert_eq!(Record::decode_slice(&bytes).unwrap(), record);
         for cut in 0..bytes.len() {

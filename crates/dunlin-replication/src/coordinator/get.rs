@@ -15,9 +15,9 @@ use crate::store::StoreError;
 use crate::view::{ReplicaSet, View};
 use bytes::Bytes;
 use dunlin_transport::{Lane, TransportError};
-use dunlin_types::runtime::{BoxFuture, apart};
+use dunlin_types::runtime::{BoxFuture, Soon, apart};
 use dunlin_types::{
-    ClusterError, Consistency, Context as Seen, ErrorCode, Key, Mono, Record, RecordBytes, ReplicaOutcome,
+    ClusterError, Consistency, Context as Seen, ErrorCode, Key, Mono, RecordBytes, ReplicaOutcome,
 };
 use smallvec::SmallVec;
 use std::future::Future;
@@ -56,8 +56,8 @@ const SILENCE_FACTOR: u32 = 8;
 
 impl Coordinator {
     /// Reads a key: the record with tombstones and expired values in it, or `None` if no replica asked
-    /// has one. Safe to drop.
-    pub async fn get(&self, request: &GetRequest) -> Result<Option<Record>, Box<ClusterError>> {
+    /// has one. Its bytes are checked. Safe to drop.
+    pub async fn get(&self, request: &GetRequest) -> Result<Option<RecordBytes>, Box<ClusterError>> {
         if request.consistency == Consistency::Any {
             return Err(any_is_for_writes());
         }
@@ -142,15 +142,15 @@ impl<'a> Reading<'a> {
         }
     }
 
-    async fn run(&mut self, after: Option<&Seen>) -> Result<Option<Record>, Box<ClusterError>> {
+    async fn run(&mut self, after: Option<&Seen>) -> Result<Option<RecordBytes>, Box<ClusterError>> {
         self.ask_first();
         let mut record = self.gather().await?;
         if let Some(after) = after.filter(|seen| !seen.is_empty()) {
             record = apart(self.reach(record, after)).await?;
         }
-        if let Some(record) = &record {
+        if let Some(Ok(view)) = record.as_ref().map(RecordBytes::view) {
             // So that what this node writes next in a last_write_wins table is not older than what it showed.
-            self.core.local.observe(record.written_max());
+            self.core.local.observe(view.written_max);
         }
         Ok(record)
     }
@@ -170,7 +170,7 @@ impl<'a> Reading<'a> {
     }
 
     /// Waits until the level is met and settles what differs.
-    async fn gather(&mut self) -> Result<Option<Record>, Box<ClusterError>> {
+    async fn gather(&mut self) -> Result<Option<RecordBytes>, Box<ClusterError>> {
         let patience = self.patience.min(self.deadline.since(self.started) / SILENCE_SHARE);
         let mut timer = self.core.runtime.sleep(patience);
         let mut waits = 0;
@@ -242,11 +242,13 @@ impl<'a> Reading<'a> {
     /// Session guarantee: other replicas are asked until the answer covers `after`.
     async fn reach(
         &mut self,
-        record: Option<Record>,
+        record: Option<RecordBytes>,
         after: &Seen,
-    ) -> Result<Option<Record>, Box<ClusterError>> {
-        let covers = |record: &Option<Record>| {
-            record.as_ref().is_some_and(|r| matches!(r, Record::Latest(_)) || r.context().covers_all(after))
+    ) -> Result<Option<RecordBytes>, Box<ClusterError>> {
+        let covers = |record: &Option<RecordBytes>| {
+            let has_seen =
+                |record: &RecordBytes| record.open().is_ok_and(|record| record.context().covers_all(after));
+            record.as_ref().is_some_and(|record| record.is_latest() || has_seen(record))
         };
         if covers(&record) {
             return Ok(record);
@@ -383,7 +385,10 @@ impl<'a> Reading<'a> {
     }
 
     /// Replicas differ: merges, writes back, and answers when the level's readers will see it again.
-    async fn settle(&mut self, merged: Option<Record>) -> Result<Option<Record>, Box<ClusterError>> {
+    async fn settle(
+        &mut self,
+        merged: Option<RecordBytes>,
+    ) -> Result<Option<RecordBytes>, Box<ClusterError>> {
         count(&self.core.stats.read_repairs);
         self.core.runtime.event(
             "read_repair",
@@ -418,7 +423,7 @@ enum Answer {
 }
 
 enum CallKind {
-    Own(BoxFuture<'static, Result<Option<RecordBytes>, StoreError>>),
+    Own(Soon<Result<Option<RecordBytes>, StoreError>>),
     Remote { started: Mono, answer: BoxFuture<'static, Result<Bytes, TransportError>> },
 }
 
@@ -434,7 +439,7 @@ impl Future for Call {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let index = self.index;
         let answer = match &mut self.kind {
-            CallKind::Own(answer) => answer.as_mut().poll(context).map(Answer::Own),
+            CallKind::Own(answer) => Pin::new(answer).poll(context).map(Answer::Own),
             CallKind::Remote { started, answer } => {
                 answer.as_mut().poll(context).map(|answer| Answer::Remote { started: *started, answer })
             }

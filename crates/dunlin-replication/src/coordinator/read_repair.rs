@@ -8,26 +8,25 @@ use crate::message::{Lent, MergeReason, MergeRequest};
 use crate::quorum::{Mask, is_strong};
 use bytes::Bytes;
 use dunlin_transport::Lane;
-use dunlin_types::{Durability, Record, RecordBytes, ReplicaOutcome};
+use dunlin_types::{Durability, RecordBytes, ReplicaOutcome};
 
 impl Reading<'_> {
     /// Sends the merged record to the replicas that answered with less. At strong levels, ends when as many
     /// replicas hold it as the level reads (`true`), or when that cannot be done in time (`false`);
     /// replicas that were not read stand in for ones that fail or are slow. The rest goes on by itself.
-    pub(super) async fn repair(&mut self, record: &Record) -> bool {
-        let merged = RecordBytes::of(record);
+    pub(super) async fn repair(&mut self, merged: &RecordBytes) -> bool {
         let mut tally = self.target.tally();
-        let holders = self.tracker.holders(&merged);
+        let holders = self.tracker.holders(merged);
         (0..self.target.replicas.hosts.len())
             .filter(|i| holders & 1 << i != 0)
             .for_each(|i| tally.add_success(i));
-        let stale = self.tracker.stale(&merged);
+        let stale = self.tracker.stale(merged);
         let mut sent = stale | holders;
         let mut calls = Calls::new();
         let mut body = None;
-        self.send_repairs(&merged, stale, &mut body, &mut calls);
+        self.send_repairs(merged, stale, &mut body, &mut calls);
         let enough = !is_strong(self.target.level)
-            || self.await_repairs(&merged, &mut tally, &mut sent, &mut body, &mut calls).await;
+            || self.await_repairs(merged, &mut tally, &mut sent, &mut body, &mut calls).await;
         self.coordinator.let_end(calls);
         enough
     }

@@ -2,7 +2,7 @@
 
 use crate::message::RecordDigest;
 use crate::quorum::{Mask, Need, Needs};
-use dunlin_types::{Record, RecordBytes};
+use dunlin_types::RecordBytes;
 use smallvec::SmallVec;
 
 /// How a request stands.
@@ -202,19 +202,19 @@ impl ReadTracker {
         rest.iter().all(|(_, reply)| reply.digest() == first)
     }
 
-    /// The join of every record that came; copies that are the same are read once. Error: the replica whose copy is no
+    /// The join of every record that came; copies that are the same are checked once. Error: the replica whose copy is no
     /// record.
-    pub fn merged(&self) -> Result<Option<Record>, usize> {
-        let mut merged: Option<(Record, &RecordBytes)> = None;
+    pub fn merged(&self) -> Result<Option<RecordBytes>, usize> {
+        let mut merged: Option<RecordBytes> = None;
         for (index, reply) in &self.replies {
             let Reply::Record(Some(copy)) = reply else { continue };
-            match &mut merged {
-                Some((_, first)) if *first == copy => {}
-                Some((merged, _)) => merged.merge(&copy.open().map_err(|_| *index)?),
-                None => merged = Some((copy.open().map_err(|_| *index)?, copy)),
-            }
+            let joined = match &mut merged {
+                Some(merged) => merged.join(copy),
+                None => merged.insert(copy.clone()).check(),
+            };
+            joined.map_err(|_| *index)?;
         }
-        Ok(merged.map(|(merged, _)| merged))
+        Ok(merged)
     }
 
     /// Replicas that sent a digest only.

@@ -112,7 +112,7 @@ fn check_read(needs: &Needs, slow: &[(Owners, usize)], pattern: &[usize]) {
     };
     assert_eq!(tracker.step(), expected, "{pattern:?} of {slow:?}");
     let newest = whole.iter().filter_map(|i| held(pattern[*i])).max_by_key(|r| r.written_max());
-    assert_eq!(tracker.merged(), Ok(newest.clone()));
+    assert_eq!(tracker.merged(), Ok(newest.as_ref().map(RecordBytes::of)));
     if expected == ReadStep::Differ {
         let stale: Vec<usize> = whole.iter().copied().filter(|i| held(pattern[*i]) != newest).collect();
         let merged = RecordBytes::of(&newest.expect("copies that differ are not all absent"));

@@ -1,7 +1,7 @@
 //! A copy in memory, with failures to switch on.
 
 use crate::store::{Change, ClientWrite, Entry, ReplicaStore, Scanned, StoreError, Updated, WriteObserver};
-use dunlin_types::runtime::{BoxFuture, SharedRuntime};
+use dunlin_types::runtime::{BoxFuture, SharedRuntime, Soon};
 use dunlin_types::{
     Durability, Hlc, Key, KeyAddress, KeyRef, Record, RecordBytes, TableId, Token, TokenRange,
 };
@@ -178,18 +178,18 @@ impl ReplicaStore for MemoryStore {
         let _ = self.observer.set(observer);
     }
 
-    fn get_bytes(&self, at: KeyRef<'_>) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>> {
+    fn get_bytes(&self, at: KeyRef<'_>) -> Soon<Result<Option<RecordBytes>, StoreError>> {
         let found = self.records.lock().get(&owned(at)).map(RecordBytes::of);
         let found = self.after(&self.read_ms, self.readable().map(|()| found));
         let (mut held, key) = (self.held.subscribe(), owned(at).key);
-        Box::pin(async move {
+        Soon::Later(Box::pin(async move {
             let is_free = |held: &Option<&str>| {
                 held.is_none_or(|beginning| !key.as_bytes().starts_with(beginning.as_bytes()))
             };
             // A store that is gone holds up nobody.
             let _ = held.wait_for(is_free).await;
             found.await
-        })
+        }))
     }
 
     fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> Result<Option<Hlc>, StoreError> {

@@ -341,7 +341,9 @@ impl Cluster {
         node: usize,
         request: GetRequest,
     ) -> BoxFuture<'_, Result<Option<Record>, Box<ClusterError>>> {
-        Box::pin(async move { self.nodes[node].coordinator.get(&request).await })
+        Box::pin(async move {
+            Ok(self.nodes[node].coordinator.get(&request).await?.map(|found| found.open().unwrap()))
+        })
     }
 
     /// The values a client is shown, sorted.

@@ -9,11 +9,11 @@ use dunlin_cql::operation::{Projection, Read, Show};
 use dunlin_cql::{Body, Cell, Reply, value};
 use dunlin_replication::coordinator::GetRequest;
 use dunlin_types::codec::DecodeError;
+use dunlin_types::record::Shown;
 use dunlin_types::row::Row;
 use dunlin_types::schema::ValueType;
-use dunlin_types::{Context, ErrorCode, HostId, Key, Micros, Record, RecordBytes, TableDef, Token, Value};
+use dunlin_types::{Context, ErrorCode, HostId, Key, Micros, RecordBytes, TableDef, Token, Value};
 use futures::stream::StreamExt;
-use std::borrow::Borrow;
 use std::sync::Arc;
 
 /// Makes the cells of rows.
@@ -30,8 +30,8 @@ impl Rows<'_> {
         &self,
         key: &Key,
         token: impl FnOnce() -> Option<Token>,
-        values: &[impl Borrow<Value>],
-        context: impl Fn() -> Context,
+        values: &[Value],
+        context: &Context,
         out: &mut Vec<Vec<Cell>>,
     ) {
         let Some((last, others)) = values.split_last() else { return };
@@ -42,14 +42,14 @@ impl Rows<'_> {
             first.push(match show {
                 Show::Key | Show::KeyAs(_) => value::key_cell(self.table.key_type, key.bytes()),
                 Show::Token => token.take().and_then(|token| token()).map_or(Cell::Null, Cell::Token),
-                Show::Context => self.context(key, &context()),
+                Show::Context => self.context(key, context),
                 Show::Value(_) | Show::ValueAs(..) | Show::Ttl(_) | Show::WriteTime(_) => Cell::Null,
             });
         }
         for value in others {
-            out.push(self.row(first.clone(), value.borrow()));
+            out.push(self.row(first.clone(), value));
         }
-        out.push(self.row(first, last.borrow()));
+        out.push(self.row(first, last));
     }
 
     fn row(&self, mut row: Vec<Cell>, value: &Value) -> Vec<Cell> {
@@ -96,6 +96,10 @@ fn convert(shown: &[(Show, String)], rows: &mut [Vec<Cell>]) -> Result<(), value
     Ok(())
 }
 
+fn bytes_of(values: &[Value]) -> usize {
+    values.iter().filter_map(|value| value.data.as_ref()).map(Bytes::len).sum()
+}
+
 fn seconds_left(at: Micros, now: Micros) -> u64 {
     at.0.saturating_sub(now.0).div_ceil(1_000_000)
 }
@@ -104,10 +108,10 @@ fn seconds_left(at: Micros, now: Micros) -> u64 {
 const NOBODY: HostId = HostId([0; 16]);
 
 /// Of the values of a table with rows keeps those that have a cell at `now`, and the same cells once.
-fn keep_rows(values: &mut Vec<impl Borrow<Value>>, now: Micros) {
+fn keep_rows(values: &mut Shown, now: Micros) {
     let mut rows: Vec<Row> = Vec::new();
     values.retain(|value| {
-        let row = Row::open(NOBODY, value.borrow()).ok().filter(|row| row.is_visible(now));
+        let row = Row::open(NOBODY, value).ok().filter(|row| row.is_visible(now));
         let row = row.filter(|row| !rows.iter().any(|shown| shown.shows_same(row, now)));
         let shows = row.is_some();
         rows.extend(row);
@@ -127,17 +131,28 @@ pub(super) async fn read(services: &ClientServices, request: &Read, trace: &mut 
         Err(error) => return errors::reply(services, *error, Some((&request.table, key))),
     };
     trace.add(services, || format!("read at {}", request.consistency));
-    let mut answer = Answer::new(services, request);
-    let present = record.as_ref().is_some_and(|record| answer.add(key, record));
-    let mut reply = answer.finish();
-    if !present
-        && request.projection.shows_context()
-        && let Some(tokens) = services.tokens()
-    {
-        let context = record.map(|record| record.context()).unwrap_or_default();
-        reply = reply.with("context", tokens.seal(request.table.id, key, &context));
-    }
-    reply
+    answer_of(services, request, record).unwrap_or_else(no_record)
+}
+
+/// A key without a value has a context all the same.
+fn answer_of(
+    services: &ClientServices,
+    request: &Read,
+    record: Option<RecordBytes>,
+) -> Result<Reply, DecodeError> {
+    let (key, mut answer) = (&request.keys[0], Answer::new(services, request));
+    let (context, values) = record.map(|record| answer.open(record)).transpose()?.unwrap_or_default();
+    let present = answer.add_values(key, None, values, &context);
+    let reply = answer.finish();
+    Ok(match (!present && request.projection.shows_context()).then(|| services.tokens()).flatten() {
+        Some(tokens) => reply.with("context", tokens.seal(request.table.id, key, &context)),
+        None => reply,
+    })
+}
+
+/// The only copy that was read is damaged, though not so that its checksum shows it.
+pub(super) fn no_record(error: DecodeError) -> Reply {
+    not_applied(ErrorCode::ReadFailure, format!("what is stored under a key is no record: {error}"))
 }
 
 /// Reads several keys, some at a time.
@@ -174,19 +189,18 @@ pub(super) async fn read_many(services: &Arc<ClientServices>, mut request: Read,
         }
         match result {
             Ok(Some(record)) => {
-                let shown = record.visible(answer.now);
-                bytes += shown
-                    .iter()
-                    .filter_map(|value| value.data.as_ref())
-                    .map(|data| data.len())
-                    .sum::<usize>();
+                let (context, values) = match answer.open(record) {
+                    Ok(opened) => opened,
+                    Err(error) => return no_record(error),
+                };
+                bytes += bytes_of(&values);
                 if bytes > bytes_max {
                     let message = format!(
                         "the keys have more than {bytes_max} bytes of values: ask for fewer at a time"
                     );
                     return not_applied(ErrorCode::TooLarge, message);
                 }
-                left -= u64::from(answer.add(&key, &record));
+                left -= u64::from(answer.add_values(&key, None, values, &context));
             }
             Ok(None) => {}
             Err(error) => return errors::reply(services, *error, Some((&request.table, &key))),
@@ -232,38 +246,32 @@ impl<'a> Answer<'a> {
         Answer { services, table, projection, now, rows: Vec::new(), count: 0 }
     }
 
-    /// Adds a key's rows; false if it has none.
-    pub fn add(&mut self, key: &Key, record: &Record) -> bool {
-        self.add_values(key, None, record.visible(self.now), || record.context())
+    /// The values that a record shows, and its context where that is asked for: only then is the record built.
+    fn open(&self, record: RecordBytes) -> Result<(Context, Shown), DecodeError> {
+        let context = if self.projection.shows_context() { record.open()?.context() } else { Context::new() };
+        Ok((context, record.into_visible(self.now)?))
     }
 
     /// Adds what a scan has found; returns about what it takes in memory, in bytes, `None` if no value is shown: small values
-    /// take less than the cells that show them. The record is built only where its context is asked for.
+    /// take less than the cells that show them.
     pub fn add_entry(
         &mut self,
         key: &Key,
         token: Token,
         record: RecordBytes,
     ) -> Result<Option<usize>, DecodeError> {
-        let shows_context = self.projection.shows_context();
-        let context = if shows_context { record.open()?.context() } else { Context::new() };
-        let values = record.into_visible(self.now)?;
-        let bytes = values.iter().filter_map(|value| value.data.as_ref()).map(Bytes::len).sum::<usize>();
+        let (context, values) = self.open(record)?;
+        let bytes = bytes_of(&values);
         let cells = match self.projection {
             Projection::Rows(shown) => values.len() * shown.len() * size_of::<Cell>(),
             Projection::Count(_) => 0,
         };
-        let added = self.add_values(key, Some(token), values, || context.clone());
+        let added = self.add_values(key, Some(token), values, &context);
         Ok(added.then(|| key.as_bytes().len() + bytes + cells))
     }
 
-    fn add_values(
-        &mut self,
-        key: &Key,
-        token: Option<Token>,
-        mut values: Vec<impl Borrow<Value>>,
-        context: impl Fn() -> Context,
-    ) -> bool {
+    /// Adds a key's rows; false if it has none.
+    fn add_values(&mut self, key: &Key, token: Option<Token>, mut values: Shown, context: &Context) -> bool {
         if self.table.row.is_some() {
             keep_rows(&mut values, self.now);
         }

@@ -3,12 +3,11 @@
 use super::errors::{self, not_applied};
 use super::execute::Trace;
 use super::page::Page;
-use super::read::Answer;
+use super::read::{Answer, no_record};
 use super::services::ClientServices;
 use dunlin_cql::Reply;
 use dunlin_cql::operation::{Projection, Scan};
 use dunlin_replication::coordinator::ScanRequest;
-use dunlin_types::codec::DecodeError;
 use dunlin_types::{ErrorCode, Key, Token, TokenRange};
 use std::time::Duration;
 
@@ -156,9 +155,4 @@ fn too_late(patience: Duration, passed: u64, keys: u64) -> Reply {
         patience.as_millis()
     );
     not_applied(ErrorCode::ReadTimeout, message)
-}
-
-/// The only copy that was read is damaged, though not so that its checksum shows it.
-fn no_record(error: DecodeError) -> Reply {
-    not_applied(ErrorCode::ReadFailure, format!("what is stored under a key is no record: {error}"))
 }

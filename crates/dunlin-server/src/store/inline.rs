@@ -5,7 +5,7 @@ use dunlin_replication::store::{
     Change, ClientWrite, KeepRequest, ReplicaStore, Scanned, StoreError, Updated, WriteObserver,
 };
 use dunlin_storage::{Engine, Lane};
-use dunlin_types::runtime::{BoxFuture, SharedRuntime, TaskHandle};
+use dunlin_types::runtime::{BoxFuture, SharedRuntime, Soon, TaskHandle};
 use dunlin_types::{Durability, Hlc, Key, KeyRef, Record, RecordBytes, TableId, Token, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,7 +102,7 @@ impl ReplicaStore for InlineStore {
         self.run_long(self.shared().snapshot_job(snapshot))
     }
 
-    fn get_bytes(&self, at: KeyRef<'_>) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>> {
+    fn get_bytes(&self, at: KeyRef<'_>) -> Soon<Result<Option<RecordBytes>, StoreError>> {
         self.shared().get(at, || self.inner.work.notify_one())
     }
 

@@ -21,7 +21,7 @@ mod waiters;
 
 use dunlin_replication::store::{Change, StoreError, Updated, WriteObserver};
 use dunlin_storage::{Engine, EngineError, LogPosition, Strategy, TableOptions, UpdateError};
-use dunlin_types::runtime::{BoxFuture, SharedRuntime};
+use dunlin_types::runtime::{BoxFuture, SharedRuntime, Soon};
 use dunlin_types::schema::Compaction;
 use dunlin_types::{Durability, Hlc, KeyRef, Record, RecordBytes, TableDef, TableId, Token, TokenRange};
 use meters::Average;
@@ -190,21 +190,17 @@ impl Shared {
         Box::pin(async move { waiting.await.unwrap_or(Err(StoreError::Stopping)) })
     }
 
-    fn get(
-        &self,
-        at: KeyRef<'_>,
-        wake: impl Fn(),
-    ) -> BoxFuture<'static, Result<Option<RecordBytes>, StoreError>> {
+    fn get(&self, at: KeyRef<'_>, wake: impl Fn()) -> Soon<Result<Option<RecordBytes>, StoreError>> {
         let (record, visible_at) = match self.engine.get_bytes(at) {
-            Ok(None) => return ready(Ok(None)),
+            Ok(None) => return Soon::now(Ok(None)),
             Ok(Some(found)) => (RecordBytes::new(found.record), found.visible_at),
-            Err(error) => return ready(Err(store_error(error))),
+            Err(error) => return Soon::now(Err(store_error(error))),
         };
         if visible_at <= self.engine.durable() {
-            return ready(Ok(Some(record)));
+            return Soon::now(Ok(Some(record)));
         }
         let wait = self.wait(visible_at, Durability::Synced, wake);
-        Box::pin(async move { wait.await.map(|()| Some(record)) })
+        Soon::Later(Box::pin(async move { wait.await.map(|()| Some(record)) }))
     }
 
     fn merge(
