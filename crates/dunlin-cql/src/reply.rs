@@ -1,4 +1,4 @@
-//! What the server answers: structured, and as bytes of the protocol page.
+//! What the server answers: structured, and as the bytes that `docs/protocol.md` describes.
 //!
 //! [`Reply::encode`] is for servers; [`ReplyReader`] takes bytes in any pieces and gives replies back.
 

@@ -1,7 +1,7 @@
 //! Who this node is: the data directory's lock and `node.toml`.
 //!
-//! Host id, generation, incarnation, and whether the last run ended cleanly. See the semantics page,
-//! section 3. Every change is durable before the call returns.
+//! Host id, generation, incarnation, and whether the last run ended cleanly. See `docs/semantics.md`,
+//! "Node identity, generations". Every change is durable before the call returns.
 
 use dunlin_storage::format::{self, FORMAT, NewerFormat};
 use dunlin_storage::fs::{Fs, LockGuard, OpenMode, read_file, replace_file};

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// Chosen per request. See the semantics page, section 5.
+/// Chosen per request. See `docs/semantics.md`, "Consistency levels".
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub enum Consistency {
     /// Writes only: one acknowledgement, and a stored hint counts.

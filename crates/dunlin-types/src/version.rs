@@ -118,7 +118,7 @@ impl Context {
     }
 
     /// Adds everything of an incarnation and of all earlier ones of its host. The caller has the proof that the
-    /// set's holder has seen every write of them that still exists anywhere (semantics, section 4).
+    /// set's holder has seen every write of them that still exists anywhere (`docs/semantics.md`, "Versions and conflicts").
     pub fn close(&mut self, last: Actor) {
         if self.counter(last) == CLOSED {
             return;

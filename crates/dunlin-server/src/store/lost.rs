@@ -2,7 +2,7 @@
 //! that was cut, or because its directory was put back to a snapshot.
 //!
 //! Its copy of them must not be read for clients, nor count in a quorum, before it has been compared with every
-//! other replica (semantics, section 8). Writes go on, and so does repair, which heals it. Kept in
+//! other replica (`docs/semantics.md`, "Durability"). Writes go on, and so does repair, which heals it. Kept in
 //! `system/lost`, durable before a call returns.
 
 use crate::system_file;
