@@ -16,8 +16,6 @@ pub const CALL_NESTING_MAX: usize = 8;
 pub const NAME_BYTES_MAX: usize = 48;
 /// Longest password, bytes.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
-/// Replicas of a key over all data centres.
-pub const REPLICAS_MAX: u32 = 32;
 /// Longest table comment, bytes.
 pub const COMMENT_BYTES_MAX: usize = 4096;
 /// Longest `TTL` and `default_time_to_live`, seconds: twenty years.

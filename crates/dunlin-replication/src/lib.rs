@@ -27,6 +27,7 @@ pub mod peer;
 pub mod quorum;
 pub mod repair;
 pub mod replica;
+mod replica_set;
 pub mod samples;
 mod shift;
 pub mod store;

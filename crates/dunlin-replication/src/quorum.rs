@@ -2,6 +2,7 @@
 
 use dunlin_types::Consistency;
 use dunlin_types::consistency::majority;
+use dunlin_types::limits::REPLICATION_FACTORS_SUM_MAX;
 use dunlin_types::schema::Replication;
 use smallvec::SmallVec;
 
@@ -9,7 +10,10 @@ use smallvec::SmallVec;
 pub type Mask = u128;
 
 /// Most replicas that one request can have: every layout's owners in every data centre together.
-pub const REPLICAS_MAX: usize = 128;
+pub const REPLICAS_MAX: usize = Mask::BITS as usize;
+
+// Four layouts without a common owner fit, whatever a keyspace may ask for.
+const _: () = assert!(4 * REPLICATION_FACTORS_SUM_MAX as usize <= REPLICAS_MAX);
 
 /// So many of these replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,7 +6,8 @@
 use crate::message::{REVISION, Refusal};
 use crate::patience::Patience;
 use crate::peer::Peer;
-use crate::quorum::{Candidates, Mask, Needs, REPLICAS_MAX};
+use crate::quorum::{Candidates, Needs};
+pub use crate::replica_set::ReplicaSet;
 use arc_swap::{ArcSwap, Guard};
 use dunlin_ring::{Fence, Layout, LayoutStamp, Mismatch, Placement};
 use dunlin_types::runtime::BoxFuture;
@@ -243,42 +244,23 @@ impl View {
 
     /// The replicas of a token in every active layout.
     pub fn replicas(&self, table: &TableView, token: Token) -> ReplicaSet {
-        let mut set = ReplicaSet {
-            hosts: SmallVec::new(),
-            layouts: SmallVec::new(),
-            read: table.keyspace.read,
-            alive: 0,
-        };
-        for placed in &table.keyspace.placed {
-            let mut mask: Mask = 0;
-            for &host in placed.replicas(token) {
-                let index = set.hosts.iter().position(|h| *h == host).unwrap_or_else(|| {
-                    set.hosts.push(host);
-                    set.hosts.len() - 1
-                });
-                assert!(index < REPLICAS_MAX, "a key has more replicas than the limits allow");
-                mask |= 1 << index;
-            }
-            set.layouts.push(mask);
-        }
-        for (index, host) in set.hosts.iter().enumerate() {
-            if self.is_alive(*host) {
-                set.alive |= 1 << index;
-            }
-        }
-        set
+        let layouts = table.keyspace.placed.iter().map(|placed| placed.replicas(token));
+        ReplicaSet::of(layouts, table.keyspace.read, |host| self.is_alive(host))
     }
 
     /// The replicas of a token in the layout that reads use.
     pub fn read_replicas(&self, table: &TableView, token: Token) -> ReplicaSet {
-        let mut set = ReplicaSet { hosts: SmallVec::new(), layouts: SmallVec::new(), read: 0, alive: 0 };
-        if let Some(placed) = table.keyspace.placed.get(table.keyspace.read) {
-            set.hosts.extend(placed.replicas(token).iter().copied());
-        }
-        set.layouts.push(set.hosts.iter().enumerate().fold(0, |mask, (i, _)| mask | 1 << i));
-        let alive = set.hosts.iter().enumerate().filter(|(_, host)| self.is_alive(**host));
-        set.alive = alive.fold(0, |mask, (i, _)| mask | 1 << i);
-        set
+        let placed = table.keyspace.placed.get(table.keyspace.read);
+        ReplicaSet::of([placed.map_or(&[][..], |placed| placed.replicas(token))], 0, |host| {
+            self.is_alive(host)
+        })
+    }
+
+    /// Who owns a token in any active layout, besides this node. Unlike [`View::replicas`] it leaves nobody out: what may be
+    /// forgotten rests on comparisons with all of them.
+    pub fn other_owners(&self, table: &TableView, token: Token) -> BTreeSet<HostId> {
+        let owners = table.keyspace.placed.iter().flat_map(|placed| placed.replicas(token));
+        owners.copied().filter(|host| *host != self.me).collect()
     }
 
     /// The vnodes that this node owns of a table, in the order of their tokens.
@@ -287,10 +269,8 @@ impl View {
             let Some(layout) = self.newest_layout() else { return Vec::new() };
             let ranges = layout.vnodes.iter().map(|vnode| layout.range_of(vnode));
             let mine = ranges.filter(|range| self.owns(table, range.first, self.me));
-            let vnode = |range: TokenRange| {
-                let owners = self.replicas(table, range.first).hosts;
-                OwnedVnode { range, peers: owners.into_iter().filter(|host| *host != self.me).collect() }
-            };
+            let vnode =
+                |range: TokenRange| OwnedVnode { range, peers: self.other_owners(table, range.first) };
             mine.map(vnode).collect()
         })
     }
@@ -383,45 +363,6 @@ impl Placed {
     /// Replicas of a token, in preference order.
     pub fn replicas(&self, token: Token) -> &[HostId] {
         self.placement.replicas(self.layout.vnode_of(token))
-    }
-}
-
-/// The replicas of one token over all active layouts, each once, those of the oldest layout first.
-#[derive(Clone, Debug)]
-pub struct ReplicaSet {
-    /// Their ids; masks speak of their places here.
-    pub hosts: SmallVec<[HostId; 6]>,
-    /// Owners under each active layout, oldest first.
-    pub layouts: SmallVec<[Mask; 2]>,
-    /// Which of the layouts reads use.
-    pub read: usize,
-    /// Those believed to be up.
-    pub alive: Mask,
-}
-
-impl ReplicaSet {
-    /// A node's place in the list.
-    pub fn index_of(&self, host: HostId) -> Option<usize> {
-        self.hosts.iter().position(|h| *h == host)
-    }
-
-    /// Those that are up, in the order of what `preference` says of each.
-    pub fn live_by<K: Ord>(&self, preference: impl Fn(usize, HostId) -> K) -> SmallVec<[usize; 6]> {
-        let live = self.hosts.iter().enumerate().filter(|(index, _)| self.alive & 1 << index != 0);
-        let mut order: SmallVec<[(K, usize); 6]> =
-            live.map(|(index, host)| (preference(index, *host), index)).collect();
-        order.sort_unstable();
-        order.into_iter().map(|(_, index)| index).collect()
-    }
-
-    /// Owners under the layout that reads use.
-    pub fn read_mask(&self) -> Mask {
-        self.layouts.get(self.read).copied().unwrap_or(0)
-    }
-
-    /// All of them.
-    pub fn all(&self) -> Mask {
-        self.layouts.iter().fold(0, |all, mask| all | mask)
     }
 }
 

@@ -23,5 +23,7 @@ pub const TIMESTAMP_AHEAD_MAX_US: u64 = 60_000_000;
 pub const VNODES_MAX: u32 = 65_536;
 /// Replication factor of one data centre.
 pub const REPLICATION_FACTOR_MAX: u32 = 16;
+/// Replication factors of all data centres together.
+pub const REPLICATION_FACTORS_SUM_MAX: u32 = 32;
 /// Keys of one `IN (...)`, statements of one batch.
 pub const KEYS_PER_STATEMENT_MAX: usize = 10_000;

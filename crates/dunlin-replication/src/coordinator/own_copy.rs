@@ -27,8 +27,7 @@ impl OwnCopy<'_> {
     /// forget what was compared before.
     fn is_compared(&self, view: &View, table: &TableView) -> bool {
         let Some(layout) = view.newest_layout() else { return false };
-        let owners = view.replicas(table, self.token).hosts;
-        let peers = owners.into_iter().filter(|host| *host != self.core.me()).collect();
+        let peers = view.other_owners(table, self.token);
         let range = layout.range_of(layout.vnode_of(self.token));
         self.watch.compared.repaired_at(self.table, range, &peers).is_ok()
     }
