@@ -262,6 +262,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn it_does_what_its_seam_asks_for() {
+        let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime::new());
+        let suite = tokio.spawn(async move { dunlin_replication::testkit::runtime::run(&runtime).await });
+        tokio.block_on(suite).unwrap();
+    }
+
+    #[test]
     fn random_words_differ() {
         let runtime = TokioRuntime::new();
         let words: std::collections::BTreeSet<u64> = (0..1000).map(|_| runtime.random()).collect();

@@ -49,6 +49,22 @@ fn the_same_seed_runs_the_same() {
 }
 
 #[test]
+fn the_runtime_does_what_its_seam_asks_for() {
+    for seed in 0..20 {
+        let (world, host, runtime) = world_with_host(seed);
+        let (runtime, (done, mut is_done)): (dunlin_types::runtime::SharedRuntime, _) =
+            (runtime, tokio::sync::oneshot::channel());
+        let suite = async move {
+            dunlin_replication::testkit::runtime::run(&runtime).await;
+            _ = done.send(());
+        };
+        world.spawn(host, "suite", Box::pin(suite));
+        world.run(SECOND, || false);
+        assert_eq!(is_done.try_recv(), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
 fn sleeps_follow_the_clock_of_the_machine() {
     let (world, host, runtime) = world_with_host(1);
     world.set_drift(host, 100_000);
