@@ -91,24 +91,34 @@ impl<'a> Reader<'a> {
     /// A canonical LEB128 varint: no longer than needed.
     #[inline]
     pub fn varint(&mut self, what: &'static str) -> Result<u64, DecodeError> {
+        self.short_varint().map_or_else(|| self.long_varint(what), Ok)
+    }
+
+    /// Goes past what [`Reader::varint`] would read, and checks as much.
+    #[inline(always)]
+    pub(crate) fn skip_varint(&mut self, what: &'static str) -> Result<(), DecodeError> {
+        self.short_varint().map_or_else(|| self.long_varint(what), Ok).map(drop)
+    }
+
+    /// Without a loop: one byte, or up to eight as one word, as times and counters take.
+    #[inline(always)]
+    fn short_varint(&mut self) -> Option<u64> {
         if let Some(&byte @ ..0x80) = self.bytes.get(self.at) {
             self.at += 1;
-            return Ok(byte.into());
+            return Some(byte.into());
         }
-        // Times and counters take four to eight bytes: those are read as one word, without a loop.
-        if let Some(bytes) = self.bytes[self.at..].first_chunk() {
-            let word = u64::from_le_bytes(*bytes);
-            let ends = !word & 0x8080_8080_8080_8080;
-            let length = ends.trailing_zeros() / 8 + 1;
-            if ends != 0 && bytes[length as usize - 1] != 0 {
-                self.at += length as usize;
-                return Ok(joined_sevens(word & (u64::MAX >> (64 - 8 * length))));
-            }
-        }
-        self.long_varint(what)
+        let bytes = self.bytes[self.at..].first_chunk()?;
+        let word = u64::from_le_bytes(*bytes);
+        let ends = !word & 0x8080_8080_8080_8080;
+        let length = ends.trailing_zeros() / 8 + 1;
+        (ends != 0 && bytes[length as usize - 1] != 0).then(|| {
+            self.at += length as usize;
+            joined_sevens(word & (u64::MAX >> (64 - 8 * length)))
+        })
     }
 
     /// Byte by byte: near the end of the input, or of nine and ten bytes, or wrong.
+    #[cold]
     fn long_varint(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         let mut value = 0u64;
         for (place, byte) in self.bytes[self.at..].iter().take(VARINT_BYTES_MAX).enumerate() {
@@ -127,6 +137,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A varint that counts items of at least `item_bytes_min` bytes each still to come.
+    #[inline]
     pub fn count(&mut self, item_bytes_min: usize, what: &'static str) -> Result<usize, DecodeError> {
         let at = self.at;
         let count = self.varint(what)?;
@@ -195,6 +206,8 @@ mod tests {
                 let mut reader = Reader::of_slice(&all);
                 assert_eq!(reader.varint("n"), Ok(value));
                 assert_eq!(reader.remaining(), behind.len());
+                let mut reader = Reader::of_slice(&all);
+                assert_eq!((reader.skip_varint("n"), reader.remaining()), (Ok(()), behind.len()));
                 // A byte more than needed, and one less.
                 let long = [&bytes[..bytes.len() - 1], &[bytes[bytes.len() - 1] | 0x80, 0], behind].concat();
                 assert_eq!(Reader::of_slice(&long).varint("n"), Err(DecodeError { what: "n", offset: 0 }));

@@ -203,6 +203,14 @@ pub(crate) fn put_dot(out: &mut Vec<u8>, dot: Dot) {
     put_varint(out, dot.counter);
 }
 
+/// Goes past what [`read_dot`] would read: to work out its numbers takes longer than to find their ends.
+#[inline]
+pub(crate) fn skip_dot(reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+    reader.array::<16>("dot: host")?;
+    reader.skip_varint("dot: generation")?;
+    reader.skip_varint("dot: counter")
+}
+
 pub(crate) fn read_dot(reader: &mut Reader<'_>) -> Result<Dot, DecodeError> {
     let host = HostId(reader.array("dot: host")?);
     let generation = Generation(reader.varint("dot: generation")?);

@@ -8,7 +8,7 @@ use crate::host::HostId;
 use crate::record::{Record, Shown, SiblingSet, Value, rank, read_value, show};
 use crate::row::Row;
 use crate::time::{Hlc, Micros};
-use crate::version::{DOT_BYTES_MIN, read_dot};
+use crate::version::{DOT_BYTES_MIN, skip_dot};
 use bytes::{Buf, Bytes};
 use std::cell::RefCell;
 use std::ops::Range;
@@ -86,7 +86,7 @@ impl RecordView {
         match reader.u8("record kind")? {
             Record::SIBLINGS => {
                 for _ in 0..skip_context(&mut reader)? {
-                    read_dot(&mut reader)?;
+                    skip_dot(&mut reader)?;
                     view.add(&ValueView::read(&mut reader)?);
                 }
             }
@@ -139,7 +139,7 @@ impl RecordView {
 fn skip_context(reader: &mut Reader<'_>) -> Result<usize, DecodeError> {
     for what in ["version vector", "dots"] {
         for _ in 0..reader.count(DOT_BYTES_MIN, what)? {
-            read_dot(reader)?;
+            skip_dot(reader)?;
         }
     }
     reader.count(DOT_BYTES_MIN + 2, "siblings")
@@ -156,7 +156,7 @@ pub(crate) fn visible(mut bytes: Bytes, now: Micros) -> Result<Shown, DecodeErro
     };
     if siblings.is_none_or(|count| count == 1) {
         match siblings {
-            Some(_) => drop(read_dot(&mut reader)?),
+            Some(_) => skip_dot(&mut reader)?,
             None => drop(reader.array::<16>("host")?),
         }
         let ValueView { written, expires, data } = ValueView::read(&mut reader)?;
@@ -169,7 +169,7 @@ pub(crate) fn visible(mut bytes: Bytes, now: Micros) -> Result<Shown, DecodeErro
     }
     let mut shown = Shown::new();
     for _ in 0..siblings.unwrap_or_default() {
-        read_dot(&mut reader)?;
+        skip_dot(&mut reader)?;
         show(&mut shown, Value::decode(&mut reader)?, now);
     }
     reader.finish("end of record")?;
