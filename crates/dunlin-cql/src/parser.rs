@@ -75,6 +75,17 @@ pub(crate) fn expected_at_end(text: &str) -> Vec<Expected> {
     parser.tried
 }
 
+/// No keyword is longer.
+const KEYWORD_BYTES_MAX: usize = 16;
+
+/// A word in upper case, written into `room`; empty if it is too long for a keyword.
+fn upper<'a>(word: &str, room: &'a mut [u8; KEYWORD_BYTES_MAX]) -> &'a str {
+    let Some(upper) = room.get_mut(..word.len()) else { return "" };
+    upper.copy_from_slice(word.as_bytes());
+    upper.make_ascii_uppercase();
+    str::from_utf8(upper).unwrap_or_default()
+}
+
 pub(crate) struct Parser<'a> {
     text: &'a str,
     lexer: Lexer<'a>,
@@ -97,27 +108,23 @@ impl<'a> Parser<'a> {
 
     fn statement(&mut self) -> Parsed<Statement> {
         let TokenKind::Word(word) = self.current.kind else { return self.fail_as(Expected::Statement) };
-        let mut upper = [0; 16];
-        let Some(upper) = upper.get_mut(..word.len()) else { return self.fail_as(Expected::Statement) };
-        upper.copy_from_slice(word.as_bytes());
-        upper.make_ascii_uppercase();
-        match &*upper {
-            b"SELECT" => {
+        match upper(word, &mut [0; KEYWORD_BYTES_MAX]) {
+            "SELECT" => {
                 self.advance()?;
                 self.select().map(Statement::Select)
             }
-            b"INSERT" | b"UPDATE" | b"DELETE" => self.write().map(Statement::Write),
-            b"BEGIN" => self.batch(),
-            b"CREATE" => self.create(),
-            b"ALTER" => self.alter(),
-            b"DROP" => self.drop(),
-            b"TRUNCATE" => self.truncate(),
-            b"GRANT" => self.grant(true),
-            b"REVOKE" => self.grant(false),
-            b"LIST" => self.list_roles(),
-            b"USE" | b"CONSISTENCY" | b"TRACING" | b"PAGING" | b"LOGIN" | b"DESCRIBE" | b"DESC" | b"SHOW"
-            | b"EXPLAIN" | b"HELP" | b"QUIT" | b"EXIT" => self.session_statement(),
-            b"COPY" | b"SOURCE" | b"EXPAND" | b"MORE" => self.shell_command(),
+            "INSERT" | "UPDATE" | "DELETE" => self.write().map(Statement::Write),
+            "BEGIN" => self.batch(),
+            "CREATE" => self.create(),
+            "ALTER" => self.alter(),
+            "DROP" => self.drop(),
+            "TRUNCATE" => self.truncate(),
+            "GRANT" => self.grant(true),
+            "REVOKE" => self.grant(false),
+            "LIST" => self.list_roles(),
+            "USE" | "CONSISTENCY" | "TRACING" | "PAGING" | "LOGIN" | "DESCRIBE" | "DESC" | "SHOW"
+            | "EXPLAIN" | "HELP" | "QUIT" | "EXIT" => self.session_statement(),
+            "COPY" | "SOURCE" | "EXPAND" | "MORE" => self.shell_command(),
             _ => self.fail_as(Expected::Statement),
         }
     }

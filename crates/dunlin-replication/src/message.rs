@@ -272,11 +272,12 @@ pub enum Refusal {
     Damaged(String),
 }
 
-/// The first two kinds of [`Request`], of a sender who keeps them: it may have to send them again.
+/// The first three kinds of [`Request`], of a sender who keeps them: it may have to send them again.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) enum Lent<'a> {
     Coordinate(&'a CoordinateRequest),
     Merge(&'a MergeRequest),
+    Read { at: KeyAddress<&'a Key>, wanted: Wanted },
 }
 
 impl Lent<'_> {
@@ -408,6 +409,14 @@ mod tests {
                 );
             }
         }
+        let (at, wanted) = (KeyAddress { table: TableId(1), token: Token(2), key: &key }, Wanted::Digest);
+        let owned = KeyAddress { table: at.table, token: at.token, key: key.clone() };
+        let read = envelope(Request::Read(ReadRequest { at: owned, wanted }));
+        assert_eq!(Lent::Read { at, wanted }.encode(read.from, read.fence), read.encode());
+        assert!(
+            read.encode().ends_with(&[2, 1, 2, 1, b'k', 1]),
+            "as builds read it that have three fields and a flag"
+        );
         let merge = merge("k", vec![1]);
         let Request::Merge(request) = &merge.request else { panic!("{merge:?}") };
         assert_eq!(Lent::Merge(request).encode(merge.from, merge.fence), merge.encode());

@@ -4,10 +4,10 @@
 //! The only place that knows bincode. Nothing on disk is written with it. Byte slices inside
 //! messages should be `Bytes` or marked `serde_bytes`, else they are encoded item by item.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 /// Version of the encoding that this build writes and reads.
 pub const VERSION: u8 = 1;
@@ -17,6 +17,8 @@ const SMALL_LIMIT: usize = 4 << 20;
 /// What decoding any larger message may allocate.
 const LARGE_LIMIT: usize = 256 << 20;
 const SMALL_BYTES: usize = 64 << 10;
+/// Least memory that small messages share. One that is kept, keeps all of it: at most twice [`SMALL_BYTES`].
+const SHARED_BYTES: usize = 4 << 10;
 
 /// Bytes that are not a message of this version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -65,7 +67,13 @@ pub fn encode_behind<T: Serialize + ?Sized>(first: &[u8], value: &T) -> Bytes {
     if out.len() > SMALL_BYTES {
         return Bytes::from(out);
     }
-    let bytes = Bytes::copy_from_slice(&out);
+    let bytes = SHARED.with_borrow_mut(|shared| {
+        if shared.capacity() < out.len() {
+            shared.reserve(out.len().max(SHARED_BYTES));
+        }
+        shared.extend_from_slice(&out);
+        shared.split().freeze()
+    });
     SCRATCH.set(out);
     bytes
 }
@@ -73,6 +81,8 @@ pub fn encode_behind<T: Serialize + ?Sized>(first: &[u8], value: &T) -> Bytes {
 thread_local! {
     /// Where messages are written before their length is known; one that is not small takes it along.
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    /// What small messages are cut from. Those before are sent and gone, as a rule, when it is used up: then it is used again.
+    static SHARED: RefCell<BytesMut> = RefCell::default();
 }
 
 /// The value of bytes written by [`encode`]. Never panics, and allocates no more than a bounded

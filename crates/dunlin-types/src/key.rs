@@ -9,8 +9,8 @@ use std::fmt;
 use std::hash::Hasher;
 
 /// The bytes of a key: 1..=65535 of them. Cheap to clone.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "Bytes", into = "Bytes")]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[serde(try_from = "Bytes")]
 pub struct Key(Bytes);
 
 /// A key of no bytes, or of too many.
@@ -45,6 +45,13 @@ impl Key {
 impl AsRef<[u8]> for Key {
     fn as_ref(&self) -> &[u8] {
         &self.0
+    }
+}
+
+/// As its bytes, without the clone that a conversion would take.
+impl Serialize for Key {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
     }
 }
 

@@ -1,6 +1,6 @@
 //! `WITH name = value AND ...` and `USING name value AND ...`.
 
-use super::{Parsed, Parser};
+use super::{KEYWORD_BYTES_MAX, Parsed, Parser, upper};
 use crate::binds::Place;
 use crate::lexer::TokenKind;
 use crate::limits;
@@ -67,9 +67,9 @@ impl Parser<'_> {
 
     fn using_option(&mut self, using: &mut Using) -> Parsed<()> {
         let TokenKind::Word(word) = self.current.kind else { return self.fail_as(Expected::UsingOption) };
-        let name = word.to_ascii_uppercase();
-        let start = self.current.start;
-        let twice = match name.as_str() {
+        let (mut room, start) = ([0; KEYWORD_BYTES_MAX], self.current.start);
+        let name = upper(word, &mut room);
+        let twice = match name {
             "CONSISTENCY" => {
                 self.advance()?;
                 using.consistency.replace(self.consistency()?).is_some()

@@ -8,7 +8,7 @@ use super::target::Target;
 use super::tracker::{ReadStep, ReadTracker, Reply};
 use super::{Coordinator, GetRequest, any_is_for_writes};
 use crate::core::{Core, count, decode_answer};
-use crate::message::{Envelope, ReadRequest, Refusal, Request, Response, Wanted};
+use crate::message::{Lent, Refusal, Response, Wanted};
 use crate::quorum::{Mask, is_strong};
 use crate::samples::Asked;
 use crate::store::StoreError;
@@ -315,13 +315,8 @@ impl<'a> Reading<'a> {
         let kind = if host == self.core.me() {
             CallKind::Own(self.core.local.read(self.target.address(self.key.as_bytes())))
         } else if let Some(peer) = self.target.view.peers.get(&host) {
-            let request = ReadRequest { at: self.target.address(self.key.clone()), wanted };
-            let body = Envelope {
-                from: self.core.me(),
-                fence: self.target.view.fence,
-                request: Request::Read(request),
-            }
-            .encode();
+            let request = Lent::Read { at: self.target.address(self.key), wanted };
+            let body = request.encode(self.core.me(), self.target.view.fence);
             let timeout = self.deadline.since(started);
             let answer = self.core.transport.call(peer.address, Lane::Request, body, timeout);
             CallKind::Remote { started, answer }

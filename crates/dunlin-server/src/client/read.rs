@@ -119,28 +119,30 @@ fn keep_rows(values: &mut Shown, now: Micros) {
     });
 }
 
-/// Reads the one key that is named.
-pub(super) async fn read(services: &ClientServices, request: &Read, trace: &mut Trace) -> Reply {
-    let key = &request.keys[0];
-    let get = match open_after(services, request, key) {
+/// Reads the one key that is named, and takes it out of the request.
+pub(super) async fn read(services: &ClientServices, request: &mut Read, trace: &mut Trace) -> Reply {
+    let key = request.keys.swap_remove(0);
+    let get = match open_after(services, request, &key) {
         Ok(after) => get_request(services, request, key, after),
         Err(reply) => return reply,
     };
+    let key = &get.key;
     let record = match services.coordinator.get(&get).await {
         Ok(record) => record,
         Err(error) => return errors::reply(services, *error, Some((&request.table, key))),
     };
     trace.add(services, || format!("read at {}", request.consistency));
-    answer_of(services, request, record).unwrap_or_else(no_record)
+    answer_of(services, request, key, record).unwrap_or_else(no_record)
 }
 
 /// A key without a value has a context all the same.
 fn answer_of(
     services: &ClientServices,
     request: &Read,
+    key: &Key,
     record: Option<RecordBytes>,
 ) -> Result<Reply, DecodeError> {
-    let (key, mut answer) = (&request.keys[0], Answer::new(services, request));
+    let mut answer = Answer::new(services, request);
     let (context, values) = record.map(|record| answer.open(record)).transpose()?.unwrap_or_default();
     let present = answer.add_values(key, None, values, &context);
     let reply = answer.finish();
@@ -166,13 +168,14 @@ pub(super) async fn read_many(services: &Arc<ClientServices>, mut request: Read,
     let deadline = request.timeout.map(|timeout| services.runtime().mono().after(timeout));
     let (wanted, turns) = (keys.len(), &Turns::default());
     let mut records = futures::stream::iter(keys.into_iter().map(|key| {
-        let mut get = get_request(services, &request, &key, None);
+        let mut get = get_request(services, &request, key, None);
         if let Some(deadline) = deadline {
             get.timeout = deadline.since(services.runtime().mono());
         }
         async move {
             turns.take(&**services.runtime()).await;
-            (key, services.coordinator.get(&get).await)
+            let record = services.coordinator.get(&get).await;
+            (get.key, record)
         }
     }))
     .buffered(services.settings.keys_in_parallel);
@@ -216,10 +219,10 @@ fn open_after(services: &ClientServices, request: &Read, key: &Key) -> Result<Op
     tokens.open(request.table.id, key, text).map(Some).map_err(bad_context)
 }
 
-fn get_request(services: &ClientServices, request: &Read, key: &Key, after: Option<Context>) -> GetRequest {
+fn get_request(services: &ClientServices, request: &Read, key: Key, after: Option<Context>) -> GetRequest {
     GetRequest {
         table: Arc::clone(&request.table),
-        key: key.clone(),
+        key,
         consistency: request.consistency,
         timeout: request.timeout.unwrap_or(services.settings.read_timeout.get()),
         after,
