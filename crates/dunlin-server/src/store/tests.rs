@@ -3,7 +3,7 @@
 
 use super::{Disk, InlineStore, LocalStore, LostRanges, ThreadOptions, ThreadedStore, table_options};
 use crate::runtime::TokioRuntime;
-use dunlin_replication::store::ReplicaStore;
+use dunlin_replication::store::{ReplicaStore, StoreError};
 use dunlin_replication::testkit::conformance;
 use dunlin_storage::fs::MemFs;
 use dunlin_storage::{Engine, EngineOptions};
@@ -16,6 +16,7 @@ use dunlin_types::{
 use futures::FutureExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
+use std::task::Poll;
 use std::time::Duration;
 
 fn lost(fs: &Arc<MemFs>) -> Arc<LostRanges> {
@@ -175,11 +176,12 @@ fn long_reads_are_done_in_steps() {
             let value = Value { written: Micros(i + 1), expires: None, data: None };
             let record = Record::Latest(Latest::new(HostId([1; 16]), value));
             let key = Key::new(i.to_be_bytes().to_vec()).unwrap();
-            drop(store.merge(
-                KeyRef::new(TableId(1), Token(i), &key),
-                &RecordBytes::of(&record),
-                Durability::Buffered,
-            ));
+            let (at, record) = (KeyRef::new(TableId(1), Token(i), &key), RecordBytes::of(&record));
+            // A write is applied or refused at once; on a busy machine flushes fall behind.
+            while let Some(Err(error)) = store.merge(at, &record, Durability::Buffered).now_or_never() {
+                assert_eq!(error, StoreError::Overloaded);
+                runtime.sleep(Duration::from_millis(1)).await;
+            }
         }
         store.sync().await.unwrap();
         let read = AtomicU64::new(0);
@@ -196,18 +198,16 @@ fn long_reads_are_done_in_steps() {
                 }
             }
         };
-        let readers = futures::future::join_all((0..READERS).map(|_| reader()));
-        let watch = async {
-            let (mut before, mut most) = (0, 0);
-            while before < ENTRIES * READERS as u64 {
-                let now = read.load(Ordering::Relaxed);
-                most = most.max(now - before);
-                before = now;
-                runtime.yield_now().await;
+        let mut readers = futures::future::join_all((0..READERS).map(|_| reader()));
+        let mut most = 0;
+        let found = loop {
+            let polled = std::future::poll_fn(|context| Poll::Ready(readers.poll_unpin(context))).await;
+            most = most.max(read.swap(0, Ordering::Relaxed));
+            match polled {
+                Poll::Ready(found) => break found,
+                Poll::Pending => runtime.yield_now().await,
             }
-            most
         };
-        let (found, most) = futures::future::join(readers, watch).await;
         assert_eq!(found, [ENTRIES; READERS]);
         assert!(most <= 1100, "{most} entries were read while others waited");
         store.close().await.unwrap();
