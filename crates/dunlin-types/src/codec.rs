@@ -137,10 +137,16 @@ impl<'a> Reader<'a> {
     }
 
     /// A varint that counts items of at least `item_bytes_min` bytes each still to come.
-    #[inline]
+    #[inline(always)]
     pub fn count(&mut self, item_bytes_min: usize, what: &'static str) -> Result<usize, DecodeError> {
         let at = self.at;
-        let count = self.varint(what)?;
+        let count = match self.bytes.get(at) {
+            Some(&byte @ ..0x80) => {
+                self.at += 1;
+                byte.into()
+            }
+            _ => self.varint(what)?,
+        };
         match usize::try_from(count) {
             Ok(n) if n.saturating_mul(item_bytes_min) <= self.remaining() => Ok(n),
             _ => Err(DecodeError { what, offset: at }),

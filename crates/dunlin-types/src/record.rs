@@ -74,6 +74,7 @@ pub(crate) fn show<V: Borrow<Value>>(shown: &mut Shown<V>, value: V, now: Micros
 }
 
 /// Reads a value's write time, expiry and data; `data` reads the latter, shared or borrowed.
+#[inline(always)]
 pub(crate) fn read_value<'a, D>(
     reader: &mut Reader<'a>,
     data: impl FnOnce(&mut Reader<'a>) -> Result<D, DecodeError>,

@@ -204,7 +204,7 @@ pub(crate) fn put_dot(out: &mut Vec<u8>, dot: Dot) {
 }
 
 /// Goes past what [`read_dot`] would read: to work out its numbers takes longer than to find their ends.
-#[inline]
+#[inline(always)]
 pub(crate) fn skip_dot(reader: &mut Reader<'_>) -> Result<(), DecodeError> {
     reader.array::<16>("dot: host")?;
     reader.skip_varint("dot: generation")?;

@@ -39,6 +39,7 @@ struct ValueView<'a> {
 }
 
 impl<'a> ValueView<'a> {
+    #[inline(always)]
     fn read(reader: &mut Reader<'a>) -> Result<ValueView<'a>, DecodeError> {
         let (written, expires, data) = read_value(reader, |reader| reader.slice("value"))?;
         Ok(ValueView { written, expires, data })
@@ -136,6 +137,7 @@ impl RecordView {
 }
 
 /// Goes past the context of siblings; returns how many of them follow.
+#[inline(always)]
 fn skip_context(reader: &mut Reader<'_>) -> Result<usize, DecodeError> {
     for what in ["version vector", "dots"] {
         for _ in 0..reader.count(DOT_BYTES_MIN, what)? {

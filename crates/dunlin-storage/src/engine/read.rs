@@ -107,8 +107,9 @@ impl Engine {
         let (page, mut start) = (Bytes::from(page), 0);
         let mut entries = Vec::with_capacity(places.len());
         for (token, key_end, end) in places {
-            let key = Key::new(page.slice(start..key_end))
-                .map_err(|e| EngineError::damaged(MEMTABLE, 0, e.to_string()))?;
+            let Ok(key) = Key::new(page.slice(start..key_end)) else {
+                return Err(EngineError::damaged(MEMTABLE, 0, "a key has 1 to 65535 bytes"));
+            };
             entries.push((token, key, RecordBytes::new(page.slice(key_end..end))));
             start = end;
         }

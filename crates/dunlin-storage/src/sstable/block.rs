@@ -255,7 +255,7 @@ impl<'a> Block<'a> {
     }
 
     /// Entry `i < count`; `None` if the block is not well-formed.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn entry(&self, i: usize) -> Option<EntryPlace> {
         let ((token, from), (_, to)) = self.slot(i).zip(self.slot(i + 1))?;
         let (from, end) = (self.shape.data.checked_add(from)?, self.shape.data.checked_add(to)?);
