@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # One build beside another, and beside etcd where that is installed (Debian's etcd-server): requests per second at QUORUM on
-# three local nodes (100-byte values), and the processor time of all three nodes for each. They take turns, each under its
-# own nodes and the same load; medians.
+# three local nodes (100-byte values), and the processor time of all three nodes for each. All clusters are up, and take
+# turns under the same load figure by figure: a machine's speed changes within a minute. A ratio is the median of those of the rounds.
 #
 #   scripts/bench-compare.sh BASE_DIR NEW_DIR...     folders with built binaries; prints a Markdown table for each new one
 #
@@ -18,17 +18,23 @@ export DUNLIN_BIN_DIR=$new_dir
 . scripts/lib-cluster.sh
 etcd_pids=()
 stop_etcd() { [ ${#etcd_pids[@]} = 0 ] || { kill "${etcd_pids[@]}" 2> /dev/null; wait "${etcd_pids[@]}" 2> /dev/null || true; etcd_pids=(); }; }
-trap 'stop; stop_etcd; rm -rf "$work"' EXIT
+launchers=()
+stop_all() { for launcher in "${launchers[@]}" $launcher; do stop; done; launchers=(); stop_etcd; }
+trap 'stop_all; rm -rf "$work"' EXIT
 median() { [ ! -s "$1" ] || sort -n "$1" | awk '{ v[NR] = $1 } END { print v[int((NR + 1) / 2)] }'; }
+# Of two files with a rate for each round: the median of their ratios, with the lowest and the highest.
+ratio() { if [ -s "$2" ]; then paste "$1" "$2" | awk '{ print $1 / $2 }' | sort -n | awk '{ v[NR] = $1 } END { printf "%.2f [%.2f–%.2f]", v[int((NR + 1) / 2)], v[1], v[NR] }'; else echo –; fi; }
+ports() { echo "127.0.0.1:$1,127.0.0.1:$(($1 + $2)),127.0.0.1:$(($1 + 2 * $2))"; } # the first, the step
 
-etcd_hosts="127.0.0.1:$((base + 100)),127.0.0.1:$((base + 101)),127.0.0.1:$((base + 102))"
+etcd_base=$base
+etcd_hosts=$(ports "$etcd_base" 1)
 start_etcd() { # folder
   local cluster='' n peer
-  for n in 0 1 2; do cluster+="${cluster:+,}n$n=http://127.0.0.1:$((base + 110 + n))"; done
+  for n in 0 1 2; do cluster+="${cluster:+,}n$n=http://127.0.0.1:$((etcd_base + 10 + n))"; done
   for n in 0 1 2; do
-    peer=http://127.0.0.1:$((base + 110 + n))
-    etcd --name "n$n" --data-dir "$1/$n" --listen-client-urls "http://127.0.0.1:$((base + 100 + n))" \
-      --advertise-client-urls "http://127.0.0.1:$((base + 100 + n))" --listen-peer-urls "$peer" \
+    peer=http://127.0.0.1:$((etcd_base + 10 + n))
+    etcd --name "n$n" --data-dir "$1/$n" --listen-client-urls "http://127.0.0.1:$((etcd_base + n))" \
+      --advertise-client-urls "http://127.0.0.1:$((etcd_base + n))" --listen-peer-urls "$peer" \
       --initial-advertise-peer-urls "$peer" --initial-cluster "$cluster" --log-level error > "$work/etcd.$n" 2>&1 &
     etcd_pids+=($!)
   done
@@ -46,9 +52,9 @@ if command -v etcd > /dev/null; then
   cargo build --release --quiet --locked --manifest-path bench/etcd-load/Cargo.toml
   etcd_load=$PWD/bench/etcd-load/target/release/etcd-load
 fi
-figures=("put|--clients 64" "put|--clients 256" "put|--clients 64 --durability buffered" "get|--clients 64" "get|--clients 256"
-  "put|--clients 1" "get|--clients 1" "put|--clients 50 --pipeline 16" "get|--clients 50 --pipeline 16"
-  "put|--clients 64 --conflicts last_write_wins" "get|--clients 64 --consistency ONE")
+figures=("put|--clients 64" "put|--clients 64 --conflicts last_write_wins" "put|--clients 256" "put|--clients 64 --durability buffered"
+  "get|--clients 64" "get|--clients 256" "put|--clients 1" "get|--clients 1" "put|--clients 50 --pipeline 16" "get|--clients 50 --pipeline 16"
+  "get|--clients 64 --consistency ONE")
 measure() { # system, figure, load generator with its options; the nodes' process ids are in pids
   local before used rate load
   rm -f "$work/timeline"
@@ -67,31 +73,31 @@ measure() { # system, figure, load generator with its options; the nodes' proces
 # Ticks that went to other processes than this one's children, or to other guests of the host; then all that there were.
 others() { awk -v own="$(awk '{ print $14 + $15 + $16 + $17 }' /proc/$$/stat)" '/^cpu / { for (i = 2; i <= 9; i++) all += $i; print all - $5 - $6 - own, all }' /proc/stat; }
 others_before=$(others)
-for _ in $(seq "${RUNS:-5}"); do
+for round in $(seq "${RUNS:-5}"); do
   for build in "${!dirs[@]}"; do
-    bin=${dirs[build]}
+    bin=${dirs[build]} base=$((etcd_base + 100 * (build + 1)))
     start "$work/$build"
-    mapfile -t pids < <(pgrep -P "$launcher")
-    for at in "${!figures[@]}"; do
-      IFS='|' read -r mix options <<< "${figures[at]}"
-      # The load comes from one and the same client. Its options are several words.
-      # shellcheck disable=SC2086
-      measure "$build" "$at" "$new_dir/dunlin" bench --host "$hosts" --seconds "${SECONDS_EACH:-4}" --keys 20000 --mix "$mix" $options --timeline "$work/timeline" --format json
-    done
-    stop
-    rm -rf "${work:?}/$build"
+    launchers+=("$launcher")
   done
-  [ -n "$etcd_load" ] || continue
-  start_etcd "$work/etcd"
-  pids=("${etcd_pids[@]}")
+  [ -z "$etcd_load" ] || start_etcd "$work/etcd"
   for at in "${!figures[@]}"; do
     IFS='|' read -r mix options <<< "${figures[at]}"
-    [[ $options != *pipeline* && $options != *conflicts* ]] || continue
+    for turn in "${!dirs[@]}"; do
+      # Nobody is always the first.
+      build=$(((turn + round) % ${#dirs[@]}))
+      mapfile -t pids < <(pgrep -P "${launchers[build]}")
+      # The load comes from one and the same client. Its options are several words.
+      # shellcheck disable=SC2086
+      measure "$build" "$at" "$new_dir/dunlin" bench --host "$(ports $((etcd_base + 100 * (build + 1))) 10)" --seconds "${SECONDS_EACH:-4}" --keys 20000 \
+        --mix "$mix" $options --timeline "$work/timeline" --format json
+    done
+    [[ -n $etcd_load && $options != *pipeline* && $options != *conflicts* ]] || continue
+    pids=("${etcd_pids[@]}")
     # shellcheck disable=SC2086
     measure etcd "$at" "$etcd_load" --host "$etcd_hosts" --seconds "${SECONDS_EACH:-4}" --mix "$mix" ${options%% --[dc]*}
   done
-  stop_etcd
-  rm -rf "${work:?}/etcd"
+  stop_all
+  for system in "${!dirs[@]}" etcd; do rm -rf "${work:?}/$system"; done
 done
 machine
 echo "$others_before $(others)" | awk '{ printf "others took %.0f %% of the processors meanwhile\n", 100 * ($3 - $1) / ($4 - $2) }'
@@ -102,8 +108,9 @@ for ((build = 1; build < ${#dirs[@]}; build++)); do
   for at in "${!figures[@]}"; do
     IFS='|' read -r mix options <<< "${figures[at]}"
     name="$mix, $(sed -E 's/--clients 1$/1 client/; s/--clients ([0-9]+)/\1 clients/; s/--(durability|conflicts) //; s/--consistency/at/; s/--pipeline ([0-9]+)/\1 in flight on each/' <<< "$options")"
-    awk -v name="$name" -v a="$(median "$work/0.$at.rate")" -v b="$(median "$work/$build.$at.rate")" -v c="$(median "$work/0.$at.cpu")" -v d="$(median "$work/$build.$at.cpu")" \
-      -v e="$(median "$work/etcd.$at.rate")" -v f="$(median "$work/etcd.$at.cpu")" 'BEGIN {
-        printf "| %s | %.0f | %.0f | %.2f | %s | %.0f | %.0f | %s |\n", name, a, b, b / a, e ? sprintf("%.1f", b / e) : "–", c, d, f ? sprintf("%.0f", f) : "–" }'
+    now=$work/$build.$at.rate
+    printf '| %s | %.0f | %.0f | %s | %s | %.0f | %.0f | %s |\n' "$name" "$(median "$work/0.$at.rate")" "$(median "$now")" "$(ratio "$now" "$work/0.$at.rate")" \
+      "$(ratio "$now" "$work/etcd.$at.rate")" "$(median "$work/0.$at.cpu")" "$(median "$work/$build.$at.cpu")" "$(median "$work/etcd.$at.cpu" | awk '{ printf "%.0f", $1 } END { if (!NR) printf "–" }')"
   done
+  printf '\nsiblings ÷ last_write_wins: %s\n' "$(ratio "$work/$build.0.rate" "$work/$build.1.rate")"
 done
