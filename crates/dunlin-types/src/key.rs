@@ -62,12 +62,6 @@ impl TryFrom<Bytes> for Key {
     }
 }
 
-impl From<Key> for Bytes {
-    fn from(key: Key) -> Bytes {
-        key.0
-    }
-}
-
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "\"{}\"", self.0.escape_ascii())
