@@ -97,6 +97,11 @@ pub trait Runtime: Clock + Rng {
     /// event-specific numbers, to check that a run is deterministic. Does nothing by default.
     fn event(&self, _kind: &'static str, _a: u64, _b: u64) {}
 
+    /// Marks a named place between two accesses to state that all workers of a node share, where another
+    /// worker may change that state. The simulator sometimes runs ready tasks of the node's other workers
+    /// before it returns, so the caller must hold no lock. Does nothing by default.
+    fn preemption_point(&self, _point: &'static str) {}
+
     /// Marks a named fault injection point, as FoundationDB's `BUGGIFY` does: in simulation it sometimes
     /// returns `true` to force a rare but legal branch. Returns `false` by default.
     fn buggify(&self, _point: &'static str) -> bool {
