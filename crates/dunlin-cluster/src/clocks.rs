@@ -24,6 +24,11 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// Runtime wrapper whose wall clock returns cluster time, the median of the nodes' clocks.
 pub struct ClusterClock {
     inner: SharedRuntime,
+    shared: Arc<Readings>,
+}
+
+/// What a node knows about the clocks of its peers.
+struct Readings {
     peers: Mutex<PeerClocks>,
     /// Lower bound (`latest` is the upper) to which the local wall clock is clamped to get the median of all
     /// nodes' clocks, as an offset from the monotonic clock in microseconds.
@@ -66,7 +71,14 @@ impl ClusterClock {
     pub fn new(inner: SharedRuntime) -> Arc<ClusterClock> {
         let (earliest, latest) = median_bounds(&[]);
         let peers = Mutex::default();
-        Arc::new(ClusterClock { inner, peers, earliest: earliest.into(), latest: latest.into() })
+        let shared = Arc::new(Readings { peers, earliest: earliest.into(), latest: latest.into() });
+        Arc::new(ClusterClock { inner, shared })
+    }
+
+    /// Wraps the runtime of another worker of the same node, so that it has the same cluster time. Both
+    /// runtimes must have the same monotonic origin.
+    pub fn for_worker(&self, inner: SharedRuntime) -> Arc<ClusterClock> {
+        Arc::new(ClusterClock { inner, shared: self.shared.clone() })
     }
 
     /// Returns the uncorrected local wall clock, which is the value sent to peers.
@@ -80,7 +92,7 @@ impl ClusterClock {
         let took = received.since(sent);
         let Ok(wall) = i64::try_from(wall.0) else { return };
         if took <= ROUND_TRIP_MAX {
-            let mut peers = self.peers.lock();
+            let mut peers = self.shared.peers.lock();
             // Assume that the peer read its clock halfway through the round trip.
             peers.offsets.insert(host, wall.saturating_sub(micros(sent.after(took / 2))));
             self.update_bounds(&peers);
@@ -90,7 +102,7 @@ impl ClusterClock {
     /// Discards the clock readings of all hosts for which `known` returns false. Readings of nodes that are
     /// temporarily down should be kept, because they still count towards the median.
     pub fn retain(&self, known: impl Fn(HostId) -> bool) {
-        let mut peers = self.peers.lock();
+        let mut peers = self.shared.peers.lock();
         peers.offsets.retain(|host, _| known(*host));
         self.update_bounds(&peers);
     }
@@ -99,8 +111,8 @@ impl ClusterClock {
         let mut distances: Vec<i64> = peers.offsets.values().copied().collect();
         distances.sort_unstable();
         let (earliest, latest) = median_bounds(&distances);
-        self.earliest.store(earliest, Ordering::Relaxed);
-        self.latest.store(latest, Ordering::Relaxed);
+        self.shared.earliest.store(earliest, Ordering::Relaxed);
+        self.shared.latest.store(latest, Ordering::Relaxed);
     }
 
     /// Returns, in microseconds: the local wall clock minus the monotonic clock, cluster time (the median
@@ -109,7 +121,9 @@ impl ClusterClock {
         let mono = micros(self.inner.mono());
         let own = i64::try_from(self.inner.wall().0).unwrap_or(i64::MAX).saturating_sub(mono);
         // Not `clamp`, which panics if min > max: the two bounds may come from different updates.
-        let agreed = own.max(self.earliest.load(Ordering::Relaxed)).min(self.latest.load(Ordering::Relaxed));
+        let agreed = own
+            .max(self.shared.earliest.load(Ordering::Relaxed))
+            .min(self.shared.latest.load(Ordering::Relaxed));
         (own, agreed, mono)
     }
 
@@ -117,7 +131,7 @@ impl ClusterClock {
     /// them agree. Without a majority, skews are relative to the local clock.
     pub fn skews(&self, me: HostId) -> (Vec<Skew>, bool) {
         let (own, agreed, _) = self.offsets();
-        let peers = self.peers.lock();
+        let peers = self.shared.peers.lock();
         let all = peers.offsets.iter().map(|(host, distance)| (*host, *distance)).chain([(me, own)]);
         let skews: Vec<Skew> =
             all.map(|(host, distance)| Skew { host, ahead_us: distance.saturating_sub(agreed) }).collect();
@@ -129,7 +143,7 @@ impl ClusterClock {
     /// Returns the clocks that have become skewed, or stopped being skewed, since the last call.
     pub fn skew_changes(&self, me: HostId) -> Vec<Skew> {
         let (skews, _) = self.skews(me);
-        let mut peers = self.peers.lock();
+        let mut peers = self.shared.peers.lock();
         let before = std::mem::take(&mut peers.skewed);
         peers.skewed = skews.iter().filter(|skew| skew.is_excessive()).map(|skew| skew.host).collect();
         skews.into_iter().filter(|skew| skew.is_excessive() != before.contains(&skew.host)).collect()
@@ -196,6 +210,10 @@ impl Runtime for ClusterClock {
 
     fn buggify(&self, point: &'static str) -> bool {
         self.inner.buggify(point)
+    }
+
+    fn preemption_point(&self, point: &'static str) {
+        self.inner.preemption_point(point);
     }
 }
 

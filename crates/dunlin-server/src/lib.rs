@@ -22,5 +22,5 @@ pub mod store;
 mod tables;
 
 pub use admin::AdminApi;
-pub use node::{Node, NodeParts, StartError};
+pub use node::{Node, NodeParts, StartError, Worker, WorkerParts};
 pub use store::StoreMode;

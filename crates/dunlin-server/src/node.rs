@@ -2,8 +2,10 @@
 
 mod parts;
 mod startup;
+mod worker;
 
-pub use parts::{NodeParts, StartError};
+pub use parts::{NodeParts, StartError, WorkerParts};
+pub use worker::Worker;
 
 use crate::certificates::Certificates;
 use crate::config::Config;
@@ -71,20 +73,16 @@ pub struct Node {
     pub hints: Arc<HintStore>,
     /// Anti-entropy repair service.
     pub repairer: Arc<Repairer>,
-    /// Services shared by all client sessions.
-    pub clients: Arc<ClientServices>,
+    /// The node's workers; the first is the main worker. Never empty.
+    pub workers: Vec<Worker>,
     /// Request counters and latency histograms.
     pub metrics: Arc<Metrics>,
-    /// Handler for requests from other nodes.
-    pub handler: Arc<NodeHandler>,
     /// TLS certificates presented to other nodes and clients.
     pub certificates: Arc<Certificates>,
     /// Monotonic time at which the node started.
     pub started: MonoTime,
     /// Whether the node is serving and, if not, the reason.
     pub readiness: Arc<Readiness>,
-    coordinator: Coordinator,
-    transport: Arc<dyn Transport>,
     dots: Arc<AtomicU64>,
     pub(crate) purge: Arc<TombstonePurger>,
     fs: Arc<dyn Fs>,
@@ -101,15 +99,18 @@ impl Node {
     /// Fails if the configuration is invalid, the data directory or its contents cannot be used, or the
     /// store's threads cannot be started.
     pub fn start(mut parts: NodeParts) -> Result<Arc<Node>, StartError> {
-        let clocks = ClusterClock::new(parts.runtime);
-        parts.runtime = clocks.clone();
+        let clocks = ClusterClock::new(parts.workers.first().ok_or(StartError::NoWorker)?.runtime.clone());
+        for worker in &mut parts.workers {
+            worker.runtime = clocks.for_worker(worker.runtime.clone());
+        }
         parts.config.validate()?;
         let (local, runs) = LocalData::open(&parts)?;
         let clock = Arc::new(HlcClock::default());
         let membership = local.open_membership(&parts, clock.clone(), clocks, runs)?;
         let ReplicationServices { core, coordinator, repairer, purge, dots } =
             ReplicationServices::new(&parts, &local, &membership, clock);
-        let NodeParts { config, runtime, fs, transport, certificates, .. } = parts;
+        let NodeParts { config, workers, fs, certificates, .. } = parts;
+        let runtime = workers[0].runtime.clone();
         let LocalData { readiness, identity, started, lost, store, hints } = local;
         let replica = Replica::new(coordinator.clone(), readiness.clone());
         let metrics = Arc::new(Metrics::new(store.meters()));
@@ -126,6 +127,15 @@ impl Node {
             metrics: metrics.clone(),
         });
         let clients = ClientServices::new(coordinator.clone(), backend, settings::clients(&config));
+        let worker = |WorkerParts { runtime, transport }| Worker {
+            runtime,
+            transport,
+            clients: clients.clone(),
+            coordinator: coordinator.clone(),
+            handler: handler.clone(),
+            metrics: metrics.clone(),
+        };
+        let workers = workers.into_iter().map(worker).collect();
         let node = Arc::new(Node {
             config,
             runtime,
@@ -136,14 +146,11 @@ impl Node {
             snapshot_bytes: Arc::default(),
             hints,
             repairer,
-            clients,
+            workers,
             metrics,
-            handler,
             certificates,
             started,
             readiness,
-            coordinator,
-            transport,
             dots,
             purge,
             fs,
@@ -159,7 +166,7 @@ impl Node {
             name = self.config.node.name, host = %self.identity.host(), generation = self.identity.generation().0,
             incarnation = self.identity.actor().generation.0, version = VERSION, "node starting"
         );
-        self.transport.listen(self.handler.clone());
+        self.workers.iter().for_each(|worker| worker.transport.listen(worker.handler.clone()));
         self.membership.start(self.repairer.clone());
         let mut tasks = self.tasks.lock();
         tasks.push(self.runtime.spawn("hints", Box::pin(delivery::run(core.clone(), self.hints.clone()))));
@@ -217,14 +224,19 @@ impl Node {
         self.membership.views().load()
     }
 
-    /// Returns the coordinator that executes reads and writes.
-    pub fn coordinator(&self) -> &Coordinator {
-        &self.coordinator
+    /// Returns the main worker, which also runs membership and all background work.
+    pub fn main(&self) -> &Worker {
+        &self.workers[0]
     }
 
-    /// Creates a client session.
+    /// Returns the main worker's coordinator.
+    pub fn coordinator(&self) -> &Coordinator {
+        &self.main().coordinator
+    }
+
+    /// Creates a client session on the main worker.
     pub fn session(&self) -> TextSession {
-        TextSession::new(self.clients.clone())
+        self.main().session()
     }
 
     /// Spawns a background task that is aborted when the node stops.
@@ -252,9 +264,11 @@ impl Node {
         for task in self.tasks.lock().drain(..) {
             task.abort();
         }
-        self.handler.stop();
+        self.workers.iter().for_each(|worker| worker.handler.stop());
         // Requests from peers may still write, so they must finish before the store closes.
-        self.handler.wait_idle().await;
+        for worker in &self.workers {
+            worker.handler.wait_idle().await;
+        }
         self.hints.flush(Durability::Synced);
         match self.store.close().await {
             Ok(()) => {
@@ -269,7 +283,7 @@ impl Node {
                          ranges have been repaired again"
                     );
                 }
-                if let Err(error) = requests::save(&*self.fs, &self.coordinator) {
+                if let Err(error) = requests::save(&*self.fs, self.coordinator()) {
                     tracing::warn!(%error, "failed to save request ids: a write retried after the restart may be applied twice");
                 }
                 // The clean flag is written last, and only if the store closed with all writes durable.
@@ -284,7 +298,7 @@ impl Node {
             }
             Err(error) => tracing::error!(%error, "failed to make the last writes durable"),
         }
-        self.transport.close();
+        self.workers.iter().for_each(|worker| worker.transport.close());
         // Released last, so that no other process opens the data directory while this one still writes to it.
         self.identity.release();
     }
@@ -321,9 +335,9 @@ impl Node {
         self.runtime.mono().since(self.started)
     }
 
-    /// Returns the transport used to reach other nodes.
+    /// Returns the main worker's transport.
     pub fn transport(&self) -> &Arc<dyn Transport> {
-        &self.transport
+        &self.main().transport
     }
 }
 
@@ -333,7 +347,7 @@ impl Drop for Node {
         for task in self.tasks.lock().drain(..) {
             task.abort();
         }
-        self.handler.stop();
+        self.workers.iter().for_each(|worker| worker.handler.stop());
     }
 }
 

@@ -14,10 +14,14 @@ const RELOADABLE: &[(&str, fn(&Node, &Config))] = &[
         node.store.set_compaction_rate(new.storage.compaction_bytes_per_second.0);
     }),
     ("replication.read_timeout_ms", |node, new| {
-        node.clients.settings.read_timeout.set(Duration::from_millis(new.replication.read_timeout_ms));
+        node.main().clients.settings.read_timeout.set(Duration::from_millis(new.replication.read_timeout_ms));
     }),
     ("replication.write_timeout_ms", |node, new| {
-        node.clients.settings.write_timeout.set(Duration::from_millis(new.replication.write_timeout_ms));
+        node.main()
+            .clients
+            .settings
+            .write_timeout
+            .set(Duration::from_millis(new.replication.write_timeout_ms));
     }),
     ("replication.hints_window_s", |node, new| {
         node.hints.config.window.set(Duration::from_secs(new.replication.hints_window_s));
@@ -31,7 +35,9 @@ const RELOADABLE: &[(&str, fn(&Node, &Config))] = &[
     ("repair.interval_s", |node, new| {
         node.repairer.set_interval(Duration::from_secs(new.repair.interval_s));
     }),
-    ("tracing.probability", |node, new| node.clients.settings.trace_probability.set(new.tracing.probability)),
+    ("tracing.probability", |node, new| {
+        node.main().clients.settings.trace_probability.set(new.tracing.probability)
+    }),
     // This fails only if the node does not control the process's log.
     ("log.level", |_, new| drop(log::set_level(&new.log.level))),
 ];
@@ -44,13 +50,13 @@ pub(crate) fn keys() -> impl Iterator<Item = &'static str> {
 /// Returns `config` with the reloadable keys set to the values currently in effect.
 pub(crate) fn effective_config(node: &Node, mut config: Config) -> Config {
     config.storage.compaction_bytes_per_second = Size(node.store.compaction_rate());
-    config.replication.read_timeout_ms = node.clients.settings.read_timeout.get().as_millis() as u64;
-    config.replication.write_timeout_ms = node.clients.settings.write_timeout.get().as_millis() as u64;
+    config.replication.read_timeout_ms = node.main().clients.settings.read_timeout.get().as_millis() as u64;
+    config.replication.write_timeout_ms = node.main().clients.settings.write_timeout.get().as_millis() as u64;
     config.replication.hints_window_s = node.hints.config.window.get().as_secs();
     config.replication.hints_target_size_max = Size(node.hints.config.target_bytes_max.get());
     config.replication.hints_rate = Size(node.hints.config.rate_bytes.get());
     config.repair.interval_s = node.repairer.interval().as_secs();
-    config.tracing.probability = node.clients.settings.trace_probability.get();
+    config.tracing.probability = node.main().clients.settings.trace_probability.get();
     config.log = log::current_config().unwrap_or(config.log);
     config
 }

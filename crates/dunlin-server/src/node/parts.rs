@@ -17,12 +17,11 @@ use std::sync::Arc;
 pub struct NodeParts {
     /// Node configuration.
     pub config: Config,
-    /// Runtime that provides the clock, timers, tasks and randomness.
-    pub runtime: SharedRuntime,
+    /// The node's workers, at least one. The first is the main worker, which also runs membership and all
+    /// background work.
+    pub workers: Vec<WorkerParts>,
     /// File system rooted at the data directory.
     pub fs: Arc<dyn Fs>,
-    /// Transport for communicating with other nodes.
-    pub transport: Arc<dyn Transport>,
     /// Whether the store runs on its own threads or inline.
     pub store_mode: StoreMode,
     /// TLS certificates presented to other nodes and clients; empty in the simulator.
@@ -33,6 +32,16 @@ pub struct NodeParts {
     pub entry: JoinMode,
 }
 
+/// Dependencies of one worker of a node.
+#[derive(Clone)]
+pub struct WorkerParts {
+    /// Runtime that provides the clock, timers, tasks and randomness. It runs its tasks on this worker,
+    /// whichever thread spawns them. All runtimes of a node have the same monotonic origin.
+    pub runtime: SharedRuntime,
+    /// Transport for communicating with other nodes.
+    pub transport: Arc<dyn Transport>,
+}
+
 /// Error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -40,6 +49,9 @@ pub enum StartError {
     /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// [`NodeParts::workers`] is empty.
+    #[error("a node needs at least one worker")]
+    NoWorker,
     /// The data directory cannot be used.
     #[error(transparent)]
     Identity(#[from] IdentityError),

@@ -1,6 +1,6 @@
 //! The phases of a node's start, in order: the data directory, membership, replication.
 
-use super::parts::{NodeParts, StartError};
+use super::parts::{NodeParts, StartError, WorkerParts};
 use crate::config::Config;
 use crate::maintenance::purge::TombstonePurger;
 use crate::readiness::Readiness;
@@ -40,7 +40,8 @@ impl LocalData {
     /// Locks the data directory, replays the commit log and starts the store. Also returns the node's start
     /// history, which membership uses to detect a rolled-back data directory.
     pub(super) fn open(parts: &NodeParts) -> Result<(LocalData, RunLog), StartError> {
-        let NodeParts { config, runtime, fs, .. } = parts;
+        let NodeParts { config, fs, .. } = parts;
+        let runtime = &parts.workers[0].runtime;
         let dir = &config.node.data_dir;
         let options = settings::engine(config, parts.store_mode);
         let readiness = Arc::new(Readiness::default());
@@ -73,7 +74,8 @@ impl LocalData {
         clocks: Arc<ClusterClock>,
         runs: RunLog,
     ) -> Result<Arc<Membership>, StartError> {
-        let NodeParts { config, runtime, fs, transport, certificates, names, entry, .. } = parts;
+        let NodeParts { config, fs, certificates, names, entry, .. } = parts;
+        let WorkerParts { runtime, transport } = &parts.workers[0];
         let LocalData { readiness, identity, lost, store, .. } = self;
         let membership = Membership::new(MembershipParts {
             runtime: runtime.clone(),
@@ -131,7 +133,8 @@ impl ReplicationServices {
         membership: &Arc<Membership>,
         clock: Arc<HlcClock>,
     ) -> ReplicationServices {
-        let NodeParts { config, runtime, fs, transport, .. } = parts;
+        let NodeParts { config, fs, .. } = parts;
+        let WorkerParts { runtime, transport } = &parts.workers[0];
         let LocalData { identity, lost, store, hints, .. } = local;
         let dots = Arc::new(AtomicU64::new(0));
         let core = ReplicationCore::new(CoreParts {

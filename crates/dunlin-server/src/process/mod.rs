@@ -20,7 +20,7 @@ pub use dunlin_frontend::descriptors::raise_descriptors;
 
 use crate::admin::{self, AdminApi, AdminGuard};
 use crate::config::Config;
-use crate::node::{Node, NodeParts};
+use crate::node::{Node, NodeParts, WorkerParts};
 use crate::observability::log;
 use crate::runtime::TokioRuntime;
 use crate::settings;
@@ -169,18 +169,18 @@ impl Server {
         let node = Node::start(NodeParts {
             config,
             certificates,
-            runtime: runtime.clone(),
+            workers: vec![WorkerParts { runtime: runtime.clone(), transport: transport.clone() }],
             fs: Arc::new(fs),
-            transport: transport.clone(),
             store_mode: StoreMode::Threads,
             names: Arc::new(resolve::SystemResolver),
             entry,
         })?;
         if let Some(password) = superuser {
-            node.clients.superuser.get_or_init(|| password);
+            node.main().clients.superuser.get_or_init(|| password);
         }
-        let listener = ClientListener::bind(client, node.clients.clone(), Protocol::Text, client_tls.clone())
-            .with_context(|| format!("cannot listen on client.address {client}"))?;
+        let listener =
+            ClientListener::bind(client, node.main().clients.clone(), Protocol::Text, client_tls.clone())
+                .with_context(|| format!("cannot listen on client.address {client}"))?;
         let cql = listen_cql(&node, client, client_tls)?;
         let (client_addr, admin_addr) = (listener.local_addr()?, admin.local_addr()?);
         let cql_addr = cql.as_ref().map(ClientListener::local_addr).transpose()?;
@@ -262,7 +262,7 @@ fn listen_cql(
     let Some(address) = settings::cql(&node.config, client) else { return Ok(None) };
     let native = Arc::new(NativeServices::default());
     let protocol = Protocol::Native(native.clone());
-    let listener = match ClientListener::bind(address, node.clients.clone(), protocol, tls) {
+    let listener = match ClientListener::bind(address, node.main().clients.clone(), protocol, tls) {
         Ok(listener) => listener,
         Err(error) if settings::is_cql_port_optional(&node.config, &error) => {
             let what = "the CQL port is already in use, so this node does not serve Cassandra drivers";
@@ -277,7 +277,7 @@ fn listen_cql(
         }
     };
     node.membership.gossiper().announce_cql_port(listener.local_addr()?.port());
-    node.spawn_background("cql-events", native.publish_events(node.clients.clone()));
+    node.spawn_background("cql-events", native.publish_events(node.main().clients.clone()));
     Ok(Some(listener))
 }
 

@@ -33,7 +33,7 @@ pub(super) fn start(node: &Node) {
     if !address.is_empty() {
         node.spawn_background(
             "traces",
-            export(node.clients.clone(), address.clone(), node.config.cluster.name.clone()),
+            export(node.main().clients.clone(), address.clone(), node.config.cluster.name.clone()),
         );
     }
 }

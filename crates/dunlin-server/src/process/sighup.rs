@@ -38,7 +38,7 @@ impl SighupHandler {
             );
             // `reload` logs its own outcome.
             let _ = node.certificates.reload();
-            let superuser = node.clients.superuser.get().map_or(Ok(()), FileSecret::reload);
+            let superuser = node.main().clients.superuser.get().map_or(Ok(()), FileSecret::reload);
             for error in [guard.reload(), superuser].into_iter().filter_map(Result::err) {
                 tracing::error!("{error:#}: the previous secret stays in effect");
             }

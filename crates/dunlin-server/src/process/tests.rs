@@ -306,7 +306,11 @@ fn start(certs: &str, set: &[(&str, &str)]) -> String {
         let (client, admin) = (server.client_addr, server.admin_addr);
         let mut seen = format!("{} {} {}", client.ip(), admin.ip(), server.transport.local_addr().ip());
         seen += if server.cql_addr.is_some() { " cql" } else { "" };
-        seen += &format!(" {} {}", dir.path().join("data").exists(), server.node.handler.available_permits());
+        seen += &format!(
+            " {} {}",
+            dir.path().join("data").exists(),
+            server.node.main().handler.available_permits()
+        );
         let mut replies = Vec::new();
         let outside = async {
             replies.push(send(client, "SHOW VERSION;\nQUIT;\n").await);

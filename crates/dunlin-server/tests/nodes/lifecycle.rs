@@ -44,7 +44,7 @@ fn single_node_bootstraps_and_serves() {
 fn stopping_node_rejects_peer_messages() {
     run(async {
         let node = start(&Arc::new(Hub::default()), &MemFs::new(), config(1, 1), 1);
-        node.handler.stop();
+        node.main().handler.stop();
         let incoming = Incoming {
             peer_name: "n2".into(),
             peer_addr: "127.0.0.1:7000".parse().unwrap(),
@@ -52,7 +52,7 @@ fn stopping_node_rejects_peer_messages() {
             timeout: Duration::from_secs(1),
             body: MembershipMessage::Done.encode(),
         };
-        let response = MembershipMessage::decode(&node.handler.clone().handle(incoming).await);
+        let response = MembershipMessage::decode(&node.main().handler.clone().handle(incoming).await);
         let Ok(MembershipMessage::Rejected(rejected)) = response else { panic!("{response:?}") };
         assert_eq!(rejected.reason, "the node is shutting down");
         node.stop().await;

@@ -32,7 +32,7 @@ fn roles_apply_on_every_node_and_a_partitioned_node_learns_of_a_drop() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), SECRET).unwrap();
         let secret = FileSecret::read("client.superuser_file", file.path()).unwrap().unwrap();
-        nodes[0].clients.superuser.get_or_init(|| secret);
+        nodes[0].main().clients.superuser.get_or_init(|| secret);
         let mut admin = logged_in(&nodes[0], "admin", SECRET).await;
         execute_ok(&mut admin, "CREATE ROLE ann WITH PASSWORD = 'secret' AND LOGIN = true").await;
         execute_ok(&mut admin, "CREATE ROLE bob WITH LOGIN = true").await;

@@ -7,7 +7,7 @@ use dunlin_cluster::message::MembershipMessage;
 use dunlin_cluster::{JoinMode, NameResolver, NoNameResolver};
 use dunlin_server::config::{Config, Size};
 use dunlin_server::runtime::TokioRuntime;
-use dunlin_server::{Node, NodeParts, StoreMode};
+use dunlin_server::{Node, NodeParts, StoreMode, WorkerParts};
 use dunlin_storage::fs::Fs;
 use dunlin_testkit::fs::MemFs;
 use dunlin_transport::{Handler, Incoming, Lane, Transport, TransportError};
@@ -192,9 +192,8 @@ fn start_node(
         HubTransport { hub: hub.clone(), name: Arc::from(config.node.name.as_str()), address: address(i) };
     Node::start(NodeParts {
         config,
-        runtime: Arc::new(TokioRuntime::new()),
+        workers: vec![WorkerParts { runtime: Arc::new(TokioRuntime::new()), transport: Arc::new(transport) }],
         fs,
-        transport: Arc::new(transport),
         store_mode: StoreMode::Threads,
         certificates: Arc::default(),
         names,

@@ -8,7 +8,7 @@ use crate::planted;
 use crate::runtime::SimRuntime;
 use dunlin_query::FileSecret;
 use dunlin_server::config::Config;
-use dunlin_server::{Node, NodeParts, StoreMode};
+use dunlin_server::{Node, NodeParts, StoreMode, WorkerParts};
 use std::sync::Arc;
 
 impl SimCluster {
@@ -41,9 +41,11 @@ impl SimCluster {
         };
         let parts = NodeParts {
             config: self.config(number, name),
-            runtime: SimRuntime::new(self.world.clone(), machine.host, process),
+            workers: vec![WorkerParts {
+                runtime: SimRuntime::new(self.world.clone(), machine.host, process),
+                transport: planted::wire::wrap_transport(transport, self.world.planted()),
+            }],
             fs: Arc::new(machine.disk.fs().clone()),
-            transport: planted::wire::wrap_transport(transport, self.world.planted()),
             store_mode: StoreMode::Inline,
             certificates: Arc::default(),
             names: self.resolver(number),
@@ -56,18 +58,19 @@ impl SimCluster {
 
     fn run_node(self: &Arc<Self>, number: u32, process: u32, parts: NodeParts) {
         let machine = self.machine(number);
-        let address = parts.transport.local_addr();
+        let address = parts.workers[0].transport.local_addr();
         match Node::start(parts) {
             Ok(node) if self.world.is_running(machine.host, process) => {
                 self.world.trace_event("node started", &[u64::from(number)]);
                 if self.options.clients_use == Protocols::BothWithLogins {
-                    node.clients
+                    node.main()
+                        .clients
                         .superuser
                         .get_or_init(|| FileSecret::fixed("client.superuser_file", PASSWORD));
                 }
                 let handler = planted::wire::wrap_handler(&node, self.world.planted());
                 self.network.listen(address, inspect::checked_handler(Arc::downgrade(self), number, handler));
-                let port = Arc::new(SimClientPort::new(node.clients.clone()));
+                let port = Arc::new(SimClientPort::new(node.main().clients.clone()));
                 *machine.node.lock() = Some((process, node, port));
             }
             // The process was killed during startup, for example by a power loss.

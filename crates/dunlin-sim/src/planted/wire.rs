@@ -33,7 +33,7 @@ pub fn wrap_transport(inner: Arc<dyn Transport>, bug: Option<Bug>) -> Arc<dyn Tr
 
 /// Returns a node's internode handler, wrapped if the planted bug affects incoming calls.
 pub fn wrap_handler(node: &Node, bug: Option<Bug>) -> Arc<dyn Handler> {
-    let inner = node.handler.clone();
+    let inner = node.main().handler.clone();
     match bug {
         Some(Bug::FenceIgnored) => Arc::new(Unfenced(inner)),
         Some(Bug::VisibleBeforeSync) => Arc::new(Unsynced(inner, Arc::downgrade(node.store.engine()))),

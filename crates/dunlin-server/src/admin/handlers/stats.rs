@@ -20,7 +20,7 @@ fn count(counter: &AtomicU64) -> u64 {
 
 /// Handles `netstats`: internode request counters, peer connections and streaming progress.
 pub(super) fn network(node: &Node, transport: Option<&QuicTransport>) -> Value {
-    let handled = &node.handler.stats;
+    let handled = &node.main().handler.stats;
     let mut response = json!({
         "transition": super::changes::transition(node),
         "handled": { "gossip": count(&handled.gossip), "requests": count(&handled.requests), "bulk": count(&handled.bulk),
@@ -60,8 +60,8 @@ pub(super) fn tasks(node: &Node, runtime: Option<&TokioRuntime>) -> Value {
                 "steps_over_10_ms": task.long_steps, "steps_over_1_ms_of_work": task.long_work, "longest_step_ms": ms(task.longest_step), "longest_work_ms": ms(task.longest_work) })
         })
         .collect();
-    let clients = &node.clients.stats;
-    let admission = node.clients.admission.stats();
+    let clients = &node.main().clients.stats;
+    let admission = node.main().clients.admission.stats();
     json!({
         "tasks": tasks,
         "queues": {
@@ -174,7 +174,7 @@ pub(super) fn samples(node: &Node, transport: Option<&QuicTransport>) -> Vec<Met
     let help = "Log lines dropped because the log destination was closed, full or too slow";
     all.push(MetricSample::counter("log_lines_lost", help, crate::observability::log::lines_lost()));
     let help = "Traces that could not be sent to tracing.otlp_address";
-    all.push(MetricSample::counter("traces_dropped", help, count(&node.clients.traces.dropped)));
+    all.push(MetricSample::counter("traces_dropped", help, count(&node.main().clients.traces.dropped)));
     all.push(
         MetricSample::gauge("build_info", "Software version, as a label; the value is always 1", 1_u64)
             .with("version", VERSION),
@@ -325,7 +325,7 @@ fn requests(node: &Node, all: &mut Vec<MetricSample>) {
         "Keys whose siblings have reached a quarter of the limit or more; capped at 100",
         node.coordinator().core().large_siblings.all().len() as u64,
     ));
-    let handled = &node.handler.stats;
+    let handled = &node.main().handler.stats;
     for (lane, value) in
         [("gossip", &handled.gossip), ("request", &handled.requests), ("bulk", &handled.bulk)]
     {
@@ -342,7 +342,7 @@ fn requests(node: &Node, all: &mut Vec<MetricSample>) {
 }
 
 fn clients(node: &Node, all: &mut Vec<MetricSample>) {
-    let clients = &node.clients.stats;
+    let clients = &node.main().clients.stats;
     all.push(MetricSample::gauge(
         "client_connections",
         "Open client connections",
@@ -358,7 +358,7 @@ fn clients(node: &Node, all: &mut Vec<MetricSample>) {
         "Statements received from clients",
         count(&clients.statements),
     ));
-    let admission = node.clients.admission.stats();
+    let admission = node.main().clients.admission.stats();
     for (name, help, value) in [
         ("client_statements_in_flight", "Statements currently executing", admission.in_flight),
         (

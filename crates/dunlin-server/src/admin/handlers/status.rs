@@ -98,7 +98,7 @@ pub(super) fn info(node: &Node) -> InfoResponse {
         data_dir: node.config.node.data_dir.display().to_string(),
         layout_version: layout.map_or(0, |l| l.version),
         vnodes: view.read_layout().map_or(0, |l| l.vnodes_owned(node.host())),
-        client_connections: node.clients.stats.connections.load(std::sync::atomic::Ordering::Relaxed),
+        client_connections: node.main().clients.stats.connections.load(std::sync::atomic::Ordering::Relaxed),
         client_reads: reads,
         client_writes: writes,
         hints: node.hints.count(),

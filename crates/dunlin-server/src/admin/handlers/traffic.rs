@@ -33,15 +33,17 @@ const SEGMENT_BYTES_MAX: u64 = 4 << 20;
 pub(super) fn clients(node: &Node) -> ClientStatsResponse {
     let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
     let clients =
-        node.clients.connected.groups().into_iter().map(|(kind, (connections, requests))| ClientGroup {
-            address: kind.address.to_string(),
-            protocol: kind.protocol.to_owned(),
-            ssl: kind.is_tls,
-            user: non_empty(kind.identity.user),
-            driver_name: non_empty(kind.identity.driver),
-            driver_version: non_empty(kind.identity.version),
-            connections,
-            requests,
+        node.main().clients.connected.groups().into_iter().map(|(kind, (connections, requests))| {
+            ClientGroup {
+                address: kind.address.to_string(),
+                protocol: kind.protocol.to_owned(),
+                ssl: kind.is_tls,
+                user: non_empty(kind.identity.user),
+                driver_name: non_empty(kind.identity.driver),
+                driver_version: non_empty(kind.identity.version),
+                connections,
+                requests,
+            }
         });
     let clients: Vec<ClientGroup> = clients.collect();
     ClientStatsResponse { connections: clients.iter().map(|kind| kind.connections).sum(), clients }

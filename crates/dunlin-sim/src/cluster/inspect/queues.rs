@@ -6,7 +6,7 @@ use dunlin_server::Node;
 
 impl SimCluster {
     pub(super) fn inspect_queues(&self, node: &Node) {
-        let (admission, statements) = (node.clients.admission.stats(), self.options.statements);
+        let (admission, statements) = (node.main().clients.admission.stats(), self.options.statements);
         if admission.waiting > 0 {
             self.world.trace_event("admission queue not empty", &[]);
         }
@@ -29,11 +29,11 @@ impl SimCluster {
 /// while the node was running.
 pub(in crate::cluster) fn check_drained(node: &Node) -> Result<(), Violation> {
     let counts = [
-        ("statements in progress", node.clients.admission.stats().in_flight),
+        ("statements in progress", node.main().clients.admission.stats().in_flight),
         ("coordinator requests in progress", node.coordinator().core().foreground.in_flight() as usize),
         (
             "internode requests in progress",
-            node.config.limits.internode_requests - node.handler.available_permits(),
+            node.config.limits.internode_requests - node.main().handler.available_permits(),
         ),
         ("writes waiting for the commit log", node.store.waiting()),
     ];
