@@ -49,6 +49,9 @@ pub enum EngineError {
     /// applied.
     #[error("interrupted")]
     Interrupted,
+    /// The read needs the disk, which its [`crate::ReadMode`] does not allow. Repeat it in a mode that waits.
+    #[error("the data is not in memory")]
+    WouldBlock,
     /// Stored data is corrupt and must be read from another replica.
     #[error("corrupt data in {file} at byte {offset}: {what}")]
     Corrupt {

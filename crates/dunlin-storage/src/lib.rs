@@ -65,6 +65,7 @@ mod manifest;
 mod memtable;
 pub mod options;
 pub mod parallel;
+mod read_mode;
 mod salvage;
 pub mod snapshot;
 mod sstable;
@@ -79,6 +80,7 @@ pub use error::{EngineError, OpenError, UpdateError};
 pub use log::LogStatistics;
 pub use log::scrub::{LogCorruption, LogScrub, scrub_log};
 pub use options::{CompactionOptions, EngineOptions, Strategy, TableOptions};
+pub use read_mode::ReadMode;
 pub use salvage::{DirectoryScrub, FileLoss, rebuild_catalog, scrub_directory};
 pub use snapshot::{EngineSnapshot, SnapshotTable};
 #[doc(hidden)]

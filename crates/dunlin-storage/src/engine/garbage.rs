@@ -14,6 +14,7 @@ use crate::compaction::CompactionReason;
 use crate::compaction::purge::PurgeRule;
 use crate::entry::merge_into;
 use crate::error::EngineError;
+use crate::read_mode::ReadMode;
 use crate::sstable::FilterHash;
 use bytes::Bytes;
 use dunlin_types::Token;
@@ -125,8 +126,10 @@ fn merge_other_copies(
     EntryRef { token, key, .. }: EntryRef<'_>,
 ) -> Result<Option<Vec<u8>>, EngineError> {
     let (hash, mut merged) = (FilterHash::new(token), None::<Vec<u8>>);
-    for sstable in
-        state.sstables.covering(token).filter(|s| s.sequence() != except && s.may_contain(token, hash))
+    for sstable in state
+        .sstables
+        .covering(token)
+        .filter(|s| s.sequence() != except && s.may_contain(token, hash, ReadMode::Background))
     {
         let add = |record: &[u8]| match &mut merged {
             Some(merged) => merge_into(merged, record, &mut Vec::new(), sstable.path()),
@@ -135,7 +138,7 @@ fn merge_other_copies(
                 Ok(())
             }
         };
-        sstable.get_with(token, key, add)?.transpose()?;
+        sstable.get_with(token, key, ReadMode::Background, add)?.transpose()?;
     }
     Ok(merged)
 }

@@ -10,6 +10,7 @@ use crate::error::{EngineError, OpenError};
 use crate::fs::Fs;
 use crate::log::CommitLog;
 use crate::manifest;
+use crate::read_mode::ReadMode;
 use crate::sstable::{FilterHash, SsTable, SstShared};
 use dunlin_types::{Token, TokenRange};
 use parking_lot::Mutex;
@@ -100,7 +101,7 @@ impl BackgroundJob {
             || state
                 .sstables
                 .covering(token)
-                .any(|s| !self.has_input(s.sequence()) && s.may_contain(token, hash))
+                .any(|s| !self.has_input(s.sequence()) && s.may_contain(token, hash, ReadMode::Background))
     }
 
     /// Replaces the inputs with the outputs, or deletes the outputs if a part failed. Returns the number of

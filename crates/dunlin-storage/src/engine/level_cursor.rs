@@ -4,6 +4,7 @@ use super::table::LsmState;
 use crate::entry::Cursor;
 use crate::error::EngineError;
 use crate::memtable::SeekPosition;
+use crate::read_mode::ReadMode;
 use crate::sstable::{BlockReadMode, SstCursor};
 use dunlin_types::Token;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ pub(crate) struct LevelCursor {
     next: usize,
     from: SeekPosition,
     last: Token,
+    mode: ReadMode,
     open: Option<SstCursor>,
 }
 
@@ -26,6 +28,7 @@ impl LevelCursor {
         level: usize,
         from: &SeekPosition,
         last: Token,
+        mode: ReadMode,
     ) -> Option<LevelCursor> {
         let sstables = state.sstables.level(level);
         let next = sstables.partition_point(|s| s.statistics().last < from.token);
@@ -36,6 +39,7 @@ impl LevelCursor {
             next,
             from: from.clone(),
             last,
+            mode,
             open: None,
         })
     }
@@ -56,8 +60,12 @@ impl Cursor for LevelCursor {
             }
             let next = self.state.sstables.level(self.level).get(self.next);
             let Some(sstable) = next.filter(|s| s.statistics().first <= self.last) else { return Ok(false) };
-            self.open =
-                Some(SstCursor::new(sstable.clone(), self.from.clone(), self.last, BlockReadMode::Cached));
+            self.open = Some(SstCursor::new(
+                sstable.clone(),
+                self.from.clone(),
+                self.last,
+                BlockReadMode::Cached(self.mode),
+            ));
             self.next += 1;
         }
     }

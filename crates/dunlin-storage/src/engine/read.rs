@@ -8,6 +8,7 @@ use crate::compaction::LEVEL_MAX;
 use crate::entry::{Cursor, MergingCursor, decode, merge_into};
 use crate::error::EngineError;
 use crate::memtable::{MemtableCursor, SeekPosition};
+use crate::read_mode::ReadMode;
 use crate::sstable::{BlockReadMode, FilterHash, SstCursor};
 use crate::{EngineScanPage, FoundRecord, FoundRecordBytes, LogPosition, RangeDigest};
 use bytes::Bytes;
@@ -69,13 +70,24 @@ impl Engine {
     /// # Errors
     ///
     /// Fails if the table does not exist, or an SSTable is corrupt or unreadable.
-    pub fn get_bytes(
+    pub fn get_bytes(&self, at: KeyRef<'_>) -> Result<Option<FoundRecordBytes>, EngineError> {
+        self.get_bytes_with(at, ReadMode::Blocking)
+    }
+
+    /// Like [`Engine::get_bytes`], in the given read mode.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Engine::get_bytes`], and with [`EngineError::WouldBlock`] if the read needs a source that
+    /// the mode does not allow.
+    pub fn get_bytes_with(
         &self,
         KeyRef { table, token, key }: KeyRef<'_>,
+        mode: ReadMode,
     ) -> Result<Option<FoundRecordBytes>, EngineError> {
         let tables = self.tables.load();
         let table = tables.get(&table).ok_or(EngineError::UnknownTable(table))?;
-        let found = lookup(&table.state(), token, key)?;
+        let found = lookup(&table.state(), token, key, mode)?;
         Ok(found.map(|(record, position)| FoundRecordBytes { record, visible_at: self.visible_at(position) }))
     }
 
@@ -104,8 +116,9 @@ impl Engine {
         }
         let hash = FilterHash::new(token);
         let sstables = state.sstables.covering(token).filter(|s| s.statistics().written_max >= since);
-        for sstable in sstables.filter(|s| s.may_contain(token, hash)) {
-            let found = sstable.get_with(token, key, |record| written(record, sstable.path()))?;
+        for sstable in sstables.filter(|s| s.may_contain(token, hash, ReadMode::Blocking)) {
+            let found =
+                sstable.get_with(token, key, ReadMode::Blocking, |record| written(record, sstable.path()))?;
             latest = latest.max(found.transpose()?);
         }
         Ok(latest.filter(|latest| *latest >= since))
@@ -154,6 +167,24 @@ impl Engine {
         limit: usize,
         bytes: usize,
     ) -> Result<EngineScanPage, EngineError> {
+        self.scan_with(table, range, after, limit, bytes, ReadMode::Blocking)
+    }
+
+    /// Like [`Engine::scan`], in the given read mode.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Engine::scan`], and with [`EngineError::WouldBlock`] if the read needs a source that the
+    /// mode does not allow.
+    pub fn scan_with(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<(Token, &Key)>,
+        limit: usize,
+        bytes: usize,
+        mode: ReadMode,
+    ) -> Result<EngineScanPage, EngineError> {
         // All keys and records of the page share one buffer.
         let preallocated = limit.min(SCAN_PREALLOCATED_ENTRIES);
         let mut page = Vec::with_capacity((preallocated * ENTRY_BYTES).min(bytes));
@@ -161,7 +192,7 @@ impl Engine {
         let after = after.map(|(token, key)| (token, key.as_bytes()));
         // Read one extra entry to find out whether more follow.
         let expected = limit.saturating_add(1);
-        let visible_at = self.visit(table, range, after, expected, |token, key, record| {
+        let visible_at = self.visit_with(table, range, after, expected, mode, |token, key, record| {
             // The first record is always accepted. Otherwise a scan could never get past an oversized one.
             let full = page.len().saturating_add(key.len() + record.len()) > bytes && !offsets.is_empty();
             if offsets.len() >= limit || full {
@@ -209,6 +240,24 @@ impl Engine {
         range: TokenRange,
         after: Option<(Token, &[u8])>,
         expected: usize,
+        visitor: impl FnMut(Token, &[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<LogPosition, EngineError> {
+        self.visit_with(table, range, after, expected, ReadMode::Blocking, visitor)
+    }
+
+    /// Like [`Engine::visit`], in the given read mode.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Engine::visit`], and with [`EngineError::WouldBlock`] if the read needs a source that the
+    /// mode does not allow. Some entries may have been visited by then.
+    pub fn visit_with(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<(Token, &[u8])>,
+        expected: usize,
+        mode: ReadMode,
         mut visitor: impl FnMut(Token, &[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<LogPosition, EngineError> {
         let state = self.table(table)?.state();
@@ -219,7 +268,7 @@ impl Engine {
             _ => SeekPosition { token: range.first, after: None },
         };
         let mut position = LogPosition::default();
-        let mut cursor = MergingCursor::new(cursors(&state, &from, range.last, expected))?;
+        let mut cursor = MergingCursor::new(cursors(&state, &from, range.last, expected, mode))?;
         while cursor.advance()? {
             if visitor(cursor.token(), cursor.key(), cursor.record()).is_break() {
                 break;
@@ -238,7 +287,7 @@ impl Engine {
     pub fn digest(&self, table: TableId, range: TokenRange) -> Result<RangeDigest, EngineError> {
         let mut hasher = blake3::Hasher::new();
         let (mut entries, mut bytes) = (0, 0);
-        self.visit(table, range, None, usize::MAX, |token, key, record| {
+        self.visit_with(table, range, None, usize::MAX, ReadMode::Background, |token, key, record| {
             hasher.update(&token.0.to_le_bytes());
             // Length prefixes make the boundaries between keys and records unambiguous.
             hasher.update(&(key.len() as u32).to_le_bytes());
@@ -257,7 +306,13 @@ impl Engine {
     }
 }
 
-fn cursors(state: &Arc<LsmState>, from: &SeekPosition, last: Token, expected: usize) -> Vec<Box<dyn Cursor>> {
+fn cursors(
+    state: &Arc<LsmState>,
+    from: &SeekPosition,
+    last: Token,
+    expected: usize,
+    mode: ReadMode,
+) -> Vec<Box<dyn Cursor>> {
     let mut cursors: Vec<Box<dyn Cursor>> = Vec::with_capacity(8);
     let memtables = std::iter::once(&state.active).chain(state.frozen.iter().map(|f| &f.memtable));
     for memtable in memtables.filter(|m| !m.is_empty()) {
@@ -266,10 +321,15 @@ fn cursors(state: &Arc<LsmState>, from: &SeekPosition, last: Token, expected: us
     let range = TokenRange { first: from.token, last };
     // Level 0 SSTables may overlap, so each needs its own cursor. Deeper levels need only one each.
     for sstable in state.sstables.level0().iter().filter(|s| SstLevels::overlaps(s, range)) {
-        cursors.push(Box::new(SstCursor::new(sstable.clone(), from.clone(), last, BlockReadMode::Cached)));
+        cursors.push(Box::new(SstCursor::new(
+            sstable.clone(),
+            from.clone(),
+            last,
+            BlockReadMode::Cached(mode),
+        )));
     }
     for level in 1..=usize::from(LEVEL_MAX) {
-        if let Some(cursor) = LevelCursor::new(state, level, from, last) {
+        if let Some(cursor) = LevelCursor::new(state, level, from, last, mode) {
             cursors.push(Box::new(cursor));
         }
     }
@@ -322,6 +382,7 @@ pub(crate) fn lookup(
     state: &LsmState,
     token: Token,
     key: &[u8],
+    mode: ReadMode,
 ) -> Result<Option<(Bytes, LogPosition)>, EngineError> {
     let mut found = LookupAccumulator::default();
     let memtables = std::iter::once(&state.active).chain(state.frozen.iter().rev().map(|f| &f.memtable));
@@ -334,10 +395,10 @@ pub(crate) fn lookup(
     }
     let hash = FilterHash::new(token);
     for sstable in state.sstables.covering(token) {
-        if !sstable.may_contain(token, hash) || found.is_newer_than(sstable.statistics().written_max) {
+        if !sstable.may_contain(token, hash, mode) || found.is_newer_than(sstable.statistics().written_max) {
             continue;
         }
-        sstable.get_with(token, key, |record| found.add(record, sstable.path()))?.transpose()?;
+        sstable.get_with(token, key, mode, |record| found.add(record, sstable.path()))?.transpose()?;
     }
     let position = found.position;
     Ok(found.merged.map(Bytes::from).or(found.first).map(|record| (record, position)))

@@ -17,6 +17,7 @@ use crate::compaction::{CompactionPlan, CompactionReason};
 use crate::entry::Cursor;
 use crate::error::EngineError;
 use crate::memtable::SeekPosition;
+use crate::read_mode::ReadMode;
 use crate::sstable::{BlockReadMode, SsTable, SstCursor};
 use std::sync::Arc;
 
@@ -103,10 +104,9 @@ fn estimate(
     let (mut sum, mut blocks) = (GarbageEstimate::default(), 0);
     while blocks < BLOCKS_MAX && sum.bytes_read < BYTES_MAX {
         let tokens = sstable.block_at((first_sample + blocks).wrapping_mul(GOLDEN_STEP))?;
-        // A cursor that starts after a key does not fill the block cache, and every key sorts after the empty
-        // key.
-        let from = SeekPosition { token: tokens.first, after: Some(bytes::Bytes::new()) };
-        let mut cursor = SstCursor::new(sstable.clone(), from, tokens.last, BlockReadMode::Cached);
+        let from = SeekPosition { token: tokens.first, after: None };
+        let mut cursor =
+            SstCursor::new(sstable.clone(), from, tokens.last, BlockReadMode::Cached(ReadMode::Background));
         let (mut entries, mut bytes, mut kept, mut kept_after_flush) = (0, 0, 0, 0);
         while entries < ENTRIES_MAX && cursor.advance()? {
             let entry = EntryRef { token: cursor.token(), key: cursor.key(), record: cursor.record() };
@@ -115,7 +115,7 @@ fn estimate(
                 collect(&state, sstable.sequence(), rule.as_deref(), entry)?.bytes(entry).min(size);
             kept += needed;
             if state.memtables_contain(entry.token, entry.key)
-                && let Some((record, _)) = lookup(&state, entry.token, entry.key)?
+                && let Some((record, _)) = lookup(&state, entry.token, entry.key, ReadMode::Background)?
             {
                 needed = needed.min(remaining_bytes(rule.as_deref(), EntryRef { record: &record, ..entry })?);
             }

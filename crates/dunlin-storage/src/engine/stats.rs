@@ -6,6 +6,7 @@ use super::table::LsmTable;
 use crate::LogPosition;
 use crate::error::EngineError;
 use crate::log::LogStatistics;
+use crate::read_mode::ReadMode;
 use crate::sstable::FilterHash;
 use dunlin_types::{Hlc, TableId, Token};
 use std::sync::Arc;
@@ -149,7 +150,11 @@ impl Engine {
     /// Fails if the table does not exist.
     pub fn sstables_to_read(&self, table: TableId, token: Token) -> Result<usize, EngineError> {
         let (state, hash) = (self.table(table)?.state(), FilterHash::new(token));
-        Ok(state.sstables.covering(token).filter(|s| s.may_contain(token, hash)).count())
+        Ok(state
+            .sstables
+            .covering(token)
+            .filter(|s| s.may_contain(token, hash, ReadMode::Background))
+            .count())
     }
 
     /// Returns the table and path, relative to the data directory, of each SSTable with a block that failed

@@ -6,6 +6,7 @@ use super::table::LsmTable;
 use crate::LogPosition;
 use crate::entry::decode;
 use crate::error::{EngineError, UpdateError};
+use crate::read_mode::ReadMode;
 use dunlin_types::limits::KEY_BYTES_MAX;
 use dunlin_types::{Durability, KeyRef, Record, raw_record};
 use std::sync::atomic::Ordering;
@@ -92,7 +93,7 @@ impl Engine {
         let table = self.table(at.table)?;
         self.admit(&table)?;
         let _updates = table.lock_updates(at.token);
-        let present = match lookup(&table.state(), at.token, at.key)? {
+        let present = match lookup(&table.state(), at.token, at.key, ReadMode::Blocking)? {
             Some((record, _)) => Some(decode(&record, "the record being updated", 0)?),
             None => None,
         };

@@ -44,6 +44,20 @@ pub enum OpenMode {
     ReadDirect,
 }
 
+/// Hint about future reads of a file, for [`FsFile::advise`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Advice {
+    /// Reads through this handle are scattered, so only the requested pages should be fetched.
+    Random,
+    /// A range will be read soon, so it should be fetched in the background.
+    WillNeed {
+        /// Start of the range, in bytes.
+        offset: u64,
+        /// Length of the range, in bytes.
+        bytes: u64,
+    },
+}
+
 /// Entry of a directory listing.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct DirEntry {
@@ -143,6 +157,18 @@ pub trait FsFile: Send + Sync {
     ///
     /// Fails on an I/O error.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
+    /// Fills `buffer` from the page cache without waiting for the disk, and returns whether it did.
+    ///
+    /// `false` says nothing about the file and leaves `buffer` undefined: the range may be uncached, partly
+    /// cached, unreadable or past the end, or the handle may not support such reads, as with direct I/O.
+    /// Only [`FsFile::read_at`] can tell. A miss may start the disk read and sleep briefly to do so, so the
+    /// caller must hold no lock.
+    fn read_cached_at(&self, _offset: u64, _buffer: &mut [u8]) -> bool {
+        false
+    }
+    /// Passes a hint to the page cache (`posix_fadvise`). It changes the result of no operation, and may wait
+    /// for the disk.
+    fn advise(&self, _advice: Advice) {}
     /// Writes all of `bytes` at `offset`, extending the file with zeros if needed.
     ///
     /// # Errors

@@ -2,14 +2,16 @@
 // This file implements the I/O trait that the lint against std::fs refers to.
 #![allow(clippy::disallowed_methods)]
 
-use super::{AlignedBuffer, DirEntry, Fs, FsFile, LockGuard, OpenMode, Space, check_path};
+use super::{Advice, AlignedBuffer, DirEntry, Fs, FsFile, LockGuard, OpenMode, Space, check_path};
 use rustix::fs::{AtFlags, FallocateFlags, OFlags, StatxFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use std::fs;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The real file system, rooted at a data directory.
 #[derive(Debug, Clone)]
@@ -55,7 +57,7 @@ impl Fs for OsFs {
             OpenMode::CreateNew => options.write(true).create_new(true),
             OpenMode::Truncate => options.write(true).create(true).truncate(true),
         };
-        Ok(Arc::new(OsFile(options.open(self.path(path)?)?)))
+        Ok(Arc::new(OsFile::new(options.open(self.path(path)?)?)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -135,15 +137,23 @@ struct OsLock {
 
 impl LockGuard for OsLock {}
 
-struct OsFile(fs::File);
+struct OsFile {
+    file: fs::File,
+    /// Whether reads with `RWF_NOWAIT` are worth trying; cleared when the system rejects one.
+    supports_nowait: AtomicBool,
+}
 
 impl OsFile {
+    fn new(file: fs::File) -> OsFile {
+        OsFile { file, supports_nowait: AtomicBool::new(true) }
+    }
+
     /// Reads until the buffer is full or the file ends. A read that stops inside a block can only mean end of
     /// file, and continuing from there would be unaligned.
     fn read_blocks_at(&self, block_bytes: usize, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let mut done = 0;
         while done < buffer.len() && done.is_multiple_of(block_bytes) {
-            match self.0.read_at(&mut buffer[done..], offset + done as u64) {
+            match self.file.read_at(&mut buffer[done..], offset + done as u64) {
                 Ok(0) => break,
                 Ok(n) => done += n,
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
@@ -159,27 +169,58 @@ impl FsFile for OsFile {
         self.read_blocks_at(1, offset, buffer)
     }
 
+    fn read_cached_at(&self, offset: u64, buffer: &mut [u8]) -> bool {
+        if !self.supports_nowait.load(Ordering::Relaxed) {
+            return false;
+        }
+        let wanted = buffer.len();
+        match rustix::io::preadv2(&self.file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT)
+        {
+            // A short read is a partly cached range, and Linux 5.9 and 5.10 return 0 for an uncached one.
+            Ok(read) => read == wanted,
+            // Rejected by the file system (tmpfs, for example), the kernel or a seccomp filter.
+            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::PERM) => {
+                self.supports_nowait.store(false, Ordering::Relaxed);
+                false
+            }
+            Err(_) => false,
+        }
+    }
+
+    fn advise(&self, advice: Advice) {
+        let (offset, bytes, advice) = match advice {
+            Advice::Random => (0, None, rustix::fs::Advice::Random),
+            // To the kernel, a length of zero means the rest of the file.
+            Advice::WillNeed { bytes: 0, .. } => return,
+            Advice::WillNeed { offset, bytes } => {
+                (offset, NonZeroU64::new(bytes), rustix::fs::Advice::WillNeed)
+            }
+        };
+        // Reads are correct without the hint.
+        let _ = rustix::fs::fadvise(&self.file, offset, bytes, advice);
+    }
+
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
+        self.file.write_all_at(bytes, offset)
     }
 
     fn length(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn set_length(&self, bytes: u64) -> io::Result<()> {
-        self.0.set_len(bytes)
+        self.file.set_len(bytes)
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         if bytes > 0 {
-            rustix::fs::fallocate(&self.0, FallocateFlags::empty(), 0, bytes)?;
+            rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, bytes)?;
         }
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.file.sync_data()
     }
 }
 
@@ -201,7 +242,7 @@ impl DirectFile {
             Err(e) => return Err(e),
         };
         let Some(block_bytes) = direct_block_bytes(&file) else { return Ok(None) };
-        Ok(Some(DirectFile { file: OsFile(file), block_bytes }))
+        Ok(Some(DirectFile { file: OsFile::new(file), block_bytes }))
     }
 }
 
@@ -234,7 +275,7 @@ impl FsFile for DirectFile {
         let mut done = 0;
         while done < bytes.len() {
             let part = [IoSlice::new(&bytes[done..])];
-            match rustix::io::pwritev2(&self.file.0, &part, offset + done as u64, ReadWriteFlags::DSYNC) {
+            match rustix::io::pwritev2(&self.file.file, &part, offset + done as u64, ReadWriteFlags::DSYNC) {
                 Ok(n) if done + n == bytes.len() => break,
                 // The remainder must be aligned too, so a partially written block is written again.
                 Ok(n) if n >= self.block_bytes => done = (done + n) & !(self.block_bytes - 1),

@@ -31,6 +31,11 @@ impl Pins {
         size_of_val(&*self.0) as u64
     }
 
+    /// Returns a block if it is pinned, without telling the cache of the access.
+    pub(crate) fn get(&self, number: u32) -> Option<Arc<[u8]>> {
+        self.0.get(number as usize)?.try_read()?.clone()
+    }
+
     fn set(&self, number: u32, block: Option<Arc<[u8]>>) {
         if let Some(pin) = self.0.get(number as usize) {
             *pin.write() = block;
@@ -153,15 +158,12 @@ impl BlockCache {
     }
 
     pub(crate) fn get(&self, pins: &Arc<Pins>, id: BlockId) -> Option<Arc<[u8]>> {
-        let pinned = pins.0.get(id.1 as usize).and_then(|pin| pin.try_read()?.clone());
+        let pinned = pins.get(id.1);
         if pinned.is_some() {
             self.hits.add();
             return pinned;
         }
-        let Some(cached) = self.cache.get(&id) else {
-            self.misses.add();
-            return None;
-        };
+        let cached = self.cache.get(&id)?;
         self.hits.add();
         pins.set(id.1, Some(cached.bytes.clone()));
         if !self.cache.contains_key(&id) {
@@ -172,10 +174,13 @@ impl BlockCache {
     }
 
     /// Inserts a block into the cache. Returns `false` if the bytes are not a valid block.
+    ///
+    /// The miss is counted here, because a read that may not wait is repeated and so misses twice.
     pub(crate) fn insert(&self, pins: &Arc<Pins>, id: BlockId, bytes: Arc<[u8]>) -> bool {
         if Block::parse(&bytes).is_none() {
             return false;
         }
+        self.misses.add();
         // Pin before inserting, so that any eviction comes after the pin and clears it.
         pins.set(id.1, Some(bytes.clone()));
         self.cache.insert(id, CachedBlock { bytes, pins: Arc::downgrade(pins) });
@@ -222,7 +227,7 @@ mod tests {
         let kept = (0..2000).filter(|&n| cache.get(&pins, (1, n)).is_some()).count() as u64;
         assert_eq!(cache.bytes(), kept * (block.len() as u64 + OVERHEAD_BYTES));
         assert!(kept > 200 && pinned == kept, "{kept} kept, {pinned} pinned");
-        assert_eq!((cache.hits(), cache.misses()), (kept, 2000 - kept));
+        assert_eq!((cache.hits(), cache.misses()), (kept, 2000));
     }
 
     #[test]

@@ -5,7 +5,9 @@ use super::part::SstPart;
 use super::{SsTable, unpacked};
 use crate::entry::Cursor;
 use crate::error::EngineError;
+use crate::fs::Advice;
 use crate::memtable::SeekPosition;
+use crate::read_mode::ReadMode;
 use dunlin_types::{Token, TokenRange};
 use std::sync::Arc;
 
@@ -23,8 +25,9 @@ pub(crate) struct SstCursor {
     last: Token,
     /// Blocks still to be read.
     blocks: Option<std::ops::Range<usize>>,
-    /// Number of blocks that the cursor may still insert into the cache; `None` if it bypasses the cache.
-    cache_budget: Option<usize>,
+    policy: BlockReadMode,
+    /// Number of blocks that the cursor may still insert into the cache.
+    cache_budget: usize,
     /// Token ranges that could not be read; `None` if corruption is an error.
     lost: Option<Vec<TokenRange>>,
     source: BlockSource,
@@ -72,10 +75,20 @@ impl ReadAheadWindow {
 /// Block read policy of an SSTable cursor.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BlockReadMode {
-    /// Uses the block cache, and inserts the first blocks that are read from disk.
-    Cached,
-    /// Reads the file in large chunks and bypasses the block cache.
+    /// Uses the block cache and, if the mode fills it, inserts the first blocks that are read from the file.
+    Cached(ReadMode),
+    /// Reads the file in large chunks, has the kernel fetch the next one meanwhile, and bypasses the block
+    /// cache.
     Streamed,
+}
+
+impl BlockReadMode {
+    fn mode(self) -> ReadMode {
+        match self {
+            BlockReadMode::Cached(mode) => mode,
+            BlockReadMode::Streamed => ReadMode::Background,
+        }
+    }
 }
 
 impl SstCursor {
@@ -83,19 +96,19 @@ impl SstCursor {
         table: Arc<SsTable>,
         from: SeekPosition,
         last: Token,
-        blocks: BlockReadMode,
+        policy: BlockReadMode,
     ) -> SstCursor {
-        let use_cache = blocks == BlockReadMode::Cached;
-        let ahead = if use_cache { 0 } else { READ_AHEAD_BYTES };
+        let ahead = if policy == BlockReadMode::Streamed { READ_AHEAD_BYTES } else { 0 };
         let blocks = if last < from.token { Some(0..0) } else { None };
-        // A scan that resumes after a key has already used its cache budget: repair reads whole tables page
-        // by page.
-        let cache_budget = use_cache.then_some(if from.after.is_some() { 0 } else { CACHE_FILL_BLOCKS_MAX });
+        // A scan that resumes after a key has already used its cache budget.
+        let fills = policy.mode() != ReadMode::Background && from.after.is_none();
+        let cache_budget = if fills { CACHE_FILL_BLOCKS_MAX } else { 0 };
         SstCursor {
             table,
             from,
             last,
             blocks,
+            policy,
             cache_budget,
             lost: None,
             source: BlockSource::Raw,
@@ -190,7 +203,7 @@ impl SstCursor {
         if self.last < statistics.first || self.from.token > statistics.last {
             return Ok(0..0);
         }
-        match table.index() {
+        match table.index(self.policy.mode()) {
             Ok(index) => {
                 let first = index.find(self.from.token).unwrap_or(0);
                 Ok(first..index.find(self.last).map_or(0, |last| last + 1))
@@ -205,8 +218,8 @@ impl SstCursor {
 
     /// Loads a block and makes it the current one.
     fn load_block(&mut self, table: &SsTable, number: usize) -> Result<(), EngineError> {
-        if self.cache_budget.is_some()
-            && let Some(block) = table.cached(number)
+        if let BlockReadMode::Cached(mode) = self.policy
+            && let Some(block) = table.cached(number, mode)
         {
             self.shape = BlockHeader::parse(&block).ok_or_else(|| table.corrupt_block(number))?;
             self.source = BlockSource::Cached(block);
@@ -217,9 +230,10 @@ impl SstCursor {
         let corrupt = || table.corrupt_block(number);
         let stored = self.window.bytes.get(range.clone()).unwrap_or_default();
         let part = SstPart::check(stored, table.salt(), offset).ok_or_else(corrupt)?;
-        if let Some(budget) = self.cache_budget.as_mut().filter(|budget| **budget > 0) {
-            *budget -= 1;
-            let block = unpacked(&part).and_then(|block| table.cache_block(number, block));
+        if self.cache_budget > 0 {
+            self.cache_budget -= 1;
+            let block =
+                unpacked(&part).and_then(|block| table.accept_block(number, block, self.policy.mode()));
             self.source = BlockSource::Cached(block.ok_or_else(corrupt)?);
         } else if let Some(plain) = part.plain() {
             self.source = BlockSource::Window(range.start..range.start + plain.len());
@@ -234,7 +248,7 @@ impl SstCursor {
 
     /// Reads a stored block into the read-ahead buffer if necessary, and returns its range in the buffer.
     fn read(&mut self, table: &SsTable, number: usize) -> Result<std::ops::Range<usize>, EngineError> {
-        let index = table.index()?;
+        let index = table.index(self.policy.mode())?;
         let (offset, length) = index.location(number).ok_or_else(|| table.corrupt_block(number))?;
         if let Some(range) = self.window.find(offset, length) {
             return Ok(range);
@@ -247,11 +261,15 @@ impl SstCursor {
             window.bytes.resize(filled, 0);
         }
         window.filled = 0;
-        table.read_at(offset, &mut window.bytes[..filled])?;
+        table.read_in_mode(offset, &mut window.bytes[..filled], self.policy.mode())?;
         (window.offset, window.filled) = (offset, filled);
         if self.lost.is_none() {
             // Double the read-ahead as the scan continues.
             window.ahead = (filled * 2).min(READ_AHEAD_BYTES);
+            if self.policy == BlockReadMode::Streamed {
+                let bytes = index.read_ahead_end(number, last, filled + window.ahead).saturating_sub(end);
+                table.file.advise(Advice::WillNeed { offset: end, bytes });
+            }
         }
         Ok(0..length)
     }

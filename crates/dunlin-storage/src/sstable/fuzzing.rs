@@ -13,6 +13,7 @@ use crate::entry::Cursor;
 use crate::error::EngineError;
 use crate::fs::{Fs, OpenMode};
 use crate::memtable::SeekPosition;
+use crate::read_mode::ReadMode;
 use dunlin_types::Token;
 use std::sync::Arc;
 
@@ -150,11 +151,11 @@ fn read(fs: &dyn Fs, data: &[u8]) {
         let from = SeekPosition { token: Token(0), after: None };
         collect(&mut SstCursor::new(table.clone(), from, Token(u64::MAX), blocks))
     };
-    let entries = all(BlockReadMode::Cached);
+    let entries = all(BlockReadMode::Cached(ReadMode::Blocking));
     assert_eq!(entries, all(BlockReadMode::Streamed), "cached and streamed reads must agree");
     for (token, key, _) in entries.iter().flatten().take(100) {
-        if table.may_contain(*token, FilterHash::new(*token)) {
-            let _ = table.get_with(*token, key, <[u8]>::to_vec);
+        if table.may_contain(*token, FilterHash::new(*token), ReadMode::Blocking) {
+            let _ = table.get_with(*token, key, ReadMode::Blocking, <[u8]>::to_vec);
         }
     }
     let mut salvage = SstCursor::salvage(table.clone());

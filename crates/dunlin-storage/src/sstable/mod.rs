@@ -17,6 +17,7 @@ mod index;
 mod pack;
 mod part;
 pub mod probe;
+mod read;
 mod search;
 mod statistics;
 #[cfg(test)]
@@ -31,7 +32,8 @@ pub(crate) use footer::FOOTER_BYTES;
 pub(crate) use statistics::SstStatistics;
 
 use crate::error::{EngineError, OpenError};
-use crate::fs::{Fs, FsFile, OpenMode};
+use crate::fs::{Advice, Fs, FsFile, OpenMode};
+use crate::read_mode::ReadMode;
 use block::Block;
 use cache::Pins;
 use counter::StripedCounter;
@@ -135,6 +137,8 @@ impl SsTable {
             }
             Err(e) => return Err(io(e).into()),
         };
+        // The kernel's readahead would double the cost of point reads. Cursors read ahead by themselves.
+        file.advise(Advice::Random);
         let file_bytes = file.length().map_err(io)?;
         let footer_at = file_bytes.saturating_sub(FOOTER_BYTES as u64);
         let mut bytes = [0; FOOTER_BYTES];
@@ -209,11 +213,11 @@ impl SsTable {
     }
 
     /// Returns whether the token range and Bloom filter allow a key with this token. Also `true` if they are
-    /// unreadable, in which case [`SsTable::get_with`] reports any error.
+    /// unreadable in this mode, in which case [`SsTable::get_with`] reports any error.
     #[inline]
-    pub(crate) fn may_contain(&self, token: Token, hash: FilterHash) -> bool {
+    pub(crate) fn may_contain(&self, token: Token, hash: FilterHash, mode: ReadMode) -> bool {
         let may =
-            self.statistics.covers(token) && self.filter().is_none_or(|filter| filter.may_contain(hash));
+            self.statistics.covers(token) && self.filter(mode).is_none_or(|filter| filter.may_contain(hash));
         let counters = &self.shared.counters;
         let counter = if may { &counters.passed } else { &counters.filtered };
         counter.add();
@@ -227,48 +231,55 @@ impl SsTable {
         &self,
         token: Token,
         key: &[u8],
+        mode: ReadMode,
         visitor: impl FnOnce(&[u8]) -> R,
     ) -> Result<Option<R>, EngineError> {
-        let parts = self.parts()?;
+        let parts = self.parts(mode)?;
         let Some(number) = self.index_of(parts)?.find(token) else { return Ok(None) };
         let search = |bytes: &[u8]| {
             let found = Block::parse(bytes).and_then(|block| block.find(token, key));
             found.map(|record| record.map(visitor)).ok_or_else(|| self.corrupt_block(number))
         };
-        match self.shared.cache.with_pinned(&parts.pins, (self.id, number as u32), search) {
+        let pinned = match mode {
+            ReadMode::Background => Err(search),
+            _ => self.shared.cache.with_pinned(&parts.pins, (self.id, number as u32), search),
+        };
+        match pinned {
             Ok(found) => found,
-            Err(search) => search(&match self.cached(number) {
+            Err(search) => search(&match self.cached(number, mode) {
                 Some(block) => block,
-                None => self.read_block(number)?,
+                None => self.read_block(number, mode)?,
             }),
         }
     }
 
     /// Loads the index and filter if necessary. Fails if either of them or the footer is corrupt.
     pub(crate) fn verify_metadata(&self) -> Result<(), EngineError> {
-        self.index()?;
-        match (self.filter(), &self.footer) {
+        self.index(ReadMode::Blocking)?;
+        match (self.filter(ReadMode::Blocking), &self.footer) {
             (None, Some(footer)) => Err(self.report_corruption(footer.filter.offset, FILTER)),
             _ => Ok(()),
         }
     }
 
     #[inline]
-    fn parts(&self) -> Result<&IndexAndFilter, EngineError> {
+    fn parts(&self, mode: ReadMode) -> Result<&IndexAndFilter, EngineError> {
         match self.parts.get() {
             Some(parts) => Ok(parts),
-            None => self.load(),
+            None if mode.waits() => self.load(),
+            // Not even from the page cache: they can have megabytes, and another thread may be loading them.
+            None => Err(EngineError::WouldBlock),
         }
     }
 
     #[inline]
-    fn filter(&self) -> Option<&Filter> {
-        self.parts().ok()?.filter.as_ref()
+    fn filter(&self, mode: ReadMode) -> Option<&Filter> {
+        self.parts(mode).ok()?.filter.as_ref()
     }
 
     #[inline]
-    fn index(&self) -> Result<&Index, EngineError> {
-        self.index_of(self.parts()?)
+    fn index(&self, mode: ReadMode) -> Result<&Index, EngineError> {
+        self.index_of(self.parts(mode)?)
     }
 
     #[inline]
@@ -317,42 +328,6 @@ impl SsTable {
         Ok(decoded)
     }
 
-    /// Returns a block if it is in the block cache.
-    #[inline]
-    fn cached(&self, number: usize) -> Option<Arc<[u8]>> {
-        self.shared.cache.get(&self.parts().ok()?.pins, (self.id, number as u32))
-    }
-
-    /// Reads a block from the file and puts it into the cache.
-    #[cold]
-    fn read_block(&self, number: usize) -> Result<Arc<[u8]>, EngineError> {
-        let (offset, length) = self.index()?.location(number).ok_or_else(|| self.corrupt_block(number))?;
-        if let Some(file) = self.direct.as_ref().filter(|_| self.shared.outgrows_cache()) {
-            let open = |stored: &[u8]| unpacked(&SstPart::check(stored, self.salt(), offset)?);
-            // On any failure, fall through to the buffered read below, which reports corruption if there is
-            // any.
-            let read = direct::read(&**file, offset, length, open);
-            if let Some(block) = read.ok().flatten().and_then(|block| self.cache_block(number, block)) {
-                return Ok(block);
-            }
-        }
-        let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
-        if let Some(fresh) = Arc::get_mut(&mut bytes) {
-            self.read_at(offset, fresh)?;
-        }
-        let corrupt = || self.corrupt_block(number);
-        let part = SstPart::check(&bytes, self.salt(), offset).ok_or_else(corrupt)?;
-        // An uncompressed block is a prefix of the bytes read, so it is used without copying.
-        let block = if part.plain().is_some() { Some(bytes) } else { unpacked(&part) };
-        block.and_then(|block| self.cache_block(number, block)).ok_or_else(corrupt)
-    }
-
-    /// Inserts a block into the cache and returns it, or `None` if the bytes are not a valid block.
-    fn cache_block(&self, number: usize, block: Arc<[u8]>) -> Option<Arc<[u8]>> {
-        let pins = &self.parts().ok()?.pins;
-        self.shared.cache.insert(pins, (self.id, number as u32), block.clone()).then_some(block)
-    }
-
     fn salt(&self) -> u64 {
         self.footer.map_or(0, |footer| footer.salt)
     }
@@ -368,13 +343,13 @@ impl SsTable {
 
     /// Returns the token range of the block that lies `fraction` / 2^64 of the way through the blocks' bytes.
     pub(crate) fn block_at(&self, fraction: u64) -> Result<TokenRange, EngineError> {
-        Ok(self.block_range(self.index()?.block_at(fraction)))
+        Ok(self.block_range(self.index(ReadMode::Blocking)?.block_at(fraction)))
     }
 
     /// Returns the token range that a block is responsible for.
     fn block_range(&self, number: usize) -> TokenRange {
         let SstStatistics { first, last, .. } = self.statistics;
-        let Ok(index) = self.index() else { return TokenRange { first, last } };
+        let Ok(index) = self.index(ReadMode::Blocking) else { return TokenRange { first, last } };
         let next = index.first(number + 1).and_then(|next| next.0.checked_sub(1));
         TokenRange { first: index.first(number).unwrap_or(first), last: next.map_or(last, Token) }
     }

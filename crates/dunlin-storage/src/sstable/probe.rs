@@ -6,6 +6,7 @@ use crate::entry::Cursor;
 use crate::error::EngineError;
 use crate::fs::Fs;
 use crate::memtable::SeekPosition;
+use crate::read_mode::ReadMode;
 use dunlin_types::schema::Compression;
 use dunlin_types::{TableId, Token};
 use std::sync::Arc;
@@ -44,10 +45,10 @@ impl Probe {
     ///
     /// Fails if the SSTable is corrupt or unreadable.
     pub fn get(&self, token: Token, key: &[u8]) -> Result<Option<usize>, EngineError> {
-        if !self.0.may_contain(token, FilterHash::new(token)) {
+        if !self.0.may_contain(token, FilterHash::new(token), ReadMode::Blocking) {
             return Ok(None);
         }
-        self.0.get_with(token, key, <[u8]>::len)
+        self.0.get_with(token, key, ReadMode::Blocking, <[u8]>::len)
     }
 
     /// Reads up to `limit` entries starting at a token, and returns their total size in bytes.
@@ -57,7 +58,8 @@ impl Probe {
     /// Fails if the SSTable is corrupt or unreadable.
     pub fn scan(&self, from: Token, limit: usize) -> Result<usize, EngineError> {
         let from = SeekPosition { token: from, after: None };
-        let mut cursor = SstCursor::new(self.0.clone(), from, Token(u64::MAX), BlockReadMode::Cached);
+        let mut cursor =
+            SstCursor::new(self.0.clone(), from, Token(u64::MAX), BlockReadMode::Cached(ReadMode::Blocking));
         let mut bytes = 0;
         for _ in 0..limit {
             if !cursor.advance()? {

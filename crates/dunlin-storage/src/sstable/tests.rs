@@ -8,6 +8,7 @@ use crate::error::EngineError;
 use crate::fs::memory::FsOperationKind;
 use crate::fs::{Fs, MemFs, OpenMode, read_file};
 use crate::memtable::SeekPosition;
+use crate::read_mode::ReadMode;
 use bytes::Bytes;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::Compression;
@@ -54,10 +55,10 @@ fn open_with(fs: &MemFs, shared: SstShared) -> Arc<SsTable> {
 }
 
 fn get(table: &SsTable, token: Token, key: &[u8]) -> Result<Option<Vec<u8>>, EngineError> {
-    if !table.may_contain(token, FilterHash::new(token)) {
+    if !table.may_contain(token, FilterHash::new(token), ReadMode::Blocking) {
         return Ok(None);
     }
-    table.get_with(token, key, <[u8]>::to_vec)
+    table.get_with(token, key, ReadMode::Blocking, <[u8]>::to_vec)
 }
 
 fn collect(
@@ -325,5 +326,5 @@ fn golden_sstables() {
 }
 
 fn blocks(use_cache: bool) -> BlockReadMode {
-    if use_cache { BlockReadMode::Cached } else { BlockReadMode::Streamed }
+    if use_cache { BlockReadMode::Cached(ReadMode::Blocking) } else { BlockReadMode::Streamed }
 }

@@ -79,6 +79,25 @@ impl FsFile for MemFile {
         Ok(to - from)
     }
 
+    /// Does not call the fault hook: data that is in the page cache is read without the disk.
+    fn read_cached_at(&self, offset: u64, buffer: &mut [u8]) -> bool {
+        let mut state = self.fs.state.lock();
+        if self.direct || state.stopped || self.check(&state, false).is_err() {
+            return false;
+        }
+        let misses = state.page_cache_misses.as_mut().is_some_and(|(percent, rng)| rng.below(100) < *percent);
+        let inode = self.inode.lock();
+        let stored = inode.bytes().get(offset as usize..).and_then(|rest| rest.get(..buffer.len()));
+        let Some(stored) = stored.filter(|_| !misses) else {
+            // The content of the buffer is undefined after a miss.
+            buffer.fill(0xa5);
+            return false;
+        };
+        buffer.copy_from_slice(stored);
+        state.statistics.bytes_read += stored.len() as u64;
+        true
+    }
+
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write(&mut self.fs.state.lock(), offset, bytes)
     }

@@ -42,6 +42,9 @@ struct MemFsState {
     capacity_bytes: Option<u64>,
     /// Whether direct I/O is disabled.
     cached_only: bool,
+    /// Percentage of the reads from the page cache that miss, and the generator that picks them; `None` if
+    /// none does.
+    page_cache_misses: Option<(u64, CrashRng)>,
     statistics: MemFsStatistics,
 }
 
@@ -145,6 +148,12 @@ impl MemFs {
     /// Enables (the default) or disables direct I/O for files opened from now on.
     pub fn set_direct(&self, enabled: bool) {
         self.state.lock().cached_only = !enabled;
+    }
+
+    /// Makes about `percent` of the reads from the page cache miss, as drawn from `seed`. By default all of
+    /// them hit.
+    pub fn set_page_cache_misses(&self, percent: u64, seed: u64) {
+        self.state.lock().page_cache_misses = Some((percent, CrashRng::new(seed)));
     }
 
     /// Flips one bit of a stored file, simulating bit rot. Returns `false` if the file or offset does not

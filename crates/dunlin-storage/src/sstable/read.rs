@@ -1,0 +1,86 @@
+//! Reads of an SSTable's blocks from the block cache, the page cache or the disk, as the read mode allows.
+
+use super::block::Block;
+use super::part::SstPart;
+use super::{SsTable, direct, unpacked};
+use crate::error::EngineError;
+use crate::fs::FsFile;
+use crate::read_mode::ReadMode;
+use std::sync::Arc;
+
+impl SsTable {
+    /// Returns a block if it is in the block cache.
+    #[inline]
+    pub(super) fn cached(&self, number: usize, mode: ReadMode) -> Option<Arc<[u8]>> {
+        let pins = &self.parts.get()?.pins;
+        match mode {
+            ReadMode::Background => pins.get(number as u32),
+            _ => self.shared.cache.get(pins, (self.id, number as u32)),
+        }
+    }
+
+    /// Reads a block from the file and, if the mode does so, puts it into the cache.
+    #[cold]
+    pub(super) fn read_block(&self, number: usize, mode: ReadMode) -> Result<Arc<[u8]>, EngineError> {
+        self.check_file_access(mode)?;
+        let corrupt = || self.corrupt_block(number);
+        let (offset, length) = self.index(mode)?.location(number).ok_or_else(corrupt)?;
+        if let Some(file) = self.direct_file().filter(|_| mode.waits()) {
+            let open = |stored: &[u8]| unpacked(&SstPart::check(stored, self.salt(), offset)?);
+            // On any failure, fall through to the buffered read below, which reports corruption if there is
+            // any.
+            let read = direct::read(file, offset, length, open);
+            if let Some(block) = read.ok().flatten().and_then(|block| self.accept_block(number, block, mode))
+            {
+                return Ok(block);
+            }
+        }
+        let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
+        if let Some(fresh) = Arc::get_mut(&mut bytes) {
+            self.read_in_mode(offset, fresh, mode)?;
+        }
+        let part = SstPart::check(&bytes, self.salt(), offset).ok_or_else(corrupt)?;
+        // An uncompressed block is a prefix of the bytes read, so it is used without copying.
+        let block = if part.plain().is_some() { Some(bytes) } else { unpacked(&part) };
+        block.and_then(|block| self.accept_block(number, block, mode)).ok_or_else(corrupt)
+    }
+
+    /// Returns a block that was read from the file, or `None` if the bytes are not a valid block. Inserts it
+    /// into the cache if the mode does so.
+    pub(super) fn accept_block(&self, number: usize, block: Arc<[u8]>, mode: ReadMode) -> Option<Arc<[u8]>> {
+        let valid = match mode {
+            ReadMode::Background => Block::parse(&block).is_some(),
+            _ => self.shared.cache.insert(&self.parts.get()?.pins, (self.id, number as u32), block.clone()),
+        };
+        valid.then_some(block)
+    }
+
+    /// Returns the direct I/O handle if single blocks are currently read through it.
+    fn direct_file(&self) -> Option<&dyn FsFile> {
+        self.direct.as_deref().filter(|_| self.shared.outgrows_cache())
+    }
+
+    /// Fails with [`EngineError::WouldBlock`] if the mode allows no read of the file.
+    fn check_file_access(&self, mode: ReadMode) -> Result<(), EngineError> {
+        match mode {
+            ReadMode::Blocking | ReadMode::Background => Ok(()),
+            // A miss makes the kernel fetch the pages, which direct reads exist to avoid.
+            ReadMode::PageCache if self.direct_file().is_none() => Ok(()),
+            ReadMode::PageCache | ReadMode::Memory => Err(EngineError::WouldBlock),
+        }
+    }
+
+    /// Fills `bytes` from the file, without waiting for the disk unless the mode does so.
+    pub(super) fn read_in_mode(
+        &self,
+        offset: u64,
+        bytes: &mut [u8],
+        mode: ReadMode,
+    ) -> Result<(), EngineError> {
+        self.check_file_access(mode)?;
+        match mode.waits() {
+            true => self.read_at(offset, bytes),
+            false => self.file.read_cached_at(offset, bytes).then_some(()).ok_or(EngineError::WouldBlock),
+        }
+    }
+}
