@@ -47,6 +47,7 @@ pub(crate) fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
 pub(crate) fn threads(config: &Config) -> ThreadOptions {
     let storage = &config.storage;
     ThreadOptions {
+        read_threads: storage.read_threads,
         compaction_threads: storage.compaction_threads,
         compaction_bytes_per_second: storage.compaction_bytes_per_second.0,
         flush_every_bytes: storage.memtable_size.0 / 8,

@@ -177,6 +177,8 @@ pub struct StorageSection {
     /// Makes block cache misses bypass the operating system's page cache while the SSTables are larger than
     /// the block cache.
     pub direct_reads: bool,
+    /// Maximum number of threads that read SSTables from disk; they are started on demand.
+    pub read_threads: usize,
     /// Number of compaction threads.
     pub compaction_threads: usize,
     /// Maximum combined write rate of all compaction threads, in bytes per second; 0 means unlimited.
@@ -201,6 +203,7 @@ impl Default for StorageSection {
             log_size_max: Size::mib(512),
             block_cache_size: Size::mib(256),
             direct_reads: false,
+            read_threads: 64,
             compaction_threads: 1,
             compaction_bytes_per_second: Size::mib(64),
             auto_snapshot: true,

@@ -84,6 +84,7 @@ fn storage_sizes_must_be_consistent() {
     check("log_segment_size = '2 GiB'", "storage.log_segment_size: must be 1 MiB to 1 GiB");
     check("log_size_max = '100 MiB'", "at least twice storage.log_segment_size (64 MiB)");
     check("block_cache_size = 7", "storage.block_cache_size: must be 1 MiB");
+    check("read_threads = 0", "storage.read_threads: must be 1 to 256");
     check("compaction_threads = 0", "storage.compaction_threads: must be 1 to 64");
     check("compaction_bytes_per_second = '10 KiB'", "must be at least 1 MiB, or 0 for no limit");
     parse("[storage]\ncompaction_bytes_per_second = 0\ncompaction_threads = 4\n").unwrap();

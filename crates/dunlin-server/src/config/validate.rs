@@ -165,6 +165,7 @@ fn check_storage(storage: &StorageSection, checked: &mut CheckResults) {
             checked.push(invalid(key, format!("must be at least twice {part} ({one}): {why}")));
         }
     }
+    checked.push(check_count("storage.read_threads", storage.read_threads as u64, 256));
     checked.push(check_count("storage.compaction_threads", storage.compaction_threads as u64, 64));
     if (1..MIB).contains(&storage.compaction_bytes_per_second.0) {
         checked.push(invalid(

@@ -79,6 +79,7 @@ const KEYS: &[(&str, &str, KeyEffect)] = &[
     ("storage.log_size_max", "'1 GiB'", Settings),
     ("storage.block_cache_size", "'1 GiB'", Settings),
     ("storage.direct_reads", "true", Settings),
+    ("storage.read_threads", "8", Settings),
     ("storage.compaction_threads", "2", Settings),
     ("storage.compaction_bytes_per_second", "'1 GiB'", Settings),
     ("storage.auto_snapshot", "false", Settings),

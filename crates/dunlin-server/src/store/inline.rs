@@ -1,7 +1,7 @@
 //! Single-threaded store for simulated nodes, in which commits take virtual time.
 
 use super::error::store_error;
-use super::{BacklogMonitor, Disk, EngineJob, LargeRecords, LocalStore, Meters, StoreCore, ready};
+use super::{BacklogMonitor, Disk, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore, ready};
 use dunlin_cluster::LostRanges;
 use dunlin_replication::store::{
     ClientWrite, RecordPage, ReplicaStore, SnapshotRequest, StoreError, UpdateFn, Updated, WriteObserver,
@@ -21,6 +21,8 @@ const SLOW_SYNC_US: u64 = 20_000;
 const STUCK_SYNC_US: u64 = 1_000_000;
 /// Interval at which the simulated store checks for flush and compaction work while idle.
 const MAINTENANCE_EVERY: Duration = Duration::from_millis(100);
+/// Number of reads that run at once; low, so that reads also wait in the queue.
+const READ_THREADS: usize = 8;
 
 struct InlineStoreInner {
     shared: StoreCore,
@@ -43,7 +45,7 @@ impl InlineStore {
         runtime: SharedRuntime,
     ) -> Arc<InlineStore> {
         let inner = Arc::new(InlineStoreInner {
-            shared: StoreCore::new(Arc::new(engine), lost, disk, runtime.clone()),
+            shared: StoreCore::new(Arc::new(engine), lost, disk, runtime.clone(), READ_THREADS),
             runtime: runtime.clone(),
             work: Notify::new(),
         });
@@ -161,6 +163,10 @@ impl ReplicaStore for InlineStore {
 impl LocalStore for InlineStore {
     fn engine(&self) -> &Arc<Engine> {
         &self.shared().engine
+    }
+
+    fn reads(&self) -> &ReadPool {
+        &self.shared().reads
     }
 
     fn run(&self, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>> {

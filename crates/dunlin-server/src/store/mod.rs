@@ -15,6 +15,7 @@ mod large;
 mod meters;
 mod notifier;
 mod rate_limiter;
+mod read_pool;
 mod scan;
 mod snapshot;
 #[cfg(test)]
@@ -46,6 +47,7 @@ pub(crate) use error::store_error;
 pub use inline::InlineStore;
 pub use large::LargeRecords;
 pub use meters::Meters;
+pub use read_pool::{ReadPool, ReadPoolStats, ReadPriority};
 pub use threaded::{ThreadOptions, ThreadedStore};
 
 /// Execution mode of the store's blocking work.
@@ -61,6 +63,9 @@ pub enum StoreMode {
 pub trait LocalStore: dunlin_replication::store::ReplicaStore {
     /// Returns the storage engine.
     fn engine(&self) -> &Arc<Engine>;
+
+    /// Returns the pool that runs reads which may wait for the disk.
+    fn reads(&self) -> &ReadPool;
 
     /// Runs a short engine job (a flush, statistics) off the caller's thread.
     ///
@@ -126,6 +131,7 @@ struct StoreCore {
     runtime: SharedRuntime,
     lost: Arc<LostRanges>,
     disk: Disk,
+    reads: ReadPool,
     waiters: Waiters,
     yield_budget: ScanBudget,
     meters: Meters,
@@ -143,8 +149,15 @@ struct StoreCore {
 }
 
 impl StoreCore {
-    fn new(engine: Arc<Engine>, lost: Arc<LostRanges>, disk: Disk, runtime: SharedRuntime) -> StoreCore {
+    fn new(
+        engine: Arc<Engine>,
+        lost: Arc<LostRanges>,
+        disk: Disk,
+        runtime: SharedRuntime,
+        read_threads: usize,
+    ) -> StoreCore {
         StoreCore {
+            reads: ReadPool::new(Arc::clone(&engine), runtime.clone(), read_threads),
             engine,
             runtime,
             lost,

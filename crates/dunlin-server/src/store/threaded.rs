@@ -6,7 +6,7 @@
 use super::error::store_error;
 use super::notifier::ThreadNotifier;
 use super::rate_limiter::{CompactionRateLimiter, StoreLoad};
-use super::{BacklogMonitor, Disk, EngineJob, LargeRecords, LocalStore, Meters, StoreCore, ready};
+use super::{BacklogMonitor, Disk, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore, ready};
 use dunlin_cluster::LostRanges;
 use dunlin_replication::store::{
     ClientWrite, RecordPage, ReplicaStore, SnapshotRequest, StoreError, UpdateFn, Updated, WriteObserver,
@@ -33,6 +33,8 @@ const JOBS_MAX: usize = 64;
 /// Thread counts and rate limits of the threaded store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ThreadOptions {
+    /// Maximum number of threads that read SSTables for requests, repair and streaming.
+    pub read_threads: usize,
     /// Number of compaction threads; at least one is started.
     pub compaction_threads: usize,
     /// Combined compaction write limit in bytes per second; 0 means unlimited.
@@ -124,7 +126,7 @@ impl ThreadedStore {
         options: ThreadOptions,
     ) -> io::Result<Arc<ThreadedStore>> {
         let workers = Arc::new(Workers {
-            shared: StoreCore::new(Arc::new(engine), lost, disk, runtime.clone()),
+            shared: StoreCore::new(Arc::new(engine), lost, disk, runtime.clone(), options.read_threads),
             options,
             commit_requested: Notify::new(),
             batch: AtomicUsize::new(0),
@@ -373,6 +375,10 @@ impl ReplicaStore for ThreadedStore {
 impl LocalStore for ThreadedStore {
     fn engine(&self) -> &Arc<Engine> {
         &self.shared().engine
+    }
+
+    fn reads(&self) -> &ReadPool {
+        &self.shared().reads
     }
 
     fn run(&self, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>> {

@@ -1,0 +1,222 @@
+//! The read pool, which runs the engine reads that may wait for the disk, so that no worker does.
+//!
+//! The pool decides which reads run and in which order. Its threads are those of
+//! [`Runtime::run_blocking`](dunlin_types::runtime::Runtime::run_blocking), which are started on demand, so
+//! the simulator runs the same code as production.
+
+use super::error::store_error;
+use dunlin_replication::store::StoreError;
+use dunlin_storage::{Engine, EngineError, ReadMode};
+use dunlin_types::MonoTime;
+use dunlin_types::runtime::SharedRuntime;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Maximum number of queued reads of each priority.
+const QUEUED_MAX: usize = 4096;
+/// Longest time that a client's read waits for a thread. Its request has normally timed out by then.
+const CLIENT_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Number of clients' reads in the pool from which workers no longer try the page cache. Most reads miss it
+/// then, and a miss costs the worker several times as much as handing the read over.
+const PROBE_BELOW: usize = 8;
+
+/// Priority of a read on the [`ReadPool`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReadPriority {
+    /// A read of one key for a client's request. It fills the block cache.
+    Client,
+    /// A read for repair, streaming, a table scan or maintenance. It does not fill the block cache, and such
+    /// reads together use at most a quarter of the threads.
+    Background,
+}
+
+/// State and counters of the reads of one priority.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ReadPoolStats {
+    /// Number of reads that are running.
+    pub active: usize,
+    /// Number of reads that wait for a thread.
+    pub pending: usize,
+    /// Number of reads that have run.
+    pub completed: u64,
+    /// Number of reads that were rejected because the queue was full.
+    pub rejected: u64,
+    /// Number of queued reads that were dropped because they had waited too long or their caller had left.
+    pub dropped: u64,
+}
+
+/// Pool of threads for engine reads that may wait for the disk. Cheap to clone.
+#[derive(Clone)]
+pub struct ReadPool(Arc<Pool>);
+
+struct Pool {
+    engine: Arc<Engine>,
+    runtime: SharedRuntime,
+    threads_max: usize,
+    queues: Mutex<Queues>,
+    /// Number of clients' reads that are running or queued; a copy that workers read without the lock.
+    client_reads: AtomicUsize,
+}
+
+/// Invariant: a read is queued only while all threads that its priority may use are busy.
+#[derive(Default)]
+struct Queues {
+    client: Queue,
+    background: Queue,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// Reads that wait for a thread, each with the time at which it was queued.
+    waiting: VecDeque<(MonoTime, Read)>,
+    stats: ReadPoolStats,
+}
+
+/// A read, which is given the engine, or `None` if it has waited too long. Returns whether it ran.
+type Read = Box<dyn FnOnce(Option<&Engine>) -> bool + Send>;
+
+impl ReadPool {
+    /// Creates a pool that runs up to `threads_max` reads at once, and at least one.
+    pub(super) fn new(engine: Arc<Engine>, runtime: SharedRuntime, threads_max: usize) -> ReadPool {
+        let (queues, client_reads) = Default::default();
+        ReadPool(Arc::new(Pool { engine, runtime, threads_max: threads_max.max(1), queues, client_reads }))
+    }
+
+    /// Returns the mode in which a worker that holds no lock should try a read before it uses the pool.
+    pub fn worker_mode(&self) -> ReadMode {
+        match self.0.client_reads.load(Ordering::Relaxed) < PROBE_BELOW {
+            true => ReadMode::PageCache,
+            false => ReadMode::Memory,
+        }
+    }
+
+    /// Starts or queues `read`, which is given the read mode of its priority, and returns a future of its
+    /// result. If the future is dropped before the read has started, the read does not run.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `read` does. Fails with [`StoreError::Overloaded`], without having run it, if the queue is
+    /// full or a client's read has waited for two seconds, and with [`StoreError::Stopping`] if the process
+    /// is shutting down.
+    pub fn run<T, F>(
+        &self,
+        priority: ReadPriority,
+        read: F,
+    ) -> impl Future<Output = Result<T, StoreError>> + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Engine, ReadMode) -> Result<T, EngineError> + Send + 'static,
+    {
+        let mode = match priority {
+            ReadPriority::Client => ReadMode::Blocking,
+            ReadPriority::Background => ReadMode::Background,
+        };
+        let (sender, receiver) = oneshot::channel();
+        let read: Read = Box::new(move |engine: Option<&Engine>| {
+            let engine = engine.filter(|_| !sender.is_closed());
+            let result = match engine {
+                Some(engine) => read(engine, mode).map_err(store_error),
+                None => Err(StoreError::Overloaded),
+            };
+            // The caller may have stopped waiting for the result.
+            let _ = sender.send(result);
+            engine.is_some()
+        });
+        self.submit(priority, read);
+        async move { receiver.await.unwrap_or(Err(StoreError::Stopping)) }
+    }
+
+    fn submit(&self, priority: ReadPriority, read: Read) {
+        let pool = &self.0;
+        let mut queues = pool.queues.lock();
+        let starts = queues.may_start(priority, pool.threads_max);
+        let queue = queues.of(priority);
+        if starts {
+            queue.stats.active += 1;
+            pool.unlock(queues);
+            let running = Arc::clone(pool);
+            // The work runs although its future is dropped.
+            drop(pool.runtime.run_blocking(Box::new(move || running.work(priority, read))));
+        } else if queue.waiting.len() < QUEUED_MAX {
+            queue.waiting.push_back((pool.runtime.mono(), read));
+            pool.unlock(queues);
+        } else {
+            queue.stats.rejected += 1;
+            drop(queues);
+            read(None);
+        }
+    }
+
+    /// Returns the maximum number of threads.
+    pub fn threads_max(&self) -> usize {
+        self.0.threads_max
+    }
+
+    /// Returns the state and counters of the reads of one priority.
+    pub fn stats(&self, priority: ReadPriority) -> ReadPoolStats {
+        let mut queues = self.0.queues.lock();
+        let queue = queues.of(priority);
+        ReadPoolStats { pending: queue.waiting.len(), ..queue.stats }
+    }
+}
+
+impl Pool {
+    /// Runs a read that counts as active, and then queued reads until none may start.
+    fn work(&self, mut priority: ReadPriority, read: Read) {
+        let mut ran = read(Some(&*self.engine));
+        loop {
+            let mut queues = self.queues.lock();
+            let stats = &mut queues.of(priority).stats;
+            stats.active -= 1;
+            stats.completed += u64::from(ran);
+            stats.dropped += u64::from(!ran);
+            let next = queues.start_next(self.threads_max);
+            self.unlock(queues);
+            let Some((next, queued, read)) = next else { return };
+            let late = next == ReadPriority::Client && self.runtime.mono().since(queued) > CLIENT_WAIT_MAX;
+            (priority, ran) = (next, read((!late).then_some(&*self.engine)));
+        }
+    }
+
+    /// Publishes the number of clients' reads and releases the lock.
+    fn unlock(&self, queues: parking_lot::MutexGuard<'_, Queues>) {
+        self.client_reads.store(queues.client.stats.active + queues.client.waiting.len(), Ordering::Relaxed);
+    }
+}
+
+impl Queues {
+    fn of(&mut self, priority: ReadPriority) -> &mut Queue {
+        match priority {
+            ReadPriority::Client => &mut self.client,
+            ReadPriority::Background => &mut self.background,
+        }
+    }
+
+    fn may_start(&self, priority: ReadPriority, threads_max: usize) -> bool {
+        let background = self.background.stats.active;
+        self.client.stats.active + background < threads_max
+            && (priority == ReadPriority::Client || background < threads_max.div_ceil(4))
+    }
+
+    /// Takes the read that a free thread should run next, and counts it as active. Clients come first, except
+    /// that they cannot take the last thread from background reads: repair must go on under any load.
+    fn start_next(&mut self, threads_max: usize) -> Option<(ReadPriority, MonoTime, Read)> {
+        let order = match self.background.stats.active == 0 && self.client.stats.active > 0 {
+            true => [ReadPriority::Background, ReadPriority::Client],
+            false => [ReadPriority::Client, ReadPriority::Background],
+        };
+        order.into_iter().find_map(|priority| {
+            if !self.may_start(priority, threads_max) {
+                return None;
+            }
+            let queue = self.of(priority);
+            let (queued, read) = queue.waiting.pop_front()?;
+            queue.stats.active += 1;
+            Some((priority, queued, read))
+        })
+    }
+}
