@@ -22,10 +22,11 @@ pub enum EngineError {
     /// The process or the system is out of file descriptors. Retry later.
     #[error("out of file descriptors: {0}")]
     OutOfFileDescriptors(String),
-    /// Write stall: too much data awaits flush or compaction. Run [`crate::Engine::maintenance`] and retry.
+    /// Write stall: too much data awaits a commit, flush or compaction. Run [`crate::Engine::maintenance`] and
+    /// retry.
     #[error("write stall: flushes and compactions cannot keep up with writes ({bytes} bytes pending)")]
     Overloaded {
-        /// Bytes awaiting flush or compaction.
+        /// Bytes awaiting a commit, flush or compaction.
         bytes: u64,
     },
     /// The record exceeds the maximum record size.

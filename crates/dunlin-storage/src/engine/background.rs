@@ -52,6 +52,7 @@ impl Engine {
             return Ok(MaintenanceStep::WORKED);
         }
         if lane != MaintenanceLane::Compaction && self.log.failure().is_none() {
+            self.log.write_out_if_large()?;
             self.log.advance_marker();
             let step = self.flush_step()?;
             if step.worked {

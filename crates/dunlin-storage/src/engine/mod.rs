@@ -55,9 +55,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use table::{LsmTable, LsmTableMap};
 
-/// Storage engine of one node. All methods may be called from any thread at any time. Only
-/// [`Engine::commit`], [`Engine::write_out`], [`Engine::stats`] and writers that have filled the log buffer
-/// can block on another thread's commit.
+/// Storage engine of one node. All methods may be called from any thread at any time. Reads and writes take no
+/// lock that another thread holds during disk I/O. Commits, maintenance, [`Engine::stats`] and the methods for
+/// tables and snapshots may wait for the disk.
 ///
 /// Dropping the engine writes nothing: uncommitted writes are lost, as in a process crash.
 pub struct Engine {

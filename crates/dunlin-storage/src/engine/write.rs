@@ -12,7 +12,7 @@ use dunlin_types::{Durability, KeyRef, Record, raw_record};
 use std::sync::atomic::Ordering;
 
 impl Engine {
-    /// Merges a record into the stored one and returns the write's log position.
+    /// Merges a record into the stored one and returns the write's log position. Never waits for the disk.
     ///
     /// The write is durable once [`Engine::durable`] reaches that position, and has been passed to the OS
     /// once [`Engine::written`] does. `durability` states which of the two the caller waits for; readers only
@@ -129,15 +129,15 @@ impl Engine {
         }
         // The append happens inside `write`, so that the memtable cannot be frozen between the append and the
         // insert.
-        let appended = table.write(|memtable| {
-            let appended = self.log.append(table.id, token, key, record)?;
+        table.write(|memtable| {
+            let position = self.log.append(table.id, token, key, record)?;
             let visible = match durability {
-                Durability::Synced => appended.position,
+                Durability::Synced => position,
                 Durability::Buffered => LogPosition::default(),
             };
-            // `appended.position` is the end of the record; one less lies inside it, so its segment is
+            // `position` is the end of the record; one less lies inside it, so its segment is
             // retained.
-            let logged = LogPosition(appended.position.0 - 1);
+            let logged = LogPosition(position.0 - 1);
             let grown = memtable.merge(token, key, record, logged, visible).map_err(|error| {
                 // The record is already in the log, so the write cannot be reported as simply not applied.
                 let reason = format!("cannot merge a logged record into the memtable: {error}");
@@ -147,11 +147,7 @@ impl Engine {
             if grown > 0 {
                 self.memtable_bytes.fetch_add(grown, Ordering::Relaxed);
             }
-            Ok::<_, EngineError>(appended)
-        })?;
-        // Ignore errors: the record is already in the memtable, and an error would imply that nothing was
-        // applied. A failed write closes the log, which callers waiting for the position will see.
-        let _ = self.log.write_out_if_full(appended.buffered);
-        Ok(appended.position)
+            Ok(position)
+        })
     }
 }

@@ -49,10 +49,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 // `tests/interleavings.rs` uses this name to substitute loom's primitives in `group`.
 
-/// Buffer size at which the appending thread writes the buffer out, unless a write is already in progress.
-const WRITE_OUT_BYTES: usize = 256 << 10;
-/// Buffer size at which appending threads block until the buffer is written out.
-const BUFFER_BYTES_MAX: usize = 16 << 20;
+/// Buffer size at which maintenance writes the buffer out, although no commit was requested.
+const WRITE_OUT_BYTES: usize = 16 << 20;
+/// Buffer size at which appends are rejected until the buffer has been written out.
+const BUFFER_BYTES_MAX: usize = 128 << 20;
 /// Maximum record size. Twice this size plus a key fits into a frame.
 const RECORD_BYTES_MAX: usize = dunlin_types::limits::RECORD_BYTES_MAX;
 
@@ -74,14 +74,6 @@ pub(crate) struct CommitLog {
     records_recovered: u64,
     recovered_end: LogPosition,
     direct: bool,
-}
-
-/// Result of a successful append.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Appended {
-    pub(crate) position: LogPosition,
-    /// Number of bytes in the log buffer, to be passed to [`CommitLog::write_out_if_full`].
-    pub(crate) buffered: usize,
 }
 
 impl CommitLog {
@@ -157,30 +149,29 @@ impl CommitLog {
         Ok(log)
     }
 
-    /// Appends a record to the buffer. It is durable once [`CommitLog::durable`] reaches the returned
-    /// position.
+    /// Appends a record to the buffer, without waiting for the disk. It is durable once
+    /// [`CommitLog::durable`] reaches the returned position.
     pub(crate) fn append(
         &self,
         table: TableId,
         token: Token,
         key: &[u8],
         record: &[u8],
-    ) -> Result<Appended, EngineError> {
+    ) -> Result<LogPosition, EngineError> {
         if record.len() > RECORD_BYTES_MAX {
             return Err(EngineError::RecordTooLong { bytes: record.len() as u64 });
         }
         let mut appender = self.appender.lock();
         appender.check()?;
-        // Bounds the size of a frame: the buffer never exceeds the maximum record size by more than one
-        // record.
-        if appender.buffer.len() > RECORD_BYTES_MAX {
+        // Bounds the size of a frame: the buffer never exceeds its limit by more than one record.
+        if appender.buffer.len() >= BUFFER_BYTES_MAX {
             return Err(EngineError::Overloaded { bytes: appender.buffer.len() as u64 });
         }
         let Appender { buffer, payload, records, .. } = &mut *appender;
         let out = buffer.reserve_for_append(RECORD_OVERHEAD_BYTES_MAX + key.len() + record.len());
         payload.put(out, table, token, key, record);
         *records += 1;
-        Ok(Appended { position: LogPosition(appender.end()), buffered: appender.buffer.len() })
+        Ok(LogPosition(appender.end()))
     }
 
     /// Returns the current end of the log, a lower bound for the position of the next append.
@@ -209,16 +200,10 @@ impl CommitLog {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    /// Writes the buffer out if it has grown large. Must be called after an append, with no lock held.
-    pub(crate) fn write_out_if_full(&self, buffered: usize) -> Result<(), EngineError> {
-        if buffered >= BUFFER_BYTES_MAX {
-            self.write_out()?;
-        } else if buffered >= WRITE_OUT_BYTES
-            && let Some(mut writer) = self.writer.try_lock()
-        {
-            self.write_buffer(&mut writer, EmptyFrame::Skipped, FrameDurability::Written)?;
-        }
-        Ok(())
+    /// Writes the buffer out if it has grown large, which happens if writers do not commit.
+    pub(crate) fn write_out_if_large(&self) -> Result<(), EngineError> {
+        let is_large = self.appender.lock().buffer.len() >= WRITE_OUT_BYTES;
+        if is_large { self.write_out().map(drop) } else { Ok(()) }
     }
 
     /// Writes everything appended before the call to the OS, without an fsync.

@@ -5,7 +5,7 @@ use super::frame::{self, FRAME_HEADER_BYTES, PayloadWriter};
 use super::recovery::LogSegment;
 use super::segment::{self, SegmentHeader};
 use super::statistics::LogCounters;
-use super::{BUFFER_BYTES_MAX, CommitLog};
+use super::{CommitLog, WRITE_OUT_BYTES};
 use crate::error::EngineError;
 use crate::fs::AlignedBuffer;
 use std::sync::atomic::Ordering;
@@ -57,7 +57,7 @@ impl CommitLog {
         std::mem::swap(&mut appender.buffer, &mut writer.buffer);
         appender.buffer.clear();
         // Release the memory of an unusually large frame.
-        if appender.buffer.capacity() > 2 * BUFFER_BYTES_MAX {
+        if appender.buffer.capacity() > 2 * WRITE_OUT_BYTES {
             appender.buffer = AlignedBuffer::new();
         }
         appender.buffer.resize(FRAME_HEADER_BYTES);

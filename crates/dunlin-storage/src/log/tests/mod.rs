@@ -70,8 +70,7 @@ fn padding(number: u64) -> usize {
 fn append(log: &CommitLog, number: u64) -> Result<LogPosition, EngineError> {
     let mut record = number.to_le_bytes().to_vec();
     record.resize(8 + padding(number), 7);
-    let appended = log.append(TableId(1), token(number), &number.to_be_bytes(), &record)?;
-    Ok(appended.position)
+    log.append(TableId(1), token(number), &number.to_be_bytes(), &record)
 }
 
 /// Reference model of the log: record numbers with their positions, oldest first.

@@ -5,6 +5,8 @@ use crate::LogPosition;
 use crate::error::EngineError;
 use crate::fs::MemFs;
 use crate::fs::memory::{CrashRng, FsFault, FsOperationKind};
+use crate::log::BUFFER_BYTES_MAX;
+use dunlin_types::{TableId, Token};
 
 fn used(fs: &MemFs) -> u64 {
     fs.files().iter().map(|(_, bytes)| bytes).sum()
@@ -160,4 +162,19 @@ fn no_records_are_lost_when_disk_fills_repeatedly() {
         assert!(stop > 30, "seed {seed}: only {stop} operations");
     }
     assert!(closed > 300, "the log was closed only {closed} times");
+}
+
+#[test]
+fn full_buffer_rejects_appends_without_writing() {
+    let fs = disk();
+    let (log, _) = open(&fs).expect("open");
+    let (written, record) = (log.written(), vec![7; BUFFER_BYTES_MAX / 8]);
+    let append_large = || log.append(TableId(1), Token(1), b"k", &record);
+    for _ in 0..8 {
+        append_large().expect("the buffer has room");
+    }
+    assert!(matches!(append_large(), Err(EngineError::Overloaded { .. })));
+    assert_eq!(log.written(), written, "an append must not write to the disk");
+    log.write_out_if_large().expect("write");
+    append(&log, 1).expect("the buffer is empty again");
 }
