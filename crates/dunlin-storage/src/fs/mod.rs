@@ -10,6 +10,7 @@
 //! against this contract.
 
 mod aligned;
+mod descriptor;
 // The `MemFs` that `dunlin-testkit` exports implements the `Fs` of another copy of this crate, so unit tests
 // compile their own.
 #[cfg(test)]
@@ -148,7 +149,8 @@ pub trait Fs: Send + Sync {
 /// Holds a lock until it is dropped.
 pub trait LockGuard: Send + Sync {}
 
-/// Open file with positional reads and writes, which can be shared between threads.
+/// Open file with positional reads and writes, which can be shared between threads. Dropping it does not wait
+/// for the disk, even if the file has been deleted.
 pub trait FsFile: Send + Sync {
     /// Reads up to `buffer.len()` bytes at `offset` and returns the count, which is smaller only at the end
     /// of the file.

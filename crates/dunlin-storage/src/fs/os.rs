@@ -2,6 +2,7 @@
 // This file implements the I/O trait that the lint against std::fs refers to.
 #![allow(clippy::disallowed_methods)]
 
+use super::descriptor::Descriptor;
 use super::{Advice, AlignedBuffer, DirEntry, Fs, FsFile, LockGuard, OpenMode, Space, check_path};
 use rustix::fs::{AtFlags, FallocateFlags, OFlags, StatxFlags};
 use rustix::io::{Errno, ReadWriteFlags};
@@ -138,14 +139,14 @@ struct OsLock {
 impl LockGuard for OsLock {}
 
 struct OsFile {
-    file: fs::File,
+    file: Descriptor,
     /// Whether reads with `RWF_NOWAIT` are worth trying; cleared when the system rejects one.
     supports_nowait: AtomicBool,
 }
 
 impl OsFile {
     fn new(file: fs::File) -> OsFile {
-        OsFile { file, supports_nowait: AtomicBool::new(true) }
+        OsFile { file: file.into(), supports_nowait: AtomicBool::new(true) }
     }
 
     /// Reads until the buffer is full or the file ends. A read that stops inside a block can only mean end of
