@@ -31,7 +31,7 @@ pub async fn run(core: Arc<ReplicationCore>, hints: Arc<HintStore>) {
     let mut backoffs: BTreeMap<HostId, (MonoTime, u32)> = BTreeMap::new();
     let mut busy: Vec<HostId> = Vec::new();
     loop {
-        hints.write_pending().await;
+        hints.off_worker(|hints| hints.flush(Durability::Buffered)).await;
         let now = core.runtime.mono();
         for host in hints.deliverable(&core.views.load()) {
             let backing_off = backoffs.get(&host).is_some_and(|(until, _)| now < *until);
@@ -57,6 +57,7 @@ pub async fn run(core: Arc<ReplicationCore>, hints: Arc<HintStore>) {
                     backoffs.insert(host, (core.runtime.mono().after(backoff.delay(retries)), retries));
                 }
             }
+            () = hints.buffer_full.notified() => {}
             () = hints.wake.notified(), if idle => {}
             () = tick, if !idle => {}
         }
@@ -155,9 +156,12 @@ fn is_leaving(view: &View) -> bool {
 
 impl HintStore {
     /// Delivers all hints for `host`. Returns `false` if delivery must be retried later.
-    async fn deliver(&self, core: &ReplicationCore, host: HostId) -> (HostId, bool) {
+    async fn deliver(self: &Arc<Self>, core: &ReplicationCore, host: HostId) -> (HostId, bool) {
         loop {
-            let (number, mut progress, read) = match self.first_segment(host) {
+            let Some(first) = self.off_worker(move |hints| hints.first_segment(host)).await else {
+                return (host, false);
+            };
+            let (number, mut progress, read) = match first {
                 Ok(Some(first)) => first,
                 Ok(None) => return (host, true),
                 Err(error) => {
@@ -191,7 +195,7 @@ impl HintStore {
                     core.runtime.sleep(whole.saturating_sub(core.runtime.mono().since(started))).await;
                 }
             }
-            self.remove_segment(host, number, &progress);
+            self.off_worker(move |hints| hints.remove_segment(host, number, &progress)).await;
         }
     }
 
@@ -354,11 +358,12 @@ impl HintStore {
         hosts.filter(|host| leaving || view.is_alive(*host) || !view.peers.contains_key(host)).collect()
     }
 
-    /// Returns the oldest segment's number, delivery progress and hints. Corrupt hints are omitted.
+    /// Returns the oldest segment's number, delivery progress and hints. Corrupt hints are omitted. Blocks on
+    /// disk I/O.
     fn first_segment(&self, host: HostId) -> std::io::Result<Option<(u64, HintDeliveryProgress, Vec<Hint>)>> {
         let first = {
             // Exclude concurrent writes, which could append to this segment after it has been read.
-            let _writing = self.writing.lock();
+            let _files = self.is_open.lock();
             self.targets.lock().get_mut(&host).and_then(queue::HintQueue::first_segment)
         };
         let Some((number, progress)) = first else { return Ok(None) };
@@ -378,9 +383,9 @@ impl HintStore {
     }
 
     fn remove_segment(&self, host: HostId, number: u64, progress: &HintDeliveryProgress) {
-        let _writing = self.writing.lock();
-        if let Some(target) = self.targets.lock().get_mut(&host) {
-            target.remove_first(&*self.fs, host, number, progress);
-        }
+        self.remove_segments(|targets| {
+            let removed = targets.get_mut(&host).and_then(|target| target.remove_first(number, progress));
+            vec![(host, Vec::from_iter(removed))]
+        });
     }
 }

@@ -5,10 +5,10 @@
 //! are stored per target host in checksummed segment files under `hints/<host id>/`. [`delivery`] sends them
 //! and [`intake`] receives them.
 //!
-//! Files are written off the node's thread, because hints accumulate when the cluster is already degraded and
-//! a slow disk must not stall other work. A hint is fsynced only if it counts as an acknowledgement (level
-//! ANY, sloppy quorum), and concurrent hints share one fsync. The write buffer is bounded: the caller that
-//! fills it writes it out on the node's thread.
+//! Workers never touch the files, because hints accumulate when the cluster is already degraded and a
+//! slow disk must not stall other work. A hint is fsynced only if it counts as an acknowledgement (level
+//! ANY, sloppy quorum), and concurrent hints share one fsync. The write buffers are bounded: while the disk
+//! cannot keep up with them, new hints are dropped.
 
 pub mod delivery;
 mod intake;
@@ -25,7 +25,7 @@ use crate::message::hints::Hint;
 use crate::reloadable::Reloadable;
 use dunlin_storage::fs::Fs;
 use dunlin_types::runtime::{SharedRuntime, blocking};
-use dunlin_types::{Durability, HostId, KeyAddress, Record};
+use dunlin_types::{Durability, HostId, KeyAddress, MonoTime, Record};
 use parking_lot::Mutex;
 use queue::{DIR, HintQueue};
 use rate_grants::HintRateGrants;
@@ -35,6 +35,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
+
+/// Maximum size in bytes of the hints, for all targets, that wait in memory to be written.
+const PENDING_BYTES_MAX: u64 = 64 << 20;
 
 /// Hinted handoff settings.
 #[derive(Clone, Debug)]
@@ -100,15 +103,21 @@ pub struct HintStore {
     /// Hinted handoff settings.
     pub config: HintConfig,
     total_bytes_max: u64,
+    /// Never held during disk I/O, because workers take it.
     targets: Mutex<BTreeMap<HostId, HintQueue>>,
-    /// Held while files are written, so that pending hints reach their file in order.
-    writing: Mutex<()>,
+    /// Whether the files may still be changed; see [`HintStore::close`]. Held while they are, so that pending
+    /// hints reach their file in order. Workers never take it. Lock order: before `targets`.
+    is_open: Mutex<bool>,
     /// Held by the task that fsyncs on behalf of all waiting tasks (group commit).
     syncing: tokio::sync::Mutex<()>,
     intake: HintRateGrants,
     disk_full: AtomicBool,
+    /// Time at which a hint that counts as an acknowledgement last caused a check of the disk space.
+    space_checked: Mutex<Option<MonoTime>>,
     paused: AtomicBool,
     wake: Notify,
+    /// Signalled when a write buffer is large enough to be written before the next tick.
+    buffer_full: Notify,
 }
 
 impl HintStore {
@@ -135,12 +144,14 @@ impl HintStore {
             config,
             total_bytes_max,
             targets: Mutex::new(targets),
-            writing: Mutex::new(()),
+            is_open: Mutex::new(true),
             syncing: tokio::sync::Mutex::default(),
             intake: HintRateGrants::default(),
             disk_full: AtomicBool::new(false),
             paused: AtomicBool::new(false),
+            space_checked: Mutex::new(None),
             wake: Notify::new(),
+            buffer_full: Notify::new(),
         };
         hints.check_disk_space();
         Ok(Arc::new(hints))
@@ -157,16 +168,16 @@ impl HintStore {
         let buffer_full = {
             let mut targets = self.targets.lock();
             let total: u64 = targets.values().map(|t| t.bytes).sum();
+            let pending: u64 = targets.values().map(|t| t.pending.bytes()).sum();
             let target = targets.entry(host).or_default();
-            if !self.admits(target, total, origin) {
+            if !self.admits(target, total, pending, origin) {
                 return false;
             }
             target.push(hint);
             target.pending.bytes() >= self.config.segment_bytes / 4
         };
-        // Written inline, which bounds the buffer's memory and applies backpressure to the caller.
         if buffer_full {
-            self.write_target(host, Durability::Buffered);
+            self.buffer_full.notify_one();
         }
         self.runtime.event("hint_stored", host.short(), token.0);
         self.wake.notify_one();
@@ -181,7 +192,9 @@ impl HintStore {
         hints: Vec<Hint>,
         origin: HintOrigin,
     ) -> Vec<HintDurability> {
-        self.check_disk_space();
+        if self.is_space_check_due() {
+            self.off_worker(HintStore::check_disk_space).await;
+        }
         let failed_before = self.failed_count(target);
         let accepted: Vec<bool> = hints.into_iter().map(|hint| self.push(target, hint, origin)).collect();
         let written = if accepted.contains(&true) {
@@ -192,10 +205,8 @@ impl HintStore {
             // Another task may already have written these hints. If its write failed, the failure count has
             // changed.
             let synced = self.targets.lock().get(&target).is_none_or(|t| t.synced >= added);
-            let hints = Arc::clone(self);
-            (synced
-                || blocking(&*self.runtime, move || hints.write_target(target, Durability::Synced)).await
-                    == Some(true))
+            let write = move |hints: &HintStore| hints.write_target(target, Durability::Synced);
+            (synced || self.off_worker(write).await == Some(true))
                 && self.failed_count(target) == failed_before
         } else {
             false
@@ -232,10 +243,10 @@ impl HintStore {
         self.targets.lock().get(&target).map_or(0, |t| t.dropped.failed)
     }
 
-    fn admits(&self, target: &mut HintQueue, total: u64, origin: HintOrigin) -> bool {
+    fn admits(&self, target: &mut HintQueue, total: u64, pending: u64, origin: HintOrigin) -> bool {
         let now = self.runtime.wall();
         let age = target.oldest().map_or(0, |oldest| now.0.saturating_sub(oldest.0));
-        if self.disk_full.load(Ordering::Relaxed) {
+        if self.disk_full.load(Ordering::Relaxed) || pending >= PENDING_BYTES_MAX {
             target.dropped.disk += 1;
         } else if origin == HintOrigin::Write && u128::from(age) > self.config.window.get().as_micros() {
             target.dropped.window += 1;
@@ -255,17 +266,27 @@ impl HintStore {
         }
     }
 
-    /// Writes pending hints to their files, off the node's thread.
-    async fn write_pending(self: &Arc<Self>) {
-        if self.targets.lock().values().all(|target| target.pending.is_empty()) {
-            return self.check_disk_space();
+    /// Returns `true` at most once per tick.
+    fn is_space_check_due(&self) -> bool {
+        let (now, mut checked) = (self.runtime.mono(), self.space_checked.lock());
+        let is_due = checked.is_none_or(|at| now.since(at) >= self.config.tick);
+        if is_due {
+            *checked = Some(now);
         }
-        let hints = Arc::clone(self);
-        blocking(&*self.runtime, move || hints.flush(Durability::Buffered)).await;
+        is_due
     }
 
-    /// Writes pending hints to their files with the given durability, blocking on disk I/O. The server calls
-    /// this last in a clean shutdown.
+    /// Runs `work`, which may wait for the disk, on another thread. Returns `None` if the process is shutting
+    /// down.
+    async fn off_worker<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&HintStore) -> T + Send + 'static,
+    ) -> Option<T> {
+        let hints = Arc::clone(self);
+        blocking(&*self.runtime, move || work(&hints)).await
+    }
+
+    /// Writes pending hints to their files with the given durability, blocking on disk I/O.
     pub fn flush(&self, durability: Durability) {
         let pending: Vec<HostId> = self
             .targets
@@ -280,16 +301,27 @@ impl HintStore {
         self.check_disk_space();
     }
 
+    /// Makes the pending hints durable and stops all changes to the files, so that work which is still queued
+    /// cannot affect the next process. Blocks on disk I/O.
+    pub fn close(&self) {
+        self.flush(Durability::Synced);
+        *self.is_open.lock() = false;
+    }
+
     /// Writes a target's pending hints to its segment, fsyncing if requested. On an I/O error, drops them and
     /// returns `false`.
     fn write_target(&self, host: HostId, durability: Durability) -> bool {
-        let (_writing, sync) = (self.writing.lock(), durability == Durability::Synced);
+        let (is_open, sync) = (self.is_open.lock(), durability == Durability::Synced);
+        if !*is_open {
+            return false;
+        }
         let taken = self.targets.lock().get_mut(&host).map(|target| {
             let closed = if sync { target.take_unsynced() } else { Vec::new() };
             (target.take_pending(), closed, target.added)
         });
-        let Some(((mut open, pending), closed, added)) = taken else { return true };
-        // The I/O runs without the `targets` lock, so that new hints can be added meanwhile.
+        let Some(((mut open, mut pending), closed, added)) = taken else { return true };
+        // Encoding and I/O run without the `targets` lock, so that new hints can be added meanwhile.
+        let pending = pending.take();
         let synced = closed.iter().try_for_each(|file| file.sync());
         let written = synced.and_then(|()| queue::append(&*self.fs, host, &mut open, &pending, durability));
         let mut targets = self.targets.lock();
@@ -365,13 +397,26 @@ impl HintStore {
         self.is_paused() || self.targets.lock().get(&host).is_some_and(|target| target.paused)
     }
 
-    /// Deletes the hints for one host, or for all if `only` is `None`.
+    /// Deletes the hints for one host, or for all if `only` is `None`. Blocks on disk I/O.
     pub fn truncate(&self, only: Option<HostId>) {
-        let _writing = self.writing.lock();
-        let mut targets = self.targets.lock();
-        for (host, target) in targets.iter_mut().filter(|(host, _)| only.is_none_or(|o| o == **host)) {
-            target.dropped.truncated += target.count;
-            target.clear(&*self.fs, *host);
+        self.remove_segments(|targets| {
+            let selected = targets.iter_mut().filter(|(host, _)| only.is_none_or(|o| o == **host));
+            selected.map(|(host, target)| (*host, target.truncate())).collect()
+        });
+    }
+
+    /// Deletes the files of the segments that `remove` takes out of the queues and returns, by target and
+    /// number. Blocks on disk I/O.
+    fn remove_segments(
+        &self,
+        remove: impl FnOnce(&mut BTreeMap<HostId, HintQueue>) -> Vec<(HostId, Vec<u64>)>,
+    ) {
+        let is_open = self.is_open.lock();
+        if *is_open {
+            let removed = remove(&mut self.targets.lock());
+            for (host, numbers) in removed {
+                numbers.into_iter().for_each(|number| queue::remove_file(&*self.fs, host, number));
+            }
         }
     }
 

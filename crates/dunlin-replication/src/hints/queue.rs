@@ -47,8 +47,8 @@ pub(super) struct HintQueue {
     /// Closed segments that have not been fsynced.
     unsynced: Vec<OpenHintSegment>,
     pub pending: PendingHints,
-    /// Count and oldest creation time of the hints currently being written.
-    writing: Option<(u64, Micros)>,
+    /// Oldest creation time of the hints currently being written.
+    writing: Option<Micros>,
     next_number: u64,
     /// Number of hints currently stored, including pending ones.
     pub count: u64,
@@ -109,8 +109,7 @@ impl HintQueue {
     /// Returns the creation time of the oldest hint.
     pub(super) fn oldest(&self) -> Option<Micros> {
         // Hints that are being written are in neither the buffer nor a segment, but must still count.
-        let writing = self.writing.map(|(_, oldest)| oldest);
-        self.segments.iter().map(|s| s.oldest).chain(writing).chain(self.pending.oldest()).min()
+        self.segments.iter().map(|s| s.oldest).chain(self.writing).chain(self.pending.oldest()).min()
     }
 
     /// Returns the number of stored hints that have since been delivered or dropped. Hints are removed in
@@ -133,13 +132,10 @@ impl HintQueue {
         self.bytes = (self.bytes + self.pending.bytes()).saturating_sub(before);
     }
 
-    /// Takes the open segment and the encoded pending hints, so that they can be written without holding the
-    /// lock.
-    pub(super) fn take_pending(&mut self) -> (OpenHintSegment, EncodedHints) {
-        let pending = self.pending.take();
-        if pending.count > 0 {
-            self.writing = Some((pending.count, pending.oldest));
-        }
+    /// Takes the open segment and the pending hints, so that they can be written without holding the lock.
+    pub(super) fn take_pending(&mut self) -> (OpenHintSegment, PendingHints) {
+        let pending = std::mem::take(&mut self.pending);
+        self.writing = pending.oldest();
         let open = self.open.take().unwrap_or_else(|| {
             self.next_number += 1;
             OpenHintSegment { number: self.next_number - 1, length: 0, file: None, dirty: false }
@@ -215,15 +211,10 @@ impl HintQueue {
         }
     }
 
-    /// Deletes the oldest segment after all its readable hints have been processed.
-    pub(super) fn remove_first(
-        &mut self,
-        fs: &dyn Fs,
-        host: HostId,
-        number: u64,
-        progress: &HintDeliveryProgress,
-    ) {
-        let Some(segment) = self.segments.pop_front_if(|s| s.number == number) else { return };
+    /// Removes the oldest segment after all its readable hints have been processed. Returns its number if it
+    /// was still in the queue; the caller then deletes the file.
+    pub(super) fn remove_first(&mut self, number: u64, progress: &HintDeliveryProgress) -> Option<u64> {
+        let segment = self.segments.pop_front_if(|s| s.number == number)?;
         self.count -= segment.count;
         self.bytes = self.bytes.saturating_sub(segment.bytes);
         self.delivered += progress.delivered;
@@ -233,23 +224,23 @@ impl HintQueue {
         // Hints that were written but never processed could not be read back.
         self.dropped.corrupt += segment.count.saturating_sub(progress.total());
         self.unsynced.retain(|closed| closed.number != number);
-        remove_file(fs, host, number);
+        Some(number)
     }
 
-    /// Deletes all hints, in memory and on disk.
-    pub(super) fn clear(&mut self, fs: &dyn Fs, host: HostId) {
-        for segment in self.segments.drain(..) {
-            remove_file(fs, host, segment.number);
-        }
+    /// Drops all hints, and returns the numbers of the segments, whose files the caller deletes.
+    pub(super) fn truncate(&mut self) -> Vec<u64> {
+        self.dropped.truncated += self.count;
         self.open = None;
         self.unsynced.clear();
         self.pending.clear();
         self.count = 0;
         self.bytes = 0;
+        self.segments.drain(..).map(|segment| segment.number).collect()
     }
 }
 
-fn remove_file(fs: &dyn Fs, host: HostId, number: u64) {
+/// Deletes a segment file. A failure is only logged: after a restart its hints are delivered again.
+pub(super) fn remove_file(fs: &dyn Fs, host: HostId, number: u64) {
     if let Err(error) = fs.remove(&path(host, number)) {
         tracing::warn!(%host, %error, "failed to delete a hint segment file that is no longer needed");
     }
@@ -327,14 +318,15 @@ mod tests {
                 at: KeyAddress { table: TableId(1), token: Token(token), key },
                 record,
             });
-            let (mut open, pending) = target.take_pending();
+            let (mut open, mut pending) = target.take_pending();
+            let pending = pending.take();
             append(&fs, host, &mut open, &pending, Durability::Buffered).unwrap();
             let file = Arc::downgrade(open.file.as_ref().unwrap());
             target.put_open(open, pending, 1);
             file
         });
         let (number, progress) = target.first_segment().unwrap();
-        target.remove_first(&fs, host, number, &progress);
+        assert_eq!(target.remove_first(number, &progress), Some(number));
         assert_eq!((delivered.strong_count(), next.strong_count()), (0, 1));
         assert_eq!(target.take_unsynced().len(), 1);
     }

@@ -10,7 +10,7 @@ pub struct HintsDropped {
     pub window: u64,
     /// Not stored because the per-target or total size limit was reached.
     pub bytes: u64,
-    /// Not stored because the disk is too full.
+    /// Not stored because the disk is too full or too slow.
     pub disk: u64,
     /// Accepted, but lost when writing to disk failed.
     pub failed: u64,

@@ -109,7 +109,10 @@ fn crash_loses_no_fsynced_hint_and_creates_no_invalid_one() {
                 record.clone()
             ));
         };
-        (0..20).for_each(add);
+        for k in 0..20 {
+            add(k);
+            hints.flush(Durability::Buffered);
+        }
         hints.flush(Durability::Synced);
         for k in 20..30 {
             add(k);
@@ -165,6 +168,29 @@ fn total_size_limit_applies_to_the_first_hint_for_another_host() {
     assert!(hints.add(host(1), at.clone(), record.clone()));
     assert!(!hints.add(host(2), at, record));
     assert_eq!((hints.count(), hints.stats()[1].dropped.bytes), (1, 1));
+}
+
+#[test]
+fn hints_are_dropped_while_the_write_buffer_is_full() {
+    let cluster = RequestTestCluster::new(3, 3);
+    let (fs, runtime) = (Arc::new(MemFs::new()), Arc::clone(&cluster.nodes[0].core.runtime));
+    let hints = HintStore::open(fs.clone(), runtime, HintConfig::default()).unwrap();
+    let data = Some(vec![0; 1 << 20].into());
+    let value = dunlin_types::RecordValue { written: dunlin_types::Micros(1), expires: None, data };
+    let record = dunlin_types::Record::Latest(dunlin_types::record::LwwRecord::new(host(0), value));
+    let add = |k: usize| {
+        let (table, key) = (cluster.siblings.id, key(&format!("k{k}")));
+        hints.add(host(1 + k % 2), KeyAddress { table, token: dunlin_types::Token(1), key }, record.clone())
+    };
+    assert_eq!((0..100).filter(|k| add(*k)).count(), 64);
+    assert!(fs.files().is_empty(), "adding a hint must not touch the disk");
+    assert_eq!(hints.stats().iter().map(|stats| stats.dropped.disk).sum::<u64>(), 36);
+    hints.flush(Durability::Buffered);
+    assert!(add(100));
+    hints.close();
+    let files = fs.files();
+    hints.truncate(None);
+    assert_eq!(fs.files(), files, "a closed store must not change its files");
 }
 
 #[test]
