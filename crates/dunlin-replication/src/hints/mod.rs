@@ -240,7 +240,7 @@ impl HintStore {
     }
 
     fn failed_count(&self, target: HostId) -> u64 {
-        self.targets.lock().get(&target).map_or(0, |t| t.dropped.failed)
+        self.targets.lock().get(&target).map_or(0, |t| t.failed_writes)
     }
 
     fn admits(&self, target: &mut HintQueue, total: u64, pending: u64, origin: HintOrigin) -> bool {

@@ -57,6 +57,8 @@ pub(super) struct HintQueue {
     pub added: u64,
     /// Lower bound on how many of the hints ever stored (`added`) are fsynced.
     pub synced: u64,
+    /// Number of writes and fsyncs that failed, including fsyncs of hints that were written earlier.
+    pub failed_writes: u64,
     pub delivered: u64,
     pub moved: u64,
     pub dropped: HintsDropped,
@@ -192,6 +194,7 @@ impl HintQueue {
         self.count -= pending.count;
         self.bytes = self.bytes.saturating_sub(pending.estimate);
         self.dropped.failed += pending.count;
+        self.failed_writes += 1;
     }
 
     /// Closes the oldest segment for appending, and returns its number and delivery progress.
