@@ -1,17 +1,18 @@
-//! Single-threaded store for simulated nodes, in which commits take virtual time.
+//! Store for simulated nodes. It has no threads: their work runs through `Runtime::run_blocking`, on virtual time.
 
 use super::error::store_error;
-use super::{BacklogMonitor, Disk, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore, ready};
+use super::jobs::JobQueue;
+use super::{BacklogMonitor, Disk, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore};
 use dunlin_cluster::LostRanges;
 use dunlin_replication::store::{
     ClientWrite, RecordPage, ReplicaStore, SnapshotRequest, StoreError, UpdateFn, Updated, WriteObserver,
 };
 use dunlin_storage::{Engine, MaintenanceLane};
-use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime, TaskHandle};
+use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime, TaskHandle, blocking};
 use dunlin_types::{Durability, Hlc, Key, KeyRef, Record, RecordBytes, TableId, Token, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, RwLock};
 
 /// Base virtual duration of an fsync in microseconds. A random extra of up to the same amount is added.
 const SYNC_US: u64 = 200;
@@ -28,6 +29,42 @@ struct InlineStoreInner {
     shared: StoreCore,
     runtime: SharedRuntime,
     work: Notify,
+    jobs: JobQueue,
+    long_jobs: JobQueue,
+    /// Whether the store has been closed. Disk work holds the read lock, so that closing waits for it.
+    is_closed: RwLock<bool>,
+}
+
+impl InlineStoreInner {
+    /// Runs disk work off the workers. Returns `None` without running it if the store has been closed.
+    async fn off_worker<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&StoreCore) -> T + Send + 'static,
+    ) -> Option<T> {
+        let inner = Arc::clone(self);
+        let unless_closed = move || {
+            let _open = inner.is_closed.try_read().ok().filter(|is_closed| !**is_closed)?;
+            Some(work(&inner.shared))
+        };
+        blocking(&*self.runtime, unless_closed).await.flatten()
+    }
+
+    /// Adds a job to a queue. Blocking calls run in any order, so each takes the oldest job and not its own.
+    fn submit(
+        self: &Arc<Self>,
+        queue: fn(&InlineStoreInner) -> &JobQueue,
+        job: EngineJob,
+    ) -> BoxFuture<'static, Result<(), StoreError>> {
+        let (done, inner) = (queue(self).add(job), Arc::clone(self));
+        drop(self.runtime.run_blocking(Box::new(move || {
+            let open = inner.is_closed.try_read().ok().filter(|is_closed| !**is_closed);
+            match open {
+                Some(_) => queue(&inner).run_next_in_turn(&inner.shared.engine),
+                None => queue(&inner).reject_all(),
+            }
+        })));
+        done
+    }
 }
 
 /// Store for simulated nodes: runs commits and maintenance as tasks on virtual time.
@@ -48,6 +85,9 @@ impl InlineStore {
             shared: StoreCore::new(Arc::new(engine), lost, disk, runtime.clone(), READ_THREADS),
             runtime: runtime.clone(),
             work: Notify::new(),
+            jobs: JobQueue::default(),
+            long_jobs: JobQueue::default(),
+            is_closed: RwLock::new(false),
         });
         let tasks = [
             runtime.spawn("store-commit", Box::pin(commit_loop(Arc::clone(&inner)))),
@@ -74,7 +114,7 @@ async fn commit_loop(inner: Arc<InlineStoreInner>) {
         };
         let took = base + inner.runtime.below(base);
         inner.runtime.sleep(Duration::from_micros(took)).await;
-        inner.shared.commit();
+        inner.off_worker(StoreCore::commit).await;
         inner.shared.complete_waiters();
         inner.runtime.event("store_commit", inner.shared.engine.durable().0, 0);
     }
@@ -82,8 +122,12 @@ async fn commit_loop(inner: Arc<InlineStoreInner>) {
 
 async fn maintenance_loop(inner: Arc<InlineStoreInner>) {
     loop {
-        inner.shared.disk.refresh(&inner.shared.engine);
-        match inner.shared.engine.maintenance(MaintenanceLane::Any) {
+        let maintain = |shared: &StoreCore| {
+            shared.disk.refresh(&shared.engine);
+            shared.engine.maintenance(MaintenanceLane::Any)
+        };
+        let Some(step) = inner.off_worker(maintain).await else { return };
+        match step {
             Ok(step) if step.worked => {
                 inner.runtime.event("store_maintenance", 0, 0);
                 inner.runtime.sleep(Duration::from_micros(500)).await;
@@ -133,7 +177,7 @@ impl ReplicaStore for InlineStore {
     }
 
     fn sync(&self) -> BoxFuture<'static, Result<(), StoreError>> {
-        ready(self.shared().engine.commit().map(drop).map_err(store_error))
+        self.run(Box::new(|engine| engine.commit().map(drop)))
     }
 
     fn check_client_write(&self, write: ClientWrite) -> Result<(), StoreError> {
@@ -170,11 +214,11 @@ impl LocalStore for InlineStore {
     }
 
     fn run(&self, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>> {
-        ready(job(&self.shared().engine).map_err(store_error))
+        self.inner.submit(|inner| &inner.jobs, job)
     }
 
     fn run_long(&self, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>> {
-        self.run(job)
+        self.inner.submit(|inner| &inner.long_jobs, job)
     }
 
     fn restore_record(&self, at: KeyRef<'_>, record: &Record) -> Result<(), StoreError> {
@@ -187,7 +231,13 @@ impl LocalStore for InlineStore {
 
     fn close(&self) -> BoxFuture<'static, Result<(), StoreError>> {
         self.tasks.iter().for_each(|task| task.abort());
-        ready(self.shared().finish())
+        self.shared().stop_writes();
+        let inner = Arc::clone(&self.inner);
+        Box::pin(async move {
+            *inner.is_closed.write().await = true;
+            let runtime = inner.runtime.clone();
+            blocking(&*runtime, move || inner.shared.finish()).await.unwrap_or(Err(StoreError::Stopping))
+        })
     }
 
     fn waiting(&self) -> usize {

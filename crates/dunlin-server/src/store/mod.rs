@@ -11,6 +11,7 @@ pub(crate) mod corruption;
 mod disk;
 mod error;
 pub mod inline;
+mod jobs;
 mod large;
 mod meters;
 mod notifier;
@@ -26,7 +27,7 @@ mod yield_budget;
 
 use dunlin_cluster::LostRanges;
 use dunlin_replication::store::{StoreError, UpdateFn, Updated, WriteObserver};
-use dunlin_storage::{Engine, EngineError, LogPosition, Strategy, TableOptions, UpdateError};
+use dunlin_storage::{Engine, LogPosition, Strategy, TableOptions, UpdateError};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::schema::Compaction;
 use dunlin_types::{Durability, Hlc, KeyRef, Record, RecordBytes, TableDef, TableId, Token, TokenRange};
@@ -34,6 +35,7 @@ use meters::Average;
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use tokio::sync::oneshot;
 use waiters::Waiters;
 use yield_budget::ScanBudget;
 
@@ -45,6 +47,7 @@ pub use backlog::BacklogMonitor;
 pub use disk::Disk;
 pub(crate) use error::store_error;
 pub use inline::InlineStore;
+pub use jobs::EngineJob;
 pub use large::LargeRecords;
 pub use meters::Meters;
 pub use read_pool::{ReadPool, ReadPoolStats, ReadPriority};
@@ -55,7 +58,7 @@ pub use threaded::{ThreadOptions, ThreadedStore};
 pub enum StoreMode {
     /// Dedicated threads, with group commit.
     Threads,
-    /// The caller's thread, on virtual time and with small buffers, for simulation.
+    /// The runtime's blocking calls, on virtual time and with small buffers, for simulation.
     Inline,
 }
 
@@ -67,7 +70,8 @@ pub trait LocalStore: dunlin_replication::store::ReplicaStore {
     /// Returns the pool that runs reads which may wait for the disk.
     fn reads(&self) -> &ReadPool;
 
-    /// Runs a short engine job (a flush, statistics) off the caller's thread.
+    /// Runs a short job (a flush, a write of a system file) off the workers. Such jobs run one at a time, in the
+    /// order of the calls, even if the future is dropped. None runs after [`LocalStore::close`] has completed.
     ///
     /// # Errors
     ///
@@ -122,8 +126,23 @@ pub trait LocalStore: dunlin_replication::store::ReplicaStore {
     fn set_compaction_rate(&self, _bytes_per_second: u64) {}
 }
 
-/// A blocking job that runs against the storage engine.
-pub type EngineJob = Box<dyn FnOnce(&Engine) -> Result<(), EngineError> + Send>;
+/// Runs `job` through [`LocalStore::run`] and returns its result.
+///
+/// # Errors
+///
+/// Fails if the store is stopping or has too many jobs. The job has then not run.
+pub(crate) async fn run_job<T: Send + 'static>(
+    store: &dyn LocalStore,
+    job: impl FnOnce(&Engine) -> T + Send + 'static,
+) -> Result<T, StoreError> {
+    let (done, result) = oneshot::channel();
+    let job = move |engine: &Engine| {
+        drop(done.send(job(engine)));
+        Ok(())
+    };
+    store.run(Box::new(job)).await?;
+    result.await.map_err(|_| StoreError::Stopping)
+}
 
 /// State and logic shared by the threaded and inline stores.
 struct StoreCore {

@@ -107,7 +107,10 @@ fn write_racing_with_close_is_durable_or_rejected() {
         }
     });
     is_inside.recv().unwrap();
-    let closer = std::thread::spawn(move || store.close().now_or_never().unwrap().is_ok());
+    let closer = {
+        let tokio = tokio.handle().clone();
+        std::thread::spawn(move || tokio.block_on(async { store.close().await }).is_ok())
+    };
     std::thread::sleep(Duration::from_millis(100));
     go.send(()).unwrap();
     assert!(closer.join().unwrap(), "close should make all writes durable");

@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods)]
 
 use super::error::store_error;
+use super::jobs::JobQueue;
 use super::notifier::ThreadNotifier;
 use super::rate_limiter::{CompactionRateLimiter, StoreLoad};
 use super::{BacklogMonitor, Disk, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore, ready};
@@ -12,23 +13,20 @@ use dunlin_replication::store::{
     ClientWrite, RecordPage, ReplicaStore, SnapshotRequest, StoreError, UpdateFn, Updated, WriteObserver,
 };
 use dunlin_storage::{Engine, EngineError, MaintenanceLane};
-use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime, TaskHandle};
+use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime, TaskHandle, blocking};
 use dunlin_types::{Durability, Hlc, Key, KeyRef, Record, RecordBytes, TableId, Token, TokenRange};
 use parking_lot::Mutex;
-use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 /// Interval at which background threads poll for work when they are not notified.
 const MAINTENANCE_EVERY: Duration = Duration::from_millis(200);
 /// Delay after a failed flush or compaction.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Maximum number of queued jobs per thread.
-const JOBS_MAX: usize = 64;
 
 /// Thread counts and rate limits of the threaded store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,44 +41,6 @@ pub struct ThreadOptions {
     pub flush_every_bytes: u64,
     /// Level 0 SSTable limit; same as [`dunlin_storage::CompactionOptions::level0_max`].
     pub level0_max: usize,
-}
-
-type QueuedJob = (EngineJob, oneshot::Sender<Result<(), StoreError>>);
-
-/// Job queue of one worker thread, with its wakeup notifier.
-#[derive(Default)]
-struct JobQueue {
-    queue: Mutex<VecDeque<QueuedJob>>,
-    notifier: ThreadNotifier,
-}
-
-impl JobQueue {
-    fn add(&self, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>> {
-        let (sender, receiver) = oneshot::channel();
-        {
-            let mut queue = self.queue.lock();
-            if queue.len() >= JOBS_MAX {
-                return ready(Err(StoreError::Overloaded));
-            }
-            queue.push_back((job, sender));
-        }
-        self.notifier.notify();
-        Box::pin(async move { receiver.await.unwrap_or(Err(StoreError::Overloaded)) })
-    }
-
-    /// Runs the next queued job. Returns `false` if the queue is empty.
-    fn run_next(&self, engine: &Engine) -> bool {
-        let Some((job, sender)) = self.queue.lock().pop_front() else { return false };
-        // The caller may have stopped waiting for the result.
-        let _ = sender.send(job(engine).map_err(store_error));
-        true
-    }
-
-    fn reject_all(&self) {
-        for (_, sender) in self.queue.lock().drain(..) {
-            let _ = sender.send(Err(StoreError::Stopping));
-        }
-    }
 }
 
 struct Workers {
@@ -408,12 +368,14 @@ impl LocalStore for ThreadedStore {
         self.shared().stop_writes();
         self.workers.stop();
         let threads: Vec<JoinHandle<()>> = self.threads.lock().drain(..).collect();
-        for thread in threads {
-            if thread.join().is_err() {
-                return ready(Err(StoreError::ReadOnly("a store thread panicked".into())));
+        let (workers, runtime) = (Arc::clone(&self.workers), self.shared().runtime.clone());
+        let finish = move || {
+            for thread in threads {
+                thread.join().map_err(|_| StoreError::ReadOnly("a store thread panicked".into()))?;
             }
-        }
-        ready(self.shared().finish())
+            workers.shared.finish()
+        };
+        Box::pin(async move { blocking(&*runtime, finish).await.unwrap_or(Err(StoreError::Stopping)) })
     }
 
     fn waiting(&self) -> usize {
