@@ -3,13 +3,17 @@
 //!
 //! The local replica of these ranges must not serve client reads or count toward a quorum until it has been
 //! repaired against every other replica (`docs/semantics.md`, "Durability"). Writes and repair continue. The
-//! ranges are stored in `system/lost`, and each change is durable before the call returns.
+//! ranges are stored in `system/lost`, and each change is durable before the call returns. Changes block on disk
+//! I/O; queries never wait for them.
+//!
+//! A range is *unverified* while the node finds out whether it must be recorded as lost. It counts as lost
+//! meanwhile, but is neither stored nor resynchronised.
 
 use crate::system_file;
 use dunlin_replication::store::StoreError;
 use dunlin_storage::fs::Fs;
 use dunlin_types::{TableId, Token, TokenRange, TokenRanges};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -39,11 +43,16 @@ pub struct LostMark {
 /// [`LostMark`] is taken and checked atomically.
 struct LostState {
     ranges: LostByTable,
+    unverified: LostByTable,
     /// Number of times since startup that ranges of each table were marked as having lost data.
     additions: BTreeMap<TableId, u64>,
 }
 
 impl LostState {
+    fn has_ranges(&self) -> bool {
+        !self.ranges.is_empty() || !self.unverified.is_empty()
+    }
+
     fn additions_to(&self, table: TableId) -> u64 {
         self.additions.get(&table).copied().unwrap_or_default()
     }
@@ -52,7 +61,11 @@ impl LostState {
 /// Persistent set of the token ranges in which this node lost data that it must refetch from other replicas.
 pub struct LostRanges {
     fs: Arc<dyn Fs>,
+    /// Never held during disk I/O, because requests take it.
     state: RwLock<LostState>,
+    /// Held while the file is changed. Lock order: before `state`.
+    changing: Mutex<()>,
+    /// Whether any range is lost or unverified.
     any: AtomicBool,
     /// Whether all data counts as lost and must be refetched, including that of tables not yet in this node's
     /// schema.
@@ -79,7 +92,12 @@ impl LostRanges {
         let any = AtomicBool::new(!lost.is_empty());
         Ok(LostRanges {
             fs,
-            state: RwLock::new(LostState { ranges: lost, additions: BTreeMap::new() }),
+            state: RwLock::new(LostState {
+                ranges: lost,
+                unverified: BTreeMap::new(),
+                additions: BTreeMap::new(),
+            }),
+            changing: Mutex::new(()),
             any,
             everything: AtomicBool::new(false),
         })
@@ -94,15 +112,21 @@ impl LostRanges {
         if ranges.is_empty() {
             return Ok(());
         }
-        let mut state = self.state.write();
-        *state.additions.entry(table).or_default() += 1;
-        self.change(&mut state.ranges, |lost| {
+        self.change(&[table], |lost, _| {
             let mine = lost.entry(table).or_default();
             *mine = mine.iter().chain(ranges).copied().collect();
             if mine.len() > RANGES_MAX {
                 *mine = TokenRange::ALL.into();
             }
+            true
         })
+    }
+
+    /// Replaces the unverified ranges, which count as lost until they are replaced again or the node restarts.
+    pub fn set_unverified(&self, unverified: BTreeMap<TableId, TokenRanges>) {
+        let mut state = self.state.write();
+        state.unverified = unverified;
+        self.any.store(state.has_ranges(), Ordering::Release);
     }
 
     /// Sets whether the data of every table counts as lost, including tables that this node does not know
@@ -124,12 +148,9 @@ impl LostRanges {
     /// Fails if `system/lost` cannot be written.
     pub fn add_tables(&self, tables: impl IntoIterator<Item = TableId>) -> io::Result<()> {
         let tables: Vec<TableId> = tables.into_iter().collect();
-        let mut state = self.state.write();
-        for table in &tables {
-            *state.additions.entry(*table).or_default() += 1;
-        }
-        self.change(&mut state.ranges, |lost| {
-            lost.extend(tables.iter().map(|table| (*table, TokenRange::ALL.into())))
+        self.change(&tables, |lost, _| {
+            lost.extend(tables.iter().map(|table| (*table, TokenRange::ALL.into())));
+            true
         })
     }
 
@@ -155,30 +176,48 @@ impl LostRanges {
     ///
     /// Fails if `system/lost` cannot be written.
     pub fn remove(&self, table: TableId, mark: &LostMark) -> io::Result<()> {
-        let mut state = self.state.write();
-        if state.additions_to(table) != mark.additions {
-            return Ok(());
-        }
-        self.change(&mut state.ranges, |lost| drop(lost.remove(&table)))
+        self.change(&[], |lost, state| {
+            state.additions_to(table) == mark.additions && lost.remove(&table).is_some()
+        })
     }
 
-    fn change(&self, lost: &mut LostByTable, change: impl FnOnce(&mut LostByTable)) -> io::Result<()> {
-        let mut changed = lost.clone();
-        change(&mut changed);
+    /// Applies `change` to a copy of the ranges and, if it returns `true`, stores that copy. `added` lists the
+    /// tables to which it adds ranges.
+    fn change(
+        &self,
+        added: &[TableId],
+        change: impl FnOnce(&mut LostByTable, &LostState) -> bool,
+    ) -> io::Result<()> {
+        let _changing = self.changing.lock();
+        let mut changed = self.state.read().ranges.clone();
+        if !change(&mut changed, &self.state.read()) {
+            return Ok(());
+        }
         let pair = |range: &TokenRange| (range.first, range.last);
         let pairs: Pairs =
             changed.iter().map(|(table, ranges)| (*table, ranges.iter().map(pair).collect())).collect();
         let bytes = serde_json::to_vec(&pairs).expect("token ranges always serialise to JSON");
-        // Persist first, so that a failed write leaves the in-memory state unchanged.
-        system_file::write(&*self.fs, FILE, HEAD, &bytes)?;
-        self.any.store(!changed.is_empty(), Ordering::Release);
-        *lost = changed;
-        Ok(())
+        // Persist first, so that a failed write leaves the ranges in memory unchanged.
+        let written = system_file::write(&*self.fs, FILE, HEAD, &bytes);
+        // The ranges and their counters change together, so that no mark has the new counter and the old ranges.
+        let mut state = self.state.write();
+        added.iter().for_each(|table| *state.additions.entry(*table).or_default() += 1);
+        if written.is_ok() {
+            state.ranges = changed;
+            self.any.store(state.has_ranges(), Ordering::Release);
+        }
+        written
     }
 
-    /// Returns the lost ranges of every table.
+    /// Returns the lost and unverified ranges of every table.
     pub fn all(&self) -> BTreeMap<TableId, TokenRanges> {
-        self.state.read().ranges.clone()
+        let state = self.state.read();
+        let mut all = state.ranges.clone();
+        for (table, unverified) in &state.unverified {
+            let ranges = all.entry(*table).or_default();
+            *ranges = ranges.iter().chain(unverified.iter()).copied().collect();
+        }
+        all
     }
 
     /// Checks that this node has no lost data in `range` that it must still refetch from other replicas.
@@ -190,9 +229,9 @@ impl LostRanges {
         if self.is_empty() {
             return Ok(());
         }
-        match self.is_everything()
-            || self.state.read().ranges.get(&table).is_some_and(|ranges| ranges.overlaps(range))
-        {
+        let state = self.state.read();
+        let overlaps = |lost: &LostByTable| lost.get(&table).is_some_and(|ranges| ranges.overlaps(range));
+        match self.is_everything() || overlaps(&state.ranges) || overlaps(&state.unverified) {
             true => Err(StoreError::Corrupt(
                 "this replica lost data and has not been resynchronised from the other replicas yet".into(),
             )),
@@ -241,6 +280,22 @@ mod tests {
         let mark = lost.marks()[&table].clone();
         lost.remove(table, &mark).unwrap();
         assert_eq!(open().all(), BTreeMap::new());
+    }
+
+    #[test]
+    fn unverified_ranges_are_rejected_but_neither_stored_nor_resynced() {
+        let fs = MemFs::new();
+        create_dirs(&fs, "system").unwrap();
+        let open = || LostRanges::open(Arc::new(fs.clone())).unwrap();
+        let (lost, table) = (open(), TableId(7));
+        lost.set_unverified([(table, range(10, 19).into())].into());
+        lost.add(table, &[range(30, 39)]).unwrap();
+        assert_eq!(lost.all()[&table], vec![range(10, 19), range(30, 39)].into());
+        assert_eq!(open().all()[&table], range(30, 39).into());
+        lost.remove(table, &lost.marks()[&table]).unwrap();
+        assert!(lost.marks().is_empty() && lost.check(table, range(15, 15)).is_err());
+        lost.set_unverified(BTreeMap::new());
+        assert!(lost.is_empty());
     }
 
     #[test]

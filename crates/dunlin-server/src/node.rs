@@ -181,13 +181,14 @@ impl Node {
             repairer: self.repairer.clone(),
             identity: self.identity.clone(),
         };
-        tasks.push(self.runtime.spawn("cleanup", Box::pin(cleanup.run())));
+        tasks.push(self.runtime.spawn("cleanup", Box::pin(cleanup.open())));
         let resync = Resync {
             fs: self.fs.clone(),
             lost: self.lost.clone(),
             membership: self.membership.clone(),
             repairer: self.repairer.clone(),
             runtime: self.runtime.clone(),
+            store: self.store.clone(),
         };
         tasks.push(self.runtime.spawn("resync", Box::pin(resync.run())));
         let reporter = StatusReporter {

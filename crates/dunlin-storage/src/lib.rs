@@ -74,7 +74,7 @@ pub use compaction::CompactionReason;
 pub use compaction::purge::PurgeRule;
 pub use engine::{
     Backlog, Engine, EngineProgress, EngineProgressCallback, EngineStats, FileCorruption, MaintenanceLane,
-    MaintenanceStep, RunningJob, SstScrubReport, TableStats,
+    MaintenanceStep, RunningJob, SstScrubReport, TableContents, TableStats,
 };
 pub use error::{EngineError, OpenError, UpdateError};
 pub use log::LogStatistics;

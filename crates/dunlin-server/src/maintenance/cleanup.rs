@@ -11,33 +11,30 @@
 //! A range is deleted only after each of its owners has confirmed that it stores the range ([`CleanupPlan`]).
 //! A range without an owner is never deleted.
 //!
-//! One task tracks ownership changes without delay; a second one deletes data, and may have to queue behind
-//! other long-running work.
+//! One loop tracks ownership changes without delay, and so without the disk: a gained range that may contain old
+//! data counts as lost at once. A second loop finds out whether it does and stores the result. A third one deletes
+//! data, and may have to queue behind other long-running work.
 
-use crate::store::LocalStore;
+use super::held_ranges::{self, FILE, GainedRanges, HeldRanges};
+use crate::store::{LocalStore, run_job};
 use dunlin_cluster::identity::Identity;
-use dunlin_cluster::{LostRanges, Membership, system_file};
+use dunlin_cluster::{LostRanges, Membership};
 use dunlin_replication::repair::Repairer;
 use dunlin_replication::view::{View, Views};
 use dunlin_ring::Layout;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::{Engine, EngineError};
-use dunlin_types::runtime::SharedRuntime;
+use dunlin_types::runtime::{Runtime, SharedRuntime, blocking};
 use dunlin_types::{TableId, TokenRange, TokenRanges};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 
-const FILE: &str = "system/held";
-const HEAD: &str = "dunlin held 1\n";
 /// Interval between checks for data to delete, and between retries after a failure.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Token ranges that this node has owned without interruption, by table. Tables of one keyspace share one
-/// `Arc`.
-type HeldRanges = BTreeMap<TableId, Arc<TokenRanges>>;
 
 /// Background task that tracks owned ranges and deletes the data of unowned ones.
 pub(crate) struct CleanupTask {
@@ -50,64 +47,85 @@ pub(crate) struct CleanupTask {
     pub(crate) identity: Arc<Identity>,
 }
 
-/// State shared by the cleanup task's two loops: one tracks range ownership, the other deletes unowned data.
+/// State shared by the cleanup task's loops.
 #[derive(Default)]
 struct CleanupState {
+    held: HeldRanges,
+    /// Whether `held` has changed since it was last copied to be saved.
+    is_unsaved: bool,
+    /// Gained ranges that count as lost until they have been checked for old data, oldest first.
+    gained: Vec<GainedRanges>,
     /// Tables known to contain no data outside the token ranges that this node owns.
     empty: BTreeSet<TableId>,
-    /// Last snapshot of the cluster state that the ownership-tracking loop has processed.
+    /// Last snapshot of the cluster state that `held` reflects.
+    seen: Option<Arc<View>>,
+    /// Last snapshot of the cluster state whose ownership is on disk. The deleting loop acts on it.
     followed: Option<Arc<View>>,
 }
 
 impl CleanupTask {
-    pub(crate) async fn run(self) {
-        let state = Mutex::new(CleanupState::default());
-        futures::future::join(self.follow_layouts(&state), self.remove(&state)).await;
+    /// Loads the ranges that the node owned before, blocking on disk I/O, and returns the task.
+    pub(crate) fn open(self) -> impl Future<Output = ()> {
+        let state =
+            Mutex::new(CleanupState { held: held_ranges::load(&*self.fs), ..CleanupState::default() });
+        async move {
+            let seen = Notify::new();
+            futures::future::join3(
+                self.follow_layouts(&state, &seen),
+                self.record(&state, &seen),
+                self.remove(&state),
+            )
+            .await;
+        }
     }
 
-    async fn follow_layouts(&self, state: &Mutex<CleanupState>) {
-        // Without the file, all currently owned ranges count as continuously owned: the node is new, or
-        // predates the file.
-        let held = Arc::new(Mutex::new(self.load()));
-        let (mut failed, mut unsaved) = (false, false);
+    async fn follow_layouts(&self, state: &Mutex<CleanupState>, seen: &Notify) {
         loop {
-            let followed = state.lock().followed.clone();
+            let old = state.lock().seen.clone();
             let changed = |view: &View| {
-                let old = followed.as_ref();
-                failed
-                    || old.is_none_or(|old| view.supersedes(old) || !Arc::ptr_eq(&view.schema, &old.schema))
+                old.as_ref().is_none_or(|old| view.supersedes(old) || !Arc::ptr_eq(&view.schema, &old.schema))
             };
-            if failed {
-                self.runtime.sleep(POLL_INTERVAL).await;
-            }
             let view = self.membership.views().wait_until(changed).await;
-            failed = false;
+            let state = &mut *state.lock();
             // Ownership is unknown until the layout and schema are known. A node that is outside the cluster,
             // temporarily or permanently, owns nothing; it keeps its data, which counts as stale if the node
             // returns.
             if view.newest_layout().is_some() && view.tables().next().is_some() {
-                if let Some(old) = &followed {
-                    account_for_skipped_layouts(old, &view, &mut held.lock(), &mut state.lock().empty);
+                if let Some(old) = &old {
+                    account_for_skipped_layouts(old, &view, &mut state.held, &mut state.empty);
                 }
-                let followed = self.update_owned_ranges(&view, &mut held.lock(), &mut state.lock().empty);
-                // `held` is already updated in memory, so the retry after a failed save would see no change.
-                unsaved |= followed.as_ref().is_ok_and(|changed| *changed);
-                let saved = match followed {
-                    Ok(_) if unsaved => self.save(held.clone()).await,
-                    other => other.map(drop).map_err(|e| e.to_string()),
-                };
-                if let Err(error) = saved {
-                    tracing::warn!(
-                        %error,
-                        "failed to write {FILE} (the list of token ranges that this node owns); will retry"
-                    );
-                    failed = true;
-                    continue;
-                }
-                unsaved = false;
+                self.update_owned_ranges(&view, state);
+                self.lost.set_unverified(held_ranges::by_table(&state.gained));
             }
-            // The deleting loop acts on this view, so it is published only after `held` has been saved.
-            state.lock().followed = Some(view);
+            state.seen = Some(view);
+            seen.notify_one();
+        }
+    }
+
+    /// Stores what [`CleanupTask::follow_layouts`] has found.
+    async fn record(&self, state: &Mutex<CleanupState>, seen: &Notify) {
+        loop {
+            seen.notified().await;
+            let (view, gained, held) = {
+                let mut state = state.lock();
+                let held = std::mem::take(&mut state.is_unsaved).then(|| state.held.clone());
+                (state.seen.clone(), state.gained.clone(), held)
+            };
+            let checked = gained.len();
+            if let Err(error) = self.save(gained, held).await {
+                tracing::warn!(
+                    %error,
+                    "failed to write {FILE} (the list of token ranges that this node owns); will retry"
+                );
+                state.lock().is_unsaved = true;
+                self.runtime.sleep(POLL_INTERVAL).await;
+                seen.notify_one();
+                continue;
+            }
+            let mut state = state.lock();
+            state.gained.drain(..checked);
+            self.lost.set_unverified(held_ranges::by_table(&state.gained));
+            state.followed = view;
         }
     }
 
@@ -122,50 +140,39 @@ impl CleanupTask {
         }
     }
 
-    fn load(&self) -> HeldRanges {
-        let held = system_file::read(&*self.fs, FILE, HEAD).and_then(|bytes| match bytes {
-            Some(bytes) => serde_json::from_slice(&bytes).map_err(io::Error::other),
-            None => Ok(BTreeMap::<TableId, TokenRanges>::new()),
-        });
-        let held = held.unwrap_or_else(|error| {
-            tracing::warn!(
-                %error,
-                "failed to read {FILE} (the list of token ranges that this node owned): cannot tell which \
-                 ranges contain stale data, so all currently owned ranges are assumed to be up to date"
+    /// Marks the `gained` ranges that contain old data as lost, so that they are repaired before use, and then
+    /// saves `held`. After a crash in between, the ranges count as gained again.
+    async fn save(&self, gained: Vec<GainedRanges>, held: Option<HeldRanges>) -> io::Result<()> {
+        for gained in gained {
+            let id = gained.table;
+            let old = blocking(&*self.runtime, move || gained.with_old_data()).await;
+            let old = old.ok_or(io::ErrorKind::Interrupted)?;
+            if old.is_empty() {
+                continue;
+            }
+            let (table, ranges) = (self.membership.views().load().name_of_table(id), old.len());
+            tracing::info!(
+                table,
+                ranges,
+                "token ranges assigned to this node again still contain old data; repairing them before use"
             );
-            BTreeMap::new()
-        });
-        held.into_iter().map(|(table, runs)| (table, Arc::new(runs))).collect()
+            self.repairer.invalidate(id, &old);
+            let lost = self.lost.clone();
+            run_job(&*self.store, move |_| lost.add(id, &old)).await.map_err(io::Error::other)??;
+            self.runtime.event("stale_ranges_reassigned", id.0, ranges as u64);
+        }
+        let (Some(held), fs) = (held, self.fs.clone()) else { return Ok(()) };
+        run_job(&*self.store, move |_| held_ranges::save(&*fs, &held)).await.map_err(io::Error::other)?
     }
 
-    /// Writes `held`, the token ranges owned without interruption, to `system/held`. Runs on a store thread:
-    /// with many tables the file is large, and every schema change rewrites it.
-    async fn save(&self, held: Arc<Mutex<HeldRanges>>) -> Result<(), String> {
-        let fs = self.fs.clone();
-        let job = move |_: &Engine| {
-            let held = held.lock().clone();
-            let plain: BTreeMap<TableId, &TokenRanges> =
-                held.iter().map(|(table, runs)| (*table, &**runs)).collect();
-            let bytes = serde_json::to_vec(&plain).expect("plain values always serialise to JSON");
-            let failed =
-                |e: io::Error| EngineError::Io { what: format!("write {FILE}"), reason: e.to_string() };
-            system_file::write(&*fs, FILE, HEAD, &bytes).map_err(failed)
-        };
-        self.store.run(Box::new(job)).await.map_err(|e| e.to_string())
-    }
-
-    /// Updates `held` to the token ranges that this node owns in `view`, and returns whether it changed.
-    /// Newly gained ranges that still contain data from an earlier ownership are first marked as lost, so
-    /// that they are repaired before use.
-    fn update_owned_ranges(
-        &self,
-        view: &View,
-        held: &mut HeldRanges,
-        empty: &mut BTreeSet<TableId>,
-    ) -> io::Result<bool> {
+    /// Updates `state.held` to the token ranges that this node owns in `view`, and notes the newly gained
+    /// ranges that may still contain data from an earlier ownership. Does not wait for the disk.
+    fn update_owned_ranges(&self, view: &View, state: &mut CleanupState) {
+        let CleanupState { held, is_unsaved, gained, empty, .. } = state;
+        let engine = self.store.engine();
         let before = held.len();
         held.retain(|id, _| view.table(*id).is_some());
-        let mut changed = held.len() != before;
+        *is_unsaved |= held.len() != before;
         let mut by_keyspace: BTreeMap<&str, Arc<TokenRanges>> = BTreeMap::new();
         for table in view.tables() {
             let id = table.def.id;
@@ -179,19 +186,8 @@ impl CleanupTask {
             }
             let same = before == Some(owned);
             if let Some(before) = before.filter(|_| !same) {
-                let gained = if empty.contains(&id) { TokenRanges::default() } else { owned.without(before) };
-                let old: Vec<TokenRange> =
-                    gained.into_iter().filter(|run| has_records(self.store.engine(), id, *run)).collect();
-                if !old.is_empty() {
-                    tracing::info!(
-                        table = view.name_of_table(id),
-                        ranges = old.len(),
-                        "token ranges assigned to this node again still contain old data; repairing them \
-                         before use"
-                    );
-                    self.repairer.invalidate(id, &old);
-                    self.lost.add(id, &old)?;
-                    self.runtime.event("stale_ranges_reassigned", id.0, old.len() as u64);
+                if !empty.contains(&id) {
+                    gained.extend(GainedRanges::new(engine, id, &owned.without(before)));
                 }
                 // The ranges just given up may contain data, so the table needs another cleanup.
                 if !before.without(owned).is_empty() {
@@ -199,13 +195,14 @@ impl CleanupTask {
                 }
             }
             // A node that owns and stores nothing has no stale data in any range that it may gain.
-            if owned.is_empty() && !has_records(self.store.engine(), id, TokenRange::ALL) {
+            if owned.is_empty()
+                && engine.contents(id).is_ok_and(|contents| !contents.may_have_records(TokenRange::ALL))
+            {
                 empty.insert(id);
             }
             held.insert(id, owned.clone());
-            changed |= !same;
+            *is_unsaved |= !same;
         }
-        Ok(changed)
     }
 
     /// Deletes data in token ranges that this node no longer owns, one table at a time. Does nothing during a
@@ -223,7 +220,8 @@ impl CleanupTask {
             }
             let engine = self.store.engine();
             let Some(removal) =
-                CleanupPlan::prepare(view, table, engine, &self.repairer, &self.identity).await
+                CleanupPlan::prepare(view, table, engine, &*self.runtime, &self.repairer, &self.identity)
+                    .await
             else {
                 continue;
             };
@@ -234,7 +232,9 @@ impl CleanupTask {
                 let keep = || removal.keep(&owners);
                 // Ownership may have changed while the job was queued.
                 let Some(kept) = keep() else { return Ok(()) };
-                let any = kept.complement().into_iter().any(|run| has_records(engine, table, run));
+                let contents = engine.contents(table)?;
+                let any = kept.complement().into_iter().any(|run| contents.has_records(run));
+                drop(contents);
                 if !any || engine.cleanup(table, &keep)? {
                     let _ = cleaned.set(any);
                 }
@@ -311,20 +311,23 @@ pub(crate) struct CleanupPlan {
 
 impl CleanupPlan {
     /// Plans the cleanup of a table: for every vnode that this node stores but no longer owns, asks the
-    /// owners to confirm that they store it. Returns `None` if `view` has no ring yet or no such table.
+    /// owners to confirm that they store it. Returns `None` if `view` has no ring yet or there is no such table.
     pub(crate) async fn prepare(
         view: &Arc<View>,
         table: TableId,
         engine: &Engine,
+        runtime: &dyn Runtime,
         repairer: &Repairer,
         identity: &Identity,
     ) -> Option<CleanupPlan> {
         let (layout, unowned) = (view.newest_layout()?, owned_ranges(view, table)?.complement());
-        let with_data: TokenRanges =
-            unowned.iter().copied().filter(|run| has_records(engine, table, *run)).collect();
-        let vnodes = layout.vnodes.iter().map(|vnode| layout.range_of(vnode));
-        let held: Vec<TokenRange> =
-            vnodes.filter(|range| with_data.overlaps(*range) && has_records(engine, table, *range)).collect();
+        let (contents, layout, runs) = (engine.contents(table).ok()?, Arc::clone(layout), unowned.clone());
+        let find_held = move || -> Vec<TokenRange> {
+            let with_data: TokenRanges = runs.into_iter().filter(|run| contents.has_records(*run)).collect();
+            let vnodes = layout.vnodes.iter().map(|vnode| layout.range_of(vnode));
+            vnodes.filter(|range| with_data.overlaps(*range) && contents.has_records(*range)).collect()
+        };
+        let held = blocking(runtime, find_held).await?;
         let unconfirmed = repairer.unconfirmed_ranges(view, table, &held).await;
         let ranges = unowned.without(&unconfirmed.iter().copied().collect());
         if unconfirmed.len() < held.len() {
@@ -348,10 +351,4 @@ impl CleanupPlan {
 fn owned_ranges(view: &View, table: TableId) -> Option<TokenRanges> {
     view.newest_layout()?;
     Some(view.owned(view.table(table)?).iter().map(|vnode| vnode.range).collect())
-}
-
-/// Returns whether the range contains any record. A read error counts as `true`.
-fn has_records(engine: &Engine, table: TableId, range: TokenRange) -> bool {
-    // Assuming data is the safe choice: the range is then confirmed or repaired instead of trusted as empty.
-    engine.scan(table, range, None, 1, 1).map_or(true, |scanned| !scanned.entries.is_empty())
 }

@@ -4,6 +4,7 @@
 pub(crate) mod archive;
 pub(crate) mod auto_snapshot;
 pub(crate) mod cleanup;
+mod held_ranges;
 pub(crate) mod purge;
 pub(crate) mod resync;
 pub(crate) mod snapshot_metadata;

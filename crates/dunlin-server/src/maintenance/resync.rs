@@ -1,6 +1,7 @@
 //! Resynchronisation: refetches token ranges whose local data is lost or stale from every other replica.
 //! Until that is done, the local replica of those ranges serves no reads and is not sent to other nodes.
 
+use crate::store::{LocalStore, run_job};
 use dunlin_cluster::{LostMark, LostRanges, Membership};
 use dunlin_replication::repair::Repairer;
 use dunlin_replication::view::View;
@@ -28,6 +29,7 @@ pub(crate) struct Resync {
     pub(crate) membership: Arc<Membership>,
     pub(crate) repairer: Arc<Repairer>,
     pub(crate) runtime: SharedRuntime,
+    pub(crate) store: Arc<dyn LocalStore>,
 }
 
 impl Resync {
@@ -38,7 +40,7 @@ impl Resync {
                     self.runtime.sleep(CATCH_UP_PAUSE).await;
                     continue;
                 }
-                if let Err(error) = self.mark_restored_tables_lost() {
+                if let Err(error) = self.mark_restored_tables_lost().await {
                     tracing::warn!(
                         %error,
                         "failed to write system/lost (the list of token ranges to refetch from other \
@@ -60,29 +62,32 @@ impl Resync {
     /// Makes one attempt to refetch each table's lost ranges from the other replicas. Ranges count as
     /// recovered only once the tombstone purge times learnt from those replicas are on disk. These are saved
     /// every few seconds, and later tables do not wait for that.
-    async fn resync_tables(&self, view: &View) {
+    async fn resync_tables(&self, view: &Arc<View>) {
         let mut unsaved = VecDeque::new();
         for (table, mark) in self.lost.marks() {
             if self.resync_table(table, &mark).await {
                 unsaved.push_back((table, mark, self.repairer.repair_times().inherited()));
             }
-            self.clear_marks(view, &mut unsaved);
+            self.clear_marks(view, &mut unsaved).await;
         }
         while !unsaved.is_empty() {
             self.runtime.sleep(CATCH_UP_PAUSE).await;
-            self.clear_marks(view, &mut unsaved);
+            self.clear_marks(view, &mut unsaved).await;
         }
     }
 
     /// Records the refetched ranges in `unsaved` as no longer lost, once the tombstone purge times learnt
     /// with them are on disk; the `u64` is the update of those times that must be saved first. If the ring
     /// has changed since `view`, the ranges stay lost, because the new owners must be consulted too.
-    fn clear_marks(&self, view: &View, unsaved: &mut VecDeque<(TableId, LostMark, u64)>) {
+    async fn clear_marks(&self, view: &Arc<View>, unsaved: &mut VecDeque<(TableId, LostMark, u64)>) {
         let saved = self.repairer.repair_times().inherited_saved();
         while let Some((table, mark, _)) = unsaved.pop_front_if(|(_, _, inherited)| *inherited <= saved) {
-            if !self.membership.views().load().supersedes(view)
-                && let Err(error) = self.lost.remove(table, &mark)
-            {
+            let (lost, views, resynced) = (self.lost.clone(), self.membership.views().clone(), view.clone());
+            let remove = move || match views.load().supersedes(&resynced) {
+                true => Ok(()),
+                false => lost.remove(table, &mark),
+            };
+            if let Err(error) = self.write(remove).await {
                 tracing::warn!(table = view.name_of_table(table), %error, "failed to record that lost data was recovered");
             }
         }
@@ -91,16 +96,25 @@ impl Resync {
     /// After a restore of the data directory, marks every table as needing to be refetched and removes the
     /// restore marker file. The restored ring and schema are outdated too, so call this only once the node
     /// has the current ones.
-    fn mark_restored_tables_lost(&self) -> io::Result<()> {
-        self.lost.add_tables(self.membership.views().load().tables().map(|table| table.def.id))?;
-        // The marker is removed only after the tables are recorded as lost, so a crash in between is safe.
-        match self.fs.remove(RESTORED) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => self.fs.sync_dir("")?,
-        }
-        // Cleared last, so that `run` repeats these steps if one of them fails.
-        self.lost.set_all_lost(false);
-        Ok(())
+    async fn mark_restored_tables_lost(&self) -> io::Result<()> {
+        let (lost, views, fs) = (self.lost.clone(), self.membership.views().clone(), self.fs.clone());
+        self.write(move || {
+            lost.add_tables(views.load().tables().map(|table| table.def.id))?;
+            // The marker is removed only after the tables are recorded as lost, so a crash in between is safe.
+            match fs.remove(RESTORED) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => fs.sync_dir("")?,
+            }
+            // Cleared last, so that `run` repeats these steps if one of them fails.
+            lost.set_all_lost(false);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Runs `work`, which changes files, off the workers.
+    async fn write(&self, work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+        run_job(&*self.store, |_| work()).await.map_err(io::Error::other)?
     }
 
     async fn resync_table(&self, table: TableId, mark: &LostMark) -> bool {

@@ -3,6 +3,7 @@
 mod background;
 mod backlog;
 mod compact;
+mod contents;
 mod counters;
 mod garbage;
 mod job;
@@ -25,6 +26,7 @@ mod write;
 
 pub use background::{MaintenanceLane, MaintenanceStep};
 pub use backlog::Backlog;
+pub use contents::TableContents;
 pub use jobs::RunningJob;
 pub use scrub::SstScrubReport;
 pub(crate) use scrub::quarantine;

@@ -144,8 +144,15 @@ pub(super) async fn cleanup(
     }
     let (view, mut removals) = (node.view(), Vec::new());
     for (table, name) in &tables {
-        let removal =
-            CleanupPlan::prepare(&view, *table, node.store.engine(), &node.repairer, &node.identity).await;
+        let removal = CleanupPlan::prepare(
+            &view,
+            *table,
+            node.store.engine(),
+            &*node.runtime,
+            &node.repairer,
+            &node.identity,
+        )
+        .await;
         removals.extend(removal.map(|removal| (*table, name.clone(), removal)));
     }
     let weak = Arc::downgrade(node);
