@@ -20,14 +20,13 @@
 
 use crate::consensus::distributor::SchemaDistributor;
 use crate::contacts::ContactFailure;
-use crate::data_directory::save_chain;
 use crate::discovery::{ADDRESSES_MAX, Discovery};
 use crate::fetcher::MetadataFetcher;
 use crate::layout::exchange::LayoutExchange;
 use crate::message::{ChainMessage, MembershipMessage};
 use crate::peers::{CALL_TIMEOUT, PeerClient};
 use crate::schema;
-use crate::schema::acceptor::Ballot;
+use crate::schema::acceptor::{Ballot, SchemaAcceptor};
 use crate::shared::MembershipCore;
 use crate::state::join_request::JoinMode;
 use dunlin_ring::{Layout, LayoutChain, VnodeCount};
@@ -139,7 +138,7 @@ impl Bootstrap {
                 );
                 self.core.update_state(|state| state.discovery_status = reason);
             } else if agreed {
-                match self.bootstrap() {
+                match self.bootstrap().await {
                     Ok(()) => return,
                     Err(reason) => tracing::error!(reason, "cannot bootstrap the cluster; retrying"),
                 }
@@ -209,7 +208,7 @@ impl Bootstrap {
                 );
             }
         };
-        match self.layout_exchange.merge_chain(response.clone(), true) {
+        match self.layout_exchange.merge_chain(response.clone(), true).await {
             Ok(()) => (address, Ok(response)),
             Err(reason) => {
                 self.peers.log_rejection(address, &reason);
@@ -278,7 +277,7 @@ impl Bootstrap {
 
     /// Creates a new cluster with this node as its only member, and persists its schema and first ring
     /// layout.
-    fn bootstrap(&self) -> Result<(), String> {
+    async fn bootstrap(&self) -> Result<(), String> {
         let random = || self.core.runtime.random();
         let cluster = ClusterId::from_words(random(), random());
         let mut partitioner = [0; 16];
@@ -286,30 +285,37 @@ impl Bootstrap {
         partitioner[8..].copy_from_slice(&random().to_le_bytes());
         let vnodes = VnodeCount::try_from(self.core.settings.vnodes).map_err(|e| e.to_string())?;
         let name = self.core.settings.cluster_name.clone();
-        self.core.update_state(|state| {
-            // A peer's cluster may have been adopted since the caller checked, as it did not hold the lock.
-            if state.chain.is_some() {
-                return Ok(());
-            }
-            let layout =
-                Layout::bootstrap(cluster, name, PartitionerKey(partitioner), vnodes, state.member.clone());
-            let chain = LayoutChain::bootstrap(layout.with_partitioner(self.core.settings.partitioner));
-            let stamp = (self.core.clock.tick(self.core.runtime.wall()), state.me());
-            let first =
-                schema::default_schema(stamp, random() | 1, self.core.settings.default_replication_factor);
+        let member = self.core.state.lock().member.clone();
+        let layout = Layout::bootstrap(cluster, name, PartitionerKey(partitioner), vnodes, member);
+        let chain = LayoutChain::bootstrap(layout.with_partitioner(self.core.settings.partitioner));
+        let stamp = (self.core.clock.tick(self.core.runtime.wall()), self.core.me());
+        let first = Arc::new(schema::default_schema(
+            stamp,
+            random() | 1,
+            self.core.settings.default_replication_factor,
+        ));
+        let (core, distributor) = (self.core.clone(), self.distributor.clone());
+        let enter = async move {
+            let (saver, saved_chain, schema) = (core.clone(), chain.clone(), first.clone());
             // A crash between these writes leaves either consistent files or a directory that bootstraps
             // again.
-            self.distributor.acceptor.lock().commit(Ballot::NONE, &first).map_err(|e| e.to_string())?;
-            save_chain(&*self.core.fs, &chain).map_err(|e| e.to_string())?;
-            self.core.identity.set_cluster(cluster).map_err(|e| e.to_string())?;
-            state.gossip.set_cluster(cluster);
-            state.chain = Some(chain);
-            self.core.tables.open(&first)?;
-            state.set_schema(Arc::new(first), Ballot::NONE);
-            self.core.runtime.event("cluster_bootstrapped", cluster.short(), 0);
+            let save = move |acceptor: &mut SchemaAcceptor| {
+                acceptor.commit(Ballot::NONE, &schema).map_err(|e| e.to_string())?;
+                saver.save_first_chain(&saved_chain)?;
+                Ok(saver.tables.open(&schema))
+            };
+            let opened = distributor.with_acceptor(save).await?;
+            core.update_state(|state| {
+                // The cluster is on disk, so the node belongs to it even if its tables could not be created.
+                state.gossip.set_cluster(cluster);
+                state.chain = Some(chain);
+                opened.map(|_| state.set_schema(first, Ballot::NONE))
+            })?;
+            core.runtime.event("cluster_bootstrapped", cluster.short(), 0);
             tracing::info!(%cluster, "bootstrapped a new cluster");
             Ok(())
-        })
+        };
+        self.core.enter_cluster(enter).await
     }
 }
 

@@ -204,6 +204,10 @@ impl Runtime for ClusterClock {
         self.inner.abort_process(reason);
     }
 
+    fn abort_process_after(&self, reason: &str, last_work: &dyn Fn()) {
+        self.inner.abort_process_after(reason, last_work);
+    }
+
     fn event(&self, kind: &'static str, a: u64, b: u64) {
         self.inner.event(kind, a, b);
     }

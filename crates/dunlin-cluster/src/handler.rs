@@ -117,7 +117,7 @@ impl MessageHandler {
                 let (from, address, replaces) = (message.from, message.address, message.replaces.clone());
                 self.core.state.lock().check_name(from, name)?;
                 // Merge the peer's layouts first: a newer layout may have freed the name.
-                self.layout_exchange.merge_chain(message, false)?;
+                self.layout_exchange.merge_chain(message, false).await?;
                 self.core.state.lock().admit_joining_node(replaces.as_deref(), from, name, address)?;
                 Ok(MembershipMessage::Chain(self.layout_exchange.chain_message()))
             }

@@ -6,6 +6,7 @@
 
 use crate::clocks::ClusterClock;
 use crate::contacts::Contacts;
+use crate::data_directory::save_chain;
 use crate::identity::Identity;
 use crate::parts::{MembershipParts, MembershipSettings};
 use crate::schema::acceptor::{Ballot, SchemaAcceptor};
@@ -25,7 +26,7 @@ use dunlin_storage::snapshot::RESTORED;
 use dunlin_transport::Transport;
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::schema::Schema;
-use dunlin_types::{ClusterId, Generation, HlcClock, HostId};
+use dunlin_types::{ClusterId, Generation, HlcClock, HostId, NotReadyReason};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -86,6 +87,9 @@ pub(crate) struct MembershipCore {
     pub(crate) broadcast_now: Notify,
     /// Signalled when the ring layouts or staged topology changes were modified and must be saved.
     pub(crate) save_now: Notify,
+    /// Held while this node stores the cluster that it has created or discovered; see
+    /// [`MembershipCore::enter_cluster`].
+    entering: Arc<tokio::sync::Mutex<()>>,
     /// Component that streams data during a topology change. Weak, because it holds this struct.
     streamer: OnceLock<Weak<dyn SyncControl>>,
 }
@@ -149,6 +153,7 @@ impl MembershipCore {
             gossip_now: Notify::new(),
             broadcast_now: Notify::new(),
             save_now: Notify::new(),
+            entering: Arc::default(),
             streamer: OnceLock::new(),
         })
     }
@@ -234,9 +239,44 @@ impl MembershipCore {
         result.await.unwrap_or_else(|_| Err("this node is stopping".to_owned()))
     }
 
+    /// Makes this node part of its first cluster by running `enter`, which stores the cluster's files and then
+    /// sets its ring layouts in the membership state. Until then the node behaves as if it had no cluster. Calls
+    /// run one at a time, and do nothing if the node has a cluster by then.
+    pub(crate) async fn enter_cluster(
+        &self,
+        enter: impl Future<Output = Result<(), String>> + Send + 'static,
+    ) -> Result<(), String> {
+        let entering = Arc::clone(&self.entering).lock_owned().await;
+        if self.has_cluster() {
+            return Ok(());
+        }
+        let (done, result) = oneshot::channel();
+        let task = async move {
+            drop(done.send(enter.await));
+            drop(entering);
+        };
+        // Cancellation between the disk write and the state update would let the node enter a second cluster,
+        // so the work runs in its own task.
+        drop(self.runtime.spawn("bootstrap", Box::pin(task)));
+        result.await.unwrap_or_else(|_| Err("this node is stopping".to_owned()))
+    }
+
+    /// Durably records the cluster of `chain`, and `chain` as its ring layouts. Blocks on disk I/O.
+    pub(crate) fn save_first_chain(&self, chain: &LayoutChain) -> Result<(), String> {
+        save_chain(&*self.fs, chain).map_err(|e| e.to_string())?;
+        self.identity.set_cluster(chain.cluster()).map_err(|e| e.to_string())
+    }
+
     /// Marks the data directory as replaced by an older copy and exits the process. The next start refetches
     /// the data from other replicas, and uses a generation above `known`.
     pub(crate) fn exit_rolled_back(&self, known: Generation, reason: &str) {
+        // The other workers run until the process exits.
+        self.readiness.set_not_ready(NotReadyReason::Draining, "the node is shutting down; use another node");
+        self.runtime.event("rollback_detected", known.0, self.me().short());
+        self.runtime.abort_process_after(reason, &|| self.mark_rolled_back(known));
+    }
+
+    fn mark_rolled_back(&self, known: Generation) {
         // If either write fails, the peers still have their reports, and the next start detects the rollback
         // again.
         let raised = self.identity.skip_generations(known).map_err(|e| e.to_string());
@@ -247,8 +287,6 @@ impl MembershipCore {
                 "cannot write the file `{RESTORED}` that marks the data directory as an older copy"
             );
         }
-        self.runtime.event("rollback_detected", known.0, self.me().short());
-        self.runtime.abort_process(reason);
     }
 }
 

@@ -93,6 +93,13 @@ pub trait Runtime: Clock + Rng {
     /// fatal fsync failure.
     fn abort_process(&self, reason: &str);
 
+    /// Runs `last_work` and then [`Runtime::abort_process`], with no other task of this worker in between.
+    /// `last_work` is the only code on a worker that may wait for the disk.
+    fn abort_process_after(&self, reason: &str, last_work: &dyn Fn()) {
+        last_work();
+        self.abort_process(reason);
+    }
+
     /// Records a notable event for the simulator, which counts events by kind and hashes them, with the two
     /// event-specific numbers, to check that a run is deterministic. Does nothing by default.
     fn event(&self, _kind: &'static str, _a: u64, _b: u64) {}

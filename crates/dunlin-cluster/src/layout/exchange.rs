@@ -1,10 +1,11 @@
 //! Propagation of ring layouts and staged topology changes (the *layout chain*) between nodes.
 
-use crate::data_directory::{check_ring_settings, save_chain};
+use crate::data_directory::check_ring_settings;
 use crate::discovery::{ADDRESSES_MAX, Discovery};
 use crate::message::{ChainMessage, MembershipMessage};
 use crate::peers::PeerClient;
 use crate::shared::MembershipCore;
+use dunlin_ring::LayoutChain;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::Runtime;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -60,7 +61,7 @@ impl LayoutExchange {
     /// Merges a peer's ring layouts and staged topology changes, or adopts the peer's cluster if this node
     /// has none. `is_response` means that the message responds to a request sent since this node started, and
     /// so is current.
-    pub(crate) fn merge_chain(&self, message: ChainMessage, is_response: bool) -> Result<(), String> {
+    pub(crate) async fn merge_chain(&self, message: ChainMessage, is_response: bool) -> Result<(), String> {
         if message.cluster_name != self.core.settings.cluster_name {
             return Err(format!(
                 "cluster name is {:?}, expected {:?}",
@@ -68,6 +69,9 @@ impl LayoutExchange {
             ));
         }
         let Some(theirs) = message.chain else { return Ok(()) };
+        if !self.core.has_cluster() {
+            self.core.enter_cluster(adopt_cluster(self.core.clone(), theirs.clone())).await?;
+        }
         self.core.update_state(|state| {
             match state.draft() {
                 Some(mine) if mine.cluster() != theirs.cluster() => {
@@ -78,20 +82,7 @@ impl LayoutExchange {
                     ));
                 }
                 Some(mine) => drop(mine.merge(&theirs)),
-                None => {
-                    // This node does not serve requests yet, so blocking on the disk here delays none.
-                    let (cluster, mut theirs) = (theirs.cluster(), theirs);
-                    // Stage a requested replacement in the first saved chain, so that it survives a restart.
-                    state.stage_replacement(&mut theirs).map_err(|e| e.to_string())?;
-                    check_ring_settings(self.core.settings.vnodes, self.core.settings.partitioner, &theirs)
-                        .map_err(|e| e.to_string())?;
-                    save_chain(&*self.core.fs, &theirs).map_err(|e| e.to_string())?;
-                    self.core.identity.set_cluster(cluster).map_err(|e| e.to_string())?;
-                    state.gossip.set_cluster(cluster);
-                    state.chain = Some(theirs);
-                    self.core.runtime.event("cluster_discovered", cluster.short(), 0);
-                    tracing::info!(%cluster, "discovered the cluster");
-                }
+                None => return Err("this node is stopping".to_owned()),
             }
             if is_response {
                 // The peer counts toward the startup sync only once the merged layouts are on disk.
@@ -109,7 +100,7 @@ impl LayoutExchange {
         else {
             return false;
         };
-        if let Err(reason) = self.merge_chain(response, true) {
+        if let Err(reason) = self.merge_chain(response, true).await {
             self.peers.log_rejection(address, &reason);
         }
         true
@@ -140,6 +131,23 @@ impl LayoutExchange {
             self.core.runtime.sleep(BROADCAST_INTERVAL).await;
         }
     }
+}
+
+/// Makes the cluster of a peer's `chain` this node's, on disk and then in memory.
+async fn adopt_cluster(core: Arc<MembershipCore>, mut chain: LayoutChain) -> Result<(), String> {
+    // Stage a requested replacement in the first saved chain, so that it survives a restart.
+    core.state.lock().stage_replacement(&mut chain).map_err(|e| e.to_string())?;
+    check_ring_settings(core.settings.vnodes, core.settings.partitioner, &chain)
+        .map_err(|e| e.to_string())?;
+    let (cluster, saver) = (chain.cluster(), core.clone());
+    let chain = core.run_blocking(move || saver.save_first_chain(&chain).map(|()| chain)).await?;
+    core.update_state(|state| {
+        state.gossip.set_cluster(cluster);
+        state.chain = Some(chain);
+    });
+    core.runtime.event("cluster_discovered", cluster.short(), 0);
+    tracing::info!(%cluster, "discovered the cluster");
+    Ok(())
 }
 
 /// Waits for the next response. Returns `Some(true)` for a response, `Some(false)` on timeout, and `None` if
