@@ -36,8 +36,8 @@ use dunlin_replication::view::View;
 use dunlin_storage::Engine;
 use dunlin_storage::fs::Fs;
 use dunlin_transport::Transport;
-use dunlin_types::runtime::{SharedRuntime, TaskHandle};
-use dunlin_types::{Durability, HlcClock, HostId, MonoTime, NotReadyReason, TableId, TokenRange};
+use dunlin_types::runtime::{SharedRuntime, TaskHandle, blocking};
+use dunlin_types::{HlcClock, HostId, MonoTime, NotReadyReason, TableId, TokenRange};
 use parking_lot::Mutex;
 use startup::{LocalData, ReplicationServices};
 use std::collections::BTreeMap;
@@ -270,33 +270,10 @@ impl Node {
         for worker in &self.workers {
             worker.handler.wait_idle().await;
         }
-        self.hints.flush(Durability::Synced);
+        let hints = self.hints.clone();
+        blocking(&*self.runtime, move || hints.close()).await;
         match self.store.close().await {
-            Ok(()) => {
-                // The store is closed, so no write can follow the archive chunk and the state saved here.
-                if let Some(Err(error)) = self.archiver().map(|archiver| archiver.write_chunk(None)) {
-                    tracing::warn!(%error, "failed to archive the last writes; they will be archived at the next start");
-                }
-                if let Err(error) = self.purge.save() {
-                    tracing::warn!(
-                        %error,
-                        "failed to save repair times: after the restart, tombstones are kept until their \
-                         ranges have been repaired again"
-                    );
-                }
-                if let Err(error) = requests::save(&*self.fs, self.coordinator()) {
-                    tracing::warn!(%error, "failed to save request ids: a write retried after the restart may be applied twice");
-                }
-                // The clean flag is written last, and only if the store closed with all writes durable.
-                let dots = self.dots.load(Ordering::Acquire) + DOTS_SKIPPED;
-                match self.identity.record_clean_shutdown(dots) {
-                    Ok(()) => tracing::info!("node stopped"),
-                    Err(error) => {
-                        tracing::warn!(%error, "failed to record the clean shutdown: the next start will be treated as a crash \
-                             recovery")
-                    }
-                }
-            }
+            Ok(()) => blocking(&*self.runtime, self.final_save()).await.unwrap_or_default(),
             Err(error) => tracing::error!(%error, "failed to make the last writes durable"),
         }
         self.workers.iter().for_each(|worker| worker.transport.close());
@@ -304,9 +281,40 @@ impl Node {
         self.identity.release();
     }
 
+    /// Returns the work that saves the node's state and records a clean shutdown, blocking on disk I/O. The
+    /// store must have closed with all writes durable, so that no write can follow what is saved here.
+    fn final_save(&self) -> impl FnOnce() + Send + use<> {
+        let (archiver, purge, coordinator) =
+            (self.archiver(), self.purge.clone(), self.coordinator().clone());
+        let (fs, identity, dots) = (self.fs.clone(), self.identity.clone(), self.dots.clone());
+        move || {
+            if let Some(Err(error)) = archiver.map(|archiver| archiver.write_chunk(None)) {
+                tracing::warn!(%error, "failed to archive the last writes; they will be archived at the next start");
+            }
+            if let Err(error) = purge.save() {
+                tracing::warn!(
+                    %error,
+                    "failed to save repair times: after the restart, tombstones are kept until their ranges \
+                     have been repaired again"
+                );
+            }
+            if let Err(error) = requests::save(&*fs, &coordinator) {
+                tracing::warn!(%error, "failed to save request ids: a write retried after the restart may be applied twice");
+            }
+            // The clean flag is written last.
+            match identity.record_clean_shutdown(dots.load(Ordering::Acquire) + DOTS_SKIPPED) {
+                Ok(()) => tracing::info!("node stopped"),
+                Err(error) => tracing::warn!(
+                    %error,
+                    "failed to record the clean shutdown: the next start will be treated as a crash recovery"
+                ),
+            }
+        }
+    }
+
     /// Records that this node lost data in ranges of a table. The ranges serve no client reads until they are
     /// refetched from the other replicas, and the next start is treated as a crash recovery however this run
-    /// ends.
+    /// ends. Blocks on disk I/O.
     ///
     /// # Errors
     ///
