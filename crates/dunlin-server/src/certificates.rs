@@ -121,13 +121,14 @@ pub type ReloadCertificates =
 #[derive(Default)]
 pub struct Certificates {
     loaded: Mutex<LoadedCertificates>,
-    reload: Option<ReloadCertificates>,
+    /// Locked during a reload, so that `loaded` describes the certificates that were applied last.
+    reload: Mutex<Option<ReloadCertificates>>,
 }
 
 impl Certificates {
     /// Creates the set from the certificates in use and a callback that reloads them.
     pub fn new(loaded: LoadedCertificates, reload: ReloadCertificates) -> Certificates {
-        Certificates { loaded: Mutex::new(loaded), reload: Some(reload) }
+        Certificates { loaded: Mutex::new(loaded), reload: Mutex::new(Some(reload)) }
     }
 
     /// Returns the certificates currently in use.
@@ -142,15 +143,16 @@ impl Certificates {
         own.and_then(|c| c.warning(now)).or_else(|| known.problems.first().cloned())
     }
 
-    /// Reloads the certificate files and logs the outcome.
+    /// Reloads the certificate files and logs the outcome. Blocks on disk I/O.
     ///
     /// # Errors
     ///
     /// Fails if the files cannot be used or the node has no certificates. The previous certificates stay in
     /// effect.
     pub fn reload(&self) -> Result<LoadedCertificates, String> {
+        let reload = self.reload.lock();
         let before = self.loaded();
-        let read = match &self.reload {
+        let read = match &*reload {
             Some(reload) => reload(&before),
             None => Err("this node has no certificates".to_owned()),
         };

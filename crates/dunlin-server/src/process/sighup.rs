@@ -1,11 +1,12 @@
 //! SIGHUP handling: reloads everything that can change without a restart. The signal never stops the node.
 
 use crate::admin::AdminGuard;
-use crate::config::{Config, changed_keys};
+use crate::config::{Config, ConfigError, changed_keys};
 use crate::node::Node;
 use crate::observability::log;
 use crate::reload;
 use dunlin_query::FileSecret;
+use dunlin_types::runtime::blocking;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -27,21 +28,10 @@ impl SighupHandler {
     /// Reloads on every SIGHUP and logs the outcome.
     pub(super) async fn serve(mut self, node: Arc<Node>, guard: Arc<AdminGuard>) {
         while self.signal.recv().await.is_some() {
-            let read = Config::load(&self.file);
-            // Reopen the log first, so that the remaining messages go to the new file.
-            if let Err(error) = log::reconfigure(&read.as_ref().unwrap_or(&self.config).log) {
-                tracing::error!(%error, "failed to apply the log configuration; keeping the previous one");
-            }
-            tracing::info!(
-                "SIGHUP: reopening the log file and reloading the configuration, certificates, admin token \
-                 and superuser password"
-            );
-            // `reload` logs its own outcome.
-            let _ = node.certificates.reload();
-            let superuser = node.main().clients.superuser.get().map_or(Ok(()), FileSecret::reload);
-            for error in [guard.reload(), superuser].into_iter().filter_map(Result::err) {
-                tracing::error!("{error:#}: the previous secret stays in effect");
-            }
+            let (file, current, reloaded, guard) =
+                (self.file.clone(), self.config.clone(), node.clone(), guard.clone());
+            let reload = move || reload_files(&file, &current, &reloaded, &guard);
+            let Some(read) = blocking(&*node.runtime, reload).await else { return };
             match read {
                 Ok(new) => self.apply(&node, &new),
                 Err(error) => {
@@ -69,4 +59,30 @@ impl SighupHandler {
             );
         }
     }
+}
+
+/// Reopens the log, reloads the certificates and secrets, and returns the configuration in `file`. Blocks on
+/// disk I/O.
+fn reload_files(
+    file: &Path,
+    current: &Config,
+    node: &Node,
+    guard: &AdminGuard,
+) -> Result<Config, ConfigError> {
+    let read = Config::load(file);
+    // Reopen the log first, so that the remaining messages go to the new file.
+    if let Err(error) = log::reconfigure(&read.as_ref().unwrap_or(current).log) {
+        tracing::error!(%error, "failed to apply the log configuration; keeping the previous one");
+    }
+    tracing::info!(
+        "SIGHUP: reopening the log file and reloading the configuration, certificates, admin token \
+                 and superuser password"
+    );
+    // `reload` logs its own outcome.
+    let _ = node.certificates.reload();
+    let superuser = node.main().clients.superuser.get().map_or(Ok(()), FileSecret::reload);
+    for error in [guard.reload(), superuser].into_iter().filter_map(Result::err) {
+        tracing::error!("{error:#}: the previous secret stays in effect");
+    }
+    read
 }

@@ -31,7 +31,7 @@ use crate::runtime::TokioRuntime;
 use bytes::Bytes;
 use dunlin_admin::LoggingLevel;
 use dunlin_transport::quic::QuicTransport;
-use dunlin_types::runtime::{BoxFuture, blocking};
+use dunlin_types::runtime::BoxFuture;
 use repairs::Repairs;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -132,11 +132,7 @@ impl AdminBackend for AdminApi {
         let (node, params) = (self.node.clone(), params.clone());
         Some(match endpoint {
             "plan" => Box::pin(async move {
-                let runtime = node.runtime.clone();
-                let plan = blocking(&*runtime, move || plan::plan(&node, &params)).await;
-                to_json(
-                    plan.unwrap_or_else(|| Err(AdminError::Conflict("the node is shutting down".to_owned()))),
-                )
+                to_json(work::off_worker(&node, move |node| plan::plan(node, &params)).await)
             }),
             "explain" => Box::pin(async move { to_json(explain::explain(&node, &params).await) }),
             "tablehistograms" => {
@@ -150,7 +146,7 @@ impl AdminBackend for AdminApi {
         let (node, repairs, tasks) = (self.node.clone(), self.repairs.clone(), self.tasks.clone());
         let (runtime, stop) = (self.runtime.clone(), self.stop.clone());
         Box::pin(async move {
-            if let Some(started) = storage::start(&node, &tasks, &endpoint, &params) {
+            if let Some(started) = storage::start(&node, &tasks, &endpoint, &params).await {
                 return to_json(started);
             }
             match endpoint.as_str() {
@@ -162,7 +158,7 @@ impl AdminBackend for AdminApi {
                 "clearsnapshot" => storage::clear_snapshot(&node, &params).await,
                 "repair" => repairs.start(&node, &tasks, &params),
                 "cancel" => cancel(&tasks, &repairs, &params),
-                "hints" => to_json(hints::control(&node, &params)),
+                "hints" => to_json(work::off_worker(&node, move |node| hints::control(node, &params)).await),
                 "tpstats" => {
                     let before = stats::tasks(&node, runtime.as_deref());
                     runtime.iter().for_each(|runtime| runtime.reset_step_stats());
@@ -175,7 +171,7 @@ impl AdminBackend for AdminApi {
                 }
                 "config" => to_json(config::set(&node, &params)),
                 "drain" => work::drain(&node).await,
-                "reloadcerts" => work::reload_certificates(&node),
+                "reloadcerts" => work::off_worker(&node, |node| work::reload_certificates(node)).await,
                 "join" => to_json(topology::join(&node, &params).await),
                 "replace" => to_json(topology::replace(&node, &params).await),
                 "decommission" => to_json(topology::decommission(&node, &params).await),

@@ -39,7 +39,7 @@ fn tables(node: &Node, params: &Params) -> Result<NamedTables, AdminError> {
 }
 
 /// Starts a `compact`, `verify` or `scrub` task; returns `None` for any other endpoint.
-pub(super) fn start(
+pub(super) async fn start(
     node: &Arc<Node>,
     tasks: &Arc<OperatorTasks>,
     endpoint: &str,
@@ -51,14 +51,18 @@ pub(super) fn start(
         "scrub" => ("scrub", scrub),
         _ => return None,
     };
-    let tables = tables(node, params);
-    Some(tables.and_then(|tables| tasks.start(node, endpoint, sizes(node, &tables), work(node, tables)?)))
+    let start = async {
+        let tables = tables(node, params)?;
+        let sizes = sizes(node, &tables).await?;
+        tasks.start(node, endpoint, sizes, work(node, tables)?)
+    };
+    Some(start.await)
 }
 
-fn sizes(node: &Node, tables: &NamedTables) -> Sizes {
-    let all: BTreeMap<TableId, u64> =
-        node.store.engine().stats().tables.iter().map(|t| (t.table, t.sstable_bytes)).collect();
-    tables.iter().map(|(id, name)| (name.clone(), all.get(id).copied().unwrap_or_default())).collect()
+async fn sizes(node: &Arc<Node>, tables: &NamedTables) -> Result<Sizes, AdminError> {
+    let stats = work::off_worker(node, |node| Ok(node.store.engine().stats())).await?;
+    let all: BTreeMap<TableId, u64> = stats.tables.iter().map(|t| (t.table, t.sstable_bytes)).collect();
+    Ok(tables.iter().map(|(id, name)| (name.clone(), all.get(id).copied().unwrap_or_default())).collect())
 }
 
 fn compact(_: &Arc<Node>, tables: NamedTables) -> Result<TaskBody, AdminError> {
@@ -155,7 +159,7 @@ pub(super) async fn cleanup(
         .await;
         removals.extend(removal.map(|removal| (*table, name.clone(), removal)));
     }
-    let weak = Arc::downgrade(node);
+    let (sizes, weak) = (sizes(node, &tables).await?, Arc::downgrade(node));
     let work: TaskBody = Box::new(move |engine, report| {
         let mut cleaned = 0;
         for (table, name, removal) in &removals {
@@ -175,11 +179,11 @@ pub(super) async fn cleanup(
         }
         Ok(result)
     });
-    tasks.start(node, "cleanup", sizes(node, &tables), work)
+    tasks.start(node, "cleanup", sizes, work)
 }
 
 /// Handles `snapshot`: snapshots all tables on this node or, with `cluster=true`, on every member.
-pub(super) async fn take_snapshot(node: &Node, params: &Params) -> Result<Value, AdminError> {
+pub(super) async fn take_snapshot(node: &Arc<Node>, params: &Params) -> Result<Value, AdminError> {
     let now = node.runtime.wall();
     let name = match params.get("name") {
         Some(name) => name.clone(),
@@ -217,7 +221,7 @@ pub(super) async fn take_snapshot(node: &Node, params: &Params) -> Result<Value,
         return Ok(json!(ClusterSnapshot { name, nodes }));
     }
     done.into_iter().try_for_each(|(_, done)| done).map_err(AdminError::Failed)?;
-    let all = node.store.engine().snapshots().map_err(|e| AdminError::Failed(e.to_string()))?;
+    let all = work::off_worker(node, |node| snapshots(node)).await?;
     let found = all.iter().find(|snapshot| snapshot.name == name);
     found
         .map(|snapshot| json!(summarize(node, snapshot)))
@@ -226,9 +230,14 @@ pub(super) async fn take_snapshot(node: &Node, params: &Params) -> Result<Value,
 
 /// Handles `listsnapshots`: lists the snapshots on this node.
 pub(super) fn list_snapshots(node: &Node) -> Result<SnapshotList, AdminError> {
-    let all = node.store.engine().snapshots().map_err(|e| AdminError::Failed(e.to_string()))?;
+    let all = snapshots(node)?;
     let directory = node.config.node.data_dir.join(snapshot::DIR).display().to_string();
     Ok(SnapshotList { snapshots: all.iter().map(|s| summarize(node, s)).collect(), directory })
+}
+
+/// Returns this node's snapshots. May wait for the disk.
+fn snapshots(node: &Node) -> Result<Vec<EngineSnapshot>, AdminError> {
+    node.store.engine().snapshots().map_err(|e| AdminError::Failed(e.to_string()))
 }
 
 fn summarize(node: &Node, snapshot: &EngineSnapshot) -> dunlin_admin::SnapshotSummary {
@@ -253,12 +262,12 @@ fn summarize(node: &Node, snapshot: &EngineSnapshot) -> dunlin_admin::SnapshotSu
 }
 
 /// Handles `clearsnapshot`: deletes the snapshot `name=`, or all snapshots with `all=true`.
-pub(super) async fn clear_snapshot(node: &Node, params: &Params) -> Result<Value, AdminError> {
+pub(super) async fn clear_snapshot(node: &Arc<Node>, params: &Params) -> Result<Value, AdminError> {
     let all = params.get("all").is_some_and(|all| all == "true");
     let names: Vec<String> = match (params.get("name"), all) {
         (Some(name), false) => vec![name.clone()],
         (None, true) => {
-            let all = node.store.engine().snapshots().map_err(|e| AdminError::Failed(e.to_string()))?;
+            let all = work::off_worker(node, |node| snapshots(node)).await?;
             all.into_iter().map(|s| s.name).collect()
         }
         _ => {

@@ -6,6 +6,7 @@ use dunlin_replication::store::StoreError;
 use dunlin_types::runtime::blocking;
 use dunlin_types::{Durability, HostId, TableId};
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 /// Returns the tables selected by `keyspace=` and `table=`; all tables if both are absent.
 pub(super) fn tables(node: &Node, params: &Params) -> Result<Vec<TableId>, AdminError> {
@@ -41,6 +42,15 @@ pub(super) fn reason(error: StoreError) -> String {
         StoreError::Corrupt(what) => what,
         other => other.to_string(),
     }
+}
+
+/// Runs the part of an operation that may wait for the disk off the workers.
+pub(super) async fn off_worker<T: Send + 'static>(
+    node: &Arc<Node>,
+    work: impl FnOnce(&Arc<Node>) -> Result<T, AdminError> + Send + 'static,
+) -> Result<T, AdminError> {
+    let owned = Arc::clone(node);
+    blocking(&*node.runtime, move || work(&owned)).await.unwrap_or_else(|| Err(AdminError::stopping()))
 }
 
 /// Handles `flush`: writes the memtables of the selected tables to SSTables.

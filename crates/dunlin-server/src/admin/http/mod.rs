@@ -57,6 +57,8 @@ use tokio::task::JoinSet;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time after which a connection that sends no request is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+/// Maximum number of read-only queries that run at once; further ones wait.
+const QUERIES_MAX: usize = 4;
 /// Maximum body size of an ordinary admin request.
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// Maximum body size of `load` and `loadrole` requests.
@@ -82,6 +84,13 @@ pub enum AdminError {
     Failed(String),
 }
 
+impl AdminError {
+    /// Returns the error for work that was not done because the process is exiting.
+    pub(crate) fn stopping() -> AdminError {
+        AdminError::Conflict("the node is shutting down".to_owned())
+    }
+}
+
 /// Interface through which the admin HTTP server queries and controls the node.
 pub trait AdminBackend: Send + Sync {
     /// Checks that the node is serving clients.
@@ -91,10 +100,10 @@ pub trait AdminBackend: Send + Sync {
     /// Returns the reason if the node is not ready.
     fn ready(&self) -> Result<(), String>;
 
-    /// Returns the node's metrics as OpenMetrics text.
+    /// Returns the node's metrics as OpenMetrics text. May wait for the disk.
     fn metrics(&self) -> String;
 
-    /// Returns the JSON response of a read-only (GET) endpoint. Must not block.
+    /// Returns the JSON response of a read-only (GET) endpoint. May wait for the disk.
     ///
     /// # Errors
     ///
@@ -135,6 +144,23 @@ pub trait AdminBackend: Send + Sync {
 struct AdminServer {
     backend: Arc<dyn AdminBackend>,
     request_permits: Semaphore,
+    /// Bounds the queries on blocking threads, which go on when their request has timed out or was abandoned.
+    query_permits: Arc<Semaphore>,
+}
+
+impl AdminServer {
+    /// Runs a query of the backend, which may wait for the disk, on a blocking thread.
+    async fn query<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&dyn AdminBackend) -> Result<T, AdminError> + Send + 'static,
+    ) -> Result<T, AdminError> {
+        let (backend, permit) = (self.backend.clone(), self.query_permits.clone().acquire_owned().await);
+        let done = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            query(&*backend)
+        });
+        done.await.unwrap_or_else(|_| Err(AdminError::stopping()))
+    }
 }
 
 /// Concurrency limits of the admin HTTP server.
@@ -155,7 +181,11 @@ pub async fn serve(
     AdminLimits { requests_max, connections_max }: AdminLimits,
     watch: Arc<dyn TaskObserver>,
 ) {
-    let admin = Arc::new(AdminServer { backend, request_permits: Semaphore::new(requests_max) });
+    let admin = Arc::new(AdminServer {
+        backend,
+        request_permits: Semaphore::new(requests_max),
+        query_permits: Arc::new(Semaphore::new(QUERIES_MAX)),
+    });
     let app = Router::new()
         .route("/", get(page::page))
         .route("/metrics", get(metrics))
@@ -244,7 +274,10 @@ async fn limit_requests(State(admin): State<Arc<AdminServer>>, request: Request,
 async fn metrics(State(admin): State<Arc<AdminServer>>, headers: HeaderMap) -> Response {
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
     let form = MetricsFormat::from_accept(accept.unwrap_or_default());
-    ([(header::CONTENT_TYPE, form.content_type())], form.render(admin.backend.metrics())).into_response()
+    match admin.query(|backend| Ok(backend.metrics())).await {
+        Ok(text) => ([(header::CONTENT_TYPE, form.content_type())], form.render(text)).into_response(),
+        Err(error) => json_response(Err(error)),
+    }
 }
 
 async fn ready(State(admin): State<Arc<AdminServer>>) -> Response {
@@ -261,7 +294,7 @@ async fn show(
 ) -> Response {
     match admin.backend.show_async(&endpoint, &params) {
         Some(pending) => json_response(pending.await),
-        None => json_response(admin.backend.show(&endpoint, &params)),
+        None => json_response(admin.query(move |backend| backend.show(&endpoint, &params)).await),
     }
 }
 
