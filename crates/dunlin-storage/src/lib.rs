@@ -50,6 +50,7 @@
 extern crate self as dunlin_storage;
 
 pub mod archive;
+mod checkpoint;
 mod checksum;
 mod compaction;
 mod document;
@@ -63,6 +64,7 @@ pub mod fuzzing;
 mod log;
 mod manifest;
 mod memtable;
+mod observer;
 pub mod options;
 pub mod parallel;
 mod read_mode;
@@ -79,6 +81,7 @@ pub use engine::{
 pub use error::{EngineError, OpenError, UpdateError};
 pub use log::LogStatistics;
 pub use log::scrub::{LogCorruption, LogScrub, scrub_log};
+pub use observer::{ObserverState, TableObserver};
 pub use options::{CompactionOptions, EngineOptions, Strategy, TableOptions};
 pub use read_mode::ReadMode;
 pub use salvage::{DirectoryScrub, FileLoss, rebuild_catalog, scrub_directory};

@@ -184,12 +184,17 @@ pub(crate) fn sstable_path(dir: &str, table: TableId, sequence: u64) -> String {
     format!("{dir}/{table}-{sequence:016x}.sst")
 }
 
-/// Returns the table id in the name of an SSTable or manifest file, or `None` for an unrelated file.
+/// Returns the path of the file with a table's checkpoints.
+pub(crate) fn checkpoint_path(dir: &str, table: TableId) -> String {
+    format!("{dir}/{table}.trees")
+}
+
+/// Returns the table id in the name of an SSTable, manifest or checkpoint file, or `None` for an unrelated file.
 pub(crate) fn table_of(name: &str) -> Option<TableId> {
     let (stem, extension) = name.split_once('.')?;
     let stem = match extension {
         "sst" => stem.split_once('-')?.0,
-        "manifest" | "manifest.tmp" => stem,
+        "manifest" | "manifest.tmp" | "trees" | "trees.tmp" => stem,
         _ => return None,
     };
     if stem.len() == 16 { u64::from_str_radix(stem, 16).ok().map(TableId) } else { None }

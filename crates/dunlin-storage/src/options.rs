@@ -1,5 +1,6 @@
 //! Storage engine options.
 
+use crate::observer::TableObserver;
 use crate::parallel::{Parallel, Sequential};
 use dunlin_types::schema::Compression;
 use std::sync::Arc;
@@ -37,6 +38,8 @@ pub struct EngineOptions {
     pub step_bytes: u64,
     /// Worker threads for commit log replay.
     pub parallel: Arc<dyn Parallel>,
+    /// Observer of all changes to the tables' records, whose state the engine saves and restores.
+    pub observer: Option<Arc<dyn TableObserver>>,
 }
 
 impl Default for EngineOptions {
@@ -55,6 +58,7 @@ impl Default for EngineOptions {
             compaction: CompactionOptions::default(),
             step_bytes: 4 << 20,
             parallel: Arc::new(Sequential),
+            observer: None,
         }
     }
 }
@@ -77,6 +81,7 @@ impl EngineOptions {
             compaction: CompactionOptions::small(),
             step_bytes: 32 << 10,
             parallel: Arc::new(Sequential),
+            observer: None,
         }
     }
 }

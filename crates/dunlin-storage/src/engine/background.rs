@@ -136,6 +136,7 @@ impl Engine {
         JobContext {
             fs: &*self.fs,
             log: &self.log,
+            observer: self.options.observer.as_deref(),
             shared: &self.shared,
             block_bytes: self.options.block_bytes,
             step_bytes: self.options.step_bytes,

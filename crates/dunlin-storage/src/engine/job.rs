@@ -3,13 +3,14 @@
 //! When the last part of a job ([`super::job_part`]) has finished, all outputs replace the inputs in one
 //! manifest update.
 
-use super::table::{FrozenMemtable, LsmTable, VersionEdit};
+use super::table::{FrozenMemtable, LsmTable, TableIo, VersionEdit};
 use crate::compaction::CompactionReason;
 use crate::compaction::purge::PurgeRule;
 use crate::error::{EngineError, OpenError};
 use crate::fs::Fs;
 use crate::log::CommitLog;
 use crate::manifest;
+use crate::observer::TableObserver;
 use crate::read_mode::ReadMode;
 use crate::sstable::{FilterHash, SsTable, SstShared};
 use dunlin_types::{Token, TokenRange};
@@ -34,6 +35,8 @@ pub(crate) struct BackgroundJob {
     pub(crate) trivial_move: bool,
     /// Rule for which tombstones and expired values to drop; `None` if nothing may be purged.
     pub(super) purge: Option<Arc<PurgeRule>>,
+    /// Token ranges in which the outputs may lack records of the inputs, apart from purged ones.
+    pub(super) removed: Vec<TokenRange>,
     pub(crate) bytes_total: u64,
     pub(crate) bytes_done: AtomicU64,
     pub(crate) cancelled: AtomicBool,
@@ -64,11 +67,18 @@ pub(super) struct JobOutputFile {
 pub(crate) struct JobContext<'a> {
     pub(crate) fs: &'a dyn Fs,
     pub(crate) log: &'a CommitLog,
+    pub(crate) observer: Option<&'a dyn TableObserver>,
     pub(crate) shared: &'a Arc<SstShared>,
     pub(crate) block_bytes: usize,
     pub(crate) step_bytes: u64,
     /// Size in bytes at which an output file in levels 1 and deeper is split.
     pub(crate) file_bytes: u64,
+}
+
+impl<'a> JobContext<'a> {
+    pub(super) fn table_io(&self) -> TableIo<'a> {
+        TableIo { fs: self.fs, log: self.log, observer: self.observer }
+    }
 }
 
 impl BackgroundJob {
@@ -185,8 +195,9 @@ impl BackgroundJob {
             BackgroundJobKind::Flush(frozen) => Some(frozen),
             BackgroundJobKind::Compaction(_) => None,
         };
-        let purged = self.purge.as_deref();
-        self.table.publish(context.fs, VersionEdit { outputs, inputs: &self.inputs, flushed, purged })
+        let (purged, removed) = (self.purge.as_deref(), &self.removed[..]);
+        let edit = VersionEdit { outputs, inputs: &self.inputs, flushed, purged, removed };
+        self.table.publish(&context.table_io(), edit)
     }
 }
 

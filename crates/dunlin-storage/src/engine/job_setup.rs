@@ -81,14 +81,9 @@ impl BackgroundJob {
             .collect();
         let bytes = rewritten.iter().map(|(_, s, _)| s.file_bytes()).sum();
         let inputs = inputs.into_iter().map(|(_, s)| s).collect();
-        let job = BackgroundJob::new(
-            id,
-            table,
-            BackgroundJobKind::Compaction(CompactionReason::RangeDelete),
-            inputs,
-            0,
-            bytes,
-        );
+        let kind = BackgroundJobKind::Compaction(CompactionReason::RangeDelete);
+        let mut job = BackgroundJob::new(id, table, kind, inputs, 0, bytes);
+        job.removed = kept.complement().to_vec();
         let job = job.with_parts(rewritten.len());
         let part = |(level, sstable, kept)| JobPart::new(&job, vec![sstable], kept, level);
         let parts = rewritten.into_iter().map(part).collect();
@@ -103,15 +98,10 @@ impl BackgroundJob {
     ) -> (Arc<BackgroundJob>, Vec<JobPart>) {
         let bytes = inputs.iter().map(|(_, s)| s.file_bytes()).sum();
         let all = inputs.iter().map(|(_, s)| s.clone()).collect();
-        let job = BackgroundJob::new(
-            id,
-            table,
-            BackgroundJobKind::Compaction(CompactionReason::Scrub),
-            all,
-            0,
-            bytes,
-        )
-        .with_parts(inputs.len());
+        let kind = BackgroundJobKind::Compaction(CompactionReason::Scrub);
+        let mut job = BackgroundJob::new(id, table, kind, all, 0, bytes);
+        job.removed = vec![TokenRange::ALL];
+        let job = job.with_parts(inputs.len());
         let part = |(level, s)| JobPart::new(&job, vec![s], vec![TokenRange::ALL], level);
         let parts = inputs.into_iter().map(part).collect();
         (job, parts)
@@ -133,6 +123,7 @@ impl BackgroundJob {
             output_level,
             trivial_move: false,
             purge: None,
+            removed: Vec::new(),
             bytes_total,
             bytes_done: AtomicU64::new(0),
             cancelled: AtomicBool::new(false),

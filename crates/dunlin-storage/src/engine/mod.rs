@@ -2,6 +2,7 @@
 
 mod background;
 mod backlog;
+mod checkpoints;
 mod compact;
 mod contents;
 mod counters;
@@ -45,6 +46,7 @@ use crate::options::{EngineOptions, TableOptions};
 use crate::snapshot::{self, EngineSnapshot};
 use crate::sstable::SstShared;
 use arc_swap::ArcSwap;
+use checkpoints::CheckpointRecovery;
 use counters::EngineCounters;
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::{Micros, TableId};
@@ -428,6 +430,7 @@ impl Engine {
                         && self.tables.load().get(&id).is_some_and(|table| {
                             let state = table.state();
                             path == manifest::manifest_path(&dir, id)
+                                || path == manifest::checkpoint_path(&dir, id)
                                 || state.sstables.iter().any(|(_, s)| s.path() == path)
                         });
                     if !is_live {
@@ -450,6 +453,8 @@ fn open_log(
 ) -> Result<(CommitLog, u64), OpenError> {
     let log_options = LogOptions::from_engine(options);
     let replayed_bytes = AtomicU64::new(0);
+    let checkpoints =
+        options.observer.as_deref().map(|observer| CheckpointRecovery::begin(&**fs, observer, tables));
     let apply = |logged: &LogRecordRef<'_>| {
         let Some(table) = tables.get(&logged.table) else {
             // The table was dropped later: the catalog is durable before a table accepts writes.
@@ -472,6 +477,9 @@ fn open_log(
             memtable.merge(logged.token, logged.key, logged.record, position, LogPosition::default())
         })?;
         replayed_bytes.fetch_add(grown, Ordering::Relaxed);
+        if let Some(checkpoints) = &checkpoints {
+            checkpoints.replayed(logged);
+        }
         Ok(())
     };
     // Flushed records must not be replayed: a purge or range delete may have removed them since.
@@ -487,6 +495,9 @@ fn open_log(
             "the commit log ends before the position that this manifest records as flushed",
         )
         .into());
+    }
+    if let Some(checkpoints) = checkpoints {
+        checkpoints.finish(&**fs, &log, tables)?;
     }
     Ok((log, replayed_bytes.into_inner()))
 }

@@ -2,12 +2,15 @@
 
 use super::levels::SstLevels;
 use crate::LogPosition;
+use crate::checkpoint::{self, CheckpointFileEnd, CheckpointStamp};
+use crate::checksum::checksum;
 use crate::compaction::purge::PurgeRule;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, OpenMode};
 use crate::log::CommitLog;
 use crate::manifest::{self, Manifest, TableCatalogEntry};
 use crate::memtable::{ChunkPool, Memtable};
+use crate::observer::{ObserverState, TableObserver};
 use crate::options::{CompactionOptions, Strategy, TableOptions};
 use crate::sstable::{SsTable, SstShared};
 use arc_swap::ArcSwap;
@@ -16,7 +19,7 @@ use dunlin_types::{Micros, TableId, Token, TokenRange};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Manifest of a table that has no SSTables yet.
 const FIRST_MANIFEST: Manifest = Manifest { next_sequence: 1, flushed: LogPosition(0), sstables: Vec::new() };
@@ -42,6 +45,8 @@ pub(crate) struct LsmState {
     /// Immutable memtables, oldest first.
     pub(crate) frozen: Vec<FrozenMemtable>,
     pub(crate) sstables: SstLevels,
+    /// Number of times since the start that a range deletion or a scrub has removed records.
+    pub(crate) epoch: u64,
 }
 
 impl LsmState {
@@ -62,6 +67,15 @@ pub(crate) struct VersionEdit<'a> {
     pub(crate) flushed: Option<&'a FrozenMemtable>,
     /// Rule by which tombstones and expired values were dropped from the outputs, if any.
     pub(crate) purged: Option<&'a PurgeRule>,
+    /// Token ranges in which the outputs may lack other records of the inputs.
+    pub(crate) removed: &'a [TokenRange],
+}
+
+/// Engine resources that changes to a table's files need.
+pub(crate) struct TableIo<'a> {
+    pub(crate) fs: &'a dyn Fs,
+    pub(crate) log: &'a CommitLog,
+    pub(crate) observer: Option<&'a dyn TableObserver>,
 }
 
 /// Detects that a table receives no writes: its state when maintenance last found no compaction to run, and
@@ -89,6 +103,10 @@ pub(crate) struct LsmTable {
     /// For each SSTable, by sequence number, the latest time before which tombstones were purged when it was
     /// written.
     purged: Mutex<BTreeMap<u64, Micros>>,
+    /// End of the checkpoint file; `None` if the next checkpoint must replace it. Lock order: after `flushed`.
+    pub(crate) checkpoint_end: Mutex<Option<CheckpointFileEnd>>,
+    /// Whether the next start may be unable to use the last checkpoint.
+    pub(crate) checkpoint_due: AtomicBool,
     pub(crate) bytes_flushed: AtomicU64,
     pub(crate) bytes_compacted: AtomicU64,
     /// Writes rejected since the start because flushes or compactions were behind.
@@ -147,7 +165,8 @@ impl LsmTable {
         sstables: SstLevels,
         chunks: &Arc<ChunkPool>,
     ) -> LsmTable {
-        let state = LsmState { active: Arc::new(Memtable::new(chunks)), frozen: Vec::new(), sstables };
+        let state =
+            LsmState { active: Arc::new(Memtable::new(chunks)), frozen: Vec::new(), sstables, epoch: 0 };
         LsmTable {
             id,
             dir: options.dir.clone(),
@@ -155,6 +174,8 @@ impl LsmTable {
             purge: Mutex::default(),
             flushed: Mutex::new(manifest.flushed),
             purged: Mutex::default(),
+            checkpoint_end: Mutex::default(),
+            checkpoint_due: AtomicBool::new(false),
             bytes_flushed: AtomicU64::new(0),
             bytes_compacted: AtomicU64::new(0),
             writes_rejected: AtomicU64::new(0),
@@ -316,7 +337,7 @@ impl LsmTable {
 
     /// Applies a version edit: durably updates the manifest, installs the new state for readers, then deletes
     /// the inputs. After an error the manifest may list either set, and readers see no change.
-    pub(crate) fn publish(&self, fs: &dyn Fs, edit: VersionEdit<'_>) -> Result<(), EngineError> {
+    pub(crate) fn publish(&self, io: &TableIo<'_>, edit: VersionEdit<'_>) -> Result<(), EngineError> {
         let mut flushed = self.flushed.lock();
         let VersionEdit { outputs, inputs, .. } = edit;
         let is_input = |sequence| inputs.iter().any(|s| s.sequence() == sequence);
@@ -333,7 +354,17 @@ impl LsmTable {
         if self.gate.read().dropped {
             return Err(EngineError::UnknownTable(self.id));
         }
-        manifest::write_manifest(fs, &self.dir, self.id, &manifest)?;
+        // Records that an edit removes are still in the observer's state, so it gets no checkpoint yet.
+        if edit.removed.is_empty()
+            && let Err(error) =
+                self.write_checkpoint(io, manifest.flushed, sstables.iter().map(|(_, s)| &**s))
+        {
+            tracing::debug!(dir = self.dir, %error, "failed to save the Merkle trees; will retry");
+        }
+        if let Err(error) = manifest::write_manifest(io.fs, &self.dir, self.id, &manifest) {
+            self.checkpoint_due.store(true, Ordering::Relaxed);
+            return Err(error);
+        }
         *flushed = manifest.flushed;
         self.record_applied_horizons(&sstables, &kept, edit.purged);
         {
@@ -346,6 +377,7 @@ impl LsmTable {
             }
             let mut state = LsmState::clone(&self.state.load());
             state.sstables = SstLevels::new(sstables);
+            state.epoch += u64::from(!edit.removed.is_empty());
             let keep = |f: &FrozenMemtable| {
                 edit.flushed.is_none_or(|done| !Arc::ptr_eq(&f.memtable, &done.memtable))
             };
@@ -353,12 +385,74 @@ impl LsmTable {
             state.frozen.retain(keep);
             self.state.store(Arc::new(state));
         }
+        // While holding the lock, so that no checkpoint combines the new SSTables with the old state.
+        if let Some(observer) = io.observer.filter(|_| !edit.removed.is_empty()) {
+            edit.removed.iter().for_each(|range| observer.removed(self.id, *range));
+            self.checkpoint_due.store(true, Ordering::Relaxed);
+        }
         // Delete while holding the lock: a snapshot must find every file that the manifest lists.
         for input in inputs.iter().filter(|s| !kept.contains(&s.sequence())) {
-            if let Err(error) = fs.remove(input.path()) {
+            if let Err(error) = io.fs.remove(input.path()) {
                 tracing::warn!(path = input.path(), %error, "failed to remove a compacted SSTable; it will be removed at the next startup");
             }
         }
+        Ok(())
+    }
+
+    pub(crate) fn checkpoint_path(&self) -> String {
+        manifest::checkpoint_path(&self.dir, self.id)
+    }
+
+    /// Returns the fingerprint of the table's current SSTables and flushed position.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        let flushed = self.flushed.lock();
+        fingerprint(*flushed, self.state().sstables.iter().map(|(_, s)| &**s))
+    }
+
+    /// Saves the observer's state, durably, for the table's current SSTables.
+    pub(crate) fn checkpoint(&self, io: &TableIo<'_>) -> Result<(), EngineError> {
+        let flushed = self.flushed.lock();
+        if self.gate.read().dropped {
+            return Err(EngineError::UnknownTable(self.id));
+        }
+        self.write_checkpoint(io, *flushed, self.state().sstables.iter().map(|(_, s)| &**s))
+    }
+
+    /// Saves the observer's state for a manifest with `sstables` and the position `flushed`. The caller holds the
+    /// lock of [`LsmTable::lock_sstables`].
+    fn write_checkpoint<'a>(
+        &self,
+        io: &TableIo<'_>,
+        flushed: LogPosition,
+        sstables: impl Iterator<Item = &'a SsTable>,
+    ) -> Result<(), EngineError> {
+        let mut sstables = sstables.peekable();
+        let has_state = |observer: &&dyn TableObserver| observer.state(self.id) != ObserverState::Empty;
+        let Some(observer) = io.observer.filter(has_state) else { return Ok(()) };
+        if sstables.peek().is_none() {
+            return Ok(());
+        }
+        // No write is in flight while the gate is held, so the observer knows of every write up to here.
+        let observed = {
+            let _gate = self.gate.write();
+            io.log.end()
+        };
+        let stamp = || {
+            // The state was computed from reads, which also see writes that a crash could still undo.
+            let durable = io.log.commit()?;
+            let state = self.state.load();
+            let has_unflushed =
+                state.active.start().is_some() || state.frozen.iter().any(|f| f.end > flushed);
+            // The log is retained only for unflushed writes. Without any, the checkpoint must not depend on it.
+            let needed = if has_unflushed { durable } else { flushed };
+            let fingerprint = fingerprint(flushed, sstables);
+            Ok(CheckpointStamp { fingerprint, observed: observed.min(needed), needed })
+        };
+        let mut end = self.checkpoint_end.lock();
+        let written =
+            checkpoint::write(io.fs, &self.checkpoint_path(), (self.id, observer), end.take(), stamp);
+        self.checkpoint_due.store(written.is_err(), Ordering::Relaxed);
+        *end = Some(written?);
         Ok(())
     }
 
@@ -377,6 +471,16 @@ impl LsmTable {
             }
         }
     }
+}
+
+/// Returns a checksum that changes whenever the records in a table's SSTables may have changed.
+fn fingerprint<'a>(flushed: LogPosition, sstables: impl Iterator<Item = &'a SsTable>) -> u64 {
+    // The sequence numbers of outputs that were never published are used again after a restart.
+    let mut files: Vec<_> =
+        sstables.map(|s| [s.sequence(), s.file_bytes(), s.statistics().entries]).collect();
+    files.sort_unstable();
+    let bytes: Vec<u8> = files.into_iter().flatten().flat_map(u64::to_le_bytes).collect();
+    checksum(flushed.0, &bytes)
 }
 
 pub(super) type LsmTableMap = BTreeMap<TableId, Arc<LsmTable>>;

@@ -144,6 +144,10 @@ impl Engine {
                 self.log.close_permanently(reason.clone());
                 EngineError::Unconfirmed(reason)
             })?;
+            // Inside `write`, so that a checkpoint can wait until the observer knows of every logged write.
+            if let Some(observer) = &self.options.observer {
+                observer.written(table.id, token);
+            }
             if grown > 0 {
                 self.memtable_bytes.fetch_add(grown, Ordering::Relaxed);
             }

@@ -187,6 +187,13 @@ impl CommitLog {
         self.recovered_end
     }
 
+    /// Returns whether recovery found the frame that ends at or contains `position`. Positions are not reused,
+    /// so those of a lost or rewritten part of the log stay outside all segments.
+    pub(crate) fn has_recovered(&self, position: LogPosition) -> bool {
+        let contains = |segment: &LogSegment| segment.base < position.0 && position.0 <= segment.end;
+        position <= self.recovered_end && self.writer.lock().segments.iter().any(contains)
+    }
+
     pub(crate) fn written(&self) -> LogPosition {
         LogPosition(self.written.load(Ordering::Acquire))
     }
