@@ -53,8 +53,8 @@ pub struct RepairConfig {
     /// Safety margin for purging tombstones, in addition to the table's `gc_grace`. Must exceed the maximum
     /// lifetime of a message plus the maximum clock error.
     pub purge_margin: Duration,
-    /// Maximum number of Merkle tree leaves cached in memory (about 64 bytes each).
-    pub tree_leaves_max: usize,
+    /// Time within which every cached Merkle tree leaf is read again. Zero disables this verification.
+    pub verify_interval: Duration,
 }
 
 impl Default for RepairConfig {
@@ -67,7 +67,7 @@ impl Default for RepairConfig {
             page_pause: Duration::from_millis(1),
             retry_pause: Duration::from_millis(300),
             purge_margin: Duration::from_secs(240),
-            tree_leaves_max: 1 << 20,
+            verify_interval: Duration::from_secs(7 * 24 * 3600),
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::maintenance::auto_snapshot;
 use crate::maintenance::cleanup::CleanupTask;
 use crate::maintenance::purge::TombstonePurger;
 use crate::maintenance::resync::Resync;
+use crate::maintenance::tree_checkpoints;
 use crate::observability::metrics::Metrics;
 use crate::observability::siblings;
 use crate::readiness::{NodeBackend, Readiness};
@@ -111,7 +112,7 @@ impl Node {
             ReplicationServices::new(&parts, &local, &membership, clock);
         let NodeParts { config, workers, fs, certificates, .. } = parts;
         let runtime = workers[0].runtime.clone();
-        let LocalData { readiness, identity, started, lost, store, hints } = local;
+        let LocalData { readiness, identity, started, lost, store, hints, .. } = local;
         let replica = Replica::new(coordinator.clone(), readiness.clone());
         let metrics = Arc::new(Metrics::new(store.meters()));
         let handler = Arc::new(NodeHandler::new(
@@ -171,6 +172,9 @@ impl Node {
         let mut tasks = self.tasks.lock();
         tasks.push(self.runtime.spawn("hints", Box::pin(delivery::run(core.clone(), self.hints.clone()))));
         tasks.push(self.runtime.spawn("repair", Box::pin(self.repairer.clone().run())));
+        tasks.push(self.runtime.spawn("verify-trees", Box::pin(self.repairer.clone().verify_trees())));
+        let checkpoints = tree_checkpoints::run(self.store.clone(), self.runtime.clone());
+        tasks.push(self.runtime.spawn("save-trees", Box::pin(checkpoints)));
         tasks.push(self.runtime.spawn("purge", Box::pin(self.purge.clone().run())));
         let cleanup = CleanupTask {
             fs: self.fs.clone(),
@@ -272,6 +276,7 @@ impl Node {
         }
         let hints = self.hints.clone();
         blocking(&*self.runtime, move || hints.close()).await;
+        tree_checkpoints::save(&*self.store).await;
         match self.store.close().await {
             Ok(()) => blocking(&*self.runtime, self.final_save()).await.unwrap_or_default(),
             Err(error) => tracing::error!(%error, "failed to make the last writes durable"),

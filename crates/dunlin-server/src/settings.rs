@@ -70,6 +70,7 @@ pub(crate) fn replication(config: &Config) -> ReplicationConfig {
         repair: RepairConfig {
             interval: Duration::from_secs(config.repair.interval_s).into(),
             purge_margin: Duration::from_secs(config.repair.purge_margin_s),
+            verify_interval: Duration::from_secs(config.repair.verify_interval_s),
             ..RepairConfig::default()
         },
         ..ReplicationConfig::default()

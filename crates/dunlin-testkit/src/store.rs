@@ -3,6 +3,7 @@
 use dunlin_replication::store::{
     ClientWrite, RecordPage, ReplicaStore, ScannedRecord, StoreError, UpdateFn, Updated, WriteObserver,
 };
+use dunlin_storage::TableObserver;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::{
     Durability, Hlc, Key, KeyAddress, KeyRef, Record, RecordBytes, TableId, Token, TokenRange,
@@ -24,6 +25,7 @@ pub struct MemoryStore {
     runtime: SharedRuntime,
     records: Mutex<MemoryRecords>,
     observer: OnceLock<Arc<dyn WriteObserver>>,
+    table_observer: OnceLock<Arc<dyn TableObserver>>,
     /// Makes reads fail with corruption.
     pub corrupt: AtomicBool,
     /// Simulates data loss: all ranges must be refetched from other replicas, and client reads fail.
@@ -52,12 +54,18 @@ pub struct MemoryStore {
 }
 
 impl MemoryStore {
+    /// Reports all further writes to `observer`, as the storage engine does. Only the first call has an effect.
+    pub fn observe_tables(&self, observer: Arc<dyn TableObserver>) {
+        let _ = self.table_observer.set(observer);
+    }
+
     /// Creates an empty store with no faults enabled.
     pub fn new(runtime: SharedRuntime) -> MemoryStore {
         MemoryStore {
             runtime,
             records: Mutex::default(),
             observer: OnceLock::new(),
+            table_observer: OnceLock::new(),
             corrupt: AtomicBool::new(false),
             needs_resync: AtomicBool::new(false),
             read_only: AtomicBool::new(false),
@@ -137,6 +145,7 @@ impl MemoryStore {
         let observer = self.observer.get();
         observer.inspect(|observer| observer.before_write(at.table, at.token, oldest_deletion));
         records.entry(owned(at)).and_modify(|old| old.merge(&record)).or_insert(record);
+        self.table_observer.get().inspect(|observer| observer.written(at.table, at.token));
         observer.inspect(|observer| observer.after_write(at.table, at.token, oldest_deletion));
     }
 

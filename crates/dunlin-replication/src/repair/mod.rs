@@ -10,14 +10,17 @@
 //! fail or be repeated: merging is idempotent, and the next exchange finds the remaining differences.
 //!
 //! [`tree`] defines the Merkle tree, [`tree_cache`] keeps trees current as writes arrive, and [`read`]
-//! re-reads changed leaves. [`repaired_at`] records completed repairs and which tombstones they allow to be
+//! re-reads changed leaves; `verify` slowly re-reads the others.
+//! [`repaired_at`] records completed repairs and which tombstones they allow to be
 //! purged. [`exchange`] is the initiator, [`respond`] the responder, and [`schedule`] decides what to repair
 //! when. Range transfer (`crate::transfer`) is a pull-only exchange that streams nearly empty ranges in full
 //! ([`stream`]).
 
 mod by_table;
+mod cached_tree;
 mod confirm;
 pub mod exchange;
+pub mod leaf;
 pub mod observer;
 mod purged;
 pub mod read;
@@ -32,6 +35,7 @@ pub mod summary;
 mod tests;
 pub mod tree;
 pub mod tree_cache;
+mod verify;
 
 pub(crate) use exchange::RangeRepairResult;
 pub use exchange::{RepairError, RepairOutcome};
@@ -61,6 +65,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Semaphore;
 use tree::{LEAF_RECORDS, RecordHasher};
+use tree_cache::TreeCache;
 
 /// Maximum number of attempts at an exchange while the peer is overloaded.
 const TRIES_MAX: u32 = 4;
@@ -80,6 +85,12 @@ pub struct RepairStats {
     pub records_received: AtomicU64,
     /// Bytes of records sent and received.
     pub bytes: AtomicU64,
+    /// Merkle tree leaves that rolling verification has read.
+    pub leaves_verified: AtomicU64,
+    /// Cached leaves whose sum differed from that of their records.
+    pub leaves_wrong: AtomicU64,
+    /// Leaves that rolling verification could not read because of corruption or an I/O error.
+    pub leaves_unreadable: AtomicU64,
 }
 
 /// Table, peer and purpose of a repair exchange.
@@ -165,9 +176,9 @@ impl Repairer {
         }
     }
 
-    /// Returns the number of Merkle tree leaves cached in memory.
-    pub fn tree_leaves(&self) -> u64 {
-        self.observer.trees.leaves() as u64
+    /// Returns the cache of the local replica's Merkle trees.
+    pub fn trees(&self) -> &Arc<TreeCache> {
+        &self.observer.trees
     }
 
     /// Returns the tracker of when each of this node's vnodes was last repaired, and which tombstones may

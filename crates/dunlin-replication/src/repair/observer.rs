@@ -7,9 +7,8 @@ use crate::store::WriteObserver;
 use dunlin_types::{Hlc, TableId, Token};
 use std::sync::Arc;
 
-/// Repair state of the local replica. On each write it invalidates the affected Merkle leaf. If the write has
-/// a tombstone older than its vnode's last repair, it moves that repair time back, so that the tombstone is
-/// not purged before the other replicas have it.
+/// Repair state of the local replica. If a write has a tombstone older than its vnode's last repair, it moves
+/// that repair time back, so that the tombstone is not purged before the other replicas have it.
 pub struct RepairObserver {
     /// Merkle tree cache of the local replica.
     pub trees: Arc<TreeCache>,
@@ -18,9 +17,9 @@ pub struct RepairObserver {
 }
 
 impl RepairObserver {
-    /// Creates the observer and registers it for all further writes to the local replica.
-    pub fn register(core: &ReplicationCore) -> Arc<RepairObserver> {
-        let trees = Arc::new(TreeCache::new(core.config.repair.tree_leaves_max));
+    /// Creates the observer and registers it for all further writes to the local replica. `trees` must already
+    /// be the [`dunlin_storage::TableObserver`] of the replica's storage.
+    pub fn register(core: &ReplicationCore, trees: Arc<TreeCache>) -> Arc<RepairObserver> {
         let observer = Arc::new(RepairObserver { trees, repair_times: Arc::default() });
         core.local.store.observe(observer.clone());
         observer
@@ -35,7 +34,6 @@ impl WriteObserver for RepairObserver {
     }
 
     fn after_write(&self, table: TableId, token: Token, oldest_deletion: Option<Hlc>) {
-        self.trees.invalidate_leaf(table, token);
         // Lower the times again: an exchange may have started and read the replica between `before_write` and
         // the write.
         self.before_write(table, token, oldest_deletion);

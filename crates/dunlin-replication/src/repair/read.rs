@@ -1,8 +1,9 @@
 //! Paged reads of a local range for repair, producing a Merkle tree or a list of record summaries.
 
+use super::leaf::LeafRead;
 use super::summary::Trimming;
 use super::tree::{self, HashSum, MerkleTree, RecordHasher};
-use super::tree_cache::{LeafRead, TreeCache, TreeReadPlan};
+use super::tree_cache::{TreeCache, TreeReadPlan};
 use crate::foreground::ForegroundLoad;
 use crate::message::repair::{RecordSummary, RepairDigest};
 use crate::store::{RecordPage, ReplicaStore, ScannedRecord, StoreError};
@@ -58,23 +59,24 @@ impl RepairReader {
         horizon: Micros,
     ) -> Result<(MerkleTree, u64), StoreError> {
         // Register the tree before reading, so that concurrent writes invalidate its leaves.
-        let mut plan =
-            self.trees.plan(table, range, horizon).unwrap_or_else(|| self.trees.open(table, range, 0));
+        let mut plan = self
+            .trees
+            .plan(table, range, horizon)
+            .unwrap_or_else(|| self.trees.open(table, range, horizon, 0));
         let mut first = None;
         // With no cached leaves, resizing the tree costs nothing. Its depth may date from when the table was
         // empty.
-        if plan.leaves.iter().all(Result::is_err) {
+        if plan.cached().all(|leaf| leaf.is_none()) {
             let page = self.throttled_page(table, range, None).await?;
             match self.leaves_for(range, &page) {
-                more if more > plan.leaves_log2 => plan = self.trees.open(table, range, more),
+                more if more > plan.leaves_log2 => plan = self.trees.open(table, range, horizon, more),
                 // Most ranges are small: reuse this page so that they are read only once.
                 _ => first = Some(page),
             }
         }
-        let mut leaves: Vec<LeafRead> = plan.leaves.iter().map(|leaf| leaf.unwrap_or_default()).collect();
+        let mut leaves: Vec<LeafRead> = plan.cached().map(Option::unwrap_or_default).collect();
         let mut records = 0;
-        let mut scan =
-            LeafScan { reader: self, hasher, table, range, horizon, plan: &plan, first, since_pause: 0 };
+        let mut scan = LeafScan { first, ..LeafScan::new(self, hasher, &plan) };
         for run in unknown_runs(&plan) {
             records += scan.run(run, &mut leaves).await?;
         }
@@ -210,9 +212,9 @@ pub(super) fn last_position(entries: &[ScannedRecord]) -> Option<TokenKeyPositio
 /// Returns the runs of adjacent Merkle leaves that are not cached and must be read from the store.
 fn unknown_runs(plan: &TreeReadPlan) -> Vec<Range<u32>> {
     let mut runs: Vec<Range<u32>> = Vec::new();
-    for (index, leaf) in (0u32..).zip(&plan.leaves) {
+    for (index, leaf) in (0u32..).zip(plan.cached()) {
         match runs.last_mut() {
-            _ if leaf.is_ok() => {}
+            _ if leaf.is_some() => {}
             Some(run) if run.end == index => run.end += 1,
             _ => runs.push(index..index + 1),
         }
@@ -220,13 +222,10 @@ fn unknown_runs(plan: &TreeReadPlan) -> Vec<Range<u32>> {
     runs
 }
 
-/// State for reading the uncached leaves of one tree.
-struct LeafScan<'a> {
+/// State for reading leaves of one tree from the store.
+pub(super) struct LeafScan<'a> {
     reader: &'a RepairReader,
     hasher: &'a RecordHasher,
-    table: TableId,
-    range: TokenRange,
-    horizon: Micros,
     plan: &'a TreeReadPlan,
     /// First page of the first leaf, if it has already been read.
     first: Option<RecordPage>,
@@ -234,32 +233,33 @@ struct LeafScan<'a> {
     since_pause: usize,
 }
 
-impl LeafScan<'_> {
+impl<'a> LeafScan<'a> {
+    pub(super) fn new(reader: &'a RepairReader, hasher: &'a RecordHasher, plan: &'a TreeReadPlan) -> Self {
+        LeafScan { reader, hasher, plan, first: None, since_pause: 0 }
+    }
+
     /// Reads a run of leaves into `leaves`, caching each as soon as it is complete. Returns the number of
     /// records read.
-    async fn run(&mut self, run: Range<u32>, leaves: &mut [LeafRead]) -> Result<u64, StoreError> {
-        let depth = self.plan.leaves_log2;
+    pub(super) async fn run(&mut self, run: Range<u32>, leaves: &mut [LeafRead]) -> Result<u64, StoreError> {
+        let TreeReadPlan { table, range, horizon, leaves_log2: depth, .. } = *self.plan;
         let slice = TokenRange {
-            first: tree::slice(self.range, depth, run.start).first,
-            last: tree::slice(self.range, depth, run.end - 1).last,
+            first: tree::slice(range, depth, run.start).first,
+            last: tree::slice(range, depth, run.end - 1).last,
         };
         let (mut current, mut read, mut records) = (run.start, LeafRead::default(), 0);
-        let (mut after, trimming) = (None, (self.reader.trimming)(self.table));
+        let (mut after, trimming) = (None, (self.reader.trimming)(table));
         loop {
             let page = match self.first.take() {
                 Some(page) => page,
-                None => self.reader.throttled_page(self.table, slice, after.take()).await?,
+                None => self.reader.throttled_page(table, slice, after.take()).await?,
             };
             for entry in &page.entries {
-                let leaf = tree::leaf_of(self.range, depth, entry.token);
+                let leaf = tree::leaf_of(range, depth, entry.token);
                 while current < leaf {
                     self.store_leaf(current, std::mem::take(&mut read), leaves);
                     current += 1;
                 }
-                let (digest, horizons) = trimming.digest(&entry.record, self.horizon)?;
-                read.restrict_to(horizons);
-                let hash = || self.hasher.hash(entry.token, &entry.key, digest);
-                read.add(entry.record.view()?.purgeable_at(), self.horizon, hash);
+                read.add_stored(entry, self.hasher, trimming, horizon)?;
             }
             self.since_pause += page.entries.len() + SCAN_RECORDS;
             records += page.entries.len() as u64;
@@ -281,8 +281,6 @@ impl LeafScan<'_> {
 
     fn store_leaf(&self, leaf: u32, read: LeafRead, leaves: &mut [LeafRead]) {
         leaves[leaf as usize] = read;
-        if let Err(version) = self.plan.leaves[leaf as usize] {
-            self.reader.trees.store_leaf(self.table, self.range, self.plan, leaf, version, read);
-        }
+        self.reader.trees.store_leaf(self.plan, leaf as usize, read);
     }
 }

@@ -47,8 +47,8 @@ impl Trimming {
         Ok(match trimmed {
             None => (record.digest(), horizons),
             Some(trimmed) if self.enabled => (RecordBytes::new(trimmed).digest(), horizons),
-            // The digest will change when the last member is upgraded.
-            Some(_) => (record.digest(), horizon..=horizon),
+            // The digest will change when the last member is upgraded, so it is never cached.
+            Some(_) => (record.digest(), Micros(u64::MAX)..=Micros(0)),
         })
     }
 }

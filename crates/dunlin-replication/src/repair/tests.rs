@@ -86,6 +86,7 @@ impl RepairTestNode {
         let store = Arc::new(MemoryStore::new(runtime.clone()));
         let local = LocalReplica::new(store.clone(), runtime.clone(), Arc::new(HlcClock::default()));
         let trees = Arc::new(TreeCache::new(1 << 16));
+        store.observe_tables(trees.clone());
         let repair_times = Arc::new(RepairTimes::default());
         store.observe(Arc::new(RepairObserver { trees: trees.clone(), repair_times: repair_times.clone() }));
         let reader = RepairReader {

@@ -26,6 +26,11 @@ pub const LEAF_RECORDS: u64 = 16;
 pub struct HashSum(u128);
 
 impl HashSum {
+    /// Returns the sum that has `digest` as its wire format.
+    pub fn from_digest(digest: RepairDigest) -> HashSum {
+        HashSum(u128::from_be_bytes(digest))
+    }
+
     /// Returns the sum in its wire format.
     pub fn digest(self) -> RepairDigest {
         self.0.to_be_bytes()

@@ -2,372 +2,329 @@
 //! exchange.
 //!
 //! Invariant: a valid leaf equals the result of reading its slice now. A write therefore invalidates its leaf
-//! after it is applied, and a leaf invalidated while it is being read stays invalid.
+//! after it is applied, and a leaf invalidated while it is being read stays invalid. The cache is the storage
+//! engine's [`TableObserver`], so it is saved in checkpoints and the invariant also holds after a restart.
 //!
 //! Memory is bounded: when there are too many leaves, every tree is folded to half as many by adding up the
 //! sums of adjacent leaves.
 
+#[cfg(test)]
+mod tests;
+
 use super::by_table::tables_of;
-use super::tree::{HashSum, LEAF_RECORDS, leaf_of};
+use super::cached_tree::{CachedLeaf, CachedTree};
+use super::leaf::LeafRead;
+use super::tree::LEAF_RECORDS;
+use dunlin_storage::{ObserverState, TableObserver};
+use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::{Micros, TableId, Token, TokenRange};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
 
-/// Result of reading the records of one Merkle tree leaf.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LeafRead {
-    /// Sum of the hashes of the leaf's records.
-    pub sum: HashSum,
-    /// Number of records in the leaf's token range, including long-deleted ones that are left out of `sum`.
-    pub records: u32,
-    /// Earliest purge horizon (the time before which deleted records are left out) for which `sum` is valid.
-    pub from: Micros,
-    /// Latest purge horizon (the time before which deleted records are left out) for which `sum` is valid.
-    pub upto: Micros,
-}
+/// Maximum number of leaves that a node caches.
+const LEAVES_MAX: usize = 1 << 20;
+/// Number of leading token bits that select the stripe in which a write looks for its tree.
+const STRIPE_BITS: u32 = 6;
+/// Largest number of foldings that raise the target number of records per leaf.
+const FOLDED_MAX: u8 = 32;
 
-impl Default for LeafRead {
-    /// Returns the result for an empty slice.
-    fn default() -> Self {
-        LeafRead { sum: HashSum::default(), records: 0, from: Micros(0), upto: Micros(u64::MAX) }
-    }
-}
+/// Lock order: `TreeCache::index`, a stripe, a tree.
+type SharedTree = Arc<Mutex<CachedTree>>;
 
-impl LeafRead {
-    /// Adds a record. It is excluded from the sum if it was fully deleted or expired (`gone_at`) before
-    /// `horizon`.
-    pub fn add(&mut self, gone_at: Option<Micros>, horizon: Micros, hash: impl FnOnce() -> HashSum) {
-        self.records = self.records.saturating_add(1);
-        match gone_at {
-            Some(at) if at < horizon => self.from = self.from.max(Micros(at.0 + 1)),
-            _ => {
-                self.upto = self.upto.min(gone_at.unwrap_or(Micros(u64::MAX)));
-                self.sum = self.sum + hash();
-            }
-        }
-    }
-
-    /// Narrows the range of purge horizons (times before which deleted records are left out) for which the
-    /// leaf's hash sum is valid.
-    pub(super) fn restrict_to(&mut self, horizons: RangeInclusive<Micros>) {
-        self.from = self.from.max(*horizons.start());
-        self.upto = self.upto.min(*horizons.end());
-    }
-
-    fn join(self, other: LeafRead) -> LeafRead {
-        LeafRead {
-            sum: self.sum + other.sum,
-            records: self.records.saturating_add(other.records),
-            from: self.from.max(other.from),
-            upto: self.upto.min(other.upto),
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-struct CachedLeaf {
-    read: Option<LeafRead>,
-    /// Number of times that writes have invalidated this leaf. A read that started before the latest
-    /// invalidation is not cached.
-    invalidations: u32,
-}
-
-struct CachedTree {
-    id: u64,
-    range: TokenRange,
-    leaves_log2: u8,
+/// Read plan for one tree: its leaves at one moment, which tell the ones that must be read and reveal writes
+/// that arrive in the meantime.
+#[derive(Debug)]
+pub struct TreeReadPlan {
+    /// Table of the tree.
+    pub table: TableId,
+    /// Token range of the tree.
+    pub range: TokenRange,
+    /// Purge horizon: records deleted before it are left out.
+    pub horizon: Micros,
+    /// Base-2 logarithm of the number of leaves.
+    pub leaves_log2: u8,
+    tree: SharedTree,
     leaves: Vec<CachedLeaf>,
 }
 
-/// Read plan for one tree: identifies the cached tree, and says which leaves are cached and which must be
-/// read.
-#[derive(Clone, Debug)]
-pub struct TreeReadPlan {
-    id: u64,
-    /// Base-2 logarithm of the number of leaves.
-    pub leaves_log2: u8,
-    /// For each leaf, its cached value (`Ok`), or its invalidation count if it must be read from the store
-    /// (`Err`).
-    pub leaves: Vec<Result<LeafRead, LeafVersion>>,
-}
+impl TreeReadPlan {
+    fn new(table: TableId, tree: &SharedTree, horizon: Micros) -> TreeReadPlan {
+        let locked = tree.lock();
+        let (range, leaves_log2, leaves) = (locked.range, locked.leaves_log2(), locked.leaves().to_vec());
+        TreeReadPlan { table, range, horizon, leaves_log2, tree: tree.clone(), leaves }
+    }
 
-/// Invalidation count of a leaf when its read was planned, used to detect concurrent writes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LeafVersion(u32);
+    /// Returns each leaf's cached value, or `None` if it must be read from the store.
+    pub fn cached(&self) -> impl Iterator<Item = Option<LeafRead>> {
+        self.leaves.iter().map(|leaf| leaf.at(self.horizon))
+    }
+
+    /// Returns whether nothing was written to a leaf since the plan was made, and its tree was neither folded nor
+    /// evicted.
+    pub(super) fn is_current(&self, leaf: usize) -> bool {
+        self.is_current_in(&self.tree.lock(), leaf)
+    }
+
+    fn is_current_in(&self, tree: &CachedTree, leaf: usize) -> bool {
+        let now = tree.leaves();
+        now.len() == self.leaves.len() && now[leaf].invalidations == self.leaves[leaf].invalidations
+    }
+}
 
 /// Size-bounded cache of Merkle tree leaves, by table and range.
 pub struct TreeCache {
     leaves_max: usize,
-    trees: Mutex<TreeCacheState>,
+    index: Mutex<TreeIndex>,
+    /// Copies of parts of the index for writes, which must not all take one lock.
+    stripes: Box<[TreeStripe]>,
 }
 
+/// The trees that overlap one part of the token space, by table and first token.
 #[derive(Default)]
-struct TreeCacheState {
+#[repr(align(128))]
+struct TreeStripe(Mutex<BTreeMap<(TableId, Token), SharedTree>>);
+
+#[derive(Default)]
+struct TreeIndex {
     /// Trees by table and first token. The ranges of one table are disjoint.
-    by_range: BTreeMap<(TableId, Token), CachedTree>,
+    by_range: BTreeMap<(TableId, Token), (TokenRange, SharedTree)>,
     leaves: usize,
-    last_id: u64,
     /// Number of times that every tree's leaves were halved to keep the cache within its size limit.
-    folded: u32,
+    folded: u8,
+    /// Tables whose trees have changed, other than by writes, since their last checkpoint.
+    unsaved: BTreeSet<TableId>,
+}
+
+impl TreeIndex {
+    fn of_table(&self, table: TableId) -> impl Iterator<Item = &(TokenRange, SharedTree)> {
+        self.by_range.range((table, Token(0))..=(table, Token(u64::MAX))).map(|(_, tree)| tree)
+    }
+
+    fn get(&self, table: TableId, range: TokenRange) -> Option<&SharedTree> {
+        self.by_range.get(&(table, range.first)).filter(|(cached, _)| *cached == range).map(|(_, tree)| tree)
+    }
+
+    /// Halves the number of leaves of every tree. Returns `false` if no tree has more than one leaf.
+    fn fold(&mut self) -> bool {
+        if self.leaves == self.by_range.len() {
+            return false;
+        }
+        self.leaves = 0;
+        for ((table, _), (_, tree)) in &self.by_range {
+            let mut tree = tree.lock();
+            tree.fold();
+            self.leaves += tree.leaves().len();
+            self.unsaved.insert(*table);
+        }
+        self.folded = FOLDED_MAX.min(self.folded + 1);
+        true
+    }
+}
+
+impl Default for TreeCache {
+    /// Creates the cache of a node, whose leaves take at most 41 MiB.
+    fn default() -> TreeCache {
+        TreeCache::new(LEAVES_MAX)
+    }
+}
+
+impl fmt::Debug for TreeCache {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TreeCache").field("leaves_max", &self.leaves_max).finish_non_exhaustive()
+    }
 }
 
 impl TreeCache {
-    /// Creates a cache for at most `leaves_max` leaves (about 64 bytes each), and thus at most that many
-    /// trees.
+    /// Creates a cache for at most `leaves_max` leaves (41 bytes each), and thus at most that many trees.
     pub fn new(leaves_max: usize) -> TreeCache {
-        TreeCache { leaves_max, trees: Mutex::default() }
+        let stripes = (0..1 << STRIPE_BITS).map(|_| TreeStripe::default()).collect();
+        TreeCache { leaves_max, index: Mutex::default(), stripes }
     }
 
     /// Returns the target number of records per leaf. It doubles whenever a full cache halves the leaves of
     /// its trees, so that new trees fit too.
     pub fn leaf_records(&self) -> u64 {
-        LEAF_RECORDS << self.trees.lock().folded.min(32)
+        LEAF_RECORDS << self.index.lock().folded
     }
 
     /// Returns which leaves of a range's Merkle tree are cached and which must be read, leaving out records
     /// deleted before `horizon`. Returns `None` if no tree is cached for the range.
     pub fn plan(&self, table: TableId, range: TokenRange, horizon: Micros) -> Option<TreeReadPlan> {
-        let trees = self.trees.lock();
-        let tree = trees.by_range.get(&(table, range.first)).filter(|tree| tree.range == range)?;
-        let leaf = |leaf: &CachedLeaf| match leaf.read {
-            Some(read) if read.from <= horizon && horizon <= read.upto => Ok(read),
-            _ => Err(LeafVersion(leaf.invalidations)),
-        };
-        Some(TreeReadPlan {
-            id: tree.id,
-            leaves_log2: tree.leaves_log2,
-            leaves: tree.leaves.iter().map(leaf).collect(),
-        })
+        self.index.lock().get(table, range).map(|tree| TreeReadPlan::new(table, tree, horizon))
     }
 
     /// Creates a tree for a range with all leaves unread, evicting any trees that overlap it.
-    pub fn open(&self, table: TableId, range: TokenRange, leaves_log2: u8) -> TreeReadPlan {
-        let mut trees = self.trees.lock();
-        trees.remove(table, range);
-        let count = 1usize << leaves_log2;
-        // Make space by lowering the resolution first; evict whole trees only when folding no longer helps.
-        while trees.leaves + count > self.leaves_max && trees.fold() {}
-        while trees.leaves + count > self.leaves_max
-            && let Some((_, evicted)) = trees.by_range.pop_first()
-        {
-            trees.leaves -= evicted.leaves.len();
-        }
-        trees.last_id += 1;
-        let id = trees.last_id;
-        let leaves = vec![CachedLeaf { read: None, invalidations: 0 }; count];
-        trees.leaves += count;
-        trees.by_range.insert((table, range.first), CachedTree { id, range, leaves_log2, leaves });
-        TreeReadPlan { id, leaves_log2, leaves: vec![Err(LeafVersion(0)); count] }
+    pub fn open(&self, table: TableId, range: TokenRange, horizon: Micros, leaves_log2: u8) -> TreeReadPlan {
+        let tree = CachedTree::new(range, leaves_log2);
+        let mut index = self.index.lock();
+        let tree = self.insert(&mut index, table, tree);
+        index.unsaved.insert(table);
+        TreeReadPlan::new(table, &tree, horizon)
     }
 
-    /// Caches a leaf that was read, unless it has since been invalidated or its tree has been replaced.
-    pub fn store_leaf(
-        &self,
-        table: TableId,
-        range: TokenRange,
-        plan: &TreeReadPlan,
-        leaf: u32,
-        version: LeafVersion,
-        read: LeafRead,
-    ) {
-        let mut trees = self.trees.lock();
-        let tree = trees.by_range.get_mut(&(table, range.first)).filter(|tree| tree.id == plan.id);
-        if let Some(leaf) = tree.and_then(|tree| tree.leaves.get_mut(leaf as usize))
-            && leaf.invalidations == version.0
-        {
-            leaf.read = Some(read);
+    /// Caches a leaf that was read, unless it has been invalidated since `plan` was made or its tree has been
+    /// replaced.
+    pub(super) fn store_leaf(&self, plan: &TreeReadPlan, leaf: usize, read: LeafRead) {
+        let mut tree = plan.tree.lock();
+        if plan.is_current_in(&tree, leaf) {
+            tree.store(leaf, read);
+            drop(tree);
+            self.index.lock().unsaved.insert(plan.table);
         }
     }
 
-    /// Invalidates the leaf containing `token`, after a write was applied.
-    pub fn invalidate_leaf(&self, table: TableId, token: Token) {
-        let mut trees = self.trees.lock();
-        let last = trees.by_range.range_mut((table, Token(0))..=(table, token)).next_back();
-        if let Some((_, tree)) = last.filter(|(_, tree)| tree.range.contains(token)) {
-            let leaf = leaf_of(tree.range, tree.leaves_log2, token);
-            let leaf = &mut tree.leaves[leaf as usize];
-            leaf.read = None;
-            leaf.invalidations = leaf.invalidations.wrapping_add(1);
-        }
+    /// Returns a tree's number of leaves, and the time up to which its rolling verification has advanced.
+    pub(super) fn verification(&self, table: TableId, range: TokenRange) -> Option<(usize, Micros)> {
+        let index = self.index.lock();
+        let tree = index.get(table, range)?.lock();
+        Some((tree.leaves().len(), tree.verified_until))
+    }
+
+    /// Records that a tree's rolling verification has read all leaves that were due at `until`.
+    pub(super) fn set_verified(&self, table: TableId, range: TokenRange, until: Micros) {
+        let mut index = self.index.lock();
+        let Some(tree) = index.get(table, range) else { return };
+        tree.lock().verified_until = until;
+        index.unsaved.insert(table);
     }
 
     /// Evicts the trees that overlap a range, because its records changed other than by writes or it needs a
     /// different depth.
     pub fn evict(&self, table: TableId, range: TokenRange) {
-        self.trees.lock().remove(table, range);
+        self.remove(&mut self.index.lock(), table, range);
     }
 
     /// Returns the tables that have cached trees.
     pub fn tables(&self) -> Vec<TableId> {
-        tables_of(&self.trees.lock().by_range)
+        tables_of(&self.index.lock().by_range)
+    }
+
+    /// Returns the ranges of a table that have cached trees.
+    pub fn ranges(&self, table: TableId) -> Vec<TokenRange> {
+        self.index.lock().of_table(table).map(|(range, _)| *range).collect()
     }
 
     /// Evicts the trees of a table for which `wanted` returns `false`.
     pub fn retain(&self, table: TableId, wanted: impl Fn(TokenRange) -> bool) {
-        let mut trees = self.trees.lock();
-        let of_table = trees.by_range.range((table, Token(0))..=(table, Token(u64::MAX)));
-        let gone = of_table.filter(|(_, tree)| !wanted(tree.range)).map(|(_, tree)| tree.range);
-        for range in gone.collect::<Vec<_>>() {
-            trees.remove(table, range);
-        }
+        self.ranges(table)
+            .into_iter()
+            .filter(|range| !wanted(*range))
+            .for_each(|range| self.evict(table, range));
     }
 
     /// Returns the number of cached leaves, for metrics.
     pub fn leaves(&self) -> usize {
-        self.trees.lock().leaves
+        self.index.lock().leaves
+    }
+
+    fn stripes_of(&self, range: TokenRange) -> &[TreeStripe] {
+        &self.stripes[stripe_of(range.first)..=stripe_of(range.last).max(stripe_of(range.first))]
+    }
+
+    fn insert(&self, index: &mut TreeIndex, table: TableId, tree: CachedTree) -> SharedTree {
+        let (range, count) = (tree.range, tree.leaves().len());
+        self.remove(index, table, range);
+        // Make space by lowering the resolution first; evict whole trees only when folding no longer helps.
+        while index.leaves + count > self.leaves_max && index.fold() {}
+        while index.leaves + count > self.leaves_max
+            && let Some((&(table, _), &(range, _))) = index.by_range.first_key_value()
+        {
+            self.remove(index, table, range);
+        }
+        let tree = Arc::new(Mutex::new(tree));
+        for stripe in self.stripes_of(range) {
+            stripe.0.lock().insert((table, range.first), tree.clone());
+        }
+        index.leaves += count;
+        index.by_range.insert((table, range.first), (range, tree.clone()));
+        tree
+    }
+
+    fn remove(&self, index: &mut TreeIndex, table: TableId, range: TokenRange) {
+        // Ranges are disjoint and sorted, so those that overlap `range` are the last that start up to its end.
+        let up_to_end = index.by_range.range((table, Token(0))..=(table, range.last)).rev();
+        let overlapping = up_to_end.take_while(|(_, (cached, _))| cached.last >= range.first);
+        for at in overlapping.map(|(at, _)| *at).collect::<Vec<_>>() {
+            let Some((range, tree)) = index.by_range.remove(&at) else { continue };
+            // Cleared first: a checkpoint must not copy leaves that writes no longer invalidate.
+            index.leaves -= tree.lock().clear();
+            for stripe in self.stripes_of(range) {
+                stripe.0.lock().remove(&at);
+            }
+            index.unsaved.insert(table);
+        }
+        if index.of_table(table).next().is_none() {
+            index.unsaved.remove(&table);
+        }
     }
 }
 
-impl TreeCacheState {
-    fn remove(&mut self, table: TableId, range: TokenRange) {
-        // Ranges are disjoint and sorted, so of those that start before `range` only the last can overlap it.
-        let before = self.by_range.range((table, Token(0))..(table, range.first)).next_back();
-        let mut gone: Vec<_> =
-            before.filter(|(_, tree)| tree.range.overlaps(range)).map(|(at, _)| *at).into_iter().collect();
-        gone.extend(self.by_range.range((table, range.first)..=(table, range.last)).map(|(at, _)| *at));
-        for at in gone {
-            if let Some(tree) = self.by_range.remove(&at) {
-                self.leaves -= tree.leaves.len();
+fn stripe_of(token: Token) -> usize {
+    (token.0 >> (u64::BITS - STRIPE_BITS)) as usize
+}
+
+impl TableObserver for TreeCache {
+    fn written(&self, table: TableId, token: Token) {
+        let stripe = self.stripes[stripe_of(token)].0.lock();
+        if let Some((_, tree)) = stripe.range((table, Token(0))..=(table, token)).next_back() {
+            tree.lock().invalidate(token);
+        }
+    }
+
+    fn removed(&self, table: TableId, range: TokenRange) {
+        self.evict(table, range);
+    }
+
+    fn state(&self, table: TableId) -> ObserverState {
+        let index = self.index.lock();
+        match index.of_table(table).next() {
+            None => ObserverState::Empty,
+            Some(_) if index.unsaved.contains(&table) => ObserverState::Unsaved,
+            Some(_) => ObserverState::Saved,
+        }
+    }
+
+    fn save(&self, table: TableId, whole: bool, part: &mut dyn FnMut(&[u8])) {
+        let mut index = self.index.lock();
+        index.unsaved.remove(&table);
+        let trees: Vec<SharedTree> = index.of_table(table).map(|(_, tree)| tree.clone()).collect();
+        let mut bytes = vec![index.folded];
+        drop(index);
+        for tree in trees {
+            let mut tree = tree.lock();
+            if !tree.leaves().is_empty() {
+                bytes.truncate(1);
+                tree.encode(whole, &mut bytes);
+                drop(tree);
+                part(&bytes);
             }
         }
     }
 
-    /// Halves the number of leaves of every tree. Returns `false` if no tree has more than one leaf.
-    fn fold(&mut self) -> bool {
-        let before = self.leaves;
-        for tree in self.by_range.values_mut().filter(|tree| tree.leaves_log2 > 0) {
-            // A new id makes reads that were planned for the old depth be discarded.
-            self.last_id += 1;
-            tree.id = self.last_id;
-            tree.leaves_log2 -= 1;
-            let pairs = tree.leaves.chunks_exact(2);
-            tree.leaves = pairs
-                .map(|pair| CachedLeaf {
-                    read: pair[0].read.zip(pair[1].read).map(|(a, b)| a.join(b)),
-                    invalidations: 0,
-                })
-                .collect();
-        }
-        self.leaves = self.by_range.values().map(|tree| tree.leaves.len()).sum();
-        self.folded += u32::from(self.leaves < before);
-        self.leaves < before
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const TABLE: TableId = TableId(1);
-
-    fn range(first: u64, last: u64) -> TokenRange {
-        TokenRange { first: Token(first), last: Token(last) }
-    }
-
-    fn read(records: u32) -> LeafRead {
-        LeafRead { records, ..LeafRead::default() }
-    }
-
-    /// Returns the leaves that must be read for purge horizon `at`.
-    fn stale(trees: &TreeCache, range: TokenRange, at: u64) -> Vec<usize> {
-        let plan = trees.plan(TABLE, range, Micros(at)).expect("a tree");
-        (0..plan.leaves.len()).filter(|&i| plan.leaves[i].is_err()).collect()
-    }
-
-    fn fill(trees: &TreeCache, range: TokenRange) {
-        let plan = trees.plan(TABLE, range, Micros(0)).expect("a tree");
-        for (i, leaf) in (0u32..).zip(&plan.leaves) {
-            if let Err(mark) = leaf {
-                trees.store_leaf(TABLE, range, &plan, i, *mark, read(i));
+    fn restore(&self, table: TableId, checkpoints: &[Vec<&[u8]>]) -> Result<(), DecodeError> {
+        let (mut trees, mut folded) = (BTreeMap::new(), 0);
+        for parts in checkpoints {
+            let (mut previous, mut leaves) = (std::mem::take(&mut trees), 0);
+            for part in parts {
+                let mut reader = ByteReader::from_slice(part);
+                folded = reader.u8("number of foldings")?.min(FOLDED_MAX);
+                let tree = CachedTree::decode(&mut reader, |first| previous.remove(&first))?;
+                leaves += tree.leaves().len();
+                if leaves > self.leaves_max {
+                    return Err(reader.error("number of leaves"));
+                }
+                reader.finish("end of tree")?;
+                trees.insert(tree.range.first, tree);
             }
         }
-    }
-
-    #[test]
-    fn only_leaves_that_were_written_to_are_read_again() {
-        let trees = TreeCache::new(1 << 10);
-        let r = range(0, 799);
-        assert!(trees.plan(TABLE, r, Micros(0)).is_none());
-        trees.open(TABLE, r, 3);
-        assert_eq!(stale(&trees, r, 0).len(), 8);
-        fill(&trees, r);
-        assert_eq!(stale(&trees, r, 0), []);
-        trees.invalidate_leaf(TABLE, Token(0));
-        trees.invalidate_leaf(TABLE, Token(799));
-        trees.invalidate_leaf(TABLE, Token(800));
-        trees.invalidate_leaf(TableId(2), Token(300));
-        assert_eq!(stale(&trees, r, 0), [0, 7]);
-    }
-
-    #[test]
-    fn write_during_a_read_leaves_the_leaf_invalid() {
-        let trees = TreeCache::new(1 << 10);
-        let r = range(0, 99);
-        trees.open(TABLE, r, 1);
-        let plan = trees.plan(TABLE, r, Micros(0)).expect("a tree");
-        let mark = plan.leaves[0].expect_err("the leaf is unread");
-        trees.invalidate_leaf(TABLE, Token(3));
-        // A second reader that starts after the write must not validate the first reader's outdated result.
-        let second = trees.plan(TABLE, r, Micros(0)).expect("a tree");
-        trees.store_leaf(TABLE, r, &plan, 0, mark, read(1));
-        assert_eq!(stale(&trees, r, 0), [0, 1]);
-        trees.store_leaf(TABLE, r, &second, 0, second.leaves[0].expect_err("the leaf is unread"), read(2));
-        assert_eq!(stale(&trees, r, 0), [1]);
-        trees.open(TABLE, r, 1);
-        trees.store_leaf(TABLE, r, &second, 1, second.leaves[1].expect_err("the leaf is unread"), read(2));
-        assert_eq!(stale(&trees, r, 0), [0, 1], "a result planned for a replaced tree is discarded");
-    }
-
-    #[test]
-    fn leaf_is_valid_for_horizons_between_its_deletion_times() {
-        let trees = TreeCache::new(1 << 10);
-        let r = range(0, 99);
-        let plan = trees.open(TABLE, r, 0);
-        let mut read = LeafRead::default();
-        for gone_at in [None, Some(10), Some(5), Some(30), Some(20)] {
-            read.add(gone_at.map(Micros), Micros(15), HashSum::default);
+        let mut index = self.index.lock();
+        // Otherwise trees that were folded would be rebuilt for having too many records per leaf.
+        index.folded = index.folded.max(folded);
+        for tree in trees.into_values() {
+            self.insert(&mut index, table, tree);
         }
-        assert_eq!(read.records, 5);
-        trees.store_leaf(TABLE, r, &plan, 0, plan.leaves[0].expect_err("the leaf is unread"), read);
-        for (horizon, known) in [(0, false), (10, false), (11, true), (20, true), (21, false)] {
-            assert_eq!(stale(&trees, r, horizon).is_empty(), known, "horizon {horizon}");
-        }
-    }
-
-    #[test]
-    fn full_cache_folds_trees_and_then_evicts_them() {
-        let trees = TreeCache::new(8);
-        let (a, b) = (range(0, 99), range(100, 199));
-        trees.open(TABLE, a, 2);
-        fill(&trees, a);
-        trees.invalidate_leaf(TABLE, Token(0));
-        trees.open(TABLE, b, 3);
-        // Even fully folded, the first tree does not fit alongside the second.
-        assert_eq!(trees.plan(TABLE, a, Micros(0)).map(|p| p.leaves.len()), None);
-        assert_eq!(trees.leaves(), 8);
-        trees.open(TABLE, a, 2);
-        assert_eq!(trees.leaves(), 8, "the larger tree was halved");
-        assert_eq!(trees.plan(TABLE, b, Micros(0)).map(|p| p.leaves_log2), Some(2));
-        assert!(trees.leaf_records() > LEAF_RECORDS);
-        fill(&trees, a);
-        trees.invalidate_leaf(TABLE, Token(0));
-        trees.open(TABLE, range(200, 299), 0);
-        let folded = trees.plan(TABLE, a, Micros(0)).expect("a tree");
-        assert!(folded.leaves[0].is_err());
-        assert_eq!(folded.leaves[1].expect("known").records, 5);
-    }
-
-    #[test]
-    fn trees_of_a_table_are_disjoint() {
-        let trees = TreeCache::new(1 << 10);
-        trees.open(TABLE, range(0, 99), 0);
-        trees.open(TABLE, range(100, 199), 0);
-        trees.open(TABLE, range(50, 149), 0);
-        assert!(trees.plan(TABLE, range(0, 99), Micros(0)).is_none());
-        assert!(trees.plan(TABLE, range(100, 199), Micros(0)).is_none());
-        assert_eq!(trees.leaves(), 1);
-        trees.retain(TABLE, |range| range.first > Token(50));
-        assert_eq!(trees.leaves(), 0);
+        Ok(())
     }
 }

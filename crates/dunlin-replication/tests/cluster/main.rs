@@ -251,7 +251,8 @@ impl RequestTestCluster {
             dots: Arc::new(AtomicU64::new(0)),
             config: ReplicationConfig::default(),
         });
-        let observer = RepairObserver::register(&core);
+        let observer = RepairObserver::register(&core, Arc::default());
+        store.observe_tables(observer.trees.clone());
         let coordinator = Coordinator::new(Arc::clone(&core), Arc::clone(&hints), Arc::clone(&observer));
         let readiness = Arc::new(Readiness::default());
         port.listen(Arc::new(ReplicaHandler(Replica::new(coordinator.clone(), readiness.clone()))));

@@ -285,7 +285,8 @@ pub fn node(
         dots: Arc::new(AtomicU64::new(0)),
         config: ReplicationConfig::default(),
     });
-    let watch = RepairObserver::register(&core);
+    let watch = RepairObserver::register(&core, Arc::default());
+    store.observe_tables(watch.trees.clone());
     let coordinator = Coordinator::new(Arc::clone(&core), hints, Arc::clone(&watch));
     net.replicas.lock().insert(address(i), Replica::new(coordinator, Arc::default()));
     RepairClusterNode { store, views, repairer: Repairer::new(Arc::clone(&core), watch), core }

@@ -1,5 +1,5 @@
 //! Background maintenance of a node's data: tombstone purging, cleanup, refetching of lost ranges, commit log
-//! archiving and automatic snapshots.
+//! archiving, automatic snapshots and checkpoints of the Merkle trees.
 
 pub(crate) mod archive;
 pub(crate) mod auto_snapshot;
@@ -8,3 +8,4 @@ mod held_ranges;
 pub(crate) mod purge;
 pub(crate) mod resync;
 pub(crate) mod snapshot_metadata;
+pub(crate) mod tree_checkpoints;

@@ -16,6 +16,7 @@ use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::HintStore;
 use dunlin_replication::repair::Repairer;
 use dunlin_replication::repair::observer::RepairObserver;
+use dunlin_replication::repair::tree_cache::TreeCache;
 use dunlin_storage::Engine;
 use dunlin_storage::fs::create_dirs;
 use dunlin_types::runtime::SharedRuntime;
@@ -34,6 +35,8 @@ pub(super) struct LocalData {
     pub(super) lost: Arc<LostRanges>,
     pub(super) store: Arc<dyn LocalStore>,
     pub(super) hints: Arc<HintStore>,
+    /// Merkle trees, which the engine has restored and keeps current.
+    trees: Arc<TreeCache>,
 }
 
 impl LocalData {
@@ -43,7 +46,9 @@ impl LocalData {
         let NodeParts { config, fs, .. } = parts;
         let runtime = &parts.workers[0].runtime;
         let dir = &config.node.data_dir;
-        let options = settings::engine(config, parts.store_mode);
+        let trees = Arc::new(TreeCache::default());
+        let mut options = settings::engine(config, parts.store_mode);
+        options.observer = Some(trees.clone());
         let readiness = Arc::new(Readiness::default());
         // Opened first: on a full disk it releases the reserved space, which the steps below may need.
         let disk = Disk::open(fs.clone(), readiness.clone(), options.log_segment_bytes);
@@ -62,7 +67,7 @@ impl LocalData {
         let store = start_store(parts.store_mode, config, engine, lost.clone(), disk, runtime)?;
         let hints = HintStore::open(fs.clone(), runtime.clone(), settings::hints(config))
             .map_err(StartError::Hints)?;
-        Ok((LocalData { readiness, identity, started, lost, store, hints }, runs))
+        Ok((LocalData { readiness, identity, started, lost, store, hints, trees }, runs))
     }
 
     /// Creates the membership component from the stored token ring and schema, and checks the stored tables
@@ -147,7 +152,7 @@ impl ReplicationServices {
             dots: dots.clone(),
             config: settings::replication(config),
         });
-        let watch = RepairObserver::register(&core);
+        let watch = RepairObserver::register(&core, local.trees.clone());
         let coordinator = Coordinator::new(core.clone(), hints.clone(), watch.clone());
         if identity.clean_predecessor().is_some() {
             requests::load(&**fs, &coordinator);

@@ -252,7 +252,7 @@ impl TestNode {
         });
         let backend = Arc::new(Backend { views, layout, readiness: Readiness::default() });
         backend.set_schema(Schema::default());
-        let watch = RepairObserver::register(&core);
+        let watch = RepairObserver::register(&core, Arc::default());
         let services = ClientServices::new(Coordinator::new(core, hints, watch), backend.clone(), settings);
         let node = TestNode { services, store, backend, runtime };
         let mut session = super::TextSession::new(Arc::clone(&node.services));

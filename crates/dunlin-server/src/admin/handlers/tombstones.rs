@@ -9,6 +9,7 @@ use dunlin_replication::view::{OwnedVnode, TableView, View};
 use dunlin_types::{HostId, Micros};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Repair progress and tombstone purge state of a table, aggregated over the vnodes that this node owns.
 struct TableRepairState {
@@ -154,10 +155,31 @@ pub(super) fn samples(node: &Node) -> Vec<MetricSample> {
             all.push(MetricSample::gauge("repaired_age_seconds", help, age_s(now, at)).with("table", name()));
         }
     }
-    all.push(MetricSample::gauge(
-        "merkle_leaves",
-        "Merkle tree leaves in memory",
-        node.repairer.tree_leaves(),
-    ));
+    all.extend(tree_samples(node));
     all
+}
+
+/// Returns the metrics of the Merkle trees and of their rolling verification.
+fn tree_samples(node: &Node) -> [MetricSample; 4] {
+    let (leaves, stats) = (node.repairer.trees().leaves() as u64, &node.repairer.stats);
+    let counter =
+        |name, help, count: &AtomicU64| MetricSample::counter(name, help, count.load(Ordering::Relaxed));
+    [
+        MetricSample::gauge("merkle_leaves", "Merkle tree leaves in memory", leaves),
+        counter(
+            "merkle_leaves_verified",
+            "Merkle tree leaves read by rolling verification",
+            &stats.leaves_verified,
+        ),
+        counter(
+            "merkle_leaves_wrong",
+            "Merkle tree leaves that did not match their data",
+            &stats.leaves_wrong,
+        ),
+        counter(
+            "merkle_leaves_unreadable",
+            "Merkle tree leaves whose data could not be read",
+            &stats.leaves_unreadable,
+        ),
+    ]
 }
