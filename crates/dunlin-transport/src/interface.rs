@@ -50,7 +50,8 @@ pub enum TransportError {
 pub struct Incoming {
     /// Node name from the peer's certificate (its SAN); in simulation, the peer's configured name.
     pub peer_name: Arc<str>,
-    /// Source address of the call.
+    /// Source address of the call: the peer's main address, or on [`Lane::Request`] that of any of its
+    /// workers.
     pub peer_addr: SocketAddr,
     /// Lane on which the call arrived.
     pub lane: Lane,
@@ -83,6 +84,24 @@ pub trait Transport: Send + Sync {
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
+
+    /// Like [`Transport::call`], but uses only an established connection whose peer is the node `name`, so
+    /// that the call neither waits for a handshake nor reaches another node that has taken the address. The
+    /// default suits transports that have no connections and whose addresses never change owner.
+    ///
+    /// # Errors
+    ///
+    /// Returns `body`, unsent, if there is no such connection.
+    fn call_connected(
+        &self,
+        to: SocketAddr,
+        _name: &str,
+        lane: Lane,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<BoxFuture<'static, Result<Bytes, TransportError>>, Bytes> {
+        Ok(self.call(to, lane, body, timeout))
+    }
 
     /// Registers the handler for incoming calls. Calls that arrive earlier are rejected.
     fn listen(&self, handler: Arc<dyn Handler>);

@@ -3,7 +3,8 @@
 //! The trait ([`interface`]) carries whole messages as bytes between addresses; higher layers interpret them
 //! ([`codec`] only serialises and deserialises values). [`quic`] is the production implementation, [`tls`]
 //! and [`certs`] handle authentication. Every implementation, including the simulated one, must pass the
-//! conformance suite in `dunlin-testkit`.
+//! conformance suite in `dunlin-testkit`. [`routing`] spreads calls over the ports of a peer's workers, on any
+//! implementation.
 //!
 //! This crate knows nothing about rings, records or membership. It checks only that a peer has a certificate
 //! from the cluster's CA; any further authorisation is up to the handler.
@@ -12,6 +13,7 @@ pub mod certs;
 pub mod codec;
 pub mod interface;
 pub mod quic;
+pub mod routing;
 pub mod tls;
 
 pub use interface::{Handler, Incoming, Lane, Transport, TransportError};

@@ -3,12 +3,12 @@
 //! Each side closes the connection once it would no longer accept the peer's certificate. The dialling side
 //! opens a replacement before that, so new certificates take effect without interrupting calls.
 
-use super::dial::{Cause, ConnectionFailure};
+use super::dial::{Cause, ConnectionFailure, chain};
 use super::random::random_u64;
 use super::shared::TransportShared;
 use crate::tls::{PeerRole, TlsIdentity};
 use quinn::{Connection, VarInt};
-use rustls_pki_types::{CertificateDer, UnixTime};
+use rustls_pki_types::UnixTime;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -75,10 +75,4 @@ pub(super) async fn wait_until_outdated(
             return;
         }
     }
-}
-
-/// Returns the certificate chain that the peer presented.
-pub(super) fn chain(connection: &Connection) -> Vec<CertificateDer<'static>> {
-    let identity = connection.peer_identity().and_then(|identity| identity.downcast().ok());
-    identity.map_or_else(Vec::new, |chain: Box<Vec<CertificateDer<'static>>>| *chain)
 }

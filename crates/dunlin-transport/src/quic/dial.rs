@@ -5,9 +5,9 @@ use super::frame::{self, LANES};
 use super::log_limiter::PeerLogLimiter;
 use super::shared::TransportShared;
 use super::stats::TransportCounters;
-use crate::tls::{CertRejection, SERVER_NAME, TlsIdentity};
+use crate::tls::{CertRejection, SERVER_NAME, TlsIdentity, peer_name};
 use quinn::{ConnectError, Connection, ConnectionError, RecvStream, SendStream, TransportErrorCode};
-use rustls_pki_types::UnixTime;
+use rustls_pki_types::{CertificateDer, UnixTime};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,6 +103,8 @@ const NO_RESPONSE: &str =
 /// Established outgoing connection that the peer has accepted, with one stream per lane.
 pub(super) struct Dialled {
     pub connection: Connection,
+    /// Node name in the peer's certificate.
+    pub name: Option<Arc<str>>,
     pub lanes: Vec<(SendStream, RecvStream)>,
     /// TLS identity that this node used for the handshake.
     pub tls: Arc<TlsIdentity>,
@@ -139,7 +141,9 @@ async fn attempt(shared: &TransportShared, to: SocketAddr) -> Result<Dialled, Co
         let failure = |error: ConnectionError| ConnectionFailure::from_handshake(&error, &verdict, &tls);
         let connection = connecting.await.map_err(failure)?;
         match open(&connection).await {
-            Some(lanes) => Ok(Dialled { connection, lanes, tls: tls.clone() }),
+            Some(lanes) => {
+                Ok(Dialled { name: peer_name(&chain(&connection)), connection, lanes, tls: tls.clone() })
+            }
             None => Err(failure(connection.closed().await)),
         }
     };
@@ -165,4 +169,10 @@ async fn open(connection: &Connection) -> Option<Vec<(SendStream, RecvStream)>> 
     empty.finish().ok()?;
     empty.stopped().await.ok()?;
     Some(lanes)
+}
+
+/// Returns the certificate chain that the peer presented.
+pub(super) fn chain(connection: &Connection) -> Vec<CertificateDer<'static>> {
+    let identity = connection.peer_identity().and_then(|identity| identity.downcast().ok());
+    identity.map_or_else(Vec::new, |chain: Box<Vec<CertificateDer<'static>>>| *chain)
 }

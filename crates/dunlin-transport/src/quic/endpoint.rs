@@ -36,8 +36,10 @@ const INCOMING_MAX: usize = 64;
 const INCOMING_BUFFER_BYTES: u64 = 64 << 10;
 const INCOMING_BUFFERS_BYTES: u64 = 1 << 20;
 
+/// Opens an endpoint. `worker` is the number of the worker that it belongs to.
 pub(super) fn open(
     listen: SocketAddr,
+    worker: usize,
     tls: &TlsIdentity,
     server_config: ServerConfig,
     tasks: &TransportSpawner,
@@ -45,9 +47,13 @@ pub(super) fn open(
     let socket = socket(listen).map_err(|source| QuicError::Bind { listen, source })?;
     // Derived from the node's private key, so that after a crash and restart the node can send valid
     // stateless resets, which tell peers immediately that their old connections are gone (RFC 9000 section
-    // 10.3).
-    let mut config =
-        EndpointConfig::new(Arc::new(ResetKey(tls.derive_key("dunlin 2025 stateless reset key"))));
+    // 10.3). Each worker has its own key, or one endpoint would give away the tokens that reset another's
+    // connections (section 21.11).
+    let mut key = tls.derive_key("dunlin 2025 stateless reset key");
+    if worker > 0 {
+        key = *blake3::keyed_hash(&key, &(worker as u64).to_le_bytes()).as_bytes();
+    }
+    let mut config = EndpointConfig::new(Arc::new(ResetKey(key)));
     config.cid_generator(|| Box::new(RandomIds));
     Endpoint::new(config, Some(server_config), socket, Arc::new(tasks.clone()))
         .map_err(|source| QuicError::Bind { listen, source })

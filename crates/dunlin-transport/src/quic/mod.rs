@@ -11,7 +11,8 @@
 //! connections as certificates change.
 //!
 //! Everything runs on the tokio runtime on which [`QuicTransport::bind`] was called. It should be a
-//! current-thread runtime, because spreading the tasks over threads reduces batching.
+//! current-thread runtime, because spreading the tasks over threads reduces batching. A node uses more cores
+//! by giving each worker an endpoint of its own ([`QuicTransport::bind_worker`]).
 
 mod calls;
 mod cert_rotation;
@@ -36,11 +37,10 @@ pub use tasks::TransportObservers;
 use crate::interface::{Handler, Lane, Transport, TransportError};
 use crate::tls::TlsIdentity;
 use bytes::Bytes;
-use dunlin_types::limits::MESSAGE_BYTES_MAX;
 use dunlin_types::runtime::BoxFuture;
 use log_limiter::PeerLogLimiter;
 use parking_lot::Mutex;
-use peer_state::OutboundPeer;
+use peer_state::{CallOutcome, OutboundPeer};
 use random::random_u64;
 use shared::{TransportShared, closed_error};
 use stats::TransportCounters;
@@ -50,7 +50,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tasks::TransportSpawner;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 /// Interval between checks for timed-out calls, and thus the precision of call deadlines.
@@ -84,17 +84,47 @@ impl QuicTransport {
     /// Fails if called outside a tokio runtime, if the certificates are unusable, or if the address cannot be
     /// bound.
     pub fn bind(options: QuicOptions) -> Result<QuicTransport, QuicError> {
-        let runtime = TransportSpawner::current(options.observers)?;
         // The crypto library seeds its generator on first use, which takes about 100 ms. Do it now rather
         // than during a call.
         let _ = random_u64();
-        let server_config = endpoint::server_config(&options.tls)?;
-        let endpoint = endpoint::open(options.listen, &options.tls, server_config.clone(), &runtime)?;
-        let bound =
-            endpoint.local_addr().map_err(|source| QuicError::Bind { listen: options.listen, source })?;
+        let tls = Arc::new(Mutex::new(Arc::new(options.tls)));
+        let mut transport = QuicTransport::open(0, options.listen, tls, options.observers)?;
+        transport.local_addr = options.advertise.unwrap_or(transport.local_addr);
+        Ok(transport)
+    }
+
+    /// Binds the endpoint of another worker of this node, numbered from 1. It shares this transport's
+    /// certificates, so [`QuicTransport::reload`] covers both. Must be called in the context of that worker's
+    /// tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`QuicTransport::bind`] does.
+    pub fn bind_worker(
+        &self,
+        worker: usize,
+        listen: SocketAddr,
+        observers: TransportObservers,
+    ) -> Result<QuicTransport, QuicError> {
+        let mut transport = QuicTransport::open(worker, listen, self.shared.tls.clone(), observers)?;
+        transport.local_addr.set_ip(self.local_addr.ip());
+        Ok(transport)
+    }
+
+    fn open(
+        worker: usize,
+        listen: SocketAddr,
+        tls: Arc<Mutex<Arc<TlsIdentity>>>,
+        observers: TransportObservers,
+    ) -> Result<QuicTransport, QuicError> {
+        let runtime = TransportSpawner::current(observers)?;
+        let identity = tls.lock().clone();
+        let server_config = endpoint::server_config(&identity)?;
+        let endpoint = endpoint::open(listen, worker, &identity, server_config.clone(), &runtime)?;
+        let local_addr = endpoint.local_addr().map_err(|source| QuicError::Bind { listen, source })?;
         let shared = Arc::new(TransportShared {
             endpoint,
-            tls: Mutex::new(Arc::new(options.tls)),
+            tls,
             server_config,
             handler: OnceLock::new(),
             peers: Mutex::new(BTreeMap::new()),
@@ -107,7 +137,7 @@ impl QuicTransport {
         });
         runtime.spawn(serve::accept_loop(shared.clone()));
         runtime.spawn(sweep_loop(shared.clone()));
-        Ok(QuicTransport { shared, local_addr: options.advertise.unwrap_or(bound) })
+        Ok(QuicTransport { shared, local_addr })
     }
 
     /// Switches to a new certificate or CA. Outgoing connections are re-established within seconds without
@@ -152,17 +182,29 @@ impl Transport for QuicTransport {
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let submitted = if body.len() > MESSAGE_BYTES_MAX {
-            Err(TransportError::TooLarge { bytes: body.len() })
-        } else if self.shared.closed.load(Ordering::Relaxed) {
-            Err(closed_error())
-        } else {
-            self.shared.peer(to).submit(&self.shared, lane, body, timeout)
-        };
-        match submitted {
-            Ok(response) => Box::pin(async move { response.await.unwrap_or(Err(TransportError::Broken)) }),
-            Err(error) => Box::pin(std::future::ready(Err(error))),
+        if self.shared.closed.load(Ordering::Relaxed) {
+            return response_of(Err(closed_error()));
         }
+        let peer = self.shared.peer(to);
+        let state = peer.state.lock();
+        response_of(peer.submit(&self.shared, state, lane, body, timeout))
+    }
+
+    fn call_connected(
+        &self,
+        to: SocketAddr,
+        name: &str,
+        lane: Lane,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<BoxFuture<'static, CallOutcome>, Bytes> {
+        // A closed transport has no peers.
+        let Some(peer) = self.shared.peers.lock().get(&to).cloned() else { return Err(body) };
+        let state = peer.state.lock();
+        if !state.is_connected_to(name) {
+            return Err(body);
+        }
+        Ok(response_of(peer.submit(&self.shared, state, lane, body, timeout)))
     }
 
     fn listen(&self, handler: Arc<dyn Handler>) {
@@ -183,6 +225,16 @@ impl Transport for QuicTransport {
 impl Drop for QuicTransport {
     fn drop(&mut self) {
         self.shared.close();
+    }
+}
+
+/// Returns the future that waits for the response to a submitted call.
+fn response_of(
+    submitted: Result<oneshot::Receiver<CallOutcome>, TransportError>,
+) -> BoxFuture<'static, CallOutcome> {
+    match submitted {
+        Ok(response) => Box::pin(async move { response.await.unwrap_or(Err(TransportError::Broken)) }),
+        Err(error) => Box::pin(std::future::ready(Err(error))),
     }
 }
 

@@ -8,12 +8,14 @@ use super::calls::PendingCall;
 use super::cert_rotation;
 use super::dial::{self, Cause, ConnectionFailure, Dialled};
 use super::frame::{self, LANE_BODY_MAX, LANE_FRAME_MAX, LANES, OWN_STREAM_MAX, ResponseStatus, lane_index};
-use super::peer_state::{CallOutcome, LargeRequest, OutboundLink, OutboundPeer};
+use super::peer_state::{CallOutcome, LargeRequest, OutboundLink, OutboundPeer, OutboundState};
 use super::shared::TransportShared;
 use super::stats::TransportCounters;
 use crate::interface::{Lane, TransportError};
 use crate::tls::{self, TlsIdentity};
 use bytes::{Bytes, BytesMut};
+use dunlin_types::limits::MESSAGE_BYTES_MAX;
+use parking_lot::MutexGuard;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use std::pin::pin;
 use std::sync::Arc;
@@ -42,24 +44,28 @@ pub(super) const BUFFER_KEPT_BYTES: usize = 1 << 20;
 const READ_BYTES: usize = 64 << 10;
 
 impl OutboundPeer {
-    /// Queues a call to this peer and returns a channel that receives the response or error.
+    /// Queues a call to this peer and returns a channel that receives the response or error. `state` is
+    /// this peer's.
     ///
     /// # Errors
     ///
-    /// Fails if the peer is in reconnect backoff or the lane is full. Nothing was or will be sent in that
-    /// case.
+    /// Fails if the message is too large, the peer is in reconnect backoff or the lane is full. Nothing was
+    /// or will be sent in that case.
     pub fn submit(
         self: &Arc<Self>,
         shared: &Arc<TransportShared>,
+        mut state: MutexGuard<'_, OutboundState>,
         lane: Lane,
         body: Bytes,
         timeout: Duration,
     ) -> Result<oneshot::Receiver<CallOutcome>, TransportError> {
+        if body.len() > MESSAGE_BYTES_MAX {
+            return Err(TransportError::TooLarge { bytes: body.len() });
+        }
         let now = Instant::now();
         // Also keeps `now + timeout` from overflowing, which would panic.
         let timeout = timeout.min(CALL_TIMEOUT_MAX);
         let index = lane_index(lane);
-        let mut state = self.state.lock();
         if let OutboundLink::Idle { retry_at, last_attempt } = state.link {
             let backed_off = retry_at.is_some_and(|at| now < at);
             let gossip_may_try =
@@ -177,12 +183,11 @@ async fn run(shared: Arc<TransportShared>, peer: Arc<OutboundPeer>) {
 /// Runs an established connection, and any that replace it after a certificate change, until none is left.
 async fn run_connection(shared: &Arc<TransportShared>, peer: &Arc<OutboundPeer>, mut dialled: Dialled) {
     loop {
-        let Dialled { connection, lanes, tls } = dialled;
+        let Dialled { connection, name, lanes, tls } = dialled;
         let waiting = {
             let mut state = peer.state.lock();
             state.link = OutboundLink::Up(connection.clone());
-            state.failures = 0;
-            state.last_failure = None;
+            (state.name, state.failures, state.last_failure) = (name.clone(), 0, None);
             std::mem::take(&mut state.large)
         };
         for large in waiting {
@@ -212,7 +217,8 @@ async fn run_connection(shared: &Arc<TransportShared>, peer: &Arc<OutboundPeer>,
         )));
 
         let next = wait_for_end(shared, peer, &connection, &tls).await;
-        let Some(next) = next.filter(|_| connection.close_reason().is_none()) else {
+        // Queued calls must not move to another node that has taken the address.
+        let Some(next) = next.filter(|next| connection.close_reason().is_none() && next.name == name) else {
             writers.iter().for_each(JoinHandle::abort);
             readers.iter().for_each(JoinHandle::abort);
             // Wait for the tasks to stop, so that they cannot touch the frames of the next connection.

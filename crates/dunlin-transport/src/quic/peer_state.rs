@@ -9,6 +9,7 @@ use dunlin_types::Backoff;
 use parking_lot::Mutex;
 use quinn::Connection;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -28,6 +29,8 @@ pub(super) struct OutboundPeer {
 
 pub(super) struct OutboundState {
     pub(super) link: OutboundLink,
+    /// Node name in the certificate of the current or last connection.
+    pub(super) name: Option<Arc<str>>,
     pub(super) calls: CallTable<oneshot::Sender<CallOutcome>>,
     pub(super) unsent: [Unsent; 3],
     /// Large messages waiting for the connection to be established.
@@ -62,6 +65,7 @@ impl OutboundPeer {
     pub fn new(addr: SocketAddr) -> OutboundPeer {
         let state = OutboundState {
             link: OutboundLink::Idle { retry_at: None, last_attempt: None },
+            name: None,
             calls: CallTable::new(),
             unsent: Default::default(),
             large: Vec::new(),
@@ -86,6 +90,7 @@ impl OutboundPeer {
         };
         PeerStats {
             addr: self.addr,
+            name: state.name.clone(),
             connected: connection.is_some(),
             calls_in_flight: state.calls.len(),
             bytes_in_flight: state.calls.bytes(),
@@ -97,6 +102,11 @@ impl OutboundPeer {
 }
 
 impl OutboundState {
+    /// Returns whether a connection is established and its peer is the node `name`.
+    pub(super) fn is_connected_to(&self, name: &str) -> bool {
+        matches!(self.link, OutboundLink::Up(_)) && self.name.as_deref() == Some(name)
+    }
+
     pub(super) fn take_all_calls(&mut self) -> Vec<PendingCall<oneshot::Sender<CallOutcome>>> {
         self.unsent = Default::default();
         self.large.clear();

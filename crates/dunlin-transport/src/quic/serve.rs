@@ -5,7 +5,7 @@
 //! concurrently with reading. A reader pauses while its stream has too many outstanding calls or unsent
 //! responses, and QUIC flow control propagates that backpressure to the peer.
 
-use super::dial::{Cause, ConnectionFailure};
+use super::dial::{Cause, ConnectionFailure, chain};
 use super::frame::{self, LANE_BODY_MAX, LANE_FRAME_MAX, OWN_STREAM_MAX, RequestFrame, ResponseStatus};
 use super::log_limiter::PeerLogLimiter;
 use super::peer::{BUFFER_KEPT_BYTES, close_malformed, reserve_read_space};
@@ -124,7 +124,7 @@ struct InboundSession {
 /// Serves a peer until its connection closes. Returns the reason if this node closed it.
 async fn serve(shared: Arc<TransportShared>, connection: Connection) -> Option<ConnectionFailure> {
     // The handshake rejects certificates without a name, so this always succeeds.
-    let peer_name = peer_name(&cert_rotation::chain(&connection))?;
+    let peer_name = peer_name(&chain(&connection))?;
     TransportCounters::add(&shared.counters.accepted, 1);
     let peer_addr = connection.remote_address();
     let session = Arc::new(InboundSession { shared: shared.clone(), connection, peer_name, peer_addr });

@@ -19,8 +19,8 @@ const PEERS_MAX: usize = 4096;
 /// State shared by all tasks of one transport.
 pub(super) struct TransportShared {
     pub(super) endpoint: quinn::Endpoint,
-    /// TLS identity used for new handshakes.
-    pub(super) tls: Mutex<Arc<TlsIdentity>>,
+    /// TLS identity used for new handshakes, shared by all endpoints of a node.
+    pub(super) tls: Arc<Mutex<Arc<TlsIdentity>>>,
     pub(super) server_config: quinn::ServerConfig,
     pub(super) handler: OnceLock<Arc<dyn Handler>>,
     pub(super) peers: Mutex<BTreeMap<SocketAddr, Arc<OutboundPeer>>>,

@@ -1,6 +1,7 @@
 //! Transport statistics.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 macro_rules! counters {
@@ -18,6 +19,12 @@ macro_rules! counters {
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
         #[non_exhaustive]
         pub struct TransportStats { $($(#[$doc])* pub $name: u64,)* }
+
+        impl std::iter::Sum for TransportStats {
+            fn sum<I: Iterator<Item = TransportStats>>(all: I) -> TransportStats {
+                all.fold(TransportStats::default(), |sum, one| TransportStats { $($name: sum.$name + one.$name,)* })
+            }
+        }
     };
 }
 counters! {
@@ -59,6 +66,8 @@ impl TransportCounters {
 pub struct PeerStats {
     /// Internode address of the peer.
     pub addr: SocketAddr,
+    /// Node name in the peer's certificate, once a connection has been established.
+    pub name: Option<Arc<str>>,
     /// Whether a connection is established.
     pub connected: bool,
     /// Number of calls awaiting a response.

@@ -1,0 +1,157 @@
+//! One worker's transport: sends requests over its direct routes, and answers the probes of peers.
+
+use super::route::{Route, is_probe};
+use crate::interface::{Handler, Incoming, Lane, Transport, TransportError};
+use bytes::Bytes;
+use dunlin_types::runtime::{BoxFuture, SharedRuntime, TaskHandle};
+use futures::channel::oneshot;
+use parking_lot::RwLock;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The ports that a live peer has announced.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PeerPorts {
+    /// Node name in the peer's certificate.
+    pub name: String,
+    /// Main address of the peer.
+    pub address: SocketAddr,
+    /// Port of each of the peer's workers, on the IP address of `address`, starting with worker 0.
+    pub ports: Vec<u16>,
+}
+
+/// Transport that takes a peer's main address and chooses the endpoint and port of each call.
+pub(super) struct WorkerTransport {
+    index: usize,
+    runtime: SharedRuntime,
+    own: Arc<dyn Transport>,
+    main_runtime: SharedRuntime,
+    main: Arc<dyn Transport>,
+    /// Direct routes by the peer's main address.
+    routes: RwLock<BTreeMap<SocketAddr, ProbedRoute>>,
+}
+
+/// A route with the task that monitors it, which ends when this is dropped.
+struct ProbedRoute {
+    route: Arc<Route>,
+    task: TaskHandle,
+}
+
+impl Drop for ProbedRoute {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl WorkerTransport {
+    /// Creates the transport of worker `index` from its own runtime and transport and those of worker 0.
+    pub(super) fn new(
+        index: usize,
+        own: &(SharedRuntime, Arc<dyn Transport>),
+        main: &(SharedRuntime, Arc<dyn Transport>),
+    ) -> WorkerTransport {
+        let ((runtime, own), (main_runtime, main)) = (own.clone(), main.clone());
+        WorkerTransport { index, runtime, own, main_runtime, main, routes: RwLock::default() }
+    }
+
+    /// Returns the address of the peer's worker that this worker calls, or `None` if it needs no direct route.
+    fn target(&self, peer: &PeerPorts, offset: u64) -> Option<SocketAddr> {
+        let worker = offset.wrapping_add(self.index as u64).checked_rem(peer.ports.len() as u64)?;
+        let mut target = peer.address;
+        target.set_port(*peer.ports.get(usize::try_from(worker).ok()?)?);
+        (self.index > 0 || target != peer.address).then_some(target)
+    }
+
+    /// Replaces the routes that differ from those to `peers`. Only one task may call this.
+    pub(super) fn set_peers(&self, peers: &[PeerPorts], offset: u64) {
+        let wanted =
+            peers.iter().filter_map(|peer| Some((peer.address, (&*peer.name, self.target(peer, offset)?))));
+        let wanted: BTreeMap<SocketAddr, (&str, SocketAddr)> = wanted.collect();
+        let is_wanted = |address: &SocketAddr, route: &Route| {
+            wanted.get(address).is_some_and(|(name, target)| *name == route.name && *target == route.target)
+        };
+        let mut routes = self.routes.write();
+        let obsolete: Vec<_> =
+            routes.extract_if(.., |address, old| !is_wanted(address, &old.route)).collect();
+        let missing: Vec<_> = wanted.iter().filter(|(address, _)| !routes.contains_key(*address)).collect();
+        // Tasks are aborted and spawned outside the lock, which every request takes.
+        drop(routes);
+        drop(obsolete);
+        for (&address, &(name, target)) in missing {
+            let route = Arc::new(Route::new(name.to_owned(), target));
+            let probes =
+                route.clone().monitor(self.runtime.clone(), self.own.clone(), self.main.clone(), address);
+            let task = self.runtime.spawn("worker-port-probe", Box::pin(probes));
+            self.routes.write().insert(address, ProbedRoute { route, task });
+        }
+    }
+
+    /// Returns the peer name and target address of each blocked route.
+    pub(super) fn blocked(&self) -> Vec<(String, SocketAddr)> {
+        let routes = self.routes.read();
+        let blocked = routes.values().map(|probed| &probed.route).filter(|route| route.is_blocked());
+        blocked.map(|route| (route.name.clone(), route.target)).collect()
+    }
+}
+
+impl Transport for WorkerTransport {
+    fn call(
+        &self,
+        to: SocketAddr,
+        lane: Lane,
+        mut body: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        if lane == Lane::Request
+            && let Some(ProbedRoute { route, .. }) = self.routes.read().get(&to)
+        {
+            match route.call(&*self.own, body, timeout) {
+                Ok(response) => return response,
+                Err(unsent) => body = unsent,
+            }
+        }
+        self.main.call(to, lane, body, timeout)
+    }
+
+    fn listen(&self, handler: Arc<dyn Handler>) {
+        let main_runtime = (self.index > 0).then(|| self.main_runtime.clone());
+        self.own.listen(Arc::new(WorkerPortHandler { handler, main_runtime }));
+    }
+
+    fn local_addr(&self) -> SocketAddr {
+        self.own.local_addr()
+    }
+
+    fn close(&self) {
+        let routes = std::mem::take(&mut *self.routes.write());
+        drop(routes);
+        self.own.close();
+    }
+}
+
+/// Handler that answers probes, and passes all other calls on.
+struct WorkerPortHandler {
+    handler: Arc<dyn Handler>,
+    /// Runtime of worker 0, unless this is worker 0.
+    main_runtime: Option<SharedRuntime>,
+}
+
+impl Handler for WorkerPortHandler {
+    fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
+        if is_probe(&incoming) {
+            return Box::pin(std::future::ready(Bytes::new()));
+        }
+        let handler = self.handler.clone();
+        let Some(main_runtime) = self.main_runtime.as_ref().filter(|_| incoming.lane != Lane::Request) else {
+            return handler.handle(incoming);
+        };
+        // A peer that does not know the sender of a request gossips with the request's source address, which
+        // can be this port. Membership and bulk transfers run on worker 0 all the same.
+        let (sender, response) = oneshot::channel();
+        let task = async move { drop(sender.send(handler.handle(incoming).await)) };
+        drop(main_runtime.spawn("worker-port-gossip", Box::pin(task)));
+        Box::pin(async move { response.await.unwrap_or_default() })
+    }
+}
