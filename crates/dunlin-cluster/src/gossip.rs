@@ -5,6 +5,7 @@ use crate::peers::PeerClient;
 use crate::shared::MembershipCore;
 use crate::status::ClusterStatus;
 use dunlin_gossip::key;
+use dunlin_transport::routing::PeerPorts;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -53,6 +54,24 @@ impl Gossiper {
                 state.gossip.set(key::CQL, SocketAddr::new(client.ip(), port).to_string());
             }
         });
+    }
+
+    /// Announces the internode port of each of this node's workers through gossip, starting with worker 0.
+    pub fn announce_worker_ports(&self, ports: &[u16]) {
+        let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
+        self.core.update_state(|state| state.gossip.set(key::WORKER_PORTS, ports.join(" ")));
+    }
+
+    /// Returns the worker ports of every live peer that announces them; builds without workers do not.
+    pub fn worker_ports(&self) -> Vec<PeerPorts> {
+        let state = self.core.state.lock();
+        let announced = |(host, address)| {
+            let node = state.gossip.state(host)?;
+            let ports = node.text(key::WORKER_PORTS)?.split(' ').map(|port| port.parse().ok());
+            let ports = ports.collect::<Option<Vec<u16>>>()?;
+            Some(PeerPorts { name: node.text(key::NAME)?.to_owned(), address, ports })
+        };
+        state.live_members().into_iter().filter_map(announced).collect()
     }
 
     /// Announces this node's data size, pending hint count and number of tables with a compaction backlog

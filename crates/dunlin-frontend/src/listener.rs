@@ -1,4 +1,6 @@
-//! Client listeners: accept TCP connections and spawn a task for each.
+//! Client listeners: accept TCP connections and spawn a task for each on the worker that has the fewest.
+//!
+//! A connection never moves to another worker, so one task orders its statements.
 
 use crate::descriptors;
 use crate::native::connection::NativeConnection;
@@ -52,7 +54,10 @@ pub enum Protocol {
 /// Listener for one client port.
 pub struct ClientListener {
     socket: TcpListener,
+    /// Services of the worker that runs the listener.
     services: Arc<ClientServices>,
+    /// Services of all workers, starting with that one.
+    workers: Vec<Arc<ClientServices>>,
     protocol: Protocol,
     tls: Option<Arc<ListenerTls>>,
     receiving: Arc<ReceiveBudget>,
@@ -77,18 +82,21 @@ struct ListenerTls {
 }
 
 impl ClientListener {
-    /// Binds the port. With `tls`, every connection starts with a TLS handshake. Must be called within a
-    /// tokio runtime.
+    /// Binds the port. With `tls`, every connection starts with a TLS handshake. `workers` are the services
+    /// of the workers that serve the connections. All listeners of a node must be bound and run on the first
+    /// of them, so that they count connections one at a time.
     ///
     /// # Errors
     ///
-    /// Fails if the socket cannot be created or bound.
+    /// Fails if `workers` is empty, or the socket cannot be created or bound.
     pub fn bind(
         address: SocketAddr,
-        services: Arc<ClientServices>,
+        workers: Vec<Arc<ClientServices>>,
         protocol: Protocol,
         tls: Option<TlsAcceptor>,
     ) -> io::Result<ClientListener> {
+        let services =
+            workers.first().cloned().ok_or_else(|| io::Error::other("no worker serves clients"))?;
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
         // Lets a restarted node bind the port while its earlier connections are still in TIME_WAIT.
         socket.set_reuseaddr(true)?;
@@ -108,6 +116,7 @@ impl ClientListener {
         Ok(ClientListener {
             socket: socket.listen(BACKLOG)?,
             services,
+            workers,
             protocol,
             tls,
             receiving,
@@ -148,10 +157,10 @@ impl ClientListener {
                 }
             }
         }
-        let ClientListener { socket, services, .. } = self;
+        let ClientListener { socket, services, workers, .. } = self;
         // Closed before the wait, so that new clients are refused at once instead of waiting in the backlog.
         drop(socket);
-        let open = || services.stats.connections.load(Ordering::Acquire);
+        let open = || workers.iter().map(|worker| open_connections(worker)).sum::<usize>();
         let all_ended = async {
             loop {
                 // Create the future before checking the count, so that no notification is missed.
@@ -168,11 +177,12 @@ impl ClientListener {
     }
 
     fn admit(&self, stream: TcpStream, peer: SocketAddr, drain: watch::Receiver<bool>) {
-        let services = Arc::clone(&self.services);
-        let open = services.stats.connections.fetch_add(1, Ordering::AcqRel);
+        let open: usize = self.workers.iter().map(|worker| open_connections(worker)).sum();
+        // Among equals the last worker is chosen, because the first also runs the background tasks.
+        let idlest = self.workers.iter().rev().min_by_key(|worker| open_connections(worker));
+        let services = Arc::clone(idlest.unwrap_or(&self.services));
         let few_descriptors = descriptors::are_nearly_exhausted(&stream);
         if open >= services.settings.connections || few_descriptors {
-            services.stats.connections.fetch_sub(1, Ordering::AcqRel);
             services.stats.rejected.fetch_add(1, Ordering::Relaxed);
             if let Some(times) = occurrences_to_log(&self.rejection_log, services.runtime().mono()) {
                 let reason = match few_descriptors {
@@ -190,6 +200,12 @@ impl ClientListener {
             };
             return reject_connection(stream, &message);
         }
+        // The socket leaves this worker's event loop here, and joins that of its own worker in the task.
+        let stream = match stream.into_std() {
+            Ok(stream) => stream,
+            Err(error) => return debug!(%peer, %error, "client connection failed"),
+        };
+        services.stats.connections.fetch_add(1, Ordering::AcqRel);
         // Created outside the task, so that the count is restored even if the task is dropped before it runs.
         let guard = OpenConnectionGuard { services: Arc::clone(&services) };
         let setup = ConnectionSetup {
@@ -198,7 +214,7 @@ impl ClientListener {
             receiving: Arc::clone(&self.receiving),
             drain,
         };
-        let tls = self.tls.clone();
+        let (tls, runtime) = (self.tls.clone(), Arc::clone(services.runtime()));
         let task = async move {
             let _open = guard;
             match serve_connection(stream, peer, services, tls, setup).await {
@@ -209,8 +225,13 @@ impl ClientListener {
                 Err(error) => debug!(%peer, %error, "client connection failed"),
             }
         };
-        drop(self.services.runtime().spawn("client-connection", Box::pin(task)));
+        drop(runtime.spawn("client-connection", Box::pin(task)));
     }
+}
+
+/// Returns the number of connections that a worker serves, on all ports.
+fn open_connections(worker: &ClientServices) -> usize {
+    worker.stats.connections.load(Ordering::Acquire)
 }
 
 /// Writes a final message directly to the non-blocking socket and closes it, so that a connection flood
@@ -254,12 +275,13 @@ impl ConnectionSetup {
 }
 
 async fn serve_connection(
-    stream: TcpStream,
+    stream: std::net::TcpStream,
     peer: SocketAddr,
     services: Arc<ClientServices>,
     tls: Option<Arc<ListenerTls>>,
     setup: ConnectionSetup,
 ) -> io::Result<Option<ForeignProtocol>> {
+    let stream = TcpStream::from_std(stream)?;
     stream.set_nodelay(true)?;
     let Some(tls) = tls else {
         return setup.run(stream, services, false).await;

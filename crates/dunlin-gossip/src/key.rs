@@ -4,6 +4,9 @@
 pub const NAME: &str = "name";
 /// Gossip key for the internode address, as `address:port`. Read by gossip itself.
 pub const INTERNODE: &str = "internode";
+/// Gossip key for the internode port of each of the node's workers, starting with the port of [`INTERNODE`], as
+/// space-separated decimals.
+pub const WORKER_PORTS: &str = "worker_ports";
 /// Gossip key for the node's gossip interval in milliseconds, as decimal text. Read by gossip itself.
 pub const INTERVAL: &str = "gossip_interval_ms";
 /// Gossip key for the client address, as `address:port`.

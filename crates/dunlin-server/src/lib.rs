@@ -20,6 +20,7 @@ pub mod runtime;
 mod settings;
 pub mod store;
 mod tables;
+mod worker_ports;
 
 pub use admin::AdminApi;
 pub use node::{Node, NodeParts, StartError, Worker, WorkerParts};

@@ -22,6 +22,7 @@ use crate::readiness::{NodeBackend, Readiness};
 use crate::requests;
 use crate::settings::{self, VERSION};
 use crate::store::{LocalStore, corruption};
+use crate::worker_ports;
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::Identity;
 use dunlin_cluster::{LostRanges, Membership};
@@ -37,6 +38,7 @@ use dunlin_replication::view::View;
 use dunlin_storage::Engine;
 use dunlin_storage::fs::Fs;
 use dunlin_transport::Transport;
+use dunlin_transport::routing::WorkerRoutes;
 use dunlin_types::runtime::{SharedRuntime, TaskHandle, blocking};
 use dunlin_types::{HlcClock, HostId, MonoTime, NotReadyReason, TableId, TokenRange};
 use parking_lot::Mutex;
@@ -76,6 +78,8 @@ pub struct Node {
     pub repairer: Arc<Repairer>,
     /// The node's workers; the first is the main worker. Never empty.
     pub workers: Vec<Worker>,
+    /// Routes from the workers to the workers of peers.
+    pub routes: Arc<WorkerRoutes>,
     /// Request counters and latency histograms.
     pub metrics: Arc<Metrics>,
     /// TLS certificates presented to other nodes and clients.
@@ -105,6 +109,7 @@ impl Node {
             worker.runtime = clocks.for_worker(worker.runtime.clone());
         }
         parts.config.validate()?;
+        let routes = parts.route_workers();
         let (local, runs) = LocalData::open(&parts)?;
         let clock = Arc::new(HlcClock::default());
         let membership = local.open_membership(&parts, clock.clone(), clocks, runs)?;
@@ -148,6 +153,7 @@ impl Node {
             hints,
             repairer,
             workers,
+            routes,
             metrics,
             certificates,
             started,
@@ -171,6 +177,8 @@ impl Node {
         self.membership.start(self.repairer.clone());
         let mut tasks = self.tasks.lock();
         tasks.push(self.runtime.spawn("hints", Box::pin(delivery::run(core.clone(), self.hints.clone()))));
+        let routing = worker_ports::run(self.routes.clone(), self.membership.clone(), self.runtime.clone());
+        tasks.push(self.runtime.spawn("worker-ports", Box::pin(routing)));
         tasks.push(self.runtime.spawn("repair", Box::pin(self.repairer.clone().run())));
         tasks.push(self.runtime.spawn("verify-trees", Box::pin(self.repairer.clone().verify_trees())));
         let checkpoints = tree_checkpoints::run(self.store.clone(), self.runtime.clone());

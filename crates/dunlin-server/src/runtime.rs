@@ -13,13 +13,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio::runtime::Handle;
 
 /// Number of random bytes drawn from the generator at a time.
 const RANDOM_BYTES: usize = 1024;
 
-/// Clock, randomness, tasks and timers of a real process. Tasks run on the tokio runtime from which `spawn`
-/// is called.
+/// Clock, randomness, tasks and timers of one worker of a real process.
 pub struct TokioRuntime {
+    /// The tokio runtime that runs the tasks; if `None`, the one from which `spawn` is called.
+    tokio: Option<Handle>,
     /// Creation time on the system's monotonic clock, in nanoseconds.
     started: u64,
     random: Mutex<Random>,
@@ -35,13 +37,14 @@ struct TaskCounts {
     running: AtomicU64,
     started: AtomicU64,
     steps: AtomicU64,
+    busy_ns: AtomicU64,
     long_steps: AtomicU64,
     long_work: AtomicU64,
     longest_step_ns: AtomicU64,
     longest_work_ns: AtomicU64,
 }
 
-/// Duration above which a step counts as long. A step is one poll of a task; all tasks of a node share one
+/// Duration above which a step counts as long. A step is one poll of a task; all tasks of a worker share one
 /// thread, so a long step delays them all.
 pub const LONG_STEP: Duration = Duration::from_millis(10);
 /// CPU time budget of one step (one poll of a task); steps that exceed it are counted.
@@ -82,18 +85,25 @@ struct Random {
 }
 
 impl TokioRuntime {
-    /// Creates a runtime whose random number generator is seeded by the operating system.
+    /// Creates a runtime whose random number generator is seeded by the operating system. Its tasks run on
+    /// the current tokio runtime or, if there is none, on the one from which they are spawned.
     pub fn new() -> TokioRuntime {
+        TokioRuntime::with_origin(Handle::try_current().ok(), nanos(ClockId::Monotonic))
+    }
+
+    /// Creates the runtime of another worker, whose tasks run on `tokio`. It has the same monotonic time as
+    /// this one, and its own random numbers and task statistics.
+    pub fn for_worker(&self, tokio: Handle) -> TokioRuntime {
+        TokioRuntime::with_origin(Some(tokio), self.started)
+    }
+
+    fn with_origin(tokio: Option<Handle>, started: u64) -> TokioRuntime {
         let mut seed = [0; 32];
         seed[..16].copy_from_slice(uuid::Uuid::new_v4().as_bytes());
         seed[16..].copy_from_slice(uuid::Uuid::new_v4().as_bytes());
         let stream = blake3::Hasher::new_keyed(&seed).finalize_xof();
         let random = Random { stream, bytes: [0; RANDOM_BYTES], used: RANDOM_BYTES };
-        TokioRuntime {
-            started: nanos(ClockId::Monotonic),
-            random: Mutex::new(random),
-            tasks: TaskCountsByName::default(),
-        }
+        TokioRuntime { tokio, started, random: Mutex::new(random), tasks: TaskCountsByName::default() }
     }
 
     /// Returns statistics for every task name used so far, in name order.
@@ -110,6 +120,29 @@ impl TokioRuntime {
             longest_work: Duration::from_nanos(read(&counts.longest_work_ns)),
         };
         self.tasks.lock().iter().map(report).collect()
+    }
+
+    /// Returns the total elapsed time of all task polls since the start.
+    pub fn busy_time(&self) -> Duration {
+        Duration::from_nanos(self.tasks.lock().values().map(|c| c.busy_ns.load(Ordering::Relaxed)).sum())
+    }
+
+    /// Returns the statistics of several workers' runtimes, combined by task name, in name order.
+    pub fn tasks_of_all(runtimes: &[Arc<TokioRuntime>]) -> Vec<TaskReport> {
+        let mut all = BTreeMap::new();
+        for task in runtimes.iter().flat_map(|runtime| runtime.tasks()) {
+            let combine = |sum: &mut TaskReport| {
+                sum.running += task.running;
+                sum.started += task.started;
+                sum.steps += task.steps;
+                sum.long_steps += task.long_steps;
+                sum.long_work += task.long_work;
+                sum.longest_step = sum.longest_step.max(task.longest_step);
+                sum.longest_work = sum.longest_work.max(task.longest_work);
+            };
+            all.entry(task.name).and_modify(combine).or_insert(task);
+        }
+        all.into_values().collect()
     }
 
     /// Resets the statistics of task polls, except for the count of polls longer than [`LONG_STEP`].
@@ -209,6 +242,7 @@ impl TaskObserver for TaskCounts {
         let took = now.saturating_sub(step.at);
         STEP.set(Some(StepTiming { at: now, since: step.since + took, ..step }));
         self.steps.fetch_add(1, Ordering::Relaxed);
+        self.busy_ns.fetch_add(took, Ordering::Relaxed);
         if took > self.longest_step_ns.load(Ordering::Relaxed) {
             self.longest_step_ns.fetch_max(took, Ordering::Relaxed);
         }
@@ -243,7 +277,12 @@ impl Runtime for TokioRuntime {
     }
 
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> TaskHandle {
-        Box::new(TokioTask(tokio::spawn(instrumented(self.watch(name), future)).abort_handle()))
+        let future = instrumented(self.watch(name), future);
+        let task = match &self.tokio {
+            Some(handle) => handle.spawn(future),
+            None => tokio::spawn(future),
+        };
+        Box::new(TokioTask(task.abort_handle()))
     }
 
     /// Yields to the runtime. Unlike a task that wakes itself, this lets tokio poll its sockets first.
@@ -252,7 +291,10 @@ impl Runtime for TokioRuntime {
     }
 
     fn run_blocking(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
-        let done = tokio::task::spawn_blocking(work);
+        let done = match &self.tokio {
+            Some(handle) => handle.spawn_blocking(work),
+            None => tokio::task::spawn_blocking(work),
+        };
         Box::pin(async move { drop(done.await) })
     }
 

@@ -23,6 +23,7 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("node is unreachable and marked down", &[]),
     ("unreachable node is up again", &[]),
     ("this node was paused", &[]),
+    ("worker ports are blocked", &[]),
     ("streaming failed; retrying", &[]),
     ("key has many or large siblings", &[]),
     ("clock is skewed", &["clock-jump", "clock-drift"]),

@@ -235,7 +235,7 @@ impl LocalClusterPlan {
         let _ = write!(
             out,
             "\n[cluster]\nname = \"local\"\nseeds = {seeds:?}\ndefault_replication_factor = {}\n\
-             \n[node]\nname = {:?}\ndata_dir = {}\n\
+             \n[node]\nname = {:?}\ndata_dir = {}\nworkers = 1\n\
              \n[internode]\naddress = \"{}\"\nca = {}\ncertificate = {}\nkey = {}\n\
              \n[client]\naddress = \"{}\"\ncql_port = {}\n\
              \n[admin]\naddress = \"{}\"\n",

@@ -11,6 +11,7 @@ mod sections;
 mod size;
 mod suggest;
 mod validate;
+mod workers;
 
 pub use error::ConfigError;
 pub(crate) use keys::changed_keys;

@@ -49,6 +49,9 @@ pub struct NodeSection {
     pub data_center: String,
     /// Weight of the node: its share of the ring relative to the other nodes.
     pub weight: u32,
+    /// Number of workers, the threads that serve requests: 1 to 32, or 0 for three quarters of the cores that
+    /// the process may use.
+    pub workers: usize,
 }
 
 impl Default for NodeSection {
@@ -59,6 +62,7 @@ impl Default for NodeSection {
             rack: "r1".into(),
             data_center: "dc1".into(),
             weight: 100,
+            workers: 0,
         }
     }
 }
@@ -71,6 +75,9 @@ pub struct InternodeSection {
     pub address: String,
     /// Address that other nodes use to reach this node; if empty, `address`.
     pub advertise: String,
+    /// UDP port of worker 1; further workers use the following ports, and worker 0 uses `address`. If 0, it
+    /// is derived from the advertised port: 11000 for port 7000.
+    pub worker_port: u16,
     /// Path of the cluster's CA certificate (PEM).
     pub ca: PathBuf,
     /// Path of this node's certificate (PEM).
@@ -84,6 +91,7 @@ impl Default for InternodeSection {
         InternodeSection {
             address: "127.0.0.1:7000".into(),
             advertise: String::new(),
+            worker_port: 0,
             ca: "certs/ca.crt".into(),
             certificate: "certs/n1.crt".into(),
             key: "certs/n1.key".into(),

@@ -1,6 +1,7 @@
 //! Validation of configuration values.
 
 use super::error::ConfigError;
+use super::workers::{WORKERS_MAX, port_of};
 use super::{Config, Size, StorageSection, parse_log_levels};
 use dunlin_types::limits;
 use std::net::{IpAddr, SocketAddr};
@@ -36,6 +37,7 @@ pub(super) fn all(config: &Config) -> Vec<ConfigError> {
     );
     checked.push(parse_log_levels(&config.log.level).map(drop).or_else(|wrong| invalid("log.level", wrong)));
     check_numbers(config, &mut checked);
+    checked.push(check_workers(config));
     check_storage(&config.storage, &mut checked);
     checked.extend([check_client_exposure(config), check_admin_exposure(config)]);
     checked.into_iter().filter_map(Result::err).collect()
@@ -131,6 +133,24 @@ fn check_numbers(config: &Config, checked: &mut CheckResults) {
         ("limits.admin_requests", bounds.admin_requests as u64, 1 << 16),
     ] {
         checked.push(check_count(key, value, max));
+    }
+}
+
+fn check_workers(config: &Config) -> Result<(), ConfigError> {
+    if config.node.workers > WORKERS_MAX.into() {
+        let message = format!("must be 1 to {WORKERS_MAX}, or 0 for three quarters of the cores");
+        return invalid("node.workers", message);
+    }
+    let (first, main) = (config.internode.worker_port, port_of(&config.internode.address));
+    // Room for the most workers, so that the file is valid on a machine of any size.
+    let count = WORKERS_MAX - 1;
+    match first.checked_add(count - 1) {
+        None => invalid("internode.worker_port", format!("must leave room for {count} ports below 65536")),
+        Some(last) if first > 0 && (first..=last).contains(&main) => invalid(
+            "internode.worker_port",
+            format!("the workers' ports, {first} to {last}, must not include that of internode.address"),
+        ),
+        Some(_) => Ok(()),
     }
 }
 

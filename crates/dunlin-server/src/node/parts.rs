@@ -8,6 +8,7 @@ use dunlin_cluster::{JoinMode, MembershipError, NameResolver};
 use dunlin_storage::OpenError;
 use dunlin_storage::fs::Fs;
 use dunlin_transport::Transport;
+use dunlin_transport::routing::WorkerRoutes;
 use dunlin_types::runtime::SharedRuntime;
 use std::io;
 use std::sync::Arc;
@@ -32,13 +33,26 @@ pub struct NodeParts {
     pub entry: JoinMode,
 }
 
+impl NodeParts {
+    /// Replaces each worker's transport with one that chooses among the ports of a peer's workers.
+    pub(super) fn route_workers(&mut self) -> Arc<WorkerRoutes> {
+        let plain: Vec<_> = self.workers.iter().map(|w| (w.runtime.clone(), w.transport.clone())).collect();
+        let routes = WorkerRoutes::new(&plain);
+        for (worker, transport) in self.workers.iter_mut().zip(routes.transports()) {
+            worker.transport = transport;
+        }
+        Arc::new(routes)
+    }
+}
+
 /// Dependencies of one worker of a node.
 #[derive(Clone)]
 pub struct WorkerParts {
     /// Runtime that provides the clock, timers, tasks and randomness. It runs its tasks on this worker,
     /// whichever thread spawns them. All runtimes of a node have the same monotonic origin.
     pub runtime: SharedRuntime,
-    /// Transport for communicating with other nodes.
+    /// Transport for communicating with other nodes. The main worker's has the node's internode address, and
+    /// each other one a port of its own on the same IP address.
     pub transport: Arc<dyn Transport>,
 }
 

@@ -6,7 +6,7 @@ use super::advertised;
 use super::tls::{Credentials, now};
 use crate::admin::AdminGuard;
 use crate::config::{self, Config};
-use crate::settings;
+use crate::{settings, worker_ports};
 use dunlin_cluster::identity;
 use dunlin_storage::fs::OsFs;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
@@ -56,6 +56,7 @@ pub fn check(file: &Path, text_only: bool) -> ConfigReport {
             }
             let seeds = seeds(&config, &mut report);
             addresses(&config, runs, &mut report);
+            workers(&config, runs, &mut report);
             check_reachability(&config, &seeds, &mut report);
         }
     }
@@ -191,6 +192,31 @@ fn addresses(config: &Config, runs: bool, report: &mut ConfigReport) {
         {
             report.problem(key, error);
         }
+    }
+}
+
+/// Reports the UDP ports of the workers, and those that cannot be bound.
+fn workers(config: &Config, runs: bool, report: &mut ConfigReport) {
+    let count = config.node.worker_count();
+    let ports = config.internode.worker_ports(count);
+    // An unresolvable name has already been reported.
+    let Ok(main) = resolve(&config.internode.address) else { return };
+    if ports.iter().all(|port| *port == 0) {
+        return;
+    }
+    report.notes.push(format!(
+        "node.workers: this node runs {count} workers; allow UDP ports {} between the nodes, in addition to \
+         that of internode.address",
+        worker_ports::ranges(&ports)
+    ));
+    let is_taken = |port: &u16| !runs && UdpSocket::bind((main.ip(), *port)).is_err();
+    let taken: Vec<u16> = ports.into_iter().filter(is_taken).collect();
+    if !taken.is_empty() {
+        report.notes.push(format!(
+            "internode.worker_port: cannot listen on UDP ports {}; those workers will take any free port, which \
+             a firewall may block",
+            worker_ports::ranges(&taken)
+        ));
     }
 }
 

@@ -1,8 +1,8 @@
 //! Process entry point: builds the real I/O implementations of a node, opens its ports and waits for a
 //! shutdown signal.
 //!
-//! The node runs on one current-thread tokio runtime (see [`dunlin_transport::quic`] for the reason); the
-//! store has its own threads.
+//! Each worker runs on a current-thread tokio runtime of its own (see [`dunlin_transport::quic`] for the
+//! reason), worker 0 on the process's main thread. The store has its own threads.
 // This module deliberately calls the operating system directly.
 #![allow(clippy::disallowed_methods)]
 
@@ -14,24 +14,23 @@ mod resolve;
 mod sighup;
 mod stop;
 mod tls;
+mod workers;
 
 pub use check::{ConfigReport, check};
 pub use dunlin_frontend::descriptors::raise_descriptors;
 
 use crate::admin::{self, AdminApi, AdminGuard};
 use crate::config::Config;
-use crate::node::{Node, NodeParts, WorkerParts};
+use crate::node::{Node, NodeParts};
 use crate::observability::log;
-use crate::runtime::TokioRuntime;
 use crate::settings;
 use crate::store::StoreMode;
 use anyhow::Context;
 use dunlin_cluster::{JoinMode, identity};
 use dunlin_frontend::native::NativeServices;
 use dunlin_frontend::{ClientListener, Protocol, descriptors};
-use dunlin_query::FileSecret;
+use dunlin_query::{ClientServices, FileSecret};
 use dunlin_storage::fs::OsFs;
-use dunlin_transport::quic::{QuicOptions, QuicTransport, TransportObservers};
 use dunlin_types::runtime::{Runtime as _, TaskHandle, TaskObserver};
 use sighup::SighupHandler;
 use std::net::SocketAddr;
@@ -42,6 +41,7 @@ use stop::ShutdownSignal;
 use tls::{ClientPortTls, Credentials};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
+use workers::WorkerThreads;
 
 /// Maximum wait at shutdown for clients' in-flight statements.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -117,7 +117,6 @@ pub struct Server {
     pub cql_addr: Option<SocketAddr>,
     /// Bound address of the admin port.
     pub admin_addr: SocketAddr,
-    transport: Arc<QuicTransport>,
     listener: ClientListener,
     cql: Option<ClientListener>,
     admin: tokio::net::TcpListener,
@@ -127,11 +126,12 @@ pub struct Server {
     guard: Arc<AdminGuard>,
     /// Task monitor for admin port connections.
     admin_watch: Arc<dyn TaskObserver>,
+    workers: WorkerThreads,
 }
 
 impl Server {
     /// Opens the ports and starts the node. The node's own addresses in `config` must be IP literals. Must be
-    /// called on the runtime that will run the node. For `entry`, see [`serve`].
+    /// called on the runtime that will be worker 0. For `entry`, see [`serve`].
     ///
     /// # Errors
     ///
@@ -140,7 +140,6 @@ impl Server {
     pub fn start(config: Config, entry: JoinMode) -> anyhow::Result<Server> {
         let dir = &config.node.data_dir;
         let fs = OsFs::new(dir).map_err(|error| identity::data_dir_error(dir, error))?;
-        let runtime = Arc::new(TokioRuntime::new());
         let internode: SocketAddr = parse("internode.address", &config.internode.address)?;
         let advertise = match config.internode.advertise.as_str() {
             "" => None,
@@ -154,22 +153,18 @@ impl Server {
         let superuser = superuser(&config)?;
         let client: SocketAddr = parse("client.address", &config.client.address)?;
         let admin_address: SocketAddr = parse("admin.address", &config.admin.address)?;
-        let watches =
-            TransportObservers { packets: runtime.watch("quic"), calls: runtime.watch("internode") };
-        let transport = Arc::new(
-            QuicTransport::bind(QuicOptions { listen: internode, advertise, tls, observers: watches })
-                .context("internode.address")?,
-        );
+        let workers = WorkerThreads::start(&config, internode, advertise, tls)?;
+        let runtime = workers.runtimes[0].clone();
         let admin = std::net::TcpListener::bind(admin_address)
             .with_context(|| format!("cannot listen on admin.address {admin_address}"))?;
         admin.set_nonblocking(true)?;
         let admin = tokio::net::TcpListener::from_std(admin)?;
-        let certificates = Arc::new(tls_endpoints.certificates(&config, known, &transport));
+        let certificates = Arc::new(tls_endpoints.certificates(&config, known, &workers.transports[0]));
         let watch = runtime.spawn("certificates", Box::pin(certificates.clone().watch(runtime.clone())));
         let node = Node::start(NodeParts {
             config,
             certificates,
-            workers: vec![WorkerParts { runtime: runtime.clone(), transport: transport.clone() }],
+            workers: workers.parts(),
             fs: Arc::new(fs),
             store_mode: StoreMode::Threads,
             names: Arc::new(resolve::SystemResolver),
@@ -179,21 +174,25 @@ impl Server {
             node.main().clients.superuser.get_or_init(|| password);
         }
         let listener =
-            ClientListener::bind(client, node.main().clients.clone(), Protocol::Text, client_tls.clone())
+            ClientListener::bind(client, client_services(&node), Protocol::Text, client_tls.clone())
                 .with_context(|| format!("cannot listen on client.address {client}"))?;
         let cql = listen_cql(&node, client, client_tls)?;
         let (client_addr, admin_addr) = (listener.local_addr()?, admin.local_addr()?);
         let cql_addr = cql.as_ref().map(ClientListener::local_addr).transpose()?;
-        tracing::info!(client = %client_addr, cql = ?cql_addr, admin = %admin_addr, internode = %internode, "ports are open");
+        let worker_ports = crate::worker_ports::ranges(&node.routes.ports());
+        tracing::info!(
+            client = %client_addr, cql = ?cql_addr, admin = %admin_addr, internode = %internode,
+            workers = node.workers.len(), worker_ports, "ports are open"
+        );
         otlp::start(&node);
         let admin_watch = runtime.watch("admin");
-        let admin_api = Arc::new(AdminApi::new(node.clone(), Some(runtime), Some(transport.clone())));
+        let admin_api =
+            Arc::new(AdminApi::new(node.clone(), workers.runtimes.clone(), workers.transports.clone()));
         Ok(Server {
             node,
             client_addr,
             cql_addr,
             admin_addr,
-            transport,
             listener,
             cql,
             admin,
@@ -201,6 +200,7 @@ impl Server {
             watch,
             guard,
             admin_watch,
+            workers,
         })
     }
 
@@ -213,7 +213,7 @@ impl Server {
     pub async fn serve_until(self, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
         let Server {
             node,
-            transport,
+            workers,
             listener,
             cql,
             admin,
@@ -246,11 +246,16 @@ impl Server {
         }
         // The listeners have finished first, because their in-flight statements need the store and the peers.
         node.stop().await;
-        transport.closed().await;
+        workers.stop().await;
         // The admin port stays open until the end, so that health probes and nodetool work during the drain.
         admin.abort();
         Ok(())
     }
+}
+
+/// Returns the client services of each worker.
+fn client_services(node: &Node) -> Vec<Arc<ClientServices>> {
+    node.workers.iter().map(|worker| worker.clients.clone()).collect()
 }
 
 /// Opens the CQL native protocol port, if one is configured.
@@ -262,7 +267,7 @@ fn listen_cql(
     let Some(address) = settings::cql(&node.config, client) else { return Ok(None) };
     let native = Arc::new(NativeServices::default());
     let protocol = Protocol::Native(native.clone());
-    let listener = match ClientListener::bind(address, node.main().clients.clone(), protocol, tls) {
+    let listener = match ClientListener::bind(address, client_services(node), protocol, tls) {
         Ok(listener) => listener,
         Err(error) if settings::is_cql_port_optional(&node.config, &error) => {
             let what = "the CQL port is already in use, so this node does not serve Cassandra drivers";

@@ -306,7 +306,8 @@ fn start(certs: &str, set: &[(&str, &str)]) -> String {
             Err(error) => return format!("{error:#}").replace(dir.path().to_str().unwrap(), "DIR"),
         };
         let (client, admin) = (server.client_addr, server.admin_addr);
-        let mut seen = format!("{} {} {}", client.ip(), admin.ip(), server.transport.local_addr().ip());
+        let mut seen =
+            format!("{} {} {}", client.ip(), admin.ip(), server.node.transport().local_addr().ip());
         seen += if server.cql_addr.is_some() { " cql" } else { "" };
         seen += &format!(
             " {} {}",

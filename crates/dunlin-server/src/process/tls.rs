@@ -160,8 +160,8 @@ impl ClientPortTls {
         Ok(ClientPortTls { acceptor: Some(TlsAcceptor::from(Arc::new(config))), resolver: Some(resolver) })
     }
 
-    /// Builds the node's [`Certificates`], with a callback that reloads them for the transport and the client
-    /// ports.
+    /// Builds the node's [`Certificates`], with a callback that reloads them for the client ports and the
+    /// main worker's transport, whose certificates the other workers share.
     pub fn certificates(
         self,
         config: &Config,

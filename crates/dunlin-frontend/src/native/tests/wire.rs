@@ -59,7 +59,7 @@ fn listen(node: &TestNode) -> (std::net::SocketAddr, watch::Sender<bool>, tokio:
     tokio::spawn(native.clone().publish_events(node.services.clone()));
     let services = node.services.clone();
     let any = "127.0.0.1:0".parse().unwrap();
-    let listener = ClientListener::bind(any, services, Protocol::Native(native), None).unwrap();
+    let listener = ClientListener::bind(any, vec![services], Protocol::Native(native), None).unwrap();
     let address = listener.local_addr().unwrap();
     let (drain, draining) = watch::channel(false);
     (address, drain, tokio::spawn(listener.serve(draining, Duration::from_secs(5))))

@@ -49,7 +49,7 @@ async fn port_of(protocol: Protocol, settings: ClientSettings) -> TlsTestPort {
     let acceptor = TlsAcceptor::from(Arc::new(server));
     let listener = ClientListener::bind(
         "127.0.0.1:0".parse().unwrap(),
-        Arc::clone(&node.services),
+        vec![Arc::clone(&node.services)],
         protocol,
         Some(acceptor),
     )

@@ -574,7 +574,7 @@ fn listener_serves_limits_connections_and_drains() {
         let node = TestNode::with(settings).await;
         let listener = ClientListener::bind(
             "127.0.0.1:0".parse().unwrap(),
-            Arc::clone(&node.services),
+            vec![Arc::clone(&node.services)],
             Protocol::Text,
             None,
         )

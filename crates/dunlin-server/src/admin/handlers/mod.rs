@@ -42,10 +42,10 @@ use tokio::sync::Notify;
 /// Implementation of the admin API endpoints for a running node.
 pub struct AdminApi {
     node: Arc<Node>,
-    /// Source of task statistics for `tpstats` and metrics; `None` in tests.
-    runtime: Option<Arc<TokioRuntime>>,
-    /// Source of network statistics for `netstats`; `None` in tests.
-    transport: Option<Arc<QuicTransport>>,
+    /// Source of task statistics for `tpstats` and metrics, by worker; empty in tests.
+    runtimes: Vec<Arc<TokioRuntime>>,
+    /// Source of network statistics for `netstats`, by worker; empty in tests.
+    transports: Vec<Arc<QuicTransport>>,
     repairs: Arc<Repairs>,
     tasks: Arc<OperatorTasks>,
     /// Notified when an operator requests a shutdown.
@@ -53,16 +53,16 @@ pub struct AdminApi {
 }
 
 impl AdminApi {
-    /// Creates the admin API of a running node.
+    /// Creates the admin API of a running node, given the runtime and transport of each of its workers.
     pub fn new(
         node: Arc<Node>,
-        runtime: Option<Arc<TokioRuntime>>,
-        transport: Option<Arc<QuicTransport>>,
+        runtimes: impl IntoIterator<Item = Arc<TokioRuntime>>,
+        transports: impl IntoIterator<Item = Arc<QuicTransport>>,
     ) -> AdminApi {
         AdminApi {
             node,
-            runtime,
-            transport,
+            runtimes: runtimes.into_iter().collect(),
+            transports: transports.into_iter().collect(),
             repairs: Arc::default(),
             tasks: Arc::default(),
             stop: Arc::default(),
@@ -84,8 +84,8 @@ impl AdminBackend for AdminApi {
     }
 
     fn metrics(&self) -> String {
-        let mut samples = stats::samples(&self.node, self.transport.as_deref());
-        samples.extend(self.runtime.iter().flat_map(|runtime| stats::steps(runtime)));
+        let mut samples = stats::samples(&self.node, &self.transports);
+        samples.extend(stats::steps(&self.runtimes));
         self.node.metrics.render(samples, crate::observability::process_metrics::samples())
     }
 
@@ -104,8 +104,8 @@ impl AdminBackend for AdminApi {
             "getsstables" => json!(status::sstables_of(node, params)?),
             "version" => json!(builds::versions(node)),
             "hints" => json!(hints::show(node)),
-            "netstats" => stats::network(node, self.transport.as_deref()),
-            "tpstats" => stats::tasks(node, self.runtime.as_deref()),
+            "netstats" => stats::network(node, &self.transports),
+            "tpstats" => stats::tasks(node, &self.runtimes),
             "compactionstats" => stats::compactions(node, &self.tasks),
             "tablestats" => stats::tables(node, &work::tables(node, params)?),
             "listsnapshots" => json!(storage::list_snapshots(node)?),
@@ -144,7 +144,7 @@ impl AdminBackend for AdminApi {
 
     fn execute(&self, endpoint: String, params: Params) -> BoxFuture<'static, Result<Value, AdminError>> {
         let (node, repairs, tasks) = (self.node.clone(), self.repairs.clone(), self.tasks.clone());
-        let (runtime, stop) = (self.runtime.clone(), self.stop.clone());
+        let (runtimes, stop) = (self.runtimes.clone(), self.stop.clone());
         Box::pin(async move {
             if let Some(started) = storage::start(&node, &tasks, &endpoint, &params).await {
                 return to_json(started);
@@ -160,8 +160,8 @@ impl AdminBackend for AdminApi {
                 "cancel" => cancel(&tasks, &repairs, &params),
                 "hints" => to_json(work::off_worker(&node, move |node| hints::control(node, &params)).await),
                 "tpstats" => {
-                    let before = stats::tasks(&node, runtime.as_deref());
-                    runtime.iter().for_each(|runtime| runtime.reset_step_stats());
+                    let before = stats::tasks(&node, &runtimes);
+                    runtimes.iter().for_each(|runtime| runtime.reset_step_stats());
                     Ok(before)
                 }
                 "setlogginglevel" => to_json(set_logging_level(&params)),

@@ -8,9 +8,11 @@ use crate::runtime::{TaskReport, TokioRuntime};
 use crate::settings::VERSION;
 use dunlin_gossip::key;
 use dunlin_storage::CompactionReason;
-use dunlin_transport::quic::QuicTransport;
+use dunlin_transport::quic::{PeerStats, QuicTransport, TransportStats};
 use dunlin_types::{NotReadyReason, TableId};
 use serde_json::{Value, json};
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -19,15 +21,15 @@ fn count(counter: &AtomicU64) -> u64 {
 }
 
 /// Handles `netstats`: internode request counters, peer connections and streaming progress.
-pub(super) fn network(node: &Node, transport: Option<&QuicTransport>) -> Value {
+pub(super) fn network(node: &Node, transports: &[Arc<QuicTransport>]) -> Value {
     let handled = &node.main().handler.stats;
     let mut response = json!({
         "transition": super::changes::transition(node),
         "handled": { "gossip": count(&handled.gossip), "requests": count(&handled.requests), "bulk": count(&handled.bulk),
             "overloaded": count(&handled.overloaded) },
     });
-    if let Some(transport) = transport {
-        let stats = transport.stats();
+    if !transports.is_empty() {
+        let stats: TransportStats = transports.iter().map(|transport| transport.stats()).sum();
         response["transport"] = json!({
             "calls": stats.calls, "timeouts": stats.timeouts, "overloaded": stats.overloaded, "frames": stats.frames,
             "writes": stats.writes, "connections": stats.connections, "connect_failures": stats.connect_failures,
@@ -35,8 +37,7 @@ pub(super) fn network(node: &Node, transport: Option<&QuicTransport>) -> Value {
         });
         let view = node.view();
         let name = |addr| view.peers.values().find(|p| p.address == addr).map(|p| p.name.clone());
-        let peers: Vec<Value> = transport
-            .peers()
+        let peers: Vec<Value> = peer_stats(transports, |addr| name(addr).is_some())
             .into_iter()
             .map(|p| {
                 json!({ "name": name(p.addr), "address": p.addr.to_string(), "connected": p.connected, "calls_in_flight": p.calls_in_flight,
@@ -48,12 +49,32 @@ pub(super) fn network(node: &Node, transport: Option<&QuicTransport>) -> Value {
     response
 }
 
+/// Returns the statistics of the main worker's connection to each peer's main address, with the calls and
+/// packets of the other connections to that peer added. Those others are not listed.
+fn peer_stats(transports: &[Arc<QuicTransport>], is_main: impl Fn(SocketAddr) -> bool) -> Vec<PeerStats> {
+    let (mut listed, mut others): (Vec<PeerStats>, Vec<PeerStats>) =
+        transports.iter().take(1).flat_map(|main| main.peers()).partition(|peer| is_main(peer.addr));
+    let unknown = others.len();
+    others.extend(transports.iter().skip(1).flat_map(|transport| transport.peers()));
+    for (index, other) in others.into_iter().enumerate() {
+        match listed.iter_mut().find(|peer| peer.name.is_some() && peer.name == other.name) {
+            Some(peer) => {
+                peer.calls_in_flight += other.calls_in_flight;
+                peer.bytes_in_flight += other.bytes_in_flight;
+                peer.packets_sent += other.packets_sent;
+            }
+            // The main worker also calls addresses that belong to no known peer, such as seeds.
+            None if index < unknown => listed.push(other),
+            None => {}
+        }
+    }
+    listed
+}
+
 /// Handles `tpstats`: task statistics and queue lengths.
-pub(super) fn tasks(node: &Node, runtime: Option<&TokioRuntime>) -> Value {
+pub(super) fn tasks(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> Value {
     let ms = |time: Duration| time.as_micros() as f64 / 1000.0;
-    let tasks: Vec<Value> = runtime
-        .map(TokioRuntime::tasks)
-        .unwrap_or_default()
+    let tasks: Vec<Value> = TokioRuntime::tasks_of_all(runtimes)
         .into_iter()
         .map(|task| {
             json!({ "task": task.name, "running": task.running, "started": task.started, "steps": task.steps,
@@ -74,11 +95,14 @@ pub(super) fn tasks(node: &Node, runtime: Option<&TokioRuntime>) -> Value {
     })
 }
 
-/// Returns, per task name, the number of polls that blocked the node's event-loop thread for more than 10 ms.
-pub(super) fn steps(runtime: &TokioRuntime) -> Vec<MetricSample> {
-    let help = "Times that a task occupied the node's thread for more than 10 ms without yielding";
+/// Returns, per task name, the number of polls that blocked a worker's thread for more than 10 ms.
+pub(super) fn steps(runtimes: &[Arc<TokioRuntime>]) -> Vec<MetricSample> {
+    let help = "Times that a task occupied a worker's thread for more than 10 ms without yielding";
     let sample = |task: TaskReport| MetricSample::counter("task_long_polls", help, task.long_steps);
-    runtime.tasks().into_iter().map(|task| sample(task).with("task", task.name)).collect()
+    TokioRuntime::tasks_of_all(runtimes)
+        .into_iter()
+        .map(|task| sample(task).with("task", task.name))
+        .collect()
 }
 
 /// Handles `compactionstats`: flushes, compactions and running operator tasks.
@@ -169,7 +193,7 @@ pub(super) fn tables(node: &Node, wanted: &[TableId]) -> Value {
 }
 
 /// Collects the current values of all counters and gauges that the node's components maintain.
-pub(super) fn samples(node: &Node, transport: Option<&QuicTransport>) -> Vec<MetricSample> {
+pub(super) fn samples(node: &Node, transports: &[Arc<QuicTransport>]) -> Vec<MetricSample> {
     let mut all = Vec::new();
     let help = "Log lines dropped because the log destination was closed, full or too slow";
     all.push(MetricSample::counter("log_lines_lost", help, crate::observability::log::lines_lost()));
@@ -185,8 +209,8 @@ pub(super) fn samples(node: &Node, transport: Option<&QuicTransport>) -> Vec<Met
     store(node, &mut all);
     all.extend(super::archive::samples(node));
     hints_and_repair(node, &mut all);
-    if let Some(transport) = transport {
-        let stats = transport.stats();
+    if !transports.is_empty() {
+        let stats: TransportStats = transports.iter().map(|transport| transport.stats()).sum();
         for (name, help, value) in [
             ("internode_calls", "Requests sent to other nodes", stats.calls),
             ("internode_timeouts", "Requests to other nodes that timed out", stats.timeouts),
@@ -227,6 +251,11 @@ fn cluster(node: &Node, all: &mut Vec<MetricSample>) {
     let view = node.view();
     readiness(node, all);
     all.extend(super::changes::samples(node));
+    all.push(MetricSample::gauge(
+        "worker_routes_blocked",
+        "Pairs of a worker and a live peer whose requests take the main port because a worker port is blocked",
+        node.routes.blocked().values().map(Vec::len).sum::<usize>() as u64,
+    ));
     all.push(MetricSample::gauge("uptime_seconds", "Time since the node started", node.uptime().as_secs()));
     all.push(MetricSample::gauge(
         "layout_version",

@@ -17,6 +17,7 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
     let topics = [
         down_nodes,
         super::reachability::warnings,
+        blocked_worker_ports,
         replicas,
         split_clusters,
         super::builds::warnings,
@@ -48,6 +49,10 @@ fn down_nodes(node: &Node) -> Vec<String> {
         format!("{} is down {since}{why}", n.name)
     })
     .collect()
+}
+
+fn blocked_worker_ports(node: &Node) -> Vec<String> {
+    crate::worker_ports::warnings(&node.routes, &node.membership)
 }
 
 /// Warns about keyspaces that require more replicas than there are nodes.

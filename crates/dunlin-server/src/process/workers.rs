@@ -1,0 +1,131 @@
+//! The workers of a real process: a thread with a current-thread tokio runtime and a QUIC endpoint for each.
+
+use crate::config::Config;
+use crate::node::WorkerParts;
+use crate::runtime::TokioRuntime;
+use anyhow::Context;
+use dunlin_transport::TlsIdentity;
+use dunlin_transport::quic::{QuicOptions, QuicTransport, TransportObservers};
+use std::net::SocketAddr;
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+/// Stack size of a worker thread, the same as that of a process's main thread, which runs worker 0.
+const STACK_BYTES: usize = 8 << 20;
+
+/// The runtimes and transports of all workers, by worker number. Dropping it ends their threads.
+pub(super) struct WorkerThreads {
+    pub(super) runtimes: Vec<Arc<TokioRuntime>>,
+    pub(super) transports: Vec<Arc<QuicTransport>>,
+    /// Threads of the workers from 1 on.
+    threads: Vec<WorkerThread>,
+}
+
+impl WorkerThreads {
+    /// Makes the current tokio runtime worker 0, which listens on `listen`, and starts the other workers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the main port cannot be bound, or a thread, runtime or socket cannot be created. A worker
+    /// whose port is unavailable takes any free one, with a warning.
+    pub(super) fn start(
+        config: &Config,
+        listen: SocketAddr,
+        advertise: Option<SocketAddr>,
+        tls: TlsIdentity,
+    ) -> anyhow::Result<WorkerThreads> {
+        let runtime = Arc::new(TokioRuntime::new());
+        let options = QuicOptions { listen, advertise, tls, observers: observers(&runtime) };
+        let main = Arc::new(QuicTransport::bind(options).context("internode.address")?);
+        let mut workers =
+            WorkerThreads { runtimes: vec![runtime], transports: vec![main], threads: Vec::new() };
+        for port in config.internode.worker_ports(config.node.worker_count()) {
+            let number = workers.runtimes.len();
+            workers
+                .add(number, listen, port)
+                .with_context(|| format!("node.workers: cannot start worker {number}"))?;
+        }
+        Ok(workers)
+    }
+
+    fn add(&mut self, number: usize, mut listen: SocketAddr, port: u16) -> anyhow::Result<()> {
+        let (thread, tokio) = WorkerThread::start(number)?;
+        self.threads.push(thread);
+        let runtime = Arc::new(self.runtimes[0].for_worker(tokio.clone()));
+        // The socket and the transport's tasks belong to the runtime whose context is entered.
+        let _context = tokio.enter();
+        let mut bind = |port| {
+            listen.set_port(port);
+            self.transports[0].bind_worker(number, listen, observers(&runtime))
+        };
+        let transport = bind(port).or_else(|error| {
+            tracing::warn!(
+                worker = number, %error,
+                "a worker's port is unavailable, so it takes any free port, which a firewall may block; set \
+                 internode.worker_port to the first of a range of free ports"
+            );
+            bind(0)
+        })?;
+        self.runtimes.push(runtime);
+        self.transports.push(Arc::new(transport));
+        Ok(())
+    }
+
+    /// Returns the dependencies of each worker of the node.
+    pub(super) fn parts(&self) -> Vec<WorkerParts> {
+        let workers = self.runtimes.iter().zip(&self.transports);
+        workers
+            .map(|(runtime, transport)| WorkerParts {
+                runtime: runtime.clone(),
+                transport: transport.clone(),
+            })
+            .collect()
+    }
+
+    /// Waits up to a second until the closed transports have notified their peers, and ends the threads. The
+    /// node must have stopped.
+    pub(super) async fn stop(self) {
+        futures::future::join_all(self.transports.iter().map(|transport| transport.closed())).await;
+    }
+}
+
+fn observers(runtime: &TokioRuntime) -> TransportObservers {
+    TransportObservers { packets: runtime.watch("quic"), calls: runtime.watch("internode") }
+}
+
+/// Thread that runs a tokio runtime until this is dropped, which drops the runtime's tasks and waits for that.
+struct WorkerThread(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+
+impl WorkerThread {
+    fn start(number: usize) -> anyhow::Result<(WorkerThread, Handle)> {
+        let (stop, stopped) = oneshot::channel::<()>();
+        let (report, started) = mpsc::sync_channel(1);
+        // The runtime is built and dropped on its own thread: tokio forbids dropping it within another.
+        let run = move || {
+            let mut builder = tokio::runtime::Builder::new_current_thread();
+            match builder.enable_all().build() {
+                Ok(tokio) => {
+                    let _ = report.send(Ok(tokio.handle().clone()));
+                    let _ = tokio.block_on(stopped);
+                    tokio.shutdown_background();
+                }
+                Err(error) => drop(report.send(Err(error))),
+            }
+        };
+        let builder = std::thread::Builder::new().name(format!("worker-{number}")).stack_size(STACK_BYTES);
+        let thread = WorkerThread(Some((stop, builder.spawn(run)?)));
+        Ok((thread, started.recv()??))
+    }
+}
+
+impl Drop for WorkerThread {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.0.take() {
+            drop(stop);
+            // Joining fails only after a panic, which has aborted the process.
+            let _ = thread.join();
+        }
+    }
+}
