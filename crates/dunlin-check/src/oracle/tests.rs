@@ -337,7 +337,10 @@ fn rule_6_applies_to_reads_at_one_of_a_single_replica_unless_it_can_move() {
         let a = builder.put(Quorum, empty_context(), maybe);
         builder.read(level, &[a]);
         builder.read(Quorum, &[]);
-        assert_eq!(builder.check_terms(single, None).contains(&Rule::MonotonicReads), applies);
+        assert_eq!(
+            builder.check_terms(single, None),
+            Vec::from_iter(applies.then_some(Rule::MonotonicReads))
+        );
     }
 }
 
