@@ -199,7 +199,7 @@ impl SimCluster {
             let clean = node.store.engine().corrupt_sstables().is_empty();
             _ = sender.send(done.is_ok() && clean);
         };
-        self.world.spawn(host, "offline scrub", Box::pin(scrub));
+        self.world.spawn(host, "online scrub", Box::pin(scrub));
         ended.await.unwrap_or(false)
     }
 
