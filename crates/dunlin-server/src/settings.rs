@@ -23,12 +23,19 @@ pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Lower bound of the adaptive statement concurrency limit, however high the latency.
 const STATEMENTS_MIN: usize = 64;
+/// Factor by which the simulator's block cache is smaller than the configured one.
+const INLINE_CACHE_DIVISOR: u64 = 256;
 
 /// Returns the storage engine's options. The simulator's store (`StoreMode::Inline`) gets small sizes, so
 /// that simulation reaches every size limit.
 pub(crate) fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
     match mode {
-        StoreMode::Inline => EngineOptions::small(),
+        StoreMode::Inline => {
+            let small = EngineOptions::small();
+            let block_cache_bytes =
+                small.block_cache_bytes.min(config.storage.block_cache_size.0 / INLINE_CACHE_DIVISOR);
+            EngineOptions { block_cache_bytes, ..small }
+        }
         StoreMode::Threads => EngineOptions {
             log_segment_bytes: config.storage.log_segment_size.0,
             log_bytes_max: config.storage.log_size_max.0,

@@ -126,6 +126,8 @@ bugs! {
     StreamingTruncated => 12,
     /// A replica serves requests that were routed with an outdated version of the token ring.
     FenceIgnored => 12,
+    /// Workers other than the main one have their own copy of the token ring, which is updated late.
+    ViewPerWorker => 12,
     /// `USING TIMESTAMP` is ignored.
     TimestampIgnored => 13,
     /// A `last_write_wins` write keeps its server-assigned timestamp, instead of getting a newer one,
@@ -139,6 +141,8 @@ bugs! {
     AdmissionUnbounded => 14,
     /// A node admits more internode requests than its configured limit.
     CallsUnbounded => 14,
+    /// A replica reads an SSTable on a worker, which then waits for the disk.
+    ReplicaReadsOnWorker => 14,
 }
 
 impl Bug {

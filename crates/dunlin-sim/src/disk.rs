@@ -1,12 +1,17 @@
 //! Disk of a simulated machine: a [`MemFs`] with injectable faults.
 
+use crate::disk_waits::DiskWaits;
 use crate::executor::{MachineId, Nanos, SimWorld};
+use crate::oracle::Violation;
 use crate::random::{RandomPurpose, SeededRng};
 use dunlin_storage::fs::{Fs, parent};
 use dunlin_testkit::fs::{FsFault, FsOperation, FsOperationKind, MemFs};
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
+
+/// Percentages of reads that miss the page cache, of which each disk draws one.
+const PAGE_CACHE_MISS_PERCENT: [u64; 4] = [0, 50, 100, 100];
 
 /// Simulated disk of a machine. It outlives the processes on that machine.
 #[derive(Clone)]
@@ -24,6 +29,7 @@ struct DiskFaults {
     /// Simulated time that each fsync takes in addition to the store's own fsync latency. No task of the
     /// machine runs meanwhile.
     sync_cost: Nanos,
+    waits: DiskWaits,
 }
 
 impl SimDisk {
@@ -34,8 +40,11 @@ impl SimDisk {
             failing_syncs: 0,
             stop_after: None,
             sync_cost: 0,
+            waits: DiskWaits::default(),
         }));
         let fs = MemFs::new();
+        let mut page_cache = SeededRng::new(world.seed(), RandomPurpose::PageCache(host.0));
+        fs.set_page_cache_misses(page_cache.pick(&PAGE_CACHE_MISS_PERCENT), page_cache.random());
         let (plan, world) = (faults.clone(), Arc::downgrade(world));
         fs.set_hook(Some(Box::new(move |operation| {
             let world = world.upgrade()?;
@@ -47,6 +56,11 @@ impl SimDisk {
     /// Returns the disk's in-memory file system.
     pub fn fs(&self) -> &MemFs {
         &self.fs
+    }
+
+    /// Returns a violation for each distinct operation on this disk that a worker of its machine waited for.
+    pub fn waits_on_workers(&self) -> Vec<Violation> {
+        self.faults.lock().waits.violations()
     }
 
     /// Makes the next `syncs` fsyncs fail.
@@ -144,6 +158,9 @@ impl DiskFaults {
         host: MachineId,
         operation: &FsOperation<'_>,
     ) -> Option<FsFault> {
+        if let Some(task) = world.task_on_worker(host) {
+            self.waits.record(task, operation);
+        }
         if operation.kind.is_mutating()
             && let Some(left) = self.stop_after
         {
@@ -187,6 +204,32 @@ mod tests {
         assert!(!world.is_running(host, process));
         disk.lose_power();
         assert!(disk.fs().list("").is_ok());
+    }
+
+    #[test]
+    fn only_a_worker_that_waits_for_the_disk_is_reported() {
+        let world = SimWorld::new(1, None);
+        let host = world.add_host();
+        world.start_process(host);
+        let disk = SimDisk::new(&world, host);
+        let create = |name: &'static str| {
+            let fs = disk.fs().clone();
+            move || drop(fs.open(name, OpenMode::CreateNew).expect("create"))
+        };
+        let (inner, driver) = (world.clone(), create("driver"));
+        let [exempt, blocking, first, second] = ["exempt", "blocking", "log1", "log2"].map(create);
+        let task = async move {
+            inner.exempt(exempt);
+            inner.run_blocking(host, Box::new(blocking)).await;
+            first();
+            second();
+        };
+        world.spawn_on_worker(host, 1, "careless", Box::pin(task));
+        world.spawn_on_driver("operator", async move { driver() });
+        world.run(Nanos::MAX, || false);
+        assert_eq!(disk.fs().files().len(), 5);
+        let [wait] = &disk.waits_on_workers()[..] else { panic!("{:?}", disk.waits_on_workers()) };
+        assert!(wait.message.starts_with(r#"task "careless" waited for Create of "log1""#), "{wait}");
     }
 
     #[test]

@@ -2,8 +2,8 @@
 
 mod kinds;
 
-pub(crate) use kinds::DATA_LOSS_KINDS;
 pub use kinds::KINDS;
+pub(crate) use kinds::{DATA_LOSS_KINDS, WORKER_PORTS};
 
 use crate::executor::{MILLISECOND, Nanos, SECOND};
 use crate::options::SimOptions;
@@ -41,6 +41,9 @@ pub enum SimFault {
     Cut { a: u32, b: u32, lasts: Nanos },
     /// All messages to and from a machine are blocked.
     Isolate { machine: u32, lasts: Nanos },
+    /// A firewall drops the requests to all ports of a machine except the main one, and with `responses` also
+    /// the responses to them.
+    WorkerPorts { machine: u32, responses: bool, lasts: Nanos },
     /// Packet loss on all links of a machine.
     Loss { machine: u32, percent: u64, lasts: Nanos },
     /// Extra latency on all links of a machine.
@@ -116,16 +119,18 @@ pub struct PlannedFault {
 pub fn plan(options: &SimOptions) -> Vec<PlannedFault> {
     let mut rng = SeededRng::new(options.seed, RandomPurpose::Faults);
     let mut planned: Vec<PlannedFault> = Vec::new();
+    let kinds: Vec<usize> =
+        options.fault_kinds.iter().copied().filter(|kind| *kind != WORKER_PORTS).collect();
     let (mut joined, mut left) = (0, false);
     let first = rng.below(u64::from(options.nodes)) as u32;
     let second = (first + 1 + rng.below(u64::from(options.nodes) - 1) as u32) % options.nodes;
     let data_loss_targets = &[first, second][..options.data_loss_machines as usize];
     for _ in 0..options.faults {
-        if options.fault_kinds.is_empty() {
+        if kinds.is_empty() {
             break;
         }
         let at = rng.below(options.duration);
-        let kind = KINDS[rng.pick(&options.fault_kinds)];
+        let kind = KINDS[rng.pick(&kinds)];
         let fault = draw(options, kind, data_loss_targets, &mut rng);
         match fault {
             // Data lost from a disk can only be recovered from other replicas.
@@ -170,8 +175,22 @@ pub fn plan(options: &SimOptions) -> Vec<PlannedFault> {
             }
         }
     }
+    planned.extend(plan_worker_ports(options));
     planned.sort_by_key(|planned| planned.at);
     planned
+}
+
+/// Generates up to three faults that block worker ports, if the run has this kind of fault.
+fn plan_worker_ports(options: &SimOptions) -> Vec<PlannedFault> {
+    let mut rng = SeededRng::new(options.seed, RandomPurpose::WorkerPorts);
+    let is_enabled = options.fault_kinds.contains(&WORKER_PORTS) && *options.workers.end() > 1;
+    let count = if is_enabled { rng.between(1, 4).min(options.faults) } else { 0 };
+    let draw = |_| {
+        let (at, machine) = (rng.below(options.duration), rng.below(u64::from(options.nodes)) as u32);
+        let (responses, lasts) = (rng.chance(0.5), rng.below(options.duration));
+        PlannedFault { at, fault: SimFault::WorkerPorts { machine, responses, lasts } }
+    };
+    (0..count).map(draw).collect()
 }
 
 /// Returns the machine whose disk the fault plan erases, if the plan contains exactly one `Wipe` fault.

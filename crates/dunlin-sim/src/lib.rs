@@ -9,6 +9,7 @@ pub mod bug;
 pub mod cli;
 pub mod cluster;
 pub mod disk;
+mod disk_waits;
 pub mod executor;
 pub mod fault;
 pub mod log_check;

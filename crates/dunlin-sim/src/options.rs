@@ -3,12 +3,13 @@
 
 use crate::bug::Bug;
 use crate::executor::{MICROSECOND, MILLISECOND, Nanos, SECOND};
-use crate::fault::KINDS;
+use crate::fault::{KINDS, WORKER_PORTS};
 use crate::network::NetworkConditions;
 use crate::oracle::{ReplicationFactors, TableMode};
 use crate::random::{RandomPurpose, SeededRng};
 use dunlin_ring::Partitioner;
 use dunlin_types::Consistency;
+use std::ops::RangeInclusive;
 
 /// A `gc_grace_seconds` value longer than any run. With a shorter one, a hint may expire before delivery,
 /// losing a write made at level ANY.
@@ -36,6 +37,8 @@ pub struct SimOptions {
     pub nodes: u32,
     /// Number of nodes that may join later.
     pub joiners: u32,
+    /// Possible numbers of workers, of which a node draws one at each start.
+    pub workers: RangeInclusive<usize>,
     /// Number of replicas per data center. If the second data center has any, every second node is placed
     /// there.
     pub replicas: ReplicationFactors,
@@ -95,6 +98,8 @@ pub struct SimOptions {
     pub hints_only: bool,
     /// Whether the run ends with invalid and extreme topology and replication changes.
     pub extreme_changes: bool,
+    /// Whether most reads need the disk: memtables are flushed often, and the block cache holds nearly nothing.
+    pub cold_data: bool,
     /// Whether buggify points, the hooks in production code that force rare paths, are enabled.
     pub buggify: bool,
     /// Style of the seed lists in the node configurations.
@@ -155,16 +160,13 @@ impl SimOptions {
             rng.pick(&[0, 1, 3, 10, LONG_GC_GRACE_S, LONG_GC_GRACE_S])
         };
         let duration = rng.between(12, 40) * SECOND;
-        let wanted = |kind: &usize| match (gentle, hints_only) {
-            (true, _) => GENTLE.contains(&KINDS[*kind]),
-            (_, true) => HINTS_ENOUGH.contains(&KINDS[*kind]),
-            _ => true,
-        };
+        let mut worker_rng = SeededRng::new(seed, RandomPurpose::WorkerOptions);
         SimOptions {
             seed,
             planted,
             nodes,
             joiners: rng.below(3) as u32,
+            workers: 1..=worker_rng.pick(&[1, 2, 3, 4, 4]),
             replicas: copies,
             mode,
             vnodes: rng.pick(&[16, 32, 64]),
@@ -187,13 +189,14 @@ impl SimOptions {
             double_reads: rng.pick(&[0.0, 0.3]),
             duration,
             network_conditions: draw_network_conditions(&mut rng),
-            fault_kinds: (0..KINDS.len()).filter(|_| rng.chance(0.5)).filter(wanted).collect(),
+            fault_kinds: draw_fault_kinds(&mut rng, worker_rng.chance(0.5), gentle, hints_only),
             // Occasionally inject four times as many faults, so that recovery overlaps with the next fault.
             faults: rng.between(2, 4 + duration / SECOND / 2) * rng.pick(&[1, 1, 1, 4]),
             gentle,
             hints_only,
             sloppy: gc_grace_s == LONG_GC_GRACE_S && rng.chance(0.25),
             extreme_changes: planted.is_none() && SeededRng::new(seed, RandomPurpose::Topology).chance(0.15),
+            cold_data: planted.is_none() && SeededRng::new(seed, RandomPurpose::ColdData).chance(0.25),
             buggify: rng.chance(0.7),
             seed_lists: rng.pick(&SEED_LISTS),
             wants_rows: rng.chance(0.4),
@@ -221,11 +224,12 @@ impl SimOptions {
             duration,
             ..SimOptions::draw(1, None)
         };
-        let drawn = SimOptions { extreme_changes: false, ..drawn };
+        let drawn = SimOptions { extreme_changes: false, workers: 1..=1, ..drawn };
         SimOptions {
             clients: 0,
             faults: 0,
             wants_rows: false,
+            cold_data: false,
             buggify: false,
             gc_grace_s: LONG_GC_GRACE_S,
             ..drawn
@@ -273,11 +277,6 @@ impl SimOptions {
         self.fault_kinds.iter().any(|kind| KINDS[*kind].starts_with("clock-"))
     }
 
-    /// Returns whether any enabled fault kind moves replicas to other nodes.
-    pub fn moves_replicas(&self) -> bool {
-        ["join", "leave", "remove", "replace", "wipe", "abort"].iter().any(|kind| self.has_fault(kind))
-    }
-
     /// Returns whether tombstones may be purged before the run ends.
     pub fn purges_tombstones(&self) -> bool {
         self.gc_grace_s < LONG_GC_GRACE_S
@@ -291,11 +290,13 @@ impl SimOptions {
             _ => "",
         };
         let sloppy = if self.sloppy { ", sloppy" } else { "" };
+        let cold = if self.cold_data { ", cold data" } else { "" };
         let kinds: Vec<&str> = self.fault_kinds.iter().map(|kind| KINDS[*kind]).collect();
         format!(
-            "{} nodes + {} joining, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}, {} faults of [{}]",
+            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}, {} faults of [{}]",
             self.nodes,
             self.joiners,
+            self.workers,
             self.seed_lists,
             self.replicas,
             self.mode,
@@ -310,6 +311,17 @@ impl SimOptions {
             kinds.join(" ")
         )
     }
+}
+
+/// Draws the kinds of fault that a run may inject, as indexes into [`KINDS`].
+fn draw_fault_kinds(rng: &mut SeededRng, worker_ports: bool, gentle: bool, hints_only: bool) -> Vec<usize> {
+    let wanted = |kind: &usize| match (gentle, hints_only) {
+        (true, _) => GENTLE.contains(&KINDS[*kind]),
+        (_, true) => HINTS_ENOUGH.contains(&KINDS[*kind]),
+        _ => true,
+    };
+    let drawn = (0..WORKER_PORTS).filter(|_| rng.chance(0.5));
+    drawn.chain(worker_ports.then_some(WORKER_PORTS)).filter(wanted).collect()
 }
 
 /// Draws the client protocols. Logins are rare, because each process hashes the password at its real CPU

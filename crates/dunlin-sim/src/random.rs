@@ -24,6 +24,22 @@ pub enum RandomPurpose {
     Client(u32),
     /// Decision whether the run ends with extreme topology changes.
     Topology,
+    /// Whether and for how long a step is suspended at a preemption point.
+    Preemption,
+    /// Duration of blocking work.
+    Blocking,
+    /// Number of workers at each start of the machine with this number.
+    Workers(u32),
+    /// Workers that the clients connect to.
+    Connections,
+    /// Maximum number of workers, and whether faults block their ports.
+    WorkerOptions,
+    /// Times and targets of the faults that block worker ports.
+    WorkerPorts,
+    /// Decision whether the run has cold data.
+    ColdData,
+    /// Page cache misses of the machine with this number.
+    PageCache(u32),
 }
 
 impl From<RandomPurpose> for u64 {
@@ -38,6 +54,14 @@ impl From<RandomPurpose> for u64 {
             RandomPurpose::Faults => (7, 0),
             RandomPurpose::Client(n) => (8, n),
             RandomPurpose::Topology => (31, 0),
+            RandomPurpose::Preemption => (32, 0),
+            RandomPurpose::Blocking => (33, 0),
+            RandomPurpose::Workers(n) => (34, n),
+            RandomPurpose::Connections => (35, 0),
+            RandomPurpose::WorkerOptions => (36, 0),
+            RandomPurpose::WorkerPorts => (37, 0),
+            RandomPurpose::ColdData => (38, 0),
+            RandomPurpose::PageCache(n) => (39, n),
         };
         kind << 32 | u64::from(number)
     }

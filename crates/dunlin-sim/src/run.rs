@@ -1,7 +1,7 @@
 //! Executes one simulation run, from its seed to its report.
 
 use crate::cluster::{SimCluster, StatementFaultHandler};
-use crate::executor::{MILLISECOND, Nanos, SECOND, SimStopReason, SimWorld};
+use crate::executor::{MILLISECOND, Nanos, PreemptionCounts, SECOND, SimStopReason, SimWorld};
 use crate::fault::{PlannedFault, SimFault, plan};
 use crate::log_check::WarningCollector;
 use crate::network::NetworkStatistics;
@@ -82,6 +82,8 @@ pub struct SimReport {
     pub coverage: BTreeMap<&'static str, u64>,
     /// Number of times each buggify point (a hook in production code that forces a rare path) triggered.
     pub branches: BTreeMap<&'static str, u64>,
+    /// Counters of each preemption point that was reached.
+    pub preemptions: BTreeMap<&'static str, PreemptionCounts>,
     /// Message counters of the simulated network.
     pub network: NetworkStatistics,
     /// Number of writes that were acknowledged, were rejected, and had an unknown outcome.
@@ -112,7 +114,11 @@ impl ScenarioFindings {
 
 /// Runs a plan on the current thread and verifies the resulting history.
 pub fn run(plan: &SimPlan) -> SimReport {
-    let world = SimWorld::new(plan.options.seed, plan.options.planted);
+    run_in(&SimWorld::new(plan.options.seed, plan.options.planted), plan)
+}
+
+/// Like [`run`], in a new world that the caller has created with the plan's seed and planted bug.
+pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
     let cluster = SimCluster::new(world.clone(), plan.options.clone());
     let workload = Arc::new(Mutex::new(None));
     let findings = Arc::new(Mutex::new(ScenarioFindings::default()));
@@ -129,6 +135,7 @@ pub fn run(plan: &SimPlan) -> SimReport {
         polls: world.polls(),
         coverage: world.trace().coverage().clone(),
         branches: world.trace().branches().clone(),
+        preemptions: world.preemptions(),
         network: cluster.network.statistics(),
         ..SimReport::default()
     };
@@ -165,10 +172,11 @@ pub fn run(plan: &SimPlan) -> SimReport {
         in_real_time: cluster.disks_lost() == 0
             && !plan.options.sloppy
             && !(plan.clock_skew_max() > HEALTHY_CLOCK_SKEW_MAX && plan.options.purges_tombstones()),
-        fixed_replicas: !plan.options.moves_replicas(),
+        fixed_replicas: !cluster.replicas_may_have_moved(),
     };
     let (found, checked) = check(&history, terms, end.as_ref());
     violations.extend(found);
+    violations.extend(cluster.disk_waits_on_workers());
     cluster.close();
     report.healed_in = healed_in;
     report.checked = checked;
@@ -210,7 +218,7 @@ impl Scenario {
         for number in 1..=cluster.options.clients {
             let client = SimClient::new(cluster.clone(), workload.clone(), number);
             let findings = self.findings.clone();
-            world.spawn_on_driver("client", async move {
+            world.spawn_client("client", async move {
                 let violations = client.run().await;
                 findings.lock().violations.extend(violations);
             });
@@ -218,7 +226,7 @@ impl Scenario {
         if cluster.options.has_rows() {
             let client = SimClient::new(cluster.clone(), workload.clone(), workload.next_client());
             let findings = self.findings.clone();
-            world.spawn_on_driver("cells", async move {
+            world.spawn_client("cells", async move {
                 let violations = client.fill_cells().await;
                 findings.lock().violations.extend(violations);
             });
@@ -226,7 +234,7 @@ impl Scenario {
         if cluster.options.clients > 0 {
             let client = SimClient::new(cluster.clone(), workload.clone(), workload.next_client());
             let findings = self.findings.clone();
-            world.spawn_on_driver("pipelines", async move {
+            world.spawn_client("pipelines", async move {
                 let violation = client.pipeline_rows().await;
                 findings.lock().violations.extend(violation);
             });
@@ -274,7 +282,7 @@ impl Scenario {
                     for _ in 0..statements {
                         let (client, running, findings) = (client(), running.clone(), findings.clone());
                         let workload = workload.clone();
-                        cluster.world.spawn_on_driver("burst", async move {
+                        cluster.world.spawn_client("burst", async move {
                             workload.enter();
                             let violations = client.run_once(running).await;
                             workload.leave();

@@ -48,18 +48,24 @@ pub const BUGGIFY_POINTS: [&str; 15] = [
     "write_alone",
 ];
 
-/// Runtime of one process on one simulated machine. After the process has ended, it spawns no tasks, its
-/// sleeps never complete, and its events are ignored.
+/// Runtime of one worker of a simulated process. After the process has ended, it spawns no tasks, runs no
+/// blocking work, its sleeps never complete, and its events are ignored.
 pub struct SimRuntime {
     world: Arc<SimWorld>,
     host: MachineId,
     process: u32,
+    worker: usize,
 }
 
 impl SimRuntime {
-    /// Creates the runtime for a process started by [`SimWorld::start_process`].
+    /// Creates the runtime of the main worker of a process started by [`SimWorld::start_process`].
     pub fn new(world: Arc<SimWorld>, host: MachineId, process: u32) -> Arc<SimRuntime> {
-        Arc::new(SimRuntime { world, host, process })
+        Arc::new(SimRuntime { world, host, process, worker: 0 })
+    }
+
+    /// Returns the runtime of a worker of the same process.
+    pub fn of_worker(&self, worker: usize) -> Arc<SimRuntime> {
+        Arc::new(SimRuntime { world: self.world.clone(), worker, ..*self })
     }
 
     fn is_running(&self) -> bool {
@@ -90,7 +96,8 @@ impl Runtime for SimRuntime {
     }
 
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> TaskHandle {
-        let task = self.is_running().then(|| self.world.spawn(self.host, name, future));
+        let task =
+            self.is_running().then(|| self.world.spawn_on_worker(self.host, self.worker, name, future));
         let is_leaked = name == LEAKED && self.world.planted() == Some(Bug::TaskLeaked);
         Box::new(SimTask { world: self.world.clone(), task, is_leaked })
     }
@@ -99,11 +106,30 @@ impl Runtime for SimRuntime {
         dunlin_types::runtime::yield_once()
     }
 
+    fn run_blocking(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
+        match self.is_running() {
+            true => self.world.run_blocking(self.host, work),
+            // A task of the process is dropped before it can continue; a simulated operator continues.
+            false => self.yield_now(),
+        }
+    }
+
+    fn preemption_point(&self, point: &'static str) {
+        if self.is_running() {
+            self.world.preempt(self.host, point);
+        }
+    }
+
     fn abort_process(&self, reason: &str) {
         if self.is_running() {
             self.world.trace_event("process aborted", &[u64::from(self.host.0)]);
             self.world.request_exit(self.host, reason);
         }
+    }
+
+    fn abort_process_after(&self, reason: &str, last_work: &dyn Fn()) {
+        self.world.exempt(last_work);
+        self.abort_process(reason);
     }
 
     fn event(&self, kind: &'static str, a: u64, b: u64) {

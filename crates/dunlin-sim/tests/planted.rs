@@ -67,4 +67,6 @@ caught! {
     detects_new_owner_missing_records: Bug::StreamingTruncated,
     detects_statements_over_the_limit: Bug::AdmissionUnbounded,
     detects_internode_requests_over_the_limit: Bug::CallsUnbounded,
+    detects_disk_read_on_a_worker: Bug::ReplicaReadsOnWorker,
+    detects_worker_with_an_outdated_ring: Bug::ViewPerWorker,
 }

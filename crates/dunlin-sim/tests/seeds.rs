@@ -47,6 +47,8 @@ fn authenticated_native_drivers_are_checked_and_deterministic() {
     let options = SimOptions {
         clients_use: Protocols::BothWithLogins,
         clients: 2,
+        // They share a connection only if they use the same worker.
+        workers: 1..=1,
         keys: 12,
         scans: 0.1,
         batches: 0.1,

@@ -56,6 +56,11 @@ pub enum Rule {
     SeveralTables,
     /// A node panicked.
     Panic,
+    /// A task neither finished its step nor let virtual time advance, typically because another task held a
+    /// lock at a preemption point.
+    Deadlock,
+    /// A task on a worker called a file operation that may wait for the disk.
+    DiskWaitOnWorker,
     /// A node logged a warning or error that no injected fault explains.
     UnexpectedWarning,
     /// A node leaked tasks after a clean shutdown.
@@ -89,6 +94,8 @@ impl Rule {
             Rule::SeveralWinners | Rule::WrongWinner => 13,
             Rule::SeveralTables
             | Rule::Panic
+            | Rule::Deadlock
+            | Rule::DiskWaitOnWorker
             | Rule::UnexpectedWarning
             | Rule::TaskLeaked
             | Rule::Unbounded

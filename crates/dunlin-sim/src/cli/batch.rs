@@ -1,22 +1,55 @@
 //! Executes many runs, each on its own thread so that no thread-local state leaks between runs.
 
+use crate::executor::SimWorld;
 use crate::oracle::{Rule, Violation};
-use crate::run::{SimPlan, SimReport, run};
+use crate::run::{SimPlan, SimReport, run_in};
 use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
+use std::time::Duration;
 
 /// Stack size of a run's thread, large enough for deeply nested polls in unoptimised builds.
-const STACK_BYTES: usize = 16 << 20;
+const STACK_BYTES: usize = 32 << 20;
+/// Real time between two checks of a run's progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of successive checks without progress after which a run counts as deadlocked.
+const STALLED_CHECKS_MAX: u32 = 60;
 
-/// Runs one simulation on a new thread. A panic in a node is reported as a violation.
+/// Runs one simulation on a new thread. A panic or a deadlock in a node is reported as a violation; the thread
+/// of a deadlocked run is abandoned.
 pub fn run_isolated(plan: SimPlan) -> SimReport {
-    let builder = thread::Builder::new().name(format!("seed {}", plan.options.seed)).stack_size(STACK_BYTES);
-    let handle = builder.spawn(move || run(&plan)).expect("failed to spawn the simulation thread");
+    let world = SimWorld::new(plan.options.seed, plan.options.planted);
+    supervise(&world, PROGRESS_INTERVAL, move |world| run_in(world, &plan))
+}
+
+/// Calls `run` on a new thread, and checks every `interval` that `world` makes progress.
+fn supervise(
+    world: &Arc<SimWorld>,
+    interval: Duration,
+    run: impl FnOnce(&Arc<SimWorld>) -> SimReport + Send + 'static,
+) -> SimReport {
+    let failed =
+        |rule, message| SimReport { violations: vec![Violation { rule, message }], ..SimReport::default() };
+    let builder = thread::Builder::new().name(format!("seed {}", world.seed())).stack_size(STACK_BYTES);
+    let ((running, ended), shared) = (mpsc::sync_channel::<()>(0), world.clone());
+    let handle = builder.spawn(move || {
+        let _running = running;
+        run(&shared)
+    });
+    let handle = handle.expect("failed to spawn the simulation thread");
+    let (mut polls, mut stalled) = (0, 0);
+    while ended.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+        let (before, steps) = (std::mem::replace(&mut polls, world.polls()), world.steps_in_progress());
+        stalled = if polls == before && !steps.is_empty() { stalled + 1 } else { 0 };
+        if stalled == STALLED_CHECKS_MAX {
+            return failed(Rule::Deadlock, format!("a step does not end: {}", steps.join("; ")));
+        }
+    }
     handle.join().unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let message = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        let message = format!("panic: {}", message.unwrap_or_default());
-        SimReport { violations: vec![Violation { rule: Rule::Panic, message }], ..SimReport::default() }
+        failed(Rule::Panic, format!("panic: {}", message.unwrap_or_default()))
     })
 }
 
@@ -48,4 +81,28 @@ pub fn run_all(
             });
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::executor::SECOND;
+
+    #[test]
+    fn preemption_point_under_a_lock_is_reported() {
+        let report = supervise(&SimWorld::new(1, None), Duration::from_millis(2), |world| {
+            let (host, lock) = (world.add_host(), Arc::new(Mutex::new(())));
+            world.start_process(host);
+            let inner = world.clone();
+            let holder = async move {
+                let (_held, wanted) = (lock.lock(), lock.clone());
+                inner.spawn_on_worker(host, 1, "waiter", Box::pin(async move { drop(wanted.lock()) }));
+                (0..100).for_each(|_| inner.preempt(host, "under_lock"));
+            };
+            world.spawn(host, "holder", Box::pin(holder));
+            world.run(SECOND, || false);
+            SimReport::default()
+        });
+        assert_eq!(Vec::from_iter(report.violations.iter().map(|v| v.rule)), [Rule::Deadlock]);
+    }
 }

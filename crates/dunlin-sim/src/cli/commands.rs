@@ -10,10 +10,10 @@ use crate::executor::SECOND;
 use crate::options::SimOptions;
 use crate::planted;
 use crate::run::{SimPlan, SimReport};
-use clap::{Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use dunlin_check::real::JepsenFormat;
 use dunlin_terminal::ProgressReporter;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -24,6 +24,24 @@ use std::process::ExitCode;
 pub struct SimCli {
     #[command(subcommand)]
     command: SimCommand,
+}
+
+/// Option that overrides the number of workers that a seed draws.
+#[derive(Args, Clone, Copy, Debug)]
+struct FixedWorkers {
+    /// Give every node this number of workers, instead of a random number from 1 to 4 at each start.
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=32))]
+    workers: Option<u8>,
+}
+
+impl FixedWorkers {
+    /// Returns `plan` with the given number of workers, if there is one. Its faults remain the same.
+    fn apply(self, mut plan: SimPlan) -> SimPlan {
+        if let Some(count) = self.workers.map(usize::from) {
+            plan.options.workers = count..=count;
+        }
+        plan
+    }
 }
 
 #[derive(Subcommand, Debug)]
@@ -42,6 +60,8 @@ enum SimCommand {
         /// Print the nodes' log, filtered with RUST_LOG syntax (`info`, `dunlin_cluster=debug`).
         #[arg(long)]
         log: Option<String>,
+        #[command(flatten)]
+        workers: FixedWorkers,
     },
     /// Runs a range of seeds and prints a summary.
     Sweep {
@@ -60,6 +80,12 @@ enum SimCommand {
         /// Stop at the first violation.
         #[arg(long)]
         fail_fast: bool,
+        /// Print each distinct violation once, with its first seed, instead of the first violations of each
+        /// seed. Violations that differ only in numbers count as one.
+        #[arg(long)]
+        distinct: bool,
+        #[command(flatten)]
+        workers: FixedWorkers,
     },
     /// Checks determinism: runs each seed twice and compares the trace hashes.
     Det {
@@ -88,7 +114,7 @@ enum SimCommand {
         #[arg(long, default_value_t = 2)]
         jobs: usize,
     },
-    /// Reduces a failing seed's fault plan to a minimal set of faults that still fails.
+    /// Reduces a failing seed's faults and workers to a minimum that still fails.
     Shrink {
         /// Failing seed to reduce.
         #[arg(long)]
@@ -96,6 +122,8 @@ enum SimCommand {
         /// Name of a bug to plant.
         #[arg(long)]
         planted: Option<String>,
+        #[command(flatten)]
+        workers: FixedWorkers,
     },
     /// Measures simulation speed with five idle nodes.
     Idle {
@@ -123,23 +151,25 @@ enum SimCommand {
 /// Fails if a bug name, log filter or commit hash is invalid, or if `check` or `export` fails.
 pub fn execute(cli: SimCli) -> anyhow::Result<ExitCode> {
     match cli.command {
-        SimCommand::Run { seed, planted, only, log } => {
+        SimCommand::Run { seed, planted, only, log, workers } => {
             if let Some(filter) = log {
                 log::show(&filter)?;
             }
-            run_one(&plan_of(seed, planted.as_deref(), only.as_deref())?)
+            run_one(&workers.apply(plan_of(seed, planted.as_deref(), only.as_deref())?))
         }
-        SimCommand::Sweep { seeds, start, from_commit, jobs, fail_fast } => {
+        SimCommand::Sweep { seeds, start, from_commit, jobs, fail_fast, distinct, workers } => {
             let start = match (start, from_commit) {
                 (Some(start), _) => start,
                 (None, Some(commit)) => seed_of_commit(&commit)?,
                 (None, None) => 1,
             };
-            Ok(sweep(start, seeds, jobs, fail_fast))
+            Ok(sweep(start, seeds, jobs, fail_fast, distinct, workers))
         }
         SimCommand::Det { seeds, start, print } => Ok(determinism(start, seeds, print)),
         SimCommand::Planted { seeds, start, bug, jobs } => find_planted(start, seeds, bug.as_deref(), jobs),
-        SimCommand::Shrink { seed, planted } => shrink(plan_of(seed, planted.as_deref(), None)?),
+        SimCommand::Shrink { seed, planted, workers } => {
+            shrink(workers.apply(plan_of(seed, planted.as_deref(), None)?))
+        }
         SimCommand::Idle { seconds } => run_one(&SimPlan::from_options(SimOptions::idle(seconds * SECOND))),
         SimCommand::Check(args) => check(&args),
         SimCommand::Export { file, elle } => {
@@ -216,30 +246,59 @@ fn verdict(plan: &SimPlan, report: &SimReport) -> ExitCode {
         println!("no violation");
         return ExitCode::SUCCESS;
     }
-    print_violations(plan.options.seed, report);
+    print_violations(plan, report);
     ExitCode::FAILURE
 }
 
-fn print_violations(seed: u64, report: &SimReport) {
-    println!("seed {seed}: {} violations", report.violations.len());
+fn print_violations(plan: &SimPlan, report: &SimReport) {
+    println!("seed {}: {} violations", plan.options.seed, report.violations.len());
     for violation in report.violations.iter().take(SHOWN_MAX) {
         println!("  {violation}");
     }
-    println!("  replay: cargo run --release -p dunlin-sim -- run --seed {seed}");
+    println!("  replay: {}", replay_command(&plan.options));
 }
 
-fn sweep(start: u64, seeds: u64, jobs: usize, fail_fast: bool) -> ExitCode {
+/// Prints the violations of a run that are not yet in `printed`, ignoring the numbers in them.
+fn print_new_violations(seed: u64, report: &SimReport, printed: &mut BTreeSet<String>) {
+    for violation in &report.violations {
+        if printed.insert(violation.to_string().replace(|c: char| c.is_ascii_digit(), "")) {
+            println!("seed {seed}: {violation}");
+        }
+    }
+}
+
+/// Returns the command that runs a seed again with the same workers and planted bug.
+fn replay_command(options: &SimOptions) -> String {
+    let mut command = format!("cargo run --release -p dunlin-sim -- run --seed {}", options.seed);
+    command.extend(options.planted.map(|bug| format!(" --planted {bug}")));
+    if options.workers.start() == options.workers.end() {
+        command += &format!(" --workers {}", options.workers.end());
+    }
+    command
+}
+
+fn sweep(
+    start: u64,
+    seeds: u64,
+    jobs: usize,
+    fail_fast: bool,
+    distinct: bool,
+    workers: FixedWorkers,
+) -> ExitCode {
     println!("seeds {start}..{}", start + seeds);
     let watch = Stopwatch::start();
     let mut batch = Summary::default();
     let (mut progress, mut done) = (ProgressReporter::start(), 0u64);
-    run_all(start..start + seeds, jobs, SimPlan::from_seed, |seed, report| {
+    let (plan, mut printed) = (|seed| workers.apply(SimPlan::from_seed(seed)), BTreeSet::new());
+    run_all(start..start + seeds, jobs, plan, |seed, report| {
         batch.add(seed, &report);
         done += 1;
         let text = format!("{done} of {seeds} seeds, {} failed", batch.failed.len());
         progress.show(&text, Some(done as f64 / seeds as f64));
-        if !report.violations.is_empty() {
-            print_violations(seed, &report);
+        if distinct {
+            print_new_violations(seed, &report, &mut printed);
+        } else if !report.violations.is_empty() {
+            print_violations(&plan(seed), &report);
         }
         !fail_fast || batch.failed.is_empty()
     });
@@ -316,6 +375,15 @@ fn shrink(mut plan: SimPlan) -> anyhow::Result<ExitCode> {
         println!("seed {seed} has no violation");
         return Ok(ExitCode::SUCCESS);
     };
+    let fails =
+        |plan: &SimPlan| run_isolated(plan.clone()).violations.iter().any(|violation| violation.rule == rule);
+    let with_workers = |count| SimPlan {
+        options: SimOptions { workers: count..=count, ..plan.options.clone() },
+        faults: plan.faults.clone(),
+    };
+    if let Some(fewer) = (1..*plan.options.workers.end()).map(with_workers).find(fails) {
+        plan = fewer;
+    }
     let mut kept: Vec<usize> = (0..plan.faults.len()).collect();
     let all = plan.faults.clone();
     let mut at = 0;
@@ -323,18 +391,22 @@ fn shrink(mut plan: SimPlan) -> anyhow::Result<ExitCode> {
         let mut fewer = kept.clone();
         fewer.remove(at);
         plan.faults = fewer.iter().map(|number| all[*number].clone()).collect();
-        let report = run_isolated(plan.clone());
-        if report.violations.iter().any(|violation| violation.rule == rule) {
+        if fails(&plan) {
             kept = fewer;
         } else {
             at += 1;
         }
     }
-    println!("reproducing {rule:?} needs {} of {} faults:", kept.len(), all.len());
+    println!(
+        "reproducing {rule:?} needs {:?} workers and {} of {} faults:",
+        plan.options.workers,
+        kept.len(),
+        all.len()
+    );
     for number in &kept {
         println!("{number:>3} {:>8.3} s {:?}", all[*number].at as f64 / 1e9, all[*number].fault);
     }
     let list: Vec<String> = kept.iter().map(ToString::to_string).collect();
-    println!("replay: cargo run --release -p dunlin-sim -- run --seed {seed} --only {}", list.join(","));
+    println!("replay: {} --only {}", replay_command(&plan.options), list.join(","));
     Ok(ExitCode::FAILURE)
 }

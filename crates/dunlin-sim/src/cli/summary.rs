@@ -1,6 +1,6 @@
 //! Summary statistics of a batch of runs.
 
-use crate::executor::Nanos;
+use crate::executor::{Nanos, PreemptionCounts};
 use crate::fault::KINDS;
 use crate::run::SimReport;
 use crate::runtime::BUGGIFY_POINTS;
@@ -19,6 +19,7 @@ pub struct Summary {
     obligations: u64,
     coverage: BTreeMap<&'static str, u64>,
     branches: BTreeMap<&'static str, u64>,
+    preemptions: BTreeMap<&'static str, PreemptionCounts>,
     /// Seeds whose runs had violations, in ascending order.
     pub failed: Vec<u64>,
 }
@@ -36,6 +37,12 @@ impl Summary {
         for (sums, counts) in [(&mut self.coverage, &report.coverage), (&mut self.branches, &report.branches)]
         {
             counts.iter().for_each(|(what, times)| *sums.entry(what).or_default() += times);
+        }
+        for (point, counts) in &report.preemptions {
+            let sums = self.preemptions.entry(point).or_default();
+            sums.reached += counts.reached;
+            sums.suspended += counts.suspended;
+            sums.interleaved += counts.interleaved;
         }
         if !report.violations.is_empty() {
             self.failed.push(seed);
@@ -76,6 +83,10 @@ impl fmt::Display for Summary {
         let untaken = BUGGIFY_POINTS.into_iter().filter(|branch| !self.branches.contains_key(branch));
         let never: Vec<&str> = KINDS.into_iter().filter(|kind| !was_injected(kind)).chain(untaken).collect();
         writeln!(f, "faults and buggify points that never occurred: {never:?}")?;
+        writeln!(f, "preemption points (reached, suspended, interleaved with another thread of the node):")?;
+        for (point, PreemptionCounts { reached, suspended, interleaved }) in &self.preemptions {
+            writeln!(f, "{reached:>10} {suspended:>10} {interleaved:>10} {point}")?;
+        }
         let is_code = |what: &str| what.starts_with(|first: char| first.is_ascii_uppercase());
         writeln!(f, "errors:{}", list(self.of(is_code)))?;
         writeln!(f, "events:{}", list(self.of(|what| !is_code(what) && !what.starts_with("fault "))))

@@ -9,11 +9,17 @@ use crate::planted;
 use dunlin_cluster::OperateError;
 use std::sync::Arc;
 
+/// Interval at which the nodes take turns to flush their memtables, in runs with cold data.
+const FLUSH_INTERVAL: Nanos = SECOND / 5;
+
 impl SimCluster {
     /// Schedules the planned faults, each at its offset from now.
     pub fn schedule_faults(self: &Arc<Self>, plan: &[PlannedFault]) {
         if self.world.planted() == Some(Bug::PurgedEarly) {
             self.world.spawn_on_driver("premature tombstone purge", planted::node::purge_early(self.clone()));
+        }
+        if self.options.cold_data {
+            self.world.spawn_on_driver("flushes", self.clone().flush_in_turn());
         }
         for PlannedFault { at, fault } in plan.iter().cloned() {
             let cluster = self.clone();
@@ -23,6 +29,18 @@ impl SimCluster {
                     cluster.inject(fault);
                 }
             });
+        }
+    }
+
+    /// Flushes the memtables of one node after another, until the faults end.
+    async fn flush_in_turn(self: Arc<Self>) {
+        for machine in (0..self.len()).cycle().take_while(|_| !self.is_healed()) {
+            if let Some(Err(error)) =
+                self.running(machine).map(|running| running.node.store.engine().flush(None))
+            {
+                tracing::info!(machine, %error, "flush failed");
+            }
+            self.world.sleep(FLUSH_INTERVAL).await;
         }
     }
 
@@ -106,6 +124,11 @@ impl SimCluster {
             }
             SimFault::Isolate { machine, lasts } => {
                 self.block_for(lasts, |from, to| from == machine || to == machine);
+            }
+            SimFault::WorkerPorts { machine, responses, lasts } => {
+                let host = self.host(machine);
+                self.network.block_worker_ports(host, responses);
+                self.schedule_unless_healed(lasts, move |cluster| cluster.network.unblock_worker_ports(host));
             }
             SimFault::Loss { machine, percent, lasts } => {
                 let loss = percent as f64 / 100.0;
@@ -241,6 +264,7 @@ fn coverage_name(fault: &SimFault) -> &'static str {
         SimFault::OneWay { .. } => "fault one-way",
         SimFault::Cut { .. } => "fault cut",
         SimFault::Isolate { .. } => "fault isolate",
+        SimFault::WorkerPorts { .. } => "fault worker-ports",
         SimFault::Loss { .. } => "fault loss",
         SimFault::Delay { .. } => "fault delay",
         SimFault::SlowNode { .. } => "fault slow-node",

@@ -4,6 +4,7 @@ use super::Site;
 use crate::disk::SimDisk;
 use crate::executor::{MachineId, SimWorld};
 use crate::native::SimClientPort;
+use crate::random::{RandomPurpose, SeededRng};
 use dunlin_cluster::JoinMode;
 use dunlin_server::Node;
 use parking_lot::Mutex;
@@ -12,8 +13,11 @@ use std::sync::Arc;
 pub(super) struct Machine {
     pub host: MachineId,
     pub disk: SimDisk,
-    /// Running node, with its process number (which changes at each restart) and its in-memory client port.
-    pub node: Mutex<Option<(u32, Arc<Node>, Arc<SimClientPort>)>>,
+    /// Running node, with its process number (which changes at each restart) and the in-memory client port
+    /// of each worker.
+    pub node: Mutex<Option<(u32, Arc<Node>, Arc<[Arc<SimClientPort>]>)>>,
+    /// Random stream for the number of workers at each start.
+    pub worker_rng: Mutex<SeededRng>,
     /// Whether the machine is currently supposed to run a node.
     pub active: Mutex<bool>,
     /// Whether the machine's node was asked to decommission.
@@ -51,6 +55,7 @@ impl Machine {
             host,
             disk: SimDisk::new(world, host),
             node: Mutex::default(),
+            worker_rng: Mutex::new(SeededRng::new(world.seed(), RandomPurpose::Workers(number))),
             active: Mutex::new(false),
             leaving: Mutex::new(false),
             retired: Mutex::new(false),

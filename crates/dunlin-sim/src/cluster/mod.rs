@@ -23,6 +23,7 @@ use crate::native::SimClientPort;
 use crate::network::Network;
 use crate::options::SimOptions;
 use crate::oracle::{Rule, Violation};
+use crate::random::{RandomPurpose, SeededRng};
 use dunlin_server::node::Node;
 use machine::Machine;
 use parking_lot::Mutex;
@@ -37,6 +38,8 @@ pub struct SimCluster {
     /// Parameters of the run.
     pub options: SimOptions,
     machines: Vec<Machine>,
+    /// Random stream for the workers that clients connect to.
+    connection_rng: Mutex<SeededRng>,
     /// Violations found by inspecting the nodes' internal state rather than the clients' history.
     violations: Mutex<Vec<Violation>>,
     layouts: Mutex<inspect::LayoutTracker>,
@@ -63,8 +66,8 @@ pub struct RunningNode {
     pub host: MachineId,
     /// Number of the node's process on that machine.
     pub process: u32,
-    /// Client port that simulated drivers connect to.
-    pub(crate) port: Arc<SimClientPort>,
+    /// Client port of each worker.
+    ports: Arc<[Arc<SimClientPort>]>,
 }
 
 impl SimCluster {
@@ -76,6 +79,7 @@ impl SimCluster {
         // Normal startup never runs a node on the spare machine; see `start_duplicate_node`.
         *machines[spare as usize].retired.lock() = true;
         Arc::new(SimCluster {
+            connection_rng: Mutex::new(SeededRng::new(world.seed(), RandomPurpose::Connections)),
             world,
             network,
             options,
@@ -125,13 +129,18 @@ impl SimCluster {
     /// Returns the node running on a machine, if any.
     pub fn running(&self, number: u32) -> Option<RunningNode> {
         let machine = self.machine(number);
-        let (process, node, port) = machine.node.lock().clone()?;
+        let (process, node, ports) = machine.node.lock().clone()?;
         self.world.is_running(machine.host, process).then_some(RunningNode {
             node,
             host: machine.host,
             process,
-            port,
+            ports,
         })
+    }
+
+    /// Returns the client port of a random worker of a node.
+    pub(crate) fn pick_port(&self, running: &RunningNode) -> Arc<SimClientPort> {
+        running.ports[self.connection_rng.lock().below(running.ports.len() as u64) as usize].clone()
     }
 
     /// Returns the process number (a per-machine restart counter) that the next process on a machine will
@@ -236,6 +245,17 @@ impl SimCluster {
     /// Removes and returns the violations detected by observing the nodes.
     pub fn take_violations(&self) -> Vec<Violation> {
         std::mem::take(&mut self.violations.lock())
+    }
+
+    /// Returns a violation for each distinct file operation that a worker has waited for.
+    pub fn disk_waits_on_workers(&self) -> Vec<Violation> {
+        self.machines.iter().flat_map(|machine| machine.disk.waits_on_workers()).collect()
+    }
+
+    /// Returns whether replicas may have moved to other nodes: a node has held a ring layout with other
+    /// members, data centers, racks or weights since the workload's table was created.
+    pub fn replicas_may_have_moved(&self) -> bool {
+        self.layouts.lock().has_changed
     }
 
     /// Drops all nodes and tasks, breaking the reference cycles of the simulation.

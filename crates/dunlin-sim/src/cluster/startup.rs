@@ -7,7 +7,7 @@ use crate::options::Protocols;
 use crate::planted;
 use crate::runtime::SimRuntime;
 use dunlin_query::FileSecret;
-use dunlin_server::config::Config;
+use dunlin_server::config::{Config, Size};
 use dunlin_server::{Node, NodeParts, StoreMode, WorkerParts};
 use std::sync::Arc;
 
@@ -33,18 +33,13 @@ impl SimCluster {
             tracing::info!(machine = number, %error, "failed to alter the disk for the planted bug");
         }
         let process = self.world.start_process(machine.host);
-        let address = self.address(number);
-        let transport = SimTransport::bind(&self.world, &self.network, machine.host, process, &name, address);
-        let Some(transport) = transport else {
+        let Some(workers) = self.create_workers(number, process, &name) else {
             self.report_unhealthy_node(format!("{name} cannot start: its address is already in use"));
             return;
         };
         let parts = NodeParts {
             config: self.config(number, name),
-            workers: vec![WorkerParts {
-                runtime: SimRuntime::new(self.world.clone(), machine.host, process),
-                transport: planted::wire::wrap_transport(transport, self.world.planted()),
-            }],
+            workers,
             fs: Arc::new(machine.disk.fs().clone()),
             store_mode: StoreMode::Inline,
             certificates: Arc::default(),
@@ -56,22 +51,47 @@ impl SimCluster {
         self.world.spawn(machine.host, "node start", Box::pin(start));
     }
 
+    /// Creates a random number of workers for a new process; `None` if one of their addresses is in use.
+    fn create_workers(&self, number: u32, process: u32, name: &str) -> Option<Vec<WorkerParts>> {
+        let (machine, range) = (self.machine(number), &self.options.workers);
+        let count = machine.worker_rng.lock().between(*range.start() as u64, *range.end() as u64 + 1);
+        let runtime = SimRuntime::new(self.world.clone(), machine.host, process);
+        let main = SimTransport::bind(
+            &self.world,
+            &self.network,
+            machine.host,
+            process,
+            name,
+            self.address(number),
+        )?;
+        let create = |worker| {
+            let transport = if worker == 0 { main.clone() } else { main.bind_worker(worker)? };
+            let transport = planted::wire::wrap_transport(transport, self.world.planted());
+            Some(WorkerParts { runtime: runtime.of_worker(worker), transport })
+        };
+        (0..count as usize).map(create).collect()
+    }
+
     fn run_node(self: &Arc<Self>, number: u32, process: u32, parts: NodeParts) {
         let machine = self.machine(number);
-        let address = parts.workers[0].transport.local_addr();
-        match Node::start(parts) {
+        let addresses: Vec<_> = parts.workers.iter().map(|worker| worker.transport.local_addr()).collect();
+        match self.world.exempt(|| Node::start(parts)) {
             Ok(node) if self.world.is_running(machine.host, process) => {
-                self.world.trace_event("node started", &[u64::from(number)]);
+                self.world.trace_event("node started", &[u64::from(number), addresses.len() as u64]);
                 if self.options.clients_use == Protocols::BothWithLogins {
                     node.main()
                         .clients
                         .superuser
                         .get_or_init(|| FileSecret::fixed("client.superuser_file", PASSWORD));
                 }
-                let handler = planted::wire::wrap_handler(&node, self.world.planted());
-                self.network.listen(address, inspect::checked_handler(Arc::downgrade(self), number, handler));
-                let port = Arc::new(SimClientPort::new(node.main().clients.clone()));
-                *machine.node.lock() = Some((process, node, port));
+                for (worker, address) in addresses.into_iter().enumerate() {
+                    self.network.wrap_handler(address, |handler| {
+                        let handler = planted::handler::wrap(&self.world, &node, worker, handler);
+                        inspect::checked_handler(Arc::downgrade(self), number, handler)
+                    });
+                }
+                let ports = SimClientPort::for_workers(&node);
+                *machine.node.lock() = Some((process, node, ports));
             }
             // The process was killed during startup, for example by a power loss.
             Ok(node) => drop(node),
@@ -106,6 +126,10 @@ impl SimCluster {
         config.repair.purge_margin_s = self.options.purge_margin_s;
         config.limits.internode_requests = self.options.internode_requests;
         config.limits.statements = self.options.statements;
+        if self.options.cold_data {
+            // The simulator's store scales this minimum down to a few blocks.
+            config.storage.block_cache_size = Size::mib(1);
+        }
         planted::node::configure(&self.world, &mut config);
         config
     }

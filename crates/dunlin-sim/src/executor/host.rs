@@ -16,7 +16,7 @@ pub(super) struct MachineState {
     pub process: u32,
     /// Whether a process is running.
     pub up: bool,
-    /// If set, the process exits for this reason when the current poll ends.
+    /// If set, the process exits for this reason when its steps in progress have ended.
     pub pending_exit: Option<String>,
     /// Rate at which the machine's clock runs ahead of virtual time, in parts per million.
     drift_ppm: i64,
@@ -28,6 +28,8 @@ pub(super) struct MachineState {
     pub blocked_until: Nanos,
     /// Virtual time that each task poll on this machine takes.
     pub poll_cost: Nanos,
+    /// Number of polls of the machine's tasks so far.
+    pub polls: u64,
     /// Ready tasks that are deferred until `blocked_until`.
     pub waiting: Vec<TaskId>,
     /// Whether an event to release the deferred tasks is scheduled.

@@ -4,22 +4,32 @@
 //! time advances to the next scheduled event (a timer, a message, the end of a pause). Between any two polls,
 //! a machine can be paused or slowed down, have its clocks skewed, or lose its process with all its tasks.
 //!
+//! Each task belongs to a thread of its process: a worker, or a thread for blocking work. Threads interleave
+//! within a poll (a step) only at preemption points, where the event loop runs inside the suspended step.
+//!
 //! Invariant: the world's lock is never held while external code runs (polls, drops, wakers, callbacks).
 
+mod blocking;
+mod delays;
 mod host;
 mod machine_id;
+mod scheduler;
 mod sleep;
+mod step;
 mod task;
 mod timer;
 mod trace;
 
+pub use delays::PreemptionCounts;
 pub use host::WALL_START_MICROS;
 pub use machine_id::{DRIVER, MachineId};
+pub use scheduler::SimStopReason;
 pub use sleep::Sleep;
 pub use trace::SimTrace;
 
 use crate::bug::Bug;
 use crate::random::{RandomPurpose, SeededRng, hash};
+use delays::SimDelays;
 use dunlin_types::runtime::BoxFuture;
 use host::MachineState;
 use parking_lot::Mutex;
@@ -28,8 +38,8 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::future::Future;
 use std::sync::Arc;
-use std::task::{Context, Waker};
-use task::{Removed, TaskId, TaskSlab, Woken};
+use step::{CLIENT_THREAD, CONTROL_THREAD, SimStep, SimThread};
+use task::{TaskId, TaskSlab, Woken};
 use timer::{TimerId, Timers};
 use tokio::sync::Notify;
 
@@ -75,6 +85,11 @@ struct WorldState {
     schedule: BinaryHeap<Reverse<Scheduled>>,
     scheduled: u64,
     tasks: TaskSlab,
+    /// Tasks that are ready to be polled.
+    ready: Vec<TaskId>,
+    /// Steps in progress, the outermost first. All but the last are suspended.
+    steps: Vec<SimStep>,
+    delays: SimDelays,
     timers: Timers,
     hosts: Vec<MachineState>,
     order: SeededRng,
@@ -87,8 +102,13 @@ struct WorldState {
 
 enum SimEvent {
     Timer(TimerId),
+    /// Makes a task ready for its first poll.
+    Start(TaskId),
     Release(MachineId),
-    Call(Box<dyn FnOnce() + Send>),
+    /// Callback that runs only while no step is suspended.
+    Control(Box<dyn FnOnce() + Send>),
+    /// Callback that may run at any time.
+    Delivery(Box<dyn FnOnce() + Send>),
 }
 
 struct Scheduled {
@@ -114,22 +134,6 @@ impl Ord for Scheduled {
     }
 }
 
-/// Reason why [`SimWorld::run`] returned.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SimStopReason {
-    /// The caller's completion condition was met.
-    Done,
-    /// The virtual time limit was reached.
-    TimeUp,
-    /// No task is ready and no event is scheduled.
-    Dead,
-    /// Livelock: tasks keep waking each other without virtual time advancing.
-    Spinning,
-}
-
-/// Maximum number of polls at one instant before the run counts as livelocked.
-const POLLS_AT_ONCE_MAX: u64 = 300_000;
-
 impl SimWorld {
     /// Creates a world that contains only the test driver's machine.
     pub fn new(seed: u64, planted: Option<Bug>) -> Arc<SimWorld> {
@@ -138,6 +142,9 @@ impl SimWorld {
             schedule: BinaryHeap::new(),
             scheduled: 0,
             tasks: TaskSlab::default(),
+            ready: Vec::new(),
+            steps: Vec::new(),
+            delays: SimDelays::new(seed),
             timers: Timers::default(),
             hosts: Vec::new(),
             order: SeededRng::new(seed, RandomPurpose::Schedule),
@@ -195,6 +202,11 @@ impl SimWorld {
         self.core.lock().trace.clone()
     }
 
+    /// Returns the counters of each preemption point that a step has reached so far.
+    pub fn preemptions(&self) -> BTreeMap<&'static str, PreemptionCounts> {
+        self.core.lock().delays.points.clone()
+    }
+
     /// Counts the event `what` for the run's report, and mixes it and its `values` into the hash that shows
     /// whether two runs were identical.
     pub fn trace_event(&self, what: &'static str, values: &[u64]) {
@@ -217,16 +229,22 @@ impl SimWorld {
         self.core.lock().trace.take_recorded()
     }
 
-    /// Schedules a callback for a virtual time, or for the current instant if that time has passed.
-    pub fn at(&self, time: Nanos, callback: impl FnOnce() + Send + 'static) {
-        self.core.lock().schedule_event(time, SimEvent::Call(Box::new(callback)));
+    /// Schedules a callback to run after `delay`. Suspended steps resume and end before it, so it may inject
+    /// faults.
+    pub fn after(&self, delay: Nanos, callback: impl FnOnce() + Send + 'static) {
+        self.schedule_after(delay, SimEvent::Control(Box::new(callback)));
     }
 
-    /// Schedules a callback to run after `delay`.
-    pub fn after(&self, delay: Nanos, callback: impl FnOnce() + Send + 'static) {
+    /// Schedules a callback that delivers a message or a result after `delay`. It also runs while steps are
+    /// suspended, so it must not end a process.
+    pub fn deliver_after(&self, delay: Nanos, callback: impl FnOnce() + Send + 'static) {
+        self.schedule_after(delay, SimEvent::Delivery(Box::new(callback)));
+    }
+
+    fn schedule_after(&self, delay: Nanos, event: SimEvent) {
         let mut core = self.core.lock();
         let at = core.now.saturating_add(delay);
-        core.schedule_event(at, SimEvent::Call(Box::new(callback)));
+        core.schedule_event(at, event);
     }
 
     /// Starts a process on a machine and returns its number. Tasks can be spawned there from now on.
@@ -252,8 +270,16 @@ impl SimWorld {
     }
 
     /// Kills a machine's process by dropping all its tasks. Returns `false` if no process was running.
+    ///
+    /// # Panics
+    ///
+    /// Panics if a step of the process is in progress.
     pub fn end_process(&self, host: MachineId) -> bool {
         let mut core = self.core.lock();
+        assert!(
+            core.steps.iter().all(|step| step.host != host),
+            "a process cannot end during one of its steps"
+        );
         let machine = &mut core.hosts[host.0 as usize];
         if !machine.up {
             return false;
@@ -283,7 +309,8 @@ impl SimWorld {
         self.core.lock().hosts[host.0 as usize].up
     }
 
-    /// Marks a machine's process to exit when the current poll ends; [`SimWorld::next_exit`] then reports it.
+    /// Marks a machine's process to exit when its steps in progress have ended; [`SimWorld::next_exit`] then
+    /// reports it.
     pub fn request_exit(&self, host: MachineId, reason: &str) {
         let mut core = self.core.lock();
         let machine = &mut core.hosts[host.0 as usize];
@@ -352,7 +379,8 @@ impl SimWorld {
         self.core.lock().machine_rngs[host.0 as usize].random()
     }
 
-    /// Enables or disables all buggify points, the hooks in production code that force rare paths.
+    /// Enables or disables all buggify points, the hooks in production code that force rare paths, and long
+    /// delays at preemption points and in blocking work.
     pub fn set_buggify(&self, on: bool) {
         self.core.lock().buggify_on = on;
     }
@@ -371,22 +399,51 @@ impl SimWorld {
         taken
     }
 
-    /// Spawns a future as a task of a machine.
+    /// Spawns a future as a task of a machine's main worker.
     pub fn spawn(&self, host: MachineId, name: &'static str, future: BoxFuture<'static, ()>) -> SpawnedTask {
-        let id = self.core.lock().tasks.insert(host, name, future, &self.woken);
-        self.woken.lock().push(id);
-        SpawnedTask(id)
+        self.spawn_on_worker(host, 0, name, future)
     }
 
-    /// Spawns a future as a task of the test driver's machine.
+    /// Spawns a future as a task of one of a machine's workers.
+    pub fn spawn_on_worker(
+        &self,
+        host: MachineId,
+        worker: usize,
+        name: &'static str,
+        future: BoxFuture<'static, ()>,
+    ) -> SpawnedTask {
+        self.spawn_on_thread(host, SimThread::Worker(worker), name, future)
+    }
+
+    /// Spawns a future as a task of the test driver's machine. It never runs while a step is suspended, so it
+    /// may inject faults.
     pub fn spawn_on_driver(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
-        self.spawn(DRIVER, name, Box::pin(future));
+        self.spawn_on_thread(DRIVER, CONTROL_THREAD, name, Box::pin(future));
+    }
+
+    /// Spawns a client as a task of the test driver's machine. It also runs while steps are suspended, so it
+    /// must not end a process.
+    pub fn spawn_client(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_on_thread(DRIVER, CLIENT_THREAD, name, Box::pin(future));
+    }
+
+    fn spawn_on_thread(
+        &self,
+        host: MachineId,
+        thread: SimThread,
+        name: &'static str,
+        future: BoxFuture<'static, ()>,
+    ) -> SpawnedTask {
+        let id = self.core.lock().tasks.insert(host, thread, name, future, &self.woken);
+        self.woken.lock().push(id);
+        SpawnedTask(id)
     }
 
     /// Cancels a task by dropping its future. A task that is being polled is dropped when the poll ends.
     pub fn abort(&self, task: SpawnedTask) {
         let future = self.core.lock().tasks.remove(task.0);
-        drop(future);
+        // The caller may hold a lock, because a real runtime drops the future later.
+        self.with_step(|step| SimStep { is_preemptible: false, ..step }, || drop(future));
     }
 
     /// Returns whether a task has completed or been cancelled.
@@ -399,102 +456,14 @@ impl SimWorld {
         self.core.lock().tasks.names(host)
     }
 
-    /// Runs the simulation until `done` returns `true` or virtual time reaches `until`. `done` is evaluated
-    /// whenever no task is ready.
-    pub fn run(&self, until: Nanos, mut done: impl FnMut() -> bool) -> SimStopReason {
-        let mut ready: Vec<TaskId> = Vec::new();
-        loop {
-            if !self.run_ready(&mut ready) {
-                return SimStopReason::Spinning;
-            }
-            if done() {
-                return SimStopReason::Done;
-            }
-            let event = {
-                let mut core = self.core.lock();
-                match core.schedule.peek() {
-                    None => return SimStopReason::Dead,
-                    Some(Reverse(next)) if next.at > until => {
-                        core.now = until;
-                        return SimStopReason::TimeUp;
-                    }
-                    Some(_) => {}
-                }
-                let Some(Reverse(next)) = core.schedule.pop() else { return SimStopReason::Dead };
-                core.now = next.at;
-                next.event
-            };
-            self.handle_event(event, &mut ready);
+    /// Runs `work` with the current step, if there is one, changed by `change`.
+    fn with_step<T>(&self, change: impl FnOnce(SimStep) -> SimStep, work: impl FnOnce() -> T) -> T {
+        let before = self.core.lock().steps.last_mut().map(|step| std::mem::replace(step, change(*step)));
+        let result = work();
+        if let (Some(step), Some(before)) = (self.core.lock().steps.last_mut(), before) {
+            *step = before;
         }
-    }
-
-    fn handle_event(&self, event: SimEvent, ready: &mut Vec<TaskId>) {
-        match event {
-            SimEvent::Timer(id) => {
-                let waker = self.core.lock().timers.fire(id);
-                if let Some(waker) = waker {
-                    waker.wake();
-                }
-            }
-            SimEvent::Release(host) => {
-                let mut core = self.core.lock();
-                let host = &mut core.hosts[host.0 as usize];
-                host.release_scheduled = false;
-                ready.append(&mut host.waiting);
-            }
-            SimEvent::Call(callback) => callback(),
-        }
-    }
-
-    /// Polls ready tasks in random order until none is left at this instant. Returns `false` on a livelock.
-    fn run_ready(&self, ready: &mut Vec<TaskId>) -> bool {
-        for round in 0.. {
-            if round > POLLS_AT_ONCE_MAX {
-                break;
-            }
-            let woken = std::mem::take(&mut *self.woken.lock());
-            let mut core = self.core.lock();
-            ready.extend(woken.into_iter().filter(|id| core.tasks.queue(*id)));
-            if ready.is_empty() {
-                return true;
-            }
-            let at = core.order.below(ready.len() as u64) as usize;
-            let id = ready.swap_remove(at);
-            let Some(host) = core.tasks.host(id) else { continue };
-            if core.defer_if_blocked(host, id) {
-                continue;
-            }
-            let Some((future, waker, name)) = core.tasks.take(id) else { continue };
-            core.polls += 1;
-            let now = core.now;
-            core.trace.mix(&[now, id.to_bits(), u64::from(host.0)]);
-            drop(core);
-            CURRENT_POLL.set((now, host.0));
-            tracing::trace!(task = name, "poll");
-            let removed = self.poll(id, future, &waker);
-            drop(removed);
-            self.reap(host);
-            // Log the last few polls before giving up, to identify the livelocked tasks.
-            if round + 10 > POLLS_AT_ONCE_MAX {
-                tracing::error!(task = name, "livelock: task keeps waking without virtual time advancing");
-            }
-        }
-        false
-    }
-
-    fn poll(&self, id: TaskId, mut future: BoxFuture<'static, ()>, waker: &Waker) -> (Removed, Removed) {
-        let done = future.as_mut().poll(&mut Context::from_waker(waker)).is_ready();
-        let mut core = self.core.lock();
-        if done { (core.tasks.remove(id), Some(future)) } else { (core.tasks.put_back(id, future), None) }
-    }
-
-    /// Ends a machine's process if it requested an exit during the poll that just finished.
-    fn reap(&self, host: MachineId) {
-        let reason = self.core.lock().hosts[host.0 as usize].pending_exit.take();
-        let Some(reason) = reason else { return };
-        self.end_process(host);
-        self.exits.lock().push_back(ProcessExit { host, reason });
-        self.exit_notifier.notify_one();
+        result
     }
 
     /// Drops all remaining tasks and events, so that no reference cycle keeps the world alive.
@@ -526,25 +495,6 @@ impl WorldState {
         self.scheduled += 1;
         let scheduled = Scheduled { at: at.max(self.now), number: self.scheduled, event };
         self.schedule.push(Reverse(scheduled));
-    }
-
-    /// Defers a task if its machine is paused or busy, and returns whether it did. Otherwise marks the
-    /// machine busy for the simulated duration of one poll.
-    fn defer_if_blocked(&mut self, host: MachineId, id: TaskId) -> bool {
-        let now = self.now;
-        let machine = &mut self.hosts[host.0 as usize];
-        if machine.blocked_until > now {
-            machine.waiting.push(id);
-            let until = machine.blocked_until;
-            if !std::mem::replace(&mut machine.release_scheduled, true) {
-                self.schedule_event(until, SimEvent::Release(host));
-            }
-            return true;
-        }
-        if machine.poll_cost > 0 {
-            machine.blocked_until = now + machine.poll_cost;
-        }
-        false
     }
 }
 

@@ -1,6 +1,7 @@
 //! Task storage and wakers of the simulator's executor.
 
 use super::machine_id::MachineId;
+use super::step::{SimStep, SimThread};
 use dunlin_types::runtime::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -41,6 +42,7 @@ impl Wake for TaskWaker {
 /// Executor task: a future with its waker. `future` is `None` while it is being polled.
 struct SimTaskEntry {
     host: MachineId,
+    thread: SimThread,
     name: &'static str,
     queued: bool,
     waker: Waker,
@@ -67,6 +69,7 @@ impl TaskSlab {
     pub fn insert(
         &mut self,
         host: MachineId,
+        thread: SimThread,
         name: &'static str,
         future: BoxFuture<'static, ()>,
         woken: &Woken,
@@ -78,7 +81,7 @@ impl TaskSlab {
         let id = TaskId { slot, generation: self.slots[slot as usize].generation };
         let waker = Waker::from(Arc::new(TaskWaker { id, woken: woken.clone() }));
         self.slots[slot as usize].task =
-            Some(SimTaskEntry { host, name, queued: false, waker, future: Some(future) });
+            Some(SimTaskEntry { host, thread, name, queued: false, waker, future: Some(future) });
         id
     }
 
@@ -96,12 +99,17 @@ impl TaskSlab {
         self.get(id).map(|task| task.host)
     }
 
+    /// Returns the step that polling a task would begin, or `None` if the task no longer exists.
+    pub fn next_step(&mut self, id: TaskId) -> Option<SimStep> {
+        self.get(id).map(|task| SimStep::new(task.host, task.thread, task.name))
+    }
+
     /// Takes a task's future out of the slab for polling.
-    pub fn take(&mut self, id: TaskId) -> Option<(BoxFuture<'static, ()>, Waker, &'static str)> {
+    pub fn take(&mut self, id: TaskId) -> Option<(BoxFuture<'static, ()>, Waker)> {
         let task = self.get(id)?;
         task.queued = false;
         let future = task.future.take()?;
-        Some((future, task.waker.clone(), task.name))
+        Some((future, task.waker.clone()))
     }
 
     /// Stores a pending future again after polling. Returns the future if its task was removed in the

@@ -209,3 +209,102 @@ fn buggify_never_triggers_until_enabled() {
     let names = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
     assert!(names.iter().any(|name| (0..1000).any(|_| runtime.buggify(name))));
 }
+
+/// Names of the steps that have run, in order.
+type StepLog = Arc<Mutex<Vec<&'static str>>>;
+
+fn logs(log: &StepLog, name: &'static str) -> BoxFuture<'static, ()> {
+    let log = log.clone();
+    Box::pin(async move { log.lock().push(name) })
+}
+
+#[test]
+fn preemption_runs_other_threads_and_clients_but_not_the_same_worker_or_faults() {
+    let (world, _, main) = world_with_host(1);
+    let log = StepLog::default();
+    let (inner, runtime, steps) = (world.clone(), main.clone(), log.clone());
+    let task = async move {
+        runtime.spawn("same worker", logs(&steps, "same worker"));
+        inner.spawn_on_driver("fault", logs(&steps, "fault"));
+        inner.spawn_client("client", logs(&steps, "client"));
+        runtime.of_worker(1).spawn("other worker", logs(&steps, "other worker"));
+        let blocking = steps.clone();
+        drop(runtime.run_blocking(Box::new(move || blocking.lock().push("blocking"))));
+        (0..100).for_each(|_| runtime.preemption_point("point"));
+        steps.lock().push("resumed");
+    };
+    main.spawn("preempted", Box::pin(task));
+    world.run(SECOND, || false);
+    let mut log = log.lock();
+    log[..3].sort_unstable();
+    log[4..].sort_unstable();
+    assert_eq!(*log, ["blocking", "client", "other worker", "resumed", "fault", "same worker"]);
+    let PreemptionCounts { reached, suspended, interleaved } = world.preemptions()["point"];
+    assert!(reached == 100 && (1..=2).contains(&interleaved) && (interleaved..100).contains(&suspended));
+}
+
+#[test]
+fn suspended_step_ends_before_its_task_or_process_does() {
+    for aborts_process in [false, true] {
+        let (world, host, main) = world_with_host(1);
+        let (log, own) =
+            (StepLog::default(), Arc::new(Mutex::new(None::<dunlin_types::runtime::TaskHandle>)));
+        let (inner, runtime, steps, handle) = (world.clone(), main.clone(), log.clone(), own.clone());
+        let task = async move {
+            let (other, aborted) = (runtime.of_worker(1), steps.clone());
+            let abort = async move {
+                match aborts_process {
+                    true => other.abort_process("told to"),
+                    false => handle.lock().iter().for_each(|task| task.abort()),
+                }
+                aborted.lock().push("aborted");
+            };
+            runtime.of_worker(1).spawn("aborts", Box::pin(abort));
+            (0..100).for_each(|_| runtime.preemption_point("point"));
+            steps.lock().push(if inner.is_up(host) { "resumed" } else { "resumed after the exit" });
+            runtime.yield_now().await;
+            steps.lock().push("polled again");
+        };
+        *own.lock() = Some(main.spawn("preempted", Box::pin(task)));
+        world.run(SECOND, || false);
+        assert_eq!(*log.lock(), ["aborted", "resumed"]);
+        assert_eq!(world.is_up(host), !aborts_process);
+    }
+}
+
+#[test]
+fn blocking_work_runs_in_any_order_and_completes_later() {
+    let (world, _, runtime) = world_with_host(1);
+    let (ran, completed) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(Vec::new())));
+    for number in 0..20 {
+        let (ran, completed) = (ran.clone(), completed.clone());
+        let done = runtime.run_blocking(Box::new(move || ran.lock().push(number)));
+        let wait = async move {
+            done.await;
+            completed.lock().push(number);
+        };
+        runtime.spawn("waits", Box::pin(wait));
+    }
+    world.run(SECOND, || false);
+    let (ran, completed) = (ran.lock(), completed.lock());
+    assert_eq!((ran.len(), completed.len()), (20, 20));
+    assert!(!ran.is_sorted() && *ran != *completed, "{ran:?} {completed:?}");
+}
+
+#[test]
+fn blocking_work_does_not_run_after_a_crash() {
+    let (world, host, runtime) = world_with_host(1);
+    let before = runtime.run_blocking(Box::new(|| panic!("the process has ended")));
+    world.end_process(host);
+    world.start_process(host);
+    let after = runtime.run_blocking(Box::new(|| panic!("the process has ended")));
+    let log = StepLog::default();
+    let done = logs(&log, "returned");
+    world.spawn_on_driver("operator", async move {
+        before.await;
+        after.await;
+        done.await;
+    });
+    world.run(SECOND, || false);
+    assert_eq!(*log.lock(), ["returned"]);
+}

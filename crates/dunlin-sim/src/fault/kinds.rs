@@ -1,7 +1,7 @@
 //! Names of the kinds of fault, by which a run's options enable them.
 
 /// Names of all fault kinds, as used in reports. [`SimOptions::fault_kinds`](crate::options::SimOptions::fault_kinds) indexes into this list.
-pub const KINDS: [&str; 35] = [
+pub const KINDS: [&str; 36] = [
     "power",
     "kill",
     "power-all",
@@ -37,7 +37,12 @@ pub const KINDS: [&str; 35] = [
     "abort",
     "rollback",
     "restart-all",
+    "worker-ports",
 ];
+
+/// Index of `worker-ports`, the last of [`KINDS`]. These faults are drawn from random streams of their own, so
+/// that a seed's other options and faults do not depend on its workers.
+pub(crate) const WORKER_PORTS: usize = KINDS.len() - 1;
 
 /// Fault kinds that destroy fsynced data. Within a run they all target the same one or two machines
 /// ([`SimOptions::data_loss_machines`](crate::options::SimOptions::data_loss_machines)), because data lost on every replica cannot be recovered.

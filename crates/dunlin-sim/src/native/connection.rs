@@ -1,5 +1,5 @@
-//! In-memory client connections. Concurrent statements to a node share one connection, and the last of them
-//! closes it.
+//! In-memory client connections. Concurrent statements to a worker share one connection, and the last of
+//! them closes it.
 
 use super::response::DriverResponse;
 use crate::executor::{MachineId, SimWorld};
@@ -12,6 +12,7 @@ use dunlin_native::frame::{self, HEADER_BYTES};
 use dunlin_native::request::opcode;
 use dunlin_native::wire::{put_bytes, put_string};
 use dunlin_query::ClientServices;
+use dunlin_server::{Node, Worker};
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -28,8 +29,10 @@ const PIPE_BYTES: [usize; 3] = [61, 1400, 64 << 10];
 type DriverFrame = (u8, u8, Vec<u8>);
 type DriverCall = (DriverFrame, oneshot::Sender<DriverResponse>);
 
-/// In-memory client ports of one node process.
+/// In-memory client ports of one worker of a node.
 pub struct SimClientPort {
+    /// Index of the worker.
+    pub worker: usize,
     services: Arc<ClientServices>,
     native: Arc<NativeServices>,
     receiving: Arc<ReceiveBudget>,
@@ -44,10 +47,15 @@ pub(super) struct DriverConnection {
 }
 
 impl SimClientPort {
-    /// Creates the client ports of a newly started node.
-    pub fn new(services: Arc<ClientServices>) -> SimClientPort {
-        let receiving = ReceiveBudget::new(services.settings.input_bytes, services.runtime().clone());
-        SimClientPort { services, native: Arc::default(), receiving, open: Mutex::default() }
+    /// Creates the client ports of each worker of a newly started node.
+    pub fn for_workers(node: &Node) -> Arc<[Arc<SimClientPort>]> {
+        let (main, native) = (&node.main().clients, Arc::<NativeServices>::default());
+        let receiving = ReceiveBudget::new(main.settings.input_bytes, main.runtime().clone());
+        let create = |(worker, Worker { clients, .. }): (usize, &Worker)| {
+            let (services, native, receiving) = (clients.clone(), native.clone(), receiving.clone());
+            Arc::new(SimClientPort { worker, services, native, receiving, open: Mutex::default() })
+        };
+        node.workers.iter().enumerate().map(create).collect()
     }
 
     /// Returns the shared connection, opening it and logging in if necessary. Fails with the error reply if

@@ -7,6 +7,7 @@
 //!   caller has timed out; otherwise they are lost and the path counts as unreachable.
 //! - Messages to a peer that is down are dropped; after the idle timeout the peer counts as unreachable.
 //! - Responses travel like requests, in the opposite direction.
+//! - Each worker of a node has a port of its own. A firewall may drop what is sent to all but the main one.
 //!
 //! QUIC never delivers a message twice, and the transport trait guarantees this.
 //! [`NetworkConditions::duplication`] deliberately breaks the guarantee on the Gossip and Bulk lanes, whose
@@ -63,13 +64,23 @@ struct SimNetworkState {
     links: BTreeMap<(MachineId, MachineId), SimLink>,
     held: BTreeMap<(MachineId, MachineId), Vec<HeldMessage>>,
     down_since: BTreeMap<MachineId, Nanos>,
+    firewalls: BTreeMap<MachineId, SimFirewall>,
     statistics: NetworkStatistics,
+}
+
+/// Firewall that drops the requests to all ports of a machine except that of its main worker.
+#[derive(Clone, Copy)]
+struct SimFirewall {
+    since: Nanos,
+    /// Whether it also drops the responses to calls from those ports.
+    drops_responses: bool,
 }
 
 #[derive(Clone)]
 struct SimEndpoint {
     host: MachineId,
     process: u32,
+    worker: usize,
     handler: Option<Arc<dyn Handler>>,
 }
 
@@ -103,6 +114,7 @@ impl Network {
             links: BTreeMap::new(),
             held: BTreeMap::new(),
             down_since: BTreeMap::new(),
+            firewalls: BTreeMap::new(),
             statistics: NetworkStatistics::default(),
         };
         Arc::new(Network { world, state: Mutex::new(state) })
@@ -139,12 +151,25 @@ impl Network {
             }
             state.statistics.late += 1;
             let delay = state.rng.heavy_tail(MILLISECOND, 500 * MILLISECOND);
-            self.world.after(delay, message);
+            self.world.deliver_after(delay, message);
         }
     }
 
-    /// Unblocks every link and resets it to healthy.
+    /// Drops the requests to all of a machine's ports except the main one, and with `drops_responses` also the
+    /// responses to them.
+    pub fn block_worker_ports(&self, host: MachineId, drops_responses: bool) {
+        let firewall = SimFirewall { since: self.world.now(), drops_responses };
+        self.state.lock().firewalls.entry(host).or_insert(firewall);
+    }
+
+    /// Reverts [`Network::block_worker_ports`].
+    pub fn unblock_worker_ports(&self, host: MachineId) {
+        self.state.lock().firewalls.remove(&host);
+    }
+
+    /// Unblocks every port and link, and resets the links to healthy.
     pub fn heal(&self) {
+        self.state.lock().firewalls.clear();
         let paths: Vec<(MachineId, MachineId)> = self.state.lock().links.keys().copied().collect();
         for (from, to) in paths {
             self.unblock(from, to);
@@ -164,8 +189,8 @@ impl Network {
         drop(handlers);
     }
 
-    /// Binds an address to a machine's process. Returns `None` if a running process is listening on it.
-    fn bind(&self, addr: SocketAddr, host: MachineId, process: u32) -> Option<()> {
+    /// Binds an address to a worker of a machine's process. Returns `None` if a running process is listening on it.
+    fn bind(&self, addr: SocketAddr, host: MachineId, process: u32, worker: usize) -> Option<()> {
         let mut state = self.state.lock();
         if let Some(old) = state.endpoints.get(&addr)
             && self.world.is_running(old.host, old.process)
@@ -174,14 +199,28 @@ impl Network {
             return None;
         }
         state.down_since.remove(&host);
-        state.endpoints.insert(addr, SimEndpoint { host, process, handler: None });
+        // The previous process may have had more workers.
+        state.endpoints.retain(|at, old| at.ip() != addr.ip() || old.host != host || old.process == process);
+        state.endpoints.insert(addr, SimEndpoint { host, process, worker, handler: None });
         Some(())
     }
 
     /// Routes requests for `addr` to `handler` from now on.
-    pub(crate) fn listen(&self, addr: SocketAddr, handler: Arc<dyn Handler>) {
+    fn listen(&self, addr: SocketAddr, handler: Arc<dyn Handler>) {
         if let Some(endpoint) = self.state.lock().endpoints.get_mut(&addr) {
             endpoint.handler = Some(handler);
+        }
+    }
+
+    /// Replaces the handler that listens at `addr`, if there is one, with the result of `wrap`.
+    pub(crate) fn wrap_handler(
+        &self,
+        addr: SocketAddr,
+        wrap: impl FnOnce(Arc<dyn Handler>) -> Arc<dyn Handler>,
+    ) {
+        let handler = self.state.lock().endpoints.get(&addr).and_then(|endpoint| endpoint.handler.clone());
+        if let Some(handler) = handler {
+            self.listen(addr, wrap(handler));
         }
     }
 
@@ -200,22 +239,37 @@ impl Network {
         let (response, receiver) = oneshot::channel();
         let mut state = self.state.lock();
         let now = self.world.now();
-        let Some(to) = state.endpoints.get(&call.to).map(|e| e.host) else {
+        let Some((to, to_worker)) = state.endpoints.get(&call.to).map(|e| (e.host, e.worker)) else {
             let delay = state.rng.between(MILLISECOND, 2000 * MILLISECOND);
-            self.world.after(delay, move || {
+            self.world.deliver_after(delay, move || {
                 _ = response.send(Err(unreachable("no node is bound to this address")))
             });
             return receiver;
         };
         let path = (call.from, to);
-        if state.is_dead(path, now) || state.is_dead((to, call.from), now) {
+        let request_firewall = state.firewall(to, to_worker);
+        let response_firewall = state.firewall(call.from, call.from_worker).filter(|f| f.drops_responses);
+        let mut firewalls = request_firewall.iter().chain(&response_firewall);
+        if state.is_dead(path, now)
+            || state.is_dead((to, call.from), now)
+            || firewalls.any(|f| now >= f.since + IDLE_TIMEOUT)
+        {
             let delay = state.rng.between(0, 2000 * MILLISECOND);
-            self.world
-                .after(delay, move || _ = response.send(Err(unreachable("the peer is not responding"))));
+            self.world.deliver_after(delay, move || {
+                _ = response.send(Err(unreachable("the peer is not responding")))
+            });
             return receiver;
         }
-        let caller =
+        let mut caller =
             SimResponder { network: Arc::downgrade(self), path: (to, call.from), sender: Some(response) };
+        if request_firewall.or(response_firewall).is_some() {
+            state.statistics.lost += 1;
+            let unanswered = caller.sender.take();
+            self.drop_later(&mut state, Box::new(move || drop(unanswered)));
+        }
+        if request_firewall.is_some() {
+            return receiver;
+        }
         let bytes = call.incoming.body.len();
         let doubled = call.incoming.lane != Lane::Request && {
             let probability = state.conditions.duplication;
@@ -227,7 +281,7 @@ impl Network {
             let again = SimResponder { network: Weak::new(), path: (to, call.from), sender: None };
             let delay = state.rng.between(MILLISECOND, DUPLICATE_DELAY_MAX);
             let world = self.world.clone();
-            self.world.after(delay, move || arrive(&network, &world, addr, incoming, again));
+            self.world.deliver_after(delay, move || arrive(&network, &world, addr, incoming, again));
         }
         let (network, addr, world) = (Arc::downgrade(self), call.to, self.world.clone());
         let message = Box::new(move || arrive(&network, &world, addr, call.incoming, caller));
@@ -259,7 +313,7 @@ impl Network {
         }
         let conditions = state.conditions;
         match link.delay(&conditions, bytes, &mut state.rng) {
-            Some(delay) => self.world.after(delay, message),
+            Some(delay) => self.world.deliver_after(delay, message),
             None => {
                 state.statistics.lost += 1;
                 self.drop_later(state, message);
@@ -271,7 +325,7 @@ impl Network {
     /// waits for it.
     fn drop_later(&self, state: &mut SimNetworkState, message: SimMessage) {
         let delay = state.rng.between(10 * MILLISECOND, IDLE_TIMEOUT);
-        self.world.after(delay, move || drop(message));
+        self.world.deliver_after(delay, move || drop(message));
     }
 
     /// Sends a response back to the caller.
@@ -284,11 +338,16 @@ impl Network {
 
     fn break_later(&self, response: oneshot::Sender<SimCallResult>, error: TransportError) {
         let delay = self.state.lock().rng.between(MILLISECOND, IDLE_TIMEOUT);
-        self.world.after(delay, move || _ = response.send(Err(error)));
+        self.world.deliver_after(delay, move || _ = response.send(Err(error)));
     }
 }
 
 impl SimNetworkState {
+    /// Returns the firewall in front of a worker's port, if there is one.
+    fn firewall(&self, host: MachineId, worker: usize) -> Option<SimFirewall> {
+        self.firewalls.get(&host).copied().filter(|_| worker > 0)
+    }
+
     /// Returns whether connections over the path have timed out and new ones cannot be established.
     fn is_dead(&self, path: (MachineId, MachineId), now: Nanos) -> bool {
         self.links.get(&path).is_some_and(|link| link.is_dead(now))
@@ -299,6 +358,7 @@ impl SimNetworkState {
 /// Request about to be sent over the simulated network.
 struct SimCall {
     from: MachineId,
+    from_worker: usize,
     to: SocketAddr,
     incoming: Incoming,
 }
@@ -307,7 +367,7 @@ fn unreachable(why: &str) -> TransportError {
     TransportError::Unreachable(why.to_owned())
 }
 
-/// Delivers a request: if a handler is listening at the address, spawns a task on its machine to respond.
+/// Delivers a request: if a handler is listening at the address, spawns a task on its worker to respond.
 fn arrive(
     network: &Weak<Network>,
     world: &Arc<SimWorld>,
@@ -327,7 +387,7 @@ fn arrive(
         let response = handler.handle(incoming).await;
         caller.respond(response);
     };
-    world.spawn(endpoint.host, "call handler", Box::pin(task));
+    world.spawn_on_worker(endpoint.host, endpoint.worker, "call handler", Box::pin(task));
 }
 
 impl SimResponder {

@@ -198,3 +198,32 @@ fn exiting_process_sends_no_messages() {
     assert_eq!(pair.world.run(SECOND, || false), SimStopReason::Dead);
     assert_eq!((pair.arrived(), response.lock().clone()), (0, Some(Err(unreachable("closed")))));
 }
+
+#[test]
+fn firewall_drops_only_the_traffic_of_worker_ports() {
+    let pair = pair(1, NetworkConditions::default());
+    let [a, b] = pair.hosts;
+    let worker = pair.caller.bind_worker(2).expect("the address must be free");
+    worker.listen(pair.arrived.clone());
+    pair.caller.listen(pair.arrived.clone());
+    // Returns whether a call succeeded, and whether it arrived.
+    let call = |to: u16| {
+        let (succeeded, before) = (Arc::new(AtomicU64::new(0)), pair.arrived());
+        let (out, call) =
+            (succeeded.clone(), worker.call(addr(to), Lane::Request, Bytes::new(), Duration::from_secs(1)));
+        pair.world.spawn(
+            a,
+            "call",
+            Box::pin(async move { out.store(call.await.is_ok().into(), Ordering::Relaxed) }),
+        );
+        pair.run(2);
+        (succeeded.load(Ordering::Relaxed) == 1, pair.arrived() > before)
+    };
+    let (main, own, peer) = (a.0 as u16, worker.local_addr().port(), b.0 as u16);
+    pair.network.block_worker_ports(a, false);
+    assert_eq!([call(main), call(own), call(peer)], [(true, true), (false, false), (true, true)]);
+    pair.network.unblock_worker_ports(a);
+    assert_eq!(call(own), (true, true));
+    pair.network.block_worker_ports(a, true);
+    assert_eq!(call(peer), (false, true));
+}

@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 /// Maximum number of calls in flight per peer and lane (traffic class).
 const CALLS_MAX: usize = 4096;
 
-/// Transport of one node process on the simulated network.
+/// Transport of one worker of a node on the simulated network.
 pub struct SimTransport {
     shared: Arc<SimTransportState>,
 }
@@ -28,6 +28,7 @@ struct SimTransportState {
     network: Arc<Network>,
     host: MachineId,
     process: u32,
+    worker: usize,
     name: Arc<str>,
     addr: SocketAddr,
     closed: AtomicBool,
@@ -36,7 +37,7 @@ struct SimTransportState {
 }
 
 impl SimTransport {
-    /// Binds a transport to an address; `None` if the address is in use.
+    /// Binds the transport of a process's main worker to an address; `None` if the address is in use.
     pub fn bind(
         world: &Arc<SimWorld>,
         network: &Arc<Network>,
@@ -45,12 +46,33 @@ impl SimTransport {
         name: &str,
         addr: SocketAddr,
     ) -> Option<Arc<SimTransport>> {
-        network.bind(addr, host, process)?;
+        SimTransport::bind_port(world, network, host, process, 0, name, addr)
+    }
+
+    /// Binds the transport of another worker of the same process, to the port that is `worker` above this
+    /// transport's; `None` if the address is in use.
+    pub fn bind_worker(&self, worker: usize) -> Option<Arc<SimTransport>> {
+        let SimTransportState { world, network, host, process, name, addr, .. } = &*self.shared;
+        let addr = SocketAddr::new(addr.ip(), addr.port().checked_add(u16::try_from(worker).ok()?)?);
+        SimTransport::bind_port(world, network, *host, *process, worker, name, addr)
+    }
+
+    fn bind_port(
+        world: &Arc<SimWorld>,
+        network: &Arc<Network>,
+        host: MachineId,
+        process: u32,
+        worker: usize,
+        name: &str,
+        addr: SocketAddr,
+    ) -> Option<Arc<SimTransport>> {
+        network.bind(addr, host, process, worker)?;
         let shared = SimTransportState {
             world: world.clone(),
             network: network.clone(),
             host,
             process,
+            worker,
             name: Arc::from(name),
             addr,
             closed: AtomicBool::new(false),
@@ -107,7 +129,7 @@ impl SimTransportState {
         }
         let _in_flight = InFlight::enter(&self, (to, lane))?;
         let incoming = Incoming { peer_name: self.name.clone(), peer_addr: self.addr, lane, timeout, body };
-        let response = self.network.call(SimCall { from: self.host, to, incoming });
+        let response = self.network.call(SimCall { from: self.host, from_worker: self.worker, to, incoming });
         let nanos = Nanos::try_from(timeout.as_nanos()).unwrap_or(Nanos::MAX);
         let deadline = self.world.sleep_on(self.host, nanos);
         match select(select(response, deadline), std::pin::pin!(closing)).await {

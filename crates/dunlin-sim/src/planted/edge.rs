@@ -4,21 +4,22 @@
 use crate::bug::Bug;
 use crate::executor::{MachineId, SimWorld};
 use dunlin_cql::{Body, CqlReply};
-use dunlin_server::node::Node;
+use dunlin_server::{Node, Worker};
 
 /// [`Bug::WriteDuplicated`] repeats one in this many writes.
 const REPEATED_EVERY: u64 = 4;
 
-/// Executes a statement on a node, applying the planted bug if there is one.
-pub async fn execute(world: &SimWorld, host: MachineId, node: &Node, text: &str) -> CqlReply {
-    let Some(bug) = world.planted() else { return node.session().execute(text).await };
+/// Executes a statement on a worker of a node, applying the planted bug if there is one.
+pub async fn execute(world: &SimWorld, host: MachineId, node: &Node, worker: usize, text: &str) -> CqlReply {
+    let worker = &node.workers[worker];
+    let Some(bug) = world.planted() else { return worker.session().execute(text).await };
     let is_write = text.contains("INSERT") || text.contains("DELETE");
     if bug == Bug::WriteDuplicated && is_write && world.random(host).is_multiple_of(REPEATED_EVERY) {
-        node.session().execute(&rewrite(text, " AND REQUEST", |_| String::new())).await;
+        worker.session().execute(&rewrite(text, " AND REQUEST", |_| String::new())).await;
     }
     let copies = node.config.cluster.default_replication_factor;
     let now = world.wall_micros(host);
-    let mut reply = node.session().execute(&rewrite_statement(bug, text, is_write, copies, now)).await;
+    let mut reply = worker.session().execute(&rewrite_statement(bug, text, is_write, copies, now)).await;
     match (bug, &mut reply.body) {
         (Bug::UnknownReportedRejected, Body::Error { fields, .. }) => {
             let applied = fields.iter_mut().filter(|(name, _)| name == "applied");
@@ -28,7 +29,7 @@ pub async fn execute(world: &SimWorld, host: MachineId, node: &Node, text: &str)
         (Bug::SiblingsCollapse, Body::Rows { rows, .. }) if text.contains("WHERE") => rows.truncate(1),
         (Bug::ContextTooWide, Body::Ok(fields)) => {
             let context = fields.iter_mut().find(|(name, _)| name == "context");
-            if let (Some((_, context)), Some(wider)) = (context, context_of_all(node, text).await) {
+            if let (Some((_, context)), Some(wider)) = (context, context_of_all(worker, text).await) {
                 *context = wider;
             }
         }
@@ -40,13 +41,13 @@ pub async fn execute(world: &SimWorld, host: MachineId, node: &Node, text: &str)
 /// Executes pipelined statements concurrently if [`Bug::PipelineUnordered`] is planted; `None` otherwise.
 pub async fn execute_unordered(
     world: &SimWorld,
-    node: &Node,
+    worker: &Worker,
     statements: &[String],
 ) -> Option<Vec<CqlReply>> {
     if world.planted() != Some(Bug::PipelineUnordered) {
         return None;
     }
-    let execute = |text| async move { node.session().execute(text).await };
+    let execute = |text| async move { worker.session().execute(text).await };
     Some(futures::future::join_all(statements.iter().map(String::as_str).map(execute)).await)
 }
 
@@ -111,7 +112,7 @@ fn one_short(level: &str, copies: u32) -> &str {
 }
 
 /// Returns a causal context that covers all current values of the key that the statement `write` modifies.
-async fn context_of_all(node: &Node, write: &str) -> Option<String> {
+async fn context_of_all(worker: &Worker, write: &str) -> Option<String> {
     let key = ["VALUES ('", "WHERE k = '"]
         .iter()
         .find_map(|before| write.split_once(before))?
@@ -120,7 +121,7 @@ async fn context_of_all(node: &Node, write: &str) -> Option<String> {
         .next()?;
     let table = format!("{}.{}", crate::workload::KEYSPACE, crate::workload::TABLE);
     let select = format!("SELECT CONTEXT(v) FROM {table} WHERE k = '{key}' USING CONSISTENCY ONE;");
-    match node.session().execute(&select).await.body {
+    match worker.session().execute(&select).await.body {
         Body::Rows { rows, .. } => Some(rows.first()?.first()?.to_text()?.to_string()),
         _ => None,
     }

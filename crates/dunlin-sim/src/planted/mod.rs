@@ -1,10 +1,11 @@
 //! Planted bugs, which prove that the checkers detect real faults.
 //!
 //! They are injected where the simulator connects to a node: in client requests and responses (`edge`), in
-//! internode messages (`wire`), and in the node's configuration and disk (`node`). The production code
-//! contains none of them.
+//! internode messages (`wire`) and their handling (`handler`), and in the node's configuration and disk
+//! (`node`). The production code contains none of them.
 
 pub(crate) mod edge;
+pub(crate) mod handler;
 pub(crate) mod node;
 pub(crate) mod wire;
 
@@ -42,6 +43,10 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
         Bug::FenceIgnored => {
             SimOptions { joiners: 2, ..under(&["join", "leave", "cut", "one-way", "delay"]) }
         }
+        Bug::ViewPerWorker => {
+            SimOptions { joiners: 2, workers: 3..=4, ..under(&["join", "leave", "cut", "one-way", "delay"]) }
+        }
+        Bug::ReplicaReadsOnWorker => under(&["compact", "clean-restart"]),
         Bug::CellCleared => SimOptions { wants_rows: true, expiring: 0.0, ..under(DIVERGENCE_FAULTS) },
         Bug::AdmissionUnbounded => SimOptions { statements: 32, ..under(&["burst"]) },
         Bug::CallsUnbounded => {

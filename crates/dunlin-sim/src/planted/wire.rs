@@ -6,17 +6,12 @@ use bytes::Bytes;
 use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
 use dunlin_replication::message::hints::{HintOutcome, HintsPurpose, HintsResponse};
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
-use dunlin_replication::message::{
-    Envelope, MergeReason, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse,
-};
-use dunlin_ring::Fence;
-use dunlin_server::Node;
-use dunlin_storage::Engine;
-use dunlin_transport::{Handler, Incoming, Lane, Transport, TransportError};
+use dunlin_replication::message::{Envelope, MergeReason, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
+use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Consistency, Context, Durability, Record, RecordBytes};
 use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 const MERGED: ReplicaResponse = ReplicaResponse::Merged { superseded_by: None };
@@ -28,59 +23,6 @@ pub fn wrap_transport(inner: Arc<dyn Transport>, bug: Option<Bug>) -> Arc<dyn Tr
     match bug {
         Some(bug) => Arc::new(BuggyTransport { inner, bug }),
         None => inner,
-    }
-}
-
-/// Returns a node's internode handler, wrapped if the planted bug affects incoming calls.
-pub fn wrap_handler(node: &Node, bug: Option<Bug>) -> Arc<dyn Handler> {
-    let inner = node.main().handler.clone();
-    match bug {
-        Some(Bug::FenceIgnored) => Arc::new(Unfenced(inner)),
-        Some(Bug::VisibleBeforeSync) => Arc::new(Unsynced(inner, Arc::downgrade(node.store.engine()))),
-        _ => inner,
-    }
-}
-
-/// Internode handler for a planted bug: responds immediately to reads that should wait for an fsync. Holds
-/// the real handler and the node's storage engine.
-struct Unsynced(Arc<dyn Handler>, Weak<Engine>);
-
-impl Unsynced {
-    fn early(&self, incoming: &Incoming) -> Option<RecordBytes> {
-        let envelope = Envelope::decode(&incoming.body).ok().filter(|_| incoming.lane == Lane::Request)?;
-        let (ReplicaRequest::Read(read), engine) = (envelope.request, self.1.upgrade()?) else { return None };
-        let found = engine.get_bytes(read.at.borrowed()).ok()??;
-        (found.visible_at > engine.durable()).then(|| RecordBytes::new(found.record))
-    }
-}
-
-impl Handler for Unsynced {
-    fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
-        match self.early(&incoming) {
-            Some(record) => Box::pin(std::future::ready(ReplicaResponse::Record(Some(record)).encode())),
-            None => self.0.clone().handle(incoming),
-        }
-    }
-}
-
-/// Internode handler for a planted bug: when the real handler rejects a request for its outdated ring
-/// version, retries it with the current version.
-struct Unfenced(Arc<dyn Handler>);
-
-impl Handler for Unfenced {
-    fn handle(self: Arc<Self>, mut incoming: Incoming) -> BoxFuture<'static, Bytes> {
-        Box::pin(async move {
-            let reply_bytes = self.0.clone().handle(incoming.clone()).await;
-            let response =
-                ReplicaResponse::decode(&reply_bytes).ok().filter(|_| incoming.lane == Lane::Request);
-            let Some(ReplicaResponse::Rejected(ReplicaRejection::StaleLayout(newest))) = response else {
-                return reply_bytes;
-            };
-            let envelope =
-                Envelope::decode(&incoming.body).expect("a request from a node of this build must decode");
-            incoming.body = Envelope { fence: Fence { newest, read: newest.version }, ..envelope }.encode();
-            self.0.clone().handle(incoming).await
-        })
     }
 }
 

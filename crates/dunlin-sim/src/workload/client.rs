@@ -11,7 +11,7 @@ use crate::planted::{self, edge};
 use crate::random::{RandomPurpose, SeededRng};
 use dunlin_check::token::Tokens;
 use dunlin_cql::CqlReply;
-use dunlin_server::Node;
+use dunlin_server::Worker;
 use dunlin_types::schema::role::SUPERUSER;
 use futures::future::{Either, FutureExt, select};
 use std::sync::Arc;
@@ -210,20 +210,21 @@ impl SimClient {
     /// Executes a statement on a node. Returns `None` if no response arrived.
     pub(super) async fn execute(&self, running: RunningNode, text: &str) -> Option<CqlReply> {
         let (world, owned_text) = (self.cluster.world.clone(), text.to_owned());
-        let RunningNode { node, host, port, .. } = running.clone();
+        let (node, host, port) = (running.node.clone(), running.host, self.cluster.pick_port(&running));
+        let worker = port.worker;
         let (workload, is_native) = (self.workload.clone(), self.is_native);
-        tracing::debug!(node = node.config.node.name, text, "client sends statement");
+        tracing::debug!(node = node.config.node.name, worker, text, "client sends statement");
         let statement = async move {
             planted::node::before_statement(&world, &node);
             match workload.options.clients_use {
                 _ if is_native => {
                     workload.driver.execute(&world, host, &port, workload.options.mode, &owned_text).await
                 }
-                Protocols::BothWithLogins => as_superuser(&node, &owned_text).await,
-                _ => edge::execute(&world, host, &node, &owned_text).await,
+                Protocols::BothWithLogins => as_superuser(&node.workers[worker], &owned_text).await,
+                _ => edge::execute(&world, host, &node, worker, &owned_text).await,
             }
         };
-        let reply = self.run_in_process(&running, statement);
+        let reply = self.run_in_process(&running, worker, statement);
         // A client must not keep a stopped node alive.
         drop(running);
         let reply = reply.await;
@@ -231,11 +232,12 @@ impl SimClient {
         reply
     }
 
-    /// Runs a client request inside a node's process. Returns `None` if the process ends first or the client
+    /// Runs a client request on a worker of a node. Returns `None` if the process ends first or the client
     /// times out.
     pub(super) fn run_in_process<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
         &RunningNode { host, process, .. }: &RunningNode,
+        worker: usize,
         exchange: F,
     ) -> impl Future<Output = Option<T>> + use<T, F> {
         let (sender, receiver) = oneshot::channel();
@@ -247,7 +249,7 @@ impl SimClient {
                 _ = sender.send(result);
             }
         };
-        self.cluster.world.spawn(host, "client session", Box::pin(session));
+        self.cluster.world.spawn_on_worker(host, worker, "client session", Box::pin(session));
         select(receiver, self.cluster.world.sleep(CLIENT_TIMEOUT)).map(|first| match first {
             Either::Left((result, _)) => result.ok(),
             Either::Right(_) => None,
@@ -328,8 +330,8 @@ impl SimClient {
     }
 }
 
-async fn as_superuser(node: &Node, text: &str) -> CqlReply {
-    let mut session = node.session();
+async fn as_superuser(worker: &Worker, text: &str) -> CqlReply {
+    let mut session = worker.session();
     let login = session.execute(&format!("LOGIN '{SUPERUSER}' '{PASSWORD}'")).await;
     if login.code().is_some() { login } else { session.execute(text).await }
 }

@@ -135,11 +135,12 @@ impl SimClient {
         running: RunningNode,
         statements: Vec<String>,
     ) -> Option<Vec<CqlReply>> {
-        let RunningNode { node, host, port, .. } = running.clone();
+        let (node, host, port) = (running.node.clone(), running.host, self.cluster.pick_port(&running));
+        let worker = port.worker;
         let (world, workload) = (self.cluster.world.clone(), self.workload.clone());
         let is_native = workload.options.logs_in() || self.rng.chance(0.5);
         let replies = async move {
-            match edge::execute_unordered(&world, &node, &statements).await {
+            match edge::execute_unordered(&world, &node.workers[worker], &statements).await {
                 Some(replies) => replies,
                 None if is_native => {
                     workload.driver.pipeline(&world, host, &port, workload.options.mode, &statements).await
@@ -147,7 +148,7 @@ impl SimClient {
                 None => port.pipeline_text(&statements).await,
             }
         };
-        let replies = self.run_in_process(&running, replies);
+        let replies = self.run_in_process(&running, worker, replies);
         drop(running);
         replies.await
     }

@@ -34,6 +34,8 @@ pub enum FsOperationKind {
     SyncDir,
     /// Takes a lock.
     Lock,
+    /// Queries the free space.
+    Space,
 }
 
 impl FsOperationKind {
@@ -41,7 +43,11 @@ impl FsOperationKind {
     pub fn is_mutating(self) -> bool {
         !matches!(
             self,
-            FsOperationKind::Open | FsOperationKind::Read | FsOperationKind::List | FsOperationKind::Lock
+            FsOperationKind::Open
+                | FsOperationKind::Read
+                | FsOperationKind::List
+                | FsOperationKind::Lock
+                | FsOperationKind::Space
         )
     }
 }

@@ -2,7 +2,7 @@
 
 use super::faults::FsOperationKind;
 use super::file::MemFile;
-use super::{DEFAULT_CAPACITY_BYTES, MemFs, power_is_off};
+use super::{DEFAULT_CAPACITY_BYTES, MemFs};
 use dunlin_storage::fs::{DirEntry, Fs, FsFile, LockGuard, OpenMode, Space, check_path};
 use std::io;
 use std::sync::Arc;
@@ -109,10 +109,8 @@ impl Fs for MemFs {
     }
 
     fn space(&self) -> io::Result<Space> {
-        let state = self.state.lock();
-        if state.stopped {
-            return Err(power_is_off());
-        }
+        let mut state = self.state.lock();
+        state.begin_atomic(FsOperationKind::Space, "")?;
         let total_bytes = state.capacity_bytes.unwrap_or(DEFAULT_CAPACITY_BYTES);
         Ok(Space { total_bytes, free_bytes: total_bytes.saturating_sub(state.used_bytes()) })
     }

@@ -16,6 +16,10 @@ pub(in crate::cluster) struct LayoutTracker {
     /// Latest sample of the records that the nodes store. It was taken before streaming began for any ring
     /// layout not yet in `required`.
     pub(super) holdings: StoredRecords,
+    /// First ring layout that was seen after the workload's table was created.
+    pub(super) first: Option<Arc<Layout>>,
+    /// Whether a ring layout with other members, data centers, racks or weights was seen since.
+    pub has_changed: bool,
 }
 
 /// For each key, the record that each node stored durably.

@@ -5,7 +5,7 @@ use super::layout_tracker::{RequiredTransfer, StoredRecords};
 use crate::cluster::{RunningNode, SimCluster};
 use crate::oracle::Rule;
 use dunlin_replication::view::View;
-use dunlin_ring::LayoutStamp;
+use dunlin_ring::{LayoutStamp, Member};
 use dunlin_types::consistency::majority;
 use dunlin_types::{HostId as NodeId, Key, KeyRef, Record};
 use std::collections::BTreeMap;
@@ -34,6 +34,18 @@ impl SimCluster {
                     self.report_violation(Rule::LayoutsForked, message);
                 }
                 Some(_) => {}
+            }
+        }
+    }
+
+    /// Notes whether the ring's members or their places have changed since the workload's table was created.
+    pub(super) fn inspect_members(&self, nodes: &[RunningNode], (keyspace, table): (&str, &str)) {
+        let tracker = &mut *self.layouts.lock();
+        let views = nodes.iter().map(|running| running.node.view());
+        for view in views.filter(|view| view.schema.table(keyspace, table).is_some()) {
+            for layout in view.layouts.iter() {
+                let first = tracker.first.get_or_insert_with(|| layout.clone());
+                tracker.has_changed |= !layout.members.iter().map(place).eq(first.members.iter().map(place));
             }
         }
     }
@@ -96,6 +108,11 @@ impl SimCluster {
             self.report_violation(Rule::OwnerMissingData, message);
         }
     }
+}
+
+/// Returns the properties of a member that determine which replicas it holds.
+fn place(member: &Member) -> (NodeId, &str, &str, u32) {
+    (member.host, &member.data_center, &member.rack, member.weight)
 }
 
 fn find(nodes: &[RunningNode], node: NodeId) -> Option<&RunningNode> {

@@ -27,6 +27,7 @@ impl SimCluster {
         for round in 0u64.. {
             let nodes = self.running_all();
             self.inspect_layouts(&nodes);
+            self.inspect_members(&nodes, table);
             if round % INSPECTIONS_PER_SAMPLE == 0 {
                 self.sample_stored_records(&nodes, table, &keys());
             }

@@ -6,12 +6,14 @@ use dunlin_server::Node;
 
 impl SimCluster {
     pub(super) fn inspect_queues(&self, node: &Node) {
-        let (admission, statements) = (node.main().clients.admission.stats(), self.options.statements);
-        if admission.waiting > 0 {
-            self.world.trace_event("admission queue not empty", &[]);
+        for worker in &node.workers {
+            let (admission, statements) = (worker.clients.admission.stats(), self.options.statements);
+            if admission.waiting > 0 {
+                self.world.trace_event("admission queue not empty", &[]);
+            }
+            self.check_limit(node, "statements in progress", admission.in_flight, statements);
+            self.check_limit(node, "queued statements", admission.waiting, 2 * statements);
         }
-        self.check_limit(node, "statements in progress", admission.in_flight, statements);
-        self.check_limit(node, "queued statements", admission.waiting, 2 * statements);
     }
 
     pub(super) fn check_limit(&self, node: &Node, what: &str, count: usize, max: usize) {

@@ -1,0 +1,106 @@
+//! Bugs planted in the handler for a worker's incoming internode requests.
+
+use crate::bug::Bug;
+use crate::executor::{Nanos, SECOND, SimWorld};
+use bytes::Bytes;
+use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_ring::Fence;
+use dunlin_server::Node;
+use dunlin_storage::Engine;
+use dunlin_transport::{Handler, Incoming, Lane};
+use dunlin_types::RecordBytes;
+use dunlin_types::runtime::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+/// Time by which a worker's copy of the ring lags behind the node's, with [`Bug::ViewPerWorker`].
+const VIEW_LAG: Nanos = 3 * SECOND;
+
+/// Wraps the internode handler of a node's worker if the planted bug affects its incoming calls.
+pub fn wrap(world: &Arc<SimWorld>, node: &Node, worker: usize, inner: Arc<dyn Handler>) -> Arc<dyn Handler> {
+    let (world, engine) = (world.clone(), Arc::downgrade(node.store.engine()));
+    match world.planted() {
+        Some(Bug::FenceIgnored) => {
+            Arc::new(Unfenced { inner, world, lag: Nanos::MAX, first_rejected: Mutex::default() })
+        }
+        Some(Bug::ViewPerWorker) if worker > 0 => {
+            Arc::new(Unfenced { inner, world, lag: VIEW_LAG, first_rejected: Mutex::default() })
+        }
+        Some(Bug::VisibleBeforeSync) => Arc::new(Unsynced { inner, world, engine }),
+        Some(Bug::ReplicaReadsOnWorker) => Arc::new(ReadsOnWorker { inner, engine }),
+        _ => inner,
+    }
+}
+
+/// If `incoming` is a read, performs it on the calling thread and returns the record, with whether it is
+/// durable.
+fn read_directly(engine: &Weak<Engine>, incoming: &Incoming) -> Option<(RecordBytes, bool)> {
+    let envelope = Envelope::decode(&incoming.body).ok().filter(|_| incoming.lane == Lane::Request)?;
+    let (ReplicaRequest::Read(read), engine) = (envelope.request, engine.upgrade()?) else { return None };
+    let found = engine.get_bytes(read.at.borrowed()).ok()??;
+    Some((RecordBytes::new(found.record), found.visible_at <= engine.durable()))
+}
+
+/// Handler that responds immediately to reads that should wait for an fsync.
+struct Unsynced {
+    inner: Arc<dyn Handler>,
+    world: Arc<SimWorld>,
+    engine: Weak<Engine>,
+}
+
+impl Handler for Unsynced {
+    fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
+        match self.world.exempt(|| read_directly(&self.engine, &incoming)) {
+            Some((record, false)) => {
+                Box::pin(std::future::ready(ReplicaResponse::Record(Some(record)).encode()))
+            }
+            _ => self.inner.clone().handle(incoming),
+        }
+    }
+}
+
+/// Handler that reads SSTables on its worker.
+struct ReadsOnWorker {
+    inner: Arc<dyn Handler>,
+    engine: Weak<Engine>,
+}
+
+impl Handler for ReadsOnWorker {
+    fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
+        read_directly(&self.engine, &incoming);
+        self.inner.clone().handle(incoming)
+    }
+}
+
+/// Handler that serves requests with an outdated ring version as if it did not know the newer one: when the
+/// real handler rejects such a request, it retries it with the current version.
+struct Unfenced {
+    inner: Arc<dyn Handler>,
+    world: Arc<SimWorld>,
+    /// Time for which each ring version is ignored.
+    lag: Nanos,
+    /// Time at which each ring version first caused a rejection.
+    first_rejected: Mutex<BTreeMap<u64, Nanos>>,
+}
+
+impl Handler for Unfenced {
+    fn handle(self: Arc<Self>, mut incoming: Incoming) -> BoxFuture<'static, Bytes> {
+        Box::pin(async move {
+            let reply_bytes = self.inner.clone().handle(incoming.clone()).await;
+            let response =
+                ReplicaResponse::decode(&reply_bytes).ok().filter(|_| incoming.lane == Lane::Request);
+            let Some(ReplicaResponse::Rejected(ReplicaRejection::StaleLayout(newest))) = response else {
+                return reply_bytes;
+            };
+            let now = self.world.now();
+            if now - *self.first_rejected.lock().entry(newest.version).or_insert(now) >= self.lag {
+                return reply_bytes;
+            }
+            let envelope =
+                Envelope::decode(&incoming.body).expect("a request from a node of this build must decode");
+            incoming.body = Envelope { fence: Fence { newest, read: newest.version }, ..envelope }.encode();
+            self.inner.clone().handle(incoming).await
+        })
+    }
+}
