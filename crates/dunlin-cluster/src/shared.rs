@@ -126,6 +126,7 @@ impl MembershipCore {
             down_peers: BTreeMap::new(),
             stopping: false,
             readiness: readiness.clone(),
+            not_ready: None,
             startup_sync: StartupSync::new(acceptor.undecided_vote().is_some()),
             detector: RollbackState::new(parts.runs, parts.engine),
             lost_ranges: parts.lost,
@@ -178,6 +179,7 @@ impl MembershipCore {
                 self.verified.clear();
                 self.views.set(view);
             }
+            state.clear_outdated_reasons();
             if let Some(sync) = effects.sync.take()
                 && let Some(streamer) = self.streamer.get().and_then(Weak::upgrade)
             {

@@ -66,6 +66,8 @@ pub(crate) struct MembershipState {
     pub(crate) stopping: bool,
     /// Readiness state of this node.
     pub(crate) readiness: Arc<Readiness>,
+    /// Whether this node is not ready because it is starting, is joining or has left.
+    pub(crate) not_ready: Option<NotReadyReason>,
     pub(crate) startup_sync: StartupSync,
     pub(crate) detector: RollbackState,
     /// Token ranges in which this node lost data that it must still refetch from other replicas.

@@ -42,16 +42,30 @@ const NAMED_MAX: usize = 5;
 impl MembershipState {
     /// Recomputes whether this node is not ready because it is starting, joining or has left, and gossips all
     /// its current reasons for not being ready. Returns whether the gossiped value changed.
+    ///
+    /// A new reason applies at once. One that no longer holds stays set until
+    /// [`MembershipState::clear_outdated_reasons`] is called.
     pub(crate) fn update_readiness(&mut self, runtime: &dyn Runtime) -> bool {
         let found = self.not_ready_reason(runtime);
-        for reason in [NotReadyReason::Left, NotReadyReason::Joining, NotReadyReason::Starting] {
-            match &found {
-                Some((found, why)) if *found == reason => self.readiness.set_not_ready(reason, why.clone()),
-                _ => self.readiness.clear(reason),
-            }
+        self.not_ready = found.as_ref().map(|(reason, _)| *reason);
+        if let Some((reason, why)) = found {
+            self.readiness.set_not_ready(reason, why);
         }
-        let names: Vec<&str> = self.readiness.reasons().into_keys().map(NotReadyReason::name).collect();
+        let current = self.readiness.reasons().into_keys().filter(|reason| !self.is_outdated(*reason));
+        let names: Vec<&str> = current.map(NotReadyReason::name).collect();
         self.gossip.set(key::NOT_READY_REASONS, names.join(" "))
+    }
+
+    /// Clears the reasons for not being ready that no longer hold. Call it only after the view has been
+    /// published: a worker that finds the node ready must also find the ring and schema that made it so.
+    pub(crate) fn clear_outdated_reasons(&self) {
+        let outdated = NotReadyReason::ALL.into_iter().filter(|reason| self.is_outdated(*reason));
+        outdated.for_each(|reason| self.readiness.clear(reason));
+    }
+
+    fn is_outdated(&self, reason: NotReadyReason) -> bool {
+        matches!(reason, NotReadyReason::Left | NotReadyReason::Joining | NotReadyReason::Starting)
+            && self.not_ready != Some(reason)
     }
 
     fn not_ready_reason(&mut self, runtime: &dyn Runtime) -> Option<(NotReadyReason, String)> {
