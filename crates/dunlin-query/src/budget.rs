@@ -55,7 +55,12 @@ impl BudgetReservation {
     /// Resizes as far towards `bytes` as the budget allows, for memory that is in use already.
     pub fn resize_saturating(&mut self, bytes: usize) {
         if !self.resize(bytes) {
-            self.bytes += self.budget.0.swap(0, Ordering::Relaxed);
+            // Other workers may have released memory since, so take no more than is missing.
+            let missing = bytes - self.bytes;
+            let take = |left: usize| Some(left.saturating_sub(missing));
+            let (Ok(left) | Err(left)) =
+                self.budget.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+            self.bytes += left.min(missing);
         }
     }
 }
