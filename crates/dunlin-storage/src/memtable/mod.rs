@@ -169,10 +169,12 @@ impl Memtable {
             }
         };
         let grown = arena.bytes() - before + if added { TREE_BYTES } else { 0 };
-        drop(shard);
+        // Counted under the lock: readers skip an empty memtable, and another writer of this key may return
+        // as soon as the lock is released.
         if added {
             self.entries.fetch_add(1, Ordering::Relaxed);
         }
+        drop(shard);
         if grown > 0 {
             self.bytes.fetch_add(grown, Ordering::Relaxed);
         }
