@@ -1,6 +1,7 @@
 //! Hint delivery: sends stored hints to their targets once those are up.
 
 use super::HintStore;
+use super::intake::apply_locally;
 use super::pending::weight;
 use super::queue::{self, HintDeliveryProgress};
 use super::route::{HintRoute, route};
@@ -11,7 +12,7 @@ use crate::message::hints::{
 use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::view::View;
 use dunlin_transport::Lane;
-use dunlin_types::{Backoff, Durability, HostId, KeyAddress, MonoTime, Record, RecordBytes};
+use dunlin_types::{Backoff, Durability, HostId, KeyAddress, MonoTime, Record};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::collections::{BTreeMap, BTreeSet};
@@ -302,15 +303,7 @@ impl HintStore {
     ) -> Option<HintsResponse> {
         let count = hints.len();
         if host == core.me() {
-            let mut outcomes = Vec::with_capacity(count);
-            for Hint { at, record, .. } in hints {
-                // The hint is deleted once it is accepted, so the record must be durable by then.
-                let merged = core
-                    .local
-                    .merge(at.borrowed(), &RecordBytes::from_record(&record), Durability::Synced)
-                    .await;
-                outcomes.push(if merged.is_ok() { HintOutcome::Accepted } else { HintOutcome::Failed });
-            }
+            let outcomes = apply_locally(core, host, view.fence, hints).await.ok()?;
             return Some(HintsResponse { outcomes, rate_bytes: self.config.rate_bytes.get() });
         }
         let peer = view.peers.get(&host)?;

@@ -61,7 +61,7 @@ impl HintStore {
 /// Merges hints into the local replica. As with writes, hints sent under an outdated ring layout are not
 /// acknowledged, because new owners may already have streamed from this replica and would miss them (see
 /// `transfer`).
-async fn apply_locally(
+pub(super) async fn apply_locally(
     core: &ReplicationCore,
     from: HostId,
     fence: Fence,
