@@ -25,6 +25,8 @@ pub mod observer;
 mod purged;
 pub mod read;
 pub mod repaired_at;
+#[cfg(test)]
+mod repaired_at_tests;
 mod report;
 pub mod respond;
 pub mod resync;
@@ -56,7 +58,6 @@ use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{HostId, NotReadyReason, PartitionerKey, TableId, Token, TokenRange};
 use exchange::{Exchange, ExchangePeer, RangeDiff, RangeDiffBatch};
 use observer::RepairObserver;
-use parking_lot::Mutex;
 use read::RepairReader;
 use repaired_at::{ExchangeId, ExchangeRole, RepairTimes};
 use respond::RepairClusterInfo;
@@ -66,6 +67,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Semaphore;
 use tree::{LEAF_RECORDS, RecordHasher};
 use tree_cache::TreeCache;
+
+// `repaired_at` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
+// versions.
+use {parking_lot::Mutex, std::sync::atomic};
 
 /// Maximum number of attempts at an exchange while the peer is overloaded.
 const TRIES_MAX: u32 = 4;

@@ -14,14 +14,14 @@
 //! durable before it is used. Exchanges ignore records deleted before it (see `exchange`), and a replica that
 //! was rolled back uses it to work out what has been deleted (`Resync`).
 
+use super::Mutex;
+use super::atomic::{AtomicU64, Ordering, fence};
 use super::by_table::tables_of;
 use crate::view::OwnedVnode;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum number of (table, vnode) pairs tracked. Further vnodes are not tracked, so their tombstones are
 /// not purged.
@@ -82,26 +82,37 @@ pub struct VnodeRepairStatus {
 /// Repair records of all tracked vnodes, by table.
 pub type RepairRecords = BTreeMap<TableId, Vec<VnodeRepairRecord>>;
 
-/// Callback invoked when a write brings a tombstone so old that the time before which a table's tombstones
-/// may be purged must move back. It runs before that write is applied.
-pub type OnPurgeLimitLowered = Box<dyn Fn(TableId) + Send + Sync>;
+/// Receiver of a table's purge limits: for each range, the time before which compaction may purge data that
+/// was deleted or has expired. It runs under the lock of the [`RepairTimes`], which it must not call.
+pub type OnPurgeLimits = Box<dyn Fn(TableId, Vec<(TokenRange, Micros)>) + Send + Sync>;
+
+type VnodeRepairStates = BTreeMap<(TableId, Token), VnodeRepairState>;
 
 /// Tracks, for each of this node's vnodes, when it was last repaired against each peer, which tombstones
 /// compaction may therefore purge (the purge limit), and which it may already have purged (the purge
 /// horizon).
 #[derive(Default)]
 pub struct RepairTimes {
-    vnodes: Mutex<BTreeMap<(TableId, Token), VnodeRepairState>>,
-    lowered: OnceLock<OnPurgeLimitLowered>,
+    vnodes: Mutex<VnodeRepairStates>,
+    /// Upper bound of all times in `vnodes`, so that a tombstone that is not late needs no lock.
+    latest: AtomicU64,
+    receiver: OnceLock<OnPurgeLimits>,
     inherited: AtomicU64,
     inherited_saved: AtomicU64,
 }
 
 impl RepairTimes {
-    /// Registers the callback for when the time before which a table's tombstones may be purged moves back.
-    /// Only the first call has an effect.
-    pub fn on_lowered(&self, callback: OnPurgeLimitLowered) {
-        let _ = self.lowered.set(callback);
+    /// Registers the receiver of purge limits. It is called whenever a limit moves back, and by
+    /// [`RepairTimes::publish`]. Only the first call has an effect.
+    pub fn on_purge_limits(&self, receiver: OnPurgeLimits) {
+        let _ = self.receiver.set(receiver);
+    }
+
+    /// Raises the upper bound of all times. The fence pairs with that of `lower_to`: either a write sees the
+    /// new bound, or whatever reads the replica after this call sees the write.
+    fn raise_latest(&self, time: Micros) {
+        self.latest.fetch_max(time.0, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
     }
 
     /// Records the start of an exchange. `now` must be a hybrid clock timestamp taken before the local
@@ -112,6 +123,7 @@ impl RepairTimes {
         // An exchange that failed never calls `ended`, so its entry would otherwise stay forever.
         vnode.running.retain(|(other, _)| (other.peer, other.side) != (exchange.peer, exchange.side));
         vnode.running.push((exchange, now));
+        self.raise_latest(now);
     }
 
     /// Sets the range's repair time with the peer to the start of `exchange`, after the exchange succeeded
@@ -133,20 +145,19 @@ impl RepairTimes {
     /// before repair has spread it. `oldest` is the write time of the earliest tombstone or expiring value in
     /// a record that is about to be, or has just been, applied.
     pub fn lower_to(&self, table: TableId, token: Token, oldest: Hlc) {
-        let lowered = {
-            let mut vnodes = self.vnodes.lock();
-            let found = vnodes.range_mut((table, Token(0))..=(table, token)).next_back();
-            let Some((_, vnode)) = found.filter(|(_, vnode)| token <= vnode.last) else { return };
-            vnode.by_peer.values_mut().for_each(|repair_time| *repair_time = oldest.min(*repair_time));
-            // A running exchange may already have read past this key, so it proves nothing for the tombstone.
-            vnode.running.iter_mut().for_each(|(_, since)| *since = oldest.min(*since));
-            let lowered = oldest < vnode.purge_before;
-            vnode.purge_before = oldest.min(vnode.purge_before);
-            lowered
-        };
-        // The callback runs after the lock is released.
-        if let (true, Some(callback)) = (lowered, self.lowered.get()) {
-            callback(table);
+        fence(Ordering::SeqCst);
+        if oldest.0 >= self.latest.load(Ordering::Relaxed) {
+            return;
+        }
+        let mut vnodes = self.vnodes.lock();
+        let found = vnodes.range_mut((table, Token(0))..=(table, token)).next_back();
+        let Some((_, vnode)) = found.filter(|(_, vnode)| token <= vnode.last) else { return };
+        vnode.by_peer.values_mut().for_each(|repair_time| *repair_time = oldest.min(*repair_time));
+        // A running exchange may already have read past this key, so it proves nothing for the tombstone.
+        vnode.running.iter_mut().for_each(|(_, since)| *since = oldest.min(*since));
+        if oldest < vnode.purge_before {
+            vnode.purge_before = oldest;
+            self.send_limits(&vnodes, table);
         }
     }
 
@@ -228,7 +239,7 @@ impl RepairTimes {
 
     /// Lets compaction purge a vnode's tombstones written before `before`, but no later than its last repair
     /// against `peers`. Never lowers this limit. The limit must already be persisted as the vnode's purge
-    /// horizon.
+    /// horizon, and takes effect with [`RepairTimes::publish`].
     pub fn allow(&self, table: TableId, range: TokenRange, peers: &BTreeSet<HostId>, before: Micros) {
         let mut vnodes = self.vnodes.lock();
         // Checked under the lock: a late tombstone may have lowered the times since `before` was computed.
@@ -236,31 +247,36 @@ impl RepairTimes {
         let (Ok(proved), Some(vnode)) = (proved, entry(&mut vnodes, table, range)) else { return };
         vnode.purge_before = vnode.purge_before.max(before.min(proved));
         vnode.horizon = vnode.horizon.max(vnode.purge_before);
+        self.raise_latest(vnode.purge_before);
     }
 
-    /// Returns the current purge limit of each range of a table: compaction may purge data deleted or expired
-    /// before it.
-    pub fn allowed(&self, table: TableId) -> Vec<(TokenRange, Micros)> {
-        let vnodes = self.vnodes.lock();
+    /// Passes the current purge limits of a table to their receiver.
+    pub fn publish(&self, table: TableId) {
+        self.send_limits(&self.vnodes.lock(), table);
+    }
+
+    /// Calls the receiver while the lock is held. Otherwise a second late tombstone could find the limit
+    /// lowered already, and be applied before compaction knows of that.
+    fn send_limits(&self, vnodes: &VnodeRepairStates, table: TableId) {
+        let Some(receiver) = self.receiver.get() else { return };
         let of_table = vnodes.range((table, Token(0))..=(table, Token(u64::MAX)));
-        of_table
-            .filter(|(_, vnode)| vnode.purge_before > Micros(0))
-            .inspect(|(_, vnode)| {
+        let limits =
+            of_table.filter(|(_, vnode)| vnode.purge_before > Micros(0)).map(|((_, first), vnode)| {
                 assert!(
                     vnode.purge_before <= vnode.horizon,
                     "the purge limit must not exceed the purge horizon"
-                )
-            })
-            .map(|((_, first), vnode)| (TokenRange { first: *first, last: vnode.last }, vnode.purge_before))
-            .collect()
+                );
+                (TokenRange { first: *first, last: vnode.last }, vnode.purge_before)
+            });
+        receiver(table, limits.collect());
     }
 
     /// Discards the repair times of ranges in which this replica lost data or is stale, which stops the
     /// purging of their tombstones. The record of what may already have been purged (the purge horizon) is
     /// retained.
     pub fn invalidate(&self, table: TableId, ranges: &[TokenRange]) {
+        let mut vnodes = self.vnodes.lock();
         for range in ranges {
-            let mut vnodes = self.vnodes.lock();
             for (_, vnode) in vnodes
                 .range_mut((table, Token(0))..=(table, range.last))
                 .filter(|(_, vnode)| vnode.last >= range.first)
@@ -271,9 +287,7 @@ impl RepairTimes {
                 vnode.purge_before = Micros(0);
             }
         }
-        if let Some(callback) = self.lowered.get() {
-            callback(table);
-        }
+        self.send_limits(&vnodes, table);
     }
 
     /// Returns the tables that have tracked vnodes.
@@ -288,8 +302,13 @@ impl RepairTimes {
         let of_table = vnodes.range((table, Token(0))..=(table, Token(u64::MAX)));
         let range = |first: Token, vnode: &VnodeRepairState| TokenRange { first, last: vnode.last };
         let gone = of_table.filter(|((_, first), vnode)| !wanted(range(*first, vnode)));
+        let mut had_limit = false;
         for at in gone.map(|(at, _)| *at).collect::<Vec<_>>() {
-            vnodes.remove(&at);
+            had_limit |= vnodes.remove(&at).is_some_and(|vnode| vnode.purge_before > Micros(0));
+        }
+        // Nothing would lower the limit of a vnode that is not tracked.
+        if had_limit {
+            self.send_limits(&vnodes, table);
         }
     }
 
@@ -313,17 +332,14 @@ impl RepairTimes {
             for record in saved {
                 let Some(vnode) = entry(&mut vnodes, table, record.range) else { continue };
                 vnode.by_peer = record.with.into_iter().collect();
+                self.raise_latest(vnode.by_peer.values().copied().max().unwrap_or_default());
                 vnode.horizon = vnode.horizon.max(record.horizon);
             }
         }
     }
 }
 
-fn entry(
-    vnodes: &mut BTreeMap<(TableId, Token), VnodeRepairState>,
-    table: TableId,
-    range: TokenRange,
-) -> Option<&mut VnodeRepairState> {
+fn entry(vnodes: &mut VnodeRepairStates, table: TableId, range: TokenRange) -> Option<&mut VnodeRepairState> {
     let at = (table, range.first);
     if vnodes.len() >= VNODES_MAX && !vnodes.contains_key(&at) {
         return None;
@@ -347,156 +363,4 @@ fn repaired_at(
     let vnode = vnode.filter(|vnode| vnode.last == range.last);
     let proved = |peer: &HostId| vnode.and_then(|v| v.by_peer.get(peer)).copied().ok_or(*peer);
     peers.iter().try_fold(Micros(u64::MAX), |at, peer| Ok(at.min(proved(peer)?)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const TABLE: TableId = TableId(1);
-    const RANGE: TokenRange = TokenRange { first: Token(10), last: Token(19) };
-
-    fn host(i: u64) -> HostId {
-        HostId::from_words(i, 0)
-    }
-
-    fn exchange(peer: u64, number: u64) -> ExchangeId {
-        ExchangeId { peer: host(peer), side: ExchangeRole::Initiator, number }
-    }
-
-    fn peers(ids: &[u64]) -> BTreeSet<HostId> {
-        ids.iter().map(|i| host(*i)).collect()
-    }
-
-    fn compare(times: &RepairTimes, peer: u64, now: u64) {
-        times.begin(TABLE, RANGE, exchange(peer, now), Micros(now));
-        times.ended(TABLE, RANGE, exchange(peer, now));
-    }
-
-    #[test]
-    fn repair_time_is_the_minimum_over_all_peers() {
-        let times = RepairTimes::default();
-        let at = |ids: &[u64]| times.repaired_at(TABLE, RANGE, &peers(ids));
-        assert_eq!(at(&[]), Ok(Micros(u64::MAX)), "the vnode has no other owners");
-        compare(&times, 1, 100);
-        compare(&times, 2, 50);
-        assert_eq!(at(&[1]), Ok(Micros(100)));
-        assert_eq!(at(&[1, 2]), Ok(Micros(50)));
-        assert_eq!(at(&[1, 2, 3]), Err(host(3)));
-        compare(&times, 2, 40);
-        assert_eq!(at(&[1, 2]), Ok(Micros(50)), "an older exchange does not lower the repair time");
-        let other = TokenRange { first: Token(10), last: Token(15) };
-        assert_eq!(times.repaired_at(TABLE, other, &peers(&[1])), Err(host(1)));
-    }
-
-    #[test]
-    fn only_the_running_exchange_advances_the_repair_time() {
-        let times = RepairTimes::default();
-        let at = || times.repaired_at(TABLE, RANGE, &peers(&[1]));
-        times.begin(TABLE, RANGE, exchange(1, 1), Micros(100));
-        times.begin(TABLE, RANGE, exchange(1, 2), Micros(200));
-        times.ended(TABLE, RANGE, exchange(1, 1));
-        assert!(at().is_err(), "the first exchange was replaced by the second");
-        times.ended(TABLE, RANGE, ExchangeId { side: ExchangeRole::Responder, ..exchange(1, 2) });
-        assert!(at().is_err());
-        times.ended(TABLE, RANGE, exchange(1, 2));
-        assert_eq!(at(), Ok(Micros(200)));
-        times.ended(TABLE, RANGE, exchange(1, 3));
-        assert_eq!(at(), Ok(Micros(200)));
-    }
-
-    #[test]
-    fn late_tombstone_lowers_the_repair_time() {
-        let times = RepairTimes::default();
-        let at = |ids: &[u64]| times.repaired_at(TABLE, RANGE, &peers(ids));
-        compare(&times, 1, 100);
-        times.lower_to(TABLE, Token(20), Micros(5));
-        times.lower_to(TABLE, Token(9), Micros(5));
-        times.lower_to(TableId(2), Token(12), Micros(5));
-        times.lower_to(TABLE, Token(12), Micros(150));
-        assert_eq!(at(&[1]), Ok(Micros(100)));
-        times.begin(TABLE, RANGE, exchange(2, 7), Micros(200));
-        times.lower_to(TABLE, Token(19), Micros(80));
-        times.ended(TABLE, RANGE, exchange(2, 7));
-        assert_eq!((at(&[1]), at(&[2])), (Ok(Micros(80)), Ok(Micros(80))));
-        compare(&times, 2, 300);
-        assert_eq!(at(&[2]), Ok(Micros(300)));
-    }
-
-    #[test]
-    fn purge_limit_rises_and_falls_with_the_repair_time() {
-        let times = RepairTimes::default();
-        let lowered = std::sync::Arc::new(Mutex::new(Vec::new()));
-        let sink = lowered.clone();
-        times.on_lowered(Box::new(move |table| sink.lock().push(table)));
-        compare(&times, 1, 100);
-        let both = peers(&[1, 2]);
-        times.allow(TABLE, RANGE, &both, Micros(90));
-        assert_eq!(times.allowed(TABLE), [], "not yet repaired against the second peer");
-        compare(&times, 2, 70);
-        times.allow(TABLE, RANGE, &both, Micros(90));
-        assert_eq!(times.allowed(TABLE), [(RANGE, Micros(70))]);
-        times.allow(TABLE, RANGE, &both, Micros(60));
-        assert_eq!(times.allowed(TABLE), [(RANGE, Micros(70))]);
-        times.lower_to(TABLE, Token(11), Micros(70));
-        assert_eq!(*lowered.lock(), []);
-        times.lower_to(TABLE, Token(11), Micros(30));
-        assert_eq!((times.allowed(TABLE), lowered.lock().clone()), (vec![(RANGE, Micros(30))], vec![TABLE]));
-        assert_eq!(times.horizon(TABLE, RANGE), Micros(70), "the purge horizon never decreases");
-        times.invalidate(TABLE, &[TokenRange { first: Token(19), last: Token(30) }]);
-        assert_eq!(times.allowed(TABLE), []);
-        assert_eq!(times.horizon(TABLE, RANGE), Micros(70));
-        assert!(times.repaired_at(TABLE, RANGE, &both).is_err());
-    }
-
-    #[test]
-    fn repair_records_are_saved_and_restored() {
-        let times = RepairTimes::default();
-        compare(&times, 1, 100);
-        times.allow(TABLE, RANGE, &peers(&[1]), Micros(90));
-        let next = RepairTimes::default();
-        next.restore(times.records());
-        assert_eq!(next.records(), times.records());
-        assert_eq!(next.allowed(TABLE), [], "purge limits are recomputed rather than restored");
-        next.retain(TABLE, |range| range != RANGE);
-        assert_eq!(next.records(), RepairRecords::new());
-    }
-
-    #[test]
-    fn a_record_that_cannot_be_restored_does_not_hide_later_ones() {
-        let record = |first, last| VnodeRepairRecord {
-            range: TokenRange { first: Token(first), last: Token(last) },
-            with: Default::default(),
-            horizon: Micros(7),
-        };
-        let times = RepairTimes::default();
-        times.restore([(TABLE, vec![record(0, 4), record(0, 9), record(10, 19)])].into());
-        assert_eq!(times.records()[&TABLE], [record(0, 4), record(10, 19)]);
-    }
-
-    #[test]
-    fn statuses_match_per_vnode_lookups() {
-        let times = RepairTimes::default();
-        let range = |first, last| TokenRange { first: Token(first), last: Token(last) };
-        let exchange = ExchangeId { peer: host(1), side: ExchangeRole::Initiator, number: 1 };
-        for tracked in [range(0, 4), range(5, 9), RANGE, range(20, 24), range(40, 49)] {
-            times.begin(TABLE, tracked, exchange, Micros(100 + tracked.first.0));
-            times.ended(TABLE, tracked, exchange);
-            times.allow(TABLE, tracked, &peers(&[1]), Micros(50 + tracked.first.0));
-        }
-        // Tracked, tracked with a different end, untracked, and tracked for one of two peers.
-        let owned =
-            [(RANGE, &[1][..]), (range(20, 29), &[1]), (range(30, 39), &[]), (range(40, 49), &[1, 2])];
-        let owned = owned.map(|(range, ids)| OwnedVnode { range, peers: peers(ids) });
-        let alone = |vnode: &OwnedVnode| VnodeRepairStatus {
-            repaired_at: times.repaired_at(TABLE, vnode.range, &vnode.peers),
-            allowed_before: times.allowed_before(TABLE, vnode.range),
-        };
-        let statuses = times.statuses(TABLE, &owned);
-        assert_eq!(statuses, owned.iter().map(alone).collect::<Vec<_>>());
-        assert_eq!(
-            statuses[0],
-            VnodeRepairStatus { repaired_at: Ok(Micros(110)), allowed_before: Micros(60) }
-        );
-    }
 }

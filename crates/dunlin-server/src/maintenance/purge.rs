@@ -50,9 +50,6 @@ pub(crate) struct TombstonePurger {
     /// Time that tombstones are kept beyond `gc_grace`: the maximum message delay plus the maximum clock
     /// error.
     pub(crate) margin: Duration,
-    /// Held while a table's tombstone purge times are sent to the storage engine, so that updates arrive in
-    /// order.
-    pub(crate) rule_lock: Mutex<()>,
     /// How completely each table has been repaired, as of the last check for purgeable tombstones.
     pub(crate) coverage: Mutex<BTreeMap<TableId, RepairCoverage>>,
 }
@@ -136,9 +133,9 @@ impl TombstonePurger {
         // The callback is stored in the repairer, which this task owns: a strong reference would form a
         // cycle.
         let weak = Arc::downgrade(&self);
-        self.repair_times().on_lowered(Box::new(move |table| {
+        self.repair_times().on_purge_limits(Box::new(move |table, limits| {
             if let Some(purge) = weak.upgrade() {
-                purge.update_purge_rule(table);
+                purge.update_purge_rule(table, limits);
             }
         }));
         let mut margin = PurgeMargin::new(self.margin, self.runtime.wall());
@@ -224,18 +221,15 @@ impl TombstonePurger {
                 self.repair_times().allow(table, vnode.range, &vnode.peers, before);
                 self.runtime.event("purge_allowed", vnode.range.first.0, before.0);
             }
-            self.update_purge_rule(table);
+            self.repair_times().publish(table);
             self.runtime.yield_now().await;
         }
     }
 
     /// Tells the storage engine the times before which compaction may purge a table's tombstones, per token
     /// range.
-    fn update_purge_rule(&self, table: TableId) {
-        // Taken before the horizons are read, so that an older reading cannot overwrite a newer rule.
-        let _guard = self.rule_lock.lock();
-        let allowed = self.repair_times().allowed(table);
-        let Some(rule) = PurgeRule::new(self.runtime.wall(), allowed) else {
+    fn update_purge_rule(&self, table: TableId, limits: Vec<(TokenRange, Micros)>) {
+        let Some(rule) = PurgeRule::new(self.runtime.wall(), limits) else {
             let table = self.membership.views().load().name_of_table(table);
             tracing::error!(
                 table,

@@ -171,7 +171,6 @@ impl ReplicationServices {
             lost: lost.clone(),
             repairer: repairer.clone(),
             margin: core.config.repair.purge_margin,
-            rule_lock: Mutex::default(),
             coverage: Mutex::default(),
         });
         ReplicationServices { core, coordinator, repairer, purge, dots }
