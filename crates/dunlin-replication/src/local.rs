@@ -67,6 +67,8 @@ impl LocalReplica {
         if let Ok(view) = record.view() {
             self.observe(view.written_max);
         }
+        // The caller has checked the ring layout, which may change before the record is applied.
+        self.runtime.preemption_point("local_merge");
         local_span("commit log write", || self.store.merge(at, record, durability))
     }
 

@@ -92,8 +92,7 @@ impl Coordinator {
             let target = self.read_target(Arc::clone(&view), request)?;
             let mut executor = ReadExecutor::new(self, target, &request.key, ReadPurpose::Client, deadline);
             let result = executor.run(request.after.as_ref()).await;
-            if result.is_ok() && is_strong(request.consistency) && executor.target.is_layout_stale(&self.core)
-            {
+            if result.is_ok() && executor.target.is_read_stale(&self.core) {
                 // The result may rely on a set of layouts that this node has since acknowledged to be
                 // outdated, so read again.
                 self.core.runtime.event(

@@ -77,10 +77,16 @@ impl Coordinator {
             let sub_ranges = executor.sub_ranges(start, request.range.last, concurrency);
             let pages =
                 sub_ranges.iter().map(|s| executor.page(s, after.clone(), limit - page.entries.len()));
+            let pages = futures::future::join_all(pages).await;
+            // The local replica may have deleted ranges that it owned only in the layout that was read.
+            if self.core.views.peek().fence.read != view.fence.read {
+                view = self.core.views.load();
+                continue;
+            }
             let mut failed = None;
             // Results are consumed in ring order and discarded after the first failure, so that the page has
             // no holes.
-            for (sub_range, result) in sub_ranges.iter().zip(futures::future::join_all(pages).await) {
+            for (sub_range, result) in sub_ranges.iter().zip(pages) {
                 let RecordPage { entries, more } = match result {
                     Ok(reply) => reply,
                     Err(failure) => {

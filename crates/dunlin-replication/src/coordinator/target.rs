@@ -85,6 +85,14 @@ impl RequestTarget {
         core.views.peek().fence.newest != self.view.fence.newest
     }
 
+    /// Returns whether a read must be repeated because of a ring layout change while it ran. At any level
+    /// that is so if another layout serves reads now, because the local replica may have deleted the range.
+    /// A strong read must also have met its level in the newest layout.
+    pub fn is_read_stale(&self, core: &ReplicationCore) -> bool {
+        let (then, now) = (self.view.fence, core.views.peek().fence);
+        now.read != then.read || (is_strong(self.level) && now.newest != then.newest)
+    }
+
     pub fn table_id(&self) -> TableId {
         self.table.def.id
     }
