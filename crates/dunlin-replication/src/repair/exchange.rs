@@ -384,9 +384,12 @@ impl Exchange<'_> {
             if batch.is_empty() {
                 read_at = self.reader.runtime.mono();
             }
-            // Data loss on this replica may have been detected since the exchange started.
-            self.local.store.check_readable(self.table, TokenRange { first: *token, last: *token })?;
+            // Data loss on this replica may have been detected since the exchange started, or during the read.
+            let check =
+                || self.local.store.check_readable(self.table, TokenRange { first: *token, last: *token });
+            check()?;
             let record = self.local.store.get_bytes(KeyRef::new(self.table, *token, &key)).await?;
+            check()?;
             let Some(record) = record else { continue };
             if Some(record.digest()) == *peers {
                 continue;

@@ -92,8 +92,12 @@ impl Responder {
             }
             RepairRequest::Fetch { table, purpose, wanted } => {
                 let at = |token: Token| TokenRange { first: token, last: token };
-                wanted.iter().try_for_each(|(token, _)| self.check_source(table, purpose, at(*token)))?;
-                self.fetch(table, &wanted).await
+                let check =
+                    || wanted.iter().try_for_each(|(token, _)| self.check_source(table, purpose, at(*token)));
+                check()?;
+                let records = self.fetch(table, &wanted).await?;
+                // A scrub may have dropped tombstones since the first check.
+                check().map(|()| records)
             }
             RepairRequest::Store { table, entries } => self.store(table, entries).await,
             RepairRequest::Ended { table, exchange, ranges } => {
