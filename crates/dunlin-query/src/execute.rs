@@ -65,6 +65,8 @@ async fn dispatch(
     if let Some(result) = static_result(operation) {
         return Ok(result);
     }
+    // The statement was planned under a schema that may have changed, and the node may be draining.
+    services.runtime().preemption_point("statement_planned");
     services.check_serving()?;
     // Checked before admission, so that unauthorised statements take no permit or place in the queue.
     services.authorize(login, || requirements(operation))?;

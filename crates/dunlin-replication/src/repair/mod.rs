@@ -158,6 +158,7 @@ impl Repairer {
     /// writes there. Also discards the ranges' cached Merkle trees and repair times.
     pub fn mark_incomplete(&self, table: TableId, ranges: &[TokenRange]) {
         self.core.incomplete_ranges.add(table, ranges);
+        self.core.runtime.preemption_point("range_marked_incomplete");
         self.invalidate(table, ranges);
     }
 

@@ -221,6 +221,7 @@ impl TombstonePurger {
                 self.repair_times().allow(table, vnode.range, &vnode.peers, before);
                 self.runtime.event("purge_allowed", vnode.range.first.0, before.0);
             }
+            self.runtime.preemption_point("purge_limit_raised");
             self.repair_times().publish(table);
             self.runtime.yield_now().await;
         }
