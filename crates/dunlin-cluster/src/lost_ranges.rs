@@ -156,7 +156,8 @@ impl LostRanges {
 
     /// Returns whether no ranges are lost.
     pub fn is_empty(&self) -> bool {
-        !self.any.load(Ordering::Acquire) && !self.is_everything()
+        // In this order: the tables are marked as lost before the flag for everything is cleared.
+        !self.is_everything() && !self.any.load(Ordering::Acquire)
     }
 
     /// Returns a snapshot of each table's lost ranges, to pass to [`LostRanges::remove`] once their data has

@@ -6,6 +6,7 @@ use crate::trace::local_span;
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::{Durability, Hlc, HlcClock, KeyRef, RecordBytes, TokenRange};
+use futures::FutureExt;
 use std::sync::Arc;
 
 /// The local store, wrapped to advance the hybrid clock on writes and to record trace spans.
@@ -35,9 +36,22 @@ impl LocalReplica {
     /// Fails if the token's range has lost data that was not refetched yet, or the store cannot read the
     /// record.
     pub fn read(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        match self.store.check_readable(at.table, TokenRange { first: at.token, last: at.token }) {
-            Ok(()) => local_span("storage read", || self.store.get_bytes(at)),
-            Err(error) => MaybeReady::ready(Err(error)),
+        let (table, range) = (at.table, TokenRange { first: at.token, last: at.token });
+        if let Err(error) = self.store.check_readable(table, range) {
+            return MaybeReady::ready(Err(error));
+        }
+        self.runtime.preemption_point("local_read");
+        // Checked again after the read: a range is marked as lost before any of its data is dropped.
+        match local_span("storage read", || self.store.get_bytes(at)) {
+            MaybeReady::Ready(found) => {
+                MaybeReady::ready(self.store.check_readable(table, range).and(found.into_inner()))
+            }
+            MaybeReady::Pending(found) => {
+                let store = Arc::clone(&self.store);
+                MaybeReady::Pending(Box::pin(
+                    found.map(move |found| store.check_readable(table, range).and(found)),
+                ))
+            }
         }
     }
 
@@ -45,10 +59,12 @@ impl LocalReplica {
     pub(crate) async fn scan(&self, request: ScanReplicaRequest) -> Result<RecordPage, StoreError> {
         let ScanReplicaRequest { table, range, after, limit, bytes } = request;
         self.store.check_readable(table, range)?;
-        local_span("storage scan", || {
+        self.runtime.preemption_point("local_scan");
+        let page = local_span("storage scan", || {
             self.store.scan(table, range, after, limit.max(1) as usize, bytes as usize)
         })
-        .await
+        .await;
+        self.store.check_readable(table, range).and(page)
     }
 
     /// Merges a record created by another coordinator (or by this one, in `last_write_wins` tables), and

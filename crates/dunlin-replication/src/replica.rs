@@ -39,7 +39,12 @@ pub struct Replica {
 /// state of a waiting request is no longer in the CPU cache.
 enum StartedRequest<'a> {
     Merge(PendingMerge),
-    Read { record: MaybeReady<Result<Option<RecordBytes>, StoreError>>, wanted: ReplicaReadKind },
+    Read {
+        record: MaybeReady<Result<Option<RecordBytes>, StoreError>>,
+        wanted: ReplicaReadKind,
+        /// Version of the ring layout that the sender reads from.
+        layout: u64,
+    },
     Other(BoxFuture<'a, ReplicaResponse>),
     Rejected(ReplicaRejection),
 }
@@ -145,8 +150,8 @@ impl Replica {
                 Ok(()) => self.finish_merge(merging),
                 Err(error) => Err(self.store_rejection(error)),
             },
-            StartedRequest::Read { record, wanted } => match record.await {
-                Ok(record) => Ok(self.read_response(record, *wanted)),
+            StartedRequest::Read { record, wanted, layout } => match record.await {
+                Ok(record) => self.finish_read(*layout).map(|()| self.read_response(record, *wanted)),
                 Err(error) => Err(self.store_rejection(error)),
             },
             StartedRequest::Other(response) => Ok(response.await),
@@ -292,7 +297,14 @@ impl Replica {
     ) -> Result<StartedRequest<'_>, ReplicaRejection> {
         let ReadRequest { at, wanted } = request;
         self.check_read(&self.core.views.peek(), from, fence, at.table, &[at.token])?;
-        Ok(StartedRequest::Read { record: self.core.local.read(at.borrowed()), wanted })
+        Ok(StartedRequest::Read { record: self.core.local.read(at.borrowed()), wanted, layout: fence.read })
+    }
+
+    /// Checks, after reading for a sender that reads from the ring layout with version `layout`, that this
+    /// node has not moved on to a later one. It may otherwise have deleted the range before the read.
+    fn finish_read(&self, layout: u64) -> Result<(), ReplicaRejection> {
+        let mine = self.core.views.peek().fence;
+        if layout < mine.read { Err(ReplicaRejection::StaleLayout(mine.newest)) } else { Ok(()) }
     }
 
     fn read_response(&self, record: Option<RecordBytes>, wanted: ReplicaReadKind) -> ReplicaResponse {
@@ -323,6 +335,7 @@ impl Replica {
         let page = runtime::timeout(&*self.core.runtime, timeout, page).await;
         let page = page.ok_or_else(|| ReplicaRejection::Failed("the scan timed out".into()))?;
         let RecordPage { entries, more } = page.map_err(|error| self.store_rejection(error))?;
+        self.finish_read(fence.read)?;
         Ok(ReplicaResponse::Entries { entries, truncated: more })
     }
 

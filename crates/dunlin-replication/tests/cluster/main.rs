@@ -9,6 +9,7 @@ mod hints;
 mod layouts;
 mod net;
 mod overload;
+mod preemption;
 mod put;
 mod scan;
 mod serving;

@@ -15,7 +15,11 @@ pub struct VirtualTimeExecutor {
     now: AtomicU64,
     state: Mutex<VirtualTimeExecutorState>,
     random: AtomicU64,
+    preemption: Mutex<Option<Preemption>>,
 }
+
+/// The name of a preemption point, and what another worker does there.
+type Preemption = (&'static str, Box<dyn FnOnce() + Send>);
 
 #[derive(Default)]
 struct VirtualTimeExecutorState {
@@ -33,6 +37,11 @@ impl Wake for WakeFlag {
 }
 
 impl VirtualTimeExecutor {
+    /// Runs `other_worker` when a node next reaches the preemption point `point`.
+    pub fn preempt_at(&self, point: &'static str, other_worker: impl FnOnce() + Send + 'static) {
+        *self.preemption.lock().unwrap() = Some((point, Box::new(other_worker)));
+    }
+
     pub fn now_ms(&self) -> u64 {
         self.now.load(Ordering::SeqCst) / 1_000_000
     }
@@ -110,6 +119,11 @@ impl Runtime for NodeRuntime {
 
     fn yield_now(&self) -> BoxFuture<'static, ()> {
         dunlin_types::runtime::yield_once()
+    }
+
+    fn preemption_point(&self, point: &'static str) {
+        let due = self.0.preemption.lock().unwrap().take_if(|(name, _)| *name == point);
+        due.into_iter().for_each(|(_, other_worker)| other_worker());
     }
 
     fn abort_process(&self, reason: &str) {
