@@ -24,7 +24,7 @@ use crate::status::ClusterStatus;
 use crate::streaming::RangeStreamer;
 use crate::topology::Topology;
 use dunlin_replication::repair::Repairer;
-use dunlin_replication::view::Views;
+use dunlin_replication::view::{View, Views};
 use dunlin_ring::LayoutChain;
 use dunlin_transport::{Incoming, Lane};
 use dunlin_types::HostId;
@@ -186,6 +186,13 @@ impl Membership {
     /// liveness.
     pub fn views(&self) -> &Arc<Views> {
         &self.core.views
+    }
+
+    /// Calls `observer` with the current view, and with each later one before any request can see it. It runs
+    /// under the membership state lock, so it must neither wait for the disk nor call membership. A node has
+    /// one observer; later ones are ignored.
+    pub fn observe_views(&self, observer: impl Fn(&Arc<View>) + Send + Sync + 'static) {
+        self.core.set_view_observer(Box::new(observer));
     }
 
     /// Returns this node's host id.

@@ -65,6 +65,9 @@ pub(crate) trait SyncControl: Send + Sync {
     fn change_sync(self: Arc<Self>, state: &mut MembershipState, wanted: Option<Arc<Layout>>);
 }
 
+/// Callback that is given each view before it is published. It runs under the membership state lock.
+type ViewObserver = Box<dyn Fn(&Arc<View>) + Send + Sync>;
+
 /// The node's dependencies and its membership state.
 pub(crate) struct MembershipCore {
     pub(crate) runtime: SharedRuntime,
@@ -92,6 +95,7 @@ pub(crate) struct MembershipCore {
     entering: Arc<tokio::sync::Mutex<()>>,
     /// Component that streams data during a topology change. Weak, because it holds this struct.
     streamer: OnceLock<Weak<dyn SyncControl>>,
+    view_observer: OnceLock<ViewObserver>,
 }
 
 impl MembershipCore {
@@ -156,6 +160,7 @@ impl MembershipCore {
             save_now: Notify::new(),
             entering: Arc::default(),
             streamer: OnceLock::new(),
+            view_observer: OnceLock::new(),
         })
     }
 
@@ -163,6 +168,12 @@ impl MembershipCore {
     /// [`MembershipCore::update_state`].
     pub(crate) fn set_streamer(&self, streamer: Weak<dyn SyncControl>) {
         let _ = self.streamer.set(streamer);
+    }
+
+    /// Registers the observer of views, and passes it the current one. Only the first call has an effect.
+    pub(crate) fn set_view_observer(&self, observer: ViewObserver) {
+        let _state = self.state.lock();
+        self.view_observer.get_or_init(|| observer)(&self.views.load());
     }
 
     /// Applies `change` to the membership state under its lock, takes any topology change steps that are now
@@ -176,6 +187,8 @@ impl MembershipCore {
             let mut effects = state.reconcile(&previous, &*self.runtime);
             // Publish under the lock, so that views appear in order.
             if let Some(view) = effects.view.take() {
+                let view = Arc::new(view);
+                self.view_observer.get().inspect(|observer| observer(&view));
                 self.verified.clear();
                 self.views.set(view);
             }

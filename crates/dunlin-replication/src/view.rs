@@ -429,8 +429,8 @@ impl Views {
     }
 
     /// Publishes a new cluster view and wakes all waiting tasks.
-    pub fn set(&self, view: View) {
-        self.current.store(Arc::new(view));
+    pub fn set(&self, view: impl Into<Arc<View>>) {
+        self.current.store(view.into());
         self.changed.notify_waiters();
     }
 

@@ -11,9 +11,9 @@
 //! A range is deleted only after each of its owners has confirmed that it stores the range ([`CleanupPlan`]).
 //! A range without an owner is never deleted.
 //!
-//! One loop tracks ownership changes without delay, and so without the disk: a gained range that may contain old
-//! data counts as lost at once. A second loop finds out whether it does and stores the result. A third one deletes
-//! data, and may have to queue behind other long-running work.
+//! Each view is examined before it is published, and so without the disk: a gained range that may contain old data
+//! counts as lost at once. One loop finds out whether it does and stores the result. Another one deletes data, and
+//! may have to queue behind other long-running work.
 
 use super::held_ranges::{self, FILE, GainedRanges, HeldRanges};
 use crate::store::{LocalStore, run_job};
@@ -63,46 +63,87 @@ struct CleanupState {
     followed: Option<Arc<View>>,
 }
 
-impl CleanupTask {
-    /// Loads the ranges that the node owned before, blocking on disk I/O, and returns the task.
-    pub(crate) fn open(self) -> impl Future<Output = ()> {
-        let state =
-            Mutex::new(CleanupState { held: held_ranges::load(&*self.fs), ..CleanupState::default() });
-        async move {
-            let seen = Notify::new();
-            futures::future::join3(
-                self.follow_layouts(&state, &seen),
-                self.record(&state, &seen),
-                self.remove(&state),
-            )
-            .await;
+impl CleanupState {
+    /// Takes note of a view that is about to be published, and returns whether its layouts or schema are new.
+    /// Gained ranges that may contain old data count as lost on return, before any worker can serve them.
+    fn follow(&mut self, view: &Arc<View>, engine: &Engine, lost: &LostRanges) -> bool {
+        let is_same = |old: &Arc<View>| !view.supersedes(old) && Arc::ptr_eq(&view.schema, &old.schema);
+        if self.seen.as_ref().is_some_and(is_same) {
+            return false;
         }
-    }
-
-    async fn follow_layouts(&self, state: &Mutex<CleanupState>, seen: &Notify) {
-        loop {
-            let old = state.lock().seen.clone();
-            let changed = |view: &View| {
-                old.as_ref().is_none_or(|old| view.supersedes(old) || !Arc::ptr_eq(&view.schema, &old.schema))
-            };
-            let view = self.membership.views().wait_until(changed).await;
-            let state = &mut *state.lock();
-            // Ownership is unknown until the layout and schema are known. A node that is outside the cluster,
-            // temporarily or permanently, owns nothing; it keeps its data, which counts as stale if the node
-            // returns.
-            if view.newest_layout().is_some() && view.tables().next().is_some() {
-                if let Some(old) = &old {
-                    account_for_skipped_layouts(old, &view, &mut state.held, &mut state.empty);
-                }
-                self.update_owned_ranges(&view, state);
-                self.lost.set_unverified(held_ranges::by_table(&state.gained));
+        let old = self.seen.replace(Arc::clone(view));
+        // Ownership is unknown until the layout and schema are known. A node that is outside the cluster,
+        // temporarily or permanently, owns nothing; it keeps its data, which counts as stale if the node
+        // returns.
+        if view.newest_layout().is_some() && view.tables().next().is_some() {
+            if let Some(old) = &old {
+                account_for_skipped_layouts(old, view, &mut self.held, &mut self.empty);
             }
-            state.seen = Some(view);
-            seen.notify_one();
+            self.update_owned_ranges(view, engine);
+            lost.set_unverified(held_ranges::by_table(&self.gained));
+        }
+        true
+    }
+
+    /// Updates `held` to the token ranges that this node owns in `view`, and notes the newly gained
+    /// ranges that may still contain data from an earlier ownership. Does not wait for the disk.
+    fn update_owned_ranges(&mut self, view: &View, engine: &Engine) {
+        let CleanupState { held, is_unsaved, gained, empty, .. } = self;
+        let before = held.len();
+        held.retain(|id, _| view.table(*id).is_some());
+        *is_unsaved |= held.len() != before;
+        let mut by_keyspace: BTreeMap<&str, Arc<TokenRanges>> = BTreeMap::new();
+        for table in view.tables() {
+            let id = table.def.id;
+            let before = held.get(&id);
+            let owned = by_keyspace.entry(&table.def.keyspace).or_insert_with(|| {
+                let owned = owned_ranges(view, id).unwrap_or_default();
+                before.filter(|before| ***before == owned).cloned().unwrap_or_else(|| Arc::new(owned))
+            });
+            if before.is_some_and(|before| Arc::ptr_eq(before, owned)) {
+                continue;
+            }
+            let same = before == Some(owned);
+            if let Some(before) = before.filter(|_| !same) {
+                if !empty.contains(&id) {
+                    gained.extend(GainedRanges::new(engine, id, &owned.without(before)));
+                }
+                // The ranges just given up may contain data, so the table needs another cleanup.
+                if !before.without(owned).is_empty() {
+                    empty.remove(&id);
+                }
+            }
+            // A node that owns and stores nothing has no stale data in any range that it may gain.
+            if owned.is_empty()
+                && engine.contents(id).is_ok_and(|contents| !contents.may_have_records(TokenRange::ALL))
+            {
+                empty.insert(id);
+            }
+            held.insert(id, owned.clone());
+            *is_unsaved |= !same;
+        }
+    }
+}
+
+impl CleanupTask {
+    /// Loads the ranges that the node owned before, blocking on disk I/O, starts to track ownership, and returns
+    /// the task.
+    pub(crate) fn open(self) -> impl Future<Output = ()> {
+        let state = CleanupState { held: held_ranges::load(&*self.fs), ..CleanupState::default() };
+        let (state, seen) = (Arc::new(Mutex::new(state)), Arc::new(Notify::new()));
+        let (following, changed) = (Arc::clone(&state), Arc::clone(&seen));
+        let (store, lost) = (Arc::clone(&self.store), Arc::clone(&self.lost));
+        self.membership.observe_views(move |view| {
+            if following.lock().follow(view, store.engine(), &lost) {
+                changed.notify_one();
+            }
+        });
+        async move {
+            futures::future::join(self.record(&state, &seen), self.remove(&state)).await;
         }
     }
 
-    /// Stores what [`CleanupTask::follow_layouts`] has found.
+    /// Stores what [`CleanupState::follow`] has found.
     async fn record(&self, state: &Mutex<CleanupState>, seen: &Notify) {
         loop {
             seen.notified().await;
@@ -165,46 +206,6 @@ impl CleanupTask {
         run_job(&*self.store, move |_| held_ranges::save(&*fs, &held)).await.map_err(io::Error::other)?
     }
 
-    /// Updates `state.held` to the token ranges that this node owns in `view`, and notes the newly gained
-    /// ranges that may still contain data from an earlier ownership. Does not wait for the disk.
-    fn update_owned_ranges(&self, view: &View, state: &mut CleanupState) {
-        let CleanupState { held, is_unsaved, gained, empty, .. } = state;
-        let engine = self.store.engine();
-        let before = held.len();
-        held.retain(|id, _| view.table(*id).is_some());
-        *is_unsaved |= held.len() != before;
-        let mut by_keyspace: BTreeMap<&str, Arc<TokenRanges>> = BTreeMap::new();
-        for table in view.tables() {
-            let id = table.def.id;
-            let before = held.get(&id);
-            let owned = by_keyspace.entry(&table.def.keyspace).or_insert_with(|| {
-                let owned = owned_ranges(view, id).unwrap_or_default();
-                before.filter(|before| ***before == owned).cloned().unwrap_or_else(|| Arc::new(owned))
-            });
-            if before.is_some_and(|before| Arc::ptr_eq(before, owned)) {
-                continue;
-            }
-            let same = before == Some(owned);
-            if let Some(before) = before.filter(|_| !same) {
-                if !empty.contains(&id) {
-                    gained.extend(GainedRanges::new(engine, id, &owned.without(before)));
-                }
-                // The ranges just given up may contain data, so the table needs another cleanup.
-                if !before.without(owned).is_empty() {
-                    empty.remove(&id);
-                }
-            }
-            // A node that owns and stores nothing has no stale data in any range that it may gain.
-            if owned.is_empty()
-                && engine.contents(id).is_ok_and(|contents| !contents.may_have_records(TokenRange::ALL))
-            {
-                empty.insert(id);
-            }
-            held.insert(id, owned.clone());
-            *is_unsaved |= !same;
-        }
-    }
-
     /// Deletes data in token ranges that this node no longer owns, one table at a time. Does nothing during a
     /// topology change, or if `view` is outdated.
     async fn clean(&self, view: &Arc<View>, state: &Mutex<CleanupState>) {
@@ -261,8 +262,8 @@ impl CleanupTask {
             // Data written during the cleanup may belong to a newer layout, so mark the table clean only if
             // the view is still current.
             let mut known = state.lock();
-            let current = known.followed.as_ref().is_some_and(|followed| Arc::ptr_eq(followed, view));
-            if is_complete && current && !views.load().supersedes(view) && !views.is_behind() {
+            let current = known.seen.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, view));
+            if is_complete && current && !views.is_behind() {
                 known.empty.insert(table);
             }
         }
