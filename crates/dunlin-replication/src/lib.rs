@@ -41,4 +41,5 @@ mod throttle;
 pub mod trace;
 pub mod transfer;
 mod unknown_tables;
+pub mod unowned_writes;
 pub mod view;

@@ -51,6 +51,7 @@ use crate::message::repair::{
     RepairResponse,
 };
 use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::unowned_writes::UnownedWrites;
 use crate::view::{OwnedVnode, Views};
 use dunlin_ring::LayoutStamp;
 use dunlin_transport::Lane;
@@ -165,7 +166,7 @@ impl Repairer {
     /// Discards the cached trees and repair times of dropped tables and of vnodes that this node no longer
     /// owns.
     pub async fn drop_unowned(&self) {
-        let RepairObserver { trees, repair_times } = &*self.observer;
+        let RepairObserver { trees, repair_times, .. } = &*self.observer;
         let tables: BTreeSet<TableId> = trees.tables().into_iter().chain(repair_times.tables()).collect();
         for table in tables {
             // Reload the view for each table: a vnode gained since the previous yield has a purge horizon
@@ -191,6 +192,11 @@ impl Repairer {
     /// therefore be purged.
     pub fn repair_times(&self) -> &Arc<RepairTimes> {
         &self.observer.repair_times
+    }
+
+    /// Returns the tracker of writes to ranges that this node does not own.
+    pub fn unowned_writes(&self) -> &UnownedWrites {
+        &self.observer.unowned_writes
     }
 
     /// Returns the runtime, transport, store and settings that all replication components share.

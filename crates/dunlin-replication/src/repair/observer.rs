@@ -4,6 +4,7 @@ use super::repaired_at::RepairTimes;
 use super::tree_cache::TreeCache;
 use crate::core::ReplicationCore;
 use crate::store::WriteObserver;
+use crate::unowned_writes::UnownedWrites;
 use dunlin_types::{Hlc, TableId, Token};
 use std::sync::Arc;
 
@@ -14,13 +15,16 @@ pub struct RepairObserver {
     pub trees: Arc<TreeCache>,
     /// Times at which each vnode was last repaired, which determine the tombstones that may be purged.
     pub repair_times: Arc<RepairTimes>,
+    /// Writes to ranges that this node does not own, which must be cleaned up.
+    pub unowned_writes: UnownedWrites,
 }
 
 impl RepairObserver {
     /// Creates the observer and registers it for all further writes to the local replica. `trees` must already
     /// be the [`dunlin_storage::TableObserver`] of the replica's storage.
     pub fn register(core: &ReplicationCore, trees: Arc<TreeCache>) -> Arc<RepairObserver> {
-        let observer = Arc::new(RepairObserver { trees, repair_times: Arc::default() });
+        let unowned_writes = UnownedWrites::new(Arc::clone(&core.views));
+        let observer = Arc::new(RepairObserver { trees, repair_times: Arc::default(), unowned_writes });
         core.local.store.observe(observer.clone());
         observer
     }
@@ -34,6 +38,7 @@ impl WriteObserver for RepairObserver {
     }
 
     fn after_write(&self, table: TableId, token: Token, oldest_deletion: Option<Hlc>) {
+        self.unowned_writes.check(table, token);
         // Lower the times again: an exchange may have started and read the replica between `before_write` and
         // the write.
         self.before_write(table, token, oldest_deletion);
@@ -49,7 +54,11 @@ mod tests {
     #[test]
     fn tombstone_missed_by_an_exchange_lowers_its_repair_time() {
         let (trees, repair_times) = (Arc::new(TreeCache::new(64)), Arc::new(RepairTimes::default()));
-        let observer = RepairObserver { trees, repair_times: repair_times.clone() };
+        let observer = RepairObserver {
+            trees,
+            repair_times: repair_times.clone(),
+            unowned_writes: UnownedWrites::default(),
+        };
         let (table, range, peer) = (TableId(1), TokenRange::ALL, HostId([2; 16]));
         let deletion = Some(Micros(50));
         observer.before_write(table, Token(7), deletion);

@@ -88,7 +88,11 @@ impl RepairTestNode {
         let trees = Arc::new(TreeCache::new(1 << 16));
         store.observe_tables(trees.clone());
         let repair_times = Arc::new(RepairTimes::default());
-        store.observe(Arc::new(RepairObserver { trees: trees.clone(), repair_times: repair_times.clone() }));
+        store.observe(Arc::new(RepairObserver {
+            trees: trees.clone(),
+            repair_times: repair_times.clone(),
+            unowned_writes: Default::default(),
+        }));
         let reader = RepairReader {
             trimming: Arc::new(|_| super::summary::Trimming { kind: ValueKind::Row, enabled: true }),
             runtime,

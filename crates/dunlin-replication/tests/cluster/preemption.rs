@@ -84,6 +84,9 @@ fn a_replica_does_not_acknowledge_a_write_applied_after_the_layout_changed() {
         idempotent: None,
     });
     join.assert_rejected_after("local_merge", request);
+    let unowned = &join.cluster.nodes[join.loser].observer.unowned_writes;
+    assert_eq!(unowned.take(), [join.cluster.latest.id].into(), "the record must be cleaned up");
+    assert!(unowned.take().is_empty());
 }
 
 #[test]
@@ -96,6 +99,17 @@ fn a_coordinator_sends_a_write_that_it_applied_late_to_the_new_owners() {
         cluster.pause(100).await;
     });
     assert_eq!(cluster.stored_values(3, &join.key), ["v"]);
+}
+
+#[test]
+fn a_write_under_a_layout_that_arrives_later_is_not_cleaned_up() {
+    let join = Join::new();
+    let (cluster, unowned) = (&join.cluster, &join.cluster.nodes[3].observer.unowned_writes);
+    (0..3).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &join.next], 2));
+    cluster.sim.run(cluster.put(0, cluster.blind_write(&join.key, "v", Consistency::All))).unwrap();
+    assert!(unowned.take().is_empty());
+    cluster.set_layouts(3, &[&cluster.layout, &join.next], 2);
+    assert!(unowned.take().is_empty());
 }
 
 #[test]

@@ -57,6 +57,8 @@ struct CleanupState {
     gained: Vec<GainedRanges>,
     /// Tables known to contain no data outside the token ranges that this node owns.
     empty: BTreeSet<TableId>,
+    /// Tables that were written outside the owned ranges since their last cleanup began.
+    written: BTreeSet<TableId>,
     /// Last snapshot of the cluster state that `held` reflects.
     seen: Option<Arc<View>>,
     /// Last snapshot of the cluster state whose ownership is on disk. The deleting loop acts on it.
@@ -139,7 +141,12 @@ impl CleanupTask {
             }
         });
         async move {
-            futures::future::join(self.record(&state, &seen), self.remove(&state)).await;
+            futures::future::join3(
+                self.record(&state, &seen),
+                self.remove(&state),
+                self.note_unowned_writes(&state),
+            )
+            .await;
         }
     }
 
@@ -167,6 +174,18 @@ impl CleanupTask {
             state.gained.drain(..checked);
             self.lost.set_unverified(held_ranges::by_table(&state.gained));
             state.followed = view;
+        }
+    }
+
+    /// Has a table cleaned up again if a delayed write has reached a range that was given away.
+    async fn note_unowned_writes(&self, state: &Mutex<CleanupState>) {
+        loop {
+            self.runtime.sleep(POLL_INTERVAL).await;
+            for table in self.repairer.unowned_writes().take() {
+                let mut state = state.lock();
+                state.empty.remove(&table);
+                state.written.insert(table);
+            }
         }
     }
 
@@ -219,6 +238,7 @@ impl CleanupTask {
             if state.lock().empty.contains(&table) || views.load().supersedes(view) {
                 continue;
             }
+            state.lock().written.remove(&table);
             let engine = self.store.engine();
             let Some(removal) =
                 CleanupPlan::prepare(view, table, engine, &*self.runtime, &self.repairer, &self.identity)
@@ -263,7 +283,7 @@ impl CleanupTask {
             // the view is still current.
             let mut known = state.lock();
             let current = known.seen.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, view));
-            if is_complete && current && !views.is_behind() {
+            if is_complete && current && !views.is_behind() && !known.written.contains(&table) {
                 known.empty.insert(table);
             }
         }

@@ -4,7 +4,10 @@ use crate::support::{Hub, config, is_converged, ok, run, start, until};
 use dunlin_server::Node;
 use dunlin_server::config::Config;
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::{TableId, Token, TokenRange};
+use dunlin_types::record::LwwRecord;
+use dunlin_types::{
+    Durability, KeyRef, Micros, Record, RecordBytes, RecordValue, TableId, Token, TokenRange,
+};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -29,6 +32,18 @@ fn keys(node: &Node, table: TableId) -> (usize, usize) {
     (owned, others)
 }
 
+/// Applies a write as a request would that was delayed until its range had been cleaned up.
+async fn write_unowned_record(node: &Node, table: TableId) {
+    let view = node.view();
+    let (placed, layout) = (view.table(table).expect("the table"), view.newest_layout().expect("a layout"));
+    let mut tokens = layout.vnodes.iter().map(|vnode| layout.range_of(vnode).first);
+    let token = tokens.find(|token| !view.owns(placed, *token, node.host())).expect("an unowned range");
+    let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
+    let record = RecordBytes::from_record(&Record::Latest(LwwRecord::new(node.host(), value)));
+    let merged = node.store.merge(KeyRef::new(table, token, "late"), &record, Durability::Synced);
+    merged.await.expect("the store accepts the write");
+}
+
 #[test]
 fn moved_ranges_are_cleaned_up_and_refilled_when_they_return() {
     run(async {
@@ -46,6 +61,9 @@ fn moved_ranges_are_cleaned_up_and_refilled_when_they_return() {
         let held: usize = nodes.iter().map(|node| keys(node, table).0).sum();
         assert_eq!(held, 2 * KEYS, "every key should be on both of its replicas");
         assert!(nodes.iter().all(|node| node.lost.all().is_empty()));
+
+        write_unowned_record(&nodes[0], table).await;
+        until("a delayed write is removed too", || keys(&nodes[0], table).1 == 0).await;
 
         for leaving in [3, 2] {
             nodes[leaving]
