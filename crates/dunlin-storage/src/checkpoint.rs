@@ -12,9 +12,9 @@ use dunlin_types::TableId;
 use std::io;
 
 /// Magic number and version.
-const HEADER: &[u8; 8] = b"DTRE\x01\0\0\0";
+pub(crate) const HEADER: &[u8; 8] = b"DTRE\x01\0\0\0";
 /// Size of a frame's checksum, kind and length.
-const FRAME_HEADER_BYTES: usize = 13;
+pub(crate) const FRAME_HEADER_BYTES: usize = 13;
 /// Kind of a frame with a piece of the observer's state.
 const PART: u8 = 1;
 /// Kind of the frame that completes a checkpoint.
@@ -35,6 +35,8 @@ pub(crate) struct CheckpointStamp {
     pub(crate) observed: LogPosition,
     /// Log position after which no write has influenced the saved state.
     pub(crate) needed: LogPosition,
+    /// Base of the log segment that contains `needed`; irrelevant if that is the flushed position.
+    pub(crate) segment: LogPosition,
 }
 
 /// End of the last complete checkpoint in a file, where the next one can be appended.
@@ -90,7 +92,12 @@ fn next_frame<'a>(rest: &mut &'a [u8], chain: &mut u64) -> Option<(u8, &'a [u8])
 
 fn decode_stamp(body: &[u8]) -> Option<CheckpointStamp> {
     let position = |at| u64_at(body, at).map(LogPosition);
-    Some(CheckpointStamp { fingerprint: u64_at(body, 0)?, observed: position(8)?, needed: position(16)? })
+    Some(CheckpointStamp {
+        fingerprint: u64_at(body, 0)?,
+        observed: position(8)?,
+        needed: position(16)?,
+        segment: position(24)?,
+    })
 }
 
 /// Writes a checkpoint durably and returns its end. It is appended at `end`; without one, or if the file has
@@ -121,8 +128,8 @@ pub(crate) fn write(
             }
         });
         result.map_err(failed)?;
-        let CheckpointStamp { fingerprint, observed, needed } = stamp()?;
-        let body = [fingerprint, observed.0, needed.0].map(u64::to_le_bytes);
+        let CheckpointStamp { fingerprint, observed, needed, segment } = stamp()?;
+        let body = [fingerprint, observed.0, needed.0, segment.0].map(u64::to_le_bytes);
         writer.push(STAMP, body.as_flattened()).map_err(failed)?;
         writer.write_out().and_then(|()| file.sync()).map_err(failed)?;
         if end.is_none() {

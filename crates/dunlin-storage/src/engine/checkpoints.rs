@@ -88,7 +88,7 @@ impl<'a> CheckpointRecovery<'a> {
         for table in tables.values() {
             match self.restored.get(&table.id) {
                 Some(stamp) if stamp.needed <= table.flushed() => continue,
-                Some(stamp) if log.has_recovered(stamp.needed) => {
+                Some(stamp) if log.base_of(stamp.needed) == Some(stamp.segment) => {
                     // Recovery moves the log's tail to new positions, so the next start may not find this one.
                     table.checkpoint_due.store(true, Ordering::Relaxed);
                     continue;

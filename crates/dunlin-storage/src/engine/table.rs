@@ -445,8 +445,9 @@ impl LsmTable {
                 state.active.start().is_some() || state.frozen.iter().any(|f| f.end > flushed);
             // The log is retained only for unflushed writes. Without any, the checkpoint must not depend on it.
             let needed = if has_unflushed { durable } else { flushed };
+            let segment = io.log.base_of(needed).unwrap_or_default();
             let fingerprint = fingerprint(flushed, sstables);
-            Ok(CheckpointStamp { fingerprint, observed: observed.min(needed), needed })
+            Ok(CheckpointStamp { fingerprint, observed: observed.min(needed), needed, segment })
         };
         let mut end = self.checkpoint_end.lock();
         let written =

@@ -187,11 +187,11 @@ impl CommitLog {
         self.recovered_end
     }
 
-    /// Returns whether recovery found the frame that ends at or contains `position`. Positions are not reused,
-    /// so those of a lost or rewritten part of the log stay outside all segments.
-    pub(crate) fn has_recovered(&self, position: LogPosition) -> bool {
-        let contains = |segment: &LogSegment| segment.base < position.0 && position.0 <= segment.end;
-        position <= self.recovered_end && self.writer.lock().segments.iter().any(contains)
+    /// Returns the base of the segment whose frames reach `position`, if the log still has one. Every start begins
+    /// a new segment, so a position that was lost never returns with the same base.
+    pub(crate) fn base_of(&self, position: LogPosition) -> Option<LogPosition> {
+        let contains = |segment: &&LogSegment| segment.base < position.0 && position.0 <= segment.end;
+        self.writer.lock().segments.iter().rev().find(contains).map(|segment| LogPosition(segment.base))
     }
 
     pub(crate) fn written(&self) -> LogPosition {
