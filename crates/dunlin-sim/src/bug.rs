@@ -114,6 +114,10 @@ bugs! {
     HintsAndRepairOff => 9,
     /// Merkle repair never detects a difference.
     RootsAlwaysEqual => 9,
+    /// A checkpoint of the Merkle trees is written before the commit log is fsynced.
+    CheckpointBeforeSync => 9,
+    /// Records are removed without the commit log, and the checkpoints of the Merkle trees stay valid.
+    EpochNotRaised => 9,
     /// Hints count as delivered without being sent.
     HintsUnsent => 10,
     /// A repair exchange sends every record of a Merkle leaf that differs.

@@ -58,6 +58,8 @@ caught! {
     detects_ignored_after_token: Bug::AfterIgnored,
     detects_ignored_timestamp: Bug::TimestampIgnored,
     detects_false_not_applied_error: Bug::UnknownReportedRejected,
+    detects_tree_checkpoint_before_fsync: Bug::CheckpointBeforeSync,
+    detects_tree_checkpoint_that_outlives_its_data: Bug::EpochNotRaised,
     detects_leaked_task: Bug::TaskLeaked,
     detects_repair_sending_equal_records: Bug::RepairSendsAll,
     detects_unchecked_commit_log_corruption: Bug::LogUnchecked,

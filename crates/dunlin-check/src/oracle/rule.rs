@@ -44,6 +44,8 @@ pub enum Rule {
     ServedRetired,
     /// Replicas still differ after all faults have ended and repair has had time to run.
     Divergence,
+    /// A Merkle tree leaf that a node takes for valid differs from the node's records.
+    TreeStale,
     /// A hint was neither delivered nor dropped for a permitted reason.
     HintUnaccounted,
     /// Repair transferred records that did not differ between the replicas.
@@ -87,7 +89,7 @@ impl Rule {
             Rule::MonotonicReads => 6,
             Rule::SessionGuarantee | Rule::PipelineOrder => 7,
             Rule::Resurrection | Rule::CellRestored | Rule::ExpiredValueRead => 8,
-            Rule::Divergence => 9,
+            Rule::Divergence | Rule::TreeStale => 9,
             Rule::HintUnaccounted => 10,
             Rule::RepairWaste => 11,
             Rule::DroppedValueRead | Rule::LayoutsForked | Rule::OwnerMissingData | Rule::ServedRetired => 12,

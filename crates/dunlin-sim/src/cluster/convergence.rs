@@ -101,11 +101,13 @@ impl SimCluster {
     ///
     /// # Errors
     ///
-    /// Returns a violation if a node lost track of a hint, leaks a task, or still counts work in progress.
+    /// Returns a violation if a node lost track of a hint, has a stale Merkle tree, leaks a task, or still counts
+    /// work in progress.
     pub async fn stop_all(self: &Arc<Self>) -> Result<(), Violation> {
         for number in self.active_machines() {
             let Some(running) = self.running(number) else { continue };
             account_for_hints(&running)?;
+            inspect::check_trees(&running.node)?;
             let RunningNode { node, host, process, .. } = running;
             let stopped = node.clone();
             let stop = async move { stopped.stop().await };

@@ -6,6 +6,7 @@ use crate::executor::{MachineId, SimWorld};
 use crate::native::SimClientPort;
 use crate::random::{RandomPurpose, SeededRng};
 use dunlin_cluster::JoinMode;
+use dunlin_replication::repair::tree_cache::TreeCache;
 use dunlin_server::Node;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -45,6 +46,8 @@ pub(super) struct Machine {
     pub entry: Mutex<JoinMode>,
     /// Override for the node's data center, rack and weight.
     pub site: Mutex<Option<Site>>,
+    /// Merkle trees of the last process that was inspected.
+    pub trees: Mutex<Option<Arc<TreeCache>>>,
 }
 
 impl Machine {
@@ -69,6 +72,7 @@ impl Machine {
             moves: Mutex::new(0),
             entry: Mutex::default(),
             site: Mutex::default(),
+            trees: Mutex::default(),
         }
     }
 }

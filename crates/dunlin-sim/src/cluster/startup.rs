@@ -32,6 +32,10 @@ impl SimCluster {
         if let Err(error) = planted::node::before_start(&self.world, machine.disk.fs()) {
             tracing::info!(machine = number, %error, "failed to alter the disk for the planted bug");
         }
+        let trees = machine.trees.lock().take();
+        if let Err(error) = planted::trees::save_stale(self.world.planted(), machine.disk.fs(), trees) {
+            tracing::info!(machine = number, %error, "failed to save trees for the planted bug");
+        }
         let process = self.world.start_process(machine.host);
         let Some(workers) = self.create_workers(number, process, &name) else {
             self.report_unhealthy_node(format!("{name} cannot start: its address is already in use"));
@@ -123,6 +127,7 @@ impl SimCluster {
         }
         config.internode.address = self.address(number).to_string();
         config.repair.interval_s = self.options.repair_interval_s;
+        config.repair.verify_interval_s = 6 * self.options.repair_interval_s;
         config.repair.purge_margin_s = self.options.purge_margin_s;
         config.limits.internode_requests = self.options.internode_requests;
         config.limits.statements = self.options.statements;

@@ -7,6 +7,7 @@
 pub(crate) mod edge;
 pub(crate) mod handler;
 pub(crate) mod node;
+pub(crate) mod trees;
 pub(crate) mod wire;
 
 use crate::bug::Bug;
@@ -85,6 +86,13 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
             SimOptions { mode: TableMode::Siblings, sloppy: false, ..under(DIVERGENCE_FAULTS) }
         }
         Bug::RollbackUndetected => with_fast_purge(under(&["rollback", "compact"])),
+        Bug::CheckpointBeforeSync => SimOptions {
+            replicas: [3, 0],
+            buffered: 1.0,
+            repair_interval_s: 5,
+            ..under(&["power", "power-all"])
+        },
+        Bug::EpochNotRaised => SimOptions { replicas: [3, 0], repair_interval_s: 2, ..under(&["power"]) },
         Bug::TimestampIgnored => SimOptions { mode: TableMode::LastWriteWins, ..drawn },
         Bug::NewerWriteIgnored | Bug::SupersededUnreported => SimOptions {
             mode: TableMode::LastWriteWins,

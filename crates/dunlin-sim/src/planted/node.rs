@@ -27,6 +27,8 @@ pub fn configure(world: &SimWorld, config: &mut Config) {
             config.repair.interval_s = 0;
             config.replication.hints_target_size_max = Size(0);
         }
+        // Verification reads leaves without syncing the log, which repair does at the end of each exchange.
+        Some(Bug::CheckpointBeforeSync) => config.repair.verify_interval_s = 1,
         Some(Bug::BootstrapSkipsSeeds) => config.cluster.seeds.clear(),
         Some(Bug::AdmissionUnbounded) => config.limits.statements *= 100,
         Some(Bug::CallsUnbounded) => config.limits.internode_requests *= 50,

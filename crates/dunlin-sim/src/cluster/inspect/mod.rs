@@ -1,14 +1,16 @@
-//! Checks of internal node state that clients cannot observe: ring layouts and queue limits (oracles 12 and
-//! 14 in `docs/simulation.md`).
+//! Checks of internal node state that clients cannot observe: Merkle trees, ring layouts and queue limits
+//! (oracles 9, 12 and 14 in `docs/simulation.md`).
 
 mod calls;
 mod layout_tracker;
 mod layouts;
 mod queues;
+mod trees;
 
 pub(super) use calls::checked_handler;
 pub(super) use layout_tracker::LayoutTracker;
 pub(super) use queues::check_drained;
+pub(super) use trees::check_trees;
 
 use super::SimCluster;
 use crate::executor::{MILLISECOND, Nanos};
@@ -28,6 +30,7 @@ impl SimCluster {
             let nodes = self.running_all();
             self.inspect_layouts(&nodes);
             self.inspect_members(&nodes, table);
+            self.inspect_restored_trees();
             if round % INSPECTIONS_PER_SAMPLE == 0 {
                 self.sample_stored_records(&nodes, table, &keys());
             }

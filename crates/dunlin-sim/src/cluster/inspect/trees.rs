@@ -1,0 +1,83 @@
+//! Merkle tree check: every leaf that a node takes for valid must match the node's records.
+
+use crate::cluster::SimCluster;
+use crate::oracle::{Rule, Violation};
+use dunlin_replication::repair::leaf::LeafRead;
+use dunlin_replication::repair::summary::Trimming;
+use dunlin_replication::repair::tree::{RecordHasher, slice};
+use dunlin_replication::repair::tree_cache::TreeReadPlan;
+use dunlin_replication::store::ScannedRecord;
+use dunlin_server::Node;
+use dunlin_storage::{Engine, ReadMode};
+use dunlin_types::{Key, Token, TokenRange};
+
+impl SimCluster {
+    /// Checks the trees of the nodes that have started since the last call.
+    pub(super) fn inspect_restored_trees(&self) {
+        for number in 0..self.len() {
+            let Some(running) = self.running(number) else { continue };
+            let trees = running.node.repairer.trees();
+            let before = self.machine(number).trees.lock().replace(trees.clone());
+            if before.is_some_and(|before| std::sync::Arc::ptr_eq(&before, trees)) {
+                continue;
+            }
+            match check_trees(&running.node) {
+                Ok(0) => {}
+                Ok(_) => self.world.trace_event("Merkle trees restored", &[u64::from(number)]),
+                Err(Violation { rule, message }) => self.report_violation(rule, message),
+            }
+        }
+    }
+}
+
+/// Compares the valid leaves of a node's vnodes with their records, and returns how many there are. Leaves that
+/// cannot be read because of an injected fault are skipped.
+pub(in crate::cluster) fn check_trees(node: &Node) -> Result<usize, Violation> {
+    let (view, mut checked) = (node.view(), 0);
+    let Some(layout) = view.newest_layout() else { return Ok(0) };
+    let hasher = RecordHasher::new(layout.partitioner_key);
+    for table in view.tables() {
+        let (id, trimming) = (table.def.id, Trimming::of(&view, table.def.id));
+        let plan =
+            |range| node.repairer.trees().plan(id, range, node.repairer.repair_times().horizon(id, range));
+        for plan in view.owned(table).iter().filter_map(|vnode| plan(vnode.range)) {
+            for (leaf, cached) in (0u32..).zip(plan.cached()) {
+                let Some(cached) = cached else { continue };
+                let tokens = slice(plan.range, plan.leaves_log2, leaf);
+                let Some(read) = read_leaf(node.store.engine(), &plan, tokens, &hasher, trimming) else {
+                    continue;
+                };
+                if read.sum != cached.sum {
+                    let (name, table) = (&node.config.node.name, view.name_of_table(id));
+                    let message =
+                        format!("{name} has the leaf {cached:?} for {tokens:?} of {table}, not {read:?}");
+                    return Err(Violation { rule: Rule::TreeStale, message });
+                }
+                checked += 1;
+            }
+        }
+    }
+    Ok(checked)
+}
+
+/// Computes a leaf from the engine's records; `None` if that fails or the result could not be cached.
+fn read_leaf(
+    engine: &Engine,
+    plan: &TreeReadPlan,
+    tokens: TokenRange,
+    hasher: &RecordHasher,
+    trimming: Trimming,
+) -> Option<LeafRead> {
+    let (mut read, mut last) = (LeafRead::default(), None::<(Token, Key)>);
+    loop {
+        let after = last.as_ref().map(|(token, key)| (*token, key));
+        let page = engine.scan_with(plan.table, tokens, after, 512, 1 << 20, ReadMode::Background).ok()?;
+        last = page.entries.last().map(|(token, key, _)| (*token, key.clone()));
+        for (token, key, record) in page.entries {
+            read.add_stored(&ScannedRecord { token, key, record }, hasher, trimming, plan.horizon).ok()?;
+        }
+        if !page.more {
+            return (read.from <= read.upto).then_some(read);
+        }
+    }
+}
