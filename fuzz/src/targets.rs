@@ -14,8 +14,9 @@ use dunlin_replication::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRequest,
     ReplicaResponse, RequestIdLookup, ScanReplicaRequest, WriteMark,
 };
+use dunlin_replication::repair::tree_cache::TreeCache;
 use dunlin_ring::{Fence, LayoutChain};
-use dunlin_storage::fuzzing;
+use dunlin_storage::{TableObserver, fuzzing};
 use dunlin_testkit::engine_fuzzing;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::raw_record::RecordView;
@@ -58,6 +59,7 @@ pub const TARGETS: &[FuzzTarget] = &[
         seeds: || records().iter().map(|r| r.to_bytes().to_vec()).collect(),
     },
     FuzzTarget { name: "hint_segment", run: hint_segment, seeds: hint_seeds },
+    FuzzTarget { name: "tree_checkpoint", run: tree_checkpoint, seeds: tree_checkpoint_seeds },
     FuzzTarget { name: "layout_chain", run: layout_chain, seeds: Vec::new },
     FuzzTarget { name: "replica_message", run: replica_message, seeds: message_seeds },
     FuzzTarget { name: "membership_message", run: membership_message, seeds: Vec::new },
@@ -337,4 +339,32 @@ fn bound_value(data: &[u8]) {
     let again =
         value_literal_from_text(value_type, &shown).and_then(|literal| value_bytes(value_type, literal));
     assert_eq!(again, Ok(stored), "{shown:?}");
+}
+
+fn tree_checkpoint(data: &[u8]) {
+    let (table, trees) = (TableId(1), TreeCache::new(64));
+    fuzzing::checkpoint_file(data, table, &trees);
+    assert!(trees.leaves() <= 64);
+    for range in trees.ranges(table) {
+        trees.written(table, range.first);
+        trees.written(table, range.last);
+    }
+    let mut parts = Vec::new();
+    trees.save(table, true, &mut |part| parts.push(part.to_vec()));
+    let again = TreeCache::new(64);
+    again.restore(table, &[parts.iter().map(Vec::as_slice).collect()]).expect("saved trees can be restored");
+    assert_eq!((again.ranges(table), again.leaves()), (trees.ranges(table), trees.leaves()));
+}
+
+/// Returns a file with two checkpoints of a tree of four leaves, as `docs/formats.md` specifies it.
+fn tree_checkpoint_seeds() -> Vec<Vec<u8>> {
+    let frame = |kind: u8, body: &[u8]| [&[0; 8][..], &[kind, body.len() as u8, 0, 0, 0], body].concat();
+    let tree = [&[0][..], &0u64.to_le_bytes(), &u64::MAX.to_le_bytes(), &[2, 0]].concat();
+    let leaf = [&[7; 16][..], &[16, 0, 0]].concat();
+    let first = frame(1, &[&tree[..], &[(2 << 2) | 2], &leaf, &leaf, &[(2 << 2) | 1]].concat());
+    let second = frame(1, &[&tree[..], &[3 << 2, (1 << 2) | 2], &leaf].concat());
+    let stamp = frame(2, &[0; 32]);
+    let file = [&b"DTRE\x01\0\0\0"[..], &first, &stamp, &second, &stamp].concat();
+    assert!(fuzzing::checkpoint_file(&file, TableId(1), &TreeCache::new(64)));
+    vec![file]
 }

@@ -1,12 +1,14 @@
 //! Entry points to the engine's decoders for fuzzing (`fuzz/`) and the simulator; not part of the public API.
 //! They accept arbitrary bytes and must not panic. Those that open a whole engine are in `dunlin-testkit`.
 
-use crate::checksum::checksum;
+use crate::checkpoint;
+use crate::checksum::{checksum, u32_at};
 use crate::fs::{Fs, read_file};
 use crate::log::frame::{FRAME_HEADER_BYTES, FrameHeader, LogFrame, LogRecordReader, seal};
 use crate::log::recovery::{LogFiles, read_header};
 use crate::log::segment;
 use crate::manifest;
+use crate::observer::TableObserver;
 use dunlin_types::TableId;
 
 pub use crate::sstable::fuzzing as sstable;
@@ -64,6 +66,23 @@ pub fn reseal_log(fs: &dyn Fs) -> Result<(), Box<dyn std::error::Error>> {
         crate::fs::replace_file(fs, &segment::path(id), &bytes)?;
     }
     Ok(())
+}
+
+/// Fuzzes the decoding of a checkpoint file, as it is and with corrected checksums. Returns whether `observer`
+/// restored a checkpoint with the fingerprint 0.
+pub fn checkpoint_file(data: &[u8], table: TableId, observer: &dyn TableObserver) -> bool {
+    let (mut sealed, mut at, mut chain) = (data.to_vec(), checkpoint::HEADER.len(), table.0);
+    while let Some(length) = u32_at(&sealed, at + 9)
+        && let Some(frame) = sealed[at..].get_mut(..checkpoint::FRAME_HEADER_BYTES + length as usize)
+    {
+        chain = checksum(chain, &frame[8..]);
+        frame[..8].copy_from_slice(&chain.to_le_bytes());
+        at += frame.len();
+    }
+    let restore = |file: &[u8]| {
+        checkpoint::parse(file, table, 0).is_some_and(|parsed| observer.restore(table, &parsed.parts).is_ok())
+    };
+    restore(data) || restore(&sealed)
 }
 
 /// Returns a copy of a catalog or table manifest with a corrected checksum.

@@ -18,3 +18,4 @@ mod roles;
 mod schema;
 mod storage;
 mod support;
+mod trees;

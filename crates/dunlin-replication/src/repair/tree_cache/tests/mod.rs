@@ -1,5 +1,7 @@
 //! Tests of the Merkle tree cache and of its checkpoints.
 
+mod restart;
+
 use super::*;
 use crate::repair::tree::HashSum;
 use proptest::prelude::*;

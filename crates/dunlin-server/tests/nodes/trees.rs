@@ -1,0 +1,87 @@
+//! Integration tests that Merkle trees survive a restart and are verified against the data.
+
+use crate::support::{Hub, config, is_converged, ok, run, start, stop, until};
+use dunlin_replication::repair::RepairScope;
+use dunlin_replication::repair::leaf::LeafRead;
+use dunlin_server::Node;
+use dunlin_server::config::Config;
+use dunlin_storage::TableObserver;
+use dunlin_testkit::fs::MemFs;
+use dunlin_types::{Micros, TableId};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+fn manual_repair(i: u16, verify_interval_s: u64) -> Config {
+    let mut config = config(i, 3);
+    config.cluster.vnodes = 16;
+    config.repair.interval_s = 0;
+    config.repair.verify_interval_s = verify_interval_s;
+    config
+}
+
+/// Starts three nodes, writes rows, and lets the first node flush them and repair.
+async fn repaired(verify_interval_s: u64) -> (Arc<Hub>, [MemFs; 3], Vec<Arc<Node>>, TableId) {
+    let (hub, disks) = (Arc::new(Hub::default()), [MemFs::new(), MemFs::new(), MemFs::new()]);
+    let start = |(i, disk)| start(&hub, disk, manual_repair(i, verify_interval_s), i);
+    let nodes: Vec<_> = (1..).zip(&disks).map(start).collect();
+    until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+    for k in 0..40 {
+        ok(
+            &nodes[0],
+            &format!("INSERT INTO dunlin.kv (key, value) VALUES ('{k}', 'v') USING CONSISTENCY ALL"),
+        )
+        .await;
+    }
+    nodes[0].flush().await.expect("flush");
+    assert!(nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}).await.is_complete());
+    let table = nodes[0].view().schema.table("dunlin", "kv").expect("the default table").id;
+    (hub, disks, nodes, table)
+}
+
+fn leaves(node: &Node, table: TableId) -> Vec<Option<LeafRead>> {
+    let trees = node.repairer.trees();
+    let plans = trees.ranges(table).into_iter().filter_map(|range| trees.plan(table, range, Micros(0)));
+    plans.flat_map(|plan| plan.cached().collect::<Vec<_>>()).collect()
+}
+
+#[test]
+fn trees_survive_a_clean_stop_and_a_crash() {
+    run(async {
+        let (hub, disks, mut nodes, table) = repaired(0).await;
+        let before = leaves(&nodes[0], table);
+        assert_eq!(before.iter().flatten().map(|leaf| leaf.records).sum::<u32>(), 40);
+        stop(nodes.remove(0)).await;
+        nodes.insert(0, start(&hub, &disks[0], manual_repair(1, 0), 1));
+        assert_eq!(leaves(&nodes[0], table), before);
+
+        until("the node has returned", || is_converged(&nodes, 3)).await;
+        ok(&nodes[0], "INSERT INTO dunlin.kv (key, value) VALUES ('new', 'v') USING CONSISTENCY ALL").await;
+        let crashed = disks[0].fork();
+        crashed.crash(1);
+        let alone = start(&Arc::new(Hub::default()), &crashed, manual_repair(1, 0), 1);
+        let after = leaves(&alone, table);
+        assert_eq!((after.len(), after.iter().flatten().count()), (before.len(), before.len() - 1));
+    });
+}
+
+#[test]
+fn verification_replaces_a_wrong_leaf_and_discards_its_repair_times() {
+    run(async {
+        let (_hub, _disks, nodes, table) = repaired(1).await;
+        let (repairer, right) = (&nodes[0].repairer, leaves(&nodes[0], table));
+        let mut parts = Vec::new();
+        repairer.trees().save(table, true, &mut |part| parts.push(part.to_vec()));
+        // The sum of the first tree's last leaf is followed by three fields of one byte.
+        let at = parts[0].len() - 4;
+        parts[0][at] ^= 1;
+        repairer.trees().restore(table, &[vec![&parts[0][..]]]).expect("a valid tree");
+        assert_ne!(leaves(&nodes[0], table), right);
+
+        until("the leaf is found", || repairer.stats.leaves_wrong.load(Ordering::Relaxed) == 1).await;
+        assert_eq!(leaves(&nodes[0], table), right);
+        let is_repaired =
+            |range| repairer.repair_times().repaired_at(table, range, &[nodes[1].host()].into()).is_ok();
+        let ranges = repairer.trees().ranges(table);
+        assert_eq!((is_repaired(ranges[0]), is_repaired(ranges[1])), (false, true));
+    });
+}
