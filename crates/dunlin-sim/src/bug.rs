@@ -116,7 +116,7 @@ bugs! {
     RootsAlwaysEqual => 9,
     /// A checkpoint of the Merkle trees is written before the commit log is fsynced.
     CheckpointBeforeSync => 9,
-    /// Records are removed without the commit log, and the checkpoints of the Merkle trees stay valid.
+    /// Records are removed without the commit log, but the Merkle trees are saved as if they were there.
     EpochNotRaised => 9,
     /// Hints count as delivered without being sent.
     HintsUnsent => 10,
