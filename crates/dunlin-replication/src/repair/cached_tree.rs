@@ -77,7 +77,7 @@ impl CachedTree {
     }
 
     pub(super) fn leaves_log2(&self) -> u8 {
-        self.leaves.len().trailing_zeros() as u8
+        u8::try_from(self.leaves.len().trailing_zeros()).unwrap_or(u8::MAX)
     }
 
     /// Invalidates the leaf that contains `token`, if there is one.
