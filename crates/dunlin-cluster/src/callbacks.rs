@@ -3,7 +3,7 @@
 use crate::consensus::distributor::SchemaDistributor;
 use crate::fetcher::MetadataFetcher;
 use crate::rollback::detector::RollbackDetector;
-use dunlin_replication::view::PeerSync;
+use dunlin_replication::views::PeerSync;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::HostId;
 use dunlin_types::runtime::BoxFuture;

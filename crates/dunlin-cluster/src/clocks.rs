@@ -22,6 +22,7 @@ const SKEW_MAX_US: u64 = 1_000_000;
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
 /// Runtime wrapper whose wall clock returns cluster time, the median of the nodes' clocks.
+#[repr(align(128))]
 pub struct ClusterClock {
     inner: SharedRuntime,
     shared: Arc<Readings>,

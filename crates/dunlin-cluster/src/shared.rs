@@ -17,9 +17,11 @@ use crate::state::loss_check::LossCheck;
 use crate::state::rollback::RollbackState;
 use crate::state::startup_sync::StartupSync;
 use crate::state::{MembershipState, schema_digest};
+use arc_swap::ArcSwap;
 use dunlin_gossip::{Gossip, key};
 use dunlin_replication::readiness::Readiness;
-use dunlin_replication::view::{View, ViewParts, Views};
+use dunlin_replication::view::{View, ViewParts};
+use dunlin_replication::views::Views;
 use dunlin_ring::{Layout, LayoutChain, Member};
 use dunlin_storage::fs::{Fs, replace_file};
 use dunlin_storage::snapshot::RESTORED;
@@ -27,7 +29,7 @@ use dunlin_transport::Transport;
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::schema::Schema;
 use dunlin_types::{ClusterId, Generation, HlcClock, HostId, NotReadyReason};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
@@ -41,19 +43,19 @@ pub(crate) struct CommittedSchema {
 }
 
 /// Cache of the peers whose data directory is known not to have been replaced by an older copy, so that
-/// requests need not take the membership state lock.
+/// requests need not take the membership state lock. It changes only under that lock.
 #[derive(Default)]
 pub(crate) struct VerifiedPeers {
-    pub(crate) addresses: RwLock<BTreeSet<SocketAddr>>,
-    pub(crate) names: RwLock<BTreeSet<Arc<str>>>,
+    pub(crate) addresses: ArcSwap<BTreeSet<SocketAddr>>,
+    pub(crate) names: ArcSwap<BTreeSet<Arc<str>>>,
 }
 
 impl VerifiedPeers {
     /// Clears the cache of verified peers. Called when their addresses, names or reported commit log
     /// positions change.
     pub(crate) fn clear(&self) {
-        self.addresses.write().clear();
-        self.names.write().clear();
+        self.addresses.store(Arc::default());
+        self.names.store(Arc::default());
     }
 }
 
@@ -83,7 +85,7 @@ pub(crate) struct MembershipCore {
     pub(crate) contacts: Arc<Contacts>,
     pub(crate) views: Arc<Views>,
     pub(crate) state: Mutex<MembershipState>,
-    pub(crate) verified: VerifiedPeers,
+    pub(crate) verified: Arc<VerifiedPeers>,
     /// Signalled when this node's gossip values have changed.
     pub(crate) gossip_now: Notify,
     /// Signalled when changed ring layouts have been saved and must be pushed to peers.
@@ -154,7 +156,7 @@ impl MembershipCore {
             contacts,
             views: Arc::new(Views::new(first)),
             state: Mutex::new(state),
-            verified: VerifiedPeers::default(),
+            verified: Arc::default(),
             gossip_now: Notify::new(),
             broadcast_now: Notify::new(),
             save_now: Notify::new(),

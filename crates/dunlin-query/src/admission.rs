@@ -5,8 +5,12 @@
 //! gets only its fair share. A statement that could not start soon is rejected immediately. When the queues
 //! are full, the newest statement of the longest queue is rejected in favour of a connection with a shorter
 //! queue.
+//!
+//! Each worker has its own queues and adaptive limit. The maximum numbers of executing and of queued
+//! statements apply to the whole node ([`crate::quota`]).
 
 use crate::concurrency_limit::{ConcurrencyLimit, ConcurrencyLimitSettings};
+use crate::quota::Quota;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::SharedRuntime;
 use parking_lot::Mutex;
@@ -20,7 +24,7 @@ use tokio::sync::oneshot;
 pub struct AdmissionSettings {
     /// Settings of the adaptive limit on concurrent statements.
     pub limit: ConcurrencyLimitSettings,
-    /// Maximum number of queued statements across all connections.
+    /// Maximum number of queued statements across all connections of the node.
     pub queue: usize,
     /// Maximum queueing time for clients that receive a retry-after delay on rejection.
     pub wait: Duration,
@@ -52,7 +56,9 @@ const RETRY_MAX: Duration = Duration::from_secs(2);
 
 type AdmissionResult = Result<AdmissionPermit, AdmissionRejection>;
 
-/// Admission controller shared by all client connections of a node.
+/// Admission controller shared by the client connections of one worker. Must be used on that worker only,
+/// except to read its statistics.
+#[repr(align(128))]
 pub struct Admission {
     runtime: SharedRuntime,
     settings: AdmissionSettings,
@@ -61,6 +67,10 @@ pub struct Admission {
 
 struct AdmissionState {
     limit: ConcurrencyLimit,
+    /// This worker's part of the node's limit on executing statements.
+    executing: Quota,
+    /// This worker's part of the node's limit on queued statements.
+    queued: Quota,
     in_flight: usize,
     /// Queued statements by connection id.
     queues: BTreeMap<u64, VecDeque<oneshot::Sender<AdmissionResult>>>,
@@ -81,10 +91,28 @@ pub struct AdmissionPermit {
 }
 
 impl Admission {
-    /// Creates an admission controller with empty queues.
-    pub fn new(runtime: SharedRuntime, settings: AdmissionSettings) -> Arc<Admission> {
+    /// Creates the admission controller of the first of a node's `workers` workers, with empty queues.
+    pub fn new(runtime: SharedRuntime, settings: AdmissionSettings, workers: usize) -> Arc<Admission> {
+        let quotas = [settings.limit.ceiling, settings.queue].map(|limit| Quota::new(limit, workers));
+        Admission::with_quotas(runtime, settings, quotas)
+    }
+
+    /// Creates the admission controller of another worker of the same node.
+    pub fn for_worker(&self, runtime: SharedRuntime) -> Arc<Admission> {
+        let state = self.state.lock();
+        let quotas = [&state.executing, &state.queued].map(Quota::for_worker);
+        Admission::with_quotas(runtime, self.settings, quotas)
+    }
+
+    fn with_quotas(
+        runtime: SharedRuntime,
+        settings: AdmissionSettings,
+        [executing, queued]: [Quota; 2],
+    ) -> Arc<Admission> {
         let state = AdmissionState {
             limit: ConcurrencyLimit::new(settings.limit),
+            executing,
+            queued,
             in_flight: 0,
             queues: BTreeMap::new(),
             round_robin: VecDeque::new(),
@@ -110,12 +138,12 @@ impl Admission {
         let granted = {
             let mut state = self.state.lock();
             // Bypass the queues only when they are empty, so that new statements cannot starve queued ones.
-            if state.in_flight < state.limit.current() && state.waiting == 0 {
+            if state.waiting == 0 && state.has_capacity() {
                 state.in_flight += 1;
                 return Ok(AdmissionPermit { admission: Some(Arc::clone(self)), waited: Duration::ZERO });
             }
             let expected = state.expected_wait();
-            let full = state.waiting >= self.settings.queue || expected > wait;
+            let full = expected > wait || !state.can_queue();
             // Without eviction, one pipelining connection could fill the queue and lock out all others.
             if full && !state.evict_from_longest_queue(connection, self.retry_after(expected)) {
                 state.rejected += 1;
@@ -136,6 +164,7 @@ impl Admission {
                 // `select!` has dropped the receiver, so this waiter's queue entry is closed.
                 let mut state = self.state.lock();
                 state.remove_closed(connection);
+                state.release_quotas();
                 state.rejected += 1;
                 Err(self.retry_after(state.expected_wait()))
             }
@@ -148,10 +177,9 @@ impl Admission {
         let expected = {
             let mut state = self.state.lock();
             let expected = state.expected_wait();
-            let full = state.waiting >= self.settings.queue || expected > self.settings.wait;
-            let has_capacity = state.in_flight < state.limit.current();
+            let full = expected > self.settings.wait || !state.can_queue();
             // If another queue is longer, `acquire` evicts from that one instead of rejecting this statement.
-            if has_capacity || !full || state.longest_above(connection).is_some() {
+            if !full || state.has_capacity() || state.longest_above(connection).is_some() {
                 return None;
             }
             state.rejected += 1;
@@ -184,7 +212,8 @@ impl Admission {
         state.in_flight -= 1;
         state.record_completion(|| self.runtime.mono());
         // The limit may have changed since this permit was granted, so any number of waiters may start.
-        while state.in_flight < state.limit.current()
+        while state.waiting > 0
+            && state.has_capacity()
             && let Some(next) = state.next()
         {
             let permit = AdmissionPermit { admission: Some(Arc::clone(&self)), waited: Duration::ZERO };
@@ -196,10 +225,26 @@ impl Admission {
                 Err(Err(_)) => {}
             }
         }
+        state.release_quotas();
     }
 }
 
 impl AdmissionState {
+    /// Returns whether another statement may execute. If none is executing, one always may, so queued
+    /// statements never depend on another worker to wake them.
+    fn has_capacity(&mut self) -> bool {
+        self.in_flight < self.limit.current() && self.executing.has_room(self.in_flight)
+    }
+
+    fn can_queue(&mut self) -> bool {
+        self.queued.has_room(self.waiting)
+    }
+
+    fn release_quotas(&mut self) {
+        self.executing.release(self.in_flight);
+        self.queued.release(self.waiting);
+    }
+
     fn push(&mut self, connection: u64) -> oneshot::Receiver<AdmissionResult> {
         let (sender, receiver) = oneshot::channel();
         let queue = self.queues.entry(connection).or_default();
@@ -293,7 +338,7 @@ impl AdmissionPermit {
     pub fn record_latency(&self, now: MonoTime, took: Duration) {
         if let Some(admission) = &self.admission {
             let mut state = admission.state.lock();
-            let saturated = state.in_flight >= state.limit.current();
+            let saturated = !state.has_capacity();
             state.limit.observe(now, took, saturated);
         }
     }

@@ -18,6 +18,7 @@ mod latest;
 pub mod logins;
 mod page;
 mod passwords;
+pub mod quota;
 mod read;
 mod result;
 pub mod roles;

@@ -1,9 +1,10 @@
 //! Secrets read from files, such as the admin token and the superuser password.
 
 use anyhow::{Context, ensure};
-use parking_lot::Mutex;
+use arc_swap::ArcSwap;
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Minimum length of a secret in bytes, long enough to prevent guessing.
 const BYTES_MIN: usize = 16;
@@ -14,7 +15,7 @@ pub struct FileSecret {
     key: &'static str,
     file: PathBuf,
     /// Hash of the secret. Hashes are compared so that timing does not reveal where two secrets differ.
-    hash: Mutex<blake3::Hash>,
+    hash: ArcSwap<blake3::Hash>,
 }
 
 impl FileSecret {
@@ -28,12 +29,12 @@ impl FileSecret {
         if file.as_os_str().is_empty() {
             return Ok(None);
         }
-        Ok(Some(FileSecret { key, file: file.to_owned(), hash: Mutex::new(hash(key, file)?) }))
+        Ok(Some(FileSecret { key, file: file.to_owned(), hash: ArcSwap::from_pointee(hash(key, file)?) }))
     }
 
     /// Creates a secret from a string, for nodes that have no file to read. It cannot be reloaded.
     pub fn fixed(key: &'static str, secret: &str) -> FileSecret {
-        FileSecret { key, file: PathBuf::new(), hash: Mutex::new(blake3::hash(secret.as_bytes())) }
+        FileSecret { key, file: PathBuf::new(), hash: ArcSwap::from_pointee(blake3::hash(secret.as_bytes())) }
     }
 
     /// Reloads the secret from its file.
@@ -42,7 +43,7 @@ impl FileSecret {
     ///
     /// Fails if the file is unreadable or holds no valid secret. The previous secret then stays in effect.
     pub fn reload(&self) -> anyhow::Result<()> {
-        *self.hash.lock() = hash(self.key, &self.file)?;
+        self.hash.store(Arc::new(hash(self.key, &self.file)?));
         Ok(())
     }
 
@@ -59,7 +60,7 @@ impl FileSecret {
 
     /// Checks that the secret has not changed since it had this fingerprint.
     pub(crate) fn is_current(&self, fingerprint: &blake3::Hash) -> bool {
-        *fingerprint == *self.hash.lock()
+        *fingerprint == **self.hash.load()
     }
 }
 

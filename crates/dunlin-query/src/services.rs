@@ -1,4 +1,4 @@
-//! State and settings shared by all client sessions of a node, and their interface to the node.
+//! State and settings shared by the client sessions of a worker, and their interface to the node.
 
 use crate::error::QueryError;
 
@@ -84,6 +84,8 @@ pub struct ClientSettings {
     pub keys_in_parallel: usize,
     /// Admission control limits across all connections: concurrency, queue length and queueing time.
     pub admission: AdmissionSettings,
+    /// Number of workers that share the limits of admission control.
+    pub workers: usize,
     /// Maximum number of client connections.
     pub connections: usize,
     /// Maximum statement size in bytes.
@@ -133,6 +135,7 @@ impl Default for ClientSettings {
                 queue: 16_384,
                 wait: Duration::from_millis(250),
             },
+            workers: 1,
             connections: dunlin_types::limits::CONNECTIONS_MAX,
             statement_bytes: dunlin_types::limits::STATEMENT_BYTES_MAX,
             value_bytes: dunlin_types::limits::VALUE_BYTES_MAX,
@@ -150,7 +153,7 @@ impl Default for ClientSettings {
     }
 }
 
-/// Counters of the client front ends.
+/// Counters of a worker's client front ends.
 #[derive(Debug, Default)]
 pub struct FrontEndStats {
     /// Number of open connections.
@@ -167,60 +170,91 @@ pub struct FrontEndStats {
     pub bytes_out: AtomicU64,
 }
 
-/// State shared by all client sessions of a node.
+/// State shared by the client sessions of one worker. The coordinator, the counters and admission control are
+/// the worker's own; the rest is common to all workers of the node.
+#[repr(align(128))]
 pub struct ClientServices {
+    /// Index of the worker; 0 is the main worker.
+    pub worker: usize,
     /// Coordinator that executes reads and writes.
     pub coordinator: Coordinator,
     /// Interface to the rest of the node.
     pub backend: Arc<dyn ClientBackend>,
     /// Timeouts and limits for clients.
-    pub settings: ClientSettings,
+    pub settings: Arc<ClientSettings>,
     /// Connection, statement and traffic counters.
     pub stats: FrontEndStats,
     /// Registry of open connections.
-    pub connected: ConnectionRegistry,
+    pub connected: Arc<ConnectionRegistry>,
     /// Finished traces awaiting export.
-    pub traces: TraceExportQueue,
+    pub traces: Arc<TraceExportQueue>,
     /// Admission control for statements.
     pub admission: Arc<Admission>,
-    /// Notified when a connection closes.
+    /// Notified when a connection of this worker closes.
     pub connection_closed: Notify,
     /// Memory budget for large statements that are executing or queued.
     pub work_budget: Arc<Budget>,
     /// Memory budget for responses that clients have not read yet.
     pub unsent_budget: Arc<Budget>,
     /// The superuser's password. If it is set, clients must log in.
-    pub superuser: OnceLock<FileSecret>,
-    pub(crate) passwords: Passwords,
+    pub superuser: Arc<OnceLock<FileSecret>>,
+    pub(crate) passwords: Arc<Passwords>,
     tokens: OnceLock<ContextTokens>,
 }
 
 impl ClientServices {
-    /// Creates the shared state, with admission control and memory budgets sized from `settings`.
+    /// Creates the state of the main worker, with admission control and memory budgets sized from `settings`.
     pub fn new(
         coordinator: Coordinator,
         backend: Arc<dyn ClientBackend>,
         settings: ClientSettings,
     ) -> Arc<ClientServices> {
         let (stats, tokens) = (FrontEndStats::default(), OnceLock::new());
-        let admission = Admission::new(coordinator.core().runtime.clone(), settings.admission);
+        let admission =
+            Admission::new(coordinator.core().runtime.clone(), settings.admission, settings.workers);
         let work_budget = Arc::new(Budget::new(settings.work_bytes));
         let unsent_budget = Arc::new(Budget::new(settings.unsent_bytes));
-        let passwords = Passwords::new(&*coordinator.core().runtime);
+        let passwords = Arc::new(Passwords::new(&*coordinator.core().runtime));
         Arc::new(ClientServices {
+            worker: 0,
             coordinator,
             backend,
-            settings,
+            settings: Arc::new(settings),
             stats,
-            connected: ConnectionRegistry::default(),
-            traces: TraceExportQueue::default(),
+            connected: Arc::default(),
+            traces: Arc::default(),
             admission,
             connection_closed: Notify::new(),
             work_budget,
             unsent_budget,
-            superuser: OnceLock::new(),
+            superuser: Arc::default(),
             passwords,
             tokens,
+        })
+    }
+
+    /// Creates the state of another worker of the same node.
+    pub fn for_worker(
+        &self,
+        worker: usize,
+        coordinator: Coordinator,
+        backend: Arc<dyn ClientBackend>,
+    ) -> Arc<ClientServices> {
+        Arc::new(ClientServices {
+            worker,
+            admission: self.admission.for_worker(coordinator.core().runtime.clone()),
+            coordinator,
+            backend,
+            settings: self.settings.clone(),
+            stats: FrontEndStats::default(),
+            connected: self.connected.clone(),
+            traces: self.traces.clone(),
+            connection_closed: Notify::new(),
+            work_budget: self.work_budget.clone(),
+            unsent_budget: self.unsent_budget.clone(),
+            superuser: self.superuser.clone(),
+            passwords: self.passwords.clone(),
+            tokens: OnceLock::new(),
         })
     }
 

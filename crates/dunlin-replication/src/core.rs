@@ -9,7 +9,7 @@ use crate::message::ReplicaResponse;
 use crate::peer::PeerNode;
 use crate::store::ReplicaStore;
 use crate::trace::TracingTransport;
-use crate::view::Views;
+use crate::views::Views;
 use bytes::Bytes;
 use dunlin_transport::{Lane, Transport, TransportError};
 use dunlin_types::runtime::SharedRuntime;
@@ -59,7 +59,8 @@ pub struct RequestStats {
     pub timeouts: AtomicU64,
 }
 
-/// A node's I/O interfaces, settings and counters, shared by all replication components.
+/// A worker's I/O interfaces, settings and counters, shared by all replication components on that worker.
+#[repr(align(128))]
 pub struct ReplicationCore {
     /// Clock, timers, task spawning and randomness.
     pub runtime: SharedRuntime,
@@ -77,13 +78,13 @@ pub struct ReplicationCore {
     pub dots: Arc<AtomicU64>,
     /// Replication settings.
     pub config: ReplicationConfig,
-    /// Request counters.
+    /// Request counters of this worker.
     pub stats: RequestStats,
     /// Client load on this node, used to throttle background work.
     pub foreground: Arc<ForegroundLoad>,
     /// Ranges that this node gave away or lost since it started, so that it may lack some of its own writes
     /// there.
-    pub incomplete_ranges: IncompleteRanges,
+    pub incomplete_ranges: Arc<IncompleteRanges>,
     /// Keys with many or large siblings.
     pub large_siblings: Arc<LargeSiblingSets>,
 }
@@ -104,8 +105,33 @@ impl ReplicationCore {
             config: parts.config,
             stats: RequestStats::default(),
             foreground: Arc::default(),
-            incomplete_ranges: IncompleteRanges::default(),
+            incomplete_ranges: Arc::default(),
             large_siblings: Arc::default(),
+        })
+    }
+
+    /// Creates the core of another worker of the same node, from that worker's runtime, transport and handle on
+    /// the store.
+    pub fn for_worker(
+        &self,
+        runtime: SharedRuntime,
+        transport: Arc<dyn Transport>,
+        store: Arc<dyn ReplicaStore>,
+    ) -> Arc<ReplicationCore> {
+        let views = Arc::new(self.views.for_worker());
+        Arc::new(ReplicationCore {
+            transport: Arc::new(TracingTransport { transport, views: views.clone() }),
+            local: LocalReplica::new(store, runtime.clone(), self.clock.clone()),
+            runtime,
+            views,
+            clock: self.clock.clone(),
+            actor: self.actor,
+            dots: self.dots.clone(),
+            config: self.config.clone(),
+            stats: RequestStats::default(),
+            foreground: Arc::new(self.foreground.for_worker()),
+            incomplete_ranges: self.incomplete_ranges.clone(),
+            large_siblings: self.large_siblings.clone(),
         })
     }
 

@@ -54,7 +54,7 @@ pub struct Frequency {
 /// A table id and a key in that table.
 pub type SampledKey = (TableId, Key);
 
-/// Samples coordinated requests to estimate hot keys and per-table latencies.
+/// Samples a worker's coordinated requests to estimate hot keys and per-table latencies.
 #[derive(Default)]
 pub struct RequestSampler {
     /// Number of requests to skip before the next sample.
@@ -149,16 +149,24 @@ impl RequestSampler {
         }
     }
 
-    /// Returns the keys requested in the last one to two minutes, most frequent first, and the length of the
-    /// period covered.
-    pub fn keys(&self, access: KeyAccess, now: MonoTime) -> (Vec<(SampledKey, Frequency)>, Duration) {
-        let windows = self.windows(now);
-        let mut keys = windows.previous.keys[access as usize].keys.clone();
-        for (key, found) in &windows.current.keys[access as usize].keys {
-            let all = keys.entry(key.clone()).or_default();
-            all.count += found.count;
-            all.error += found.error;
-            all.variance += found.variance;
+    /// Returns the keys that any of the samplers saw in the last one to two minutes, most frequent first, and the
+    /// length of the period covered.
+    pub fn keys(
+        samplers: &[&RequestSampler],
+        access: KeyAccess,
+        now: MonoTime,
+    ) -> (Vec<(SampledKey, Frequency)>, Duration) {
+        let (mut keys, mut period) = (BTreeMap::<SampledKey, Frequency>::new(), Duration::ZERO);
+        for sampler in samplers {
+            let windows = sampler.windows(now);
+            period = period.max(windows.since(now));
+            let both = [&windows.previous, &windows.current];
+            for (key, found) in both.into_iter().flat_map(|window| &window.keys[access as usize].keys) {
+                let all = keys.entry(key.clone()).or_default();
+                all.count += found.count;
+                all.error += found.error;
+                all.variance += found.variance;
+            }
         }
         let mut keys: Vec<_> = keys.into_iter().collect();
         keys.sort_by_key(|(_, found)| std::cmp::Reverse(found.count));
@@ -166,7 +174,7 @@ impl RequestSampler {
             // Two standard deviations.
             found.error += 2 * found.variance.isqrt();
         }
-        (keys, windows.since(now))
+        (keys, period)
     }
 
     /// Returns the latency histogram of a table's reads or writes over the last one to two minutes.
@@ -248,7 +256,8 @@ mod tests {
     }
 
     fn top(sampler: &RequestSampler, second: u64) -> Vec<(String, Frequency)> {
-        let (keys, _) = sampler.keys(KeyAccess::Read, MonoTime(0).after(Duration::from_secs(second)));
+        let (keys, _) =
+            RequestSampler::keys(&[sampler], KeyAccess::Read, MonoTime(0).after(Duration::from_secs(second)));
         let text = |key: Key| String::from_utf8_lossy(key.as_bytes()).into_owned();
         keys.into_iter().map(|((_, key), found)| (text(key), found)).collect()
     }
@@ -270,6 +279,17 @@ mod tests {
             9
         );
         assert_eq!(top(&sampler, 300), []);
+    }
+
+    #[test]
+    fn counts_of_several_workers_are_added() {
+        let samplers = [&RequestSampler::default(), &RequestSampler::default()];
+        for (worker, key) in [(0, 1), (0, 1), (0, 2), (1, 2), (1, 2)] {
+            read_key(samplers[worker], key, 1);
+        }
+        let (keys, _) = RequestSampler::keys(&samplers, KeyAccess::Read, MonoTime(2_000_000_000));
+        let counts: Vec<_> = keys.iter().map(|((_, key), found)| (key.as_bytes()[0], found.count)).collect();
+        assert_eq!(counts, [(b'2', 3), (b'1', 2)]);
     }
 
     #[test]

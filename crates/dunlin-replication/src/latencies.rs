@@ -22,12 +22,8 @@ pub struct LatencyBuckets([u64; BOUNDED + 1]);
 impl LatencyBuckets {
     /// Records a latency `times` times.
     pub fn add(&mut self, took: Duration, times: u64) {
-        self.add_to(BOUNDS_US.partition_point(|bound| u128::from(*bound) < took.as_micros()), times);
-    }
-
-    /// Adds `times` to the count of a bucket.
-    pub fn add_to(&mut self, bucket: usize, times: u64) {
-        self.0[bucket.min(BOUNDED)] += times;
+        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        self.0[BOUNDS_US.partition_point(|bound| *bound < micros)] += times;
     }
 
     /// Adds the counts of another histogram.
@@ -39,6 +35,11 @@ impl LatencyBuckets {
     pub fn since(mut self, earlier: &LatencyBuckets) -> LatencyBuckets {
         self.0.iter_mut().zip(earlier.0).for_each(|(now, then)| *now = now.saturating_sub(then));
         self
+    }
+
+    /// Returns the number of samples in each bucket.
+    pub fn counts(&self) -> [u64; BOUNDED + 1] {
+        self.0
     }
 
     /// Returns the total number of samples.

@@ -43,3 +43,4 @@ pub mod transfer;
 mod unknown_tables;
 pub mod unowned_writes;
 pub mod view;
+pub mod views;

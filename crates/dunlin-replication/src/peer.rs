@@ -13,7 +13,7 @@ const FRESH: Duration = Duration::from_millis(10);
 const AVOID_FOR: Duration = Duration::from_secs(1);
 
 /// A cluster member (possibly this node) as seen by the request path.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct PeerNode {
     /// Host id of the node.
     pub host: HostId,
@@ -43,6 +43,7 @@ impl PeerNode {
 
 /// Exponentially smoothed response latency of a peer.
 #[derive(Debug, Default)]
+#[repr(align(128))]
 pub struct Latency(AtomicU64);
 
 impl Latency {
@@ -64,6 +65,7 @@ impl Latency {
 /// Times of a peer's last response and last timeout. Concurrent updates may be lost, which affects only
 /// latency, never correctness.
 #[derive(Debug, Default)]
+#[repr(align(128))]
 pub struct PeerLiveness {
     last_response: AtomicU64,
     last_timeout: AtomicU64,

@@ -72,7 +72,12 @@ impl Replica {
         Replica { core, coordinator, readiness, repair, unknown: Arc::default() }
     }
 
-    /// Returns this node's coordinator.
+    /// Creates the replica of another worker of the same node, which has this coordinator.
+    pub fn for_worker(&self, coordinator: Coordinator) -> Replica {
+        Replica { core: Arc::clone(coordinator.core()), coordinator, ..self.clone() }
+    }
+
+    /// Returns this worker's coordinator.
     pub fn coordinator(&self) -> &Coordinator {
         &self.coordinator
     }

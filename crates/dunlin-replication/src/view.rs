@@ -1,25 +1,21 @@
 //! Cluster view: a node's snapshot of the ring layouts (numbered versions of the token ring), replica
 //! placement, schema, liveness and addresses.
 //!
-//! A [`View`] is immutable. The server builds a new one on every change and publishes it in [`Views`]. A
-//! request loads the view when it starts and keeps using it.
+//! A [`View`] is immutable. The server builds a new one on every change and publishes it in
+//! [`crate::views::Views`]. A request loads the view when it starts and keeps using it.
 
-use crate::message::{REVISION, ReplicaRejection};
+use crate::message::REVISION;
 use crate::peer::PeerNode;
 use crate::quorum::{CandidateReplicas, QuorumRequirements};
 pub use crate::replica_set::ReplicaSet;
 use crate::speculative_retry::SpeculativeRetry;
-use arc_swap::{ArcSwap, Guard};
-use dunlin_ring::{Fence, FenceMismatch, Layout, LayoutStamp, Placement};
-use dunlin_types::runtime::BoxFuture;
+use dunlin_ring::{Fence, Layout, LayoutStamp, Placement};
 use dunlin_types::schema::{Replication, Schema};
 use dunlin_types::{Consistency, HostId, KeyspaceDef, NotReadyReason, TableDef, TableId, Token, TokenRange};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use tokio::sync::Notify;
 
 /// Ring layouts (versions of the token ring) in which a request must meet its consistency level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,7 +45,7 @@ pub struct OwnedVnode {
 }
 
 /// A keyspace with its replica placement in each active ring layout.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct KeyspaceView {
     /// Definition of the keyspace.
     pub def: KeyspaceDef,
@@ -101,6 +97,8 @@ pub struct View {
     pub revision: u32,
     keyspaces: BTreeMap<String, Arc<KeyspaceView>>,
     tables: BTreeMap<TableId, TableView>,
+    /// For a worker's copy, the node's view that it was made from.
+    pub(crate) original: Option<Arc<View>>,
 }
 
 /// Inputs for building a [`View`].
@@ -162,22 +160,7 @@ impl View {
                 .filter(|k| k.def.replication == def.replication && k.def.id == def.id);
             keyspaces.insert(def.name.clone(), Arc::new(KeyspaceView::build(def, &layouts, read, old)));
         }
-        let mut keyspace: Option<Arc<KeyspaceView>> = None;
-        let tables = schema.shared_tables().filter_map(|def| {
-            // Tables are ordered by keyspace, so the previous lookup can usually be reused.
-            if keyspace.as_ref().is_none_or(|k| k.def.name != def.keyspace) {
-                keyspace = keyspaces.get(&def.keyspace).cloned();
-            }
-            let speculative_retry = match previous.and_then(|p| p.tables.get(&def.id)) {
-                Some(table) if Arc::ptr_eq(&table.def, def) => table.speculative_retry.clone(),
-                table => SpeculativeRetry::parse(
-                    &def.speculative_retry,
-                    table.map(|table| &table.speculative_retry),
-                ),
-            };
-            Some((def.id, TableView { def: Arc::clone(def), keyspace: keyspace.clone()?, speculative_retry }))
-        });
-        let tables = tables.collect();
+        let tables = table_views(&schema, &keyspaces, previous);
         View {
             me,
             data_center,
@@ -191,6 +174,41 @@ impl View {
             revision: REVISION,
             keyspaces,
             tables,
+            original: None,
+        }
+    }
+
+    /// Returns an equal view for another worker. It shares the ring layouts and placements, which requests only
+    /// read, but no reference count or latency estimate that they update. The estimates continue those of
+    /// `previous`, the worker's last copy.
+    pub(crate) fn copy(self: &Arc<View>, previous: Option<&View>) -> View {
+        let old_schema = previous.and_then(|p| Some((&p.original.as_ref()?.schema, &p.schema)));
+        let schema = match old_schema {
+            Some((original, copy)) if Arc::ptr_eq(original, &self.schema) => Arc::clone(copy),
+            _ => Arc::new(self.schema.unshared_copy(old_schema.map(|(_, copy)| &**copy))),
+        };
+        let peer = |peer: &Arc<PeerNode>| {
+            let old = previous.and_then(|p| p.peers.get(&peer.host));
+            let (latency, liveness) =
+                old.map(|p| (p.latency.clone(), p.liveness.clone())).unwrap_or_default();
+            (peer.host, Arc::new(PeerNode { latency, liveness, ..PeerNode::clone(peer) }))
+        };
+        let keyspaces: BTreeMap<String, Arc<KeyspaceView>> =
+            self.keyspaces.iter().map(|(name, k)| (name.clone(), Arc::new(KeyspaceView::clone(k)))).collect();
+        View {
+            me: self.me,
+            data_center: self.data_center.clone(),
+            layouts: self.layouts.clone(),
+            read: self.read,
+            fence: self.fence,
+            alive: self.alive.clone(),
+            not_serving: self.not_serving.clone(),
+            peers: self.peers.values().map(peer).collect(),
+            revision: self.revision,
+            tables: table_views(&schema, &keyspaces, previous),
+            schema,
+            keyspaces,
+            original: Some(Arc::clone(self)),
         }
     }
 
@@ -373,6 +391,29 @@ impl KeyspaceView {
     }
 }
 
+/// Builds the views of a schema's tables, reusing the latency estimates of `previous`.
+fn table_views(
+    schema: &Schema,
+    keyspaces: &BTreeMap<String, Arc<KeyspaceView>>,
+    previous: Option<&View>,
+) -> BTreeMap<TableId, TableView> {
+    let mut keyspace: Option<Arc<KeyspaceView>> = None;
+    let tables = schema.shared_tables().filter_map(|def| {
+        // Tables are ordered by keyspace, so the previous lookup can usually be reused.
+        if keyspace.as_ref().is_none_or(|k| k.def.name != def.keyspace) {
+            keyspace = keyspaces.get(&def.keyspace).cloned();
+        }
+        let speculative_retry = match previous.and_then(|p| p.tables.get(&def.id)) {
+            Some(table) if Arc::ptr_eq(&table.def, def) => table.speculative_retry.clone(),
+            table => {
+                SpeculativeRetry::parse(&def.speculative_retry, table.map(|table| &table.speculative_retry))
+            }
+        };
+        Some((def.id, TableView { def: Arc::clone(def), keyspace: keyspace.clone()?, speculative_retry }))
+    });
+    tables.collect()
+}
+
 /// Returns a keyspace's replication strategy in a ring layout, or the one in its definition if there is no
 /// layout.
 fn replication_under<'a>(placed: Option<&'a LayoutPlacement>, def: &'a KeyspaceDef) -> &'a Replication {
@@ -383,132 +424,5 @@ impl LayoutPlacement {
     /// Returns the replicas of a token in preference order.
     pub fn replicas(&self, token: Token) -> &[HostId] {
         self.placement.replicas(self.layout.vnode_of(token))
-    }
-}
-
-/// Callbacks for synchronising with a peer that has a different ring layout or schema.
-pub trait PeerSync: Send + Sync {
-    /// Reports that a peer has a ring layout unknown to this node. The server fetches the peer's ring layouts
-    /// and schema and publishes a new [`View`]. Must not block.
-    fn on_newer_layout(&self, peer: HostId, stamp: LayoutStamp);
-
-    /// Exchanges schemas with a peer. Returns whether both nodes then have the same schema and it is in the
-    /// current cluster view.
-    fn compare_schema(&self, peer: HostId) -> BoxFuture<'static, bool>;
-
-    /// Exchanges durable commit log positions with a peer, so that either node can later detect that the
-    /// other's data directory was replaced by an older copy. Returns whether the exchange succeeded.
-    fn exchange_progress(&self, _peer: HostId) -> BoxFuture<'static, bool> {
-        Box::pin(std::future::ready(true))
-    }
-}
-
-/// Holder of the current [`View`], with notification of changes.
-pub struct Views {
-    current: ArcSwap<View>,
-    changed: Notify,
-    peer_sync: OnceLock<Arc<dyn PeerSync>>,
-    /// Highest ring layout version that any peer has been seen to have.
-    peer_version_max: AtomicU64,
-}
-
-impl Views {
-    /// Creates the holder with an initial cluster view.
-    pub fn new(view: View) -> Views {
-        Views {
-            current: ArcSwap::from_pointee(view),
-            changed: Notify::new(),
-            peer_sync: OnceLock::new(),
-            peer_version_max: AtomicU64::new(0),
-        }
-    }
-
-    /// Registers the callbacks for newer ring layouts and schemas. Only the first call has an effect.
-    pub fn set_peer_sync(&self, peer_sync: Arc<dyn PeerSync>) {
-        let _ = self.peer_sync.set(peer_sync);
-    }
-
-    /// Publishes a new cluster view and wakes all waiting tasks.
-    pub fn set(&self, view: impl Into<Arc<View>>) {
-        self.current.store(view.into());
-        self.changed.notify_waiters();
-    }
-
-    /// Returns a guard for the current cluster view, for brief use.
-    pub fn peek(&self) -> Guard<Arc<View>> {
-        self.current.load()
-    }
-
-    /// Returns the current cluster view as an `Arc` that may be held for long.
-    pub fn load(&self) -> Arc<View> {
-        self.current.load_full()
-    }
-
-    /// Compares the ring layouts under which a peer sent a request with those in `view`, using one of the
-    /// rules in [`dunlin_ring::fence`]. If the peer has a newer layout, also has the server fetch it.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `StaleLayout` if the rule finds the sender outdated, or with `Behind` if it finds this node
-    /// outdated.
-    pub fn check(
-        &self,
-        view: &View,
-        (peer, fence): (HostId, Fence),
-        rule: impl FnOnce(Fence, Fence) -> Result<(), FenceMismatch>,
-    ) -> Result<(), ReplicaRejection> {
-        let mine = view.fence.newest;
-        if fence.newest.version > mine.version {
-            self.report(peer, fence.newest);
-        }
-        rule(view.fence, fence).map_err(|why| match why {
-            FenceMismatch::SenderStale => ReplicaRejection::StaleLayout(mine),
-            FenceMismatch::ReplicaBehind => ReplicaRejection::Behind(mine),
-        })
-    }
-
-    /// Reports that a peer has a ring layout unknown to this node, so that the server fetches it.
-    pub fn report(&self, peer: HostId, stamp: LayoutStamp) {
-        self.peer_version_max.fetch_max(stamp.version, Ordering::AcqRel);
-        if let Some(peer_sync) = self.peer_sync.get() {
-            peer_sync.on_newer_layout(peer, stamp);
-        }
-    }
-
-    /// Exchanges schemas with a peer. Returns `false` if the exchange fails or no callbacks are registered.
-    pub async fn compare_schema(&self, peer: HostId) -> bool {
-        match self.peer_sync.get() {
-            Some(peer_sync) => peer_sync.compare_schema(peer).await,
-            None => false,
-        }
-    }
-
-    /// Exchanges commit log positions with a peer; see [`PeerSync::exchange_progress`].
-    pub async fn exchange_progress(&self, peer: HostId) -> bool {
-        match self.peer_sync.get() {
-            Some(peer_sync) => peer_sync.exchange_progress(peer).await,
-            None => true,
-        }
-    }
-
-    /// Returns whether a peer has been seen with a newer ring layout than the current cluster view's. Writes
-    /// made under that layout may already be stored here.
-    pub fn is_behind(&self) -> bool {
-        self.peer_version_max.load(Ordering::Acquire) > self.peek().fence.newest.version
-    }
-
-    /// Waits until the current cluster view satisfies `condition`, and returns it. Has no timeout; the caller
-    /// must apply one. Cancel-safe.
-    pub async fn wait_until(&self, condition: impl Fn(&View) -> bool) -> Arc<View> {
-        loop {
-            // Register for notification before loading the view, so that no change in between is missed.
-            let mut changed = std::pin::pin!(self.changed.notified());
-            changed.as_mut().enable();
-            let view = self.load();
-            if condition(&view) {
-                return view;
-            }
-            changed.await;
-        }
     }
 }

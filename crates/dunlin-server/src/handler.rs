@@ -1,20 +1,21 @@
 //! Dispatches requests from other nodes to membership or replication, according to their traffic class
 //! (lane).
 
-use crate::observability::metrics::Metrics;
+use crate::observability::metrics::RequestMetrics;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use dunlin_cluster::Membership;
 use dunlin_cluster::message::{MembershipMessage, MembershipRejection};
+use dunlin_query::quota::Quota;
 use dunlin_replication::message::{ReplicaRejection, ReplicaResponse};
 use dunlin_replication::replica::Replica;
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::NotReadyReason;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, boxed};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::Semaphore;
 
 /// Maximum wait for in-flight requests at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,47 +37,79 @@ pub struct HandlerStats {
     pub overloaded: AtomicU64,
 }
 
+#[repr(align(128))]
 struct HandlerTargets {
     membership: Arc<Membership>,
     replica: Replica,
 }
 
-/// Receiver of requests from other nodes: passes each to membership or replication until the node stops.
+/// The requests that a worker is serving, and its part of the node's limit.
+struct InFlight {
+    count: usize,
+    quota: Quota,
+}
+
+/// Guard that counts a request as in flight.
+struct Permit<'a>(&'a Mutex<InFlight>);
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        let InFlight { count, quota } = &mut *self.0.lock();
+        *count -= 1;
+        quota.release(*count);
+    }
+}
+
+/// A worker's receiver of requests from other nodes: passes each to membership or replication until the node
+/// stops.
+#[repr(align(128))]
 pub struct NodeHandler {
     /// The components that serve the requests. Cleared at shutdown so that they can be freed, because the
     /// transport never drops its handler.
     targets: ArcSwapOption<HandlerTargets>,
-    permits: Semaphore,
-    permits_max: usize,
+    in_flight: Mutex<InFlight>,
     runtime: SharedRuntime,
-    metrics: Arc<Metrics>,
+    metrics: Arc<RequestMetrics>,
     /// Request counters.
     pub stats: HandlerStats,
 }
 
 impl NodeHandler {
-    /// Creates a handler that runs at most `requests_max` requests concurrently. Gossip is exempt from the
+    /// Creates a handler that runs as many requests concurrently as `quota` allows. Gossip is exempt from the
     /// limit.
     pub fn new(
         membership: Arc<Membership>,
         replica: Replica,
-        requests_max: usize,
+        quota: Quota,
         runtime: SharedRuntime,
-        metrics: Arc<Metrics>,
+        metrics: Arc<RequestMetrics>,
     ) -> NodeHandler {
         NodeHandler {
             targets: ArcSwapOption::from_pointee(HandlerTargets { membership, replica }),
-            permits: Semaphore::new(requests_max),
-            permits_max: requests_max,
+            in_flight: Mutex::new(InFlight { count: 0, quota }),
             runtime,
             metrics,
             stats: HandlerStats::default(),
         }
     }
 
+    /// Returns the number of requests that the handler is serving, without gossip.
+    pub fn in_flight(&self) -> usize {
+        self.in_flight.lock().count
+    }
+
     /// Returns the number of additional requests that the handler can accept now.
     pub fn available_permits(&self) -> usize {
-        self.permits.available_permits()
+        let in_flight = self.in_flight.lock();
+        in_flight.quota.capacity().saturating_sub(in_flight.count)
+    }
+
+    fn try_admit(&self) -> Option<Permit<'_>> {
+        let InFlight { count, quota } = &mut *self.in_flight.lock();
+        quota.has_room(*count).then(|| {
+            *count += 1;
+            Permit(&self.in_flight)
+        })
     }
 
     /// Stops the handler; all later requests are rejected.
@@ -84,17 +117,17 @@ impl NodeHandler {
         self.targets.store(None);
     }
 
-    /// Waits up to one second for in-flight requests to finish. Otherwise a node that forwarded a write to
-    /// this one would not learn its outcome.
-    pub async fn wait_idle(&self) {
-        let started = self.runtime.mono();
-        while self.available_permits() < self.permits_max
-            && self.runtime.mono().since(started) < DRAIN_TIMEOUT
+    /// Waits up to one second for the in-flight requests of all `handlers` to finish. Otherwise a node that
+    /// forwarded a write to this one would not learn its outcome.
+    pub async fn wait_idle(runtime: &SharedRuntime, handlers: &[&NodeHandler]) {
+        let started = runtime.mono();
+        while handlers.iter().any(|handler| handler.in_flight() > 0)
+            && runtime.mono().since(started) < DRAIN_TIMEOUT
         {
-            self.runtime.sleep(DRAIN_POLL_INTERVAL).await;
+            runtime.sleep(DRAIN_POLL_INTERVAL).await;
         }
         // Give the last responses time to be sent.
-        self.runtime.sleep(DRAIN_POLL_INTERVAL).await;
+        runtime.sleep(DRAIN_POLL_INTERVAL).await;
     }
 }
 
@@ -125,7 +158,7 @@ impl Handler for NodeHandler {
             return Box::pin(async move { parts.membership.handle(&incoming).await });
         }
         Box::pin(async move {
-            let Ok(_permit) = self.permits.try_acquire() else {
+            let Some(_permit) = self.try_admit() else {
                 self.stats.overloaded.fetch_add(1, Ordering::Relaxed);
                 return ReplicaResponse::Rejected(ReplicaRejection::Overloaded {
                     retry_after_ms: RETRY_AFTER_MS,

@@ -18,7 +18,7 @@ use crate::maintenance::resync::Resync;
 use crate::maintenance::tree_checkpoints;
 use crate::observability::metrics::Metrics;
 use crate::observability::siblings;
-use crate::readiness::{NodeBackend, Readiness};
+use crate::readiness::Readiness;
 use crate::requests;
 use crate::settings::{self, VERSION};
 use crate::store::{LocalStore, corruption};
@@ -27,12 +27,12 @@ use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::Identity;
 use dunlin_cluster::{LostRanges, Membership};
 use dunlin_frontend::text::TextSession;
-use dunlin_query::ClientServices;
+use dunlin_query::admission::AdmissionStats;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::ReplicationCore;
+use dunlin_replication::foreground::ForegroundLoad;
 use dunlin_replication::hints::{HintStore, delivery};
 use dunlin_replication::repair::Repairer;
-use dunlin_replication::replica::Replica;
 use dunlin_replication::store::{ClientWrite, StoreError};
 use dunlin_replication::view::View;
 use dunlin_storage::Engine;
@@ -80,7 +80,7 @@ pub struct Node {
     pub workers: Vec<Worker>,
     /// Routes from the workers to the workers of peers.
     pub routes: Arc<WorkerRoutes>,
-    /// Request counters and latency histograms.
+    /// Request counters and latency histograms, summed over the workers.
     pub metrics: Arc<Metrics>,
     /// TLS certificates presented to other nodes and clients.
     pub certificates: Arc<Certificates>,
@@ -115,33 +115,12 @@ impl Node {
         let membership = local.open_membership(&parts, clock.clone(), clocks, runs)?;
         let ReplicationServices { core, coordinator, repairer, purge, dots } =
             ReplicationServices::new(&parts, &local, &membership, clock);
-        let NodeParts { config, workers, fs, certificates, .. } = parts;
-        let runtime = workers[0].runtime.clone();
+        let workers = Worker::build_all(&parts, &local, &membership, &coordinator);
+        let NodeParts { config, fs, certificates, .. } = parts;
         let LocalData { readiness, identity, started, lost, store, hints, .. } = local;
-        let replica = Replica::new(coordinator.clone(), readiness.clone());
-        let metrics = Arc::new(Metrics::new(store.meters()));
-        let handler = Arc::new(NodeHandler::new(
-            membership.clone(),
-            replica,
-            config.limits.internode_requests,
-            runtime.clone(),
-            metrics.clone(),
-        ));
-        let backend = Arc::new(NodeBackend {
-            readiness: readiness.clone(),
-            membership: membership.clone(),
-            metrics: metrics.clone(),
-        });
-        let clients = ClientServices::new(coordinator.clone(), backend, settings::clients(&config));
-        let worker = |WorkerParts { runtime, transport }| Worker {
-            runtime,
-            transport,
-            clients: clients.clone(),
-            coordinator: coordinator.clone(),
-            handler: handler.clone(),
-            metrics: metrics.clone(),
-        };
-        let workers = workers.into_iter().map(worker).collect();
+        let runtime = core.runtime.clone();
+        let metrics =
+            Arc::new(Metrics::new(store.meters(), workers.iter().map(|w| w.metrics.clone()).collect()));
         let node = Arc::new(Node {
             config,
             runtime,
@@ -210,6 +189,11 @@ impl Node {
             hints: self.hints.clone(),
             core: core.clone(),
             metrics: self.metrics.clone(),
+            foreground: self
+                .workers
+                .iter()
+                .map(|worker| worker.coordinator.core().foreground.clone())
+                .collect(),
             keep_dropped: settings::auto_snapshot(&self.config).retention,
         };
         tasks.push(self.runtime.spawn("report", Box::pin(reporter.run())));
@@ -240,6 +224,28 @@ impl Node {
     /// Returns the main worker, which also runs membership and all background work.
     pub fn main(&self) -> &Worker {
         &self.workers[0]
+    }
+
+    /// Returns the sum of a counter over all workers.
+    pub fn total(&self, counter: impl Fn(&Worker) -> &AtomicU64) -> u64 {
+        self.workers.iter().map(|worker| counter(worker).load(Ordering::Relaxed)).sum()
+    }
+
+    /// Returns the number of open client connections of all workers.
+    pub fn client_connections(&self) -> usize {
+        self.workers.iter().map(|worker| worker.clients.stats.connections.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Returns the statistics of admission control over all workers.
+    pub fn admission(&self) -> AdmissionStats {
+        let mut all = AdmissionStats::default();
+        for stats in self.workers.iter().map(|worker| worker.clients.admission.stats()) {
+            all.in_flight += stats.in_flight;
+            all.limit = (all.limit + stats.limit).min(self.config.limits.statements);
+            all.waiting += stats.waiting;
+            all.rejected += stats.rejected;
+        }
+        all
     }
 
     /// Returns the main worker's coordinator.
@@ -279,9 +285,8 @@ impl Node {
         }
         self.workers.iter().for_each(|worker| worker.handler.stop());
         // Requests from peers may still write, so they must finish before the store closes.
-        for worker in &self.workers {
-            worker.handler.wait_idle().await;
-        }
+        let handlers: Vec<&NodeHandler> = self.workers.iter().map(|worker| &*worker.handler).collect();
+        NodeHandler::wait_idle(&self.runtime, &handlers).await;
         let hints = self.hints.clone();
         blocking(&*self.runtime, move || hints.close()).await;
         tree_checkpoints::save(&*self.store).await;
@@ -382,6 +387,8 @@ struct StatusReporter {
     hints: Arc<HintStore>,
     core: Arc<ReplicationCore>,
     metrics: Arc<Metrics>,
+    /// Client load of each worker.
+    foreground: Vec<Arc<ForegroundLoad>>,
     /// Retention period of the automatic snapshots of dropped tables.
     keep_dropped: Duration,
 }
@@ -393,7 +400,7 @@ impl StatusReporter {
         let mut was_behind = false;
         loop {
             self.metrics.checkpoint(self.core.runtime.mono());
-            self.core.foreground.sampler.rotate(self.core.runtime.mono());
+            self.foreground.iter().for_each(|load| load.sampler.rotate(self.core.runtime.mono()));
             // Inspecting all tables and deleting expired snapshots can block, so it runs off the node's
             // thread.
             let (load, corruption) = (Arc::new(AtomicU64::new(0)), Arc::new(Mutex::new(Vec::new())));

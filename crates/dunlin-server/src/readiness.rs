@@ -4,7 +4,7 @@
 //! ready while this node is not a member or knows too little about its cluster, [`crate::store::Disk`] while
 //! the store rejects writes, and [`crate::Node::drain`] before shutdown.
 
-use crate::observability::metrics::Metrics;
+use crate::observability::metrics::RequestMetrics;
 use dunlin_cluster::Membership;
 use dunlin_cql::operation::SchemaChange;
 use dunlin_query::ClientBackend;
@@ -16,11 +16,11 @@ use std::time::Duration;
 
 pub use dunlin_replication::readiness::Readiness;
 
-/// Implementation of [`ClientBackend`] for a node. Separate from the node itself to avoid a reference cycle.
+/// Implementation of [`ClientBackend`] for a worker. Separate from the node itself to avoid a reference cycle.
 pub(crate) struct NodeBackend {
     pub readiness: Arc<Readiness>,
     pub membership: Arc<Membership>,
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<RequestMetrics>,
 }
 
 impl ClientBackend for NodeBackend {

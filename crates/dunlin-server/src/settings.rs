@@ -84,7 +84,7 @@ pub(crate) fn replication(config: &Config) -> ReplicationConfig {
     }
 }
 
-pub(crate) fn clients(config: &Config) -> ClientSettings {
+pub(crate) fn clients(config: &Config, workers: usize) -> ClientSettings {
     let ceiling = config.limits.statements;
     ClientSettings {
         admission: AdmissionSettings {
@@ -98,6 +98,7 @@ pub(crate) fn clients(config: &Config) -> ClientSettings {
         },
         read_timeout: Duration::from_millis(config.replication.read_timeout_ms).into(),
         write_timeout: Duration::from_millis(config.replication.write_timeout_ms).into(),
+        workers,
         connections: config.limits.connections,
         statement_bytes: config.limits.statement_size_max.to_usize(),
         value_bytes: config.limits.value_size_max.to_usize(),

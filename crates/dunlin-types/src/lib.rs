@@ -27,6 +27,7 @@ pub mod record_bytes;
 pub mod row;
 pub mod runtime;
 pub mod schema;
+pub mod striped;
 pub mod time;
 pub mod token_bucket;
 pub mod trim;

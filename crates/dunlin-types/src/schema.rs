@@ -332,6 +332,19 @@ impl Schema {
         self.shared_tables().map(Arc::as_ref)
     }
 
+    /// Returns an equal schema whose table definitions have reference counts of their own. Definitions that
+    /// are unchanged since `previous`, an earlier such copy, are shared with that.
+    pub fn unshared_copy(&self, previous: Option<&Schema>) -> Schema {
+        let mut copy = self.clone();
+        let registers = copy.tables.values_mut().flat_map(BTreeMap::values_mut);
+        for def in registers.filter_map(|register| register.value.as_mut()) {
+            let known = previous.and_then(|previous| previous.shared_table(&def.keyspace, &def.name));
+            let known = known.filter(|known| ***known == **def).cloned();
+            *def = known.unwrap_or_else(|| Arc::new(TableDef::clone(def)));
+        }
+        copy
+    }
+
     /// Like [`Schema::tables`], but yields the shared `Arc`s.
     pub fn shared_tables(&self) -> impl Iterator<Item = &Arc<TableDef>> {
         self.tables

@@ -35,6 +35,7 @@ pub type Hlc = Micros;
 /// clock: it resets when a wrong wall clock is set back by more than that, and it ignores remote timestamps
 /// beyond that limit.
 #[derive(Debug, Default)]
+#[repr(align(128))]
 pub struct HlcClock(AtomicU64);
 
 impl HlcClock {

@@ -7,9 +7,10 @@
 
 use super::detector::RollbackDetector;
 use crate::peers::PeerClient;
-use crate::shared::MembershipCore;
+use crate::shared::{MembershipCore, VerifiedPeers};
 use crate::state::MembershipState;
 use crate::state::rollback::RollbackState;
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use dunlin_gossip::{PeerView, key};
 use dunlin_transport::{Handler, Incoming, Lane, Transport, TransportError};
@@ -19,7 +20,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -55,13 +56,13 @@ impl TrafficGate {
     /// Wraps the replication transport so that requests to a peer wait until both nodes have checked that
     /// neither data directory was replaced by an older copy.
     pub fn gated(self: &Arc<Self>, inner: Arc<dyn Transport>) -> Arc<dyn Transport> {
-        Arc::new(GatedTransport { inner, gate: Arc::downgrade(self) })
+        Arc::new(GatedTransport { inner, gate: Arc::downgrade(self), verified: self.core.verified.clone() })
     }
 
     /// Returns whether the peer named `name` has already passed the check for a rolled-back data directory,
     /// so that its requests may be served. If not, call [`TrafficGate::verify_sender`].
     pub fn is_sender_verified(&self, name: &Arc<str>) -> bool {
-        if self.core.verified.names.read().contains(name) {
+        if self.core.verified.names.load().contains(name) {
             return true;
         }
         let state = self.core.state.lock();
@@ -69,7 +70,7 @@ impl TrafficGate {
         if is_verified {
             // Cache it while holding the state lock. `update_state` clears the cache under that lock, so an
             // outdated entry cannot be added after the clearing.
-            self.core.verified.names.write().insert(name.clone());
+            insert(&self.core.verified.names, name.clone());
         }
         is_verified || state.chain.is_none()
     }
@@ -95,14 +96,11 @@ impl TrafficGate {
     }
 
     fn is_address_verified(&self, address: SocketAddr) -> bool {
-        if self.core.verified.addresses.read().contains(&address) {
-            return true;
-        }
         let state = self.core.state.lock();
         let peer = state.find_peer(|peer| peer.address == Some(address));
         let is_verified = peer.is_some_and(|peer| state.is_verified(peer.host));
         if is_verified {
-            self.core.verified.addresses.write().insert(address);
+            insert(&self.core.verified.addresses, address);
         }
         is_verified
     }
@@ -173,6 +171,13 @@ impl TrafficGate {
     }
 }
 
+/// Adds a peer to a cache of verified peers. The caller must hold the membership state lock.
+fn insert<T: Ord + Clone>(cache: &ArcSwap<BTreeSet<T>>, peer: T) {
+    let mut peers = BTreeSet::clone(&cache.load());
+    peers.insert(peer);
+    cache.store(Arc::new(peers));
+}
+
 fn peer_by_name(state: &MembershipState, name: &str) -> Option<PeerView> {
     state.find_peer(|peer| state.gossip.state(peer.host).and_then(|node| node.text(key::NAME)) == Some(name))
 }
@@ -181,6 +186,7 @@ struct GatedTransport {
     inner: Arc<dyn Transport>,
     /// Weak reference to the gate, so that requests fail once the node has stopped.
     gate: Weak<TrafficGate>,
+    verified: Arc<VerifiedPeers>,
 }
 
 impl Transport for GatedTransport {
@@ -191,6 +197,10 @@ impl Transport for GatedTransport {
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        // Checked without upgrading the reference, whose count all workers share.
+        if self.gate.strong_count() > 0 && self.verified.addresses.load().contains(&to) {
+            return self.inner.call(to, lane, body, timeout);
+        }
         let unreachable = |why: &str| Err(TransportError::Unreachable(why.into()));
         let Some(gate) = self.gate.upgrade() else {
             return Box::pin(std::future::ready(unreachable("this node has stopped")));

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dunlin_native::ColumnSpecs;
 use dunlin_types::TableDef;
 use dunlin_types::schema::Schema;
+use dunlin_types::striped::Striped;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,6 +12,8 @@ use std::sync::Arc;
 /// Maximum size of the prepared statement cache in bytes. The least recently used statements are evicted
 /// first.
 const BYTES_MAX: usize = 32 << 20;
+/// Maximum size in bytes of a worker's copies of the statements that it has executed.
+const WORKER_BYTES_MAX: usize = 4 << 20;
 /// Approximate memory overhead of a cached statement, excluding its text.
 const STATEMENT_BYTES: usize = 1024;
 
@@ -30,9 +33,17 @@ pub(super) struct CachedStatement {
     pub table: Option<Arc<TableDef>>,
 }
 
-/// A node's LRU cache of prepared statements.
+/// A node's cache of prepared statements. A worker executes its own copy of a statement, so that executions on
+/// different workers share no lock and no reference count.
 #[derive(Default)]
-pub(super) struct PreparedCache(Mutex<PreparedCacheState>);
+pub(super) struct PreparedCache {
+    node: Lru<BYTES_MAX>,
+    workers: Striped<Lru<WORKER_BYTES_MAX>>,
+}
+
+/// Statements of at most `BYTES` bytes in all; the least recently used are evicted first.
+#[derive(Default)]
+struct Lru<const BYTES: usize>(Mutex<PreparedCacheState>);
 
 #[derive(Default)]
 struct PreparedCacheState {
@@ -53,6 +64,21 @@ impl CachedStatement {
         self.table.as_ref().filter(|then| Arc::ptr_eq(then, table)).and_then(|_| self.columns.clone())
     }
 
+    /// Returns a copy for the worker that has this schema.
+    fn copy(&self, schema: &Schema) -> CachedStatement {
+        let own = |then: &Arc<TableDef>| {
+            let now = schema.shared_table(&then.keyspace, &then.name).filter(|now| ***now == **then);
+            now.cloned().unwrap_or_else(|| Arc::new(TableDef::clone(then)))
+        };
+        CachedStatement {
+            text: self.text.clone(),
+            keyspace: self.keyspace.clone(),
+            columns: self.columns.as_deref().cloned().map(Arc::new),
+            returns_context: self.returns_context,
+            table: self.table.as_ref().map(own),
+        }
+    }
+
     fn bytes(&self) -> usize {
         STATEMENT_BYTES + self.text.len()
     }
@@ -71,7 +97,25 @@ impl CachedStatement {
 }
 
 impl PreparedCache {
-    pub fn add(&self, id: Bytes, statement: CachedStatement) {
+    pub fn add(&self, worker: usize, id: Bytes, statement: CachedStatement) {
+        self.workers.get(worker).0.lock().remove(&id);
+        self.node.add(id, Arc::new(statement));
+    }
+
+    /// Returns a worker's copy of the statement with this id, unless its table has changed.
+    pub fn get(&self, worker: usize, id: &Bytes, schema: &Schema) -> Option<Arc<CachedStatement>> {
+        let copies = self.workers.get(worker);
+        copies.get(id, schema).or_else(|| {
+            let copy = Arc::new(self.node.get(id, schema)?.copy(schema));
+            // Copy the id: it may be a slice that keeps a large request's buffer alive.
+            copies.add(Bytes::copy_from_slice(id), Arc::clone(&copy));
+            Some(copy)
+        })
+    }
+}
+
+impl<const BYTES: usize> Lru<BYTES> {
+    fn add(&self, id: Bytes, statement: Arc<CachedStatement>) {
         let mut inner = self.0.lock();
         inner.remove(&id);
         inner.bytes += statement.bytes();
@@ -79,8 +123,8 @@ impl PreparedCache {
         let now = inner.uses;
         inner.added = now;
         inner.by_use.insert(now, id.clone());
-        inner.by_id.insert(id, (now, Arc::new(statement)));
-        while inner.bytes > BYTES_MAX
+        inner.by_id.insert(id, (now, statement));
+        while inner.bytes > BYTES
             && inner.by_id.len() > 1
             && let Some((_, oldest)) = inner.by_use.first_key_value()
         {
@@ -91,7 +135,7 @@ impl PreparedCache {
 
     /// Returns the statement with this id. If its table has changed, evicts it instead, so that clients
     /// prepare it again.
-    pub fn get(&self, id: &Bytes, schema: &Schema) -> Option<Arc<CachedStatement>> {
+    fn get(&self, id: &Bytes, schema: &Schema) -> Option<Arc<CachedStatement>> {
         let mut inner = self.0.lock();
         let inner = &mut *inner;
         let (used, statement) = inner.by_id.get_mut(id)?;
@@ -135,12 +179,22 @@ mod tests {
     }
 
     #[test]
+    fn statement_prepared_on_one_worker_is_copied_once_by_each() {
+        let (cache, schema, id) = (PreparedCache::default(), Schema::default(), Bytes::from("id"));
+        assert!(cache.get(1, &id, &schema).is_none());
+        cache.add(0, id.clone(), statement("text".to_owned()));
+        let [first, second, again] = [0, 1, 1].map(|worker| cache.get(worker, &id, &schema).unwrap());
+        assert_eq!(second.text, "text");
+        assert!(Arc::ptr_eq(&second, &again) && !Arc::ptr_eq(&first, &second));
+    }
+
+    #[test]
     fn least_recently_used_statements_are_evicted() {
-        let (statements, schema) = (PreparedCache::default(), Schema::default());
+        let (statements, schema) = (Lru::<BYTES_MAX>::default(), Schema::default());
         let long = "x".repeat(1 << 20);
         let id = |n: u32| Bytes::from(n.to_string());
         for n in 0..100 {
-            statements.add(id(n), statement(long.clone()));
+            statements.add(id(n), Arc::new(statement(long.clone())));
             assert!(
                 statements.get(&id(0), &schema).is_some(),
                 "evicted after {n} other statements were added"

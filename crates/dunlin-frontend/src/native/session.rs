@@ -296,7 +296,7 @@ impl NativeSession {
 
     fn lookup_prepared(&self, id: &Bytes) -> Result<Arc<CachedStatement>, Box<ResponseEnvelope>> {
         let schema = &self.services.coordinator.core().views.peek().schema;
-        self.native.statements.get(&self.aliases.resolve(id), schema).ok_or_else(|| {
+        self.native.statements.get(self.services.worker, &self.aliases.resolve(id), schema).ok_or_else(|| {
             // A driver that ignores the new id would otherwise loop forever between PREPARE and EXECUTE.
             if !self.aliases.note_unknown(id) {
                 return Box::new(failure(NativeErrorKind::Invalid, TABLE_REPLACED));
@@ -373,7 +373,7 @@ impl NativeSession {
             Ok((statement, markers, keys)) => {
                 let id = id_of(&statement, &markers);
                 let result = statement.columns.clone();
-                self.native.statements.add(id.clone(), statement);
+                self.native.statements.add(self.services.worker, id.clone(), statement);
                 let revision = self.services.coordinator.core().views.peek().revision;
                 let id = self.aliases.on_prepared(&id, revision == TEXT_ONLY_IDS_REVISION);
                 NativeResponse::Prepared(Ready { id, markers, keys, result }).into()
@@ -475,7 +475,9 @@ impl NativeSession {
                     }
                     _ => job.statements[0].text().to_owned(),
                 };
-                let (services, native) = (Arc::clone(&self.services), Arc::clone(&self.native));
+                // All workers share the reference count of `native`, so only a traced request takes one.
+                let (services, native) =
+                    (Arc::clone(&self.services), run.tracing.then(|| Arc::clone(&self.native)));
                 let access = Access::of(&operation);
                 let bytes = match &operation {
                     Operation::Read(read) => {
@@ -515,7 +517,7 @@ impl NativeExecution {
     async fn run(
         self,
         services: Arc<ClientServices>,
-        native: Arc<NativeServices>,
+        native: Option<Arc<NativeServices>>,
         operation: Operation,
         shape: ResponseFormat,
         text: String,
@@ -531,7 +533,7 @@ impl NativeExecution {
         let mut executed = execute::run(&services, &mut prepared, tracing).await;
         let lines = std::mem::take(&mut executed.trace);
         let mut response = shape.to_response(executed);
-        if tracing {
+        if let Some(native) = native {
             let runtime = services.runtime();
             let random = [runtime.random(), runtime.random()].map(u64::to_le_bytes).concat();
             let id = Uuid::from_slice(&random).expect("two u64 values are 16 bytes").into_bytes();

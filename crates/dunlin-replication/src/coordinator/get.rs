@@ -83,7 +83,7 @@ impl Coordinator {
         }
         let started = self.core.runtime.mono();
         let access = (KeyAccess::Read, request.table.id, &request.key);
-        let _in_flight = self.core.foreground.enter(&self.core.runtime, started, access);
+        let _in_flight = self.core.foreground.enter(&*self.core.runtime, started, access);
         let deadline = started.after(request.timeout);
         count(&self.core.stats.reads);
         let mut layout_retry = LayoutRetry::new(&self.core, deadline);

@@ -2,18 +2,25 @@
 //! write.
 
 use crate::message::{IdempotentWrite, RequestId, WriteMark};
+use dunlin_types::striped::Padded;
 use dunlin_types::{Actor, Dot, Generation, Hlc, HostId, Key, Micros, TableId};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Bounded FIFO cache of the request ids of writes stored on this node, whether coordinated here or received
 /// from other coordinators. It is held in memory and persisted only across a clean shutdown
-/// ([`IdempotencyCache::encode`]).
+/// ([`IdempotencyCache::encode`]). All workers share it, so it is divided by request id into stripes, each with
+/// its own lock and an equal part of the capacity.
 #[derive(Debug)]
 pub(crate) struct IdempotencyCache {
+    /// Maximum number of ids in each stripe.
     max: usize,
-    inner: Mutex<IdempotencyEntries>,
+    stripes: Box<[Padded<Mutex<IdempotencyEntries>>]>,
 }
+
+/// Minimum capacity of a stripe of a cache that has several. With this many ids in each, all stripes remember
+/// about equally far back.
+const STRIPE_IDS_MIN: usize = 4096;
 
 /// Size of one serialized entry: request id, key hash, and the dot's host, generation and counter. A
 /// timestamp entry instead has a zero host, the superseding timestamp (or zero) and its own timestamp.
@@ -46,9 +53,32 @@ struct IdempotencyEntry {
     superseded_by: Option<Hlc>,
 }
 
+impl IdempotencyEntries {
+    /// Adds or replaces an entry, and evicts the oldest if there are more than `max`.
+    fn insert(&mut self, id: RequestId, entry: IdempotencyEntry, max: usize) {
+        if self.by_id.insert(id, entry).is_none() {
+            self.order.push_back(id);
+        }
+        if self.order.len() > max
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.by_id.remove(&oldest);
+        }
+    }
+}
+
 impl IdempotencyCache {
     pub(crate) fn new(max: usize) -> IdempotencyCache {
-        IdempotencyCache { max, inner: Mutex::new(IdempotencyEntries::default()) }
+        let stripes = (max / STRIPE_IDS_MIN).max(1);
+        IdempotencyCache { max: max / stripes, stripes: (0..stripes).map(|_| Padded::default()).collect() }
+    }
+
+    /// Locks the stripe of an id. Clients may number their ids in any of the bytes, so all are mixed.
+    fn stripe(&self, id: RequestId) -> MutexGuard<'_, IdempotencyEntries> {
+        let mix = |hash: u64, word: u64| (hash.rotate_left(32) ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let id = u128::from_le_bytes(id);
+        let hash = [id as u64, (id >> 64) as u64, 0].into_iter().fold(0, mix);
+        self.stripes[(hash >> 32) as usize % self.stripes.len()].lock()
     }
 
     /// Returns the cached write with this id for this table and key. Ids are cached before the write is
@@ -64,7 +94,8 @@ impl IdempotencyCache {
     }
 
     fn entry(&self, id: RequestId, table: TableId, key: &Key) -> Option<IdempotencyEntry> {
-        self.inner.lock().by_id.get(&id).copied().filter(|entry| entry.key_hash == hash_table_key(table, key))
+        let entry = self.stripe(id).by_id.get(&id).copied();
+        entry.filter(|entry| entry.key_hash == hash_table_key(table, key))
     }
 
     /// Caches the request id of an applied write.
@@ -82,44 +113,34 @@ impl IdempotencyCache {
         key: &Key,
         later: Option<Hlc>,
     ) {
-        let first = later
-            .and_then(|by| self.entry(write.id, table, key).map_or(Some(by), |entry| entry.superseded_by));
+        let key_hash = hash_table_key(table, key);
+        let mut stripe = self.stripe(write.id);
+        let first = later.and_then(|by| {
+            let known = stripe.by_id.get(&write.id).filter(|entry| entry.key_hash == key_hash);
+            known.map_or(Some(by), |entry| entry.superseded_by)
+        });
         let superseded_by = first.filter(|first| matches!(write.mark, WriteMark::Time(at) if at <= *first));
-        self.insert(
-            write.id,
-            IdempotencyEntry { key_hash: hash_table_key(table, key), mark: write.mark, superseded_by },
-        );
-    }
-
-    fn insert(&self, id: RequestId, entry: IdempotencyEntry) {
-        let mut inner = self.inner.lock();
-        if inner.by_id.insert(id, entry).is_none() {
-            inner.order.push_back(id);
-        }
-        if inner.order.len() > self.max
-            && let Some(oldest) = inner.order.pop_front()
-        {
-            inner.by_id.remove(&oldest);
-        }
+        stripe.insert(write.id, IdempotencyEntry { key_hash, mark: write.mark, superseded_by }, self.max);
     }
 
     /// Removes the id of a write that was cached but then failed to be stored.
     pub(crate) fn remove(&self, id: RequestId) {
         // The id stays in `order` until it is evicted normally.
-        self.inner.lock().by_id.remove(&id);
+        self.stripe(id).by_id.remove(&id);
     }
 
-    /// Serializes the cache, oldest first, in entries of [`ENTRY_BYTES`].
+    /// Serializes the cache, each stripe oldest first, in entries of [`ENTRY_BYTES`].
     ///
     /// The result must not be restored after a crash: a write that was not fsynced is lost, yet a version
     /// vector in which its incarnation is closed still covers it.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let inner = self.inner.lock();
-        let mut bytes = Vec::with_capacity(inner.by_id.len() * ENTRY_BYTES);
-        for id in &inner.order {
-            let Some(IdempotencyEntry { key_hash, mark, superseded_by }) = inner.by_id.get(id) else {
-                continue;
-            };
+        let mut entries: Vec<(RequestId, IdempotencyEntry)> = Vec::new();
+        for stripe in &self.stripes {
+            let inner = stripe.lock();
+            entries.extend(inner.order.iter().filter_map(|id| Some((*id, *inner.by_id.get(id)?))));
+        }
+        let mut bytes = Vec::with_capacity(entries.len() * ENTRY_BYTES);
+        for (id, IdempotencyEntry { key_hash, mark, superseded_by }) in &entries {
             let (host, generation, number) = match mark {
                 WriteMark::Dot(dot) => (dot.actor.host, dot.actor.generation, dot.counter),
                 WriteMark::Time(at) => (NO_HOST, Generation(superseded_by.unwrap_or_default().0), at.0),
@@ -135,7 +156,6 @@ impl IdempotencyCache {
 
     /// Loads the output of [`IdempotencyCache::encode`]. A trailing partial entry is ignored.
     pub(crate) fn decode(&self, bytes: &[u8]) {
-        let mut inner = self.inner.lock();
         for entry in bytes.chunks_exact(ENTRY_BYTES) {
             let half = |at: usize| entry[at..at + 16].try_into().expect("16 bytes");
             let number = |at: usize| u64::from_le_bytes(entry[at..at + 8].try_into().expect("8 bytes"));
@@ -145,9 +165,7 @@ impl IdempotencyCache {
                 false => (WriteMark::Dot(Dot { actor, counter: number(56) }), None),
             };
             let entry = IdempotencyEntry { key_hash: half(16), mark, superseded_by };
-            if inner.order.len() < self.max && inner.by_id.insert(half(0), entry).is_none() {
-                inner.order.push_back(half(0));
-            }
+            self.stripe(half(0)).insert(half(0), entry, self.max);
         }
     }
 }
@@ -171,6 +189,23 @@ mod tests {
         assert!(cache.get([2; 16], TableId(1), &key).is_some());
         assert_eq!(cache.get([2; 16], TableId(2), &key), None);
         assert_eq!(cache.get([2; 16], TableId(1), &Key::new("l").unwrap()), None);
+    }
+
+    #[test]
+    fn striped_cache_remembers_recent_ids_however_they_are_numbered() {
+        let (max, key) = (4 * STRIPE_IDS_MIN as u128, Key::new("k").unwrap());
+        for id_of in [u128::to_le_bytes, u128::to_be_bytes] {
+            let cache = IdempotencyCache::new(max as usize);
+            for n in 0..2 * max {
+                cache.record(
+                    IdempotentWrite { id: id_of(n), mark: WriteMark::Time(Micros(1)) },
+                    TableId(1),
+                    &key,
+                );
+            }
+            assert_eq!(cache.encode().len(), max as usize * ENTRY_BYTES);
+            assert!((max + max / 10..2 * max).all(|n| cache.get(id_of(n), TableId(1), &key).is_some()));
+        }
     }
 
     #[test]

@@ -50,7 +50,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use stragglers::BackgroundCalls;
 
-/// Coordinates client reads, writes and scans. Cheap to clone.
+/// Coordinates the client reads, writes and scans of one worker. Cheap to clone.
 #[derive(Clone)]
 pub struct Coordinator {
     pub(crate) core: Arc<ReplicationCore>,
@@ -141,7 +141,23 @@ impl Coordinator {
         observer: Arc<RepairObserver>,
     ) -> Coordinator {
         let requests = Arc::new(IdempotencyCache::new(core.config.idempotency_cache_max));
-        Coordinator { core, hints, observer, requests, background_calls: Arc::default() }
+        Coordinator::with_requests(core, hints, observer, requests)
+    }
+
+    /// Creates the coordinator of another worker of the same node. It shares the hints, the repair state and the
+    /// request ids, because a retry may come to any worker.
+    pub fn for_worker(&self, core: Arc<ReplicationCore>) -> Coordinator {
+        Coordinator::with_requests(core, self.hints.clone(), self.observer.clone(), self.requests.clone())
+    }
+
+    fn with_requests(
+        core: Arc<ReplicationCore>,
+        hints: Arc<HintStore>,
+        observer: Arc<RepairObserver>,
+        requests: Arc<IdempotencyCache>,
+    ) -> Coordinator {
+        let background_calls = Arc::new(BackgroundCalls::new(core.clone(), hints.clone()));
+        Coordinator { core, hints, observer, requests, background_calls }
     }
 
     /// Serializes the request ids of recent writes at a clean shutdown, for

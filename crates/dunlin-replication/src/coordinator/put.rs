@@ -44,7 +44,7 @@ impl Coordinator {
     pub async fn put(&self, request: &PutRequest) -> Result<PutOutcome, Box<ClusterError>> {
         let started = self.core.runtime.mono();
         let access = (KeyAccess::Write, request.table.id, &request.key);
-        let _in_flight = self.core.foreground.enter(&self.core.runtime, started, access);
+        let _in_flight = self.core.foreground.enter(&*self.core.runtime, started, access);
         let deadline = started.after(request.timeout);
         let level = request.consistency;
         let bytes = request.value.as_ref().map_or(0, |v| v.len());

@@ -246,18 +246,19 @@ impl<'a> WriteFanout<'a> {
         if calls.is_empty() {
             return;
         }
-        let (source, hints, task_core) = (self.hint_source(), Arc::clone(hints), Arc::clone(core));
+        let (source, worker) = (self.hint_source(), Arc::clone(background_calls));
         let linger = async move {
-            if task_core.runtime.buggify("spread_linger_delay") {
-                task_core.runtime.sleep(Duration::from_micros(task_core.runtime.below(20_000))).await;
+            let (core, hints) = (&worker.core, &worker.hints);
+            if core.runtime.buggify("spread_linger_delay") {
+                core.runtime.sleep(Duration::from_micros(core.runtime.below(20_000))).await;
             }
             while let Some((index, response)) = calls.next().await {
                 if !is_acknowledged(response.summarize().outcome) {
-                    source.store(&task_core, &hints, index);
+                    source.store(core, hints, index);
                 }
             }
         };
-        background_calls.add(&*core.runtime, Box::pin(linger));
+        background_calls.add(Box::pin(linger));
     }
 
     /// Ends a write that got too few acknowledgements: stores hints, unless the write was rejected everywhere
@@ -320,8 +321,7 @@ impl Coordinator {
     /// Lets calls whose responses are no longer needed finish in the background.
     pub(super) fn finish_in_background(&self, mut calls: ReplicaCalls<WriteCall>) {
         if !calls.is_empty() {
-            self.background_calls
-                .add(&*self.core.runtime, Box::pin(async move { while calls.next().await.is_some() {} }));
+            self.background_calls.add(Box::pin(async move { while calls.next().await.is_some() {} }));
         }
     }
 }

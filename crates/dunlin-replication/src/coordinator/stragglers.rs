@@ -1,7 +1,9 @@
 //! Stragglers: replica calls still outstanding after their request has met its consistency level and
 //! returned.
 
-use dunlin_types::runtime::{BoxFuture, Runtime};
+use crate::core::ReplicationCore;
+use crate::hints::HintStore;
+use dunlin_types::runtime::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -10,8 +12,15 @@ use std::task::{Context, Poll, Waker};
 
 /// Drives straggler calls to completion in one shared task. Most writes leave a straggler, and a task for
 /// each would cost more than the call. The transport bounds their number and duration.
-#[derive(Default)]
-pub(crate) struct BackgroundCalls(Mutex<BackgroundCallsState>);
+#[repr(align(128))]
+pub(crate) struct BackgroundCalls {
+    /// The core of the worker that makes the calls.
+    pub core: Arc<ReplicationCore>,
+    /// Store for the hints of calls that fail. A call reaches it through this worker's object, so that workers
+    /// update no common reference count.
+    pub hints: Arc<HintStore>,
+    state: Mutex<BackgroundCallsState>,
+}
 
 #[derive(Default)]
 struct BackgroundCallsState {
@@ -24,15 +33,19 @@ struct BackgroundCallsState {
 }
 
 impl BackgroundCalls {
+    pub(super) fn new(core: Arc<ReplicationCore>, hints: Arc<HintStore>) -> BackgroundCalls {
+        BackgroundCalls { core, hints, state: Mutex::default() }
+    }
+
     /// Runs a future in the background, spawning the shared task if necessary.
-    pub(super) fn add(self: &Arc<Self>, runtime: &dyn Runtime, call: BoxFuture<'static, ()>) {
-        let mut state = self.0.lock();
+    pub(super) fn add(self: &Arc<Self>, call: BoxFuture<'static, ()>) {
+        let mut state = self.state.lock();
         state.added.push(call);
         let (was_running, waker) = (std::mem::replace(&mut state.is_running, true), state.waker.take());
         drop(state);
         if !was_running {
             let (this, mut running) = (Arc::clone(self), FuturesUnordered::new());
-            drop(runtime.spawn(
+            drop(self.core.runtime.spawn(
                 "write-stragglers",
                 Box::pin(poll_fn(move |context| this.poll(&mut running, context))),
             ));
@@ -46,9 +59,9 @@ impl BackgroundCalls {
         running: &mut FuturesUnordered<BoxFuture<'static, ()>>,
         context: &mut Context<'_>,
     ) -> Poll<()> {
-        running.extend(self.0.lock().added.drain(..));
+        running.extend(self.state.lock().added.drain(..));
         while let Poll::Ready(Some(())) = running.poll_next_unpin(context) {}
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         // Futures may have been added while the lock was released for polling.
         if !state.added.is_empty() {
             context.waker().wake_by_ref();

@@ -4,7 +4,7 @@ use super::{RequestTrace, SpanKind, current, within};
 use crate::message::{
     Envelope, MergeReason, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
-use crate::view::Views;
+use crate::views::Views;
 use bytes::Bytes;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::HostId;

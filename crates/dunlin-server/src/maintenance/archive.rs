@@ -4,7 +4,8 @@
 use crate::config::Config;
 use crate::maintenance::snapshot_metadata::metadata_by_member;
 use dunlin_replication::readiness::Readiness;
-use dunlin_replication::view::{View, Views};
+use dunlin_replication::view::View;
+use dunlin_replication::views::Views;
 use dunlin_storage::Engine;
 use dunlin_types::LogLimiter;
 use dunlin_types::runtime::{SharedRuntime, blocking};

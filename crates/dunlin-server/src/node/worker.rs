@@ -1,10 +1,17 @@
 //! The part of a node that each of its threads has for itself.
 
+use super::parts::{NodeParts, WorkerParts};
+use super::startup::LocalData;
 use crate::handler::NodeHandler;
-use crate::observability::metrics::Metrics;
+use crate::observability::metrics::RequestMetrics;
+use crate::readiness::NodeBackend;
+use crate::settings;
+use dunlin_cluster::Membership;
 use dunlin_frontend::text::TextSession;
 use dunlin_query::ClientServices;
+use dunlin_query::quota::Quota;
 use dunlin_replication::coordinator::Coordinator;
+use dunlin_replication::replica::Replica;
 use dunlin_transport::Transport;
 use dunlin_types::runtime::SharedRuntime;
 use std::sync::Arc;
@@ -23,10 +30,49 @@ pub struct Worker {
     /// Handler for the requests from other nodes that arrive at this worker's transport.
     pub handler: Arc<NodeHandler>,
     /// Counters and latency histograms of this worker's requests.
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<RequestMetrics>,
 }
 
 impl Worker {
+    /// Builds all workers of a node, given the coordinator of the main worker.
+    pub(super) fn build_all(
+        parts: &NodeParts,
+        local: &LocalData,
+        membership: &Arc<Membership>,
+        main: &Coordinator,
+    ) -> Vec<Worker> {
+        let (config, count) = (&parts.config, parts.workers.len());
+        let replica = Replica::new(main.clone(), local.readiness.clone());
+        let quota = Quota::new(config.limits.internode_requests, count);
+        let mut workers: Vec<Worker> = Vec::with_capacity(count);
+        for (index, WorkerParts { runtime, transport }) in parts.workers.iter().cloned().enumerate() {
+            let metrics = Arc::<RequestMetrics>::default();
+            let backend = Arc::new(NodeBackend {
+                readiness: local.readiness.clone(),
+                membership: membership.clone(),
+                metrics: metrics.clone(),
+            });
+            let clients = match workers.first() {
+                None => ClientServices::new(main.clone(), backend, settings::clients(config, count)),
+                Some(first) => {
+                    let gated = membership.gate().gated(transport.clone());
+                    let core = main.core().for_worker(runtime.clone(), gated, local.store.clone());
+                    first.clients.for_worker(index, main.for_worker(core), backend)
+                }
+            };
+            let coordinator = clients.coordinator.clone();
+            let handler = Arc::new(NodeHandler::new(
+                membership.clone(),
+                replica.for_worker(coordinator.clone()),
+                quota.for_worker(),
+                runtime.clone(),
+                metrics.clone(),
+            ));
+            workers.push(Worker { runtime, transport, clients, coordinator, handler, metrics });
+        }
+        workers
+    }
+
     /// Creates a client session on this worker.
     pub fn session(&self) -> TextSession {
         TextSession::new(self.clients.clone())

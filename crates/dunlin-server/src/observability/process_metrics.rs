@@ -90,7 +90,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn process_metrics_are_plausible() {
-        let text = Metrics::new(&Meters::default()).render(Vec::new(), super::samples());
+        let text = Metrics::new(&Meters::default(), Vec::new()).render(Vec::new(), super::samples());
         let value = |name: &str| -> f64 {
             let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("{name} in {text}"))

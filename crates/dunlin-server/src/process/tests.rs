@@ -257,7 +257,7 @@ fn component_settings(config: &Config) -> String {
         settings::threads(config),
         settings::hints(config),
         settings::replication(config),
-        settings::clients(config),
+        settings::clients(config, 1),
         settings::membership(config, JoinMode::Discover, false),
         settings::member(config, host, at).unwrap(),
         settings::auto_snapshot(config),

@@ -16,7 +16,7 @@ async fn admission(permits: usize, queue: usize, wait: Duration) -> (Arc<Admissi
     let runtime = TestNode::start().await.services.runtime().clone();
     let limit =
         ConcurrencyLimitSettings { floor: permits, ceiling: permits, target: Duration::from_millis(100) };
-    (Admission::new(runtime.clone(), AdmissionSettings { limit, queue, wait }), runtime)
+    (Admission::new(runtime.clone(), AdmissionSettings { limit, queue, wait }, 1), runtime)
 }
 
 /// Yields until all runnable tasks have made progress.

@@ -24,6 +24,7 @@ mod topology;
 mod traffic;
 mod warnings;
 mod work;
+mod workers;
 
 use crate::admin::{AdminBackend, AdminError, Params};
 use crate::node::Node;
@@ -86,6 +87,7 @@ impl AdminBackend for AdminApi {
     fn metrics(&self) -> String {
         let mut samples = stats::samples(&self.node, &self.transports);
         samples.extend(stats::steps(&self.runtimes));
+        samples.extend(workers::samples(&self.node, &self.runtimes));
         self.node.metrics.render(samples, crate::observability::process_metrics::samples())
     }
 

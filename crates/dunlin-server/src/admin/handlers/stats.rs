@@ -2,11 +2,12 @@
 
 use super::tasks::OperatorTasks;
 use crate::certificates::Certificate;
-use crate::node::Node;
+use crate::node::{Node, Worker};
 use crate::observability::metrics::MetricSample;
 use crate::runtime::{TaskReport, TokioRuntime};
 use crate::settings::VERSION;
 use dunlin_gossip::key;
+use dunlin_replication::core::RequestStats;
 use dunlin_storage::CompactionReason;
 use dunlin_transport::quic::{PeerStats, QuicTransport, TransportStats};
 use dunlin_types::{NotReadyReason, TableId};
@@ -22,11 +23,10 @@ fn count(counter: &AtomicU64) -> u64 {
 
 /// Handles `netstats`: internode request counters, peer connections and streaming progress.
 pub(super) fn network(node: &Node, transports: &[Arc<QuicTransport>]) -> Value {
-    let handled = &node.main().handler.stats;
     let mut response = json!({
         "transition": super::changes::transition(node),
-        "handled": { "gossip": count(&handled.gossip), "requests": count(&handled.requests), "bulk": count(&handled.bulk),
-            "overloaded": count(&handled.overloaded) },
+        "handled": { "gossip": node.total(|w| &w.handler.stats.gossip), "requests": node.total(|w| &w.handler.stats.requests),
+            "bulk": node.total(|w| &w.handler.stats.bulk), "overloaded": node.total(|w| &w.handler.stats.overloaded) },
     });
     if !transports.is_empty() {
         let stats: TransportStats = transports.iter().map(|transport| transport.stats()).sum();
@@ -81,16 +81,16 @@ pub(super) fn tasks(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> Value {
                 "steps_over_10_ms": task.long_steps, "steps_over_1_ms_of_work": task.long_work, "longest_step_ms": ms(task.longest_step), "longest_work_ms": ms(task.longest_work) })
         })
         .collect();
-    let clients = &node.main().clients.stats;
-    let admission = node.main().clients.admission.stats();
+    let admission = node.admission();
     json!({
         "tasks": tasks,
+        "workers": super::workers::rows(node, runtimes),
         "queues": {
             "writes_waiting_for_sync": node.store.waiting(),
             "client_statements_in_flight": admission.in_flight,
             "client_statements_in_flight_limit": admission.limit,
             "client_statements_waiting": admission.waiting,
-            "client_connections": clients.connections.load(Ordering::Relaxed),
+            "client_connections": node.client_connections(),
         },
     })
 }
@@ -274,7 +274,10 @@ fn cluster(node: &Node, all: &mut Vec<MetricSample>) {
     ));
     for peer in view.peers.values().filter(|peer| peer.host != node.host()) {
         let help = "Smoothed response time of a replica, as measured by this node";
-        let seconds = peer.latency.nanos() as f64 / 1e9;
+        // Each worker has its own estimate; those that have not called the peer have none.
+        let of_worker = |w: &Worker| Some(w.clients.view().peers.get(&peer.host)?.latency.nanos());
+        let known: Vec<u64> = node.workers.iter().filter_map(of_worker).filter(|nanos| *nanos > 0).collect();
+        let seconds = known.iter().sum::<u64>() as f64 / known.len().max(1) as f64 / 1e9;
         all.push(MetricSample::gauge("peer_latency_seconds", help, seconds).with("peer", peer.name.clone()));
     }
     let nodes = node.membership.status().nodes();
@@ -332,62 +335,63 @@ fn readiness(node: &Node, all: &mut Vec<MetricSample>) {
 }
 
 fn requests(node: &Node, all: &mut Vec<MetricSample>) {
-    let stats = &node.coordinator().core().stats;
+    let total =
+        |counter: fn(&RequestStats) -> &AtomicU64| node.total(|w| counter(&w.coordinator.core().stats));
     for (name, help, value) in [
-        ("coordinated_reads", "Reads coordinated by this node", &stats.reads),
-        ("coordinated_writes", "Writes coordinated by this node", &stats.writes),
-        ("forwarded_writes", "Writes forwarded to a replica", &stats.forwarded_writes),
+        ("coordinated_reads", "Reads coordinated by this node", total(|stats| &stats.reads)),
+        ("coordinated_writes", "Writes coordinated by this node", total(|stats| &stats.writes)),
+        ("forwarded_writes", "Writes forwarded to a replica", total(|stats| &stats.forwarded_writes)),
         (
             "speculative_reads",
             "Extra replica reads sent because another replica was slow",
-            &stats.speculative_reads,
+            total(|stats| &stats.speculative_reads),
         ),
-        ("read_repairs", "Reads whose replicas returned different data", &stats.read_repairs),
-        ("stale_layouts", "Requests rejected because of a stale layout", &stats.stale_layouts),
-        ("unavailable", "Requests with too few live replicas", &stats.unavailable),
-        ("timeouts", "Requests that timed out", &stats.timeouts),
+        ("read_repairs", "Reads whose replicas returned different data", total(|stats| &stats.read_repairs)),
+        ("stale_layouts", "Requests rejected because of a stale layout", total(|stats| &stats.stale_layouts)),
+        ("unavailable", "Requests with too few live replicas", total(|stats| &stats.unavailable)),
+        ("timeouts", "Requests that timed out", total(|stats| &stats.timeouts)),
     ] {
-        all.push(MetricSample::counter(name, help, count(value)));
+        all.push(MetricSample::counter(name, help, value));
     }
     all.push(MetricSample::gauge(
         "keys_with_many_siblings",
         "Keys whose siblings have reached a quarter of the limit or more; capped at 100",
         node.coordinator().core().large_siblings.all().len() as u64,
     ));
-    let handled = &node.main().handler.stats;
-    for (lane, value) in
-        [("gossip", &handled.gossip), ("request", &handled.requests), ("bulk", &handled.bulk)]
-    {
+    for (lane, value) in [
+        ("gossip", node.total(|w| &w.handler.stats.gossip)),
+        ("request", node.total(|w| &w.handler.stats.requests)),
+        ("bulk", node.total(|w| &w.handler.stats.bulk)),
+    ] {
         all.push(
-            MetricSample::counter("replica_requests", "Requests received from other nodes", count(value))
+            MetricSample::counter("replica_requests", "Requests received from other nodes", value)
                 .with("lane", lane),
         );
     }
     all.push(MetricSample::counter(
         "replica_requests_refused",
         "Requests from other nodes rejected as overloaded",
-        count(&handled.overloaded),
+        node.total(|w| &w.handler.stats.overloaded),
     ));
 }
 
 fn clients(node: &Node, all: &mut Vec<MetricSample>) {
-    let clients = &node.main().clients.stats;
     all.push(MetricSample::gauge(
         "client_connections",
         "Open client connections",
-        clients.connections.load(Ordering::Relaxed) as u64,
+        node.client_connections() as u64,
     ));
     all.push(MetricSample::counter(
         "client_connections_refused",
         "Client connections rejected at the connection limit",
-        count(&clients.rejected),
+        node.total(|w| &w.clients.stats.rejected),
     ));
     all.push(MetricSample::counter(
         "client_statements",
         "Statements received from clients",
-        count(&clients.statements),
+        node.total(|w| &w.clients.stats.statements),
     ));
-    let admission = node.main().clients.admission.stats();
+    let admission = node.admission();
     for (name, help, value) in [
         ("client_statements_in_flight", "Statements currently executing", admission.in_flight),
         (
@@ -407,9 +411,13 @@ fn clients(node: &Node, all: &mut Vec<MetricSample>) {
     all.push(MetricSample::counter(
         "client_received_bytes",
         "Bytes received from clients",
-        count(&clients.bytes_in),
+        node.total(|w| &w.clients.stats.bytes_in),
     ));
-    all.push(MetricSample::counter("client_sent_bytes", "Bytes sent to clients", count(&clients.bytes_out)));
+    all.push(MetricSample::counter(
+        "client_sent_bytes",
+        "Bytes sent to clients",
+        node.total(|w| &w.clients.stats.bytes_out),
+    ));
 }
 
 fn store(node: &Node, all: &mut Vec<MetricSample>) {

@@ -98,7 +98,7 @@ pub(super) fn info(node: &Node) -> InfoResponse {
         data_dir: node.config.node.data_dir.display().to_string(),
         layout_version: layout.map_or(0, |l| l.version),
         vnodes: view.read_layout().map_or(0, |l| l.vnodes_owned(node.host())),
-        client_connections: node.main().clients.stats.connections.load(std::sync::atomic::Ordering::Relaxed),
+        client_connections: node.client_connections(),
         client_reads: reads,
         client_writes: writes,
         hints: node.hints.count(),
@@ -117,9 +117,9 @@ pub(super) fn info(node: &Node) -> InfoResponse {
 
 /// Returns the numbers of reads and of writes (including forwarded ones) coordinated by this node.
 pub(super) fn client_requests(node: &Node) -> (u64, u64) {
-    let stats = &node.coordinator().core().stats;
-    let count = |c: &std::sync::atomic::AtomicU64| c.load(std::sync::atomic::Ordering::Relaxed);
-    (count(&stats.reads), count(&stats.writes) + count(&stats.forwarded_writes))
+    let reads = node.total(|worker| &worker.coordinator.core().stats.reads);
+    let writes = node.total(|worker| &worker.coordinator.core().stats.writes);
+    (reads, writes + node.total(|worker| &worker.coordinator.core().stats.forwarded_writes))
 }
 
 /// Handles `nodetool ring`: every vnode and its owner, in the version of the ring that reads currently use.

@@ -10,7 +10,7 @@ use dunlin_admin::{
     TopPartitions,
 };
 use dunlin_cql::reply::key_cell;
-use dunlin_replication::hot_keys::{Frequency, KeyAccess, SampledKey};
+use dunlin_replication::hot_keys::{Frequency, KeyAccess, RequestSampler, SampledKey};
 use dunlin_replication::latencies::LatencyBuckets;
 use dunlin_storage::{Engine, EngineError};
 use dunlin_types::row::Row;
@@ -64,15 +64,20 @@ pub(super) fn top_partitions(node: &Node, params: &Params) -> Result<TopPartitio
         let table = format!("{}.{}", def.keyspace, def.name);
         Some(PartitionCount { table, key, count: found.count, error: found.error })
     };
-    let samples = &node.coordinator().core().foreground.sampler;
+    let samplers = samplers(node);
     let now = node.runtime.mono();
     let of = |access: KeyAccess| {
-        let (keys, over) = samples.keys(access, now);
+        let (keys, over) = RequestSampler::keys(&samplers, access, now);
         let wanted = keys.into_iter().filter(|((table, _), _)| tables.contains(table));
         (wanted.filter_map(partition).take(top).collect(), over.min(node.uptime()).as_secs())
     };
     let ((reads, over_s), (writes, _)) = (of(KeyAccess::Read), of(KeyAccess::Write));
     Ok(TopPartitions { over_s, reads, writes })
+}
+
+/// Returns the request sampler of each worker.
+fn samplers(node: &Node) -> Vec<&RequestSampler> {
+    node.workers.iter().map(|worker| &worker.coordinator.core().foreground.sampler).collect()
 }
 
 /// Handles `proxyhistograms`: latencies of the statements that this node received recently.
@@ -113,8 +118,12 @@ pub(super) async fn table_histograms(node: &Node, params: &Params) -> Result<Tab
     };
     node.store.run(Box::new(sample)).await.map_err(work::failed)?;
     let RowSample { sstables, bytes, cells } = std::mem::take(&mut *rows.lock());
-    let samples = &node.coordinator().core().foreground.sampler;
-    let times = |access| percentiles(&samples.latencies(def.id, access, node.runtime.mono()));
+    let samplers = samplers(node);
+    let times = |access| {
+        let mut all = LatencyBuckets::default();
+        samplers.iter().for_each(|sampler| all.join(&sampler.latencies(def.id, access, node.runtime.mono())));
+        percentiles(&all)
+    };
     Ok(TableHistograms {
         table: format!("{}.{}", def.keyspace, def.name),
         read_us: times(KeyAccess::Read),

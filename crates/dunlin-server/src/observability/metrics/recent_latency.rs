@@ -1,10 +1,9 @@
 //! Recent statement latencies, derived from the `/metrics` histograms. These cover every statement, so no
 //! extra per-statement work is needed.
 
-use super::{ByOperation, Metrics};
-use dunlin_replication::latencies::{BOUNDED, BOUNDS_US, seconds};
+use super::Metrics;
+use super::requests::{ByOperation, Recorded};
 use dunlin_types::MonoTime;
-use prometheus_client::encoding::text::encode_registry;
 use std::time::Duration;
 
 /// Interval between snapshots of the latency histograms. Recent latencies are measured from the second-newest
@@ -39,35 +38,8 @@ impl Metrics {
 
     /// Returns the latencies of all statements since the node started.
     pub fn latencies(&self) -> ByOperation {
-        let mut text = String::new();
-        encode_registry(&mut text, &self.registry).expect("writing to a String cannot fail");
-        parse_histograms(&text)
+        Recorded::sum(&self.workers).by_operation()
     }
-}
-
-/// Parses the request histograms from encoded metrics, because `prometheus_client` exposes bucket counts only
-/// as text.
-fn parse_histograms(text: &str) -> ByOperation {
-    let mut all = ByOperation::new();
-    let mut below: u64 = 0;
-    for line in text.lines() {
-        let labels = line.strip_prefix("dunlin_client_request_seconds_bucket{");
-        let Some((labels, count)) = labels.and_then(|rest| rest.split_once("} ")) else { continue };
-        let pairs = || labels.split(',').filter_map(|label| label.split_once('='));
-        let label = |name| pairs().find(|(found, _)| *found == name).map(|found| found.1.trim_matches('"'));
-        let (Some(operation), Some(bound), Ok(count)) =
-            (label("operation"), label("le"), count.parse::<u64>())
-        else {
-            continue;
-        };
-        let below_bound = |bound: f64| BOUNDS_US.partition_point(|us| seconds(*us) < bound);
-        let bucket = bound.parse().map_or(BOUNDED, below_bound);
-        // Buckets are cumulative within each histogram, so subtract the previous bucket's count.
-        let before = if bucket == 0 { 0 } else { below };
-        all.entry(operation.to_owned()).or_default().add_to(bucket, count - before);
-        below = count;
-    }
-    all
 }
 
 #[cfg(test)]
@@ -79,10 +51,11 @@ mod tests {
 
     #[test]
     fn recent_latencies_exclude_old_requests() {
-        let metrics = Metrics::new(&Meters::default());
+        let worker = std::sync::Arc::<super::super::RequestMetrics>::default();
+        let metrics = Metrics::new(&Meters::default(), vec![worker.clone()]);
         let at = |second| MonoTime(0).after(Duration::from_secs(second));
         let request = |operation, level, ms| {
-            metrics.client_request(operation, Some(level), Duration::from_millis(ms), None);
+            worker.client_request(operation, Some(level), Duration::from_millis(ms), None);
         };
         metrics.checkpoint(at(0));
         request("put", Consistency::Quorum, 60_000);

@@ -6,14 +6,12 @@ use dunlin_server::Node;
 
 impl SimCluster {
     pub(super) fn inspect_queues(&self, node: &Node) {
-        for worker in &node.workers {
-            let (admission, statements) = (worker.clients.admission.stats(), self.options.statements);
-            if admission.waiting > 0 {
-                self.world.trace_event("admission queue not empty", &[]);
-            }
-            self.check_limit(node, "statements in progress", admission.in_flight, statements);
-            self.check_limit(node, "queued statements", admission.waiting, 2 * statements);
+        let (admission, statements) = (node.admission(), self.options.statements);
+        if admission.waiting > 0 {
+            self.world.trace_event("admission queue not empty", &[]);
         }
+        self.check_limit(node, "statements in progress", admission.in_flight, statements);
+        self.check_limit(node, "queued statements", admission.waiting, 2 * statements);
     }
 
     pub(super) fn check_limit(&self, node: &Node, what: &str, count: usize, max: usize) {
@@ -31,11 +29,11 @@ impl SimCluster {
 /// while the node was running.
 pub(in crate::cluster) fn check_drained(node: &Node) -> Result<(), Violation> {
     let counts = [
-        ("statements in progress", node.main().clients.admission.stats().in_flight),
+        ("statements in progress", node.admission().in_flight),
         ("coordinator requests in progress", node.coordinator().core().foreground.in_flight() as usize),
         (
             "internode requests in progress",
-            node.config.limits.internode_requests - node.main().handler.available_permits(),
+            node.workers.iter().map(|worker| worker.handler.in_flight()).sum(),
         ),
         ("writes waiting for the commit log", node.store.waiting()),
     ];

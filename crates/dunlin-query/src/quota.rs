@@ -1,0 +1,102 @@
+//! A node-wide limit on a number of requests, divided among the node's workers.
+//!
+//! Half of the limit is divided evenly, so that no worker is starved by the others, and a worker within its
+//! share touches no shared memory. The other half is lent to whichever workers need more, so that a single
+//! busy connection is not confined to a small share.
+
+use dunlin_types::striped::Padded;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Number of places that a worker borrows at a time.
+const BORROW: usize = 16;
+
+/// One worker's part of a node-wide limit. All parts together allow at most the limit, but each allows at
+/// least one place.
+#[derive(Debug)]
+pub struct Quota {
+    /// Number of places that only this worker can use.
+    share: usize,
+    /// Number of places that this worker has taken from the pool.
+    borrowed: usize,
+    /// Number of places that any worker may borrow.
+    pool: Arc<Padded<AtomicUsize>>,
+}
+
+impl Quota {
+    /// Creates the first worker's part of a limit that `workers` workers share.
+    pub fn new(limit: usize, workers: usize) -> Quota {
+        let share = if workers > 1 { (limit / 2 / workers).max(1) } else { limit };
+        let pool = Arc::new(Padded(AtomicUsize::new(limit.saturating_sub(share * workers.max(1)))));
+        Quota { share, borrowed: 0, pool }
+    }
+
+    /// Creates another worker's part of the same limit.
+    pub fn for_worker(&self) -> Quota {
+        Quota { share: self.share, borrowed: 0, pool: Arc::clone(&self.pool) }
+    }
+
+    /// Returns the number of places that this worker could use now, if no other borrowed any more.
+    pub fn capacity(&self) -> usize {
+        self.share + self.borrowed + self.pool.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a worker that uses `used` places may use one more, borrowing it if necessary.
+    pub fn has_room(&mut self, used: usize) -> bool {
+        if used >= self.share + self.borrowed {
+            let take = |left: usize| (left > 0).then(|| left.saturating_sub(BORROW));
+            let left = self.pool.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+            self.borrowed += left.map_or(0, |left| left.min(BORROW));
+        }
+        used < self.share + self.borrowed
+    }
+
+    /// Returns borrowed places to the pool once the worker uses only `used`. It keeps a few for as long as it
+    /// needs its whole share.
+    pub fn release(&mut self, used: usize) {
+        let needed = used.saturating_sub(self.share);
+        let kept = match used < self.share {
+            true => 0,
+            false if self.borrowed > needed + 2 * BORROW => needed + BORROW,
+            false => self.borrowed,
+        };
+        if kept < self.borrowed {
+            self.pool.fetch_add(self.borrowed - kept, Ordering::Relaxed);
+            self.borrowed = kept;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes places until the quota allows no more, and returns their number.
+    fn fill(quota: &mut Quota) -> usize {
+        (0..).find(|used| !quota.has_room(*used)).unwrap()
+    }
+
+    #[test]
+    fn workers_together_get_the_limit_and_each_gets_its_share() {
+        for (limit, workers, first, others) in
+            [(8192, 1, 8192, 0), (8192, 32, 4224, 128), (101, 2, 76, 25), (5, 4, 2, 1), (2, 4, 1, 1)]
+        {
+            let mut main = Quota::new(limit, workers);
+            assert_eq!(fill(&mut main), first, "{limit} for {workers}");
+            for _ in 1..workers {
+                assert_eq!(fill(&mut main.for_worker()), others, "{limit} for {workers}");
+            }
+        }
+    }
+
+    #[test]
+    fn places_that_are_no_longer_used_go_to_other_workers() {
+        let mut main = Quota::new(1000, 2);
+        let mut other = main.for_worker();
+        assert_eq!(fill(&mut main), 750);
+        main.release(400);
+        assert_eq!(fill(&mut other), 600 - BORROW);
+        main.release(0);
+        assert_eq!(fill(&mut other), 750);
+    }
+}

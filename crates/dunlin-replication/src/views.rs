@@ -1,0 +1,163 @@
+//! The current cluster view of a node, which all of its workers read.
+//!
+//! A node has one current [`View`], so that no worker acts on an older one than another worker has seen. Each
+//! worker but the first uses an equal copy of it, so that requests on different workers update no common
+//! reference count. Every read compares the copy with the current view, and renews it if that has changed.
+
+use crate::message::ReplicaRejection;
+use crate::view::View;
+use arc_swap::{ArcSwap, Guard};
+use dunlin_ring::{Fence, FenceMismatch, LayoutStamp};
+use dunlin_types::HostId;
+use dunlin_types::runtime::BoxFuture;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::Notify;
+
+/// Callbacks for synchronising with a peer that has a different ring layout or schema.
+pub trait PeerSync: Send + Sync {
+    /// Reports that a peer has a ring layout unknown to this node. The server fetches the peer's ring layouts
+    /// and schema and publishes a new [`View`]. Must not block.
+    fn on_newer_layout(&self, peer: HostId, stamp: LayoutStamp);
+
+    /// Exchanges schemas with a peer. Returns whether both nodes then have the same schema and it is in the
+    /// current cluster view.
+    fn compare_schema(&self, peer: HostId) -> BoxFuture<'static, bool>;
+
+    /// Exchanges durable commit log positions with a peer, so that either node can later detect that the
+    /// other's data directory was replaced by an older copy. Returns whether the exchange succeeded.
+    fn exchange_progress(&self, _peer: HostId) -> BoxFuture<'static, bool> {
+        Box::pin(std::future::ready(true))
+    }
+}
+
+/// A worker's handle on its node's current [`View`], with notification of changes.
+pub struct Views {
+    node: Arc<Published>,
+    /// This worker's copy of the view that was current when it last looked. The first worker has none.
+    copy: Option<ArcSwap<View>>,
+}
+
+struct Published {
+    current: ArcSwap<View>,
+    changed: Notify,
+    peer_sync: OnceLock<Arc<dyn PeerSync>>,
+    /// Highest ring layout version that any peer has been seen to have.
+    peer_version_max: AtomicU64,
+}
+
+impl Views {
+    /// Creates the holder with an initial cluster view.
+    pub fn new(view: View) -> Views {
+        let node = Published {
+            current: ArcSwap::from_pointee(view),
+            changed: Notify::new(),
+            peer_sync: OnceLock::new(),
+            peer_version_max: AtomicU64::new(0),
+        };
+        Views { node: Arc::new(node), copy: None }
+    }
+
+    /// Creates the handle of another worker of the same node.
+    pub fn for_worker(&self) -> Views {
+        let copy = ArcSwap::from_pointee(self.node.current.load_full().copy(None));
+        Views { node: Arc::clone(&self.node), copy: Some(copy) }
+    }
+
+    /// Registers the callbacks for newer ring layouts and schemas. Only the first call has an effect.
+    pub fn set_peer_sync(&self, peer_sync: Arc<dyn PeerSync>) {
+        let _ = self.node.peer_sync.set(peer_sync);
+    }
+
+    /// Publishes a new cluster view and wakes all waiting tasks.
+    pub fn set(&self, view: impl Into<Arc<View>>) {
+        self.node.current.store(view.into());
+        self.node.changed.notify_waiters();
+    }
+
+    /// Returns a guard for the current cluster view, for brief use.
+    pub fn peek(&self) -> Guard<Arc<View>> {
+        let current = self.node.current.load();
+        let Some(copy) = &self.copy else { return current };
+        let last = copy.load();
+        if last.original.as_ref().is_some_and(|original| Arc::ptr_eq(original, &current)) {
+            return last;
+        }
+        let renewed = Arc::new(View::copy(&current, Some(&last)));
+        copy.store(Arc::clone(&renewed));
+        Guard::from_inner(renewed)
+    }
+
+    /// Returns the current cluster view as an `Arc` that may be held for long.
+    pub fn load(&self) -> Arc<View> {
+        Guard::into_inner(self.peek())
+    }
+
+    /// Compares the ring layouts under which a peer sent a request with those in `view`, using one of the
+    /// rules in [`dunlin_ring::fence`]. If the peer has a newer layout, also has the server fetch it.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `StaleLayout` if the rule finds the sender outdated, or with `Behind` if it finds this node
+    /// outdated.
+    pub fn check(
+        &self,
+        view: &View,
+        (peer, fence): (HostId, Fence),
+        rule: impl FnOnce(Fence, Fence) -> Result<(), FenceMismatch>,
+    ) -> Result<(), ReplicaRejection> {
+        let mine = view.fence.newest;
+        if fence.newest.version > mine.version {
+            self.report(peer, fence.newest);
+        }
+        rule(view.fence, fence).map_err(|why| match why {
+            FenceMismatch::SenderStale => ReplicaRejection::StaleLayout(mine),
+            FenceMismatch::ReplicaBehind => ReplicaRejection::Behind(mine),
+        })
+    }
+
+    /// Reports that a peer has a ring layout unknown to this node, so that the server fetches it.
+    pub fn report(&self, peer: HostId, stamp: LayoutStamp) {
+        self.node.peer_version_max.fetch_max(stamp.version, Ordering::AcqRel);
+        if let Some(peer_sync) = self.node.peer_sync.get() {
+            peer_sync.on_newer_layout(peer, stamp);
+        }
+    }
+
+    /// Exchanges schemas with a peer. Returns `false` if the exchange fails or no callbacks are registered.
+    pub async fn compare_schema(&self, peer: HostId) -> bool {
+        match self.node.peer_sync.get() {
+            Some(peer_sync) => peer_sync.compare_schema(peer).await,
+            None => false,
+        }
+    }
+
+    /// Exchanges commit log positions with a peer; see [`PeerSync::exchange_progress`].
+    pub async fn exchange_progress(&self, peer: HostId) -> bool {
+        match self.node.peer_sync.get() {
+            Some(peer_sync) => peer_sync.exchange_progress(peer).await,
+            None => true,
+        }
+    }
+
+    /// Returns whether a peer has been seen with a newer ring layout than the current cluster view's. Writes
+    /// made under that layout may already be stored here.
+    pub fn is_behind(&self) -> bool {
+        self.node.peer_version_max.load(Ordering::Acquire) > self.peek().fence.newest.version
+    }
+
+    /// Waits until the current cluster view satisfies `condition`, and returns it. Has no timeout; the caller
+    /// must apply one. Cancel-safe.
+    pub async fn wait_until(&self, condition: impl Fn(&View) -> bool) -> Arc<View> {
+        loop {
+            // Register for notification before loading the view, so that no change in between is missed.
+            let mut changed = std::pin::pin!(self.node.changed.notified());
+            changed.as_mut().enable();
+            let view = self.load();
+            if condition(&view) {
+                return view;
+            }
+            changed.await;
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Latency histograms and error counters of requests. Each worker records its own, and they are summed when
+//! they are read.
+
+use dunlin_replication::latencies::{BOUNDS_US, LatencyBuckets, seconds};
+use dunlin_transport::Lane;
+use dunlin_types::{Consistency, ErrorCode};
+use parking_lot::Mutex;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Unit;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Values of the `operation` label. The last is for statements rejected before their kind was known.
+const OPERATIONS: [&str; 9] =
+    ["get", "put", "delete", "get_many", "scan", "batch", "schema", OTHER, REJECTED];
+const OTHER: &str = "other";
+const REJECTED: &str = "refused";
+/// Number of single-key operations, which come first in [`OPERATIONS`].
+const SINGLE_KEY_OPERATIONS: usize = 3;
+/// Number of values of the `consistency` label: every level, and last the empty one.
+const LEVELS: usize = Consistency::ALL.len() + 1;
+
+/// Latency histograms, keyed by operation name.
+pub type ByOperation = BTreeMap<String, LatencyBuckets>;
+
+/// Latency histograms and error counters of the requests that one worker has completed.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub struct RequestMetrics(Mutex<Recorded>);
+
+#[derive(Debug, Default)]
+pub(super) struct Recorded {
+    /// Latencies of statements, indexed by operation and consistency level.
+    statements: Box<[[Histogram; LEVELS]; OPERATIONS.len()]>,
+    /// Number of failed statements, by operation and name of the error code.
+    errors: BTreeMap<(&'static str, &'static str), u64>,
+    /// Latencies of requests from other nodes in the `Request` and in the `Bulk` traffic class.
+    calls: [Histogram; 2],
+}
+
+#[derive(Debug, Default)]
+struct Histogram {
+    buckets: LatencyBuckets,
+    sum: Duration,
+}
+
+impl RequestMetrics {
+    /// Records the latency and, if it failed, the error code of a completed client statement.
+    pub fn client_request(
+        &self,
+        operation: &'static str,
+        consistency: Option<Consistency>,
+        took: Duration,
+        code: Option<ErrorCode>,
+    ) {
+        let row = OPERATIONS.iter().position(|known| *known == operation).unwrap_or(OPERATIONS.len() - 2);
+        let mut recorded = self.0.lock();
+        recorded.statements[row][consistency.map_or(LEVELS - 1, |level| level as usize)].observe(took);
+        if let Some(code) = code {
+            *recorded.errors.entry((OPERATIONS[row], code.name())).or_default() += 1;
+        }
+    }
+
+    /// Counts a client statement that was rejected before execution.
+    pub fn client_rejected(&self, code: ErrorCode) {
+        *self.0.lock().errors.entry((REJECTED, code.name())).or_default() += 1;
+    }
+
+    /// Records the latency of a handled request from another node. Gossip is not measured.
+    pub fn replica_request(&self, lane: Lane, took: Duration) {
+        if lane != Lane::Gossip {
+            self.0.lock().calls[usize::from(lane == Lane::Bulk)].observe(took);
+        }
+    }
+}
+
+impl Recorded {
+    /// Returns the sum of what the workers have recorded.
+    pub(super) fn sum(workers: &[Arc<RequestMetrics>]) -> Recorded {
+        let mut all = Recorded::default();
+        for worker in workers {
+            let recorded = worker.0.lock();
+            let sums = all.statements.iter_mut().flatten().chain(&mut all.calls);
+            for (sum, part) in sums.zip(recorded.statements.iter().flatten().chain(&recorded.calls)) {
+                sum.buckets.join(&part.buckets);
+                sum.sum = sum.sum.saturating_add(part.sum);
+            }
+            for (labels, count) in &recorded.errors {
+                *all.errors.entry(*labels).or_default() += count;
+            }
+        }
+        all
+    }
+
+    /// Returns the latencies of each operation, over all consistency levels.
+    pub(super) fn by_operation(&self) -> ByOperation {
+        let mut all = ByOperation::new();
+        for (operation, levels) in OPERATIONS.iter().zip(self.statements.iter()) {
+            let sum = all.entry((*operation).to_owned()).or_default();
+            levels.iter().for_each(|level| sum.join(&level.buckets));
+        }
+        all
+    }
+
+    fn encode_statements(&self, metric: &mut MetricEncoder<'_>) -> fmt::Result {
+        for (row, operation) in OPERATIONS.into_iter().enumerate() {
+            for level in Consistency::ALL.into_iter().map(Some).chain([None]) {
+                let histogram = &self.statements[row][level.map_or(LEVELS - 1, |level| level as usize)];
+                // These series exist from the start, so that alerts see their first increment.
+                let is_usual = row < SINGLE_KEY_OPERATIONS && level == Some(Consistency::default());
+                if is_usual || histogram.buckets.count() > 0 {
+                    let labels =
+                        [("operation", operation), ("consistency", level.map_or("", Consistency::name))];
+                    histogram.encode(&mut metric.encode_family(&labels)?)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn encode_errors(&self, metric: &mut MetricEncoder<'_>) -> fmt::Result {
+        for operation in OPERATIONS {
+            for code in ErrorCode::ALL {
+                let count = self.errors.get(&(operation, code.name())).copied().unwrap_or(0);
+                let labels = [("operation", operation), ("code", code.name())];
+                metric.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn encode_calls(&self, metric: &mut MetricEncoder<'_>) -> fmt::Result {
+        for (lane, histogram) in ["request", "bulk"].into_iter().zip(&self.calls) {
+            let labels = [("lane", lane)];
+            histogram.encode(&mut metric.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+}
+
+impl Collector for Recorded {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let (unit, histogram) = (Unit::Seconds, MetricType::Histogram);
+        let help = "Latency of client statements.";
+        self.encode_statements(&mut encoder.encode_descriptor(
+            "client_request",
+            help,
+            Some(&unit),
+            histogram,
+        )?)?;
+        let help = "Client statements that returned an error.";
+        self.encode_errors(&mut encoder.encode_descriptor(
+            "client_errors",
+            help,
+            None,
+            MetricType::Counter,
+        )?)?;
+        let help = "Time taken by this node to handle a request from another node.";
+        self.encode_calls(&mut encoder.encode_descriptor("replica_request", help, Some(&unit), histogram)?)
+    }
+}
+
+impl Histogram {
+    fn observe(&mut self, took: Duration) {
+        self.buckets.add(took, 1);
+        self.sum = self.sum.saturating_add(took);
+    }
+
+    fn encode(&self, metric: &mut MetricEncoder<'_>) -> fmt::Result {
+        let bounds = BOUNDS_US.into_iter().map(seconds).chain([f64::INFINITY]);
+        let buckets: Vec<(f64, u64)> = bounds.zip(self.buckets.counts()).collect();
+        metric.encode_histogram::<NoLabelSet>(self.sum.as_secs_f64(), self.buckets.count(), &buckets, None)
+    }
+}
