@@ -88,10 +88,16 @@ impl SimCluster {
                         .superuser
                         .get_or_init(|| FileSecret::fixed("client.superuser_file", PASSWORD));
                 }
+                let in_progress = Arc::default();
                 for (worker, address) in addresses.into_iter().enumerate() {
                     self.network.wrap_handler(address, |handler| {
                         let handler = planted::handler::wrap(&self.world, &node, worker, handler);
-                        inspect::checked_handler(Arc::downgrade(self), number, handler)
+                        inspect::checked_handler(
+                            Arc::downgrade(self),
+                            number,
+                            Arc::clone(&in_progress),
+                            handler,
+                        )
                     });
                 }
                 let ports = SimClientPort::for_workers(&node);

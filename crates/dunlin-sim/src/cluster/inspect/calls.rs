@@ -11,14 +11,15 @@ use futures::future::poll_immediate;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-/// Wraps a node's internode handler to check that it respects its concurrency limit and serves no request
-/// routed with a retired ring layout.
+/// Wraps a worker's internode handler to check that the node respects its concurrency limit and serves no
+/// request routed with a retired ring layout. All workers of a node share one `in_progress` counter.
 pub(in crate::cluster) fn checked_handler(
     cluster: Weak<SimCluster>,
     machine: u32,
+    in_progress: Arc<AtomicUsize>,
     inner: Arc<dyn Handler>,
 ) -> Arc<dyn Handler> {
-    Arc::new(CheckedHandler { cluster, machine, inner, in_progress: AtomicUsize::new(0) })
+    Arc::new(CheckedHandler { cluster, machine, inner, in_progress })
 }
 
 struct CheckedHandler {
@@ -27,7 +28,7 @@ struct CheckedHandler {
     inner: Arc<dyn Handler>,
     /// Number of accepted requests that did not complete immediately. They are cancelled only when the
     /// process ends.
-    in_progress: AtomicUsize,
+    in_progress: Arc<AtomicUsize>,
 }
 
 impl Handler for CheckedHandler {
