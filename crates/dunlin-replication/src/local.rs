@@ -1,7 +1,7 @@
 //! The local replica as used by both coordinator and replica: the store combined with the hybrid clock.
 
 use crate::message::ScanReplicaRequest;
-use crate::store::{ClientWrite, RecordPage, ReplicaStore, StoreError};
+use crate::store::{ClientWrite, PinGuard, RecordPage, ReplicaStore, StoreError};
 use crate::trace::local_span;
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
@@ -55,6 +55,11 @@ impl LocalReplica {
         }
     }
 
+    /// Reads a record into memory for an update; see [`ReplicaStore::pin`].
+    pub(crate) fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
+        local_span("storage read", || self.store.pin(at))
+    }
+
     /// Reads a page of a range for a client. Fails if the range has lost data that was not refetched yet.
     pub(crate) async fn scan(&self, request: ScanReplicaRequest) -> Result<RecordPage, StoreError> {
         let ScanReplicaRequest { table, range, after, limit, bytes } = request;
@@ -102,5 +107,15 @@ impl LocalReplica {
         if self.clock.is_behind(written) {
             self.clock.observe(written, self.runtime.wall());
         }
+    }
+}
+
+/// Interprets the result of [`ReplicaStore::written_since`] for a write. A record that is corrupt counts as
+/// absent, so that it can be overwritten; reads report the corruption. One that was not read remains an error,
+/// because the write might be acknowledged although that record supersedes it.
+pub(crate) fn later_write(found: Result<Option<Hlc>, StoreError>) -> Result<Option<Hlc>, StoreError> {
+    match found {
+        Err(StoreError::Corrupt(_) | StoreError::UnknownTable(_)) => Ok(None),
+        found => found,
     }
 }

@@ -25,7 +25,7 @@ use std::sync::LazyLock;
 
 /// Revision of the internode protocol, including membership messages. Existing messages never change. A new
 /// variant increments the revision, and is sent only once [`crate::view::View::revision`] has reached it.
-pub const REVISION: u32 = 3;
+pub const REVISION: u32 = 4;
 
 /// An internode request with its sender and the ring layouts under which it was sent.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -93,6 +93,19 @@ pub enum MergeReason {
     /// Read repair, or a retry of an applied write: rejected under an outdated ring layout like a client
     /// write, but accepted when the disk is too full for clients.
     Repair,
+    /// Like [`MergeReason::Write`], for a `last_write_wins` write with the client's timestamp. That is never
+    /// adjusted, so the replica does not look for a later one. Since protocol revision 4.
+    TimestampedWrite,
+}
+
+impl MergeReason {
+    /// Returns this reason, or its substitute if not all members support it at protocol `revision`.
+    pub(crate) fn supported_at(self, revision: u32) -> MergeReason {
+        match self {
+            MergeReason::TimestampedWrite if revision < 4 => MergeReason::Write,
+            reason => reason,
+        }
+    }
 }
 
 /// Request to merge a record into a replica.

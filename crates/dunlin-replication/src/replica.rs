@@ -2,6 +2,7 @@
 
 use crate::coordinator::{CoordinateError, Coordinator, rejection_of};
 use crate::core::{ReplicationCore, count};
+use crate::local::later_write;
 use crate::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection,
     ReplicaRequest, ReplicaResponse, ScanReplicaRequest,
@@ -59,7 +60,8 @@ struct PendingMerge {
     /// This node's newest ring layout when the write was admitted. If that changes during the merge, the
     /// write is checked again.
     checked: LayoutStamp,
-    superseded_by: Option<Hlc>,
+    /// Timestamp at or after that of the write which the key had before the merge, if the sender needs it.
+    superseded_by: MaybeReady<Result<Option<Hlc>, StoreError>>,
     idempotent: Option<Box<(IdempotentWrite, Key)>>,
 }
 
@@ -152,7 +154,10 @@ impl Replica {
     async fn finish(&self, mut started: StartedRequest<'_>) -> ReplicaResponse {
         let result = match &mut started {
             StartedRequest::Merge(merging) => match (&mut merging.merged).await {
-                Ok(()) => self.finish_merge(merging),
+                Ok(()) => {
+                    let superseded_by = later_write((&mut merging.superseded_by).await);
+                    self.finish_merge(merging, superseded_by)
+                }
                 Err(error) => Err(self.store_rejection(error)),
             },
             StartedRequest::Read { record, wanted, layout } => match record.await {
@@ -237,13 +242,12 @@ impl Replica {
             view.fence.newest
         };
         let times = record.view().map_err(|_| ReplicaRejection::Malformed)?;
-        // Looked up before the merge: afterwards the write would find its own timestamp.
+        // Begun before the merge: afterwards the write would find its own timestamp.
         let superseded_by = match reason == MergeReason::Write && record.is_last_write_wins() {
-            // Ignore corruption here; reads report it.
-            true => local.store.written_since(at.borrowed(), times.written_max).unwrap_or(None),
-            false => None,
+            true => local.store.written_since(at.borrowed(), times.written_max),
+            false => MaybeReady::ready(Ok(None)),
         };
-        if reason == MergeReason::Write {
+        if reason != MergeReason::Repair {
             local.check_space_for(&times).map_err(|error| self.store_rejection(error))?;
         }
         let merged = local.merge(at.borrowed(), &record, durability);
@@ -262,8 +266,16 @@ impl Replica {
 
     /// Acknowledges a merge that the store has applied, unless a ring layout change in the meantime has made
     /// the write outdated.
-    fn finish_merge(&self, merging: &PendingMerge) -> Result<ReplicaResponse, ReplicaRejection> {
-        let PendingMerge { from, fence, table, token, checked, superseded_by, .. } = *merging;
+    fn finish_merge(
+        &self,
+        merging: &PendingMerge,
+        superseded_by: Result<Option<Hlc>, StoreError>,
+    ) -> Result<ReplicaResponse, ReplicaRejection> {
+        let PendingMerge { from, fence, table, token, checked, .. } = *merging;
+        // Never `Overloaded`, which would tell the sender that nothing was applied.
+        let superseded_by = superseded_by.map_err(|error| {
+            ReplicaRejection::Failed(format!("cannot check the write against the stored timestamp: {error}"))
+        })?;
         // A newer layout may have arrived during the merge, and its new owners may already have streamed from
         // this replica. Acknowledging now would count a write that they lack (see `transfer`).
         let now = self.core.views.peek();

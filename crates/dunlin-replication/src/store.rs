@@ -6,7 +6,9 @@
 use bytes::Bytes;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
-use dunlin_types::{Durability, Hlc, Key, KeyRef, Micros, Record, RecordBytes, TableId, Token, TokenRange};
+use dunlin_types::{
+    ClusterError, Durability, Hlc, Key, KeyRef, Micros, Record, RecordBytes, TableId, Token, TokenRange,
+};
 use std::sync::Arc;
 
 /// Kind of client write, for disk space checks. The last free space is reserved for deletions.
@@ -44,9 +46,12 @@ pub enum StoreError {
     /// A read failed or found corruption; the data must be read from another replica.
     #[error("read failed: {0}")]
     Corrupt(String),
+    /// An update needs a record that is not in memory. Call [`ReplicaStore::pin`], then repeat the update.
+    #[error("the record is not in memory")]
+    NotInMemory,
     /// The update function rejected the write; nothing was written.
     #[error("the update was rejected: {0:?}")]
-    Rejected(Box<dunlin_types::ClusterError>),
+    Rejected(Box<ClusterError>),
 }
 
 /// Treats undecodable stored bytes as corruption.
@@ -92,9 +97,31 @@ pub struct SnapshotRequest {
     pub metadata: Bytes,
 }
 
-/// Update function: given the current record, returns the record to merge into it. Runs under the key's lock,
-/// so that read, merge and write are atomic. It is called at most once, and must be fast and must not block.
-pub type UpdateFn<'a> = &'a mut dyn FnMut(Option<Record>) -> Result<Record, Box<dunlin_types::ClusterError>>;
+/// The caller's part of a read-modify-write. Both methods run under the token's mutex, which every write of the
+/// token takes, so they must be fast and must neither block nor call the store. Each is called at most once.
+pub trait RecordUpdate {
+    /// Returns the record to merge into the current one.
+    ///
+    /// # Errors
+    ///
+    /// An error rejects the update, and is returned as [`StoreError::Rejected`].
+    fn change(&mut self, present: Option<Record>) -> Result<Record, Box<ClusterError>>;
+
+    /// Called once that record has been merged, though it may not be durable yet. Not called if that fails.
+    fn applied(&mut self) {}
+}
+
+impl<F: FnMut(Option<Record>) -> Result<Record, Box<ClusterError>>> RecordUpdate for F {
+    fn change(&mut self, present: Option<Record>) -> Result<Record, Box<ClusterError>> {
+        self(present)
+    }
+}
+
+/// Update function of [`ReplicaStore::update`]: a closure or another [`RecordUpdate`].
+pub type UpdateFn<'a> = &'a mut dyn RecordUpdate;
+
+/// Result of [`ReplicaStore::pin`]. The record stays in memory until it is dropped.
+pub type PinGuard = Box<dyn Send + Sync>;
 
 /// Observer of every write to the local replica, whether a merge or an update, and from any source.
 pub trait WriteObserver: Send + Sync {
@@ -142,14 +169,26 @@ pub trait ReplicaStore: Send + Sync {
         Box::pin(async move { Ok(found.await?.map(|found| found.decode()).transpose()?) })
     }
 
-    /// Returns the key's latest write time, durable or not, if it is at or after `since`. Must be fast when
-    /// there is no such write. A store without `last_write_wins` tables need not implement it.
+    /// Returns the key's latest write time, durable or not, if it is at or after `since`. Writes made after the
+    /// call do not count, even if the result is awaited later. Must be fast when there is no such write. A store
+    /// without `last_write_wins` tables need not implement it.
     ///
     /// # Errors
     ///
-    /// Fails if the table is unknown or the record cannot be read.
-    fn written_since(&self, _at: KeyRef<'_>, _since: Hlc) -> Result<Option<Hlc>, StoreError> {
-        Ok(None)
+    /// Fails if the table is unknown, the record cannot be read, or too many reads are waiting for the disk.
+    fn written_since(&self, _at: KeyRef<'_>, _since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
+        MaybeReady::ready(Ok(None))
+    }
+
+    /// Reads a record into memory, and keeps it there and up to date for [`ReplicaStore::update`] until the
+    /// guard is dropped. Writes, flushes and compactions do not undo this; a cleanup or a scrub may. A store
+    /// whose records are always in memory need not implement it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table is unknown, the record cannot be read, or too many reads are waiting for the disk.
+    fn pin(&self, _at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
+        MaybeReady::ready(Ok(Box::new(()) as PinGuard))
     }
 
     /// Merges a record into the stored one. Completes when the requested durability is reached.
@@ -170,8 +209,9 @@ pub trait ReplicaStore: Send + Sync {
     ///
     /// # Errors
     ///
-    /// Fails if `change` rejects the write, the table is unknown, the record cannot be read, or the store
-    /// accepts no writes or is overloaded.
+    /// Fails with [`StoreError::NotInMemory`], without calling `change`, if it would have to wait for the disk.
+    /// Also fails if `change` rejects the write, the table is unknown, the record is corrupt or was lost, or the
+    /// store accepts no writes or is overloaded.
     fn update(
         &self,
         at: KeyRef<'_>,

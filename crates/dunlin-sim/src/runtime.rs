@@ -15,7 +15,7 @@ const RECORDED: [&str; 1] = ["repair_exchange"];
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the runs of the regression seeds.
-pub const BUGGIFY_POINTS: [&str; 15] = [
+pub const BUGGIFY_POINTS: [&str; 17] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Responds to a digest read with a digest even if the record is small.
@@ -38,6 +38,10 @@ pub const BUGGIFY_POINTS: [&str; 15] = [
     "store_slow_sync",
     // Stalls a commit log fsync.
     "store_stuck_sync",
+    // Delays an update after its record was read from disk.
+    "store_slow_pin",
+    // Treats the record of an update as not in memory.
+    "store_update_misses",
     // Streams one record per page.
     "stream_by_record",
     // Streams a range that a Merkle exchange would otherwise transfer.

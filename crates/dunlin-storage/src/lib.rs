@@ -75,8 +75,9 @@ mod sstable;
 pub use compaction::CompactionReason;
 pub use compaction::purge::PurgeRule;
 pub use engine::{
-    Backlog, Engine, EngineProgress, EngineProgressCallback, EngineStats, FileCorruption, MaintenanceLane,
-    MaintenanceStep, RunningJob, SstScrubReport, TableContents, TableStats,
+    Backlog, Engine, EngineProgress, EngineProgressCallback, EngineStats, FileCorruption, LockedToken,
+    MaintenanceLane, MaintenanceStep, RecordPin, RunningJob, SstScrubReport, TableContents, TableStats,
+    WriteTimeLookup,
 };
 pub use error::{EngineError, OpenError, UpdateError};
 pub use log::LogStatistics;

@@ -1,9 +1,11 @@
-//! Model-checks group commit with loom under all thread interleavings with up to three preemptions, using the
-//! production source file.
+//! Model-checks group commit and pinned records with loom under all thread interleavings with up to three
+//! preemptions, using the production source files.
 #![allow(clippy::unwrap_used)] // Also allowed in helpers outside test functions.
 
 #[path = "../src/log/group.rs"]
 mod group;
+#[path = "interleavings/pins.rs"]
+mod pins;
 
 use group::Group;
 use loom::sync::atomic::{AtomicBool, AtomicU64, Ordering};

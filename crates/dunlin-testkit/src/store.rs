@@ -1,7 +1,8 @@
 //! In-memory replica store with fault injection.
 
 use dunlin_replication::store::{
-    ClientWrite, RecordPage, ReplicaStore, ScannedRecord, StoreError, UpdateFn, Updated, WriteObserver,
+    ClientWrite, PinGuard, RecordPage, ReplicaStore, ScannedRecord, StoreError, UpdateFn, Updated,
+    WriteObserver,
 };
 use dunlin_storage::TableObserver;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
@@ -12,7 +13,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -38,6 +39,13 @@ pub struct MemoryStore {
     pub overloaded: AtomicBool,
     /// Makes read-modify-write updates fail after the caller's update function has already run.
     pub fails_late: AtomicBool,
+    /// Makes updates of records that are not pinned fail, and `written_since` wait for the disk.
+    pub cold: AtomicBool,
+    /// Makes the disk reads of `pin` and `written_since` fail as overloaded.
+    pub reads_overloaded: AtomicBool,
+    /// Number of disk reads by `pin` and `written_since`. Each takes `read_ms`.
+    pub disk_reads: AtomicU64,
+    pins: Arc<Mutex<BTreeMap<KeyAddress, Weak<()>>>>,
     /// Duration of an fsync in milliseconds.
     pub sync_ms: AtomicU64,
     /// Duration of a single-key read in milliseconds.
@@ -72,6 +80,10 @@ impl MemoryStore {
             full: AtomicBool::new(false),
             overloaded: AtomicBool::new(false),
             fails_late: AtomicBool::new(false),
+            cold: AtomicBool::new(false),
+            reads_overloaded: AtomicBool::new(false),
+            disk_reads: AtomicU64::new(0),
+            pins: Arc::default(),
             sync_ms: AtomicU64::new(0),
             read_ms: AtomicU64::new(0),
             scan_ms: AtomicU64::new(0),
@@ -131,6 +143,15 @@ impl MemoryStore {
             sleep.await;
             result
         })
+    }
+
+    fn read_from_disk<T: Send + 'static>(
+        &self,
+        result: Result<T, StoreError>,
+    ) -> BoxFuture<'static, Result<T, StoreError>> {
+        self.disk_reads.fetch_add(1, Ordering::SeqCst);
+        let is_overloaded = self.reads_overloaded.load(Ordering::SeqCst);
+        self.after(&self.read_ms, if is_overloaded { Err(StoreError::Overloaded) } else { result })
     }
 
     fn durable(&self, durability: Durability) -> BoxFuture<'static, Result<(), StoreError>> {
@@ -207,10 +228,25 @@ impl ReplicaStore for MemoryStore {
         }))
     }
 
-    fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> Result<Option<Hlc>, StoreError> {
+    fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
         let records = self.records.lock();
         let written = records.get(&owned(at)).map(Record::written_max);
-        Ok(written.filter(|written| *written >= since))
+        let written = Ok(written.filter(|written| *written >= since));
+        match self.cold.load(Ordering::SeqCst) {
+            true => MaybeReady::Pending(self.read_from_disk(written)),
+            false => MaybeReady::ready(written),
+        }
+    }
+
+    fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
+        let (at, pins) = (owned(at), Arc::clone(&self.pins));
+        let read = self.read_from_disk(Ok(()));
+        MaybeReady::Pending(Box::pin(async move {
+            read.await?;
+            let pin = Arc::new(());
+            pins.lock().insert(at, Arc::downgrade(&pin));
+            Ok(Box::new(pin) as PinGuard)
+        }))
     }
 
     fn merge(
@@ -238,13 +274,18 @@ impl ReplicaStore for MemoryStore {
         change: UpdateFn<'_>,
         durability: Durability,
     ) -> Result<Updated, StoreError> {
+        let is_pinned = self.pins.lock().get(&owned(at)).is_some_and(|pin| pin.strong_count() > 0);
+        if self.cold.load(Ordering::SeqCst) && !is_pinned {
+            return Err(StoreError::NotInMemory);
+        }
         let mut records = self.records.lock();
         let old = records.get(&owned(at)).cloned();
-        let changed = self.writable().and_then(|()| change(old).map_err(StoreError::Rejected));
+        let changed = self.writable().and_then(|()| change.change(old).map_err(StoreError::Rejected));
         match (changed, self.fails_late.load(Ordering::SeqCst)) {
             (Ok(_), true) => Err(StoreError::Overloaded),
             (Ok(record), false) => {
                 self.join(&mut records, at, record.clone());
+                change.applied();
                 Ok(Updated { record, durable: self.durable(durability) })
             }
             (Err(error), _) => Err(error),

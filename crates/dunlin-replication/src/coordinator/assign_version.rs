@@ -4,7 +4,7 @@
 use super::idempotency_cache::IdempotencyCache;
 use super::local_range::LocalRangeState;
 use crate::large_siblings::{LargeSiblingSets, SiblingSetSize};
-use crate::message::{IdempotentWrite, KnownWrite, RequestId, WriteMark};
+use crate::message::{KnownWrite, RequestId, WriteMark};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use dunlin_types::record::SiblingSet;
@@ -33,6 +33,31 @@ pub(super) enum PriorState {
     Rows(SiblingSet),
 }
 
+/// Version of a write that was applied to the local record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Version {
+    /// The write was given this dot.
+    New(Dot),
+    /// The write is a retry, and this is the version of its first attempt.
+    Duplicate(WriteMark),
+}
+
+impl Version {
+    pub fn new_dot(self) -> Option<Dot> {
+        match self {
+            Version::New(dot) => Some(dot),
+            Version::Duplicate(_) => None,
+        }
+    }
+
+    pub fn mark(self) -> WriteMark {
+        match self {
+            Version::New(dot) => WriteMark::Dot(dot),
+            Version::Duplicate(mark) => mark,
+        }
+    }
+}
+
 /// Inputs for assigning a version to one write and applying it to the local record.
 pub(super) struct VersionAssignment<'a, C> {
     pub actor: Actor,
@@ -47,7 +72,7 @@ pub(super) struct VersionAssignment<'a, C> {
     pub context: Option<&'a Context>,
     pub request: Option<(RequestId, &'a IdempotencyCache)>,
     /// State of the key on other replicas.
-    pub prior: PriorState,
+    pub prior: &'a PriorState,
     /// If the siblings that the write does not supersede total at least this many bytes, the write is stored
     /// and sent without them ("detached"), so that they are not rewritten or resent.
     pub detach_threshold_bytes: usize,
@@ -67,17 +92,16 @@ impl<C: LocalRangeState> VersionAssignment<'_, C> {
     /// # Errors
     ///
     /// Fails with TOO_MANY_SIBLINGS if the key would exceed the limit on sibling count or total size.
-    pub fn run(&self, old: Option<Record>) -> Result<(Record, Option<Dot>), Box<ClusterError>> {
+    pub fn run(&self, old: Option<Record>) -> Result<(Record, Version), Box<ClusterError>> {
         let VersionAssignment { actor, table, key, request, .. } = *self;
         let mut set = match old {
             Some(Record::Siblings(set)) => set,
             _ => SiblingSet::default(),
         };
-        if let (Some((id, requests)), PriorState::Duplicate(known)) = (request, &self.prior) {
-            requests.record(IdempotentWrite { id, mark: known.mark }, table, key);
+        if let PriorState::Duplicate(known) = self.prior {
             let mut record = Record::Siblings(set);
             record.merge(&known.record);
-            return Ok((record, None));
+            return Ok((record, Version::Duplicate(known.mark)));
         }
         // Check the cache again under the key's lock: a concurrent attempt of the same write may have been
         // applied since the lookup.
@@ -85,7 +109,7 @@ impl<C: LocalRangeState> VersionAssignment<'_, C> {
             && let Some(WriteMark::Dot(dot)) = requests.get(id, table, key).map(|write| write.mark)
             && set.seen().covers(dot)
         {
-            return Ok((Record::Siblings(set), None));
+            return Ok((Record::Siblings(set), Version::Duplicate(WriteMark::Dot(dot))));
         }
         let (supersedes, value) = self.resolve(&mut set);
         let bytes = |value: &RecordValue| value.data.as_ref().map_or(0, |data| data.len());
@@ -118,23 +142,18 @@ impl<C: LocalRangeState> VersionAssignment<'_, C> {
         for actor in [actor, actor.non_replica_actor()].into_iter().filter(|_| !detached) {
             close_ended_incarnations(&mut set, actor, &self.local);
         }
-        if let Some((id, requests)) = request {
-            // Recorded while the key is still locked, so that a concurrent retry finds it in the check above.
-            let mark = WriteMark::Dot(dot);
-            requests.record(IdempotentWrite { id, mark }, table, key);
-        }
-        Ok((Record::Siblings(set), Some(dot)))
+        Ok((Record::Siblings(set), Version::New(dot)))
     }
 
     /// Merges the rows read from other replicas into `set`, and returns the versions that the write
     /// supersedes and the value that it stores.
     fn resolve(&self, set: &mut SiblingSet) -> (Context, RecordValue) {
-        if let PriorState::Rows(rows) = &self.prior {
+        if let PriorState::Rows(rows) = self.prior {
             set.merge(rows);
         }
         let mut supersedes = self.context.unwrap_or(set.seen()).clone();
         let mut latest = set.written_max();
-        if let PriorState::Versions(versions) = &self.prior {
+        if let PriorState::Versions(versions) = self.prior {
             supersedes.join(versions.seen());
             latest = latest.max(versions.written_max());
         }
@@ -249,7 +268,7 @@ mod tests {
                 is_row: false,
                 context: Some(&nothing),
                 request: None,
-                prior: PriorState::Nothing,
+                prior: &PriorState::Nothing,
                 detach_threshold_bytes: usize::MAX,
                 large_siblings: &LargeSiblingSets::default(),
                 local: StubRange(complete),
@@ -263,7 +282,7 @@ mod tests {
                 panic!("merging sibling sets yields a sibling set")
             };
             assert_eq!(set.values().len() == 2, kept, "complete: {complete}");
-            let made = made.expect("a new write is assigned a dot");
+            let made = made.new_dot().expect("a new write is assigned a dot");
             assert!(set.values().iter().any(|(dot, _)| *dot == made));
         }
     }

@@ -5,16 +5,16 @@
 //! other replicas.
 
 use super::Coordinator;
-use super::assign_version::{PriorState, VersionAssignment};
-use super::errors::{not_applied, rejection_of};
-use super::local_range::LocalRange;
+use super::assign_version::{PriorState, Version};
+use super::errors::not_applied;
+use super::local_update::{CoordinateError, CoordinatedWrite};
 use super::read_before_write::PriorRead;
 use super::replicate::WriteFanout;
 use super::target::RequestTarget;
 use crate::core::count;
 use crate::hints::HintDurability;
 use crate::message::{CoordinateRequest, IdempotentWrite, ReplicaRejection, WriteMark};
-use crate::store::{ClientWrite, StoreError, Updated};
+use crate::store::Updated;
 use crate::trace;
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
@@ -28,19 +28,6 @@ use dunlin_types::{
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-
-/// If the siblings that a write does not supersede total at least this many bytes, the write is stored and
-/// sent without them, to avoid rewriting them.
-const DETACH_THRESHOLD_BYTES: usize = 16 << 10;
-
-/// Failure of a replica to coordinate a write.
-#[derive(Debug)]
-pub(crate) enum CoordinateError {
-    /// Nothing was applied; the write may be forwarded to another replica.
-    Rejected(ReplicaRejection),
-    /// The write failed; the error is final and is returned to the client.
-    Failed(Box<ClusterError>),
-}
 
 impl Coordinator {
     /// Coordinates a write forwarded by another node, which waits for the response until `deadline`.
@@ -61,34 +48,18 @@ impl Coordinator {
             return Err(CoordinateError::Rejected(ReplicaRejection::NotServing(NotReadyReason::Joining)));
         };
         let target = RequestTarget::of_write(view, table, token, request.consistency);
-        self.coordinate(&request, Arc::new(target), deadline).await
+        let write = CoordinatedWrite { request: &request, sender: Some(&sender), deadline };
+        self.coordinate(write, Arc::new(target)).await
     }
 
     /// Coordinates a write to a `siblings` table on one of the key's replicas.
     pub(super) async fn coordinate(
         &self,
-        request: &CoordinateRequest,
+        write: CoordinatedWrite<'_>,
         mut target: Arc<RequestTarget>,
-        deadline: MonoTime,
     ) -> Result<Context, CoordinateError> {
-        let (core, level) = (&self.core, request.consistency);
-        if core.remaining(deadline).is_zero() {
-            let late =
-                not_applied(ErrorCode::WriteTimeout, "the write timed out before it was started", level);
-            return Err(CoordinateError::Failed(late));
-        }
-        // Time may have been spent on another replica, and the layout may have changed meanwhile.
-        if target.is_layout_stale(core) {
-            let now = target.with_view(core.views.load());
-            target = Arc::new(now.ok_or(CoordinateError::Rejected(ReplicaRejection::UnknownTable))?);
-        }
-        if target.replicas.index_of(core.me()).is_none() {
-            return Err(CoordinateError::Rejected(ReplicaRejection::NotOwner(target.view.fence.newest)));
-        }
-        // Check availability before writing locally, so that UNAVAILABLE can report `applied=no`.
-        target.check_reachable(core, Some(WriteApplied::No)).map_err(CoordinateError::Failed)?;
-        let write = if request.value.is_some() { ClientWrite::Value } else { ClientWrite::Deletion };
-        core.local.store.check_client_write(write).map_err(|error| self.update_error(error, level))?;
+        let (core, request, deadline) = (&self.core, write.request, write.deadline);
+        self.admit(&write, &mut target)?;
         count(&core.stats.writes);
         let known = match request.request_id {
             Some(id) => boxed(self.find_duplicate(&target, &request.key, id, deadline)).await,
@@ -103,24 +74,24 @@ impl Coordinator {
             }
             (None, None) => PriorState::Nothing,
         };
-        let (mut fanout, client_context) = self.apply_locally(request, target, prior, deadline)?;
+        let applied = self.update_locally(&write, &mut target, prior).await?;
+        let (mut fanout, client_context) = self.fanout_of(request, target, applied, deadline);
         fanout.run().await.map_err(CoordinateError::Failed)?;
         Ok(client_context)
     }
 
-    /// Applies the write to the local replica. Returns the [`WriteFanout`] that will send it to the other
-    /// replicas, and the causal context for the client.
-    fn apply_locally(
+    /// Returns the [`WriteFanout`] that will send a locally applied write to the other replicas, and the causal
+    /// context for the client.
+    fn fanout_of(
         &self,
         request: &CoordinateRequest,
         target: Arc<RequestTarget>,
-        prior: PriorState,
+        (Updated { record, durable }, version): (Updated, Version),
         deadline: MonoTime,
-    ) -> Result<(WriteFanout<'_>, Context), CoordinateError> {
+    ) -> (WriteFanout<'_>, Context) {
         let CoordinateRequest { ref key, ref context, request_id, durability, .. } = *request;
-        let (Updated { record, durable }, new_dot) = self.assign_version(request, &target, prior)?;
-        // For a duplicate, the cache holds the dot of the first attempt, which the client's context needs.
-        let idempotent = request_id.and_then(|id| self.requests.get(id, target.table_id(), key));
+        let idempotent = request_id.map(|id| IdempotentWrite { id, mark: version.mark() });
+        let new_dot = version.new_dot();
         let gc_grace_s = target.table.def.gc_grace_s;
         let mut fanout = WriteFanout::new(self, target, (key, &record), durability, deadline);
         let client_context = match idempotent.filter(|_| new_dot.is_none()) {
@@ -134,73 +105,7 @@ impl Coordinator {
         fanout.write.idempotent = idempotent;
         // The fanout awaits the local commit log write together with the remote calls, so that they overlap.
         fanout.durable = Some(trace::local_span("commit log write", || durable));
-        Ok((fanout, client_context))
-    }
-
-    /// Updates the local record under the key's lock. Also returns the write's dot, or `None` for a duplicate
-    /// write.
-    fn assign_version(
-        &self,
-        request: &CoordinateRequest,
-        target: &RequestTarget,
-        prior: PriorState,
-    ) -> Result<(Updated, Option<Dot>), CoordinateError> {
-        let (core, table, token) = (&*self.core, target.table_id(), target.token);
-        let written = core.clock.tick(core.runtime.wall());
-        let assignment = VersionAssignment {
-            actor: core.actor,
-            dots: &core.dots,
-            table,
-            key: &request.key,
-            value: RecordValue { written, expires: request.expires, data: request.value.clone() },
-            is_row: target.table.def.row.is_some(),
-            context: request.context.as_ref(),
-            request: request.request_id.map(|id| (id, &*self.requests)),
-            prior,
-            detach_threshold_bytes: if core.runtime.buggify("write_alone") {
-                0
-            } else {
-                DETACH_THRESHOLD_BYTES
-            },
-            large_siblings: &core.large_siblings,
-            local: LocalRange { core, observer: &self.observer, table, token },
-        };
-        let mut new_dot = None;
-        let mut change = |old| {
-            let (record, dot) = assignment.run(old)?;
-            new_dot = dot;
-            Ok(record)
-        };
-        match core.local.store.update(target.address(request.key.as_bytes()), &mut change, request.durability)
-        {
-            Ok(updated) => Ok((updated, new_dot)),
-            Err(error) => {
-                // The write was not stored, so evict its request id. Otherwise the next write of the key
-                // would cover the dot, and a retry would be mistaken for a duplicate.
-                if let (Some(id), Some(_)) = (request.request_id, new_dot) {
-                    self.requests.remove(id);
-                }
-                Err(self.update_error(error, request.consistency))
-            }
-        }
-    }
-
-    fn update_error(&self, error: StoreError, level: Consistency) -> CoordinateError {
-        match error {
-            StoreError::Rejected(mut error) => {
-                self.core.runtime.event("too_many_siblings", 0, 0);
-                error.consistency = Some(level);
-                CoordinateError::Failed(error)
-            }
-            // Not a rejection: that would let another replica coordinate, or report the write as not applied.
-            StoreError::Unconfirmed(reason) => {
-                let mut error = ClusterError::new(ErrorCode::WriteFailure, reason);
-                error.consistency = Some(level);
-                error.applied = Some(WriteApplied::Maybe);
-                CoordinateError::Failed(Box::new(error))
-            }
-            other => CoordinateError::Rejected(rejection_of(other, self.retry_after_ms())),
-        }
+        (fanout, client_context)
     }
 
     /// Stores a write that no replica can coordinate as hints only.

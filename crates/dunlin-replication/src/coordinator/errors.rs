@@ -146,6 +146,11 @@ impl ConsistencyFailure<'_> {
     }
 }
 
+/// Returns the error for a write whose deadline passed before it was started.
+pub(super) fn not_started_error(level: Consistency) -> Box<ClusterError> {
+    not_applied(ErrorCode::WriteTimeout, "the write timed out before it was started", level)
+}
+
 /// Returns a write error with `applied=no`.
 pub(crate) fn not_applied(
     code: ErrorCode,

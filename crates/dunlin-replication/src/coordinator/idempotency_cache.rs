@@ -81,8 +81,8 @@ impl IdempotencyCache {
         self.stripes[(hash >> 32) as usize % self.stripes.len()].lock()
     }
 
-    /// Returns the cached write with this id for this table and key. Ids are cached before the write is
-    /// stored, so callers must verify that a record covers the write.
+    /// Returns the cached write with this id for this table and key. An id may be cached although its
+    /// write failed here, so callers must verify that a record covers the write.
     pub(crate) fn get(&self, id: RequestId, table: TableId, key: &Key) -> Option<IdempotentWrite> {
         let entry = self.entry(id, table, key).filter(|entry| entry.superseded_by.is_none())?;
         Some(IdempotentWrite { id, mark: entry.mark })
@@ -121,12 +121,6 @@ impl IdempotencyCache {
         });
         let superseded_by = first.filter(|first| matches!(write.mark, WriteMark::Time(at) if at <= *first));
         stripe.insert(write.id, IdempotencyEntry { key_hash, mark: write.mark, superseded_by }, self.max);
-    }
-
-    /// Removes the id of a write that was cached but then failed to be stored.
-    pub(crate) fn remove(&self, id: RequestId) {
-        // The id stays in `order` until it is evicted normally.
-        self.stripe(id).by_id.remove(&id);
     }
 
     /// Serializes the cache, each stripe oldest first, in entries of [`ENTRY_BYTES`].
@@ -220,11 +214,10 @@ mod tests {
         for (id, mark) in (0..).zip(marks) {
             before.record(IdempotentWrite { id: [id; 16], mark }, TableId(1), &key);
         }
-        before.remove([2; 16]);
         let after = IdempotencyCache::new(9);
         after.decode(&before.encode());
         let cached = |id: u8| after.get([id; 16], TableId(1), &key).map(|write| write.mark);
-        assert_eq!([cached(0), cached(1), cached(2)], [Some(marks[0]), Some(marks[1]), None]);
+        assert_eq!([cached(0), cached(1), cached(2)], [Some(marks[0]), Some(marks[1]), Some(marks[2])]);
         after.decode(&[1; ENTRY_BYTES - 1]);
         assert_eq!(after.encode(), before.encode());
     }

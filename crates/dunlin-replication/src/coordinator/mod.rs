@@ -15,6 +15,7 @@ mod idempotency_cache;
 mod inspect;
 mod liveness;
 mod local_range;
+mod local_update;
 mod put;
 mod read_before_write;
 mod read_repair;
@@ -30,10 +31,12 @@ mod target;
 pub mod tracker;
 #[cfg(test)]
 mod tracker_tests;
+mod update_queue;
 mod write_call;
 
-pub(crate) use coordinate::CoordinateError;
 pub(crate) use errors::rejection_of;
+pub(crate) use local_update::CoordinateError;
+pub use update_queue::UpdateQueue;
 
 use crate::core::ReplicationCore;
 use crate::hints::HintStore;
@@ -57,6 +60,8 @@ pub struct Coordinator {
     pub(crate) hints: Arc<HintStore>,
     pub(crate) observer: Arc<RepairObserver>,
     pub(crate) requests: Arc<IdempotencyCache>,
+    /// Updates of this worker that wait for the disk.
+    pub updates: Arc<UpdateQueue>,
     background_calls: Arc<BackgroundCalls>,
 }
 
@@ -157,7 +162,7 @@ impl Coordinator {
         requests: Arc<IdempotencyCache>,
     ) -> Coordinator {
         let background_calls = Arc::new(BackgroundCalls::new(core.clone(), hints.clone()));
-        Coordinator { core, hints, observer, requests, background_calls }
+        Coordinator { core, hints, observer, requests, updates: Arc::default(), background_calls }
     }
 
     /// Serializes the request ids of recent writes at a clean shutdown, for

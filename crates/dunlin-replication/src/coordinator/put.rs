@@ -1,13 +1,17 @@
 //! Write path on the node that received the client's request.
 
-use super::coordinate::{CoordinateError, expiry};
-use super::errors::{ReplicaOutcomes, not_applied, outcome_of, rejection_error};
+use super::coordinate::expiry;
+use super::errors::{
+    ReplicaOutcomes, not_applied, not_started_error, outcome_of, rejection_error, rejection_of,
+};
+use super::local_update::{CoordinateError, CoordinatedWrite};
 use super::replicate::WriteFanout;
 use super::stale_layout::{LayoutRetry, RetryReasons};
 use super::target::RequestTarget;
 use super::{Coordinator, PutOutcome, PutRequest};
 use crate::core::{CallError, count};
 use crate::hot_keys::KeyAccess;
+use crate::local::later_write;
 use crate::message::{
     CoordinateRequest, IdempotentWrite, MergeReason, ReplicaRejection, ReplicaResponse, RequestRef, WriteMark,
 };
@@ -17,7 +21,7 @@ use dunlin_transport::Lane;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{TIMESTAMP_AHEAD_MAX_US, VALUE_BYTES_MAX};
 use dunlin_types::record::LwwRecord;
-use dunlin_types::runtime::boxed;
+use dunlin_types::runtime::{MaybeReady, boxed, timeout};
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::{
     ClusterError, Consistency, Context, ErrorCode, HostId, Key, Micros, MonoTime, Record, RecordValue,
@@ -108,17 +112,12 @@ impl Coordinator {
             None => None,
         };
         let is_replica = target.replicas.index_of(core.me()).is_some();
-        let later = match adjusts_timestamp && is_replica {
-            true => core.local.store.written_since(target.address(key.as_bytes()), written).unwrap_or(None),
+        let later = match adjusts_timestamp && is_replica && known.is_none() {
+            true => self.written_locally_since(&target, key, written, deadline).await?,
             false => None,
         };
-        let stamped = |written| {
-            latest(
-                core.me(),
-                RecordValue { written, expires, data: request.value.clone() },
-                &target.table.def,
-            )
-        };
+        let value = |written| RecordValue { written, expires, data: request.value.clone() };
+        let stamped = |written| latest(core.me(), value(written), &target.table.def);
         let fanout_for = |(mark, record): (WriteMark, Record)| {
             let mut fanout =
                 WriteFanout::new(self, Arc::clone(&target), (key, &record), request.durability, deadline);
@@ -131,7 +130,11 @@ impl Coordinator {
             (known.is_none(), later.map_or(written, |later| core.clock.tick_after(later, wall)));
         let mut fanout =
             fanout_for(known.map_or_else(|| stamped(written), |known| (known.mark, known.record)));
-        fanout.write.reason = if is_new { MergeReason::Write } else { MergeReason::Repair };
+        fanout.write.reason = match (is_new, adjusts_timestamp) {
+            (true, true) => MergeReason::Write,
+            (true, false) => MergeReason::TimestampedWrite.supported_at(target.view.revision),
+            (false, _) => MergeReason::Repair,
+        };
         let mut may_repeat = adjusts_timestamp && is_new;
         loop {
             let result = fanout.run().await;
@@ -147,6 +150,27 @@ impl Coordinator {
             // The first round succeeded, so a failure of the second must not report `applied=no`.
             fanout.maybe_applied = true;
         }
+    }
+
+    /// Returns the local replica's timestamp of a key if it is at or after `since`.
+    async fn written_locally_since(
+        &self,
+        target: &RequestTarget,
+        key: &Key,
+        since: Micros,
+        deadline: MonoTime,
+    ) -> Result<Option<Micros>, Box<ClusterError>> {
+        let (core, level) = (&*self.core, target.level);
+        let found = match core.local.store.written_since(target.address(key.as_bytes()), since) {
+            MaybeReady::Ready(found) => found.into_inner(),
+            MaybeReady::Pending(read) => boxed(timeout(&*core.runtime, core.remaining(deadline), read))
+                .await
+                .ok_or_else(|| not_started_error(level))?,
+        };
+        later_write(found).map_err(|error| {
+            let retry_after_ms = self.retry_after_ms();
+            rejection_error(&rejection_of(error, retry_after_ms), level, retry_after_ms)
+        })
     }
 
     /// Returns the timestamp of a `last_write_wins` write: the client's if supplied, otherwise this node's
@@ -222,7 +246,8 @@ impl Coordinator {
         for index in self.coordinators(target).await {
             let host = replicas.hosts[index];
             let result = if host == self.core.me() {
-                self.coordinate(request, Arc::clone(target), deadline).await
+                self.coordinate(CoordinatedWrite { request, sender: None, deadline }, Arc::clone(target))
+                    .await
             } else {
                 match self.forward(view, host, request, deadline).await {
                     Ok(result) => result,
@@ -349,11 +374,6 @@ impl Coordinator {
         }
         self.core.order_by_liveness(view, replicas, order).await
     }
-}
-
-/// Returns the error for a write whose deadline passed before it was started.
-fn not_started_error(level: Consistency) -> Box<ClusterError> {
-    not_applied(ErrorCode::WriteTimeout, "the write timed out before it was started", level)
 }
 
 /// Returns whether a write failed for lack of live replicas, before anything was applied.

@@ -2,6 +2,7 @@
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "test code needs no API docs and may unwrap")]
 
+mod cold_records;
 mod dedup;
 mod get;
 mod handoff;

@@ -11,6 +11,7 @@ pub(crate) fn store_error(error: EngineError) -> StoreError {
         EngineError::Unconfirmed(reason) => StoreError::Unconfirmed(reason),
         EngineError::Overloaded { .. } | EngineError::OutOfFileDescriptors(_) => StoreError::Overloaded,
         EngineError::DiskFull(what) => StoreError::DiskFull(what),
+        EngineError::WouldBlock => StoreError::NotInMemory,
         other => StoreError::Corrupt(other.to_string()),
     }
 }

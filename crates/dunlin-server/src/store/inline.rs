@@ -1,11 +1,11 @@
 //! Store for simulated nodes. It has no threads: their work runs through `Runtime::run_blocking`, on virtual time.
 
-use super::error::store_error;
 use super::jobs::JobQueue;
 use super::{BacklogMonitor, Disk, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore};
 use dunlin_cluster::LostRanges;
 use dunlin_replication::store::{
-    ClientWrite, RecordPage, ReplicaStore, SnapshotRequest, StoreError, UpdateFn, Updated, WriteObserver,
+    ClientWrite, PinGuard, RecordPage, ReplicaStore, SnapshotRequest, StoreError, UpdateFn, Updated,
+    WriteObserver,
 };
 use dunlin_storage::{Engine, MaintenanceLane};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime, TaskHandle, blocking};
@@ -20,6 +20,8 @@ const SYNC_US: u64 = 200;
 const SLOW_SYNC_US: u64 = 20_000;
 /// Base fsync duration of a nearly unresponsive disk, in microseconds.
 const STUCK_SYNC_US: u64 = 1_000_000;
+/// Longest time for which the simulator delays an update after its record was read, in microseconds.
+const SLOW_PIN_US: u64 = 200_000;
 /// Interval at which the simulated store checks for flush and compaction work while idle.
 const MAINTENANCE_EVERY: Duration = Duration::from_millis(100);
 /// Number of reads that run at once; low, so that reads also wait in the queue.
@@ -154,8 +156,17 @@ impl ReplicaStore for InlineStore {
         self.shared().get(at, || self.inner.work.notify_one())
     }
 
-    fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> Result<Option<Hlc>, StoreError> {
-        self.shared().engine.written_since(at, since).map_err(store_error)
+    fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
+        self.shared().written_since(at, since)
+    }
+
+    fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
+        let (pinned, runtime) = (self.shared().pin(at), &self.inner.runtime);
+        if !runtime.buggify("store_slow_pin") {
+            return pinned;
+        }
+        let delay = runtime.sleep(Duration::from_micros(runtime.below(SLOW_PIN_US)));
+        MaybeReady::Pending(Box::pin(async move { futures::future::join(pinned, delay).await.0 }))
     }
 
     fn merge(
@@ -173,6 +184,9 @@ impl ReplicaStore for InlineStore {
         change: UpdateFn<'_>,
         durability: Durability,
     ) -> Result<Updated, StoreError> {
+        if self.inner.runtime.buggify("store_update_misses") {
+            return Err(StoreError::NotInMemory);
+        }
         self.shared().update(at, change, durability, || self.inner.work.notify_one())
     }
 

@@ -22,15 +22,16 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 pub mod threaded;
+mod update;
 mod waiters;
 mod yield_budget;
 
 use dunlin_cluster::LostRanges;
-use dunlin_replication::store::{StoreError, UpdateFn, Updated, WriteObserver};
-use dunlin_storage::{Engine, LogPosition, Strategy, TableOptions, UpdateError};
+use dunlin_replication::store::{StoreError, WriteObserver};
+use dunlin_storage::{Engine, LogPosition, Strategy, TableOptions};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::schema::Compaction;
-use dunlin_types::{Durability, Hlc, KeyRef, Record, RecordBytes, TableDef, TableId, Token, TokenRange};
+use dunlin_types::{Durability, Hlc, KeyRef, Record, RecordBytes, TableDef, TableId, Token};
 use meters::Average;
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -308,29 +309,6 @@ impl StoreCore {
         self.large.note_write(at, record);
         let merged = self.engine.merge_bytes(at, record.as_slice(), durability);
         merged.inspect(|_| self.after_write(at.table, at.token, oldest_deletion)).map_err(store_error)
-    }
-
-    fn update(
-        &self,
-        at: KeyRef<'_>,
-        change: UpdateFn<'_>,
-        durability: Durability,
-        wake: impl Fn(),
-    ) -> Result<Updated, StoreError> {
-        let _guard = self.admit_write()?;
-        // A write without a context supersedes the local record, so the local replica must be complete.
-        self.lost.check(at.table, TokenRange { first: at.token, last: at.token })?;
-        let change = |present| {
-            change(present).inspect(|record| self.before_write(at.table, at.token, record.oldest_deletion()))
-        };
-        match self.engine.update(at, change, durability) {
-            Ok((record, position)) => {
-                self.after_write(at.table, at.token, record.oldest_deletion());
-                Ok(Updated { record, durable: self.wait(position, durability, wake) })
-            }
-            Err(UpdateError::Rejected(error)) => Err(StoreError::Rejected(error)),
-            Err(UpdateError::Engine(error)) => Err(store_error(error)),
-        }
     }
 
     /// Returns whether the commit log has reached the position that any waiting request needs.

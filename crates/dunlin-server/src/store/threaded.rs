@@ -3,14 +3,14 @@
 // This file implements the interface that hides threads from the rest of the node.
 #![allow(clippy::disallowed_methods)]
 
-use super::error::store_error;
 use super::jobs::JobQueue;
 use super::notifier::ThreadNotifier;
 use super::rate_limiter::{CompactionRateLimiter, StoreLoad};
 use super::{BacklogMonitor, Disk, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore, ready};
 use dunlin_cluster::LostRanges;
 use dunlin_replication::store::{
-    ClientWrite, RecordPage, ReplicaStore, SnapshotRequest, StoreError, UpdateFn, Updated, WriteObserver,
+    ClientWrite, PinGuard, RecordPage, ReplicaStore, SnapshotRequest, StoreError, UpdateFn, Updated,
+    WriteObserver,
 };
 use dunlin_storage::{Engine, EngineError, MaintenanceLane};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime, TaskHandle, blocking};
@@ -282,8 +282,12 @@ impl ReplicaStore for ThreadedStore {
         self.shared().get(at, || self.workers.request_commit())
     }
 
-    fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> Result<Option<Hlc>, StoreError> {
-        self.shared().engine.written_since(at, since).map_err(store_error)
+    fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
+        self.shared().written_since(at, since)
+    }
+
+    fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
+        self.shared().pin(at)
     }
 
     fn merge(

@@ -22,8 +22,11 @@ mod scrub;
 mod snapshots;
 mod stats;
 mod table;
+mod token_locks;
+mod update;
 mod verify;
 mod write;
+mod write_time;
 
 pub use background::{MaintenanceLane, MaintenanceStep};
 pub use backlog::Backlog;
@@ -32,7 +35,9 @@ pub use jobs::RunningJob;
 pub use scrub::SstScrubReport;
 pub(crate) use scrub::quarantine;
 pub use stats::{EngineStats, TableStats};
+pub use update::{LockedToken, RecordPin};
 pub use verify::{EngineProgress, EngineProgressCallback, FileCorruption};
+pub use write_time::WriteTimeLookup;
 
 use crate::LogPosition;
 use crate::archive::{ArchiveSpool, ArchiveStats};
@@ -51,13 +56,17 @@ use counters::EngineCounters;
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::{Micros, TableId};
 use jobs::BackgroundJobs;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use sample_schedule::Sampler;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use table::{LsmTable, LsmTableMap};
+use token_locks::TokenLocks;
+
+/// Number of mutexes that serialise writes by token.
+const TOKEN_LOCKS: usize = 1024;
 
 /// Storage engine of one node. All methods may be called from any thread at any time. Reads and writes take no
 /// lock that another thread holds during disk I/O. Commits, maintenance, [`Engine::stats`] and the methods for
@@ -70,6 +79,7 @@ pub struct Engine {
     log: CommitLog,
     archive: Option<ArchiveSpool>,
     tables: ArcSwap<LsmTableMap>,
+    token_locks: Arc<TokenLocks>,
     /// In-memory copy of the catalog (the file that lists the tables), locked while tables are created or
     /// dropped. Lock order: after `jobs`.
     catalog: Mutex<Catalog>,
@@ -163,6 +173,7 @@ impl Engine {
             log,
             archive,
             tables: ArcSwap::from_pointee(tables),
+            token_locks: Arc::new(TokenLocks::new(TOKEN_LOCKS)),
             catalog: Mutex::new(catalog),
             jobs: Mutex::default(),
             sampler: Mutex::default(),

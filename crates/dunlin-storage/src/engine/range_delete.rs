@@ -73,6 +73,7 @@ impl Engine {
             self.check_space(job.bytes_total)?;
             Ok(Some((job, parts)))
         })?;
+        self.token_locks.unload(table.id);
         Ok(known.get())
     }
 }

@@ -18,7 +18,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// Name used in place of a file path in errors about memtable data.
-const MEMTABLE: &str = "the memtable";
+pub(super) const MEMTABLE: &str = "the memtable";
 /// Maximum number of entries for which a scan preallocates memory.
 const SCAN_PREALLOCATED_ENTRIES: usize = 512;
 /// Assumed size of an entry when preallocating a scan page, in bytes.
@@ -89,39 +89,6 @@ impl Engine {
         let table = tables.get(&table).ok_or(EngineError::UnknownTable(table))?;
         let found = lookup(&table.state(), token, key, mode)?;
         Ok(found.map(|(record, position)| FoundRecordBytes { record, visible_at: self.visible_at(position) }))
-    }
-
-    /// Returns the latest write timestamp of a key, durable or not, if it is at or after `since`. SSTables
-    /// that contain only older writes are skipped, which is normally all of them unless a clock was wrong.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the table does not exist, or an SSTable is corrupt or unreadable.
-    pub fn written_since(
-        &self,
-        KeyRef { table, token, key }: KeyRef<'_>,
-        since: Hlc,
-    ) -> Result<Option<Hlc>, EngineError> {
-        let tables = self.tables.load();
-        let state = tables.get(&table).ok_or(EngineError::UnknownTable(table))?.state();
-        let written = |record: &[u8], file: &str| {
-            let view = RecordView::parse(record);
-            view.map(|view| view.written_max).map_err(|e| EngineError::corrupt(file, e.offset as u64, e.what))
-        };
-        let mut latest = None;
-        let memtables = std::iter::once(&state.active).chain(state.frozen.iter().map(|f| &f.memtable));
-        for memtable in memtables {
-            let found = memtable.get(token, key, |record, _| written(record, MEMTABLE));
-            latest = latest.max(found.transpose()?);
-        }
-        let hash = FilterHash::new(token);
-        let sstables = state.sstables.covering(token).filter(|s| s.statistics().written_max >= since);
-        for sstable in sstables.filter(|s| s.may_contain(token, hash, ReadMode::Blocking)) {
-            let found =
-                sstable.get_with(token, key, ReadMode::Blocking, |record| written(record, sstable.path()))?;
-            latest = latest.max(found.transpose()?);
-        }
-        Ok(latest.filter(|latest| *latest >= since))
     }
 
     /// Returns one page of records from a token range in (token, key) order, starting strictly after `after`.

@@ -68,6 +68,7 @@ impl Engine {
             Ok(Some(BackgroundJob::scrub(id, table.clone(), inputs)))
         })?;
         if let Some(job) = job {
+            self.token_locks.unload(table.id);
             scrubbed.rewritten = job.inputs.len() as u64;
             scrubbed.entries = job.entries.load(Ordering::Relaxed);
             scrubbed.lost = job.lost.lock().iter().copied().collect();

@@ -26,8 +26,6 @@ const FIRST_MANIFEST: Manifest = Manifest { next_sequence: 1, flushed: LogPositi
 /// Number of consecutive maintenance calls that find no compaction to run and no new data, after which a
 /// table counts as idle.
 const IDLE_ROUNDS: u32 = 50;
-/// Number of lock stripes that serialise read-modify-write updates, selected by token.
-const STRIPES: usize = 64;
 
 /// Immutable memtable awaiting a flush.
 #[derive(Clone)]
@@ -117,7 +115,6 @@ pub(crate) struct LsmTable {
     state: ArcSwap<LsmState>,
     next_sequence: AtomicU64,
     idle: Mutex<TableIdleTracker>,
-    stripes: [Mutex<()>; STRIPES],
 }
 
 impl LsmTable {
@@ -183,7 +180,6 @@ impl LsmTable {
             state: ArcSwap::from_pointee(state),
             next_sequence: AtomicU64::new(manifest.next_sequence),
             idle: Mutex::default(),
-            stripes: std::array::from_fn(|_| Mutex::new(())),
         }
     }
 
@@ -232,11 +228,6 @@ impl LsmTable {
         gate.dropped = true;
         let state = self.state.load();
         state.frozen.iter().map(|f| &f.memtable).chain([&state.active]).map(|m| m.bytes()).sum()
-    }
-
-    /// Blocks other read-modify-write updates of keys with this token until the guard is dropped.
-    pub(crate) fn lock_updates(&self, token: Token) -> MutexGuard<'_, ()> {
-        self.stripes[token.0 as usize % STRIPES].lock()
     }
 
     pub(crate) fn compression(&self) -> Compression {

@@ -1,12 +1,12 @@
 //! Write path: append to the commit log, then insert into the memtable.
 
 use super::Engine;
-use super::read::lookup;
 use super::table::LsmTable;
+use super::token_locks::PinnedRecords;
 use crate::LogPosition;
 use crate::entry::decode;
-use crate::error::{EngineError, UpdateError};
-use crate::read_mode::ReadMode;
+use crate::error::EngineError;
+use bytes::Bytes;
 use dunlin_types::limits::KEY_BYTES_MAX;
 use dunlin_types::{Durability, KeyRef, Record, raw_record};
 use std::sync::atomic::Ordering;
@@ -68,38 +68,24 @@ impl Engine {
     ) -> Result<LogPosition, EngineError> {
         // Validate before logging: a logged record that cannot be merged closes the log permanently.
         raw_record::check(record).map_err(|e| EngineError::Malformed { what: e.what, offset: e.offset })?;
+        self.merge_locked(&mut self.token_locks.lock(at.token), at, record, durability)
+    }
+
+    /// Applies a valid record. `pinned` is the content of its token's mutex, which the caller holds.
+    pub(super) fn merge_locked(
+        &self,
+        pinned: &mut PinnedRecords,
+        at: KeyRef<'_>,
+        record: &[u8],
+        durability: Durability,
+    ) -> Result<LogPosition, EngineError> {
         let tables = self.tables.load();
         let table = tables.get(&at.table).ok_or(EngineError::UnknownTable(at.table))?;
         self.admit(table)?;
-        self.put(table, at, record, durability)
-    }
-
-    /// Performs a read-modify-write of a record. Updates of the same key are serialised.
-    ///
-    /// `change` receives the current record, even if it is not durable yet, which is safe because the new
-    /// write comes later in the log. Its result is merged into the stored record, and returned with its log
-    /// position.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`UpdateError::Rejected`] if `change` fails, and [`UpdateError::Engine`] if the read or the
-    /// write fails.
-    pub fn update<E>(
-        &self,
-        at: KeyRef<'_>,
-        change: impl FnOnce(Option<Record>) -> Result<Record, E>,
-        durability: Durability,
-    ) -> Result<(Record, LogPosition), UpdateError<E>> {
-        let table = self.table(at.table)?;
-        self.admit(&table)?;
-        let _updates = table.lock_updates(at.token);
-        let present = match lookup(&table.state(), at.token, at.key, ReadMode::Blocking)? {
-            Some((record, _)) => Some(decode(&record, "the record being updated", 0)?),
-            None => None,
-        };
-        let record = change(present).map_err(UpdateError::Rejected)?;
-        let position = record.with_bytes(|bytes| self.put(&table, at, bytes, durability))?;
-        Ok((record, position))
+        let Some(pinned) = pinned.find(at) else { return self.put(table, at, record, durability) };
+        // Decoded first, because nothing may fail after the write.
+        let decoded = decode(&Bytes::copy_from_slice(record), "the record being written", 0)?;
+        self.put(table, at, record, durability).inspect(|_| pinned.merge(decoded))
     }
 
     /// Rejects a write, before anything is applied, while flushes or compactions are too far behind.

@@ -15,4 +15,5 @@ mod scrub;
 mod snapshot;
 mod support;
 mod tables;
+mod updates;
 mod visibility;

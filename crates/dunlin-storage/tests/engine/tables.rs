@@ -88,6 +88,7 @@ fn written_since_skips_older_sstables() {
     let since = |at: u64| {
         engine
             .written_since(KeyRef::new(TABLES[0], token, &key), Micros(at))
+            .and_then(|lookup| lookup.finish(key.as_bytes(), dunlin_storage::ReadMode::Blocking))
             .expect("written_since")
             .map(|at| at.0)
     };

@@ -3,7 +3,7 @@
 //!
 //! A failing case panics.
 
-use dunlin_replication::store::{ReplicaStore, ScannedRecord, StoreError, WriteObserver};
+use dunlin_replication::store::{RecordUpdate, ReplicaStore, ScannedRecord, StoreError, WriteObserver};
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::{
     Actor, ClusterError, Context, Dot, Durability, ErrorCode, Generation, Hlc, HostId, Key, KeyRef, Micros,
@@ -22,7 +22,10 @@ pub async fn run(store: &dyn ReplicaStore, siblings: TableId, latest: TableId) {
     invalid_record_is_rejected(store, latest).await;
     update_sees_the_current_record_and_is_stored(store, siblings).await;
     rejected_update_writes_nothing(store, latest).await;
+    pinned_record_includes_later_writes(store, siblings).await;
+    only_a_merged_update_is_reported_as_applied(store, latest).await;
     written_since_returns_the_last_write_time(store, latest).await;
+    written_since_ignores_writes_after_the_call(store, latest).await;
     scan_returns_every_record_once_in_order(store, latest).await;
     observer.is_notified_before_and_after_each_write(store, latest).await;
     store.sync().await.expect("the fsync succeeds");
@@ -114,11 +117,68 @@ async fn rejected_update_writes_nothing(store: &dyn ReplicaStore, table: TableId
     assert_eq!(store.get(KeyRef::new(table, Token(14), &key("refused"))).await, Ok(None));
 }
 
+/// Update that returns a given result, and records what the store tells it.
+struct RecordingUpdate {
+    result: Result<Record, Box<ClusterError>>,
+    present: Option<Record>,
+    is_applied: bool,
+}
+
+impl RecordingUpdate {
+    fn new(result: Result<Record, Box<ClusterError>>) -> RecordingUpdate {
+        RecordingUpdate { result, present: None, is_applied: false }
+    }
+}
+
+impl RecordUpdate for RecordingUpdate {
+    fn change(&mut self, present: Option<Record>) -> Result<Record, Box<ClusterError>> {
+        self.present = present;
+        self.result.clone()
+    }
+
+    fn applied(&mut self) {
+        self.is_applied = true;
+    }
+}
+
+async fn pinned_record_includes_later_writes(store: &dyn ReplicaStore, table: TableId) {
+    let (token, key) = (Token(17), key("pinned"));
+    let (at, mut all) = (KeyRef::new(table, token, &key), sibling(1, "before"));
+    merge(store, table, token, &key, &all).await;
+    let _pin = store.pin(at).await.expect("the record is read");
+    merge(store, table, token, &key, &sibling(2, "merged")).await;
+    all.merge(&sibling(2, "merged"));
+    for added in [sibling(3, "first"), sibling(4, "second")] {
+        let mut update = RecordingUpdate::new(Ok(added.clone()));
+        drop(store.update(at, &mut update, Durability::Buffered).expect("a pinned record is in memory"));
+        assert_eq!(update.present.as_ref(), Some(&all));
+        all.merge(&added);
+    }
+}
+
+async fn only_a_merged_update_is_reported_as_applied(store: &dyn ReplicaStore, table: TableId) {
+    let rejection = Box::new(ClusterError::new(ErrorCode::Invalid, "no"));
+    for result in [Err(rejection), Ok(record(1, Some("v")))] {
+        let mut update = RecordingUpdate::new(result);
+        let updated =
+            store.update(KeyRef::new(table, Token(18), "applied"), &mut update, Durability::Buffered);
+        assert_eq!([updated.is_ok(), update.is_applied], [update.result.is_ok(); 2]);
+    }
+}
+
+async fn written_since_ignores_writes_after_the_call(store: &dyn ReplicaStore, table: TableId) {
+    let (token, key) = (Token(19), key("overtaken"));
+    merge(store, table, token, &key, &record(20, Some("v"))).await;
+    let written = store.written_since(KeyRef::new(table, token, &key), Micros(10));
+    merge(store, table, token, &key, &record(30, Some("w"))).await;
+    assert_eq!(written.await, Ok(Some(Micros(20))));
+}
+
 async fn written_since_returns_the_last_write_time(store: &dyn ReplicaStore, table: TableId) {
     merge(store, table, Token(15), &key("timed"), &record(20, Some("v"))).await;
     for (since, found) in [(19, true), (20, true), (21, false)] {
         let written = store.written_since(KeyRef::new(table, Token(15), &key("timed")), Micros(since));
-        assert_eq!(written, Ok(found.then_some(Micros(20))), "since {since}");
+        assert_eq!(written.await, Ok(found.then_some(Micros(20))), "since {since}");
     }
 }
 

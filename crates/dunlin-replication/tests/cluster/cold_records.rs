@@ -1,0 +1,106 @@
+//! Tests of writes whose record must first be read from disk.
+
+use crate::{RequestTestCluster, host, key, member};
+use dunlin_replication::coordinator::PutRequest;
+use dunlin_replication::view::View;
+use dunlin_types::error::WriteApplied;
+use dunlin_types::schema::{KeyType, Replication};
+use dunlin_types::{Consistency, ErrorCode, Key, Micros};
+use futures::future::{join, join_all};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Makes every node's records cold, with disk reads of 20 ms.
+fn cold(cluster: RequestTestCluster) -> RequestTestCluster {
+    for node in &cluster.nodes {
+        node.store.cold.store(true, Ordering::SeqCst);
+        node.store.read_ms.store(20, Ordering::SeqCst);
+    }
+    cluster
+}
+
+fn disk_reads(cluster: &RequestTestCluster, node: usize) -> u64 {
+    cluster.nodes[node].store.disk_reads.load(Ordering::SeqCst)
+}
+
+fn latest_write(cluster: &RequestTestCluster, timestamp: Option<Micros>) -> PutRequest {
+    let write = cluster.write(&key("k"), "v", Consistency::All);
+    PutRequest { table: Arc::clone(&cluster.latest), timestamp, ..write }
+}
+
+#[test]
+fn queued_writes_share_one_read_and_keep_their_order() {
+    let cluster = cold(RequestTestCluster::new(1, 1));
+    let put = |value| cluster.put(0, cluster.write(&key("k"), value, Consistency::One));
+    let overtaking = async {
+        cluster.pause(5).await;
+        cluster.nodes[0].store.cold.store(false, Ordering::SeqCst);
+        put("last").await
+    };
+    let (queued, last) = cluster.sim.run(join(join_all(["a", "b", "c"].map(put)), overtaking));
+    assert!(queued.iter().all(Result::is_ok) && last.is_ok());
+    assert_eq!(cluster.stored_values(0, &key("k")), ["last"]);
+    assert_eq!(disk_reads(&cluster, 0), 1);
+}
+
+#[test]
+fn write_that_times_out_while_waiting_is_not_applied_and_blocks_no_other() {
+    let cluster = cold(RequestTestCluster::new(1, 1));
+    let write = |value| cluster.blind_write(&key("k"), value, Consistency::One);
+    let hurried = PutRequest { timeout: Duration::from_millis(10), ..write("hurried") };
+    let (hurried, patient) = cluster.sim.run(join(cluster.put(0, hurried), cluster.put(0, write("patient"))));
+    let error = hurried.unwrap_err();
+    assert_eq!((error.code, error.applied), (ErrorCode::WriteTimeout, Some(WriteApplied::No)));
+    patient.unwrap();
+    assert_eq!(cluster.stored_values(0, &key("k")), ["patient"]);
+}
+
+#[test]
+fn retry_that_waits_behind_its_first_attempt_is_a_duplicate() {
+    let cluster = cold(RequestTestCluster::new(1, 1));
+    let write =
+        PutRequest { request_id: Some([1; 16]), ..cluster.blind_write(&key("k"), "v", Consistency::One) };
+    let (first, retry) = cluster.sim.run(join(cluster.put(0, write.clone()), cluster.put(0, write)));
+    assert_eq!(first.unwrap().context, retry.unwrap().context);
+    assert_eq!(cluster.stored_values(0, &key("k")), ["v"]);
+}
+
+#[test]
+fn replica_that_loses_the_range_while_waiting_does_not_apply_the_write() {
+    let cluster = cold(RequestTestCluster::with_joiners(1, 2, 1));
+    let next = Arc::new(cluster.layout.next(3, (0..2).map(member).collect(), Vec::new()));
+    let owners = |key: &Key| next.replicas(next.token(KeyType::Text, key), &Replication::Simple(1));
+    let key = (0..1000).map(|i| key(&format!("k{i}"))).find(|key| owners(key).contains(&host(1))).unwrap();
+    let change = async {
+        cluster.pause(5).await;
+        (0..2).for_each(|node| cluster.set_layouts(node, &[&next], next.version));
+    };
+    let (put, ()) = cluster.sim.run(join(cluster.put(0, cluster.write(&key, "v", Consistency::One)), change));
+    put.unwrap();
+    assert!(cluster.stored_values(0, &key).is_empty());
+    assert_eq!(cluster.stored_values(1, &key), ["v"]);
+}
+
+#[test]
+fn write_with_a_client_timestamp_reads_nothing_once_all_members_support_that() {
+    for (revision, reads) in [(4, 0), (3, 1)] {
+        let cluster = cold(RequestTestCluster::new(2, 2));
+        let mut view = View::build(cluster.parts(0, &[]), None);
+        view.revision = revision;
+        cluster.nodes[0].views.set(view);
+        cluster.sim.run(cluster.put(0, latest_write(&cluster, Some(Micros(1))))).unwrap();
+        assert_eq!([0, 1].map(|node| disk_reads(&cluster, node)), [0, reads], "revision {revision}");
+    }
+}
+
+#[test]
+fn write_is_not_acknowledged_unless_it_was_checked_against_the_stored_timestamp() {
+    for node in [0, 1] {
+        let cluster = cold(RequestTestCluster::new(2, 2));
+        cluster.nodes[node].store.reads_overloaded.store(true, Ordering::SeqCst);
+        let error = cluster.sim.run(cluster.put(0, latest_write(&cluster, None))).unwrap_err();
+        let is_stored = cluster.nodes[node].store.peek(&key("k")).is_some();
+        assert_eq!((error.applied == Some(WriteApplied::No), is_stored), (node == 0, node == 1));
+    }
+}

@@ -1,0 +1,75 @@
+//! The reads that writes depend on: read-modify-write, and the check for a later timestamp. Neither waits for
+//! the disk on the caller's thread.
+
+use super::StoreCore;
+use super::error::store_error;
+use super::read_pool::ReadPriority;
+use dunlin_replication::store::{PinGuard, StoreError, UpdateFn, Updated};
+use dunlin_storage::{EngineError, ReadMode};
+use dunlin_types::runtime::MaybeReady;
+use dunlin_types::{Durability, Hlc, KeyRef, TokenRange};
+
+impl StoreCore {
+    pub(super) fn update(
+        &self,
+        at: KeyRef<'_>,
+        update: UpdateFn<'_>,
+        durability: Durability,
+        wake: impl Fn(),
+    ) -> Result<Updated, StoreError> {
+        let admitted = self.admit_write()?;
+        let mut locked = self.engine.lock(at.token);
+        let present = locked.get(at.table, at.key);
+        // A write without a context supersedes the local record, so the local replica must be complete. Checked
+        // after the read, because a scrub marks a range as lost before it removes data.
+        self.lost.check(at.table, TokenRange { first: at.token, last: at.token })?;
+        let record = update.change(present.map_err(store_error)?).map_err(StoreError::Rejected)?;
+        let oldest_deletion = record.oldest_deletion();
+        self.before_write(at.table, at.token, oldest_deletion);
+        let position = locked.merge(at.table, at.key, &record, durability).map_err(store_error)?;
+        update.applied();
+        drop(locked);
+        self.after_write(at.table, at.token, oldest_deletion);
+        drop(admitted);
+        Ok(Updated { record, durable: self.wait(position, durability, wake) })
+    }
+
+    pub(super) fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
+        let pin = Box::new(self.engine.pin(at));
+        // The caller has just missed the block cache, so only the page cache is worth a try.
+        let mode = self.reads.worker_mode();
+        let loaded = if mode == ReadMode::Memory {
+            Err(EngineError::WouldBlock)
+        } else {
+            self.engine.load(&pin, mode)
+        };
+        match loaded {
+            Ok(()) => MaybeReady::ready(Ok(pin as PinGuard)),
+            Err(EngineError::WouldBlock) => {
+                MaybeReady::Pending(Box::pin(self.reads.run(ReadPriority::Client, move |engine, mode| {
+                    engine.load(&pin, mode).map(|()| pin as PinGuard)
+                })))
+            }
+            Err(error) => MaybeReady::ready(Err(store_error(error))),
+        }
+    }
+
+    pub(super) fn written_since(
+        &self,
+        at: KeyRef<'_>,
+        since: Hlc,
+    ) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
+        let lookup = match self.engine.written_since(at, since) {
+            Ok(lookup) => lookup,
+            Err(error) => return MaybeReady::ready(Err(store_error(error))),
+        };
+        match lookup.finish(at.key, self.reads.worker_mode()) {
+            Err(EngineError::WouldBlock) => {
+                let key = at.key.to_vec();
+                let read = self.reads.run(ReadPriority::Client, move |_, mode| lookup.finish(&key, mode));
+                MaybeReady::Pending(Box::pin(read))
+            }
+            found => MaybeReady::ready(found.map_err(store_error)),
+        }
+    }
+}

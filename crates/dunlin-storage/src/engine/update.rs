@@ -1,0 +1,133 @@
+//! Read-modify-write: reads and writes under a token's mutex, which never wait for the disk.
+
+use super::Engine;
+use super::read::lookup;
+use super::token_locks::{PinnedRecords, TokenLocks};
+use crate::LogPosition;
+use crate::entry::decode;
+use crate::error::{EngineError, UpdateError};
+use crate::read_mode::ReadMode;
+use dunlin_types::{Durability, KeyAddress, KeyRef, Record, TableId, Token};
+use parking_lot::MutexGuard;
+use std::sync::Arc;
+
+/// Exclusive access to the keys of one token, in all tables: no other write of the token is applied while it
+/// exists. Its holder must not wait for anything, write through the [`Engine`], or create, load or drop a
+/// [`RecordPin`].
+pub struct LockedToken<'a> {
+    engine: &'a Engine,
+    token: Token,
+    pinned: MutexGuard<'a, PinnedRecords>,
+}
+
+/// Keeps the record of a key in memory and up to date, from [`Engine::load`] until it is dropped.
+pub struct RecordPin {
+    locks: Arc<TokenLocks>,
+    at: KeyAddress<Box<[u8]>>,
+}
+
+impl RecordPin {
+    fn at(&self) -> KeyRef<'_> {
+        KeyRef::new(self.at.table, self.at.token, &*self.at.key)
+    }
+}
+
+impl Drop for RecordPin {
+    fn drop(&mut self) {
+        self.locks.unpin(self.at());
+    }
+}
+
+impl LockedToken<'_> {
+    /// Returns the current record of a key, even if it is not durable yet. It is safe to base a write on it,
+    /// because that write comes later in the log.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`EngineError::WouldBlock`] if the record is not in memory: unlock, then [`Engine::pin`] and
+    /// [`Engine::load`] it. Also fails if the table does not exist or the record is corrupt.
+    pub fn get(&self, table: TableId, key: &[u8]) -> Result<Option<Record>, EngineError> {
+        let at = KeyRef { table, token: self.token, key };
+        match self.pinned.loaded(at) {
+            Some(record) => self.engine.table(table).map(|_| record.clone()),
+            None => self.engine.current(at, ReadMode::Memory),
+        }
+    }
+
+    /// Merges a record into the stored one, like [`Engine::merge`].
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Engine::merge`].
+    pub fn merge(
+        &mut self,
+        table: TableId,
+        key: &[u8],
+        record: &Record,
+        durability: Durability,
+    ) -> Result<LogPosition, EngineError> {
+        let (engine, at) = (self.engine, KeyRef { table, token: self.token, key });
+        record.with_bytes(|bytes| engine.merge_locked(&mut self.pinned, at, bytes, durability))
+    }
+}
+
+impl Engine {
+    /// Locks a token for an atomic read-modify-write of its keys.
+    pub fn lock(&self, token: Token) -> LockedToken<'_> {
+        LockedToken { engine: self, token, pinned: self.token_locks.lock(token) }
+    }
+
+    /// Pins the record of a key. Reads nothing: call [`Engine::load`] next.
+    pub fn pin(&self, at: KeyRef<'_>) -> RecordPin {
+        self.token_locks.pin(at);
+        let at = KeyAddress { table: at.table, token: at.token, key: at.key.into() };
+        RecordPin { locks: Arc::clone(&self.token_locks), at }
+    }
+
+    /// Reads a pinned record into memory, unless it is there already. [`LockedToken::get`] then finds it for
+    /// as long as the pin exists, whatever is written, flushed or compacted. Only a cleanup or a scrub of the
+    /// table makes another load necessary.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Engine::get_bytes_with`].
+    pub fn load(&self, pin: &RecordPin, mode: ReadMode) -> Result<(), EngineError> {
+        self.token_locks.load(pin.at(), || self.current(pin.at(), mode))
+    }
+
+    /// Performs an atomic read-modify-write of one record, and waits for the disk if it is not in memory.
+    ///
+    /// `change` receives the result of [`LockedToken::get`]. Its own result is merged into the stored record,
+    /// and returned with its log position.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`UpdateError::Rejected`] if `change` fails, and [`UpdateError::Engine`] if the read or the
+    /// write fails.
+    pub fn update<E>(
+        &self,
+        at: KeyRef<'_>,
+        change: impl FnOnce(Option<Record>) -> Result<Record, E>,
+        durability: Durability,
+    ) -> Result<(Record, LogPosition), UpdateError<E>> {
+        let mut pin = None;
+        loop {
+            let mut locked = self.lock(at.token);
+            let present = locked.get(at.table, at.key);
+            if !matches!(present, Err(EngineError::WouldBlock)) {
+                let record = change(present?).map_err(UpdateError::Rejected)?;
+                let position = locked.merge(at.table, at.key, &record, durability)?;
+                return Ok((record, position));
+            }
+            drop(locked);
+            self.load(pin.get_or_insert_with(|| self.pin(at)), ReadMode::Blocking)?;
+        }
+    }
+
+    fn current(&self, at: KeyRef<'_>, mode: ReadMode) -> Result<Option<Record>, EngineError> {
+        let tables = self.tables.load();
+        let table = tables.get(&at.table).ok_or(EngineError::UnknownTable(at.table))?;
+        let found = lookup(&table.state(), at.token, at.key, mode)?;
+        found.map(|(record, _)| decode(&record, "the record being updated", 0)).transpose()
+    }
+}

@@ -1,0 +1,68 @@
+//! Lookup of a key's latest write timestamp, by which a `last_write_wins` write learns that it is superseded.
+
+use super::Engine;
+use super::read::MEMTABLE;
+use crate::error::EngineError;
+use crate::read_mode::ReadMode;
+use crate::sstable::{FilterHash, SsTable};
+use dunlin_types::raw_record::RecordView;
+use dunlin_types::{Hlc, KeyRef, Token};
+use std::sync::Arc;
+
+/// Lookup of a key's latest write timestamp that has searched the memtables, but not yet the SSTables. Its
+/// result does not include writes that were made after it began.
+pub struct WriteTimeLookup {
+    token: Token,
+    since: Hlc,
+    in_memtables: Option<Hlc>,
+    /// SSTables that cover the token and contain a write at or after `since`.
+    sstables: Vec<Arc<SsTable>>,
+}
+
+impl Engine {
+    /// Begins to look up whether a key has a write, durable or not, with a timestamp at or after `since`.
+    /// Never waits for the disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table does not exist.
+    pub fn written_since(
+        &self,
+        KeyRef { table, token, key }: KeyRef<'_>,
+        since: Hlc,
+    ) -> Result<WriteTimeLookup, EngineError> {
+        let tables = self.tables.load();
+        let state = tables.get(&table).ok_or(EngineError::UnknownTable(table))?.state();
+        let mut in_memtables = None;
+        for memtable in std::iter::once(&state.active).chain(state.frozen.iter().map(|f| &f.memtable)) {
+            let found = memtable.get(token, key, |record, _| written_max(record, MEMTABLE));
+            in_memtables = in_memtables.max(found.transpose()?);
+        }
+        let sstables = state.sstables.covering(token).filter(|s| s.statistics().written_max >= since);
+        Ok(WriteTimeLookup { token, since, in_memtables, sstables: sstables.cloned().collect() })
+    }
+}
+
+impl WriteTimeLookup {
+    /// Returns the latest write timestamp of `key`, with which the lookup began, if it is at or after `since`.
+    /// SSTables that contain only older writes are skipped, which is normally all of them unless a clock was
+    /// wrong.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an SSTable is corrupt or unreadable, and with [`EngineError::WouldBlock`] if `mode` does not
+    /// allow a necessary read. The call may then be repeated.
+    pub fn finish(&self, key: &[u8], mode: ReadMode) -> Result<Option<Hlc>, EngineError> {
+        let (token, mut latest) = (self.token, self.in_memtables);
+        for sstable in self.sstables.iter().filter(|s| s.may_contain(token, FilterHash::new(token), mode)) {
+            let found = sstable.get_with(token, key, mode, |record| written_max(record, sstable.path()))?;
+            latest = latest.max(found.transpose()?);
+        }
+        Ok(latest.filter(|latest| *latest >= self.since))
+    }
+}
+
+fn written_max(record: &[u8], file: &str) -> Result<Hlc, EngineError> {
+    let view = RecordView::parse(record).map_err(|e| EngineError::corrupt(file, e.offset as u64, e.what))?;
+    Ok(view.written_max)
+}
