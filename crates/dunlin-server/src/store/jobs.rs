@@ -68,3 +68,29 @@ impl JobQueue {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dunlin_storage::EngineOptions;
+    use dunlin_testkit::fs::MemFs;
+    use std::sync::Arc;
+
+    #[test]
+    fn job_whose_turn_comes_during_another_runs_after_it() {
+        let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::small()).unwrap();
+        let (queue, order) = (Arc::new(JobQueue::default()), Arc::new(Mutex::new(Vec::new())));
+        let (same_queue, first, second) = (queue.clone(), order.clone(), order.clone());
+        drop(queue.add(Box::new(move |engine| {
+            same_queue.run_next_in_turn(engine);
+            first.lock().push(1);
+            Ok(())
+        })));
+        drop(queue.add(Box::new(move |_| {
+            second.lock().push(2);
+            Ok(())
+        })));
+        queue.run_next_in_turn(&engine);
+        assert_eq!(*order.lock(), [1, 2]);
+    }
+}

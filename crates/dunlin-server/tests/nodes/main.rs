@@ -6,6 +6,7 @@
 mod cleanup;
 mod corruption;
 mod data_loss;
+mod disk_waits;
 mod full_disk;
 mod lifecycle;
 mod operate;
