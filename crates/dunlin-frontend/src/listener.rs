@@ -162,13 +162,15 @@ impl ClientListener {
         drop(socket);
         let open = || workers.iter().map(|worker| open_connections(worker)).sum::<usize>();
         let all_ended = async {
-            loop {
-                // Create the future before checking the count, so that no notification is missed.
-                let notified = services.connection_closed.notified();
-                if open() == 0 {
-                    return;
+            for worker in &workers {
+                loop {
+                    // Create the future before checking the count, so that no notification is missed.
+                    let notified = worker.connection_closed.notified();
+                    if open_connections(worker) == 0 {
+                        break;
+                    }
+                    notified.await;
                 }
-                notified.await;
             }
         };
         let _ = timeout(&**services.runtime(), drain_timeout, all_ended).await;
