@@ -42,6 +42,15 @@ groups:
           description: "All nodes are running, but some consider others down. Check the network between them."
           runbook_url: docs/alerts.md#dunlinnodesunreachable
 
+      - alert: DunlinWorkerPortsBlocked
+        expr: dunlin_worker_routes_blocked > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Workers of {{ $labels.instance }} cannot reach the worker ports of other nodes"
+          description: "Their requests take the main port, which one thread serves. `nodetool status` names the UDP ports to open."
+          runbook_url: docs/alerts.md#dunlinworkerportsblocked
+
       - alert: DunlinNotServing
         expr: max by (job, instance, reason) (dunlin_not_ready{reason!~"joining|disk_full"}) == 1
         for: 10m
@@ -185,7 +194,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The event loop of {{ $labels.instance }} is stalling"
-          description: "Its request thread is blocked for more than 10 ms, {{ $value | humanize }} times per second."
+          description: "Its workers are blocked for more than 10 ms, {{ $value | humanize }} times per second."
           runbook_url: docs/alerts.md#dunlinlongpolls
 
       - alert: DunlinStoreBehind

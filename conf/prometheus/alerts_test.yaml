@@ -37,6 +37,7 @@ tests:
       - { series: 'dunlin_task_long_polls_total{job="dunlin", instance="n1", task="store"}', values: '0+100x800' }
       - { series: 'dunlin_flushes_pending{job="dunlin", instance="n1"}', values: '9 9 9 9 9 9 1 9 9 9 9 9 9 2x790' }
       - { series: 'dunlin_keys_with_many_siblings{job="dunlin", instance="n1"}', values: '0x800' }
+      - { series: 'dunlin_worker_routes_blocked{job="dunlin", instance="n1"}', values: '0x800' }
     promql_expr_test:
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 1h, exp_samples: [] }
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 26h, exp_samples: [] }
@@ -73,6 +74,7 @@ tests:
       - { series: 'dunlin_task_long_polls_total{job="dunlin", instance="n1", task="store"}', values: '0+180x800' }
       - { series: 'dunlin_flushes_pending{job="dunlin", instance="n1"}', values: '3x800' }
       - { series: 'dunlin_keys_with_many_siblings{job="dunlin", instance="n1"}', values: '1x800' }
+      - { series: 'dunlin_worker_routes_blocked{job="dunlin", instance="n1"}', values: '1x800' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 26h
@@ -98,6 +100,7 @@ tests:
           - { labels: '{alertname="DunlinStoreBehind"}', value: 1 }
           - { labels: '{alertname="DunlinFewDescriptors"}', value: 1 }
           - { labels: '{alertname="DunlinManySiblings"}', value: 1 }
+          - { labels: '{alertname="DunlinWorkerPortsBlocked"}', value: 1 }
 
   - name: all nodes are running, but one considers another down
     interval: 1m
