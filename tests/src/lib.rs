@@ -8,4 +8,5 @@
 pub mod binaries;
 pub mod cluster;
 pub mod doctest;
+pub mod forwarding;
 pub mod tools;

@@ -5,6 +5,7 @@
 mod rules;
 
 use dunlin_tests::cluster::{LocalCluster, RawTextConnection, statement, wait_until};
+use dunlin_tests::forwarding::restart_behind_firewall;
 use dunlin_tests::tools::tool_available;
 use rules::{Scrape, fire, raises, wait_for_alerts};
 use std::process::Command;
@@ -55,6 +56,15 @@ fn node_failures_raise_alerts() {
     raises(&cluster, 26 * 60, &["DunlinRepairBehind"], || {});
     cluster.kill(2);
     raises(&cluster, 20, &["DunlinNodesDown", "DunlinRequestsFail"], || write(&cluster));
+}
+
+#[test]
+fn blocked_worker_port_raises_an_alert() {
+    let Some((_dir, mut cluster)) = start(2) else { return };
+    restart(&mut cluster, 1, "export DUNLIN_NODE__WORKERS=2");
+    cluster.await_node(1);
+    restart_behind_firewall(&mut cluster, 2);
+    raises(&cluster, 20, &["DunlinWorkerPortsBlocked"], || {});
 }
 
 #[test]

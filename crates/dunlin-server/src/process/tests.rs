@@ -8,7 +8,6 @@ use crate::store::StoreMode;
 use KeyEffect::{Log, Settings, SettingsWith, Start};
 use dunlin_admin::http::HttpConnection;
 use dunlin_cluster::JoinMode;
-use dunlin_transport::Transport;
 use dunlin_types::HostId;
 use futures::future::join_all;
 use hyper::Request;
@@ -19,6 +18,7 @@ use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -54,6 +54,8 @@ const KEYS: &[(&str, &str, KeyEffect)] = &[
     ("node.rack", "'r2'", Settings),
     ("node.data_center", "'dc2'", Settings),
     ("node.weight", "50", Settings),
+    ("node.workers", "2", Start(&[("node.workers", "1")])),
+    ("internode.worker_port", "10900", Start(&[("node.workers", "2")])),
     ("internode.address", "'127.0.0.2:0'", Start(&[])),
     ("internode.advertise", "'127.0.0.3:7000'", Start(&[])),
     ("internode.ca", "'nowhere'", Start(&[])),
@@ -189,6 +191,53 @@ fn check_config_reports_the_same_problems_as_startup() {
 }
 
 #[test]
+fn workers_share_the_connections_of_both_ports_and_their_limit() {
+    let (certs, dir) = (certificates(&["n1"]), tempfile::tempdir().unwrap());
+    let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let taken_port = taken.local_addr().unwrap().port();
+    let first_port = taken_port.to_string();
+    let set = [("node.workers", "4"), ("limits.connections", "8"), ("internode.worker_port", &*first_port)];
+    let text = to_toml(&complete(certs.path().to_str().unwrap(), dir.path(), &set));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let server = Server::start(Config::parse("f", &text, &[]).unwrap(), JoinMode::Bootstrap).unwrap();
+        let (node, ports) = (server.node.clone(), [server.client_addr, server.cql_addr.unwrap()]);
+        assert_ne!(node.routes.ports()[1], taken_port, "a worker whose port is in use takes another");
+        let counts = || -> Vec<usize> {
+            node.workers
+                .iter()
+                .map(|worker| worker.clients.stats.connections.load(Ordering::Acquire))
+                .collect()
+        };
+        let wait_for = async |total: usize| {
+            while counts().iter().sum::<usize>() != total {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let mut open = Vec::new();
+        let clients = async {
+            for number in 0..8 {
+                open.push(TcpStream::connect(ports[number % 2]).await.unwrap());
+                wait_for(number + 1).await;
+            }
+            assert_eq!(counts(), [2; 4]);
+            assert!(send(ports[0], "").await.contains("too many connections"));
+            drop(open.remove(1));
+            wait_for(7).await;
+            open.push(TcpStream::connect(ports[0]).await.unwrap());
+            wait_for(8).await;
+            assert_eq!(counts(), [2; 4], "the new connection goes to the worker that lost one");
+        };
+        let clients = async { tokio::time::timeout(TIMEOUT, clients).await.unwrap() };
+        server.serve_until(clients).await.unwrap();
+        for mut connection in open {
+            // The read ends only if the drain has closed the connection.
+            tokio::time::timeout(TIMEOUT, connection.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
+        }
+    });
+}
+
+#[test]
 fn log_level_can_change_at_runtime() {
     let (sink, config) = (CaptureSink::default(), |level: &str| with(&[("log.level", level)]).unwrap().log);
     let lines = log::LogQueue::start(Path::new(""), sink.clone()).unwrap();
@@ -308,6 +357,8 @@ fn start(certs: &str, set: &[(&str, &str)]) -> String {
         let (client, admin) = (server.client_addr, server.admin_addr);
         let mut seen =
             format!("{} {} {}", client.ip(), admin.ip(), server.node.transport().local_addr().ip());
+        let ports = server.node.routes.ports();
+        seen += &format!(" {} {}", ports.len(), ports.contains(&10_900));
         seen += if server.cql_addr.is_some() { " cql" } else { "" };
         seen += &format!(
             " {} {}",

@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, missing_docs)]
 
 mod certificates;
+mod workers;
 
 use bytes::Bytes;
 use dunlin_testkit::conformance::transport::{self, Sleeper, TransportHarness};
