@@ -58,6 +58,12 @@ def binaries(profile="release"):
     return Path(os.environ["DUNLIN_BIN_DIR"]).resolve()
 
 
+def add_workers_option(parser):
+    """Adds `--workers`. Its default is DUNLIN_NODE__WORKERS, or else 1."""
+    parser.add_argument("--workers", type=int, choices=range(1, 33), metavar="N",
+                        default=int(os.environ.get("DUNLIN_NODE__WORKERS") or 1), help="workers of each node (default: 1)")
+
+
 def isolate():
     """Restarts this program in new network, mount and PID namespaces, so no port, rule, mount or process leaks out."""
     binaries()
@@ -89,6 +95,8 @@ class Node:
         self.bin, self.dir = cluster.bin, cluster.dir / self.name
         self.data, self.log, self.config = self.dir / "data", self.dir / "log", self.dir / "dunlin.toml"
         self.process = None
+        # Environment variables for every start.
+        self.environment = {}
         self.data.mkdir(parents=True)
         certs = cluster.dir / "certs"
         if not (certs / f"{self.name}.crt").exists():
@@ -113,7 +121,7 @@ class Node:
     def start(self, **environment):
         with self.log.open("a") as log:
             self.process = subprocess.Popen([self.bin / "dunlin", "server", "--config", self.config],
-                                            stdin=subprocess.DEVNULL, stderr=log, env={**os.environ, **environment})
+                                            stdin=subprocess.DEVNULL, stderr=log, env={**os.environ, **self.environment, **environment})
 
     def kill(self):
         if self.process:

@@ -9,7 +9,7 @@ import time
 from contextlib import contextmanager
 
 from cluster import run, wait_until
-from network import cut, relay
+from network import block_worker_ports, cut, relay
 
 # By name: the approximate duration in seconds, the required tool, and `inject(cluster, random, note)`.
 FAULTS = {}
@@ -96,6 +96,16 @@ def one_way(cluster, random, note):
     with cut(([sender], receivers)):
         time.sleep(6)
     note("healed")
+
+
+@fault(15, "nft")
+def worker_ports(cluster, random, note):
+    node = random.choice(cluster.nodes)
+    note(f"the worker ports of {node} are blocked")
+    with block_worker_ports(node):
+        wait_until(f"{node} reports blocked ports", lambda: node.metrics()["dunlin_worker_routes_blocked"] > 0)
+    note("healed")
+    wait_until(f"{node} uses its ports again", lambda: node.metrics()["dunlin_worker_routes_blocked"] == 0)
 
 
 @fault(5, "nft")

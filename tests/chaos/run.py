@@ -5,13 +5,14 @@ DUNLIN_BIN_DIR names a directory with built binaries. Exit status 0: every fault
 """
 
 import argparse
+import os
 from functools import partial
 from random import Random
 
 import containers
 import faults
 from checker import Step, check
-from cluster import Cluster, binaries, isolate
+from cluster import SMALL_STORE, Cluster, add_workers_option, binaries, isolate
 
 
 def schedule(cluster, available, seed, minutes):
@@ -32,17 +33,22 @@ def main():
     parser.add_argument("--nodes", type=int, default=5, choices=range(3, 10))
     parser.add_argument("--clients", type=int, default=8, help="each sends up to 50 requests a second")
     parser.add_argument("--docker", action="store_true", help="disconnect containers instead")
+    add_workers_option(parser)
     args = parser.parse_args()
     known = containers.FAULTS if args.docker else faults.FAULTS
     if not args.docker:
         isolate()
-    chosen = args.faults or list(known)
+    os.environ.pop("DUNLIN_NODE__WORKERS", None)
+    chosen = args.faults or [name for name in known if name != "worker-ports" or args.workers > 1]
+    if "worker-ports" in chosen and args.workers == 1:
+        parser.error("worker-ports needs --workers 2 or more")
     for name in chosen:
         if name not in known:
             parser.error(f"unknown fault {name}; the faults are {', '.join(known)}")
         if not args.docker and (missing := faults.missing_requirement(name, binaries())):
             parser.error(f"{name} needs {missing}; install it, or name only the other faults")
-    with (containers.Containers if args.docker else Cluster)(args.nodes) as cluster:
+    settings = {**SMALL_STORE, "node": {"workers": args.workers}}
+    with (containers.Containers if args.docker else Cluster)(args.nodes, settings=settings) as cluster:
         if "full-disk" in chosen:
             faults.mount_small_disk(cluster)
         cluster.start()

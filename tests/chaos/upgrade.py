@@ -6,6 +6,7 @@ DUNLIN_BIN_DIR names a directory with this build's binaries.
 
 import argparse
 import itertools
+import os
 import re
 import subprocess
 import time
@@ -13,17 +14,17 @@ from functools import partial
 from pathlib import Path
 
 from checker import Step, check
-from cluster import TIMEOUT, Cluster, Failed, binaries, isolate
+from cluster import TIMEOUT, Cluster, Failed, add_workers_option, binaries, isolate
 
 NUMBERS = itertools.count()
 
 
-def switch(cluster, node, bin, note):
+def switch(cluster, node, bin, environment, note):
     """Restarts a node with another build, slowly enough that the other nodes store hints for it."""
     note(f"{node} runs {bin}")
     node.stop()
     time.sleep(1)
-    node.bin = bin
+    node.bin, node.environment = bin, environment
     node.start()
     cluster.wait_healthy()
     for other in cluster.nodes:
@@ -50,7 +51,7 @@ def data_format(node):
 def roll_back(cluster, node, old, note):
     """Downgrades a node. This must work if the data format is unchanged, and must be rejected otherwise."""
     if data_format(node) == data_format(old):
-        switch(cluster, node, old.bin, note)
+        switch(cluster, node, old.bin, old.environment, note)
         return
     note(f"the previous build rejects the data directory of {node}")
     node.stop()
@@ -60,29 +61,34 @@ def roll_back(cluster, node, old, note):
     node.start()
 
 
-def join(cluster, note):
+def join(cluster, environment, note):
     note("a node of this build streams its data from both builds")
     if len(cluster.nodes) == 3:
         node = cluster.add()
-        node.bin = binaries()
+        node.bin, node.environment = binaries(), environment
         node.start()
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("previous", type=Path, help="directory of the previous binaries, from `cargo xtask previous`")
-    previous = parser.parse_args().previous.resolve()
+    add_workers_option(parser)
+    args = parser.parse_args()
+    previous = args.previous.resolve()
     if not (previous / "dunlin").is_file():
         parser.error(f"{previous} contains no dunlin binary")
     isolate()
+    # Only nodes of this build get the setting: the previous one may not know it.
+    os.environ.pop("DUNLIN_NODE__WORKERS", None)
+    workers = {"DUNLIN_NODE__WORKERS": str(args.workers)}
     with Cluster(3, previous) as cluster:
         cluster.start()
         n1, n2, n3 = cluster.nodes
         rows = cluster.dir / "rows.csv"
         rows.write_text("".join(f"key{row},value{row}\n" for row in range(500)))
         n1.execute(f"COPY kv FROM '{rows}'")
-        upgrades = [Step("upgrade", 4, partial(switch, cluster, node, binaries())) for node in cluster.nodes]
-        mixed = [Step("operate", 5, partial(operate, cluster, n2, n1)), Step("join", 6, partial(join, cluster)),
+        upgrades = [Step("upgrade", 4, partial(switch, cluster, node, binaries(), workers)) for node in cluster.nodes]
+        mixed = [Step("operate", 5, partial(operate, cluster, n2, n1)), Step("join", 6, partial(join, cluster, workers)),
                  Step("roll-back", 4, partial(roll_back, cluster, n1, n2))]
         check(cluster, [upgrades[0], *mixed, *upgrades], seed=1, clients=4, flags=["--older-builds"])
         print(n3.dunlin("verify", rows, "--consistency", "ALL"), n3.nodetool("version", "--all"), sep="")

@@ -102,7 +102,7 @@ fn book() -> Result<()> {
 
 fn upgrade() -> Result<()> {
     require_namespaces()?;
-    script("python3", "tests/chaos/upgrade.py")?.arg(previous::build()?).run()
+    script("python3", "tests/chaos/upgrade.py --workers 8")?.arg(previous::build()?).run()
 }
 
 fn chaos() -> Result<()> {
@@ -112,7 +112,7 @@ fn chaos() -> Result<()> {
         ("strace", "Debian package strace"),
         ("faketime", "Debian package faketime"),
     ])?;
-    script("python3", "tests/chaos/run.py --nodes 3 --clients 4")?.run()
+    script("python3", "tests/chaos/run.py --nodes 3 --clients 4 --workers 8")?.run()
 }
 
 fn demo() -> Result<()> {
