@@ -16,6 +16,8 @@ x-environment: &environment
   DUNLIN_CLUSTER__NAME: compose
   DUNLIN_CLUSTER__SEEDS: "n1:7000,n2:7000"
   DUNLIN_NODE__DATA_DIR: /var/lib/dunlin
+  # The three nodes share one machine; by default each would take three quarters of its cores.
+  DUNLIN_NODE__WORKERS: "${DUNLIN_WORKERS:-1}"
   DUNLIN_CLIENT__ADDRESS: "0.0.0.0:9041"
   DUNLIN_CLIENT__ALLOW_PLAINTEXT: "true"
 services:
