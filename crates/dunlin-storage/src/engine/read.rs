@@ -9,7 +9,7 @@ use crate::entry::{Cursor, MergingCursor, decode, merge_into};
 use crate::error::EngineError;
 use crate::memtable::{MemtableCursor, SeekPosition};
 use crate::read_mode::ReadMode;
-use crate::sstable::{BlockReadMode, FilterHash, SstCursor};
+use crate::sstable::{BlockReadMode, FilterHash, SsTable, SstCursor};
 use crate::{EngineScanPage, FoundRecord, FoundRecordBytes, LogPosition, RangeDigest};
 use bytes::Bytes;
 use dunlin_types::raw_record::RecordView;
@@ -285,16 +285,18 @@ fn cursors(
     for memtable in memtables.filter(|m| !m.is_empty()) {
         cursors.push(Box::new(MemtableCursor::new(memtable.clone(), from.clone(), last, expected)));
     }
+    let open = |sstable: &Arc<SsTable>| -> Box<dyn Cursor> {
+        Box::new(SstCursor::new(sstable.clone(), from.clone(), last, BlockReadMode::Cached(mode)))
+    };
+    if from.token == last {
+        // The Bloom filters are by token, so they apply to a scan of one token.
+        let hash = FilterHash::new(last);
+        cursors.extend(state.sstables.covering(last).filter(|s| s.may_contain(last, hash, mode)).map(open));
+        return cursors;
+    }
     let range = TokenRange { first: from.token, last };
     // Level 0 SSTables may overlap, so each needs its own cursor. Deeper levels need only one each.
-    for sstable in state.sstables.level0().iter().filter(|s| SstLevels::overlaps(s, range)) {
-        cursors.push(Box::new(SstCursor::new(
-            sstable.clone(),
-            from.clone(),
-            last,
-            BlockReadMode::Cached(mode),
-        )));
-    }
+    cursors.extend(state.sstables.level0().iter().filter(|s| SstLevels::overlaps(s, range)).map(open));
     for level in 1..=usize::from(LEVEL_MAX) {
         if let Some(cursor) = LevelCursor::new(state, level, from, last, mode) {
             cursors.push(Box::new(cursor));

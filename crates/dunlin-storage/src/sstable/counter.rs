@@ -3,16 +3,21 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-const STRIPES: usize = 32;
+const STRIPES: usize = 128;
 
 #[derive(Default)]
 #[repr(align(64))]
 struct Stripe(AtomicU64);
 
 /// Counter with one stripe per thread, so that counting a read on the fast path needs no locked instruction.
-/// Exact for up to 32 threads; beyond that, threads that share a stripe may occasionally lose an increment.
-#[derive(Default)]
+/// Threads that find no free stripe share the last one, and do use such an instruction.
 pub(crate) struct StripedCounter([Stripe; STRIPES]);
+
+impl Default for StripedCounter {
+    fn default() -> StripedCounter {
+        StripedCounter(std::array::from_fn(|_| Stripe::default()))
+    }
+}
 
 impl StripedCounter {
     /// Increments the counter and returns the new value of the calling thread's stripe.
@@ -22,11 +27,14 @@ impl StripedCounter {
         thread_local!(static STRIPE: Cell<usize> = const { Cell::new(usize::MAX) });
         let stripe = STRIPE.with(|stripe| {
             if stripe.get() == usize::MAX {
-                stripe.set(THREADS.fetch_add(1, Ordering::Relaxed) % STRIPES);
+                stripe.set(THREADS.fetch_add(1, Ordering::Relaxed));
             }
             stripe.get()
         });
-        let part = &self.0[stripe % STRIPES].0;
+        if stripe >= STRIPES - 1 {
+            return self.0[STRIPES - 1].0.fetch_add(1, Ordering::Relaxed) + 1;
+        }
+        let part = &self.0[stripe].0;
         // A separate load and store, not `fetch_add`, to avoid a locked instruction.
         let count = part.load(Ordering::Relaxed) + 1;
         part.store(count, Ordering::Relaxed);

@@ -11,8 +11,11 @@ use crate::read_mode::ReadMode;
 use dunlin_types::{Token, TokenRange};
 use std::sync::Arc;
 
-/// Maximum read-ahead size, used by compactions and long scans.
+/// Size of the reads of a compaction, and of the range that the kernel fetches ahead of a long scan.
 const READ_AHEAD_BYTES: usize = 256 << 10;
+/// Maximum size of the reads of a scan. What a page reads past its end is read again for the next page, and
+/// the kernel takes a page that is read twice for part of the working set.
+const SCAN_READ_BYTES_MAX: usize = 32 << 10;
 /// Maximum number of blocks that one scan inserts into the cache. More would only evict blocks that other
 /// reads need.
 const CACHE_FILL_BLOCKS_MAX: usize = 64;
@@ -61,6 +64,8 @@ struct ReadAheadWindow {
     filled: usize,
     /// Read-ahead size for the next read, in bytes.
     ahead: usize,
+    /// File offset up to which the kernel was asked to fetch the data.
+    prefetched: u64,
 }
 
 impl ReadAheadWindow {
@@ -77,8 +82,7 @@ impl ReadAheadWindow {
 pub(crate) enum BlockReadMode {
     /// Uses the block cache and, if the mode fills it, inserts the first blocks that are read from the file.
     Cached(ReadMode),
-    /// Reads the file in large chunks, has the kernel fetch the next one meanwhile, and bypasses the block
-    /// cache.
+    /// Reads the file in large chunks and bypasses the block cache.
     Streamed,
 }
 
@@ -118,7 +122,7 @@ impl SstCursor {
             current: BlockEntryOffsets::default(),
             key: Vec::new(),
             prefix: 0,
-            window: ReadAheadWindow { bytes: Vec::new(), offset: 0, filled: 0, ahead },
+            window: ReadAheadWindow { bytes: Vec::new(), offset: 0, filled: 0, ahead, prefetched: 0 },
             raw: Vec::new(),
         }
     }
@@ -263,12 +267,19 @@ impl SstCursor {
         window.filled = 0;
         table.read_in_mode(offset, &mut window.bytes[..filled], self.policy.mode())?;
         (window.offset, window.filled) = (offset, filled);
-        if self.lost.is_none() {
-            // Double the read-ahead as the scan continues.
-            window.ahead = (filled * 2).min(READ_AHEAD_BYTES);
-            if self.policy == BlockReadMode::Streamed {
-                let bytes = index.read_ahead_end(number, last, filled + window.ahead).saturating_sub(end);
-                table.file.advise(Advice::WillNeed { offset: end, bytes });
+        if self.lost.is_some() {
+            return Ok(0..length);
+        }
+        // Double the read-ahead as the scan continues.
+        let is_streamed = self.policy == BlockReadMode::Streamed;
+        window.ahead = (filled * 2).min(if is_streamed { READ_AHEAD_BYTES } else { SCAN_READ_BYTES_MAX });
+        let is_long = window.ahead >= SCAN_READ_BYTES_MAX || self.from.after.is_some();
+        if is_long && self.policy.mode().waits() && window.prefetched < end + READ_AHEAD_BYTES as u64 / 2 {
+            // The file has no kernel readahead, so ask for what follows, up to the end of the range.
+            let offset = window.prefetched.max(end);
+            window.prefetched = index.read_ahead_end(number, last, filled + READ_AHEAD_BYTES);
+            if window.prefetched > offset {
+                table.file.advise(Advice::WillNeed { offset, bytes: window.prefetched - offset });
             }
         }
         Ok(0..length)

@@ -2,7 +2,7 @@
 //! panic on a violation.
 
 use dunlin_storage::fs::{
-    AlignedBuffer, DirEntry, Fs, OpenMode, create_dirs, read_exact_at, read_file, replace_file,
+    Advice, AlignedBuffer, DirEntry, Fs, OpenMode, create_dirs, read_exact_at, read_file, replace_file,
 };
 use std::io::ErrorKind;
 
@@ -11,6 +11,7 @@ pub fn check(fs: &dyn Fs) {
     files(fs);
     direct_writes(fs);
     direct_reads(fs);
+    cached_reads(fs);
     names(fs);
     links(fs);
     directories(fs);
@@ -81,6 +82,30 @@ fn direct_writes(fs: &dyn Fs) {
     let expected = [(4, 100), (1, 3_996), (2, 904), (5, 5), (2, 12_288 - 909), (0, 8192), (2, 8192)];
     assert_eq!(found, expected.iter().flat_map(|&(byte, times)| vec![byte; times]).collect::<Vec<u8>>());
     fs.remove("d").expect("remove");
+}
+
+fn cached_reads(fs: &dyn Fs) {
+    let content: Vec<u8> = (0..10_000u32).map(|n| (n / 7) as u8).collect();
+    replace_file(fs, "c", &content).expect("write");
+    let file = fs.open("c", OpenMode::Read).expect("open");
+    file.advise(Advice::Random);
+    for (offset, bytes) in [(0, 0), (100, 5_000), (9_000, 1 << 20), (1 << 20, 1)] {
+        file.advise(Advice::WillNeed { offset, bytes });
+    }
+    // Any read may miss, but one that hits is complete and correct.
+    let mut buffer = [0; 5_000];
+    for offset in [0, 3_333, 5_000] {
+        let hit = file.read_cached_at(offset as u64, &mut buffer);
+        assert!(!hit || buffer[..] == content[offset..offset + 5_000], "at {offset}");
+    }
+    assert!(!file.read_cached_at(5_001, &mut buffer), "a short read is a miss");
+    assert!(!file.read_cached_at(10_000, &mut buffer), "an empty read is a miss");
+    assert_eq!(read_exact_at(&*file, 0, 10_000).expect("read after a miss"), content);
+    let direct = fs.open("c", OpenMode::ReadDirect).expect("open");
+    let mut aligned = AlignedBuffer::new();
+    aligned.resize(4096);
+    assert!(direct.block_bytes() == 0 || !direct.read_cached_at(0, &mut aligned), "direct I/O always waits");
+    fs.remove("c").expect("remove");
 }
 
 fn direct_reads(fs: &dyn Fs) {
