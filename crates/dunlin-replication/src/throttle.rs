@@ -15,9 +15,9 @@ const RATE_INITIAL: u64 = 24 << 20;
 /// rejecting them.
 const RATE_MIN: u64 = 4 << 20;
 const RATE_MAX: u64 = 1 << 30;
-/// Target duration of one chunk of work at the current rate. A chunk is at least [`CHUNK_BYTES_MIN`] bytes.
-const CHUNK_DURATION: Duration = Duration::from_millis(2);
-const CHUNK_BYTES_MIN: u64 = 48 << 10;
+/// Size of one chunk of work while clients are active. It does not grow with the rate, because requests wait
+/// while a worker hashes, encodes or applies a chunk, and share an fsync with it.
+const CHUNK_BYTES: usize = 32 << 10;
 /// Minimum pause, matching the timer resolution. A shorter pause is carried over to the next one.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Time for which clients count as active after the last response, and background work after its last pause.
@@ -60,7 +60,8 @@ impl Default for BackgroundThrottle {
         let (tail, baseline, window) = (Quantile::new(0.99), None, ThrottleWindow::default());
         BackgroundThrottle {
             rate: RATE_INITIAL,
-            bucket: TokenBucket::new(Duration::ZERO),
+            // Pauses end up to one timer tick late, which must not lower the rate.
+            bucket: TokenBucket::new(PAUSE_MIN),
             paused_until: None,
             last_request: None,
             tail,
@@ -117,8 +118,7 @@ impl BackgroundThrottle {
     /// Returns the maximum number of bytes to read or write in one chunk; unlimited without recent client
     /// requests.
     pub fn chunk_bytes(&self, now: MonoTime) -> usize {
-        let bytes = CHUNK_BYTES_MIN.max(self.rate * CHUNK_DURATION.as_millis() as u64 / 1000);
-        usize::try_from(bytes).ok().filter(|_| is_recent(self.last_request, now)).unwrap_or(usize::MAX)
+        if is_recent(self.last_request, now) { CHUNK_BYTES } else { usize::MAX }
     }
 
     /// Deducts `bytes` of completed background work from the rate budget, and returns how long to pause, if
@@ -161,8 +161,10 @@ mod tests {
             throttle.observe(now, took(throttle.rate));
             for at in woken.iter_mut().filter(|at| **at <= now) {
                 let bytes = throttle.chunk_bytes(now);
-                *at = now.after(throttle.charge(now, bytes).unwrap_or_default());
-                moved += if ms >= seconds * 750 { bytes as u64 } else { 0 };
+                while *at <= now {
+                    *at = now.after(throttle.charge(now, bytes).unwrap_or_default());
+                    moved += if ms >= seconds * 750 { bytes as u64 } else { 0 };
+                }
             }
         }
         moved * 4 / seconds / MIB
@@ -175,10 +177,10 @@ mod tests {
             (throttle.chunk_bytes(MonoTime(1)), throttle.charge(MonoTime(1), 1 << 30)),
             (usize::MAX, None)
         );
-        throttle.observe(MonoTime(1), MS);
-        assert_eq!(throttle.charge(MonoTime(1), 6 << 20), Some(250 * MS));
+        throttle.observe(MonoTime(0), MS);
+        assert_eq!(throttle.charge(MonoTime(0), 6 << 20), Some(250 * MS));
         assert_eq!(
-            throttle.charge(MonoTime(1).after(ACTIVE_FOR), 1 << 30),
+            throttle.charge(MonoTime(0).after(ACTIVE_FOR), 1 << 30),
             None,
             "clients are no longer active"
         );
