@@ -154,9 +154,13 @@ pub trait ReplicaStore: Send + Sync {
     /// Returns the current record in encoded form, so that it can be forwarded without decoding. Waits for
     /// the shared fsync, so that it never returns data that a crash could lose.
     ///
+    /// The record may be read at any time until the future completes. What the caller has checked before, such
+    /// as ownership, must be checked again afterwards.
+    ///
     /// # Errors
     ///
-    /// Fails if the table is unknown, or if the record cannot be read or confirmed as durable.
+    /// Fails if the table is unknown, or if too many reads are queued, or if the record cannot be read or
+    /// confirmed as durable.
     fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>>;
 
     /// Like [`ReplicaStore::get_bytes`], but decodes the record.
@@ -248,7 +252,8 @@ pub trait ReplicaStore: Send + Sync {
 
     /// Returns the records of a token range in (token, key) order, starting after `after`. The page has at
     /// most `limit` records and about `bytes` bytes, but at least one record if any exists. It may be shorter
-    /// even if more records follow, because the store limits each read so as not to delay other work.
+    /// even if more records follow, because the store limits each read so as not to delay other work. It is a
+    /// background read: it yields to reads of single keys, and does not fill the block cache.
     ///
     /// # Errors
     ///
@@ -261,6 +266,20 @@ pub trait ReplicaStore: Send + Sync {
         limit: usize,
         bytes: usize,
     ) -> BoxFuture<'static, Result<RecordPage, StoreError>>;
+
+    /// Returns the records of each of the given tokens, in one background read like [`ReplicaStore::scan`].
+    /// It may stop after any token but the first, and stops before the keys and records exceed about `bytes`
+    /// bytes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table is unknown or a record cannot be read.
+    fn scan_tokens(
+        &self,
+        table: TableId,
+        tokens: Vec<Token>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>>;
 }
 
 /// Result of [`ReplicaStore::update`].

@@ -319,4 +319,24 @@ impl ReplicaStore for MemoryStore {
         self.scanned.fetch_add(page.entries.len() as u64, Ordering::Relaxed);
         self.after(&self.scan_ms, self.readable().map(|()| page))
     }
+
+    fn scan_tokens(
+        &self,
+        table: TableId,
+        tokens: Vec<Token>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>> {
+        let (mut found, mut size) = (Vec::new(), 0);
+        for token in tokens {
+            let range = TokenRange { first: token, last: token };
+            let entries = self.page(table, range, None, usize::MAX, usize::MAX).entries;
+            size += entries.iter().map(|entry| entry.record.length()).sum::<usize>();
+            if size > bytes && !found.is_empty() {
+                break;
+            }
+            self.scanned.fetch_add(entries.len() as u64, Ordering::Relaxed);
+            found.push(entries);
+        }
+        self.after(&self.scan_ms, self.readable().map(|()| found))
+    }
 }

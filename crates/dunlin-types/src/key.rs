@@ -103,6 +103,11 @@ impl<'a> KeyRef<'a> {
     pub fn new(table: TableId, token: Token, key: &'a (impl AsRef<[u8]> + ?Sized)) -> KeyRef<'a> {
         KeyAddress { table, token, key: key.as_ref() }
     }
+
+    /// Returns this address with a copy of the key.
+    pub fn copied(self) -> KeyAddress<Vec<u8>> {
+        KeyAddress { table: self.table, token: self.token, key: self.key.to_vec() }
+    }
 }
 
 /// The cluster's 128-bit hash key for the partitioner. It is generated randomly at cluster bootstrap and

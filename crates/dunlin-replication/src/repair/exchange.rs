@@ -6,12 +6,12 @@ use super::tree::{MerkleTree, RecordHasher};
 use crate::local::LocalReplica;
 use crate::message::ReplicaRejection;
 use crate::message::repair::{
-    DifferingRange, LEVELS_MAX, LISTED_MAX, PARENTS_MAX, RECORD_BYTES_MAX, RECORDS_MAX, RangeSlice,
-    RecordSummary, RepairDigest, RepairPurpose, RepairRequest, RepairResponse, SLICES_MAX,
+    DifferingRange, LEVELS_MAX, LISTED_MAX, PARENTS_MAX, RECORDS_MAX, RangeSlice, RecordSummary,
+    RepairDigest, RepairPurpose, RepairRequest, RepairResponse, SLICES_MAX,
 };
 use crate::store::{ScannedRecord, StoreError, all_decodable};
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Key, KeyRef, Micros, MonoTime, TableId, Token, TokenRange, TokenRanges};
+use dunlin_types::{Key, Micros, MonoTime, TableId, Token, TokenRange, TokenRanges};
 use futures::future::join;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -314,7 +314,7 @@ impl Exchange<'_> {
         let mut rest = &wanted[..];
         let mut received: Vec<ScannedRecord> = Vec::new();
         while !rest.is_empty() {
-            let chunk = &rest[..rest.len().min(RECORDS_MAX)];
+            let chunk = &rest[..rest.len().min(self.reader.batch_size().0)];
             let (fetched, merged) = join(
                 self.fetch_some(chunk),
                 merge_all(self.reader, self.local, self.table, std::mem::take(&mut received)),
@@ -375,41 +375,37 @@ impl Exchange<'_> {
         mine: &[(Token, Key, Option<RepairDigest>)],
         ranges: &mut RangeDiffBatch,
     ) -> Result<(), RepairError> {
-        let mut batch: Vec<ScannedRecord> = Vec::new();
-        let mut bytes = 0;
-        let mut read_at = self.reader.runtime.mono();
         let mut rest = mine;
-        while let [(token, key, peers), after @ ..] = rest {
-            let with_this_key = std::mem::replace(&mut rest, after);
-            if batch.is_empty() {
-                read_at = self.reader.runtime.mono();
-            }
+        while !rest.is_empty() {
             // Data loss on this replica may have been detected since the exchange started, or during the read.
-            let check =
-                || self.local.store.check_readable(self.table, TokenRange { first: *token, last: *token });
+            let check = || {
+                rest.iter().take(RECORDS_MAX).try_for_each(|(token, ..)| {
+                    self.local.store.check_readable(self.table, TokenRange { first: *token, last: *token })
+                })
+            };
             check()?;
-            let record = self.local.store.get_bytes(KeyRef::new(self.table, *token, &key)).await?;
+            let read_at = self.reader.runtime.mono();
+            let found = self.reader.find(self.table, rest.iter().map(|(token, ..)| *token));
+            let found = found.await?;
             check()?;
-            let Some(record) = record else { continue };
-            if Some(record.digest()) == *peers {
-                continue;
+            let (read, after) = rest.split_at(found.len());
+            rest = after;
+            let mut batch: Vec<ScannedRecord> = Vec::new();
+            for (records, (token, key, peers)) in found.into_iter().zip(read) {
+                let differs =
+                    |entry: &ScannedRecord| entry.key == *key && Some(entry.record.digest()) != *peers;
+                let Some(entry) = records.into_iter().find(differs) else { continue };
+                ranges.update(*token, |done| {
+                    done.outcome.records_sent += 1;
+                    done.outcome.bytes += entry_bytes(&entry) as u64;
+                });
+                batch.push(entry);
             }
-            let entry = ScannedRecord { token: *token, key: key.clone(), record };
-            let size = entry_bytes(&entry);
-            if !batch.is_empty() && (batch.len() >= RECORDS_MAX || bytes + size > RECORD_BYTES_MAX) {
-                self.send_some(std::mem::take(&mut batch), read_at, ranges).await?;
-                // Read this record again: it has aged during the call, and the next batch's age must include it.
-                (bytes, rest) = (0, with_this_key);
-                continue;
+            if !batch.is_empty() {
+                self.send_some(batch, read_at, ranges).await?;
             }
-            bytes += size;
-            ranges.update(*token, |done| {
-                done.outcome.records_sent += 1;
-                done.outcome.bytes += size as u64;
-            });
-            batch.push(entry);
         }
-        if batch.is_empty() { Ok(()) } else { self.send_some(batch, read_at, ranges).await }
+        Ok(())
     }
 
     async fn send_some(

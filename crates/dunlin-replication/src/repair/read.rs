@@ -5,9 +5,9 @@ use super::summary::Trimming;
 use super::tree::{self, HashSum, MerkleTree, RecordHasher};
 use super::tree_cache::{TreeCache, TreeReadPlan};
 use crate::foreground::ForegroundLoad;
-use crate::message::repair::{RecordSummary, RepairDigest};
+use crate::message::repair::{RECORD_BYTES_MAX, RECORDS_MAX, RecordSummary};
 use crate::store::{RecordPage, ReplicaStore, ScannedRecord, StoreError};
-use dunlin_types::runtime::SharedRuntime;
+use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::{Key, Micros, TableId, Token, TokenRange};
 use std::ops::Range;
 use std::sync::Arc;
@@ -134,37 +134,24 @@ impl RepairReader {
         }
     }
 
-    /// Looks up a record by token and key hash.
+    /// Returns the records of each of the first tokens: of at least one, and of at most as many as one
+    /// message may hold without delaying clients.
     ///
     /// # Errors
     ///
     /// Fails if the store cannot be read.
-    pub async fn find(
+    pub(super) fn find(
         &self,
         table: TableId,
-        token: Token,
-        key_hash: RepairDigest,
-    ) -> Result<Option<ScannedRecord>, StoreError> {
-        let range = TokenRange { first: token, last: token };
-        let mut after = None;
-        loop {
-            let RecordPage { entries, more } = self.page(table, range, after.take()).await?;
-            after = last_position(&entries);
-            let found = entries.into_iter().find(|e| tree::key_hash(&e.key) == key_hash);
-            if found.is_some() || !more {
-                return Ok(found);
-            }
-        }
+        tokens: impl Iterator<Item = Token>,
+    ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>> {
+        let (records, bytes) = self.batch_size();
+        self.store.scan_tokens(table, tokens.take(records).collect(), bytes)
     }
 
-    async fn page(
-        &self,
-        table: TableId,
-        range: TokenRange,
-        after: Option<TokenKeyPosition>,
-    ) -> Result<RecordPage, StoreError> {
-        let (records, bytes) = self.page_size();
-        self.store.scan(table, range, after, records, bytes).await
+    /// Returns the current record and byte limits of a message with single records.
+    pub(super) fn batch_size(&self) -> (usize, usize) {
+        self.foreground.limit_page(self.runtime.mono(), (RECORDS_MAX, RECORD_BYTES_MAX))
     }
 
     /// Reads a page, then pauses as required by client load.
@@ -174,7 +161,8 @@ impl RepairReader {
         range: TokenRange,
         after: Option<TokenKeyPosition>,
     ) -> Result<RecordPage, StoreError> {
-        let page = self.page(table, range, after).await?;
+        let (records, bytes) = self.page_size();
+        let page = self.store.scan(table, range, after, records, bytes).await?;
         self.throttle(&page.entries).await;
         Ok(page)
     }

@@ -2,13 +2,12 @@
 
 use super::read::{RepairReader, TokenKeyPosition};
 use super::repaired_at::{ExchangeId, ExchangeRole, RepairTimes};
-use super::tree::{LEAVES_LOG2_MAX, MerkleTree, RecordHasher};
+use super::tree::{LEAVES_LOG2_MAX, MerkleTree, RecordHasher, key_hash};
 use crate::local::LocalReplica;
 use crate::message::ReplicaRejection;
 use crate::message::repair::{
-    DifferingRange, LEVELS_MAX, LISTED_MAX, PARENTS_MAX, RECORD_BYTES_MAX, RECORDS_MAX, ROOTS_MAX,
-    ROOTS_RECORDS_MAX, RangeRoot, RangeSlice, RepairDigest, RepairPurpose, RepairRequest, RepairResponse,
-    SLICES_MAX,
+    DifferingRange, LEVELS_MAX, LISTED_MAX, PARENTS_MAX, RECORDS_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX,
+    RangeRoot, RangeSlice, RepairDigest, RepairPurpose, RepairRequest, RepairResponse, SLICES_MAX,
 };
 use crate::store::{ScannedRecord, StoreError, all_decodable};
 use dunlin_ring::LayoutStamp;
@@ -19,8 +18,7 @@ use futures::future::{join, join_all};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Maximum number of concurrent tree requests; further ones are rejected as overloaded. The store reads
-/// ranges one at a time.
+/// Maximum number of concurrent tree requests; further ones are rejected as overloaded.
 const READS_MAX: usize = 32;
 /// Retry delay suggested to an initiator that is rejected as overloaded.
 const RETRY_AFTER_MS: u32 = 200;
@@ -248,22 +246,12 @@ impl Responder {
         wanted: &[(Token, RepairDigest)],
     ) -> Result<RepairResponse, ReplicaRejection> {
         ensure(wanted.len() <= RECORDS_MAX)?;
+        let found = self.reader.find(table, wanted.iter().map(|(token, _)| *token));
+        let found = found.await.map_err(store_rejection)?;
+        let processed = found.len() as u32;
         let mut entries = Vec::new();
-        let (mut processed, mut bytes) = (0, 0);
-        for &(token, key_hash) in wanted {
-            if bytes >= RECORD_BYTES_MAX {
-                break;
-            }
-            if let Some(entry) = self.reader.find(table, token, key_hash).await.map_err(store_rejection)? {
-                let size = entry_bytes(&entry);
-                // A single oversized record is still sent, on its own.
-                if bytes + size > RECORD_BYTES_MAX && !entries.is_empty() {
-                    break;
-                }
-                bytes += size;
-                entries.push(entry);
-            }
-            processed += 1;
+        for (records, (_, hash)) in found.into_iter().zip(wanted) {
+            entries.extend(records.into_iter().find(|entry| key_hash(&entry.key) == *hash));
         }
         self.reader.throttle(&entries).await;
         Ok(RepairResponse::Records { processed, entries })

@@ -191,7 +191,11 @@ impl Repairer {
         purged: Micros,
     ) -> Result<bool, RepairError> {
         let (local, at) = (&self.core.local, KeyRef::new(table, *token, key));
-        let Some(mine) = local.store.get(at).await? else { return Ok(false) };
+        let found = self.reader.find(table, std::iter::once(*token)).await?;
+        let Some(mine) = found.into_iter().flatten().find(|entry| entry.key == *key) else {
+            return Ok(false);
+        };
+        let mine = mine.record.decode().map_err(StoreError::from)?;
         let columns = self.core.views.peek().table(table).map(|table| table.def.value_columns().count());
         let columns = u16::try_from(columns.ok_or(StoreError::UnknownTable(table))?).unwrap_or(u16::MAX);
         let new_dot =

@@ -1,13 +1,13 @@
 //! Monitors keys with many or large siblings and reports them to operators until they are resolved.
 
-use crate::store::LocalStore;
+use crate::store::{LocalStore, ReadPriority};
 use dunlin_cql::value::key_literal;
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::large_siblings::SiblingSetSize;
 use dunlin_replication::view::View;
-use dunlin_storage::{Engine, EngineError};
+use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::schema::KeyType;
-use dunlin_types::{Key, KeyAddress, KeyRef, TableId};
+use dunlin_types::{Key, KeyAddress, KeyRef, Record, TableId};
 use std::sync::Arc;
 
 /// Maximum number of keys suspected of having large siblings that are read per periodic check.
@@ -42,20 +42,23 @@ pub(crate) async fn check(core: &ReplicationCore, store: &dyn LocalStore) {
     }
 }
 
-/// Reads a key off the node's event-loop thread and records the size of its siblings.
+/// Reads a key on the read pool and records the size of its siblings.
 async fn measure(
     core: &ReplicationCore,
     store: &dyn LocalStore,
     KeyAddress { table, token, key }: KeyAddress,
 ) {
     let large_siblings = Arc::clone(&core.large_siblings);
-    let job = move |engine: &Engine| {
-        match engine.get(KeyRef::new(table, token, &key)) {
-            Ok(found) => large_siblings.record(
-                table,
-                &key,
-                found.map(|found| SiblingSetSize::of(&found.record)).unwrap_or_default(),
-            ),
+    let job = move |engine: &Engine, mode: ReadMode| {
+        match engine.get_bytes_with(KeyRef::new(table, token, &key), mode) {
+            Ok(found) => {
+                let record = found.and_then(|found| Record::decode_slice(&found.record).ok());
+                large_siblings.record(
+                    table,
+                    &key,
+                    record.as_ref().map(SiblingSetSize::of).unwrap_or_default(),
+                );
+            }
             Err(EngineError::UnknownTable(_)) => {
                 large_siblings.record(table, &key, SiblingSetSize::default())
             }
@@ -64,7 +67,7 @@ async fn measure(
         }
         Ok(())
     };
-    let _ = store.run(Box::new(job)).await;
+    let _ = store.reads().run(ReadPriority::Background, job).await;
 }
 
 /// Formats a key for messages as `keyspace.table 'key'`, truncating long keys.

@@ -4,8 +4,8 @@ use super::jobs::JobQueue;
 use super::{BacklogMonitor, Disk, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore};
 use dunlin_cluster::LostRanges;
 use dunlin_replication::store::{
-    ClientWrite, PinGuard, RecordPage, ReplicaStore, SnapshotRequest, StoreError, UpdateFn, Updated,
-    WriteObserver,
+    ClientWrite, PinGuard, RecordPage, ReplicaStore, ScannedRecord, SnapshotRequest, StoreError, UpdateFn,
+    Updated, WriteObserver,
 };
 use dunlin_storage::{Engine, MaintenanceLane};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime, TaskHandle, blocking};
@@ -153,7 +153,12 @@ impl ReplicaStore for InlineStore {
     }
 
     fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        self.shared().get(at, || self.inner.work.notify_one())
+        self.shared().try_get(at, || self.inner.work.notify_one()).unwrap_or_else(|| {
+            let (inner, at) = (Arc::clone(&self.inner), at.copied());
+            MaybeReady::Pending(Box::pin(async move {
+                inner.shared.get_on_pool(at, || inner.work.notify_one()).await
+            }))
+        })
     }
 
     fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
@@ -215,6 +220,18 @@ impl ReplicaStore for InlineStore {
             let wake = || inner.work.notify_one();
             inner.shared.scan(table, range, after, limit, bytes, wake).await
         })
+    }
+
+    fn scan_tokens(
+        &self,
+        table: TableId,
+        tokens: Vec<Token>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>> {
+        let inner = Arc::clone(&self.inner);
+        Box::pin(
+            async move { inner.shared.scan_tokens(table, tokens, bytes, || inner.work.notify_one()).await },
+        )
     }
 }
 

@@ -2,9 +2,7 @@
 //!
 //! Writes go into the engine's log buffer and memtable on the caller's thread, which is fast. A *committer*
 //! then makes them durable in groups and wakes the waiting requests. [`threaded`] runs the committer on its
-//! own thread, and [`inline`] runs it on virtual time. Reads run on the caller's thread.
-//!
-//! Known limitation: a read that misses the caches blocks its runtime for the duration of a disk read.
+//! own thread, and [`inline`] runs it on virtual time. Reads that miss the caches run on the [`ReadPool`].
 
 mod backlog;
 pub(crate) mod corruption;
@@ -16,20 +14,19 @@ mod large;
 mod meters;
 mod notifier;
 mod rate_limiter;
+mod read;
 mod read_pool;
-mod scan;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 pub mod threaded;
 mod update;
 mod waiters;
-mod yield_budget;
 
 use dunlin_cluster::LostRanges;
 use dunlin_replication::store::{StoreError, WriteObserver};
 use dunlin_storage::{Engine, LogPosition, Strategy, TableOptions};
-use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
+use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::Compaction;
 use dunlin_types::{Durability, Hlc, KeyRef, Record, RecordBytes, TableDef, TableId, Token};
 use meters::Average;
@@ -38,7 +35,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
 use waiters::Waiters;
-use yield_budget::ScanBudget;
 
 // `notifier` and `waiters` import these names from here, so that `tests/interleavings.rs` can substitute
 // model-checked versions.
@@ -153,7 +149,6 @@ struct StoreCore {
     disk: Disk,
     reads: ReadPool,
     waiters: Waiters,
-    yield_budget: ScanBudget,
     meters: Meters,
     large: LargeRecords,
     backlog: BacklogMonitor,
@@ -183,7 +178,6 @@ impl StoreCore {
             lost,
             disk,
             waiters: Waiters::default(),
-            yield_budget: ScanBudget::default(),
             meters: Meters::default(),
             large: LargeRecords::default(),
             backlog: BacklogMonitor::default(),
@@ -265,22 +259,6 @@ impl StoreCore {
             false => drop(self.complete_waiters()),
         }
         Box::pin(async move { waiting.await.unwrap_or(Err(StoreError::Stopping)) })
-    }
-
-    fn get(&self, at: KeyRef<'_>, wake: impl Fn()) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        let (record, visible_at) = match self.engine.get_bytes(at) {
-            Ok(None) => return MaybeReady::ready(Ok(None)),
-            Ok(Some(found)) => (RecordBytes::new(found.record), found.visible_at),
-            Err(error) => return MaybeReady::ready(Err(store_error(error))),
-        };
-        self.large.note_read(at, &record);
-        // Return a record only once it is durable, so that a reader never sees a write that a crash could
-        // undo.
-        if visible_at <= self.engine.durable() {
-            return MaybeReady::ready(Ok(Some(record)));
-        }
-        let wait = self.wait(visible_at, Durability::Synced, wake);
-        MaybeReady::Pending(Box::pin(async move { wait.await.map(|()| Some(record)) }))
     }
 
     fn merge(

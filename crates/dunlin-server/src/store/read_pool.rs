@@ -18,8 +18,8 @@ use tokio::sync::oneshot;
 
 /// Maximum number of queued reads of each priority.
 const QUEUED_MAX: usize = 4096;
-/// Longest time that a client's read waits for a thread. Its request has normally timed out by then.
-const CLIENT_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Longest time that a client's read waits for a thread: the default timeout of a request.
+const CLIENT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Number of clients' reads in the pool from which workers no longer try the page cache. Most reads miss it
 /// then, and a miss costs the worker several times as much as handing the read over.
 const PROBE_BELOW: usize = 8;
@@ -76,8 +76,8 @@ struct Queue {
     stats: ReadPoolStats,
 }
 
-/// A read, which is given the engine, or `None` if it has waited too long. Returns whether it ran.
-type Read = Box<dyn FnOnce(Option<&Engine>) -> bool + Send>;
+/// A read, which is given the pool, or `None` if it has waited too long. Returns whether it ran.
+type Read = Box<dyn FnOnce(Option<&Pool>) -> bool + Send>;
 
 impl ReadPool {
     /// Creates a pool that runs up to `threads_max` reads at once, and at least one.
@@ -100,7 +100,7 @@ impl ReadPool {
     /// # Errors
     ///
     /// Fails if `read` does. Fails with [`StoreError::Overloaded`], without having run it, if the queue is
-    /// full or a client's read has waited for two seconds, and with [`StoreError::Stopping`] if the process
+    /// full or a client's read has waited for five seconds, and with [`StoreError::Stopping`] if the process
     /// is shutting down.
     pub fn run<T, F>(
         &self,
@@ -116,15 +116,20 @@ impl ReadPool {
             ReadPriority::Background => ReadMode::Background,
         };
         let (sender, receiver) = oneshot::channel();
-        let read: Read = Box::new(move |engine: Option<&Engine>| {
-            let engine = engine.filter(|_| !sender.is_closed());
-            let result = match engine {
-                Some(engine) => read(engine, mode).map_err(store_error),
+        let read: Read = Box::new(move |pool: Option<&Pool>| {
+            let pool = pool.filter(|_| !sender.is_closed());
+            let result = match pool {
+                Some(pool) => {
+                    let result = read(&pool.engine, mode).map_err(store_error);
+                    // The data may change before the caller sees the result.
+                    pool.runtime.preemption_point("read_pool_done");
+                    result
+                }
                 None => Err(StoreError::Overloaded),
             };
             // The caller may have stopped waiting for the result.
             let _ = sender.send(result);
-            engine.is_some()
+            pool.is_some()
         });
         self.submit(priority, read);
         async move { receiver.await.unwrap_or(Err(StoreError::Stopping)) }
@@ -167,7 +172,7 @@ impl ReadPool {
 impl Pool {
     /// Runs a read that counts as active, and then queued reads until none may start.
     fn work(&self, mut priority: ReadPriority, read: Read) {
-        let mut ran = read(Some(&*self.engine));
+        let mut ran = read(Some(self));
         loop {
             let mut queues = self.queues.lock();
             let stats = &mut queues.of(priority).stats;
@@ -178,7 +183,7 @@ impl Pool {
             self.unlock(queues);
             let Some((next, queued, read)) = next else { return };
             let late = next == ReadPriority::Client && self.runtime.mono().since(queued) > CLIENT_WAIT_MAX;
-            (priority, ran) = (next, read((!late).then_some(&*self.engine)));
+            (priority, ran) = (next, read((!late).then_some(self)));
         }
     }
 

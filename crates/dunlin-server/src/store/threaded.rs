@@ -9,8 +9,8 @@ use super::rate_limiter::{CompactionRateLimiter, StoreLoad};
 use super::{BacklogMonitor, Disk, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore, ready};
 use dunlin_cluster::LostRanges;
 use dunlin_replication::store::{
-    ClientWrite, PinGuard, RecordPage, ReplicaStore, SnapshotRequest, StoreError, UpdateFn, Updated,
-    WriteObserver,
+    ClientWrite, PinGuard, RecordPage, ReplicaStore, ScannedRecord, SnapshotRequest, StoreError, UpdateFn,
+    Updated, WriteObserver,
 };
 use dunlin_storage::{Engine, EngineError, MaintenanceLane};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime, TaskHandle, blocking};
@@ -279,7 +279,12 @@ impl ReplicaStore for ThreadedStore {
     }
 
     fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        self.shared().get(at, || self.workers.request_commit())
+        self.shared().try_get(at, || self.workers.request_commit()).unwrap_or_else(|| {
+            let (workers, at) = (Arc::clone(&self.workers), at.copied());
+            MaybeReady::Pending(Box::pin(async move {
+                workers.shared.get_on_pool(at, || workers.request_commit()).await
+            }))
+        })
     }
 
     fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
@@ -332,6 +337,18 @@ impl ReplicaStore for ThreadedStore {
         Box::pin(async move {
             let wake = || workers.request_commit();
             workers.shared.scan(table, range, after, limit, bytes, wake).await
+        })
+    }
+
+    fn scan_tokens(
+        &self,
+        table: TableId,
+        tokens: Vec<Token>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>> {
+        let workers = Arc::clone(&self.workers);
+        Box::pin(async move {
+            workers.shared.scan_tokens(table, tokens, bytes, || workers.request_commit()).await
         })
     }
 }

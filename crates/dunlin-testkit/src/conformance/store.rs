@@ -209,6 +209,14 @@ async fn scan_returns_every_record_once_in_order(store: &dyn ReplicaStore, table
         }
         assert_eq!(found, written, "pages of {limit} entries and {bytes} bytes");
     }
+    let tokens = vec![Token(101), Token(200), Token(100)];
+    let all = [&written[2..4], &written[..0], &written[..2]];
+    for (bytes, count) in [(usize::MAX, 3), (length * 3, 2), (1, 1)] {
+        let found = store.scan_tokens(table, tokens.clone(), bytes).await.expect("the records");
+        let keys = |entries: Vec<ScannedRecord>| entries.into_iter().map(|e| (e.token, e.key)).collect();
+        let found: Vec<Vec<(Token, Key)>> = found.into_iter().map(keys).collect();
+        assert_eq!(found, &all[..count], "tokens within {bytes} bytes");
+    }
 }
 
 /// Observer that records each notification: "before" or "after", and the oldest tombstone's write time.

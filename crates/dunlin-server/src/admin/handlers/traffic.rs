@@ -12,7 +12,7 @@ use dunlin_admin::{
 use dunlin_cql::reply::key_cell;
 use dunlin_replication::hot_keys::{Frequency, KeyAccess, RequestSampler, SampledKey};
 use dunlin_replication::latencies::LatencyBuckets;
-use dunlin_storage::{Engine, EngineError};
+use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::row::Row;
 use dunlin_types::{HostId, Record, RecordValue, TableId, Token, TokenRange};
 use parking_lot::Mutex;
@@ -149,17 +149,24 @@ impl RowSample {
         for first in (0..SAMPLE_SEGMENTS).map(|place| place * stretch) {
             let range = TokenRange { first: Token(first), last: Token(first + (stretch - 1)) };
             let (mut tokens, mut seen) = (Vec::with_capacity(SEGMENT_ROWS_MAX), 0);
-            engine.visit(table, range, None, SEGMENT_ROWS_MAX, |token, key, record| {
-                let bytes = (key.len() + record.len()) as u64;
-                tokens.push(token);
-                rows.bytes.push(bytes);
-                rows.cells.push(cells(record, is_row));
-                seen += bytes;
-                match tokens.len() >= SEGMENT_ROWS_MAX || seen >= SEGMENT_BYTES_MAX {
-                    true => ControlFlow::Break(()),
-                    false => ControlFlow::Continue(()),
-                }
-            })?;
+            engine.visit_with(
+                table,
+                range,
+                None,
+                SEGMENT_ROWS_MAX,
+                ReadMode::Background,
+                |token, key, record| {
+                    let bytes = (key.len() + record.len()) as u64;
+                    tokens.push(token);
+                    rows.bytes.push(bytes);
+                    rows.cells.push(cells(record, is_row));
+                    seen += bytes;
+                    match tokens.len() >= SEGMENT_ROWS_MAX || seen >= SEGMENT_BYTES_MAX {
+                        true => ControlFlow::Break(()),
+                        false => ControlFlow::Continue(()),
+                    }
+                },
+            )?;
             for token in tokens {
                 rows.sstables.push(engine.sstables_to_read(table, token)? as u64);
             }
