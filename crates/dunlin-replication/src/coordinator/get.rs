@@ -409,7 +409,11 @@ impl<'a> ReadExecutor<'a> {
         self.queried |= 1 << index;
         let host = self.target.replicas.hosts[index];
         let kind = if host == self.core.me() {
-            ReadCallKind::Local(self.core.local.read(self.target.address(self.key.as_bytes())))
+            let response = self.core.local.read(self.target.address(self.key.as_bytes()));
+            ReadCallKind::Local {
+                started: matches!(response, MaybeReady::Pending(_)).then_some(started),
+                response,
+            }
         } else if let Some(peer) = self.target.view.peers.get(&host) {
             let request = RequestRef::Read { at: self.target.address(self.key), wanted };
             let body = request.encode(self.core.me(), self.target.view.fence);
@@ -425,11 +429,16 @@ impl<'a> ReadExecutor<'a> {
 
     fn handle_response(&mut self, (index, response): (usize, ReplicaReadResult)) {
         let outcome = match response {
-            ReplicaReadResult::Local(Ok(record)) => {
+            ReplicaReadResult::Local { started, response: Ok(record) } => {
+                // Without these samples, the percentile would learn only from the speculative reads that win,
+                // and fall until every read of the local disk is duplicated.
+                if let Some(started) = started {
+                    self.target.table.speculative_retry.observe(self.core.runtime.mono().since(started));
+                }
                 self.tracker.add_reply(index, ReadReply::Record(record));
                 ReplicaOutcome::Ok
             }
-            ReplicaReadResult::Local(Err(error)) => local_outcome(error),
+            ReplicaReadResult::Local { response: Err(error), .. } => local_outcome(error),
             ReplicaReadResult::Remote { started, response } => {
                 let now = self.core.runtime.mono();
                 let took = now.since(started);
@@ -535,12 +544,13 @@ impl<'a> ReadExecutor<'a> {
 }
 
 enum ReplicaReadResult {
-    Local(Result<Option<RecordBytes>, StoreError>),
+    Local { started: Option<MonoTime>, response: Result<Option<RecordBytes>, StoreError> },
     Remote { started: MonoTime, response: Result<Bytes, TransportError> },
 }
 
 enum ReadCallKind {
-    Local(MaybeReady<Result<Option<RecordBytes>, StoreError>>),
+    // `started` is `None` if the read did not have to wait.
+    Local { started: Option<MonoTime>, response: MaybeReady<Result<Option<RecordBytes>, StoreError>> },
     Remote { started: MonoTime, response: BoxFuture<'static, Result<Bytes, TransportError>> },
 }
 
@@ -556,7 +566,9 @@ impl Future for ReadCall {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let index = self.index;
         let response = match &mut self.kind {
-            ReadCallKind::Local(response) => Pin::new(response).poll(context).map(ReplicaReadResult::Local),
+            ReadCallKind::Local { started, response } => Pin::new(response)
+                .poll(context)
+                .map(|response| ReplicaReadResult::Local { started: *started, response }),
             ReadCallKind::Remote { started, response } => response
                 .as_mut()
                 .poll(context)
