@@ -39,7 +39,7 @@ pub struct EngineStats {
     pub cache_bytes: u64,
     /// Number of block cache hits.
     pub cache_hits: u64,
-    /// Number of block cache misses.
+    /// Number of blocks read from a file into the block cache.
     pub cache_misses: u64,
     /// Number of SSTable lookups avoided by the Bloom filter or token range.
     pub filtered: u64,

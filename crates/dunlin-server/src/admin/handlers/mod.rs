@@ -13,6 +13,7 @@ mod hints;
 mod load;
 mod plan;
 mod reachability;
+mod read_pool;
 mod repairs;
 mod restore;
 mod stats;

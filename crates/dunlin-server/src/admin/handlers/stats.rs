@@ -84,6 +84,7 @@ pub(super) fn tasks(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> Value {
     let admission = node.admission();
     json!({
         "tasks": tasks,
+        "read_pool": super::read_pool::rows(node.store.reads()),
         "workers": super::workers::rows(node, runtimes),
         "queues": {
             "writes_waiting_for_sync": node.store.waiting(),
@@ -438,12 +439,13 @@ fn store(node: &Node, all: &mut Vec<MetricSample>) {
         ("filter_negatives", "SSTable lookups ruled out by the filter or the token range", stats.filtered),
         ("filter_positives", "SSTable lookups that passed the filter and read a block", stats.unfiltered),
         ("block_cache_hits", "Block reads served from the cache", stats.cache_hits),
-        ("block_cache_misses", "Block reads that went to a file", stats.cache_misses),
+        ("block_cache_misses", "Blocks read from a file into the cache", stats.cache_misses),
         ("corrupt_blocks", "Blocks that failed their integrity check", stats.corrupt_blocks),
     ] {
         all.push(MetricSample::counter(name, help, value));
     }
     disk_space(node, all);
+    super::read_pool::samples(node.store.reads(), all);
     let unnamed = crate::tables::orphaned(node.store.engine(), &node.view().schema).len() as u64;
     all.push(MetricSample::gauge(
         "tables_without_schema",
