@@ -16,6 +16,8 @@ mod notifier;
 mod rate_limiter;
 mod read;
 mod read_pool;
+#[cfg(test)]
+mod read_pool_tests;
 mod snapshot;
 #[cfg(test)]
 mod tests;

@@ -156,11 +156,6 @@ impl ReadPool {
         }
     }
 
-    /// Returns the maximum number of threads.
-    pub fn threads_max(&self) -> usize {
-        self.0.threads_max
-    }
-
     /// Returns the state and counters of the reads of one priority.
     pub fn stats(&self, priority: ReadPriority) -> ReadPoolStats {
         let mut queues = self.0.queues.lock();

@@ -4,21 +4,19 @@
 use super::{Disk, InlineStore, LocalStore, ThreadOptions, ThreadedStore, table_options};
 use crate::runtime::TokioRuntime;
 use dunlin_cluster::LostRanges;
-use dunlin_replication::store::{ReplicaStore, StoreError};
+use dunlin_replication::store::ReplicaStore;
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testkit::conformance;
-use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_types::record::LwwRecord;
-use dunlin_types::runtime::SharedRuntime;
+use dunlin_types::runtime::{MaybeReady, SharedRuntime};
 use dunlin_types::schema::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeyType, ValueType};
 use dunlin_types::{
     Durability, HostId, Key, KeyRef, Micros, Record, RecordBytes, RecordValue, TableDef, TableId, Token,
     TokenRange,
 };
-use futures::FutureExt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::io::ErrorKind;
 use std::sync::{Arc, mpsc};
-use std::task::Poll;
 use std::time::Duration;
 
 fn lost(fs: &Arc<MemFs>) -> Arc<LostRanges> {
@@ -172,5 +170,40 @@ fn flush_and_compaction_run_during_a_long_job() {
         store.close().await.unwrap();
         assert!(store.stopping());
         assert!(store.run_long(Box::new(|_| Ok(()))).await.is_err());
+    });
+}
+
+#[test]
+fn cold_reads_leave_the_calling_thread_and_only_gets_fill_the_block_cache() {
+    let fs = Arc::new(MemFs::new());
+    let engine = Engine::open(fs.clone(), EngineOptions::small()).unwrap();
+    engine.create_table(TableId(1), table_options(&table())).unwrap();
+    let value = RecordValue { written: Micros(1), expires: None, data: None };
+    let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
+    let at = KeyRef::new(TableId(1), Token(7), "key");
+    engine.merge(at, &record, Durability::Buffered).unwrap();
+    engine.flush(None).unwrap();
+    let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    tokio.block_on(async {
+        let runtime: SharedRuntime = Arc::new(TokioRuntime::new());
+        let store = ThreadedStore::start(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap();
+        let worker = std::thread::current().id();
+        let fails =
+            move || (std::thread::current().id() == worker).then_some(FsFault::Error(ErrorKind::Other));
+        fs.set_hook(Some(Box::new(move |_| fails())));
+        fs.set_page_cache_misses(100, 0);
+
+        let page = store.scan(TableId(1), TokenRange::ALL, None, 10, usize::MAX).await.unwrap();
+        assert_eq!(page.entries.len(), 1);
+        let found = store.scan_tokens(TableId(1), vec![Token(7)], usize::MAX).await.unwrap();
+        assert_eq!(found, [page.entries]);
+        assert_eq!(store.engine().stats().cache_bytes, 0);
+
+        assert!(matches!(store.get_bytes(at), MaybeReady::Pending(_)));
+        assert_eq!(store.get(at).await, Ok(Some(record)));
+        assert!(matches!(store.get_bytes(at), MaybeReady::Ready(_)), "a cached record is returned at once");
+        assert_eq!(fs.statistics().faults, 0);
+        fs.set_hook(None);
+        store.close().await.unwrap();
     });
 }

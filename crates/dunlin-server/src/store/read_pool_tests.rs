@@ -1,0 +1,139 @@
+//! Tests of the read pool's order and limits, on a runtime whose threads run only when the test says so.
+
+use super::read_pool::{ReadPool, ReadPoolStats, ReadPriority};
+use dunlin_replication::store::StoreError;
+use dunlin_storage::{Engine, EngineOptions, ReadMode};
+use dunlin_testkit::fs::MemFs;
+use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, TaskHandle, yield_once};
+use dunlin_types::{Micros, MonoTime};
+use futures::FutureExt;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+#[derive(Default)]
+struct ManualRuntime {
+    now: Mutex<MonoTime>,
+    threads: Mutex<VecDeque<Box<dyn FnOnce() + Send>>>,
+}
+
+impl Clock for ManualRuntime {
+    fn mono(&self) -> MonoTime {
+        *self.now.lock()
+    }
+
+    fn wall(&self) -> Micros {
+        Micros(1)
+    }
+}
+
+impl Rng for ManualRuntime {
+    fn random(&self) -> u64 {
+        0
+    }
+}
+
+impl Runtime for ManualRuntime {
+    fn sleep(&self, _: Duration) -> BoxFuture<'static, ()> {
+        yield_once()
+    }
+
+    fn spawn(&self, name: &'static str, _: BoxFuture<'static, ()>) -> TaskHandle {
+        panic!("the pool spawned the task {name}")
+    }
+
+    fn yield_now(&self) -> BoxFuture<'static, ()> {
+        yield_once()
+    }
+
+    fn run_blocking(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
+        self.threads.lock().push_back(work);
+        yield_once()
+    }
+
+    fn abort_process(&self, reason: &str) {
+        panic!("{reason}");
+    }
+}
+
+struct PoolTest {
+    runtime: Arc<ManualRuntime>,
+    pool: ReadPool,
+    /// Names of the reads that have run, in order.
+    ran: Arc<Mutex<String>>,
+}
+
+impl PoolTest {
+    fn new(threads: usize) -> PoolTest {
+        let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::small()).unwrap();
+        let runtime = Arc::new(ManualRuntime::default());
+        let pool = ReadPool::new(Arc::new(engine), runtime.clone(), threads);
+        PoolTest { runtime, pool, ran: Arc::default() }
+    }
+
+    /// Submits one read per letter: a client's for a lower-case one, a background read for a capital.
+    fn submit(&self, names: &str) -> Vec<BoxFuture<'static, Result<ReadMode, StoreError>>> {
+        let submit = |name: char| {
+            let priority = if name.is_lowercase() { ReadPriority::Client } else { ReadPriority::Background };
+            let ran = Arc::clone(&self.ran);
+            let read = self.pool.run(priority, move |_, mode| {
+                ran.lock().push(name);
+                Ok(mode)
+            });
+            read.boxed()
+        };
+        names.chars().map(submit).collect()
+    }
+
+    /// Runs the oldest thread to its end, and returns the names of the reads that it ran.
+    fn run_thread(&self) -> String {
+        let thread = self.runtime.threads.lock().pop_front().unwrap();
+        thread();
+        std::mem::take(&mut *self.ran.lock())
+    }
+}
+
+#[test]
+fn background_reads_get_a_quarter_of_the_threads_and_wait_for_clients() {
+    let test = PoolTest::new(8);
+    let mut reads = test.submit("ABCabcdefgh");
+    let state = |priority| (test.pool.stats(priority).active, test.pool.stats(priority).pending);
+    assert_eq!((state(ReadPriority::Background), state(ReadPriority::Client)), ((2, 1), (6, 2)));
+    assert_eq!(test.runtime.threads.lock().len(), 8);
+    assert_eq!(test.pool.worker_mode(), ReadMode::Memory, "a busy pool turns the page cache probe off");
+    assert_eq!(test.run_thread(), "AghC");
+    assert_eq!(test.pool.worker_mode(), ReadMode::PageCache);
+    assert_eq!(reads.pop().unwrap().now_or_never(), Some(Ok(ReadMode::Blocking)));
+    assert_eq!(reads.remove(0).now_or_never(), Some(Ok(ReadMode::Background)));
+}
+
+#[test]
+fn clients_do_not_starve_background_reads() {
+    let test = PoolTest::new(2);
+    let _reads = test.submit("abcA");
+    assert_eq!(test.run_thread(), "aAc");
+}
+
+#[test]
+fn abandoned_and_late_reads_are_dropped_unread() {
+    let test = PoolTest::new(1);
+    let mut early = test.submit("abA");
+    *test.runtime.now.lock() = MonoTime(0).after(Duration::from_secs(6));
+    drop(test.submit("c"));
+    let _recent = test.submit("d");
+    assert_eq!(test.run_thread(), "adA");
+    assert_eq!(early.remove(1).now_or_never(), Some(Err(StoreError::Overloaded)));
+    let stats = ReadPoolStats { completed: 2, dropped: 2, ..ReadPoolStats::default() };
+    assert_eq!(test.pool.stats(ReadPriority::Client), stats);
+}
+
+#[test]
+fn full_queue_rejects_reads_of_its_priority_only() {
+    let test = PoolTest::new(1);
+    let mut reads = test.submit(&"A".repeat(1 + 4096 + 1));
+    assert_eq!(reads.pop().unwrap().now_or_never(), Some(Err(StoreError::Overloaded)));
+    assert_eq!(test.pool.stats(ReadPriority::Background).rejected, 1);
+    let _client = test.submit("a");
+    assert_eq!(test.run_thread(), format!("Aa{}", "A".repeat(4096)));
+}
