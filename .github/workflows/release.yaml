@@ -16,30 +16,24 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
-      - run: rustup update stable
-      - name: Build the static binaries
+      - run: rustup update stable && rustup component add llvm-tools
+      - name: Build the binaries, the archive and the Debian package
         run: |
-          binaries=$(cargo xtask package static)
-          echo "DUNLIN_BIN_DIR=$binaries" >> "$GITHUB_ENV"
+          cargo xtask dist dist
+          echo "DUNLIN_BIN_DIR=$PWD/dist/bin" >> "$GITHUB_ENV"
       - name: Check that the tag matches the version
         run: test "v$("$DUNLIN_BIN_DIR/dunlin" --version | cut -d ' ' -f 2)" = "$GITHUB_REF_NAME"
       - name: Test the image
         run: sudo --preserve-env=DUNLIN_BIN_DIR docker/test.sh
-      - name: Build the Debian package, the archive and the image file
+      - name: Save the image
         run: |
-          cargo xtask package deb dist
           name=dunlin-$GITHUB_REF_NAME-$(uname -m)-linux
-          mkdir "$name"
-          strip -o "$name/dunlin" "$DUNLIN_BIN_DIR/dunlin"
-          ln -s dunlin "$name/nodetool"
-          cp -r README.md CHANGELOG.md LICENSE conf "$name"
-          tar -czf "dist/$name.tar.gz" "$name"
           docker tag dunlin:local "dunlin:$GITHUB_REF_NAME"
           docker save "dunlin:$GITHUB_REF_NAME" | gzip > "dist/$name-image.tar.gz"
       - uses: actions/upload-artifact@v4
         with:
           name: dist-${{ matrix.runner }}
-          path: dist
+          path: dist/dunlin*
 
   publish:
     needs: build

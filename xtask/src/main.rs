@@ -36,6 +36,11 @@ enum XtaskCommand {
     /// Build binaries or a package for distribution, and print the path
     #[command(subcommand)]
     Package(package::PackageKind),
+    /// Build the files of a release with profile-guided optimisation, and print their directory
+    ///
+    /// Builds twice, with a training run on a local cluster in between. The result is an archive, a Debian package, and
+    /// static binaries for the container image.
+    Dist(package::dist::DistArgs),
     /// Build the commit in tests/golden/previous-commit for the upgrade test, and print the directory of its binaries
     Previous,
     /// Run fuzz targets under libFuzzer; failing inputs are saved in fuzz/artifacts
@@ -59,6 +64,7 @@ fn run(command: XtaskCommand) -> anyhow::Result<()> {
         XtaskCommand::Bench(benchmark) => bench::run(&benchmark),
         XtaskCommand::Book => book::build(),
         XtaskCommand::Package(kind) => package::build(&kind).map(|path| println!("{}", path.display())),
+        XtaskCommand::Dist(args) => package::dist::build(&args).map(|path| println!("{}", path.display())),
         XtaskCommand::Previous => previous::build().map(|path| println!("{}", path.display())),
         XtaskCommand::Fuzz(args) => fuzz::run(&args),
     }

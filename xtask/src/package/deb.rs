@@ -32,8 +32,7 @@ pub(crate) fn build(bin: &Path, output: &Path) -> Result<PathBuf> {
     install_commands(bin, tree)?;
     install_config(tree)?;
 
-    let version = command(bin.join("dunlin"), "--version").read()?;
-    let version = version.split(' ').nth(1).context("`dunlin --version` printed no version")?;
+    let version = version(bin)?;
     let architecture = command("dpkg", "--print-architecture").read()?;
     let size = command("du", "-sk").arg(tree).read()?;
     let control = format!(
@@ -57,6 +56,12 @@ pub(crate) fn build(bin: &Path, output: &Path) -> Result<PathBuf> {
     }
     build.arg(tree).arg(&package).read()?;
     Ok(package)
+}
+
+/// Returns the version of the binaries in `bin`, such as `0.1.0`.
+pub(super) fn version(bin: &Path) -> Result<String> {
+    let line = command(bin.join("dunlin"), "--version").read()?;
+    Ok(line.split(' ').nth(1).context("`dunlin --version` printed no version")?.to_owned())
 }
 
 /// Creates the parent directory of `path` in `tree`, and returns the full path.

@@ -1,12 +1,14 @@
 //! Builds for distribution.
 
 pub mod deb;
-mod profiled;
+pub mod dist;
 mod static_binary;
+mod training;
 
 use crate::build::{prebuilt_or, target_dir};
 use crate::process::absolute;
 use anyhow::Result;
+use static_binary::Profile;
 use std::path::PathBuf;
 
 /// The kinds of build.
@@ -21,14 +23,8 @@ pub enum PackageKind {
         #[arg(long)]
         test: bool,
     },
-    /// Statically linked binaries with link-time optimisation, as used in the container image and the package
+    /// Statically linked binaries with link-time optimisation but no profile, as docker/Dockerfile builds them
     Static,
-    /// Binaries with profile-guided optimisation: builds twice, with a training run on a local cluster in between
-    Profiled {
-        /// The llvm-profdata of the compiler's LLVM version [default: from `rustup component add llvm-tools`]
-        #[arg(long, env = "LLVM_PROFDATA", value_name = "FILE", value_parser = absolute)]
-        llvm_profdata: Option<PathBuf>,
-    },
 }
 
 /// Builds the package or the binaries, and returns the package's path or the binaries' directory.
@@ -36,13 +32,12 @@ pub(crate) fn build(kind: &PackageKind) -> Result<PathBuf> {
     match kind {
         PackageKind::Deb { output, test } => {
             let output = output.clone().unwrap_or_else(|| target_dir().join("debian"));
-            let package = deb::build(&prebuilt_or(static_binary::build)?, &output)?;
+            let package = deb::build(&prebuilt_or(|| static_binary::build(Profile::None))?, &output)?;
             if *test {
                 deb::test_installation(&package)?;
             }
             Ok(package)
         }
-        PackageKind::Static => static_binary::build(),
-        PackageKind::Profiled { llvm_profdata } => profiled::build(llvm_profdata.clone()),
+        PackageKind::Static => static_binary::build(Profile::None),
     }
 }

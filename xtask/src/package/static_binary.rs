@@ -3,21 +3,39 @@
 use crate::build::{cargo, host_target, rustflags, target_dir};
 use crate::process::{RunCommand, command};
 use anyhow::Result;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-/// Crates that are optimised for size, which keeps the image below 20 MB. The final link-time pass over the whole
-/// program uses the level of `dunlin-cli`.
+/// Crates that are optimised for size in a build without a profile, which keeps the image below 20 MB. The final
+/// link-time pass over the whole program uses the level of `dunlin-cli`.
 const OPTIMISED_FOR_SIZE: &[&str] = &["dunlin-cli", "dunlin-nodetool", "object_store"];
 
+/// The part that a build plays in profile-guided optimisation.
+#[derive(Clone, Copy)]
+pub(super) enum Profile<'a> {
+    /// The build neither writes nor uses a profile.
+    None,
+    /// The binary writes counters into this directory.
+    Generate(&'a Path),
+    /// The compiler optimises by this merged profile.
+    Use(&'a Path),
+}
+
 /// Builds `dunlin`, links `nodetool` to it, and returns their directory.
-pub(crate) fn build() -> Result<PathBuf> {
+pub(super) fn build(profile: Profile<'_>) -> Result<PathBuf> {
     let host = host_target()?;
+    // With an explicit target, build scripts are compiled without the flags below.
     let mut build = cargo(&format!("rustc --release --locked --target {host} -p dunlin-cli --bin dunlin"));
+    // Only the flag may differ between the two profile-guided builds, or the profile does not match.
+    let (flag, lto, optimised_for_size) = match profile {
+        Profile::None => (String::new(), "lto='fat'", OPTIMISED_FOR_SIZE),
+        Profile::Generate(path) => (format!("-Cprofile-generate={}", path.display()), "lto='thin'", &[][..]),
+        Profile::Use(path) => (format!("-Cprofile-use={}", path.display()), "lto='thin'", &[][..]),
+    };
     // A node aborts on a panic anyway.
-    for setting in ["lto='fat'", "codegen-units=1", "panic='abort'"] {
+    for setting in [lto, "codegen-units=1", "panic='abort'"] {
         build.arg(format!("--config=profile.release.{setting}"));
     }
-    for name in OPTIMISED_FOR_SIZE {
+    for name in optimised_for_size {
         build.arg(format!("--config=profile.release.package.{name}.opt-level='s'"));
     }
     build.args(["--", "-Clink-arg=-Wl,-z,pack-relative-relocs"]);
@@ -25,7 +43,7 @@ pub(crate) fn build() -> Result<PathBuf> {
     if host == "x86_64-unknown-linux-gnu" {
         build.arg("-Clink-arg=-Wl,--icf=all");
     }
-    build.env("RUSTFLAGS", rustflags("-C target-feature=+crt-static")).run()?;
+    build.env("RUSTFLAGS", rustflags(&format!("-C target-feature=+crt-static {flag}"))).run()?;
     let output = target_dir().join(host).join("release");
     // The binary acts as nodetool when it is started under that name.
     command("ln", "-f dunlin nodetool").current_dir(&output).run()?;

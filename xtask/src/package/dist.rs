@@ -1,0 +1,74 @@
+//! The files of a release, with profile-guided optimisation.
+
+use super::static_binary::{self, Profile};
+use super::{deb, training};
+use crate::build::{host_target, target_dir};
+use crate::process::{RunCommand, absolute, command, in_temp_dir, require};
+use anyhow::{Context, Result, ensure};
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+/// Options of `cargo xtask dist`.
+#[derive(clap::Args)]
+pub struct DistArgs {
+    /// Directory for the archive, the package, and the binaries in bin/ [default: target/dist]
+    #[arg(value_name = "DIR", value_parser = absolute)]
+    output: Option<PathBuf>,
+    /// The llvm-profdata of the compiler's LLVM version [default: from `rustup component add llvm-tools`]
+    #[arg(long, env = "LLVM_PROFDATA", value_name = "FILE", value_parser = absolute)]
+    llvm_profdata: Option<PathBuf>,
+}
+
+/// Builds the binaries, the archive and the Debian package, and returns their directory.
+pub(crate) fn build(args: &DistArgs) -> Result<PathBuf> {
+    // Checked first, because the builds take half an hour on two cores.
+    require(&[("dpkg-deb", "Debian package dpkg"), ("strip", "Debian package binutils")])?;
+    let llvm_profdata = args.llvm_profdata.clone().map_or_else(default_llvm_profdata, Ok)?;
+    ensure!(llvm_profdata.is_file(), "not installed: llvm-profdata (rustup component add llvm-tools)");
+    let output = args.output.clone().unwrap_or_else(|| target_dir().join("dist"));
+    let bin = output.join("bin");
+    fs::create_dir_all(&bin).with_context(|| format!("cannot create {}", bin.display()))?;
+
+    let built = profile_guided_build(&llvm_profdata)?;
+    command("strip", "-o").arg(bin.join("dunlin")).arg(built.join("dunlin")).run()?;
+    command("ln", "-f dunlin nodetool").current_dir(&bin).run()?;
+    deb::build(&bin, &output)?;
+    archive(&bin, &output)?;
+    Ok(output)
+}
+
+/// Builds with instrumentation, trains, builds with the profile, and returns the binaries' directory.
+fn profile_guided_build(llvm_profdata: &Path) -> Result<PathBuf> {
+    // The path is a compiler flag, so a fixed one lets the next run reuse the instrumented dependencies.
+    let directory = target_dir().join("training");
+    if directory.exists() {
+        fs::remove_dir_all(&directory)?;
+    }
+    let (counters, profile) = (directory.join("counters"), directory.join("profile"));
+    eprintln!("step 1 of 3: building with instrumentation");
+    let instrumented = static_binary::build(Profile::Generate(&counters))?;
+    eprintln!("step 2 of 3: training");
+    in_temp_dir(|work| training::run(&instrumented, work))?;
+    command(llvm_profdata, "merge -o").args([&profile, &counters]).run()?;
+    eprintln!("step 3 of 3: building with the profile");
+    static_binary::build(Profile::Use(&profile))
+}
+
+fn default_llvm_profdata() -> Result<PathBuf> {
+    let sysroot = PathBuf::from(command("rustc", "--print sysroot").read()?);
+    Ok(sysroot.join(format!("lib/rustlib/{}/bin/llvm-profdata", host_target()?)))
+}
+
+/// Writes `dunlin-vVERSION-ARCHITECTURE-linux.tar.gz` with the binary in `bin`, the example configuration and the
+/// top-level documents.
+fn archive(bin: &Path, output: &Path) -> Result<()> {
+    let name = format!("dunlin-v{}-{}-linux", deb::version(bin)?, std::env::consts::ARCH);
+    let staging = tempfile::tempdir()?;
+    let tree = staging.path().join(&name);
+    fs::create_dir(&tree)?;
+    command("cp", "-r README.md CHANGELOG.md LICENSE conf").arg(bin.join("dunlin")).arg(&tree).run()?;
+    symlink("dunlin", tree.join("nodetool"))?;
+    let file = output.join(format!("{name}.tar.gz"));
+    command("tar", "--owner=0 --group=0 -czf").arg(file).arg(name).current_dir(staging.path()).run()
+}

@@ -1,0 +1,49 @@
+//! The training run of a profile-guided build. Code that it never reaches is optimised for size, so it covers both
+//! protocols, both conflict modes, several workers, reads that miss the block cache, and maintenance.
+
+use crate::build::load_generator;
+use crate::cluster::BenchCluster;
+use crate::load::{RunningLoad, generator};
+use crate::process::{RunCommand, command, sleep};
+use anyhow::Result;
+use std::path::Path;
+
+/// Options of `dunlin bench`, one line for each workload.
+const WORKLOADS: &[&str] = &[
+    "--mix a --clients 64",
+    "--mix a --clients 1",
+    "--mix b --clients 16 --pipeline 16",
+    "--mix put --clients 16 --pipeline 16 --value-size 4096",
+    "--mix b --clients 64 --value-size 4096",
+    "--mix a --clients 64 --conflicts last_write_wins",
+    "--mix put --clients 64 --durability buffered",
+    "--mix e --clients 8",
+];
+/// Settings of the nodes. The block cache is smaller than the tables with 4 KiB values.
+const SETTINGS: &[(&str, &str)] =
+    &[("DUNLIN_NODE__WORKERS", "2"), ("DUNLIN_STORAGE__BLOCK_CACHE_SIZE", "16 MiB")];
+
+/// Runs the workloads on three nodes of the instrumented binaries in `bin`, which write their counters when they exit.
+pub(super) fn run(bin: &Path, work: &Path) -> Result<()> {
+    let native_load = load_generator("native-load")?;
+    let cluster = BenchCluster::start_with_env(bin, work, 3, SETTINGS)?;
+    for workload in WORKLOADS {
+        eprintln!("training: {workload}");
+        let options = format!("--seconds 4 --keys 10000 --keep {workload}");
+        let load = RunningLoad::start(&mut generator(bin, &cluster.hosts(3), &options))?;
+        for subcommand in ["flush", "repair", "compact"] {
+            sleep(1.0);
+            cluster.nodetool(1, subcommand).read()?;
+        }
+        load.finish()?;
+    }
+    cluster.execute(
+        "CREATE TABLE dunlin.load (key text PRIMARY KEY, value text) WITH conflicts = 'last_write_wins'",
+    )?;
+    for mix in ["put", "get"] {
+        eprintln!("training: {mix} over the native protocol");
+        let options = format!("--host {} --table dunlin.load --connections 2 --mix {mix}", cluster.ip(1));
+        command(&native_load, &options).read()?;
+    }
+    cluster.remove()
+}
