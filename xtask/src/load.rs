@@ -75,6 +75,8 @@ pub struct RunningLoad {
 /// Failures and latencies of a period of a [`RunningLoad`].
 pub struct LoadWindow {
     failed: f64,
+    /// Median of the per-second numbers of successful requests.
+    pub median_rate: f64,
     /// Median of the per-second p99 latencies, in milliseconds.
     pub median_p99_ms: f64,
     worst_p99_ms: f64,
@@ -151,21 +153,24 @@ pub(crate) fn unix_ms() -> f64 {
 }
 
 fn summarise(timeline: &str, start: f64) -> Result<LoadWindow> {
-    let (mut failed, mut max_us, mut p99s) = (0.0, 0.0_f64, Vec::new());
+    let (mut failed, mut max_us, mut p99s, mut rates) = (0.0, 0.0_f64, Vec::new(), Vec::new());
     for line in timeline.lines().filter(|line| !line.starts_with('#')) {
         let fields: Vec<f64> = line.split(' ').filter_map(|field| field.parse().ok()).collect();
-        if let [time, _succeeded, failures, _p50, p99, max] = fields[..]
+        if let [time, succeeded, failures, _p50, p99, max] = fields[..]
             && time > start
         {
             failed += failures;
+            rates.push(succeeded);
             max_us = max_us.max(max);
             p99s.push(p99 / 1000.0);
         }
     }
     p99s.sort_by(f64::total_cmp);
+    rates.sort_by(f64::total_cmp);
     let worst_p99_ms = *p99s.last().context("the load's timeline is empty")?;
     Ok(LoadWindow {
         failed,
+        median_rate: rates[(rates.len() - 1) / 2],
         median_p99_ms: p99s[(p99s.len() - 1) / 2],
         worst_p99_ms,
         max_ms: max_us / 1000.0,

@@ -6,6 +6,7 @@ mod callgrind;
 mod changes;
 mod chart;
 mod cluster;
+mod cold;
 mod compare;
 mod data;
 mod drivers;
@@ -17,6 +18,8 @@ mod native;
 mod operations;
 mod overload;
 mod report;
+mod restart;
+mod scaling;
 mod stages;
 mod stats;
 mod steps;
@@ -32,6 +35,9 @@ pub enum Benchmark {
     Report(report::ReportBench),
     Compare(compare::CompareBench),
     Cluster(cluster::ClusterBench),
+    Scaling(scaling::ScalingBench),
+    Cold(cold::ColdBench),
+    Restart(restart::RestartBench),
     Overload(overload::OverloadBench),
     Failures(failures::FailuresBench),
     Away(away::AwayBench),
@@ -54,6 +60,9 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Report(bench) => bench.run(work),
         Benchmark::Compare(bench) => bench.run(work),
         Benchmark::Cluster(bench) => bench.run(work),
+        Benchmark::Scaling(bench) => bench.run(work),
+        Benchmark::Cold(bench) => bench.run(work),
+        Benchmark::Restart(bench) => bench.run(work),
         Benchmark::Overload(bench) => bench.run(work),
         Benchmark::Failures(bench) => bench.run(work),
         Benchmark::Away(bench) => bench.run(work),

@@ -5,7 +5,7 @@ use crate::process::{RunCommand, command, require};
 use anyhow::{Context, Result};
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Length of the clock tick in which `/proc` reports CPU time.
@@ -47,9 +47,20 @@ pub(crate) fn resident_mib(pid: u32) -> Result<f64> {
 
 /// Sums the first `count` of a process's times in ticks: user, system, children's user, children's system.
 fn ticks(pid: u32, count: usize) -> Result<f64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    parse_ticks(&fs::read_to_string(format!("/proc/{pid}/stat"))?, count)
+}
+
+fn parse_ticks(stat: &str, count: usize) -> Result<f64> {
     let fields = stat.rsplit_once(") ").context("cannot parse /proc/PID/stat")?.1.split(' ');
     fields.skip(11).take(count).map(|field| Ok(field.parse::<f64>()?)).sum()
+}
+
+/// Returns the CPU time in microseconds of each thread of a process, by the thread's directory in `/proc`.
+pub(crate) fn thread_cpu_times(pid: u32) -> Result<BTreeMap<PathBuf, f64>> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten().map(|entry| entry.path());
+    // A thread may exit before its file is read.
+    let stats = threads.filter_map(|thread| Some((fs::read_to_string(thread.join("stat")).ok()?, thread)));
+    stats.map(|(stat, thread)| Ok((thread, parse_ticks(&stat, 2)? * MICROS_PER_TICK))).collect()
 }
 
 /// Runs `action`, and returns its result and the CPU time, in microseconds, that the processes used meanwhile.

@@ -1,0 +1,60 @@
+//! The cost of repair after a restart.
+
+use super::data::load_csv;
+use super::stats::table_header;
+use super::system::{cpu_time, resident_mib};
+use crate::build;
+use crate::cluster::BenchCluster;
+use crate::process::{RunCommand, sleep};
+use anyhow::Result;
+use rustix::process::Signal;
+use std::path::Path;
+
+/// The node that is restarted and runs the repairs.
+const NODE: usize = 3;
+/// Longer than the interval between checkpoints of the Merkle trees.
+const CHECKPOINT_SECONDS: f64 = 12.0;
+
+/// Measure the CPU time and memory of repair on three equal replicas: at first, after a clean restart, and after kill -9
+///
+/// Scheduled repair is off, so the first repair reads all data and the later ones show what a restart has kept.
+#[derive(clap::Args)]
+pub struct RestartBench {
+    /// Number of rows, with values of 100 bytes
+    #[arg(long, default_value_t = 2_000_000)]
+    rows: usize,
+}
+
+impl RestartBench {
+    /// Runs the benchmark.
+    pub(crate) fn run(&self, work: &Path) -> Result<()> {
+        let settings = [("DUNLIN_REPAIR__INTERVAL_S", "0")];
+        let mut cluster = BenchCluster::start_with_env(&build::release()?, work, 3, &settings)?;
+        eprintln!("writing {} rows", self.rows);
+        load_csv(&cluster, &work.join("rows.csv"), 0..self.rows, 100)?;
+        let columns = "repair | CPU time of all nodes (s) | per row (µs) | most memory added to a node (MiB)";
+        println!("{}", table_header(columns));
+        self.repair(&cluster, "first")?;
+        // Rows that the first repair transferred are read again by the second.
+        self.repair(&cluster, "second")?;
+        for (signal, name) in [(Signal::TERM, "after a clean restart"), (Signal::KILL, "after kill -9")] {
+            sleep(CHECKPOINT_SECONDS);
+            cluster.stop_node(NODE, signal)?;
+            cluster.start_node(NODE, "")?;
+            cluster.wait_ready(NODE)?;
+            (1..=3).try_for_each(|node| cluster.wait_for_members(node, 3))?;
+            self.repair(&cluster, name)?;
+        }
+        cluster.remove()
+    }
+
+    fn repair(&self, cluster: &BenchCluster, name: &str) -> Result<()> {
+        let pids = cluster.pids();
+        let memory = || pids.iter().map(|&pid| resident_mib(pid)).collect::<Result<Vec<_>>>();
+        let before = memory()?;
+        let (_, micros) = cpu_time(&pids, || cluster.nodetool(NODE, "repair").read())?;
+        let added = memory()?.iter().zip(before).map(|(after, before)| after - before).fold(0.0, f64::max);
+        println!("| {name} | {:.2} | {:.3} | {added:.0} |", micros / 1e6, micros / self.rows as f64);
+        Ok(())
+    }
+}
