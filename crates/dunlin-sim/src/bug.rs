@@ -51,6 +51,8 @@ bugs! {
     ForwardedAsUpsert => 3,
     /// A fallback replica acknowledges a write without storing it.
     FallbackDropsWrite => 3,
+    /// An update that waited for the disk uses the record as it was read, without the writes made since.
+    UpdateKeepsStaleRead => 3,
     /// A write forwarded to a replica for coordination supersedes no existing values, whatever its causal
     /// context.
     ContextIgnored => 4,
@@ -98,6 +100,8 @@ bugs! {
     AfterIgnored => 7,
     /// Pipelined statements on one key run concurrently.
     PipelineUnordered => 7,
+    /// An update does not queue behind earlier updates of its key that wait for the disk.
+    UpdateSkipsQueue => 7,
     /// Tombstones are purged by age alone, even if some replicas have not received them.
     PurgedEarly => 8,
     /// The startup handshake checks nothing, so a node does not detect that its disk was rolled back.

@@ -8,6 +8,7 @@ use crate::network::NetworkStatistics;
 use crate::options::SimOptions;
 use crate::oracle::{CheckAssumptions, CheckCounts, FinalValues, KeyId, Rule, Violation, check};
 use crate::repair_cost;
+use crate::runtime::UPDATE_REORDERED;
 use crate::workload::{KEYSPACE, Recreated, SimClient, TABLE, Workload, stored_key, unpadded};
 use dunlin_types::row::Row;
 use dunlin_types::{HostId, Key, Micros, Record, RecordValue};
@@ -147,13 +148,7 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
         });
     }
     violations.extend(cluster.take_violations());
-    let bootstraps = report.coverage.get("cluster_bootstrapped").copied().unwrap_or(0);
-    if bootstraps > 1 {
-        violations.push(Violation {
-            rule: Rule::NodeHealth,
-            message: format!("{bootstraps} clusters were bootstrapped instead of one"),
-        });
-    }
+    violations.extend(check_event_counts(&report));
     let was_injected =
         |kind: &str| report.coverage.keys().any(|what| what.strip_prefix("fault ") == Some(kind));
     violations.extend(warnings.violations(was_injected, cluster.healed_at()));
@@ -184,6 +179,22 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
     report.writes = history.outcomes();
     report.reads = [history.reads.len() as u64, history.reads_failed];
     report
+}
+
+/// Returns the violations that the numbers of a run's events show.
+fn check_event_counts(report: &SimReport) -> Vec<Violation> {
+    let count = |event: &str| report.coverage.get(event).copied().unwrap_or(0);
+    let (bootstraps, reordered) = (count("cluster_bootstrapped"), count(UPDATE_REORDERED));
+    let mut violations = Vec::new();
+    if bootstraps > 1 {
+        let message = format!("{bootstraps} clusters were bootstrapped instead of one");
+        violations.push(Violation { rule: Rule::NodeHealth, message });
+    }
+    if reordered > 0 {
+        let message = format!("{reordered} updates were applied after one of their key that began later");
+        violations.push(Violation { rule: Rule::UpdatesReordered, message });
+    }
+    violations
 }
 
 struct Scenario {

@@ -4,6 +4,8 @@ use crate::bug::Bug;
 use crate::executor::{MachineId, SimWorld, SpawnedTask};
 use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, TaskControl, TaskHandle};
 use dunlin_types::{Micros, MonoTime};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +13,8 @@ use std::time::Duration;
 const LEAKED: &str = "hints";
 /// Names of the node events whose arguments the simulator keeps, for the check of repair cost.
 const RECORDED: [&str; 1] = ["repair_exchange"];
+/// Name under which the trace counts the updates that a worker applied after a later one of the same token.
+pub(crate) const UPDATE_REORDERED: &str = "update reordered";
 
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
@@ -59,17 +63,27 @@ pub struct SimRuntime {
     host: MachineId,
     process: u32,
     worker: usize,
+    /// Number of the last update that this worker applied, by token. Updates are numbered as they begin.
+    last_updates: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl SimRuntime {
     /// Creates the runtime of the main worker of a process started by [`SimWorld::start_process`].
     pub fn new(world: Arc<SimWorld>, host: MachineId, process: u32) -> Arc<SimRuntime> {
-        Arc::new(SimRuntime { world, host, process, worker: 0 })
+        Arc::new(SimRuntime { world, host, process, worker: 0, last_updates: Mutex::default() })
     }
 
     /// Returns the runtime of a worker of the same process.
     pub fn of_worker(&self, worker: usize) -> Arc<SimRuntime> {
-        Arc::new(SimRuntime { world: self.world.clone(), worker, ..*self })
+        Arc::new(SimRuntime { world: self.world.clone(), worker, last_updates: Mutex::default(), ..*self })
+    }
+
+    fn check_update_order(&self, token: u64, number: u64) {
+        let last = self.last_updates.lock().insert(token, number);
+        if last.is_some_and(|last| last > number) {
+            tracing::info!(machine = self.host.0, worker = self.worker, token, "update applied out of order");
+            self.world.trace_event(UPDATE_REORDERED, &[]);
+        }
     }
 
     fn is_running(&self) -> bool {
@@ -141,6 +155,9 @@ impl Runtime for SimRuntime {
             self.world.trace_event(kind, &[u64::from(self.host.0), a, b]);
             if RECORDED.contains(&kind) {
                 self.world.record(kind, a, b);
+            }
+            if kind == "update_applied" {
+                self.check_update_order(a, b);
             }
         }
     }

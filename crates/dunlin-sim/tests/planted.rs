@@ -54,6 +54,8 @@ caught! {
     detects_unnoticed_rollback: Bug::RollbackUndetected,
     detects_upsert_that_skips_its_read: Bug::UpsertSkipsRead,
     detects_reordered_pipelined_statements: Bug::PipelineUnordered,
+    detects_update_that_keeps_a_stale_read: Bug::UpdateKeepsStaleRead,
+    detects_update_that_skips_the_queue: Bug::UpdateSkipsQueue,
     detects_read_repair_dropping_a_value: Bug::RepairDropsValue,
     detects_ignored_after_token: Bug::AfterIgnored,
     detects_ignored_timestamp: Bug::TimestampIgnored,

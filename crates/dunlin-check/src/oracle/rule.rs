@@ -31,6 +31,8 @@ pub enum Rule {
     CellRestored,
     /// Statements on one key that were pipelined on one connection took effect out of order.
     PipelineOrder,
+    /// Two updates of a key that one worker began in order were applied in the opposite order.
+    UpdatesReordered,
     /// A read returned a value after its TTL had expired.
     ExpiredValueRead,
     /// A row of a dropped table was read from a new table with the same name.
@@ -87,7 +89,7 @@ impl Rule {
             Rule::FalseSiblings => 4,
             Rule::QuorumVisibility => 5,
             Rule::MonotonicReads => 6,
-            Rule::SessionGuarantee | Rule::PipelineOrder => 7,
+            Rule::SessionGuarantee | Rule::PipelineOrder | Rule::UpdatesReordered => 7,
             Rule::Resurrection | Rule::CellRestored | Rule::ExpiredValueRead => 8,
             Rule::Divergence | Rule::TreeStale => 9,
             Rule::HintUnaccounted => 10,

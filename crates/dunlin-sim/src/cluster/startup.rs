@@ -92,6 +92,10 @@ impl SimCluster {
                 for (worker, address) in addresses.into_iter().enumerate() {
                     self.network.wrap_handler(address, |handler| {
                         let handler = planted::handler::wrap(&self.world, &node, worker, handler);
+                        let runtime =
+                            SimRuntime::new(self.world.clone(), machine.host, process).of_worker(worker);
+                        let handler =
+                            planted::updates::wrap(self.world.planted(), (&node, worker), runtime, handler);
                         inspect::checked_handler(
                             Arc::downgrade(self),
                             number,

@@ -1,13 +1,14 @@
 //! Planted bugs, which prove that the checkers detect real faults.
 //!
 //! They are injected where the simulator connects to a node: in client requests and responses (`edge`), in
-//! internode messages (`wire`) and their handling (`handler`), and in the node's configuration and disk
+//! internode messages (`wire`) and their handling (`handler`, `updates`), and in the node's configuration and disk
 //! (`node`). The production code contains none of them.
 
 pub(crate) mod edge;
 pub(crate) mod handler;
 pub(crate) mod node;
 pub(crate) mod trees;
+pub(crate) mod updates;
 pub(crate) mod wire;
 
 use crate::bug::Bug;
@@ -72,6 +73,9 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
             ..under(&["isolate", "split"])
         },
         Bug::VisibleBeforeSync => busy_replica(under(&["power-all", "power-at-operation", "slow-disk"])),
+        Bug::UpdateKeepsStaleRead | Bug::UpdateSkipsQueue => {
+            SimOptions { keys: 4, ..busy_replica(under(&["delay"])) }
+        }
         Bug::PurgedEarly => SimOptions {
             replicas: [3, 0],
             gc_grace_s: 0,

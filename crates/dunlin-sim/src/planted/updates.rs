@@ -1,0 +1,159 @@
+//! Bugs planted in the updates that wait for the disk. A worker's forwarded writes go to a coordinator whose
+//! store often has to read their records first, slowly.
+
+use crate::bug::Bug;
+use bytes::Bytes;
+use dunlin_replication::message::{Envelope, ReplicaRequest};
+use dunlin_replication::replica::Replica;
+use dunlin_replication::store::{
+    PinGuard, RecordPage, RecordUpdate, ReplicaStore, ScannedRecord, StoreError, UpdateFn, Updated,
+};
+use dunlin_server::Node;
+use dunlin_transport::{Handler, Incoming, Lane};
+use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
+use dunlin_types::{ClusterError, Durability, Key, KeyRef, Record, RecordBytes, TableId, Token, TokenRange};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// Time from the read of a record until its update continues.
+const READ_TIME: Duration = Duration::from_millis(30);
+
+/// Wraps the internode handler of a worker if the planted bug affects updates. `runtime` must be a new runtime
+/// of that worker, because the order of updates is checked for each runtime.
+pub fn wrap(
+    bug: Option<Bug>,
+    (node, worker): (&Node, usize),
+    runtime: SharedRuntime,
+    inner: Arc<dyn Handler>,
+) -> Arc<dyn Handler> {
+    let Some(bug @ (Bug::UpdateKeepsStaleRead | Bug::UpdateSkipsQueue)) = bug else { return inner };
+    let real = &node.workers[worker].coordinator;
+    let store = ColdStore {
+        inner: real.core().local.store.clone(),
+        runtime: runtime.clone(),
+        bug,
+        read: Arc::default(),
+    };
+    let core = real.core().for_worker(runtime, real.core().transport.clone(), Arc::new(store));
+    Arc::new(ForwardedWrites {
+        inner,
+        bug,
+        replica: Replica::new(real.for_worker(core), node.readiness.clone()),
+    })
+}
+
+/// Handler that passes forwarded writes to a replica of its own.
+struct ForwardedWrites {
+    inner: Arc<dyn Handler>,
+    bug: Bug,
+    replica: Replica,
+}
+
+impl Handler for ForwardedWrites {
+    fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
+        let envelope = Envelope::decode(&incoming.body).ok().filter(|_| incoming.lane == Lane::Request);
+        if !envelope.is_some_and(|envelope| matches!(envelope.request, ReplicaRequest::Coordinate(_))) {
+            return self.inner.clone().handle(incoming);
+        }
+        Box::pin(async move {
+            if self.bug == Bug::UpdateSkipsQueue {
+                self.replica.coordinator().updates.has_waiters.store(false, Ordering::Relaxed);
+            }
+            self.replica.serve(&incoming).await
+        })
+    }
+}
+
+/// Pinned records as they were when they were read.
+type ReadRecords = BTreeMap<(TableId, Token), Weak<Option<Record>>>;
+
+/// Store in which half of the updates miss their record unless it is pinned.
+struct ColdStore {
+    inner: Arc<dyn ReplicaStore>,
+    runtime: SharedRuntime,
+    bug: Bug,
+    read: Arc<Mutex<ReadRecords>>,
+}
+
+/// Update that is given the record as it was read instead of the current one.
+struct StaleUpdate<'a> {
+    inner: UpdateFn<'a>,
+    read: Option<Record>,
+}
+
+impl RecordUpdate for StaleUpdate<'_> {
+    fn change(&mut self, _: Option<Record>) -> Result<Record, Box<ClusterError>> {
+        self.inner.change(self.read.take())
+    }
+
+    fn applied(&mut self) {
+        self.inner.applied();
+    }
+}
+
+impl ReplicaStore for ColdStore {
+    fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
+        let (pin, record, delay) = (self.inner.pin(at), self.inner.get(at), self.runtime.sleep(READ_TIME));
+        let (read, place) = (Arc::clone(&self.read), (at.table, at.token));
+        MaybeReady::Pending(Box::pin(async move {
+            let (pin, record) = (pin.await?, Arc::new(record.await?));
+            delay.await;
+            read.lock().insert(place, Arc::downgrade(&record));
+            Ok(Box::new((pin, record)) as PinGuard)
+        }))
+    }
+
+    fn update(
+        &self,
+        at: KeyRef<'_>,
+        change: UpdateFn<'_>,
+        durability: Durability,
+    ) -> Result<Updated, StoreError> {
+        let read = self.read.lock().get(&(at.table, at.token)).and_then(Weak::upgrade);
+        match read {
+            None if self.runtime.below(2) == 0 => Err(StoreError::NotInMemory),
+            Some(read) if self.bug == Bug::UpdateKeepsStaleRead => self.inner.update(
+                at,
+                &mut StaleUpdate { inner: change, read: Option::clone(&read) },
+                durability,
+            ),
+            _ => self.inner.update(at, change, durability),
+        }
+    }
+
+    fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
+        self.inner.get_bytes(at)
+    }
+
+    fn merge(
+        &self,
+        at: KeyRef<'_>,
+        record: &RecordBytes,
+        durability: Durability,
+    ) -> BoxFuture<'static, Result<(), StoreError>> {
+        self.inner.merge(at, record, durability)
+    }
+
+    fn scan(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<(Token, Key)>,
+        limit: usize,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<RecordPage, StoreError>> {
+        self.inner.scan(table, range, after, limit, bytes)
+    }
+
+    fn scan_tokens(
+        &self,
+        table: TableId,
+        tokens: Vec<Token>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>> {
+        self.inner.scan_tokens(table, tokens, bytes)
+    }
+}
