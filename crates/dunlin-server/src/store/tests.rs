@@ -4,7 +4,7 @@
 use super::{Disk, InlineStore, LocalStore, ThreadOptions, ThreadedStore, table_options};
 use crate::runtime::TokioRuntime;
 use dunlin_cluster::LostRanges;
-use dunlin_replication::store::ReplicaStore;
+use dunlin_replication::store::{ReplicaStore, StoreError};
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testkit::conformance;
 use dunlin_testkit::fs::{FsFault, MemFs};
@@ -77,6 +77,41 @@ fn both_stores_pass_the_conformance_suite() {
         let inline = InlineStore::start(other, lost(&fs[1]), disk(&fs[1]), runtime);
         conformance::store::run(&*inline, TableId(1), TableId(2)).await;
         inline.close().await.unwrap();
+    });
+}
+
+#[test]
+fn cold_record_is_read_on_the_pool_for_updates_and_timestamp_checks() {
+    let fs = Arc::new(MemFs::new());
+    fs.set_page_cache_misses(100, 1);
+    let engine =
+        Engine::open(fs.clone(), EngineOptions { block_cache_bytes: 1, ..EngineOptions::small() }).unwrap();
+    engine.create_table(TableId(1), table_options(&table())).unwrap();
+    let at = KeyRef::new(TableId(1), Token(7), "k");
+    let record = |written| {
+        let value = RecordValue { written: Micros(written), expires: None, data: Some("v".into()) };
+        Record::Latest(LwwRecord::new(HostId([1; 16]), value))
+    };
+    engine.merge(at, &record(5), Durability::Buffered).unwrap();
+    engine.flush(None).unwrap();
+    let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    tokio.block_on(async {
+        let runtime: SharedRuntime = Arc::new(TokioRuntime::new());
+        let store = ThreadedStore::start(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap();
+        let mut seen = Vec::new();
+        let mut change = |present: Option<Record>| {
+            seen.push(present);
+            Ok(record(9))
+        };
+        let missed = store.update(at, &mut change, Durability::Buffered);
+        assert_eq!(missed.err(), Some(StoreError::NotInMemory));
+        let (pin, written) = (store.pin(at), store.written_since(at, Micros(1)));
+        assert!(matches!((&pin, &written), (MaybeReady::Pending(_), MaybeReady::Pending(_))));
+        let _pin = pin.await.unwrap();
+        store.update(at, &mut change, Durability::Buffered).unwrap().durable.await.unwrap();
+        assert_eq!(seen, [Some(record(5))]);
+        assert_eq!(written.await, Ok(Some(Micros(5))));
+        store.close().await.unwrap();
     });
 }
 
