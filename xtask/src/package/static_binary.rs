@@ -43,6 +43,11 @@ pub(super) fn build(profile: Profile<'_>) -> Result<PathBuf> {
     if host == "x86_64-unknown-linux-gnu" {
         build.arg("-Clink-arg=-Wl,--icf=all");
     }
+    // Counters keep unused functions in the binary. Four of them, in the crate `nix`, call versioned symbols that the
+    // static glibc lacks (findings/libc-static-termios.sh).
+    if let Profile::Generate(_) = profile {
+        build.arg("-Clink-arg=-Wl,--warn-unresolved-symbols");
+    }
     build.env("RUSTFLAGS", rustflags(&format!("-C target-feature=+crt-static {flag}"))).run()?;
     let output = target_dir().join(host).join("release");
     // The binary acts as nodetool when it is started under that name.
