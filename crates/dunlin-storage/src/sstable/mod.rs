@@ -113,6 +113,9 @@ pub(crate) struct SsTable {
     parts: OnceLock<IndexAndFilter>,
     /// Locked while the index and filter are being loaded.
     loading: Mutex<()>,
+    /// Number and bytes of the block that a background lookup read last. Garbage collection looks keys up in
+    /// order, and would otherwise read a block once for each of its keys.
+    last_background_block: Mutex<Option<(usize, Arc<[u8]>)>>,
     shared: Arc<SstShared>,
     corrupt: AtomicBool,
     /// Names of the parts of the file (such as footer, index or block) found corrupt, by file offset.
@@ -167,6 +170,7 @@ impl SsTable {
             id: shared.opened.fetch_add(1, Ordering::Relaxed),
             parts: OnceLock::new(),
             loading: Mutex::new(()),
+            last_background_block: Mutex::default(),
             shared: shared.clone(),
             corrupt: AtomicBool::new(false),
             corruptions: Mutex::default(),
@@ -246,10 +250,7 @@ impl SsTable {
         };
         match pinned {
             Ok(found) => found,
-            Err(search) => search(&match self.cached(number, mode) {
-                Some(block) => block,
-                None => self.read_block(number, mode)?,
-            }),
+            Err(search) => search(&self.block(number, mode)?),
         }
     }
 

@@ -8,7 +8,29 @@ use crate::fs::FsFile;
 use crate::read_mode::ReadMode;
 use std::sync::Arc;
 
+/// Size in bytes above which a block is read only in a mode that waits, and is not kept for the next
+/// background read. Copying and verifying it would delay a worker's other requests.
+const LARGE_BLOCK_BYTES: usize = 128 << 10;
+
 impl SsTable {
+    /// Returns a block for a point lookup, from the block cache or the file.
+    pub(super) fn block(&self, number: usize, mode: ReadMode) -> Result<Arc<[u8]>, EngineError> {
+        if let Some(block) = self.cached(number, mode) {
+            return Ok(block);
+        }
+        if mode != ReadMode::Background {
+            return self.read_block(number, mode);
+        }
+        let last = self.last_background_block.lock().clone();
+        if let Some((_, block)) = last.filter(|(last, _)| *last == number) {
+            return Ok(block);
+        }
+        let block = self.read_block(number, mode)?;
+        *self.last_background_block.lock() =
+            (block.len() <= LARGE_BLOCK_BYTES).then(|| (number, block.clone()));
+        Ok(block)
+    }
+
     /// Returns a block if it is in the block cache.
     #[inline]
     pub(super) fn cached(&self, number: usize, mode: ReadMode) -> Option<Arc<[u8]>> {
@@ -21,10 +43,13 @@ impl SsTable {
 
     /// Reads a block from the file and, if the mode does so, puts it into the cache.
     #[cold]
-    pub(super) fn read_block(&self, number: usize, mode: ReadMode) -> Result<Arc<[u8]>, EngineError> {
+    fn read_block(&self, number: usize, mode: ReadMode) -> Result<Arc<[u8]>, EngineError> {
         self.check_file_access(mode)?;
         let corrupt = || self.corrupt_block(number);
         let (offset, length) = self.index(mode)?.location(number).ok_or_else(corrupt)?;
+        if length > LARGE_BLOCK_BYTES && !mode.waits() {
+            return Err(EngineError::WouldBlock);
+        }
         if let Some(file) = self.direct_file().filter(|_| mode.waits()) {
             let open = |stored: &[u8]| unpacked(&SstPart::check(stored, self.salt(), offset)?);
             // On any failure, fall through to the buffered read below, which reports corruption if there is

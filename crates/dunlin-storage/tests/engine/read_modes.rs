@@ -78,6 +78,16 @@ fn background_reads_leave_the_block_cache_alone() {
 }
 
 #[test]
+fn background_lookups_in_one_block_read_it_once() {
+    let driver = cold(EngineOptions::small());
+    // These keys have the same token, and therefore the same block.
+    assert_eq!(get(&driver, 0, ReadMode::Background), Ok(true));
+    let before = driver.fs.statistics().bytes_read;
+    assert_eq!(get(&driver, 15, ReadMode::Background), Ok(true));
+    assert_eq!(driver.fs.statistics().bytes_read, before);
+}
+
+#[test]
 fn page_cache_is_not_tried_while_reads_are_direct() {
     let driver = cold(EngineOptions { direct_reads: true, block_cache_bytes: 1, ..EngineOptions::small() });
     // The block is too large for the cache, so only a read that waits can ever return it.
