@@ -167,6 +167,11 @@ impl Default for TokioRuntime {
     }
 }
 
+/// Returns the time on the system's monotonic clock, in nanoseconds.
+pub(crate) fn stopwatch() -> u64 {
+    nanos(ClockId::Monotonic)
+}
+
 impl Clock for TokioRuntime {
     fn mono(&self) -> MonoTime {
         MonoTime(nanos(ClockId::Monotonic).saturating_sub(self.started))

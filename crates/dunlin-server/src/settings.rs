@@ -45,6 +45,7 @@ pub(crate) fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
             block_cache_bytes: config.storage.block_cache_size.0,
             direct_reads: config.storage.direct_reads,
             parallel: Arc::new(Threads::available()),
+            stopwatch: Some(crate::runtime::stopwatch),
             ..EngineOptions::default()
         },
     }

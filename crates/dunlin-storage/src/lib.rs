@@ -83,7 +83,7 @@ pub use error::{EngineError, OpenError, UpdateError};
 pub use log::LogStatistics;
 pub use log::scrub::{LogCorruption, LogScrub, scrub_log};
 pub use observer::{ObserverState, TableObserver};
-pub use options::{CompactionOptions, EngineOptions, Strategy, TableOptions};
+pub use options::{CompactionOptions, EngineOptions, Stopwatch, Strategy, TableOptions};
 pub use read_mode::ReadMode;
 pub use salvage::{DirectoryScrub, FileLoss, rebuild_catalog, scrub_directory};
 pub use snapshot::{EngineSnapshot, SnapshotTable};

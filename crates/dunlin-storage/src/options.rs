@@ -5,6 +5,9 @@ use crate::parallel::{Parallel, Sequential};
 use dunlin_types::schema::Compression;
 use std::sync::Arc;
 
+/// A function that returns the time on a monotonic clock, in nanoseconds.
+pub type Stopwatch = fn() -> u64;
+
 /// Sizes and limits of the storage engine. The defaults suit a node with a few GiB of memory.
 #[derive(Debug, Clone)]
 pub struct EngineOptions {
@@ -38,6 +41,8 @@ pub struct EngineOptions {
     pub step_bytes: u64,
     /// Worker threads for commit log replay.
     pub parallel: Arc<dyn Parallel>,
+    /// Clock for [`LogStatistics::append_lock_ns`](crate::LogStatistics::append_lock_ns). Nothing else depends on it.
+    pub stopwatch: Option<Stopwatch>,
     /// Observer of all changes to the tables' records, whose state the engine saves and restores.
     pub observer: Option<Arc<dyn TableObserver>>,
 }
@@ -58,6 +63,7 @@ impl Default for EngineOptions {
             compaction: CompactionOptions::default(),
             step_bytes: 4 << 20,
             parallel: Arc::new(Sequential),
+            stopwatch: None,
             observer: None,
         }
     }
@@ -81,6 +87,7 @@ impl EngineOptions {
             compaction: CompactionOptions::small(),
             step_bytes: 32 << 10,
             parallel: Arc::new(Sequential),
+            stopwatch: None,
             observer: None,
         }
     }

@@ -20,3 +20,4 @@ mod schema;
 mod storage;
 mod support;
 mod trees;
+mod workers;

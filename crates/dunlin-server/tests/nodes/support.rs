@@ -167,6 +167,26 @@ pub fn start_to_replace(hub: &Arc<Hub>, fs: &MemFs, config: Config, i: u16, dead
         .expect("the node starts")
 }
 
+/// Starts node 1 with `count` workers, which all run on the test's thread.
+pub fn start_with_workers(hub: &Arc<Hub>, config: Config, count: u16) -> Arc<Node> {
+    let (runtime, name) = (Arc::new(TokioRuntime::new()), Arc::<str>::from(config.node.name.as_str()));
+    let worker = |number: u16| {
+        let address = SocketAddr::new(address(1).ip(), address(1).port() + number);
+        let transport = Arc::new(HubTransport { hub: hub.clone(), name: name.clone(), address });
+        WorkerParts { runtime: runtime.clone(), transport }
+    };
+    let parts = NodeParts {
+        config,
+        workers: (0..count).map(worker).collect(),
+        fs: Arc::new(MemFs::new()),
+        store_mode: StoreMode::Threads,
+        certificates: Arc::default(),
+        names: Arc::new(NoNameResolver),
+        entry: JoinMode::Bootstrap,
+    };
+    Node::start(parts).expect("the node starts")
+}
+
 fn default_join_mode(i: u16) -> JoinMode {
     if i == 1 { JoinMode::Bootstrap } else { JoinMode::Discover }
 }

@@ -54,6 +54,7 @@ use arc_swap::ArcSwap;
 use checkpoints::CheckpointRecovery;
 use counters::EngineCounters;
 use dunlin_types::raw_record::RecordView;
+use dunlin_types::striped::Padded;
 use dunlin_types::{Micros, TableId};
 use jobs::BackgroundJobs;
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -96,7 +97,7 @@ pub struct Engine {
     /// Cached snapshot list; `None` until it has been loaded. Locked while snapshots are created or removed.
     snapshots: Mutex<Option<Vec<EngineSnapshot>>>,
     /// Total size of all memtables, in bytes.
-    memtable_bytes: AtomicU64,
+    memtable_bytes: Padded<AtomicU64>,
     counters: EngineCounters,
     _lock: Box<dyn LockGuard>,
 }
@@ -182,7 +183,7 @@ impl Engine {
             shared,
             chunks,
             snapshots: Mutex::default(),
-            memtable_bytes: AtomicU64::new(memtable_bytes),
+            memtable_bytes: Padded(AtomicU64::new(memtable_bytes)),
             counters: EngineCounters::default(),
             _lock: lock,
         };

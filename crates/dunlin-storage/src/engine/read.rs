@@ -87,7 +87,7 @@ impl Engine {
     ) -> Result<Option<FoundRecordBytes>, EngineError> {
         let tables = self.tables.load();
         let table = tables.get(&table).ok_or(EngineError::UnknownTable(table))?;
-        let found = lookup(&table.state(), token, key, mode)?;
+        let found = lookup(&table.peek_state(), token, key, mode)?;
         Ok(found.map(|(record, position)| FoundRecordBytes { record, visible_at: self.visible_at(position) }))
     }
 

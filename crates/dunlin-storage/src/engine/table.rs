@@ -13,8 +13,9 @@ use crate::memtable::{ChunkPool, Memtable};
 use crate::observer::{ObserverState, TableObserver};
 use crate::options::{CompactionOptions, Strategy, TableOptions};
 use crate::sstable::{SsTable, SstShared};
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use dunlin_types::schema::Compression;
+use dunlin_types::striped::Padded;
 use dunlin_types::{Micros, TableId, Token, TokenRange};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::collections::BTreeMap;
@@ -111,7 +112,7 @@ pub(crate) struct LsmTable {
     pub(crate) writes_rejected: AtomicU64,
     /// Held shared from the log append until the write is in the memtable, and exclusively to freeze the
     /// memtable. This guarantees that a frozen memtable contains exactly the writes logged before the freeze.
-    gate: RwLock<TableWriteGate>,
+    gate: Padded<RwLock<TableWriteGate>>,
     state: ArcSwap<LsmState>,
     next_sequence: AtomicU64,
     idle: Mutex<TableIdleTracker>,
@@ -176,7 +177,7 @@ impl LsmTable {
             bytes_flushed: AtomicU64::new(0),
             bytes_compacted: AtomicU64::new(0),
             writes_rejected: AtomicU64::new(0),
-            gate: RwLock::new(TableWriteGate { dropped: false }),
+            gate: Padded(RwLock::new(TableWriteGate { dropped: false })),
             state: ArcSwap::from_pointee(state),
             next_sequence: AtomicU64::new(manifest.next_sequence),
             idle: Mutex::default(),
@@ -186,6 +187,11 @@ impl LsmTable {
     /// Returns the current set of memtables and SSTables.
     pub(crate) fn state(&self) -> Arc<LsmState> {
         self.state.load_full()
+    }
+
+    /// Like [`LsmTable::state`], for brief use. Updates no reference count, which all threads would share.
+    pub(crate) fn peek_state(&self) -> Guard<Arc<LsmState>> {
+        self.state.load()
     }
 
     /// Runs `write`, which appends to the log and inserts into the given memtable, while holding the lock

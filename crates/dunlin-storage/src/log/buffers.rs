@@ -1,6 +1,7 @@
 //! State of the commit log's two buffers: the one that appends fill, and the one that is being written.
 
 use super::frame::{FRAME_HEADER_BYTES, FrameHeader, PayloadWriter};
+use super::lock_time::LockTime;
 use super::recovery::LogSegment;
 use super::segment::SegmentFile;
 use crate::error::EngineError;
@@ -21,6 +22,7 @@ pub(super) struct Appender {
     pub(super) batch: u64,
     /// Reason why appends are rejected, if the log is closed.
     pub(super) closed: Option<EngineError>,
+    pub(super) lock_time: LockTime,
 }
 
 /// Write side of the log: the current segment file and the segment list.
@@ -64,7 +66,16 @@ impl Appender {
     pub(super) fn new(start: u64, base: u64) -> Appender {
         let mut buffer = AlignedBuffer::new();
         buffer.resize(FRAME_HEADER_BYTES);
-        Appender { buffer, payload: PayloadWriter::new(), records: 0, start, base, batch: 0, closed: None }
+        Appender {
+            buffer,
+            payload: PayloadWriter::new(),
+            records: 0,
+            start,
+            base,
+            batch: 0,
+            closed: None,
+            lock_time: LockTime::default(),
+        }
     }
 
     pub(super) fn end(&self) -> u64 {

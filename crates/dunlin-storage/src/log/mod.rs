@@ -18,6 +18,7 @@ mod follow;
 pub(crate) mod frame;
 mod group;
 mod housekeeping;
+mod lock_time;
 mod marker;
 mod options;
 pub(crate) mod recovery;
@@ -35,6 +36,7 @@ use crate::error::{EngineError, OpenError};
 use crate::fs::{AlignedBuffer, Fs};
 use crate::parallel::Parallel;
 use buffers::{Appender, EmptyFrame, FrameDurability, LogWriter};
+use dunlin_types::striped::Padded;
 use dunlin_types::{TableId, Token};
 use frame::{FRAME_HEADER_BYTES, FrameHeader, LogRecordRef, RECORD_OVERHEAD_BYTES_MAX};
 use group::Group;
@@ -63,7 +65,8 @@ pub(crate) struct CommitLog {
     housekeeping: Mutex<Housekeeping>,
     /// Segment files and the buffer being written to them. Lock order: before `appender`.
     writer: Mutex<LogWriter>,
-    appender: Mutex<Appender>,
+    /// Padded, because every write changes it, while every read loads `durable`.
+    appender: Padded<Mutex<Appender>>,
     group: Group,
     durable: AtomicU64,
     written: AtomicU64,
@@ -134,7 +137,7 @@ impl CommitLog {
                 frames_synced: 0,
                 frames_buffered: 0,
             }),
-            appender: Mutex::new(Appender::new(end, base)),
+            appender: Padded(Mutex::new(Appender::new(end, base))),
             group: Group::default(),
             durable: AtomicU64::new(end),
             written: AtomicU64::new(end),
@@ -167,9 +170,11 @@ impl CommitLog {
         if appender.buffer.len() >= BUFFER_BYTES_MAX {
             return Err(EngineError::Overloaded { bytes: appender.buffer.len() as u64 });
         }
-        let Appender { buffer, payload, records, .. } = &mut *appender;
-        let out = buffer.reserve_for_append(RECORD_OVERHEAD_BYTES_MAX + key.len() + record.len());
-        payload.put(out, table, token, key, record);
+        let Appender { buffer, payload, records, lock_time, .. } = &mut *appender;
+        lock_time.measure(self.options.stopwatch, || {
+            let out = buffer.reserve_for_append(RECORD_OVERHEAD_BYTES_MAX + key.len() + record.len());
+            payload.put(out, table, token, key, record);
+        });
         *records += 1;
         Ok(LogPosition(appender.end()))
     }
@@ -266,8 +271,10 @@ impl CommitLog {
     }
 
     pub(crate) fn statistics(&self) -> LogStatistics {
+        let appender = self.appender.lock();
         LogStatistics {
-            bytes_waiting: (self.appender.lock().buffer.len() - FRAME_HEADER_BYTES) as u64,
+            bytes_waiting: (appender.buffer.len() - FRAME_HEADER_BYTES) as u64,
+            append_lock_ns: appender.lock_time.mean_ns(),
             records_recovered: self.records_recovered,
             direct: self.direct,
             ..self.counters.snapshot()

@@ -1,7 +1,7 @@
 //! Sizes of commit log segments and blocks.
 
 use super::segment::{BLOCK_BYTES_MAX, BLOCK_BYTES_MIN};
-use crate::options::EngineOptions;
+use crate::options::{EngineOptions, Stopwatch};
 
 /// Maximum segment size, chosen so that all records of a segment fit into one frame.
 const SEGMENT_BYTES_MAX: u64 = 1 << 30;
@@ -17,6 +17,7 @@ pub(crate) struct LogOptions {
     /// Frame alignment in bytes. Direct I/O is not used on a disk that needs a larger alignment.
     pub(crate) block_bytes: u64,
     pub(crate) spares_max: usize,
+    pub(crate) stopwatch: Option<Stopwatch>,
 }
 
 impl LogOptions {
@@ -26,6 +27,7 @@ impl LogOptions {
             segment_bytes: options.log_segment_bytes,
             block_bytes: options.log_block_bytes,
             spares_max: options.log_spares_max,
+            stopwatch: options.stopwatch,
         }
     }
 

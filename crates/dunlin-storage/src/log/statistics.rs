@@ -28,6 +28,9 @@ pub struct LogStatistics {
     pub records_recovered: u64,
     /// Number of segments created from spare files.
     pub segments_reused: u64,
+    /// Mean time for which an append has held the lock of the log buffer since startup, in nanoseconds, from a
+    /// sample of the appends. 0 without a stopwatch in the options.
+    pub append_lock_ns: u64,
     /// Whether commits use direct I/O, bypassing the page cache.
     pub direct: bool,
 }

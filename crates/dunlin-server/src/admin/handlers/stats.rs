@@ -444,6 +444,8 @@ fn store(node: &Node, all: &mut Vec<MetricSample>) {
     ] {
         all.push(MetricSample::counter(name, help, value));
     }
+    let help = "Mean time for which a write holds the lock of the commit log's buffer";
+    all.push(MetricSample::gauge("commitlog_lock_seconds", help, stats.log.append_lock_ns as f64 / 1e9));
     disk_space(node, all);
     super::read_pool::samples(node.store.reads(), all);
     let unnamed = crate::tables::orphaned(node.store.engine(), &node.view().schema).len() as u64;
