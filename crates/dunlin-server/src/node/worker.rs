@@ -56,7 +56,8 @@ impl Worker {
                 None => ClientServices::new(main.clone(), backend, settings::clients(config, count)),
                 Some(first) => {
                     let gated = membership.gate().gated(transport.clone());
-                    let core = main.core().for_worker(runtime.clone(), gated, local.store.clone());
+                    let store = local.store.clone().for_worker(&runtime);
+                    let core = main.core().for_worker(runtime.clone(), gated, store);
                     first.clients.for_worker(index, main.for_worker(core), backend)
                 }
             };

@@ -1,5 +1,6 @@
 //! Store for simulated nodes. It has no threads: their work runs through `Runtime::run_blocking`, on virtual time.
 
+use super::commit_queue::CommitQueue;
 use super::jobs::JobQueue;
 use super::{BacklogMonitor, Disk, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore};
 use dunlin_cluster::LostRanges;
@@ -30,7 +31,7 @@ const READ_THREADS: usize = 8;
 struct InlineStoreInner {
     shared: StoreCore,
     runtime: SharedRuntime,
-    work: Notify,
+    work: Arc<Notify>,
     jobs: JobQueue,
     long_jobs: JobQueue,
     /// Whether the store has been closed. Disk work holds the read lock, so that closing waits for it.
@@ -72,7 +73,10 @@ impl InlineStoreInner {
 /// Store for simulated nodes: runs commits and maintenance as tasks on virtual time.
 pub struct InlineStore {
     inner: Arc<InlineStoreInner>,
-    tasks: [TaskHandle; 2],
+    queue: Arc<CommitQueue>,
+    tasks: Vec<TaskHandle>,
+    /// In the handle of another worker, the main worker's store, which owns the tasks.
+    _main: Option<Arc<InlineStore>>,
 }
 
 impl InlineStore {
@@ -86,16 +90,26 @@ impl InlineStore {
         let inner = Arc::new(InlineStoreInner {
             shared: StoreCore::new(Arc::new(engine), lost, disk, runtime.clone(), READ_THREADS),
             runtime: runtime.clone(),
-            work: Notify::new(),
+            work: Arc::default(),
             jobs: JobQueue::default(),
             long_jobs: JobQueue::default(),
             is_closed: RwLock::new(false),
         });
-        let tasks = [
+        let tasks = vec![
             runtime.spawn("store-commit", Box::pin(commit_loop(Arc::clone(&inner)))),
             runtime.spawn("store-maintain", Box::pin(maintenance_loop(Arc::clone(&inner)))),
         ];
-        Arc::new(InlineStore { inner, tasks })
+        InlineStore::with_queue(inner, tasks, None)
+    }
+
+    fn with_queue(
+        inner: Arc<InlineStoreInner>,
+        tasks: Vec<TaskHandle>,
+        main: Option<Arc<InlineStore>>,
+    ) -> Arc<InlineStore> {
+        let work = Arc::clone(&inner.work);
+        let queue = inner.shared.add_queue(move || work.notify_one());
+        Arc::new(InlineStore { inner, queue, tasks, _main: main })
     }
 
     fn shared(&self) -> &StoreCore {
@@ -105,7 +119,7 @@ impl InlineStore {
 
 async fn commit_loop(inner: Arc<InlineStoreInner>) {
     loop {
-        if inner.shared.waiters.count() == 0 {
+        if inner.shared.waiting() == 0 {
             inner.work.notified().await;
             continue;
         }
@@ -153,11 +167,9 @@ impl ReplicaStore for InlineStore {
     }
 
     fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        self.shared().try_get(at, || self.inner.work.notify_one()).unwrap_or_else(|| {
-            let (inner, at) = (Arc::clone(&self.inner), at.copied());
-            MaybeReady::Pending(Box::pin(async move {
-                inner.shared.get_on_pool(at, || inner.work.notify_one()).await
-            }))
+        self.shared().try_get(at, &self.queue).unwrap_or_else(|| {
+            let (inner, queue, at) = (Arc::clone(&self.inner), Arc::clone(&self.queue), at.copied());
+            MaybeReady::Pending(Box::pin(async move { inner.shared.get_on_pool(at, &queue).await }))
         })
     }
 
@@ -180,7 +192,7 @@ impl ReplicaStore for InlineStore {
         record: &RecordBytes,
         durability: Durability,
     ) -> BoxFuture<'static, Result<(), StoreError>> {
-        self.shared().merge(at, record, durability, || self.inner.work.notify_one())
+        self.shared().merge(at, record, durability, &self.queue)
     }
 
     fn update(
@@ -192,7 +204,7 @@ impl ReplicaStore for InlineStore {
         if self.inner.runtime.buggify("store_update_misses") {
             return Err(StoreError::NotInMemory);
         }
-        self.shared().update(at, change, durability, || self.inner.work.notify_one())
+        self.shared().update(at, change, durability, &self.queue)
     }
 
     fn sync(&self) -> BoxFuture<'static, Result<(), StoreError>> {
@@ -215,11 +227,8 @@ impl ReplicaStore for InlineStore {
         limit: usize,
         bytes: usize,
     ) -> BoxFuture<'static, Result<RecordPage, StoreError>> {
-        let inner = Arc::clone(&self.inner);
-        Box::pin(async move {
-            let wake = || inner.work.notify_one();
-            inner.shared.scan(table, range, after, limit, bytes, wake).await
-        })
+        let (inner, queue) = (Arc::clone(&self.inner), Arc::clone(&self.queue));
+        Box::pin(async move { inner.shared.scan(table, range, after, limit, bytes, &queue).await })
     }
 
     fn scan_tokens(
@@ -228,14 +237,16 @@ impl ReplicaStore for InlineStore {
         tokens: Vec<Token>,
         bytes: usize,
     ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>> {
-        let inner = Arc::clone(&self.inner);
-        Box::pin(
-            async move { inner.shared.scan_tokens(table, tokens, bytes, || inner.work.notify_one()).await },
-        )
+        let (inner, queue) = (Arc::clone(&self.inner), Arc::clone(&self.queue));
+        Box::pin(async move { inner.shared.scan_tokens(table, tokens, bytes, &queue).await })
     }
 }
 
 impl LocalStore for InlineStore {
+    fn for_worker(self: Arc<Self>, _: &SharedRuntime) -> Arc<dyn ReplicaStore> {
+        InlineStore::with_queue(Arc::clone(&self.inner), Vec::new(), Some(self))
+    }
+
     fn engine(&self) -> &Arc<Engine> {
         &self.shared().engine
     }
@@ -253,11 +264,13 @@ impl LocalStore for InlineStore {
     }
 
     fn restore_record(&self, at: KeyRef<'_>, record: &Record) -> Result<(), StoreError> {
-        self.shared().apply_merge(at, &RecordBytes::from_record(record), Durability::Buffered).map(drop)
+        self.shared()
+            .apply_merge(at, &RecordBytes::from_record(record), Durability::Buffered, &self.queue)
+            .map(drop)
     }
 
     fn stopping(&self) -> bool {
-        *self.shared().closed.read_recursive()
+        self.queue.is_closed()
     }
 
     fn close(&self) -> BoxFuture<'static, Result<(), StoreError>> {
@@ -272,7 +285,7 @@ impl LocalStore for InlineStore {
     }
 
     fn waiting(&self) -> usize {
-        self.shared().waiters.count()
+        self.shared().waiting()
     }
 
     fn backlog(&self) -> &BacklogMonitor {

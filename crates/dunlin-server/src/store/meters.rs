@@ -13,7 +13,7 @@ const SMOOTHING: u64 = 16;
 pub struct Meters {
     /// Duration of each commit, in seconds.
     pub sync_seconds: Histogram,
-    /// Number of waiting writes and reads completed by each commit.
+    /// Number of waiting writes and reads of one worker completed by each commit.
     pub batch: Histogram,
 }
 

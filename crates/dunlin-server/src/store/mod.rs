@@ -5,6 +5,7 @@
 //! own thread, and [`inline`] runs it on virtual time. Reads that miss the caches run on the [`ReadPool`].
 
 mod backlog;
+mod commit_queue;
 pub(crate) mod corruption;
 mod disk;
 mod error;
@@ -25,18 +26,18 @@ pub mod threaded;
 mod update;
 mod waiters;
 
+use arc_swap::ArcSwap;
+use commit_queue::CommitQueue;
 use dunlin_cluster::LostRanges;
-use dunlin_replication::store::{StoreError, WriteObserver};
+use dunlin_replication::store::{ReplicaStore, StoreError, WriteObserver};
 use dunlin_storage::{Engine, LogPosition, Strategy, TableOptions};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::Compaction;
 use dunlin_types::{Durability, Hlc, KeyRef, Record, RecordBytes, TableDef, TableId, Token};
 use meters::Average;
-use parking_lot::{RwLock, RwLockReadGuard};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
-use waiters::Waiters;
 
 // `notifier` and `waiters` import these names from here, so that `tests/interleavings.rs` can substitute
 // model-checked versions.
@@ -62,7 +63,11 @@ pub enum StoreMode {
 }
 
 /// Node-local store operations in addition to `ReplicaStore`: maintenance jobs, shutdown and metrics.
-pub trait LocalStore: dunlin_replication::store::ReplicaStore {
+pub trait LocalStore: ReplicaStore {
+    /// Returns a handle on this store for another worker, which has this runtime. The store itself serves the
+    /// main worker. Must be called before the store is closed.
+    fn for_worker(self: Arc<Self>, runtime: &SharedRuntime) -> Arc<dyn ReplicaStore>;
+
     /// Returns the storage engine.
     fn engine(&self) -> &Arc<Engine>;
 
@@ -150,7 +155,8 @@ struct StoreCore {
     lost: Arc<LostRanges>,
     disk: Disk,
     reads: ReadPool,
-    waiters: Waiters,
+    /// The waiting requests of each worker.
+    queues: ArcSwap<Vec<Arc<CommitQueue>>>,
     meters: Meters,
     large: LargeRecords,
     backlog: BacklogMonitor,
@@ -158,9 +164,6 @@ struct StoreCore {
     sync_time: Average,
     /// Commit log position at the last check for a needed flush.
     flush_checked_at: AtomicU64,
-    /// Whether the store has stopped accepting writes. Each write holds the read lock until it is in the
-    /// commit log, so that the final commit includes every write.
-    closed: RwLock<bool>,
     /// Observer that is notified of each write.
     observer: OnceLock<Arc<dyn WriteObserver>>,
 }
@@ -179,13 +182,12 @@ impl StoreCore {
             runtime,
             lost,
             disk,
-            waiters: Waiters::default(),
+            queues: ArcSwap::default(),
             meters: Meters::default(),
             large: LargeRecords::default(),
             backlog: BacklogMonitor::default(),
             sync_time: Average::default(),
             flush_checked_at: AtomicU64::new(0),
-            closed: RwLock::new(false),
             observer: OnceLock::new(),
         }
     }
@@ -209,21 +211,21 @@ impl StoreCore {
         }
     }
 
-    /// Admits a write, unless the store is stopping or overloaded. The guard must be held until the write is
-    /// in the commit log.
-    fn admit_write(&self) -> Result<RwLockReadGuard<'_, bool>, StoreError> {
-        let closed = self.closed.read_recursive();
-        match *closed {
-            true => Err(StoreError::Stopping),
-            // Checked before the write is applied, while it can still be reported as rejected.
-            false if self.waiters.is_full() => Err(StoreError::Overloaded),
-            false => Ok(closed),
-        }
+    /// Adds the queue of a worker. `wake` notifies the committer.
+    fn add_queue(&self, wake: impl Fn() + Send + Sync + 'static) -> Arc<CommitQueue> {
+        let queue = Arc::new(CommitQueue::new(wake));
+        self.queues.rcu(|queues| queues.iter().chain([&queue]).cloned().collect::<Vec<_>>());
+        queue
+    }
+
+    /// Returns the number of requests of all workers that wait for the commit log.
+    fn waiting(&self) -> usize {
+        self.queues.load().iter().map(|queue| queue.waiters.count()).sum()
     }
 
     /// Stops accepting writes, and waits until writes already admitted are in the commit log.
     fn stop_writes(&self) {
-        *self.closed.write() = true;
+        self.queues.load().iter().for_each(|queue| queue.close());
     }
 
     /// Stops accepting writes and makes all accepted writes durable.
@@ -234,31 +236,31 @@ impl StoreCore {
         last
     }
 
-    /// Waits until `position` is fsynced or written to the OS, as `durability` requires. `wake` notifies the
-    /// committer.
+    /// Waits until `position` is fsynced or written to the OS, as `durability` requires.
     fn wait(
         &self,
         position: LogPosition,
         durability: Durability,
-        wake: impl Fn(),
+        queue: &CommitQueue,
     ) -> BoxFuture<'static, Result<(), StoreError>> {
-        let reached = match durability {
+        let reached = || match durability {
             Durability::Synced => self.engine.durable(),
             Durability::Buffered => self.engine.written(),
         };
-        if reached >= position {
+        if reached() >= position {
             return ready(Ok(()));
         }
-        let Some(waiting) = self.waiters.add(position, durability) else {
+        let Some(waiting) = queue.waiters.add(position, durability) else {
             // Not `Overloaded`: a write that gets here is already applied and may still become durable.
             return ready(Err(StoreError::Unconfirmed(
                 "too many requests are waiting for the commit log".into(),
             )));
         };
-        // After a commit log failure the committer would not complete this waiter, so fail it here.
-        match self.engine.accepts_writes() {
-            true => wake(),
-            false => drop(self.complete_waiters()),
+        // The committer would not complete this waiter after a commit log failure, or if the store's last commit
+        // has ended since the check above.
+        match self.engine.accepts_writes() && reached() < position {
+            true => queue.request_commit(),
+            false => drop(self.complete(queue)),
         }
         Box::pin(async move { waiting.await.unwrap_or(Err(StoreError::Stopping)) })
     }
@@ -268,10 +270,10 @@ impl StoreCore {
         at: KeyRef<'_>,
         record: &RecordBytes,
         durability: Durability,
-        wake: impl Fn(),
+        queue: &CommitQueue,
     ) -> BoxFuture<'static, Result<(), StoreError>> {
-        match self.apply_merge(at, record, durability) {
-            Ok(position) => self.wait(position, durability, wake),
+        match self.apply_merge(at, record, durability, queue) {
+            Ok(position) => self.wait(position, durability, queue),
             Err(error) => ready(Err(error)),
         }
     }
@@ -282,8 +284,9 @@ impl StoreCore {
         at: KeyRef<'_>,
         record: &RecordBytes,
         durability: Durability,
+        queue: &CommitQueue,
     ) -> Result<LogPosition, StoreError> {
-        let _guard = self.admit_write()?;
+        let _guard = queue.admit_write()?;
         let oldest_deletion = record.view()?.oldest_deletion;
         self.before_write(at.table, at.token, oldest_deletion);
         self.large.note_write(at, record);
@@ -291,16 +294,18 @@ impl StoreCore {
         merged.inspect(|_| self.after_write(at.table, at.token, oldest_deletion)).map_err(store_error)
     }
 
-    /// Returns whether the commit log has reached the position that any waiting request needs.
-    fn has_completable_waiters(&self) -> bool {
-        self.waiters.reached(self.engine.durable(), self.engine.written())
+    /// Signals the queues in which the commit log has reached the position of a request.
+    fn signal_committed(&self) {
+        let (durable, written) = (self.engine.durable(), self.engine.written());
+        for queue in self.queues.load().iter().filter(|queue| queue.waiters.reached(durable, written)) {
+            queue.committed.notify_one();
+        }
     }
 
     /// Runs one group commit: writes or fsyncs the commit log as the waiting requests require. Returns
     /// whether it did so successfully; [`StoreCore::complete_waiters`] then wakes those requests.
     fn commit(&self) -> bool {
-        let durability = self.waiters.required_durability(self.engine.durable(), self.engine.written());
-        let done = match durability {
+        let done = match self.required_durability() {
             Some(Durability::Synced) => {
                 let started = self.runtime.mono();
                 let done = self.engine.commit().map(drop);
@@ -320,6 +325,13 @@ impl StoreCore {
         done.is_ok()
     }
 
+    /// Returns the strongest durability that a waiting request of any worker still needs.
+    fn required_durability(&self) -> Option<Durability> {
+        let (durable, written, queues) = (self.engine.durable(), self.engine.written(), self.queues.load());
+        let required = queues.iter().filter_map(|queue| queue.waiters.required_durability(durable, written));
+        required.max_by_key(|durability| *durability == Durability::Synced)
+    }
+
     /// Returns whether the commit log has grown by `bytes` since this method last returned `true`, in which
     /// case memtables may need a flush.
     fn has_grown(&self, bytes: u64) -> bool {
@@ -332,10 +344,17 @@ impl StoreCore {
                 .is_ok()
     }
 
-    /// Wakes the requests whose commit log position has been reached, and returns their number. After a
+    /// Calls [`StoreCore::complete`] for the queues of all workers.
+    fn complete_waiters(&self) {
+        for queue in self.queues.load().iter() {
+            self.complete(queue);
+        }
+    }
+
+    /// Wakes a worker's requests whose commit log position has been reached, and returns their number. After a
     /// commit log failure, fails all requests that are still waiting.
-    fn complete_waiters(&self) -> usize {
-        let served = self.waiters.complete(self.engine.durable(), self.engine.written());
+    fn complete(&self, queue: &CommitQueue) -> usize {
+        let served = queue.waiters.complete(self.engine.durable(), self.engine.written());
         if served > 0 {
             self.meters.batch.observe(served as f64);
         }
@@ -343,7 +362,7 @@ impl StoreCore {
             && let Some(reason) = self.engine.failure()
         {
             // These writes are already applied, so they must not be reported as rejected.
-            self.waiters.fail(&match store_error(reason.clone()) {
+            queue.waiters.fail(&match store_error(reason.clone()) {
                 StoreError::Overloaded => StoreError::Unconfirmed(reason.to_string()),
                 other => other,
             });

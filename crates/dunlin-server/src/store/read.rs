@@ -4,6 +4,7 @@
 //! A record is returned only once it is durable, so that a reader never sees a write that a crash could undo.
 
 use super::StoreCore;
+use super::commit_queue::CommitQueue;
 use super::error::store_error;
 use super::read_pool::ReadPriority;
 use dunlin_replication::store::{RecordPage, ScannedRecord, StoreError};
@@ -23,23 +24,23 @@ impl StoreCore {
     /// Reads a record without waiting for the disk. Returns `None` if that is not possible; then
     /// [`StoreCore::get_on_pool`] must read it.
     #[inline]
-    pub(super) fn try_get(&self, at: KeyRef<'_>, wake: impl Fn()) -> Option<MaybeReady<GetResult>> {
+    pub(super) fn try_get(&self, at: KeyRef<'_>, queue: &CommitQueue) -> Option<MaybeReady<GetResult>> {
         match self.engine.get_bytes_with(at, self.reads.worker_mode()) {
-            Ok(found) => Some(self.when_durable(at, found, wake)),
+            Ok(found) => Some(self.when_durable(at, found, queue)),
             Err(EngineError::WouldBlock) => None,
             Err(error) => Some(MaybeReady::ready(Err(store_error(error)))),
         }
     }
 
     /// Reads a record for a client on the read pool.
-    pub(super) async fn get_on_pool(&self, at: KeyAddress<Vec<u8>>, wake: impl Fn() + Send) -> GetResult {
+    pub(super) async fn get_on_pool(&self, at: KeyAddress<Vec<u8>>, queue: &CommitQueue) -> GetResult {
         let KeyAddress { table, token, key } = at;
         let read = move |engine: &Engine, mode: ReadMode| {
             let found = engine.get_bytes_with(KeyRef::new(table, token, &key), mode)?;
             Ok((key, found))
         };
         let (key, found) = self.reads.run(ReadPriority::Client, read).await?;
-        self.when_durable(KeyRef::new(table, token, &key), found, wake).await
+        self.when_durable(KeyRef::new(table, token, &key), found, queue).await
     }
 
     #[inline]
@@ -47,7 +48,7 @@ impl StoreCore {
         &self,
         at: KeyRef<'_>,
         found: Option<FoundRecordBytes>,
-        wake: impl Fn(),
+        queue: &CommitQueue,
     ) -> MaybeReady<GetResult> {
         let Some(FoundRecordBytes { record, visible_at }) = found else { return MaybeReady::ready(Ok(None)) };
         let record = RecordBytes::new(record);
@@ -55,7 +56,7 @@ impl StoreCore {
         if visible_at <= self.engine.durable() {
             return MaybeReady::ready(Ok(Some(record)));
         }
-        let wait = self.wait(visible_at, Durability::Synced, wake);
+        let wait = self.wait(visible_at, Durability::Synced, queue);
         MaybeReady::Pending(Box::pin(async move { wait.await.map(|()| Some(record)) }))
     }
 
@@ -67,7 +68,7 @@ impl StoreCore {
         after: Option<(Token, Key)>,
         limit: usize,
         bytes: usize,
-        wake: impl Fn() + Send,
+        queue: &CommitQueue,
     ) -> Result<RecordPage, StoreError> {
         let (limit, bytes) = (limit.min(PAGE_ENTRIES_MAX), bytes.min(PAGE_BYTES_MAX));
         let read = move |engine: &Engine, mode: ReadMode| {
@@ -79,7 +80,7 @@ impl StoreCore {
         };
         let (page, visible_at) = self.reads.run(ReadPriority::Background, read).await?;
         self.note_reads(table, &page.entries);
-        self.wait(visible_at, Durability::Synced, wake).await?;
+        self.wait(visible_at, Durability::Synced, queue).await?;
         Ok(page)
     }
 
@@ -89,14 +90,14 @@ impl StoreCore {
         table: TableId,
         tokens: Vec<Token>,
         bytes: usize,
-        wake: impl Fn() + Send,
+        queue: &CommitQueue,
     ) -> Result<Vec<Vec<ScannedRecord>>, StoreError> {
         let read = move |engine: &Engine, mode: ReadMode| read_tokens(engine, table, &tokens, bytes, mode);
         let (found, visible_at) = self.reads.run(ReadPriority::Background, read).await?;
         for entries in &found {
             self.note_reads(table, entries);
         }
-        self.wait(visible_at, Durability::Synced, wake).await?;
+        self.wait(visible_at, Durability::Synced, queue).await?;
         Ok(found)
     }
 

@@ -116,6 +116,32 @@ fn cold_record_is_read_on_the_pool_for_updates_and_timestamp_checks() {
 }
 
 #[test]
+fn writes_of_other_workers_are_committed_until_the_store_is_closed() {
+    let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    tokio.block_on(async {
+        let (runtime, fs): (SharedRuntime, _) = (Arc::new(TokioRuntime::new()), Arc::new(MemFs::new()));
+        let engine = Engine::open(fs.clone(), EngineOptions::small()).unwrap();
+        engine.create_table(TableId(1), table_options(&table())).unwrap();
+        let store = ThreadedStore::start(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap();
+        // The store's threads outlive a handle.
+        drop(store.clone().for_worker(&runtime));
+        let handles = [(); 2].map(|()| store.clone().for_worker(&runtime));
+        let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
+        let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
+        let record = RecordBytes::from_record(&record);
+        let write = |worker: usize, durability| {
+            handles[worker].merge(KeyRef::new(TableId(1), Token(7), "k"), &record, durability)
+        };
+        let (buffered, synced) = (write(0, Durability::Buffered), write(1, Durability::Synced));
+        assert_eq!((buffered.await, synced.await, store.waiting()), (Ok(()), Ok(()), 0));
+        let last = write(1, Durability::Synced);
+        store.close().await.unwrap();
+        assert_eq!(last.await, Ok(()));
+        assert_eq!(write(0, Durability::Synced).await, Err(StoreError::Stopping));
+    });
+}
+
+#[test]
 fn write_racing_with_close_is_durable_or_rejected() {
     let fs = Arc::new(MemFs::new());
     let engine = Engine::open(fs.clone(), EngineOptions::small()).unwrap();

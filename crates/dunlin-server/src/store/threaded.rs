@@ -3,6 +3,7 @@
 // This file implements the interface that hides threads from the rest of the node.
 #![allow(clippy::disallowed_methods)]
 
+use super::commit_queue::CommitQueue;
 use super::jobs::JobQueue;
 use super::notifier::ThreadNotifier;
 use super::rate_limiter::{CompactionRateLimiter, StoreLoad};
@@ -18,10 +19,9 @@ use dunlin_types::{Durability, Hlc, Key, KeyRef, Record, RecordBytes, TableId, T
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
-use tokio::sync::Notify;
 
 /// Interval at which background threads poll for work when they are not notified.
 const MAINTENANCE_EVERY: Duration = Duration::from_millis(200);
@@ -46,14 +46,7 @@ pub struct ThreadOptions {
 struct Workers {
     shared: StoreCore,
     options: ThreadOptions,
-    /// Signalled when a request is waiting for a commit.
-    commit_requested: Notify,
-    /// Recent group commit size: the peak number of requests completed by one commit, halved with each later
-    /// commit.
-    batch: AtomicUsize,
-    /// Signalled after each commit.
-    committed: Notify,
-    commit: ThreadNotifier,
+    commit: Arc<ThreadNotifier>,
     /// Job queue of the flush thread.
     flush: JobQueue,
     /// Job queue of the thread for long operator jobs.
@@ -68,8 +61,11 @@ struct Workers {
 /// threads without a final commit.
 pub struct ThreadedStore {
     workers: Arc<Workers>,
+    queue: Arc<CommitQueue>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     tasks: [TaskHandle; 2],
+    /// In the handle of another worker, the main worker's store, which owns the threads.
+    main: Option<Arc<ThreadedStore>>,
 }
 
 impl ThreadedStore {
@@ -88,10 +84,7 @@ impl ThreadedStore {
         let workers = Arc::new(Workers {
             shared: StoreCore::new(Arc::new(engine), lost, disk, runtime.clone(), options.read_threads),
             options,
-            commit_requested: Notify::new(),
-            batch: AtomicUsize::new(0),
-            committed: Notify::new(),
-            commit: ThreadNotifier::default(),
+            commit: Arc::default(),
             flush: JobQueue::default(),
             long: JobQueue::default(),
             compact: (0..options.compaction_threads.max(1)).map(|_| ThreadNotifier::default()).collect(),
@@ -110,30 +103,41 @@ impl ThreadedStore {
         for number in 0..workers.compact.len() {
             threads.push(start(format!("dunlin-comp-{number}"), Workers::compaction_loop, number)?);
         }
+        Ok(ThreadedStore::with_queue(workers, runtime, threads, None))
+    }
+
+    /// Creates the store or a handle on it, with the queue and the tasks of the worker that has this runtime.
+    fn with_queue(
+        workers: Arc<Workers>,
+        runtime: &SharedRuntime,
+        threads: Vec<JoinHandle<()>>,
+        main: Option<Arc<ThreadedStore>>,
+    ) -> Arc<ThreadedStore> {
+        let committer = Arc::clone(&workers.commit);
+        let queue = workers.shared.add_queue(move || committer.notify());
         // Complete waiters from a task, so that each commit wakes the runtime once. Waking each from another
         // thread would cost one system call per write.
-        let completer = Arc::clone(&workers);
+        let (completer, own) = (Arc::clone(&workers), Arc::clone(&queue));
         let complete = async move {
             loop {
-                completer.committed.notified().await;
-                let decayed = completer.batch.load(Ordering::Relaxed) / 2;
-                completer.batch.store(completer.shared.complete_waiters().max(decayed), Ordering::Relaxed);
+                own.committed.notified().await;
+                own.record_batch(completer.shared.complete(&own));
             }
         };
-        let waker = Arc::clone(&workers);
+        let (worker, own) = (runtime.clone(), Arc::clone(&queue));
         let wake = async move {
             loop {
-                waker.commit_requested.notified().await;
+                own.requested.notified().await;
                 // Let the other ready tasks add their writes first, so that one wakeup covers them all.
-                waker.shared.runtime.yield_now().await;
-                waker.commit.notify();
+                worker.yield_now().await;
+                (own.wake)();
             }
         };
         let tasks = [
             runtime.spawn("store-settle", Box::pin(complete)),
             runtime.spawn("store-commit", Box::pin(wake)),
         ];
-        Ok(Arc::new(ThreadedStore { workers, threads: Mutex::new(threads), tasks }))
+        Arc::new(ThreadedStore { workers, queue, threads: Mutex::new(threads), tasks, main })
     }
 
     fn shared(&self) -> &StoreCore {
@@ -146,15 +150,6 @@ impl Workers {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Wakes the group commit thread. A wakeup costs more than a write, so under load it is done once for all
-    /// writes in the same event-loop iteration.
-    fn request_commit(&self) {
-        match self.batch.load(Ordering::Relaxed) {
-            0 | 1 => self.commit.notify(),
-            _ => self.commit_requested.notify_one(),
-        }
-    }
-
     /// Runs group commit. Writes that arrive during a commit form the next batch, so batches grow with load
     /// and an idle node adds no delay.
     fn commit_loop(&self) {
@@ -163,20 +158,12 @@ impl Workers {
             if self.stopping() {
                 return;
             }
-            match self.shared.commit() {
-                true => {
-                    self.committed.notify_one();
-                    if self.shared.has_grown(self.options.flush_every_bytes) {
-                        self.flush.notifier.notify();
-                    }
-                }
-                false => {
-                    // A flush, or a writer that drains a full buffer, also advances the commit log. A request
-                    // that started waiting at that moment would otherwise never be woken.
-                    if self.shared.has_completable_waiters() {
-                        self.committed.notify_one();
-                    }
-                }
+            let has_committed = self.shared.commit();
+            // Also without a commit: a flush advances the commit log too, and a request that started waiting at
+            // that moment would otherwise never be woken.
+            self.shared.signal_committed();
+            if has_committed && self.shared.has_grown(self.options.flush_every_bytes) {
+                self.flush.notifier.notify();
             }
         }
     }
@@ -233,7 +220,7 @@ impl Workers {
 
     fn load(&self) -> StoreLoad {
         StoreLoad {
-            waiting: self.shared.waiters.count(),
+            waiting: self.shared.waiting(),
             sync: self.shared.sync_time.get(),
             level0_percent: super::level0_percent(&self.shared.engine, self.options.level0_max),
         }
@@ -279,11 +266,9 @@ impl ReplicaStore for ThreadedStore {
     }
 
     fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        self.shared().try_get(at, || self.workers.request_commit()).unwrap_or_else(|| {
-            let (workers, at) = (Arc::clone(&self.workers), at.copied());
-            MaybeReady::Pending(Box::pin(async move {
-                workers.shared.get_on_pool(at, || workers.request_commit()).await
-            }))
+        self.shared().try_get(at, &self.queue).unwrap_or_else(|| {
+            let (workers, queue, at) = (Arc::clone(&self.workers), Arc::clone(&self.queue), at.copied());
+            MaybeReady::Pending(Box::pin(async move { workers.shared.get_on_pool(at, &queue).await }))
         })
     }
 
@@ -301,7 +286,7 @@ impl ReplicaStore for ThreadedStore {
         record: &RecordBytes,
         durability: Durability,
     ) -> BoxFuture<'static, Result<(), StoreError>> {
-        self.shared().merge(at, record, durability, || self.workers.request_commit())
+        self.shared().merge(at, record, durability, &self.queue)
     }
 
     fn update(
@@ -310,7 +295,7 @@ impl ReplicaStore for ThreadedStore {
         change: UpdateFn<'_>,
         durability: Durability,
     ) -> Result<Updated, StoreError> {
-        self.shared().update(at, change, durability, || self.workers.request_commit())
+        self.shared().update(at, change, durability, &self.queue)
     }
 
     fn sync(&self) -> BoxFuture<'static, Result<(), StoreError>> {
@@ -333,11 +318,8 @@ impl ReplicaStore for ThreadedStore {
         limit: usize,
         bytes: usize,
     ) -> BoxFuture<'static, Result<RecordPage, StoreError>> {
-        let workers = Arc::clone(&self.workers);
-        Box::pin(async move {
-            let wake = || workers.request_commit();
-            workers.shared.scan(table, range, after, limit, bytes, wake).await
-        })
+        let (workers, queue) = (Arc::clone(&self.workers), Arc::clone(&self.queue));
+        Box::pin(async move { workers.shared.scan(table, range, after, limit, bytes, &queue).await })
     }
 
     fn scan_tokens(
@@ -346,14 +328,16 @@ impl ReplicaStore for ThreadedStore {
         tokens: Vec<Token>,
         bytes: usize,
     ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>> {
-        let workers = Arc::clone(&self.workers);
-        Box::pin(async move {
-            workers.shared.scan_tokens(table, tokens, bytes, || workers.request_commit()).await
-        })
+        let (workers, queue) = (Arc::clone(&self.workers), Arc::clone(&self.queue));
+        Box::pin(async move { workers.shared.scan_tokens(table, tokens, bytes, &queue).await })
     }
 }
 
 impl LocalStore for ThreadedStore {
+    fn for_worker(self: Arc<Self>, runtime: &SharedRuntime) -> Arc<dyn ReplicaStore> {
+        ThreadedStore::with_queue(Arc::clone(&self.workers), runtime, Vec::new(), Some(self))
+    }
+
     fn engine(&self) -> &Arc<Engine> {
         &self.shared().engine
     }
@@ -377,7 +361,9 @@ impl LocalStore for ThreadedStore {
     }
 
     fn restore_record(&self, at: KeyRef<'_>, record: &Record) -> Result<(), StoreError> {
-        self.shared().apply_merge(at, &RecordBytes::from_record(record), Durability::Buffered).map(drop)
+        self.shared()
+            .apply_merge(at, &RecordBytes::from_record(record), Durability::Buffered, &self.queue)
+            .map(drop)
     }
 
     fn stopping(&self) -> bool {
@@ -400,7 +386,7 @@ impl LocalStore for ThreadedStore {
     }
 
     fn waiting(&self) -> usize {
-        self.shared().waiters.count()
+        self.shared().waiting()
     }
 
     fn backlog(&self) -> &BacklogMonitor {
@@ -427,6 +413,8 @@ impl LocalStore for ThreadedStore {
 impl Drop for ThreadedStore {
     fn drop(&mut self) {
         self.tasks.iter().for_each(|task| task.abort());
-        self.workers.stop();
+        if self.main.is_none() {
+            self.workers.stop();
+        }
     }
 }

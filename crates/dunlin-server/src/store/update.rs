@@ -2,6 +2,7 @@
 //! the disk on the caller's thread.
 
 use super::StoreCore;
+use super::commit_queue::CommitQueue;
 use super::error::store_error;
 use super::read_pool::ReadPriority;
 use dunlin_replication::store::{PinGuard, StoreError, UpdateFn, Updated};
@@ -15,9 +16,9 @@ impl StoreCore {
         at: KeyRef<'_>,
         update: UpdateFn<'_>,
         durability: Durability,
-        wake: impl Fn(),
+        queue: &CommitQueue,
     ) -> Result<Updated, StoreError> {
-        let admitted = self.admit_write()?;
+        let admitted = queue.admit_write()?;
         let mut locked = self.engine.lock(at.token);
         let present = locked.get(at.table, at.key);
         // A write without a context supersedes the local record, so the local replica must be complete. Checked
@@ -31,7 +32,7 @@ impl StoreCore {
         drop(locked);
         self.after_write(at.table, at.token, oldest_deletion);
         drop(admitted);
-        Ok(Updated { record, durable: self.wait(position, durability, wake) })
+        Ok(Updated { record, durable: self.wait(position, durability, queue) })
     }
 
     pub(super) fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {

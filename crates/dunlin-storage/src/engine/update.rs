@@ -127,7 +127,7 @@ impl Engine {
     fn current(&self, at: KeyRef<'_>, mode: ReadMode) -> Result<Option<Record>, EngineError> {
         let tables = self.tables.load();
         let table = tables.get(&at.table).ok_or(EngineError::UnknownTable(at.table))?;
-        let found = lookup(&table.state(), at.token, at.key, mode)?;
+        let found = lookup(&table.peek_state(), at.token, at.key, mode)?;
         found.map(|(record, _)| decode(&record, "the record being updated", 0)).transpose()
     }
 }

@@ -32,7 +32,7 @@ impl Engine {
         since: Hlc,
     ) -> Result<WriteTimeLookup, EngineError> {
         let tables = self.tables.load();
-        let state = tables.get(&table).ok_or(EngineError::UnknownTable(table))?.state();
+        let state = tables.get(&table).ok_or(EngineError::UnknownTable(table))?.peek_state();
         let mut in_memtables = None;
         for memtable in std::iter::once(&state.active).chain(state.frozen.iter().map(|f| &f.memtable)) {
             let found = memtable.get(token, key, |record, _| written_max(record, MEMTABLE));

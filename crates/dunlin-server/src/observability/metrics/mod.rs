@@ -38,7 +38,7 @@ impl Metrics {
         registry.register_with_unit("commitlog_sync", help, Unit::Seconds, store.sync_seconds.clone());
         registry.register(
             "commitlog_batch",
-            "Writes and reads served by one commit log fsync",
+            "Writes and reads of one worker served by one commit log fsync",
             store.batch.clone(),
         );
         Metrics { registry, workers, checkpoints: Mutex::default() }
