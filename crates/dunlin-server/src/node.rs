@@ -152,6 +152,17 @@ impl Node {
             name = self.config.node.name, host = %self.identity.host(), generation = self.identity.generation().0,
             incarnation = self.identity.actor().generation.0, version = VERSION, "node starting"
         );
+        let cleanup = CleanupTask {
+            fs: self.fs.clone(),
+            runtime: self.runtime.clone(),
+            membership: self.membership.clone(),
+            store: self.store.clone(),
+            lost: self.lost.clone(),
+            repairer: self.repairer.clone(),
+            identity: self.identity.clone(),
+        };
+        // Opened first: it marks the gained ranges that no request may read.
+        let cleanup = cleanup.open();
         self.workers.iter().for_each(|worker| worker.transport.listen(worker.handler.clone()));
         self.membership.start(self.repairer.clone());
         let mut tasks = self.tasks.lock();
@@ -163,16 +174,7 @@ impl Node {
         let checkpoints = tree_checkpoints::run(self.store.clone(), self.runtime.clone());
         tasks.push(self.runtime.spawn("save-trees", Box::pin(checkpoints)));
         tasks.push(self.runtime.spawn("purge", Box::pin(self.purge.clone().run())));
-        let cleanup = CleanupTask {
-            fs: self.fs.clone(),
-            runtime: self.runtime.clone(),
-            membership: self.membership.clone(),
-            store: self.store.clone(),
-            lost: self.lost.clone(),
-            repairer: self.repairer.clone(),
-            identity: self.identity.clone(),
-        };
-        tasks.push(self.runtime.spawn("cleanup", Box::pin(cleanup.open())));
+        tasks.push(self.runtime.spawn("cleanup", Box::pin(cleanup)));
         let resync = Resync {
             fs: self.fs.clone(),
             lost: self.lost.clone(),
