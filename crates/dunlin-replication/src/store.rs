@@ -223,7 +223,9 @@ pub trait ReplicaStore: Send + Sync {
         durability: Durability,
     ) -> Result<Updated, StoreError>;
 
-    /// Waits until all writes applied before the call are durable, including buffered ones.
+    /// Waits until all writes applied before the call are durable, including buffered ones. It also waits
+    /// for writes that have called [`WriteObserver::before_write`] to call [`WriteObserver::after_write`], so
+    /// that a repair does not count while a tombstone that it missed has yet to lower its time.
     ///
     /// # Errors
     ///

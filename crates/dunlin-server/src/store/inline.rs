@@ -208,7 +208,7 @@ impl ReplicaStore for InlineStore {
     }
 
     fn sync(&self) -> BoxFuture<'static, Result<(), StoreError>> {
-        self.run(Box::new(|engine| engine.commit().map(drop)))
+        self.run(Box::new(|engine| engine.commit_after_writes().map(drop)))
     }
 
     fn check_client_write(&self, write: ClientWrite) -> Result<(), StoreError> {

@@ -288,9 +288,11 @@ impl StoreCore {
     ) -> Result<LogPosition, StoreError> {
         let _guard = queue.admit_write()?;
         let oldest_deletion = record.view()?.oldest_deletion;
-        self.before_write(at.table, at.token, oldest_deletion);
         self.large.note_write(at, record);
-        let merged = self.engine.merge_bytes(at, record.as_slice(), durability);
+        // Held until the observer has been told of the write, so that `sync` waits for that too.
+        let mut locked = self.engine.lock(at.token);
+        self.before_write(at.table, at.token, oldest_deletion);
+        let merged = locked.merge_bytes(at.table, at.key, record.as_slice(), durability);
         merged.inspect(|_| self.after_write(at.table, at.token, oldest_deletion)).map_err(store_error)
     }
 

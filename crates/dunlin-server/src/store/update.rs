@@ -29,9 +29,8 @@ impl StoreCore {
         self.before_write(at.table, at.token, oldest_deletion);
         let position = locked.merge(at.table, at.key, &record, durability).map_err(store_error)?;
         update.applied();
-        drop(locked);
         self.after_write(at.table, at.token, oldest_deletion);
-        drop(admitted);
+        drop((locked, admitted));
         Ok(Updated { record, durable: self.wait(position, durability, queue) })
     }
 

@@ -40,6 +40,11 @@ impl TokenLocks {
         self.0[token.0 as usize & (self.0.len() - 1)].lock()
     }
 
+    /// Waits until each mutex that was held at the call has been released.
+    pub(crate) fn wait_for_holders(&self) {
+        self.0.iter().for_each(|mutex| drop(mutex.lock()));
+    }
+
     /// Starts to collect the writes of a key, until [`TokenLocks::unpin`] has been called as often.
     pub(crate) fn pin(&self, at: KeyRef<'_>) {
         let mut all = self.lock(at.token);

@@ -7,7 +7,7 @@ use crate::LogPosition;
 use crate::entry::decode;
 use crate::error::{EngineError, UpdateError};
 use crate::read_mode::ReadMode;
-use dunlin_types::{Durability, KeyAddress, KeyRef, Record, TableId, Token};
+use dunlin_types::{Durability, KeyAddress, KeyRef, Record, TableId, Token, raw_record};
 use parking_lot::MutexGuard;
 use std::sync::Arc;
 
@@ -69,12 +69,45 @@ impl LockedToken<'_> {
         let (engine, at) = (self.engine, KeyRef { table, token: self.token, key });
         record.with_bytes(|bytes| engine.merge_locked(&mut self.pinned, at, bytes, durability))
     }
+
+    /// Merges an encoded record into the stored one, like [`Engine::merge_bytes`].
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Engine::merge_bytes`].
+    pub fn merge_bytes(
+        &mut self,
+        table: TableId,
+        key: &[u8],
+        record: &[u8],
+        durability: Durability,
+    ) -> Result<LogPosition, EngineError> {
+        // Validate before logging: a logged record that cannot be merged closes the log permanently.
+        raw_record::check(record).map_err(|e| EngineError::Malformed { what: e.what, offset: e.offset })?;
+        self.engine.merge_locked(
+            &mut self.pinned,
+            KeyRef { table, token: self.token, key },
+            record,
+            durability,
+        )
+    }
 }
 
 impl Engine {
     /// Locks a token for an atomic read-modify-write of its keys.
     pub fn lock(&self, token: Token) -> LockedToken<'_> {
         LockedToken { engine: self, token, pinned: self.token_locks.lock(token) }
+    }
+
+    /// Like [`Engine::commit`], but first waits for the writes in progress, and for every [`LockedToken`] that
+    /// exists to be dropped.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Engine::commit`].
+    pub fn commit_after_writes(&self) -> Result<LogPosition, EngineError> {
+        self.token_locks.wait_for_holders();
+        self.commit()
     }
 
     /// Pins the record of a key. Reads nothing: call [`Engine::load`] next.

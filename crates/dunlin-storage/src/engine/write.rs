@@ -8,7 +8,7 @@ use crate::entry::decode;
 use crate::error::EngineError;
 use bytes::Bytes;
 use dunlin_types::limits::KEY_BYTES_MAX;
-use dunlin_types::{Durability, KeyRef, Record, raw_record};
+use dunlin_types::{Durability, KeyRef, Record};
 use std::sync::atomic::Ordering;
 
 impl Engine {
@@ -66,9 +66,7 @@ impl Engine {
         record: &[u8],
         durability: Durability,
     ) -> Result<LogPosition, EngineError> {
-        // Validate before logging: a logged record that cannot be merged closes the log permanently.
-        raw_record::check(record).map_err(|e| EngineError::Malformed { what: e.what, offset: e.offset })?;
-        self.merge_locked(&mut self.token_locks.lock(at.token), at, record, durability)
+        self.lock(at.token).merge_bytes(at.table, at.key, record, durability)
     }
 
     /// Applies a valid record. `pinned` is the content of its token's mutex, which the caller holds.

@@ -91,3 +91,20 @@ fn one_read_suffices_beside_a_write_and_another_pin() {
 fn read_that_overlaps_a_cleanup_is_discarded() {
     check([LoomEngine::write, LoomEngine::clean_up], true);
 }
+
+#[test]
+fn a_write_that_has_begun_is_waited_for() {
+    loom::model(|| {
+        let shared = Arc::new((TokenLocks::new(2), Mutex::new("idle")));
+        let writing = shared.clone();
+        let writer = loom::thread::spawn(move || {
+            let _locked = writing.0.lock(AT.token);
+            *writing.1.lock() = "begun";
+            *writing.1.lock() = "finished";
+        });
+        let has_begun = *shared.1.lock() != "idle";
+        shared.0.wait_for_holders();
+        assert!(!has_begun || *shared.1.lock() == "finished");
+        writer.join().unwrap();
+    });
+}
