@@ -62,7 +62,9 @@ impl Coordinator {
         self.admit(&write, &mut target)?;
         count(&core.stats.writes);
         let known = match request.request_id {
-            Some(id) => boxed(self.find_duplicate(&target, &request.key, id, deadline)).await,
+            Some(id) => boxed(self.find_duplicate(&target, &request.key, id, deadline))
+                .await
+                .map_err(CoordinateError::Failed)?,
             None => None,
         };
         // A retry of a known write creates no new version, so it needs no read before the write.

@@ -9,6 +9,7 @@
 
 use super::Coordinator;
 use super::calls::ReplicaCalls;
+use super::errors::{rejection_error, rejection_of};
 use super::target::RequestTarget;
 use crate::core::decode_response;
 use crate::message::{
@@ -19,7 +20,7 @@ use crate::quorum::Mask;
 use crate::store::StoreError;
 use dunlin_transport::Lane;
 use dunlin_types::runtime::timeout;
-use dunlin_types::{Key, MonoTime};
+use dunlin_types::{ClusterError, Key, MonoTime};
 use futures::FutureExt;
 use smallvec::SmallVec;
 use std::time::Duration;
@@ -66,17 +67,26 @@ impl LookupResponses {
 impl Coordinator {
     /// Looks up a request id on the replicas. Returns `None` if no responding replica knows the write, or if
     /// it has yet to take effect.
+    ///
+    /// Fails with OVERLOADED if this node knows the id but has no capacity to read the record, because the
+    /// write might otherwise be applied twice.
     pub(super) async fn find_duplicate(
         &self,
         target: &RequestTarget,
         key: &Key,
         id: RequestId,
         deadline: MonoTime,
-    ) -> Option<KnownWrite> {
+    ) -> Result<Option<KnownWrite>, Box<ClusterError>> {
         let core = &self.core;
         let request = RequestIdLookup { at: target.address(key.clone()), id };
         let mut lookup = LookupResponses::default();
-        if let Ok(response) = self.lookup_request_id(request.clone()).await {
+        let local = self.lookup_request_id(request.clone()).await;
+        if matches!(local, Err(StoreError::Overloaded)) {
+            let retry_after_ms = self.retry_after_ms();
+            let rejection = rejection_of(StoreError::Overloaded, retry_after_ms);
+            return Err(rejection_error(&rejection, target.level, retry_after_ms));
+        }
+        if let Ok(response) = local {
             // A node that is no longer a replica may still store the write.
             match (target.replicas.index_of(core.me()), response) {
                 (Some(index), response) => lookup.record(index, response),
@@ -91,9 +101,11 @@ impl Coordinator {
         // If the write was superseded on some replica and cannot have met its level on the rest, it must be
         // applied again.
         let may_have_met_level = target.tally().possible_with(target.replicas.all() & !lookup.not_applied);
-        let found = lookup.found.filter(|_| may_have_met_level || !lookup.was_superseded)?;
-        core.runtime.event("request_deduplicated", target.token.0, is_elsewhere.into());
-        Some(found)
+        let found = lookup.found.filter(|_| may_have_met_level || !lookup.was_superseded);
+        if found.is_some() {
+            core.runtime.event("request_deduplicated", target.token.0, is_elsewhere.into());
+        }
+        Ok(found)
     }
 
     /// Looks up a request id on this node, and returns the response to a `LookupRequestId` request.

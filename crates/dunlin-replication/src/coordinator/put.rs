@@ -108,7 +108,7 @@ impl Coordinator {
             Some(id) if level == Consistency::Any && self.requests.get(id, table_id, key).is_some() => {
                 return Ok(());
             }
-            Some(id) => boxed(self.find_duplicate(&target, key, id, deadline)).await,
+            Some(id) => boxed(self.find_duplicate(&target, key, id, deadline)).await?,
             None => None,
         };
         let is_replica = target.replicas.index_of(core.me()).is_some();
