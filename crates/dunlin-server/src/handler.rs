@@ -44,17 +44,17 @@ struct HandlerTargets {
 }
 
 /// The requests that a worker is serving, and its part of the node's limit.
-struct InFlight {
+struct RequestsInFlight {
     count: usize,
     quota: Quota,
 }
 
 /// Guard that counts a request as in flight.
-struct Permit<'a>(&'a Mutex<InFlight>);
+struct Permit<'a>(&'a Mutex<RequestsInFlight>);
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        let InFlight { count, quota } = &mut *self.0.lock();
+        let RequestsInFlight { count, quota } = &mut *self.0.lock();
         *count -= 1;
         quota.release(*count);
     }
@@ -67,7 +67,7 @@ pub struct NodeHandler {
     /// The components that serve the requests. Cleared at shutdown so that they can be freed, because the
     /// transport never drops its handler.
     targets: ArcSwapOption<HandlerTargets>,
-    in_flight: Mutex<InFlight>,
+    in_flight: Mutex<RequestsInFlight>,
     runtime: SharedRuntime,
     metrics: Arc<RequestMetrics>,
     /// Request counters.
@@ -86,7 +86,7 @@ impl NodeHandler {
     ) -> NodeHandler {
         NodeHandler {
             targets: ArcSwapOption::from_pointee(HandlerTargets { membership, replica }),
-            in_flight: Mutex::new(InFlight { count: 0, quota }),
+            in_flight: Mutex::new(RequestsInFlight { count: 0, quota }),
             runtime,
             metrics,
             stats: HandlerStats::default(),
@@ -105,7 +105,7 @@ impl NodeHandler {
     }
 
     fn try_admit(&self) -> Option<Permit<'_>> {
-        let InFlight { count, quota } = &mut *self.in_flight.lock();
+        let RequestsInFlight { count, quota } = &mut *self.in_flight.lock();
         quota.has_room(*count).then(|| {
             *count += 1;
             Permit(&self.in_flight)

@@ -43,7 +43,7 @@ pub async fn measure(plan: &Arc<BenchPlan>, mix: Mix) -> anyhow::Result<MixResul
         let random =
             StdRng::seed_from_u64(plan.args.seed ^ (client as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let (in_flight, stats) = (VecDeque::new(), stats.clone());
-        let worker = Worker { plan: plan.clone(), mix, connection, random, until, in_flight, stats };
+        let worker = LoadWorker { plan: plan.clone(), mix, connection, random, until, in_flight, stats };
         tasks.0.push(match plan.args.rate {
             None => tokio::spawn(worker.closed_loop()),
             Some(rate) => {
@@ -86,7 +86,7 @@ struct InFlightStatement {
 }
 
 /// One benchmark client with its connection.
-struct Worker {
+struct LoadWorker {
     plan: Arc<BenchPlan>,
     mix: Mix,
     connection: Connection,
@@ -97,7 +97,7 @@ struct Worker {
     stats: Arc<Mutex<StatsRecorder>>,
 }
 
-impl Worker {
+impl LoadWorker {
     /// Keeps the pipeline full, sending a new statement whenever a response arrives.
     async fn closed_loop(mut self) {
         loop {

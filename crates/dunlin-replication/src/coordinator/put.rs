@@ -246,8 +246,8 @@ impl Coordinator {
         for index in self.coordinators(target).await {
             let host = replicas.hosts[index];
             let result = if host == self.core.me() {
-                self.coordinate(CoordinatedWrite { request, sender: None, deadline }, Arc::clone(target))
-                    .await
+                let write = CoordinatedWrite { request, sender: None, deadline };
+                self.coordinate(write, Arc::clone(target)).await
             } else {
                 match self.forward(view, host, request, deadline).await {
                     Ok(result) => result,
@@ -260,9 +260,8 @@ impl Coordinator {
                     Err(CallError::Unknown(outcome)) => {
                         outcomes[index] = Some(outcome);
                         count(&self.core.stats.timeouts);
-                        return Attempt::Done(Err(target
-                            .failure(&target.tally(), &outcomes)
-                            .outcome_unknown(host)));
+                        let error = target.failure(&target.tally(), &outcomes).outcome_unknown(host);
+                        return Attempt::Done(Err(error));
                     }
                 }
             };

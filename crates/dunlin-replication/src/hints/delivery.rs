@@ -1,7 +1,7 @@
 //! Hint delivery: sends stored hints to their targets once those are up.
 
 use super::HintStore;
-use super::intake::apply_locally;
+use super::intake::{apply_locally, is_too_old};
 use super::pending::weight;
 use super::queue::{self, HintDeliveryProgress};
 use super::route::{HintRoute, route};
@@ -12,7 +12,7 @@ use crate::message::hints::{
 use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::view::View;
 use dunlin_transport::Lane;
-use dunlin_types::{Backoff, Durability, HostId, KeyAddress, MonoTime, Record};
+use dunlin_types::{Backoff, Durability, HostId, KeyAddress, MonoTime};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,19 +103,6 @@ fn merge_by_key(
         }
     }
     all
-}
-
-/// Returns whether a hint is older than the table's `gc_grace`. Its values may then have been deleted and the
-/// tombstone purged, so delivering it could resurrect them.
-pub(super) fn is_too_old(core: &ReplicationCore, view: &View, hint: &Hint) -> bool {
-    let grace_s = view.table(hint.at.table).map_or(0, |table| table.def.gc_grace_s);
-    let oldest = match &hint.record {
-        Record::Siblings(set) => set.values().iter().map(|(_, value)| value.written).min(),
-        Record::Latest(_) => None,
-    };
-    // A sibling may be much older than the hint that carries it, so the earlier of the two times counts.
-    let since = oldest.unwrap_or(hint.created).min(hint.created);
-    core.runtime.wall().0.saturating_sub(since.0) > u64::from(grace_s).saturating_mul(1_000_000)
 }
 
 /// Drops the hints in a batch that expired while earlier batches were being sent.

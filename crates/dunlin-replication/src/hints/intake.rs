@@ -1,13 +1,13 @@
 //! Receiving side of hinted handoff: accepts hints from other nodes and grants each sender a delivery rate.
 
-use super::delivery::is_too_old;
 use super::{HintDurability, HintOrigin, HintStore};
 use crate::core::ReplicationCore;
 use crate::message::ReplicaRejection;
 use crate::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse};
 use crate::store::{ClientWrite, StoreError};
+use crate::view::View;
 use dunlin_ring::Fence;
-use dunlin_types::{Durability, HostId, RecordBytes};
+use dunlin_types::{Durability, HostId, Record, RecordBytes};
 use futures::future::join_all;
 use std::sync::Arc;
 
@@ -56,6 +56,19 @@ impl HintStore {
         };
         stored.into_iter().map(outcome_of).collect()
     }
+}
+
+/// Returns whether a hint is older than the table's `gc_grace`. Its values may then have been deleted and the
+/// tombstone purged, so delivering it could resurrect them.
+pub(super) fn is_too_old(core: &ReplicationCore, view: &View, hint: &Hint) -> bool {
+    let grace_s = view.table(hint.at.table).map_or(0, |table| table.def.gc_grace_s);
+    let oldest = match &hint.record {
+        Record::Siblings(set) => set.values().iter().map(|(_, value)| value.written).min(),
+        Record::Latest(_) => None,
+    };
+    // A sibling may be much older than the hint that carries it, so the earlier of the two times counts.
+    let since = oldest.unwrap_or(hint.created).min(hint.created);
+    core.runtime.wall().0.saturating_sub(since.0) > u64::from(grace_s).saturating_mul(1_000_000)
 }
 
 /// Merges hints into the local replica. As with writes, hints sent under an outdated ring layout are not

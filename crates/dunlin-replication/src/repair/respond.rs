@@ -248,7 +248,7 @@ impl Responder {
         ensure(wanted.len() <= RECORDS_MAX)?;
         let found = self.reader.find(table, wanted.iter().map(|(token, _)| *token));
         let found = found.await.map_err(store_rejection)?;
-        let processed = found.len() as u32;
+        let processed = u32::try_from(found.len()).map_err(|_| ReplicaRejection::Malformed)?;
         let mut entries = Vec::new();
         for (records, (_, hash)) in found.into_iter().zip(wanted) {
             entries.extend(records.into_iter().find(|entry| key_hash(&entry.key) == *hash));

@@ -33,12 +33,12 @@ fn latest_write(cluster: &RequestTestCluster, timestamp: Option<Micros>) -> PutR
 fn queued_writes_share_one_read_and_keep_their_order() {
     let cluster = cold(RequestTestCluster::new(1, 1));
     let put = |value| cluster.put(0, cluster.write(&key("k"), value, Consistency::One));
-    let overtaking = async {
+    let later = async {
         cluster.pause(5).await;
         cluster.nodes[0].store.cold.store(false, Ordering::SeqCst);
         put("last").await
     };
-    let (queued, last) = cluster.sim.run(join(join_all(["a", "b", "c"].map(put)), overtaking));
+    let (queued, last) = cluster.sim.run(join(join_all(["a", "b", "c"].map(put)), later));
     assert!(queued.iter().all(Result::is_ok) && last.is_ok());
     assert_eq!(cluster.stored_values(0, &key("k")), ["last"]);
     assert_eq!(disk_reads(&cluster, 0), 1);
@@ -49,11 +49,11 @@ fn write_that_times_out_while_waiting_is_not_applied_and_blocks_no_other() {
     let cluster = cold(RequestTestCluster::new(1, 1));
     let write = |value| cluster.blind_write(&key("k"), value, Consistency::One);
     let hurried = PutRequest { timeout: Duration::from_millis(10), ..write("hurried") };
-    let (hurried, patient) = cluster.sim.run(join(cluster.put(0, hurried), cluster.put(0, write("patient"))));
+    let (hurried, waiting) = cluster.sim.run(join(cluster.put(0, hurried), cluster.put(0, write("waiting"))));
     let error = hurried.unwrap_err();
     assert_eq!((error.code, error.applied), (ErrorCode::WriteTimeout, Some(WriteApplied::No)));
-    patient.unwrap();
-    assert_eq!(cluster.stored_values(0, &key("k")), ["patient"]);
+    waiting.unwrap();
+    assert_eq!(cluster.stored_values(0, &key("k")), ["waiting"]);
 }
 
 #[test]

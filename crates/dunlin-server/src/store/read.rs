@@ -18,13 +18,13 @@ const PAGE_ENTRIES_MAX: usize = 512;
 /// Maximum page size in bytes. A single entry may exceed it.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
-type GetResult = Result<Option<RecordBytes>, StoreError>;
+type StoreReadResult = Result<Option<RecordBytes>, StoreError>;
 
 impl StoreCore {
     /// Reads a record without waiting for the disk. Returns `None` if that is not possible; then
     /// [`StoreCore::get_on_pool`] must read it.
     #[inline]
-    pub(super) fn try_get(&self, at: KeyRef<'_>, queue: &CommitQueue) -> Option<MaybeReady<GetResult>> {
+    pub(super) fn try_get(&self, at: KeyRef<'_>, queue: &CommitQueue) -> Option<MaybeReady<StoreReadResult>> {
         match self.engine.get_bytes_with(at, self.reads.worker_mode()) {
             Ok(found) => Some(self.when_durable(at, found, queue)),
             Err(EngineError::WouldBlock) => None,
@@ -33,7 +33,7 @@ impl StoreCore {
     }
 
     /// Reads a record for a client on the read pool.
-    pub(super) async fn get_on_pool(&self, at: KeyAddress<Vec<u8>>, queue: &CommitQueue) -> GetResult {
+    pub(super) async fn get_on_pool(&self, at: KeyAddress<Vec<u8>>, queue: &CommitQueue) -> StoreReadResult {
         let KeyAddress { table, token, key } = at;
         let read = move |engine: &Engine, mode: ReadMode| {
             let found = engine.get_bytes_with(KeyRef::new(table, token, &key), mode)?;
@@ -49,7 +49,7 @@ impl StoreCore {
         at: KeyRef<'_>,
         found: Option<FoundRecordBytes>,
         queue: &CommitQueue,
-    ) -> MaybeReady<GetResult> {
+    ) -> MaybeReady<StoreReadResult> {
         let Some(FoundRecordBytes { record, visible_at }) = found else { return MaybeReady::ready(Ok(None)) };
         let record = RecordBytes::new(record);
         self.large.note_read(at, &record);

@@ -57,14 +57,14 @@ struct Pool {
     engine: Arc<Engine>,
     runtime: SharedRuntime,
     threads_max: usize,
-    queues: Mutex<Queues>,
+    queues: Mutex<ReadQueues>,
     /// Number of clients' reads that are running or queued; a copy that workers read without the lock.
     client_reads: AtomicUsize,
 }
 
 /// Invariant: a read is queued only while all threads that its priority may use are busy.
 #[derive(Default)]
-struct Queues {
+struct ReadQueues {
     client: Queue,
     background: Queue,
 }
@@ -183,12 +183,12 @@ impl Pool {
     }
 
     /// Publishes the number of clients' reads and releases the lock.
-    fn unlock(&self, queues: parking_lot::MutexGuard<'_, Queues>) {
+    fn unlock(&self, queues: parking_lot::MutexGuard<'_, ReadQueues>) {
         self.client_reads.store(queues.client.stats.active + queues.client.waiting.len(), Ordering::Relaxed);
     }
 }
 
-impl Queues {
+impl ReadQueues {
     fn of(&mut self, priority: ReadPriority) -> &mut Queue {
         match priority {
             ReadPriority::Client => &mut self.client,

@@ -39,7 +39,7 @@ impl Ord for Waiter {
 }
 
 #[derive(Default)]
-struct Queues {
+struct WaiterQueues {
     durable: BinaryHeap<Reverse<Waiter>>,
     written: BinaryHeap<Reverse<Waiter>>,
     number: u64,
@@ -48,7 +48,7 @@ struct Queues {
 /// Requests waiting for a commit log position, ordered by position.
 #[derive(Default)]
 pub(super) struct Waiters {
-    queues: Mutex<Queues>,
+    queues: Mutex<WaiterQueues>,
     count: AtomicUsize,
     /// Highest commit log position that any request has waited for, with one field per durability level.
     wanted_durable: AtomicU64,

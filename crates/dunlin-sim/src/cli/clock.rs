@@ -5,15 +5,15 @@
 use std::time::{Duration, Instant};
 
 /// Stopwatch for wall time and process CPU time.
-pub struct Stopwatch {
+pub struct SimStopwatch {
     started: Instant,
     cpu: Duration,
 }
 
-impl Stopwatch {
+impl SimStopwatch {
     /// Starts a new stopwatch.
-    pub fn start() -> Stopwatch {
-        Stopwatch { started: Instant::now(), cpu: cpu_time() }
+    pub fn start() -> SimStopwatch {
+        SimStopwatch { started: Instant::now(), cpu: cpu_time() }
     }
 
     /// Returns the wall time since the stopwatch started.

@@ -2,7 +2,7 @@
 
 use super::batch::{run_all, run_isolated};
 use super::check::{SimCheckArgs, check, export};
-use super::clock::Stopwatch;
+use super::clock::SimStopwatch;
 use super::log;
 use super::summary::Summary;
 use crate::bug::Bug;
@@ -206,7 +206,7 @@ fn run_one(plan: &SimPlan) -> anyhow::Result<ExitCode> {
     for (number, planned) in plan.faults.iter().enumerate() {
         println!("{number:>3} {:>8.3} s {:?}", planned.at as f64 / 1e9, planned.fault);
     }
-    let watch = Stopwatch::start();
+    let watch = SimStopwatch::start();
     let report = run_isolated(plan.clone());
     println!("{}", describe(&report));
     let mut summary = Summary::default();
@@ -286,7 +286,7 @@ fn sweep(
     workers: FixedWorkers,
 ) -> ExitCode {
     println!("seeds {start}..{}", start + seeds);
-    let watch = Stopwatch::start();
+    let watch = SimStopwatch::start();
     let mut batch = Summary::default();
     let (mut progress, mut done) = (ProgressReporter::start(), 0u64);
     let (plan, mut printed) = (|seed| workers.apply(SimPlan::from_seed(seed)), BTreeSet::new());
@@ -337,7 +337,7 @@ fn find_planted(start: u64, seeds: u64, only: Option<&str>, jobs: usize) -> anyh
     let only = only.map(|name| Bug::by_name(name).ok_or_else(|| no_such_bug(name))).transpose()?;
     let mut missed = 0;
     for bug in Bug::ALL.iter().copied().filter(|bug| only.is_none_or(|only| only == *bug)) {
-        let watch = Stopwatch::start();
+        let watch = SimStopwatch::start();
         // For each oracle: the number of seeds until it detected the bug, and its message.
         let mut caught: BTreeMap<u8, (u64, String)> = BTreeMap::new();
         let mut tried = 0;

@@ -8,5 +8,5 @@ mod log;
 mod summary;
 
 pub use batch::{run_all, run_isolated};
-pub use clock::Stopwatch;
+pub use clock::SimStopwatch;
 pub use commands::{SimCli, execute};

@@ -25,12 +25,7 @@ const DIVERGENCE_FAULTS: &[&str] = &["one-way", "cut", "loss", "delay"];
 /// faults or consistency levels gets only those.
 pub fn options(seed: u64, bug: Bug) -> SimOptions {
     let drawn = SimOptions::draw(seed, Some(bug));
-    let under = |names: &[&str]| SimOptions {
-        fault_kinds: (0..KINDS.len()).filter(|kind| names.contains(&KINDS[*kind])).collect(),
-        gentle: false,
-        hints_only: false,
-        ..drawn.clone()
-    };
+    let under = |names: &[&str]| with_faults(&drawn, names);
     let one = || vec![(Consistency::One, 1)];
     match bug {
         Bug::ServesEarly => under(&["recreate"]),
@@ -48,7 +43,6 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
         Bug::ViewPerWorker => {
             SimOptions { joiners: 2, workers: 3..=4, ..under(&["join", "leave", "cut", "one-way", "delay"]) }
         }
-        Bug::ReplicaReadsOnWorker => under(&["compact", "clean-restart"]),
         Bug::CellCleared => SimOptions { wants_rows: true, expiring: 0.0, ..under(DIVERGENCE_FAULTS) },
         Bug::AdmissionUnbounded => SimOptions { statements: 32, ..under(&["burst"]) },
         Bug::CallsUnbounded => {
@@ -72,6 +66,24 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
             gc_grace_s: LONG_GC_GRACE_S,
             ..under(&["isolate", "split"])
         },
+        Bug::UpsertSkipsRead => {
+            SimOptions { mode: TableMode::Siblings, sloppy: false, ..under(DIVERGENCE_FAULTS) }
+        }
+        Bug::TimestampIgnored => SimOptions { mode: TableMode::LastWriteWins, ..drawn },
+        Bug::NewerWriteIgnored | Bug::SupersededUnreported => SimOptions {
+            mode: TableMode::LastWriteWins,
+            gc_grace_s: LONG_GC_GRACE_S,
+            ..under(&["clock-jump"])
+        },
+        _ => storage_options(drawn, bug),
+    }
+}
+
+/// Like [`options`], for the bugs in a replica's storage. Returns `drawn` for any other bug.
+fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
+    let under = |names: &[&str]| with_faults(&drawn, names);
+    match bug {
+        Bug::ReplicaReadsOnWorker => under(&["compact", "clean-restart"]),
         Bug::VisibleBeforeSync => busy_replica(under(&["power-all", "power-at-operation", "slow-disk"])),
         Bug::UpdateKeepsStaleRead | Bug::UpdateSkipsQueue => {
             SimOptions { keys: 4, ..busy_replica(under(&["delay"])) }
@@ -83,12 +95,9 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
             sloppy: false,
             expiring: 0.0,
             keys: 30,
-            write_levels: one(),
+            write_levels: vec![(Consistency::One, 1)],
             ..under(&["isolate", "split", "compact"])
         },
-        Bug::UpsertSkipsRead => {
-            SimOptions { mode: TableMode::Siblings, sloppy: false, ..under(DIVERGENCE_FAULTS) }
-        }
         Bug::RollbackUndetected => with_fast_purge(under(&["rollback", "compact"])),
         Bug::CheckpointBeforeSync => SimOptions {
             replicas: [3, 0],
@@ -97,13 +106,17 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
             ..under(&["power", "power-all"])
         },
         Bug::EpochNotRaised => SimOptions { replicas: [3, 0], repair_interval_s: 2, ..under(&["power"]) },
-        Bug::TimestampIgnored => SimOptions { mode: TableMode::LastWriteWins, ..drawn },
-        Bug::NewerWriteIgnored | Bug::SupersededUnreported => SimOptions {
-            mode: TableMode::LastWriteWins,
-            gc_grace_s: LONG_GC_GRACE_S,
-            ..under(&["clock-jump"])
-        },
         _ => drawn,
+    }
+}
+
+/// Adjusts run options so that only the named kinds of fault are injected.
+fn with_faults(options: &SimOptions, names: &[&str]) -> SimOptions {
+    SimOptions {
+        fault_kinds: (0..KINDS.len()).filter(|kind| names.contains(&KINDS[*kind])).collect(),
+        gentle: false,
+        hints_only: false,
+        ..options.clone()
     }
 }
 

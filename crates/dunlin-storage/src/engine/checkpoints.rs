@@ -1,47 +1,22 @@
-//! Checkpoints of the observer's state on request, and their recovery when the engine opens.
+//! Recovery of the observer's state from its checkpoints when the engine opens.
 //!
 //! A checkpoint is restored only if the table has exactly the SSTables and the flushed position that it names,
 //! and the commit log still has every later write that influenced it. Flushes and compactions write a checkpoint
 //! for their result before they publish it. Anything else that changes a table's files, such as an offline scrub
 //! or an earlier build, therefore invalidates the checkpoints without having to know of them.
 
-use super::Engine;
 use super::table::{LsmTable, LsmTableMap};
 use crate::checkpoint::{self, CheckpointStamp};
 use crate::error::EngineError;
 use crate::fs::{Fs, OpenMode, read_exact_at};
 use crate::log::CommitLog;
 use crate::log::frame::LogRecordRef;
-use crate::observer::{ObserverState, TableObserver};
+use crate::observer::TableObserver;
 use crate::snapshot::RESTORED;
 use dunlin_types::{TableId, TokenRange};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
-
-impl Engine {
-    /// Returns the tables for which [`Engine::checkpoint`] would save something new. Never blocks.
-    pub fn tables_to_checkpoint(&self) -> Vec<TableId> {
-        let Some(observer) = &self.options.observer else { return Vec::new() };
-        let is_due = |table: &LsmTable| match observer.state(table.id) {
-            ObserverState::Empty => false,
-            _ if table.state().sstables.iter().next().is_none() => false,
-            ObserverState::Saved => table.checkpoint_due.load(Ordering::Relaxed),
-            ObserverState::Unsaved => true,
-        };
-        self.tables.load().values().filter(|table| is_due(table)).map(|table| table.id).collect()
-    }
-
-    /// Commits the log and durably saves the state of the [`TableObserver`] for a table. Does nothing if the
-    /// observer has no state for the table, or if the table has no SSTables and is thus read from memory.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the table does not exist, the commit log is closed, or I/O fails.
-    pub fn checkpoint(&self, table: TableId) -> Result<(), EngineError> {
-        self.table(table)?.checkpoint(&self.job_context().table_io())
-    }
-}
 
 /// The checkpoints that were restored when the engine opened, until the commit log has confirmed them.
 pub(super) struct CheckpointRecovery<'a> {

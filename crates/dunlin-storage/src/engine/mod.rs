@@ -2,6 +2,7 @@
 
 mod background;
 mod backlog;
+mod checkpoint_requests;
 mod checkpoints;
 mod compact;
 mod contents;

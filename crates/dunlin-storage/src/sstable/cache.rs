@@ -5,7 +5,7 @@
 //! counting. Invariant: an evicted block is not pinned.
 
 use super::block::Block;
-use super::counter::StripedCounter;
+use super::counter::ThreadCounter;
 use parking_lot::RwLock;
 use quick_cache::sync::Cache;
 use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
@@ -120,8 +120,8 @@ impl Weighter<BlockId, CachedBlock> for ByBytes {
 
 pub(crate) struct BlockCache {
     cache: Cache<BlockId, CachedBlock, ByBytes, FixedHash, Unpin>,
-    hits: StripedCounter,
-    misses: StripedCounter,
+    hits: ThreadCounter,
+    misses: ThreadCounter,
 }
 
 impl BlockCache {
@@ -134,7 +134,7 @@ impl BlockCache {
             .build()
             .expect("both capacities are set");
         let cache = Cache::with_options(options, ByBytes, FixedHash::default(), Unpin);
-        BlockCache { cache, hits: StripedCounter::default(), misses: StripedCounter::default() }
+        BlockCache { cache, hits: ThreadCounter::default(), misses: ThreadCounter::default() }
     }
 
     /// Calls `visitor` with a block if `pins` has a direct pointer to it; otherwise returns `visitor` as the

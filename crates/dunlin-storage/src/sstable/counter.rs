@@ -11,15 +11,15 @@ struct Stripe(AtomicU64);
 
 /// Counter with one stripe per thread, so that counting a read on the fast path needs no locked instruction.
 /// Threads that find no free stripe share the last one, and do use such an instruction.
-pub(crate) struct StripedCounter([Stripe; STRIPES]);
+pub(crate) struct ThreadCounter([Stripe; STRIPES]);
 
-impl Default for StripedCounter {
-    fn default() -> StripedCounter {
-        StripedCounter(std::array::from_fn(|_| Stripe::default()))
+impl Default for ThreadCounter {
+    fn default() -> ThreadCounter {
+        ThreadCounter(std::array::from_fn(|_| Stripe::default()))
     }
 }
 
-impl StripedCounter {
+impl ThreadCounter {
     /// Increments the counter and returns the new value of the calling thread's stripe.
     #[inline]
     pub(crate) fn add(&self) -> u64 {

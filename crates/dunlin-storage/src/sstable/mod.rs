@@ -36,7 +36,7 @@ use crate::fs::{Advice, Fs, FsFile, OpenMode};
 use crate::read_mode::ReadMode;
 use block::Block;
 use cache::Pins;
-use counter::StripedCounter;
+use counter::ThreadCounter;
 use dunlin_types::{TableId, Token, TokenRange};
 use filter::Filter;
 use footer::{BlockHandle, Footer};
@@ -51,9 +51,9 @@ use std::sync::{Arc, OnceLock};
 #[derive(Default)]
 pub(crate) struct ReadCounters {
     /// Number of lookups that a Bloom filter or token range ruled out.
-    pub(crate) filtered: StripedCounter,
+    pub(crate) filtered: ThreadCounter,
     /// Number of lookups that passed the Bloom filter.
-    pub(crate) passed: StripedCounter,
+    pub(crate) passed: ThreadCounter,
     /// Number of file locations that failed verification.
     pub(crate) corrupt: AtomicU64,
 }

@@ -34,10 +34,10 @@ impl SsTable {
     /// Returns a block if it is in the block cache.
     #[inline]
     pub(super) fn cached(&self, number: usize, mode: ReadMode) -> Option<Arc<[u8]>> {
-        let pins = &self.parts.get()?.pins;
+        let (pins, number) = (&self.parts.get()?.pins, number as u32);
         match mode {
-            ReadMode::Background => pins.get(number as u32),
-            _ => self.shared.cache.get(pins, (self.id, number as u32)),
+            ReadMode::Background => pins.get(number),
+            _ => self.shared.cache.get(pins, (self.id, number)),
         }
     }
 

@@ -167,7 +167,7 @@ async fn only_a_merged_update_is_reported_as_applied(store: &dyn ReplicaStore, t
 }
 
 async fn written_since_ignores_writes_after_the_call(store: &dyn ReplicaStore, table: TableId) {
-    let (token, key) = (Token(19), key("overtaken"));
+    let (token, key) = (Token(19), key("superseded"));
     merge(store, table, token, &key, &record(20, Some("v"))).await;
     let written = store.written_since(KeyRef::new(table, token, &key), Micros(10));
     merge(store, table, token, &key, &record(30, Some("w"))).await;
