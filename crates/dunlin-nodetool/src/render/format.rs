@@ -51,7 +51,8 @@ pub(super) fn table(list: &[Value], pad: &str) -> String {
         }
     }
     // Put the identifying columns first; the others stay in alphabetical order.
-    let subjects = ["name", "node", "peer", "table", "task", "target", "pool name", "snapshot name"];
+    let subjects =
+        ["name", "node", "peer", "table", "task", "target", "worker", "pool name", "snapshot name"];
     columns.sort_by_key(|name| !subjects.contains(&name.to_lowercase().as_str()));
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(columns.iter().map(|name| {

@@ -47,7 +47,7 @@ pub(super) fn rows(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> Vec<Value> {
         json!({
             "worker": number, "connections": load.connections, "statements": load.statements,
             "replica_requests": load.replica_requests, "in_flight": load.in_flight, "waiting": load.waiting,
-            "busy_s": load.busy.as_millis() as f64 / 1000.0,
+            "busy_us": load.busy.as_micros() as u64,
         })
     };
     WorkerLoad::of_all(node, runtimes).iter().enumerate().map(row).collect()
