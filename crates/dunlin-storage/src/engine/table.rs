@@ -44,8 +44,6 @@ pub(crate) struct LsmState {
     /// Immutable memtables, oldest first.
     pub(crate) frozen: Vec<FrozenMemtable>,
     pub(crate) sstables: SstLevels,
-    /// Number of times since the start that a range deletion or a scrub has removed records.
-    pub(crate) epoch: u64,
 }
 
 impl LsmState {
@@ -163,8 +161,7 @@ impl LsmTable {
         sstables: SstLevels,
         chunks: &Arc<ChunkPool>,
     ) -> LsmTable {
-        let state =
-            LsmState { active: Arc::new(Memtable::new(chunks)), frozen: Vec::new(), sstables, epoch: 0 };
+        let state = LsmState { active: Arc::new(Memtable::new(chunks)), frozen: Vec::new(), sstables };
         LsmTable {
             id,
             dir: options.dir.clone(),
@@ -374,7 +371,6 @@ impl LsmTable {
             }
             let mut state = LsmState::clone(&self.state.load());
             state.sstables = SstLevels::new(sstables);
-            state.epoch += u64::from(!edit.removed.is_empty());
             let keep = |f: &FrozenMemtable| {
                 edit.flushed.is_none_or(|done| !Arc::ptr_eq(&f.memtable, &done.memtable))
             };
