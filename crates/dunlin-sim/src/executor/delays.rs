@@ -9,7 +9,7 @@ const PREEMPTION_ODDS_MAX: u64 = 32;
 /// Maximum duration of an ordinary preemption.
 const PREEMPTION_MAX: Nanos = 2 * MILLISECOND;
 /// Probability of a long preemption, while they are enabled.
-const LONG_PREEMPTION_CHANCE: f64 = 0.1;
+const LONG_PREEMPTION_CHANCE: f64 = 0.3;
 /// Maximum duration of a long preemption. It allows for several round trips between nodes.
 const LONG_PREEMPTION_MAX: Nanos = 100 * MILLISECOND;
 /// Maximum ordinary delay before blocking work runs, and again before it completes.

@@ -23,7 +23,7 @@ impl SimCluster {
             }
             match check_trees(&running.node) {
                 Ok(0) => {}
-                Ok(_) => self.world.trace_event("Merkle trees restored", &[u64::from(number)]),
+                Ok(_) => self.world.trace_event("restored Merkle trees checked", &[u64::from(number)]),
                 Err(Violation { rule, message }) => self.report_violation(rule, message),
             }
         }
