@@ -35,7 +35,7 @@ impl WorkerRoutes {
 
     /// Returns for each worker the transport to use in place of its own.
     pub fn transports(&self) -> impl Iterator<Item = Arc<dyn Transport>> {
-        self.workers.iter().map(|worker| -> Arc<dyn Transport> { worker.clone() })
+        self.workers.iter().map(|worker| Arc::clone(worker) as Arc<dyn Transport>)
     }
 
     /// Returns the port of each of this node's workers, for announcement to its peers.
