@@ -430,12 +430,13 @@ impl<'a> ReadExecutor<'a> {
     fn handle_response(&mut self, (index, response): (usize, ReplicaReadResult)) {
         let outcome = match response {
             ReplicaReadResult::Local { started, response: Ok(record) } => {
+                self.tracker.add_reply(index, ReadReply::Record(record));
                 // Without these samples, the percentile would learn only from the speculative reads that win,
-                // and fall until every read of the local disk is duplicated.
-                if let Some(started) = started {
+                // and fall until every read of the local disk is duplicated. A read that still waits for a peer
+                // gives none, because it would pull the percentile below that peer's latency.
+                if let Some(started) = started.filter(|_| self.tracker.step() != ReadStep::Wait) {
                     self.target.table.speculative_retry.observe(self.core.runtime.mono().since(started));
                 }
-                self.tracker.add_reply(index, ReadReply::Record(record));
                 ReplicaOutcome::Ok
             }
             ReplicaReadResult::Local { response: Err(error), .. } => local_outcome(error),
