@@ -122,7 +122,7 @@ fn every_metric_is_documented() {
         );
     }
     promtool(&["check", "metrics"], &scraped);
-    let bounded = "code consistency file holder lane operation peer reason rule table target task version";
+    let bounded = "code consistency file holder lane operation peer priority reason rule table target task version worker";
     let labels: BTreeSet<String> = metrics(&scraped).into_values().flat_map(|metric| metric.labels).collect();
     assert_eq!(
         Vec::from_iter(labels).join(" "),
