@@ -88,7 +88,14 @@ impl InlineStore {
         runtime: SharedRuntime,
     ) -> Arc<InlineStore> {
         let inner = Arc::new(InlineStoreInner {
-            shared: StoreCore::new(Arc::new(engine), lost, disk, runtime.clone(), READ_THREADS),
+            shared: StoreCore::new(
+                Arc::new(engine),
+                lost,
+                disk,
+                runtime.clone(),
+                runtime.clone(),
+                READ_THREADS,
+            ),
             runtime: runtime.clone(),
             work: Arc::default(),
             jobs: JobQueue::default(),

@@ -19,6 +19,7 @@ mod read;
 mod read_pool;
 #[cfg(test)]
 mod read_pool_tests;
+mod read_threads;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -174,10 +175,11 @@ impl StoreCore {
         lost: Arc<LostRanges>,
         disk: Disk,
         runtime: SharedRuntime,
+        read_executor: impl read_pool::ReadExecutor + 'static,
         read_threads: usize,
     ) -> StoreCore {
         StoreCore {
-            reads: ReadPool::new(Arc::clone(&engine), runtime.clone(), read_threads),
+            reads: ReadPool::new(Arc::clone(&engine), runtime.clone(), read_executor, read_threads),
             engine,
             runtime,
             lost,

@@ -1,8 +1,7 @@
 //! The read pool, which runs the engine reads that may wait for the disk, so that no worker does.
 //!
-//! The pool decides which reads run and in which order. Its threads are those of
-//! [`Runtime::run_blocking`](dunlin_types::runtime::Runtime::run_blocking), which are started on demand, so
-//! the simulator runs the same code as production.
+//! The pool decides which reads run and in which order. A [`ReadExecutor`] provides the threads, so the
+//! simulator runs the same code as production.
 
 use super::error::store_error;
 use dunlin_replication::store::StoreError;
@@ -49,6 +48,23 @@ pub struct ReadPoolStats {
     pub dropped: u64,
 }
 
+/// Work that occupies one of the pool's threads: a read, and then the queued ones.
+pub(super) type ReadWork = Box<dyn FnOnce() + Send>;
+
+/// Source of the pool's threads.
+pub(super) trait ReadExecutor: Send + Sync {
+    /// Runs `work` on a thread that may wait for the disk. Does not wait for it.
+    fn execute(&self, work: ReadWork);
+}
+
+/// Runs reads as the runtime's blocking work, which takes virtual time in the simulator.
+impl ReadExecutor for SharedRuntime {
+    fn execute(&self, work: ReadWork) {
+        // The work runs although its future is dropped.
+        drop(self.run_blocking(work));
+    }
+}
+
 /// Pool of threads for engine reads that may wait for the disk. Cheap to clone.
 #[derive(Clone)]
 pub struct ReadPool(Arc<Pool>);
@@ -56,6 +72,7 @@ pub struct ReadPool(Arc<Pool>);
 struct Pool {
     engine: Arc<Engine>,
     runtime: SharedRuntime,
+    executor: Box<dyn ReadExecutor>,
     threads_max: usize,
     queues: Mutex<ReadQueues>,
     /// Number of clients' reads that are running or queued; a copy that workers read without the lock.
@@ -81,9 +98,21 @@ type Read = Box<dyn FnOnce(Option<&Pool>) -> bool + Send>;
 
 impl ReadPool {
     /// Creates a pool that runs up to `threads_max` reads at once, and at least one.
-    pub(super) fn new(engine: Arc<Engine>, runtime: SharedRuntime, threads_max: usize) -> ReadPool {
+    pub(super) fn new(
+        engine: Arc<Engine>,
+        runtime: SharedRuntime,
+        executor: impl ReadExecutor + 'static,
+        threads_max: usize,
+    ) -> ReadPool {
         let (queues, client_reads) = Default::default();
-        ReadPool(Arc::new(Pool { engine, runtime, threads_max: threads_max.max(1), queues, client_reads }))
+        ReadPool(Arc::new(Pool {
+            engine,
+            runtime,
+            executor: Box::new(executor),
+            threads_max: threads_max.max(1),
+            queues,
+            client_reads,
+        }))
     }
 
     /// Returns the mode in which a worker that holds no lock should try a read before it uses the pool.
@@ -144,8 +173,7 @@ impl ReadPool {
             queue.stats.active += 1;
             pool.unlock(queues);
             let running = Arc::clone(pool);
-            // The work runs although its future is dropped.
-            drop(pool.runtime.run_blocking(Box::new(move || running.work(priority, read))));
+            pool.executor.execute(Box::new(move || running.work(priority, read)));
         } else if queue.waiting.len() < QUEUED_MAX {
             queue.waiting.push_back((pool.runtime.mono(), read));
             pool.unlock(queues);

@@ -4,7 +4,7 @@ use super::read_pool::{ReadPool, ReadPoolStats, ReadPriority};
 use dunlin_replication::store::StoreError;
 use dunlin_storage::{Engine, EngineOptions, ReadMode};
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, TaskHandle, yield_once};
+use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, SharedRuntime, TaskHandle, yield_once};
 use dunlin_types::{Micros, MonoTime};
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -68,7 +68,8 @@ impl PoolTest {
     fn new(threads: usize) -> PoolTest {
         let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::small()).unwrap();
         let runtime = Arc::new(ManualRuntime::default());
-        let pool = ReadPool::new(Arc::new(engine), runtime.clone(), threads);
+        let shared: SharedRuntime = runtime.clone();
+        let pool = ReadPool::new(Arc::new(engine), shared.clone(), shared, threads);
         PoolTest { runtime, pool, ran: Arc::default() }
     }
 

@@ -1,5 +1,5 @@
 //! Production store, backed by threads: one for group commit, one for flushes and commit log trimming,
-//! several for compaction, and one for long operator jobs.
+//! several for compaction and for reads, and one for long operator jobs.
 // This file implements the interface that hides threads from the rest of the node.
 #![allow(clippy::disallowed_methods)]
 
@@ -7,6 +7,7 @@ use super::commit_queue::CommitQueue;
 use super::jobs::JobQueue;
 use super::notifier::ThreadNotifier;
 use super::rate_limiter::{CompactionRateLimiter, StoreLoad};
+use super::read_threads::ReadThreads;
 use super::{BacklogMonitor, Disk, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore, ready};
 use dunlin_cluster::LostRanges;
 use dunlin_replication::store::{
@@ -81,8 +82,16 @@ impl ThreadedStore {
         runtime: &SharedRuntime,
         options: ThreadOptions,
     ) -> io::Result<Arc<ThreadedStore>> {
+        let reads = ReadThreads::start(options.read_threads)?;
         let workers = Arc::new(Workers {
-            shared: StoreCore::new(Arc::new(engine), lost, disk, runtime.clone(), options.read_threads),
+            shared: StoreCore::new(
+                Arc::new(engine),
+                lost,
+                disk,
+                runtime.clone(),
+                reads,
+                options.read_threads,
+            ),
             options,
             commit: Arc::default(),
             flush: JobQueue::default(),
