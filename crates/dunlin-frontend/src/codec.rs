@@ -31,7 +31,7 @@ pub(crate) struct ConnectionState {
     /// Whether the peer may still be sending when the connection closes, so that its input must be drained
     /// first.
     pub linger: bool,
-    /// The task must yield to other connections before it starts more work. They all share one thread.
+    /// The task must yield to other connections before it starts more work. They share its worker.
     pub must_yield: bool,
 }
 

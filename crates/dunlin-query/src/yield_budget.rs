@@ -1,4 +1,4 @@
-//! Cooperative yielding for statements with many keys, because all clients are served on one thread.
+//! Cooperative yielding for statements with many keys, because a worker serves many clients on one thread.
 
 use dunlin_types::runtime::Runtime;
 use tokio::sync::Mutex;

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 /// Wakeup signal for a single waiting thread. A notification sent before the wait is not lost. Notifying
-/// takes no lock, so it never blocks the node's main thread.
+/// takes no lock, so it never blocks a worker.
 #[derive(Default)]
 pub(super) struct ThreadNotifier {
     notified: AtomicBool,
