@@ -175,11 +175,11 @@ impl StoreCore {
         lost: Arc<LostRanges>,
         disk: Disk,
         runtime: SharedRuntime,
-        read_executor: impl read_pool::ReadExecutor + 'static,
+        thread_source: impl read_pool::ThreadSource + 'static,
         read_threads: usize,
     ) -> StoreCore {
         StoreCore {
-            reads: ReadPool::new(Arc::clone(&engine), runtime.clone(), read_executor, read_threads),
+            reads: ReadPool::new(Arc::clone(&engine), runtime.clone(), thread_source, read_threads),
             engine,
             runtime,
             lost,

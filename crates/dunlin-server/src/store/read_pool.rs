@@ -1,6 +1,6 @@
 //! The read pool, which runs the engine reads that may wait for the disk, so that no worker does.
 //!
-//! The pool decides which reads run and in which order. A [`ReadExecutor`] provides the threads, so the
+//! The pool decides which reads run and in which order. A [`ThreadSource`] provides the threads, so the
 //! simulator runs the same code as production.
 
 use super::error::store_error;
@@ -52,13 +52,13 @@ pub struct ReadPoolStats {
 pub(super) type ReadWork = Box<dyn FnOnce() + Send>;
 
 /// Source of the pool's threads.
-pub(super) trait ReadExecutor: Send + Sync {
+pub(super) trait ThreadSource: Send + Sync {
     /// Runs `work` on a thread that may wait for the disk. Does not wait for it.
     fn execute(&self, work: ReadWork);
 }
 
 /// Runs reads as the runtime's blocking work, which takes virtual time in the simulator.
-impl ReadExecutor for SharedRuntime {
+impl ThreadSource for SharedRuntime {
     fn execute(&self, work: ReadWork) {
         // The work runs although its future is dropped.
         drop(self.run_blocking(work));
@@ -72,7 +72,7 @@ pub struct ReadPool(Arc<Pool>);
 struct Pool {
     engine: Arc<Engine>,
     runtime: SharedRuntime,
-    executor: Box<dyn ReadExecutor>,
+    thread_source: Box<dyn ThreadSource>,
     threads_max: usize,
     queues: Mutex<ReadQueues>,
     /// Number of clients' reads that are running or queued; a copy that workers read without the lock.
@@ -101,14 +101,14 @@ impl ReadPool {
     pub(super) fn new(
         engine: Arc<Engine>,
         runtime: SharedRuntime,
-        executor: impl ReadExecutor + 'static,
+        thread_source: impl ThreadSource + 'static,
         threads_max: usize,
     ) -> ReadPool {
         let (queues, client_reads) = Default::default();
         ReadPool(Arc::new(Pool {
             engine,
             runtime,
-            executor: Box::new(executor),
+            thread_source: Box::new(thread_source),
             threads_max: threads_max.max(1),
             queues,
             client_reads,
@@ -173,7 +173,7 @@ impl ReadPool {
             queue.stats.active += 1;
             pool.unlock(queues);
             let running = Arc::clone(pool);
-            pool.executor.execute(Box::new(move || running.work(priority, read)));
+            pool.thread_source.execute(Box::new(move || running.work(priority, read)));
         } else if queue.waiting.len() < QUEUED_MAX {
             queue.waiting.push_back((pool.runtime.mono(), read));
             pool.unlock(queues);

@@ -7,7 +7,7 @@
 // This file implements the interface that hides threads from the rest of the node.
 #![allow(clippy::disallowed_methods)]
 
-use super::read_pool::{ReadExecutor, ReadWork};
+use super::read_pool::{ReadWork, ThreadSource};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::process::{getpriority_process, setpriority_process};
 use std::collections::VecDeque;
@@ -53,7 +53,7 @@ impl ReadThreads {
     }
 }
 
-impl ReadExecutor for ReadThreads {
+impl ThreadSource for ReadThreads {
     fn execute(&self, work: ReadWork) {
         let mut state = self.0.state.lock();
         state.queue.push_back(work);
