@@ -141,7 +141,7 @@ impl Replica {
     fn start(&self, Envelope { from, fence, request }: Envelope, timeout: Duration) -> StartedRequest<'_> {
         let started = match request {
             ReplicaRequest::Merge(request) => self.merge(from, fence, request),
-            ReplicaRequest::Read(request) => self.read(from, fence, request),
+            ReplicaRequest::Read(request) => self.read(from, fence, request, timeout),
             request => Ok(StartedRequest::Other(boxed(async move {
                 self.handle_other(from, fence, request, timeout)
                     .await
@@ -311,10 +311,21 @@ impl Replica {
         from: HostId,
         fence: Fence,
         request: ReadRequest,
+        timeout: Duration,
     ) -> Result<StartedRequest<'_>, ReplicaRejection> {
         let ReadRequest { at, wanted } = request;
         self.check_read(&self.core.views.peek(), from, fence, at.table, &[at.token])?;
-        Ok(StartedRequest::Read { record: self.core.local.read(at.borrowed()), wanted, layout: fence.read })
+        let record = match self.core.local.read(at.borrowed()) {
+            // Dropped when the sender stops waiting, so that an overloaded disk does not serve abandoned reads.
+            MaybeReady::Pending(read) => {
+                let shared = self.core.runtime.clone();
+                MaybeReady::Pending(Box::pin(async move {
+                    runtime::timeout(&*shared, timeout, read).await.unwrap_or(Err(StoreError::Overloaded))
+                }))
+            }
+            ready => ready,
+        };
+        Ok(StartedRequest::Read { record, wanted, layout: fence.read })
     }
 
     /// Checks, after reading for a sender that reads from the ring layout with version `layout`, that this

@@ -1,11 +1,15 @@
-//! Tests of writes whose record must first be read from disk.
+//! Tests of requests whose record must first be read from disk.
 
 use crate::{RequestTestCluster, host, key, member};
 use dunlin_replication::coordinator::PutRequest;
+use dunlin_replication::message::{
+    Envelope, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse,
+};
+use dunlin_replication::replica::Replica;
 use dunlin_replication::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::schema::{KeyType, Replication};
-use dunlin_types::{Consistency, ErrorCode, Key, Micros};
+use dunlin_types::{Consistency, ErrorCode, Key, KeyAddress, Micros};
 use futures::future::{join, join_all};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,6 +31,22 @@ fn disk_reads(cluster: &RequestTestCluster, node: usize) -> u64 {
 fn latest_write(cluster: &RequestTestCluster, timestamp: Option<Micros>) -> PutRequest {
     let write = cluster.write(&key("k"), "v", Consistency::All);
     PutRequest { table: Arc::clone(&cluster.latest), timestamp, ..write }
+}
+
+#[test]
+fn replica_abandons_a_read_when_its_sender_stops_waiting() {
+    let cluster = cold(RequestTestCluster::new(2, 2));
+    let node = &cluster.nodes[0];
+    let (replica, view) = (Replica::new(node.coordinator.clone(), node.readiness.clone()), node.views.load());
+    let read = |timeout_ms| {
+        let token = view.layouts[0].token(KeyType::Text, &key("k"));
+        let at = KeyAddress { table: cluster.latest.id, token, key: key("k") };
+        let request = ReplicaRequest::Read(ReadRequest { at, wanted: ReplicaReadKind::Record });
+        let envelope = Envelope { from: host(1), fence: view.fence, request };
+        cluster.sim.run(replica.handle(envelope, Duration::from_millis(timeout_ms)))
+    };
+    assert!(matches!(read(10), ReplicaResponse::Rejected(ReplicaRejection::Overloaded { .. })));
+    assert_eq!(read(30), ReplicaResponse::Record(None));
 }
 
 #[test]
