@@ -41,8 +41,9 @@ spec:
             - { name: DUNLIN_INTERNODE__ADDRESS, value: "$(POD):7000" }
             - { name: DUNLIN_INTERNODE__CERTIFICATE, value: /etc/dunlin/secret/$(POD).crt }
             - { name: DUNLIN_INTERNODE__KEY, value: /etc/dunlin/secret/$(POD).key }
-            # One worker for each requested core, 32 at most. Without this or a CPU limit, the number would follow the
-            # size of the machine. A network policy must allow UDP ports 7000 and 11000 to 11030 between the pods.
+            # One worker for each requested core. A node rejects more than 32, so write a number here if you request
+            # more. Without this or a CPU limit, the number would follow the size of the machine. A network policy must
+            # allow UDP ports 7000 and 11000 to 11030 between the pods.
             - { name: DUNLIN_NODE__WORKERS, valueFrom: { resourceFieldRef: { resource: requests.cpu } } }
             # For nodetool and the shell in this container.
             - { name: DUNLIN_ADMIN_TOKEN_FILE, value: /etc/dunlin/secret/admin-token }
