@@ -84,13 +84,14 @@ impl LocalCluster {
 
     /// Sends a terminating signal to node `i` and waits until it has exited.
     pub fn kill_with(&mut self, i: u16, signal: &str) {
-        let config = self.config(i);
+        let (config, threads) = (self.config(i), format!("/proc/{}/task", self.pid(i)));
         self.signal(i, signal);
         wait_until("the killed node has exited", || {
             for child in &mut self.restarted {
                 let _ = child.try_wait();
             }
-            pid_of(&config).is_none()
+            // The command line disappears with the main thread, but the files stay locked until the last one exits.
+            pid_of(&config).is_none() && std::fs::read_dir(&threads).map_or(0, Iterator::count) <= 1
         });
     }
 
