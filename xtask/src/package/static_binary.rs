@@ -43,10 +43,13 @@ pub(super) fn build(profile: Profile<'_>) -> Result<PathBuf> {
     if host == "x86_64-unknown-linux-gnu" {
         build.arg("-Clink-arg=-Wl,--icf=all");
     }
-    // Counters keep unused functions in the binary. Four of them, in the crate `nix`, call versioned symbols that the
+    // Counters keep unused functions in the binary. Five of them, in the crate `nix`, call versioned symbols that the
     // static glibc lacks (findings/libc-static-termios.sh).
     if let Profile::Generate(_) = profile {
-        build.arg("-Clink-arg=-Wl,--warn-unresolved-symbols");
+        let version = if host.starts_with("aarch64") { "2.17" } else { "2.2.5" };
+        for name in ["cfgetispeed", "cfgetospeed", "cfsetispeed", "cfsetospeed", "cfsetspeed"] {
+            build.arg(format!("-Clink-arg=-Wl,--defsym=\"{name}@GLIBC_{version}\"={name}"));
+        }
     }
     build.env("RUSTFLAGS", rustflags(&format!("-C target-feature=+crt-static {flag}"))).run()?;
     let output = target_dir().join(host).join("release");
