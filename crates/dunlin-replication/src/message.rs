@@ -216,7 +216,9 @@ pub type RecordDigest = Option<[u8; 16]>;
 /// Response to a [`ReplicaRequest`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ReplicaResponse {
-    /// Response to `Coordinate`: the context for the client, or the write's error.
+    /// Response to `Coordinate`: the context for the client, or the write's error. The error is also the response
+    /// to `LookupRequestId` from a replica that knows the id but cannot read the record in time; earlier builds
+    /// ignore it.
     Coordinated(Result<Context, Box<ClusterError>>),
     /// Response to `Merge`: the record is merged with the requested durability. Also the response to
     /// `LookupRequestId` for a write that was superseded on arrival.

@@ -207,9 +207,11 @@ impl Replica {
             }
             ReplicaRequest::Ping => serving().map(|()| ReplicaResponse::Pong),
             ReplicaRequest::Scan(request) => self.scan(from, fence, request, timeout).await,
-            ReplicaRequest::LookupRequestId(request) => {
-                self.coordinator.lookup_request_id(request).await.map_err(|error| self.store_rejection(error))
-            }
+            ReplicaRequest::LookupRequestId(request) => self
+                .coordinator
+                .lookup_request_id(request, timeout)
+                .await
+                .map_err(|error| self.store_rejection(error)),
             ReplicaRequest::Hints(request) => {
                 boxed(self.coordinator.hints.receive(&self.core, from, fence, request))
                     .await

@@ -41,7 +41,7 @@ pub struct MemoryStore {
     pub fails_late: AtomicBool,
     /// Makes updates of records that are not pinned fail, and `written_since` wait for the disk.
     pub cold: AtomicBool,
-    /// Makes the disk reads of `pin` and `written_since` fail as overloaded.
+    /// Makes single-key reads, and the disk reads of `pin` and `written_since`, fail as overloaded.
     pub reads_overloaded: AtomicBool,
     /// Number of disk reads by `pin` and `written_since`. Each takes `read_ms`.
     pub disk_reads: AtomicU64,
@@ -216,7 +216,11 @@ impl ReplicaStore for MemoryStore {
 
     fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
         let found = self.records.lock().get(&owned(at)).map(RecordBytes::from_record);
-        let found = self.after(&self.read_ms, self.readable().map(|()| found));
+        let found = match self.reads_overloaded.load(Ordering::SeqCst) {
+            true => Err(StoreError::Overloaded),
+            false => self.readable().map(|()| found),
+        };
+        let found = self.after(&self.read_ms, found);
         let (mut held, key) = (self.held.subscribe(), owned(at).key);
         MaybeReady::Pending(Box::pin(async move {
             let is_free = |held: &Option<&str>| {

@@ -9,7 +9,6 @@
 
 use super::Coordinator;
 use super::calls::ReplicaCalls;
-use super::errors::{rejection_error, rejection_of};
 use super::target::RequestTarget;
 use crate::core::decode_response;
 use crate::message::{
@@ -19,8 +18,9 @@ use crate::peer::PeerNode;
 use crate::quorum::Mask;
 use crate::store::StoreError;
 use dunlin_transport::Lane;
+use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::timeout;
-use dunlin_types::{ClusterError, Key, MonoTime};
+use dunlin_types::{ClusterError, ErrorCode, Key, MonoTime};
 use futures::FutureExt;
 use smallvec::SmallVec;
 use std::time::Duration;
@@ -37,6 +37,8 @@ struct LookupResponses {
     not_applied: Mask,
     /// Whether a replica already had a later timestamp when the write first arrived.
     was_superseded: bool,
+    /// Error of a node that knows the request id, but could not read its record in time.
+    unchecked: Option<Box<ClusterError>>,
 }
 
 impl LookupResponses {
@@ -52,6 +54,7 @@ impl LookupResponses {
             ReplicaResponse::Merged { .. } => {
                 (self.not_applied, self.was_superseded) = (self.not_applied | 1 << index, true)
             }
+            ReplicaResponse::Coordinated(Err(error)) => self.unchecked = Some(error),
             _ => {}
         }
     }
@@ -68,8 +71,8 @@ impl Coordinator {
     /// Looks up a request id on the replicas. Returns `None` if no responding replica knows the write, or if
     /// it has yet to take effect.
     ///
-    /// Fails with OVERLOADED if this node knows the id but has no capacity to read the record, because the
-    /// write might otherwise be applied twice.
+    /// Fails with OVERLOADED if the nodes that know the id cannot read the record in time, because the write
+    /// might otherwise be applied twice.
     pub(super) async fn find_duplicate(
         &self,
         target: &RequestTarget,
@@ -80,23 +83,22 @@ impl Coordinator {
         let core = &self.core;
         let request = RequestIdLookup { at: target.address(key.clone()), id };
         let mut lookup = LookupResponses::default();
-        let local = self.lookup_request_id(request.clone()).await;
-        if matches!(local, Err(StoreError::Overloaded)) {
-            let retry_after_ms = self.retry_after_ms();
-            let rejection = rejection_of(StoreError::Overloaded, retry_after_ms);
-            return Err(rejection_error(&rejection, target.level, retry_after_ms));
-        }
-        if let Ok(response) = local {
+        if let Ok(response) = self.lookup_request_id(request.clone(), core.remaining(deadline)).await {
             // A node that is no longer a replica may still store the write.
             match (target.replicas.index_of(core.me()), response) {
                 (Some(index), response) => lookup.record(index, response),
                 (None, ReplicaResponse::KnownWrite(found)) => lookup.found = found,
+                (None, ReplicaResponse::Coordinated(Err(error))) => lookup.unchecked = Some(error),
                 (None, _) => {}
             }
         }
         let is_elsewhere = lookup.found.is_none();
         if !lookup.is_conclusive() {
             self.query_peers(target, request, &mut lookup, deadline).await;
+        }
+        if let (None, Some(mut error)) = (&lookup.found, lookup.unchecked) {
+            error.consistency = Some(target.level);
+            return Err(error);
         }
         // If the write was superseded on some replica and cannot have met its level on the rest, it must be
         // applied again.
@@ -108,10 +110,12 @@ impl Coordinator {
         Ok(found)
     }
 
-    /// Looks up a request id on this node, and returns the response to a `LookupRequestId` request.
+    /// Looks up a request id on this node, and returns the response to a `LookupRequestId` request, for
+    /// which the caller waits for at most `wait`.
     pub(crate) async fn lookup_request_id(
         &self,
         request: RequestIdLookup,
+        wait: Duration,
     ) -> Result<ReplicaResponse, StoreError> {
         let RequestIdLookup { at, id } = request;
         let Some(write) = self.requests.get(id, at.table, &at.key) else {
@@ -120,8 +124,20 @@ impl Coordinator {
                 superseded_by => ReplicaResponse::Merged { superseded_by },
             });
         };
-        // A cached id counts only if the stored record covers the write.
-        let record = self.core.local.store.get(at.borrowed()).await?;
+        // A cached id counts only if the stored record covers the write. The read gets half of the time: without
+        // a response, the caller would take this node for unreachable and apply the write again.
+        let read = self.core.local.store.get(at.borrowed());
+        let record = match timeout(&*self.core.runtime, wait / 2, read).await {
+            None | Some(Err(StoreError::Overloaded)) => {
+                let message = "a replica is too busy to check whether this request was already applied: retry \
+                               later with the same request id";
+                let mut error = ClusterError::new(ErrorCode::Overloaded, message);
+                error.applied = Some(WriteApplied::No);
+                error.retry_after_ms = Some(self.retry_after_ms());
+                return Ok(ReplicaResponse::Coordinated(Err(Box::new(error))));
+            }
+            Some(record) => record?,
+        };
         let seen = record.filter(|record| write.mark.is_in(record));
         Ok(ReplicaResponse::KnownWrite(seen.map(|record| KnownWrite { mark: write.mark, record })))
     }

@@ -87,6 +87,35 @@ fn retry_that_waits_behind_its_first_attempt_is_a_duplicate() {
 }
 
 #[test]
+fn retry_is_rejected_while_the_only_replica_that_knows_it_cannot_read_the_record() {
+    for (is_pool_full, is_latest) in [(true, true), (true, false), (false, true), (false, false)] {
+        let cluster = RequestTestCluster::new(2, 2);
+        let stores = [0, 1].map(|node| &cluster.nodes[node].store);
+        let write = match is_latest {
+            true => latest_write(&cluster, None),
+            false => cluster.blind_write(&key("k"), "v", Consistency::One),
+        };
+        let write = PutRequest { request_id: Some([1; 16]), consistency: Consistency::One, ..write };
+        stores[0].overloaded.store(true, Ordering::SeqCst);
+        cluster.sim.run(cluster.put(1, write.clone())).unwrap();
+        cluster.sim.run(cluster.pause(20));
+        stores[0].overloaded.store(false, Ordering::SeqCst);
+        let first = stores[1].peek(&key("k"));
+
+        stores[1].reads_overloaded.store(is_pool_full, Ordering::SeqCst);
+        stores[1].read_ms.store(if is_pool_full { 0 } else { 600 }, Ordering::SeqCst);
+        let error = cluster.sim.run(cluster.put(0, write.clone())).unwrap_err();
+        assert_eq!((error.code, stores[0].peek(&key("k"))), (ErrorCode::Overloaded, None));
+
+        stores[1].reads_overloaded.store(false, Ordering::SeqCst);
+        stores[1].read_ms.store(0, Ordering::SeqCst);
+        cluster.sim.run(cluster.put(0, write)).unwrap();
+        cluster.sim.run(cluster.pause(20));
+        assert_eq!(stores[0].peek(&key("k")), first);
+    }
+}
+
+#[test]
 fn replica_that_loses_the_range_while_waiting_does_not_apply_the_write() {
     let cluster = cold(RequestTestCluster::with_joiners(1, 2, 1));
     let next = Arc::new(cluster.layout.next(3, (0..2).map(member).collect(), Vec::new()));
