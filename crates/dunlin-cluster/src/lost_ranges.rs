@@ -14,7 +14,7 @@ use dunlin_replication::store::StoreError;
 use dunlin_storage::fs::Fs;
 use dunlin_types::{TableId, Token, TokenRange, TokenRanges};
 use parking_lot::{Mutex, RwLock};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -46,6 +46,8 @@ struct LostState {
     unverified: LostByTable,
     /// Number of times since startup that ranges of each table were marked as having lost data.
     additions: BTreeMap<TableId, u64>,
+    /// Tables whose ranges must stay lost, because data is still being dropped from them.
+    kept: BTreeSet<TableId>,
 }
 
 impl LostState {
@@ -96,6 +98,7 @@ impl LostRanges {
                 ranges: lost,
                 unverified: BTreeMap::new(),
                 additions: BTreeMap::new(),
+                kept: BTreeSet::new(),
             }),
             changing: Mutex::new(()),
             any,
@@ -120,6 +123,17 @@ impl LostRanges {
             }
             true
         })
+    }
+
+    /// Runs `work`, which drops data from lost ranges of a table. No resynchronisation that began before its end
+    /// clears them, because it may have counted on that data. Calls for one table must not overlap.
+    pub fn keep_during<T>(&self, table: TableId, work: impl FnOnce() -> T) -> T {
+        self.state.write().kept.insert(table);
+        let result = work();
+        let mut state = self.state.write();
+        state.kept.remove(&table);
+        *state.additions.entry(table).or_default() += 1;
+        result
     }
 
     /// Replaces the unverified ranges, which count as lost until they are replaced again or the node restarts.
@@ -171,14 +185,17 @@ impl LostRanges {
     }
 
     /// Clears a table's lost ranges after those in `mark` were refetched from other replicas or the table was
-    /// dropped. Does nothing if any range, even the same one, was marked lost after `mark` was taken.
+    /// dropped. Does nothing if any range, even the same one, was marked lost after `mark` was taken; see also
+    /// [`LostRanges::keep_during`].
     ///
     /// # Errors
     ///
     /// Fails if `system/lost` cannot be written.
     pub fn remove(&self, table: TableId, mark: &LostMark) -> io::Result<()> {
         self.change(&[], |lost, state| {
-            state.additions_to(table) == mark.additions && lost.remove(&table).is_some()
+            !state.kept.contains(&table)
+                && state.additions_to(table) == mark.additions
+                && lost.remove(&table).is_some()
         })
     }
 
@@ -296,6 +313,23 @@ mod tests {
         lost.remove(table, &lost.marks()[&table]).unwrap();
         assert!(lost.marks().is_empty() && lost.check(table, range(15, 15)).is_err());
         lost.set_unverified(BTreeMap::new());
+        assert!(lost.is_empty());
+    }
+
+    #[test]
+    fn resync_that_overlaps_a_scrub_clears_nothing() {
+        let fs = MemFs::new();
+        create_dirs(&fs, "system").unwrap();
+        let (lost, table) = (LostRanges::open(Arc::new(fs)).unwrap(), TableId(7));
+        let mark = lost.keep_during(table, || {
+            lost.add(table, &[range(10, 19)]).unwrap();
+            let mark = lost.marks()[&table].clone();
+            lost.remove(table, &mark).unwrap();
+            mark
+        });
+        lost.remove(table, &mark).unwrap();
+        assert!(lost.check(table, range(15, 15)).is_err());
+        lost.remove(table, &lost.marks()[&table]).unwrap();
         assert!(lost.is_empty());
     }
 

@@ -13,7 +13,7 @@ use crate::manifest;
 use crate::observer::TableObserver;
 use crate::read_mode::ReadMode;
 use crate::sstable::{FilterHash, SsTable, SstShared};
-use dunlin_types::{Token, TokenRange};
+use dunlin_types::{Token, TokenRange, TokenRanges};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -23,6 +23,9 @@ pub(crate) enum BackgroundJobKind {
     Flush(FrozenMemtable),
     Compaction(CompactionReason),
 }
+
+/// Callback that records the token ranges in which a scrub is about to drop entries.
+pub(super) type LossCallback = Box<dyn Fn(&TokenRanges) -> Result<(), EngineError> + Send + Sync>;
 
 pub(crate) struct BackgroundJob {
     pub(crate) id: u64,
@@ -43,6 +46,8 @@ pub(crate) struct BackgroundJob {
     /// Number of entries that a scrub has recovered. `lost` holds the token ranges it could not read.
     pub(crate) entries: AtomicU64,
     pub(crate) lost: Mutex<Vec<TokenRange>>,
+    /// For a scrub: called with `lost` before the outputs are published.
+    pub(super) on_loss: Option<LossCallback>,
     pub(super) results: Mutex<JobPartResults>,
 }
 
@@ -148,7 +153,7 @@ impl BackgroundJob {
         Ok(outputs.iter().map(|o| o.bytes).sum())
     }
 
-    /// Makes the outputs durable and opens them.
+    /// Makes the outputs durable and opens them, and reports what a scrub could not read.
     fn prepare(
         &self,
         context: &JobContext<'_>,
@@ -186,6 +191,10 @@ impl BackgroundJob {
         }
         if self.trivial_move {
             opened.extend(self.inputs.iter().map(|s| (self.output_level, s.clone())));
+        }
+        if let Some(on_loss) = &self.on_loss {
+            let lost: TokenRanges = self.lost.lock().iter().copied().collect();
+            on_loss(&lost)?;
         }
         Ok(opened)
     }

@@ -1,6 +1,6 @@
 //! Creates each kind of background job and splits it into parts.
 
-use super::job::{BackgroundJob, BackgroundJobKind};
+use super::job::{BackgroundJob, BackgroundJobKind, LossCallback};
 use super::job_part::JobPart;
 use super::levels::SstLevels;
 use super::table::{FrozenMemtable, LsmTable};
@@ -91,16 +91,18 @@ impl BackgroundJob {
     }
 
     /// Creates a job that rewrites each corrupt SSTable in its own level.
-    pub(crate) fn scrub(
+    pub(super) fn scrub(
         id: u64,
         table: Arc<LsmTable>,
         inputs: Vec<(u8, Arc<SsTable>)>,
+        on_loss: LossCallback,
     ) -> (Arc<BackgroundJob>, Vec<JobPart>) {
         let bytes = inputs.iter().map(|(_, s)| s.file_bytes()).sum();
         let all = inputs.iter().map(|(_, s)| s.clone()).collect();
         let kind = BackgroundJobKind::Compaction(CompactionReason::Scrub);
         let mut job = BackgroundJob::new(id, table, kind, all, 0, bytes);
         job.removed = vec![TokenRange::ALL];
+        job.on_loss = Some(on_loss);
         let job = job.with_parts(inputs.len());
         let part = |(level, s)| JobPart::new(&job, vec![s], vec![TokenRange::ALL], level);
         let parts = inputs.into_iter().map(part).collect();
@@ -129,6 +131,7 @@ impl BackgroundJob {
             cancelled: AtomicBool::new(false),
             entries: AtomicU64::new(0),
             lost: Mutex::default(),
+            on_loss: None,
             results: Mutex::default(),
         }
     }

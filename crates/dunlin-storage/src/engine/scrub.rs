@@ -35,12 +35,17 @@ impl Engine {
     /// `quarantine/`. All SSTables are verified first, as in [`Engine::verify`]. A crash leaves either the
     /// old or the new SSTables.
     ///
+    /// `on_loss` receives [`SstScrubReport::lost`], which may be empty, before any read or restart can see the new
+    /// SSTables. It may run on a compaction thread and must not call the engine.
+    ///
     /// # Errors
     ///
     /// Fails if the table does not exist, free space is insufficient, I/O fails, or the call is interrupted.
+    /// If `on_loss` fails, returns its error and keeps the old SSTables.
     pub fn scrub(
         &self,
         table: TableId,
+        on_loss: impl Fn(&TokenRanges) -> Result<(), EngineError> + Send + Sync + 'static,
         on_progress: EngineProgressCallback<'_>,
     ) -> Result<SstScrubReport, EngineError> {
         let table = self.table(table)?;
@@ -65,7 +70,7 @@ impl Engine {
                 scrubbed.quarantined.push(quarantine(&*self.fs, sstable.path()).map_err(failed)?);
             }
             let id = jobs.next_id();
-            Ok(Some(BackgroundJob::scrub(id, table.clone(), inputs)))
+            Ok(Some(BackgroundJob::scrub(id, table.clone(), inputs, Box::new(on_loss))))
         })?;
         if let Some(job) = job {
             self.token_locks.unload(table.id);

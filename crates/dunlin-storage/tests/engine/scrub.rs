@@ -4,8 +4,9 @@ use crate::crash::workload;
 use crate::support::{EngineDriver, ModelRows, TABLES, all, tiny};
 use dunlin_storage::{EngineError, EngineProgress};
 use dunlin_testkit::fs::{FsFault, MemFs};
-use dunlin_types::{Token, TokenRange};
+use dunlin_types::{Token, TokenRange, TokenRanges};
 use std::ops::ControlFlow;
+use std::sync::mpsc;
 
 fn no_abort(_: EngineProgress) -> ControlFlow<()> {
     ControlFlow::Continue(())
@@ -46,7 +47,7 @@ fn intact_tables_pass_verify_and_scrub() {
         assert!(done == total && calls > 1);
         let stop = driver.engine().verify(table, &mut |_| ControlFlow::Break(()));
         assert_eq!(stop, Err(EngineError::Interrupted));
-        let scrubbed = driver.engine().scrub(table, &mut no_abort).expect("nothing to do");
+        let scrubbed = driver.engine().scrub(table, |_| Ok(()), &mut no_abort).expect("nothing to do");
         assert_eq!(scrubbed, dunlin_storage::SstScrubReport::default());
     }
     assert_eq!(all(driver.engine()), rows);
@@ -74,7 +75,7 @@ fn scrub_keeps_all_readable_rows() {
                 continue;
             }
             assert!(found.iter().all(|d| d.file == path), "{found:?}");
-            let scrubbed = driver.engine().scrub(table, &mut no_abort).expect("scrub");
+            let scrubbed = driver.engine().scrub(table, |_| Ok(()), &mut no_abort).expect("scrub");
             scrubs += 1;
             assert_eq!((scrubbed.rewritten, scrubbed.quarantined.len()), (1, 1));
             assert!(
@@ -107,18 +108,38 @@ fn scrub_keeps_all_readable_rows() {
 }
 
 #[test]
+fn scrub_drops_nothing_until_the_loss_is_recorded() {
+    let (fs, _) = directory();
+    let (path, _) = fs.files().into_iter().find(|(path, _)| path.ends_with(".sst")).expect("an SSTable");
+    assert!(fs.flip_bit(&path, 20, 1));
+    let table = if path.contains("/t11/") { TABLES[0] } else { TABLES[1] };
+    let driver = open(fs);
+    let (sender, reported) = mpsc::channel();
+    let fail = move |lost: &TokenRanges| {
+        sender.send(lost.clone()).expect("the receiver exists");
+        Err(EngineError::Rejected("not recorded".to_owned()))
+    };
+    let failed = driver.engine().scrub(table, fail, &mut no_abort);
+    assert_eq!(failed, Err(EngineError::Rejected("not recorded".to_owned())));
+    let scrubbed = driver.engine().scrub(table, |_| Ok(()), &mut no_abort).expect("scrub");
+    assert!(scrubbed.rewritten == 1 && !scrubbed.lost.is_empty(), "the corrupt SSTable must have been kept");
+    assert_eq!(reported.try_recv(), Ok(scrubbed.lost));
+}
+
+#[test]
 fn scrub_is_atomic() {
     let (fs, _) = directory();
     let (path, bytes) = fs.files().into_iter().find(|(path, _)| path.ends_with(".sst")).expect("an SSTable");
     assert!(fs.flip_bit(&path, bytes / 3, 1));
     let table = if path.contains("/t11/") { TABLES[0] } else { TABLES[1] };
-    let rows_of =
-        |driver: &EngineDriver| driver.engine().scrub(table, &mut no_abort).map(|_| all(driver.engine()));
+    let rows_of = |driver: &EngineDriver| {
+        driver.engine().scrub(table, |_| Ok(()), &mut no_abort).map(|_| all(driver.engine()))
+    };
     let after = rows_of(&open(fs.fork())).expect("scrub");
     for at in 1.. {
         let mut driver = open(fs.fork());
         driver.fs.fail_at(driver.fs.operations() + at, FsFault::Stop);
-        let done = driver.engine().scrub(table, &mut no_abort).is_ok();
+        let done = driver.engine().scrub(table, |_| Ok(()), &mut no_abort).is_ok();
         if done && !driver.fs.is_stopped() {
             assert!(at > 10, "only {at} operations");
             break;

@@ -101,7 +101,7 @@ fn corrupt_region(table: &str, corruption: FileCorruption) -> CorruptRegionInfo 
 /// Builds the scrub job. Corrupt ranges are recorded as lost (to be refetched from other replicas) before any
 /// data is dropped, so that a crash in between cannot make the table look complete.
 fn scrub(node: &Arc<Node>, tables: NamedTables) -> Result<TaskBody, AdminError> {
-    let node = Arc::downgrade(node);
+    let (lost, node) = (node.lost.clone(), Arc::downgrade(node));
     Ok(Box::new(move |engine, report| {
         let mut done = Vec::new();
         for (table, name) in &tables {
@@ -111,8 +111,15 @@ fn scrub(node: &Arc<Node>, tables: NamedTables) -> Result<TaskBody, AdminError> 
             }
             let ranges: TokenRanges = corruption.iter().map(|d| d.range.unwrap_or(TokenRange::ALL)).collect();
             mark_lost(&node, *table, name, &ranges)?;
-            let scrubbed = engine.scrub(*table, &mut |step| report(name, step))?;
-            mark_lost(&node, *table, name, &scrubbed.lost)?;
+            // The scrub may find more than the verification did.
+            let (recorded, id, label) = (lost.clone(), *table, name.clone());
+            let on_loss = move |ranges: &TokenRanges| {
+                recorded.add(id, ranges).map_err(|e| not_recorded(&label, e.to_string()))
+            };
+            let scrubbed = lost.keep_during(id, || {
+                let scrubbed = engine.scrub(id, on_loss, &mut |step| report(name, step))?;
+                mark_lost(&node, id, name, &scrubbed.lost).map(|()| scrubbed)
+            })?;
             done.push(ScrubbedTable {
                 table: name.clone(),
                 corrupt_locations: corruption.len(),
@@ -127,10 +134,12 @@ fn scrub(node: &Arc<Node>, tables: NamedTables) -> Result<TaskBody, AdminError> 
 }
 
 fn mark_lost(node: &Weak<Node>, table: TableId, name: &str, ranges: &TokenRanges) -> Result<(), EngineError> {
-    let failed =
-        |reason: String| EngineError::Io { what: format!("record the lost ranges of {name}"), reason };
-    let node = node.upgrade().ok_or_else(|| failed("the node is shutting down".to_owned()))?;
-    node.mark_lost(table, ranges).map_err(|e| failed(e.to_string()))
+    let node = node.upgrade().ok_or_else(|| not_recorded(name, "the node is shutting down".to_owned()))?;
+    node.mark_lost(table, ranges).map_err(|e| not_recorded(name, e.to_string()))
+}
+
+fn not_recorded(table: &str, reason: String) -> EngineError {
+    EngineError::Io { what: format!("record the lost ranges of {table}"), reason }
 }
 
 /// Handles `cleanup`: starts deleting the token ranges that this node no longer owns, provided that their

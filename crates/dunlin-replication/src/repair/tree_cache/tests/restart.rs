@@ -226,7 +226,10 @@ fn range_deletion_evicts_only_its_trees() {
 fn scrub_evicts_the_trees() {
     let (fs, node) = checkpointed();
     assert!(fs.flip_bit(&path_ending(&fs, ".sst").unwrap(), 20, 1));
-    assert_eq!(node.engine.scrub(TABLE, &mut |_| ControlFlow::Continue(())).unwrap().rewritten, 1);
+    assert_eq!(
+        node.engine.scrub(TABLE, |_| Ok(()), &mut |_| ControlFlow::Continue(())).unwrap().rewritten,
+        1
+    );
     assert_eq!((node.valid_leaves(), valid_after_start(&fs.fork())), (0, 0));
 }
 
