@@ -151,11 +151,6 @@ impl Engine {
             tables.insert(id, Arc::new(LsmTable::open(&*fs, id, listed, &shared, &chunks)?));
         }
         let (log, memtable_bytes) = open_log(&fs, &options, &tables, catalog.is_some() && !restored)?;
-        // Only now that the new log exists: without the plan, a startup would report the missing log as
-        // corruption.
-        if restored {
-            snapshot::finish(&*fs)?;
-        }
         if catalog.is_none() {
             // The catalog is written before the first table is created, so a manifest without one means it
             // was lost. Continuing would delete every table's files as obsolete.
@@ -164,6 +159,11 @@ impl Engine {
                 return Err(EngineError::corrupt(manifest::CATALOG, 0, what).into());
             }
             manifest::write_catalog(&*fs, &Catalog::new())?;
+        }
+        // Only now that the new log exists: without the plan, a startup would report the missing log as
+        // corruption. And only after all checks, because this deletes the files that the restore replaced.
+        if restored {
+            snapshot::finish(&*fs)?;
         }
         let catalog = catalog.unwrap_or_default();
         let archive = (options.archive_bytes_max > 0)

@@ -240,3 +240,13 @@ fn snapshot_corruption_is_detected_before_restore_changes_anything() {
         assert!(all(copy.engine()) == now && read_file(&copy.fs, RESTORED).is_err());
     }
 }
+
+#[test]
+fn replaced_files_are_kept_if_the_restored_catalog_is_missing() {
+    let (driver, ..) = with_snapshot(1);
+    restore(&driver.fs, "s").expect("restore");
+    driver.fs.remove("catalog").expect("remove");
+    let opened = Engine::open(std::sync::Arc::new(driver.fs.clone()), tiny());
+    assert!(opened.is_err_and(|error| error.to_string().contains("the catalog is missing")));
+    assert!(driver.fs.files().iter().any(|(path, _)| path.starts_with("replaced/")));
+}
