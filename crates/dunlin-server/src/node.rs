@@ -173,7 +173,8 @@ impl Node {
         tasks.push(self.runtime.spawn("verify-trees", Box::pin(self.repairer.clone().verify_trees())));
         let checkpoints = tree_checkpoints::run(self.store.clone(), self.runtime.clone());
         tasks.push(self.runtime.spawn("save-trees", Box::pin(checkpoints)));
-        tasks.push(self.runtime.spawn("purge", Box::pin(self.purge.clone().run())));
+        let other_workers = self.workers.iter().skip(1).map(|worker| worker.runtime.clone()).collect();
+        tasks.push(self.runtime.spawn("purge", Box::pin(self.purge.clone().run(other_workers))));
         tasks.push(self.runtime.spawn("cleanup", Box::pin(cleanup)));
         let resync = Resync {
             fs: self.fs.clone(),

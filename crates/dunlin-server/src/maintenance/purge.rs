@@ -19,6 +19,7 @@ use dunlin_storage::fs::Fs;
 use dunlin_storage::{Engine, EngineError, PurgeRule};
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{Micros, TableId, TokenRange};
+use futures::channel::oneshot;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -97,6 +98,15 @@ impl PurgeMargin {
     }
 }
 
+/// Waits until each of `workers` has run a task or has stopped.
+async fn wait_for_workers(workers: &[SharedRuntime]) {
+    for worker in workers {
+        let (sender, has_run) = oneshot::channel::<()>();
+        drop(worker.spawn("purge-margin", Box::pin(async move { drop(sender) })));
+        let _ = has_run.await;
+    }
+}
+
 impl TombstonePurger {
     /// Loads each vnode's tombstone purge time and repair times, as saved by the previous run, into
     /// `compared`. Repair times are used only if that run shut down cleanly (`clean`). An unreadable file is
@@ -129,7 +139,8 @@ impl TombstonePurger {
         self.repairer.repair_times()
     }
 
-    pub(crate) async fn run(self: Arc<Self>) {
+    /// Advances the purge horizons until the task is aborted. `other_workers` are all but the one that runs it.
+    pub(crate) async fn run(self: Arc<Self>, other_workers: Vec<SharedRuntime>) {
         // The callback is stored in the repairer, which this task owns: a strong reference would form a
         // cycle.
         let weak = Arc::downgrade(&self);
@@ -142,6 +153,8 @@ impl TombstonePurger {
         let mut swept = Weak::new();
         for round in (0..STEPS).cycle() {
             self.runtime.sleep(margin.pause).await;
+            // A suspended worker has messages waiting too, so the margin must not run meanwhile.
+            wait_for_workers(&other_workers).await;
             let settled = margin.settled_before(self.runtime.wall());
             let view = self.membership.views().load();
             // Until the layout and schema are known, ownership is unknown, so no repair state may be dropped.
@@ -294,10 +307,12 @@ fn without_times(mut proofs: RepairRecords) -> RepairRecords {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::TokioRuntime;
     use dunlin_replication::repair::repaired_at::{ExchangeId, ExchangeRole};
     use dunlin_storage::fs::create_dirs;
     use dunlin_testkit::fs::MemFs;
     use dunlin_types::{HostId, Token};
+    use futures::FutureExt;
     use std::collections::BTreeSet;
 
     #[test]
@@ -311,6 +326,16 @@ mod tests {
             assert!(margin.settled_before(at(now)) <= at(200), "{now}");
         }
         assert_eq!(margin.settled_before(at(5016)), at(5000));
+    }
+
+    #[test]
+    fn check_waits_for_a_suspended_worker() {
+        let suspended = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let worker: SharedRuntime = Arc::new(TokioRuntime::new().for_worker(suspended.handle().clone()));
+        let workers = [worker];
+        let mut wait = std::pin::pin!(wait_for_workers(&workers));
+        assert!(wait.as_mut().now_or_never().is_none());
+        suspended.block_on(wait);
     }
 
     #[test]
