@@ -109,8 +109,11 @@ fn waiters_up_to_the_reached_position_are_woken() {
         assert_eq!(early.try_recv(), Ok(Ok(())));
         assert_eq!(buffered.try_recv(), Ok(Ok(())));
         assert!(late.try_recv().is_err());
+        assert!(!waiters.reached(LogPosition(8), LogPosition(9)));
+        assert!(waiters.reached(LogPosition(9), LogPosition(9)));
         waiters.fail(&StoreError::Overloaded);
         assert_eq!(late.try_recv(), Ok(Err(StoreError::Overloaded)));
         assert_eq!(waiters.count(), 0);
+        assert!(!waiters.reached(LogPosition(9), LogPosition(9)));
     });
 }

@@ -45,14 +45,39 @@ struct WaiterQueues {
     number: u64,
 }
 
+/// Bounds of the positions in one queue. They are changed under the lock of the queues and read without it, so
+/// that the committer takes no lock which a worker needs for each write.
+struct PositionBounds {
+    /// Lowest position that a request waits for, or `u64::MAX` if none waits.
+    lowest: AtomicU64,
+    /// Highest position that any request has waited for.
+    highest: AtomicU64,
+}
+
+impl Default for PositionBounds {
+    fn default() -> PositionBounds {
+        PositionBounds { lowest: AtomicU64::new(u64::MAX), highest: AtomicU64::new(0) }
+    }
+}
+
+impl PositionBounds {
+    fn include(&self, position: LogPosition) {
+        if position.0 < self.lowest.load(Ordering::Relaxed) {
+            self.lowest.store(position.0, Ordering::Release);
+        }
+        if position.0 > self.highest.load(Ordering::Relaxed) {
+            self.highest.store(position.0, Ordering::Release);
+        }
+    }
+}
+
 /// Requests waiting for a commit log position, ordered by position.
 #[derive(Default)]
 pub(super) struct Waiters {
     queues: Mutex<WaiterQueues>,
     count: AtomicUsize,
-    /// Highest commit log position that any request has waited for, with one field per durability level.
-    wanted_durable: AtomicU64,
-    wanted_written: AtomicU64,
+    durable: PositionBounds,
+    written: PositionBounds,
 }
 
 impl Waiters {
@@ -78,11 +103,11 @@ impl Waiters {
         match goal {
             Durability::Synced => {
                 queues.durable.push(waiter);
-                self.wanted_durable.fetch_max(position.0, Ordering::Release);
+                self.durable.include(position);
             }
             Durability::Buffered => {
                 queues.written.push(waiter);
-                self.wanted_written.fetch_max(position.0, Ordering::Release);
+                self.written.include(position);
             }
         }
         self.count.fetch_add(1, Ordering::Relaxed);
@@ -101,9 +126,9 @@ impl Waiters {
         durable: LogPosition,
         written: LogPosition,
     ) -> Option<Durability> {
-        if self.wanted_durable.load(Ordering::Acquire) > durable.0 {
+        if self.durable.highest.load(Ordering::Acquire) > durable.0 {
             Some(Durability::Synced)
-        } else if self.wanted_written.load(Ordering::Acquire) > written.max(durable).0 {
+        } else if self.written.highest.load(Ordering::Acquire) > written.max(durable).0 {
             // An fsynced position has also been written, so either position satisfies a buffered request.
             Some(Durability::Buffered)
         } else {
@@ -111,53 +136,48 @@ impl Waiters {
         }
     }
 
-    /// Returns whether [`Waiters::complete`] would wake any waiter.
+    /// Returns whether [`Waiters::complete`] would wake any waiter. Takes no lock, so it may miss a request that
+    /// is being added; that request wakes the committer afterwards.
     pub(super) fn reached(&self, durable: LogPosition, written: LogPosition) -> bool {
-        let queues = self.queues.lock();
-        let first = |queue: &BinaryHeap<Reverse<Waiter>>| queue.peek().map(|Reverse(w)| w.position);
-        first(&queues.durable).is_some_and(|at| at <= durable)
-            || first(&queues.written).is_some_and(|at| at <= written.max(durable))
+        self.durable.lowest.load(Ordering::Acquire) <= durable.0
+            || self.written.lowest.load(Ordering::Acquire) <= written.max(durable).0
     }
 
     /// Wakes the waiters whose position has been reached, in order, and returns their number.
     pub(super) fn complete(&self, durable: LogPosition, written: LogPosition) -> usize {
-        let mut done = Vec::new();
-        {
-            let mut queues = self.queues.lock();
-            let queues = &mut *queues;
-            for (queue, reached) in
-                [(&mut queues.durable, durable), (&mut queues.written, written.max(durable))]
-            {
-                while queue.peek().is_some_and(|Reverse(waiter)| waiter.position <= reached) {
-                    done.extend(queue.pop().map(|Reverse(waiter)| waiter.sender));
-                }
-            }
-        }
-        let count = done.len();
-        self.respond(done, &Ok(()));
-        count
+        self.respond(durable, written.max(durable), &Ok(()))
     }
 
     /// Completes all waiters with `error`.
     pub(super) fn fail(&self, error: &StoreError) {
+        self.respond(LogPosition(u64::MAX), LogPosition(u64::MAX), &Err(error.clone()));
+    }
+
+    /// Sends `response` to the waiters up to the position of their queue, and returns their number.
+    fn respond(&self, durable: LogPosition, written: LogPosition, response: &WaitResult) -> usize {
         let mut done = Vec::new();
         {
             let mut queues = self.queues.lock();
             let queues = &mut *queues;
-            for queue in [&mut queues.durable, &mut queues.written] {
-                while let Some(Reverse(waiter)) = queue.pop() {
-                    done.push(waiter.sender);
+            for (queue, bounds, reached) in
+                [(&mut queues.durable, &self.durable, durable), (&mut queues.written, &self.written, written)]
+            {
+                let before = done.len();
+                while queue.peek().is_some_and(|Reverse(waiter)| waiter.position <= reached) {
+                    done.extend(queue.pop().map(|Reverse(waiter)| waiter.sender));
+                }
+                if done.len() > before {
+                    let lowest = queue.peek().map_or(u64::MAX, |Reverse(waiter)| waiter.position.0);
+                    bounds.lowest.store(lowest, Ordering::Release);
                 }
             }
         }
-        self.respond(done, &Err(error.clone()));
-    }
-
-    fn respond(&self, done: Vec<oneshot::Sender<WaitResult>>, response: &WaitResult) {
-        self.count.fetch_sub(done.len(), Ordering::Relaxed);
+        let count = done.len();
+        self.count.fetch_sub(count, Ordering::Relaxed);
         for waiter in done {
             // The request may have been cancelled.
             let _ = waiter.send(response.clone());
         }
+        count
     }
 }
