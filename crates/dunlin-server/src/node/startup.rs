@@ -6,7 +6,7 @@ use crate::maintenance::purge::TombstonePurger;
 use crate::readiness::Readiness;
 use crate::requests;
 use crate::settings;
-use crate::store::{Disk, InlineStore, LocalStore, StoreMode, ThreadedStore};
+use crate::store::{Disk, LocalStore, StoreHandle, StoreMode};
 use crate::tables::{self, EngineTables};
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};
@@ -191,9 +191,11 @@ fn start_store(
     runtime: &SharedRuntime,
 ) -> Result<Arc<dyn LocalStore>, StartError> {
     Ok(match mode {
-        StoreMode::Threads => ThreadedStore::start(engine, lost, disk, runtime, settings::threads(config))
-            .map_err(StartError::Threads)?,
-        StoreMode::Inline => InlineStore::start(engine, lost, disk, runtime.clone()),
+        StoreMode::Threads => {
+            StoreHandle::start_threaded(engine, lost, disk, runtime, settings::threads(config))
+                .map_err(StartError::Threads)?
+        }
+        StoreMode::Inline => StoreHandle::start_inline(engine, lost, disk, runtime),
     })
 }
 

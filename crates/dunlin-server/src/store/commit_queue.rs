@@ -67,7 +67,7 @@ impl CommitQueue {
         }
     }
 
-    /// Records how many requests a commit has completed. Only for a queue with a task that awaits `requested`.
+    /// Records how many requests a commit has completed.
     pub(super) fn record_batch(&self, completed: usize) {
         let decayed = self.batch.load(Ordering::Relaxed) / 2;
         self.batch.store(completed.max(decayed), Ordering::Relaxed);

@@ -1,14 +1,16 @@
 //! Implementation of `ReplicaStore` on the storage engine: the code shared by production and simulation.
 //!
 //! Writes go into the engine's log buffer and memtable on the caller's thread, which is fast. A *committer*
-//! then makes them durable in groups and wakes the waiting requests. [`threaded`] runs the committer on its
-//! own thread, and [`inline`] runs it on virtual time. Reads that miss the caches run on the [`ReadPool`].
+//! then makes them durable in groups and signals each worker, whose [`StoreHandle`] wakes the waiting requests.
+//! [`threaded`] runs the committer on its own thread, and [`inline`] runs it on virtual time. Reads that miss the
+//! caches run on the [`ReadPool`].
 
 mod backlog;
 mod commit_queue;
 pub(crate) mod corruption;
 mod disk;
 mod error;
+mod handle;
 pub mod inline;
 mod jobs;
 mod large;
@@ -47,12 +49,12 @@ use {parking_lot::Mutex, std::sync::atomic, std::thread};
 pub use backlog::BacklogMonitor;
 pub use disk::Disk;
 pub(crate) use error::store_error;
-pub use inline::InlineStore;
+pub use handle::StoreHandle;
 pub use jobs::EngineJob;
 pub use large::LargeRecords;
 pub use meters::Meters;
 pub use read_pool::{ReadPool, ReadPoolStats, ReadPriority};
-pub use threaded::{ThreadOptions, ThreadedStore};
+pub use threaded::ThreadOptions;
 
 /// Execution mode of the store's blocking work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -123,12 +125,10 @@ pub trait LocalStore: ReplicaStore {
 
     /// Returns the combined compaction write limit in bytes per second. 0 means unlimited, as in a store
     /// without throttling.
-    fn compaction_rate(&self) -> u64 {
-        0
-    }
+    fn compaction_rate(&self) -> u64;
 
     /// Sets the combined compaction write limit in bytes per second. 0 means unlimited.
-    fn set_compaction_rate(&self, _bytes_per_second: u64) {}
+    fn set_compaction_rate(&self, bytes_per_second: u64);
 }
 
 /// Runs `job` through [`LocalStore::run`] and returns its result.
@@ -149,7 +149,7 @@ pub(crate) async fn run_job<T: Send + 'static>(
     result.await.map_err(|_| StoreError::Stopping)
 }
 
-/// State and logic shared by the threaded and inline stores.
+/// State and logic shared by the handles of all workers and by the driver.
 struct StoreCore {
     engine: Arc<Engine>,
     runtime: SharedRuntime,
@@ -298,7 +298,9 @@ impl StoreCore {
         merged.inspect(|_| self.after_write(at.table, at.token, oldest_deletion)).map_err(store_error)
     }
 
-    /// Signals the queues in which the commit log has reached the position of a request.
+    /// Signals the queues in which the commit log has reached the position of a request. Takes no lock of a
+    /// queue. The committer calls this after each wakeup, also without a commit: a flush advances the commit log
+    /// too, and a request that started waiting at that moment would otherwise never be woken.
     fn signal_committed(&self) {
         let (durable, written) = (self.engine.durable(), self.engine.written());
         for queue in self.queues.load().iter().filter(|queue| queue.waiters.reached(durable, written)) {
@@ -307,7 +309,7 @@ impl StoreCore {
     }
 
     /// Runs one group commit: writes or fsyncs the commit log as the waiting requests require. Returns
-    /// whether it did so successfully; [`StoreCore::complete_waiters`] then wakes those requests.
+    /// whether it did so successfully; [`StoreCore::signal_committed`] then wakes those requests.
     fn commit(&self) -> bool {
         let done = match self.required_durability() {
             Some(Durability::Synced) => {
@@ -321,7 +323,7 @@ impl StoreCore {
             Some(Durability::Buffered) => self.engine.write_out().map(drop),
             None => return false,
         };
-        // Callers complete the waiters after a successful commit, so a failure is passed on to them here.
+        // Queues are signalled only for positions that were reached, so a failure is passed on here.
         if done.is_err() {
             self.disk.refresh(&self.engine);
             self.complete_waiters();

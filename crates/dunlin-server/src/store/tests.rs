@@ -1,7 +1,7 @@
 //! Tests of the store implementations: conformance, shutdown races and background threads.
 #![allow(clippy::disallowed_methods, reason = "the store's own threads are under test")]
 
-use super::{Disk, InlineStore, LocalStore, ThreadOptions, ThreadedStore, table_options};
+use super::{Disk, LocalStore, StoreHandle, StoreMode, ThreadOptions, table_options};
 use crate::runtime::TokioRuntime;
 use dunlin_cluster::LostRanges;
 use dunlin_replication::store::{ReplicaStore, StoreError};
@@ -71,10 +71,11 @@ fn both_stores_pass_the_conformance_suite() {
             }
             engine
         });
-        let threaded = ThreadedStore::start(one, lost(&fs[0]), disk(&fs[0]), &runtime, options()).unwrap();
+        let threaded =
+            StoreHandle::start_threaded(one, lost(&fs[0]), disk(&fs[0]), &runtime, options()).unwrap();
         conformance::store::run(&*threaded, TableId(1), TableId(2)).await;
         threaded.close().await.unwrap();
-        let inline = InlineStore::start(other, lost(&fs[1]), disk(&fs[1]), runtime);
+        let inline = StoreHandle::start_inline(other, lost(&fs[1]), disk(&fs[1]), &runtime);
         conformance::store::run(&*inline, TableId(1), TableId(2)).await;
         inline.close().await.unwrap();
     });
@@ -97,7 +98,7 @@ fn cold_record_is_read_on_the_pool_for_updates_and_timestamp_checks() {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     tokio.block_on(async {
         let runtime: SharedRuntime = Arc::new(TokioRuntime::new());
-        let store = ThreadedStore::start(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap();
+        let store = StoreHandle::start_threaded(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap();
         let mut seen = Vec::new();
         let mut change = |present: Option<Record>| {
             seen.push(present);
@@ -118,27 +119,41 @@ fn cold_record_is_read_on_the_pool_for_updates_and_timestamp_checks() {
 #[test]
 fn writes_of_other_workers_are_committed_until_the_store_is_closed() {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    tokio.block_on(async {
-        let (runtime, fs): (SharedRuntime, _) = (Arc::new(TokioRuntime::new()), Arc::new(MemFs::new()));
-        let engine = Engine::open(fs.clone(), EngineOptions::small()).unwrap();
-        engine.create_table(TableId(1), table_options(&table())).unwrap();
-        let store = ThreadedStore::start(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap();
-        // The store's threads outlive a handle.
-        drop(store.clone().for_worker(&runtime));
-        let handles = [(); 2].map(|()| store.clone().for_worker(&runtime));
-        let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
-        let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
-        let record = RecordBytes::from_record(&record);
-        let write = |worker: usize, durability| {
-            handles[worker].merge(KeyRef::new(TableId(1), Token(7), "k"), &record, durability)
-        };
-        let (buffered, synced) = (write(0, Durability::Buffered), write(1, Durability::Synced));
-        assert_eq!((buffered.await, synced.await, store.waiting()), (Ok(()), Ok(()), 0));
-        let last = write(1, Durability::Synced);
-        store.close().await.unwrap();
-        assert_eq!(last.await, Ok(()));
-        assert_eq!(write(0, Durability::Synced).await, Err(StoreError::Stopping));
-    });
+    for mode in [StoreMode::Threads, StoreMode::Inline] {
+        tokio.block_on(write_on_other_workers(mode));
+    }
+}
+
+async fn write_on_other_workers(mode: StoreMode) {
+    let (runtime, fs): (SharedRuntime, _) = (Arc::new(TokioRuntime::new()), Arc::new(MemFs::new()));
+    let engine = Engine::open(fs.clone(), EngineOptions::small()).unwrap();
+    engine.create_table(TableId(1), table_options(&table())).unwrap();
+    let store = match mode {
+        StoreMode::Threads => {
+            StoreHandle::start_threaded(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap()
+        }
+        StoreMode::Inline => StoreHandle::start_inline(engine, lost(&fs), disk(&fs), &runtime),
+    };
+    // The store outlives a handle.
+    drop(store.clone().for_worker(&runtime));
+    let handles = [(); 2].map(|()| store.clone().for_worker(&runtime));
+    let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
+    let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
+    let record = RecordBytes::from_record(&record);
+    let write = |worker: usize, durability| {
+        handles[worker].merge(KeyRef::new(TableId(1), Token(7), "k"), &record, durability)
+    };
+    let (buffered, synced) = (write(0, Durability::Buffered), write(1, Durability::Synced));
+    assert_eq!((buffered.await, synced.await, store.waiting()), (Ok(()), Ok(()), 0));
+    // After a commit of several writes, a task of the worker wakes the committer.
+    for _ in 0..2 {
+        let batch = [(); 8].map(|()| write(0, Durability::Synced));
+        futures::future::try_join_all(batch).await.unwrap();
+    }
+    let last = write(1, Durability::Synced);
+    store.close().await.unwrap();
+    assert_eq!(last.await, Ok(()));
+    assert_eq!(write(0, Durability::Synced).await, Err(StoreError::Stopping));
 }
 
 #[test]
@@ -149,7 +164,7 @@ fn write_racing_with_close_is_durable_or_rejected() {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let _entered = tokio.enter();
     let runtime: SharedRuntime = Arc::new(TokioRuntime::new());
-    let store = ThreadedStore::start(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap();
+    let store = StoreHandle::start_threaded(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap();
     let (token, key) = (Token(7), Key::new("k").unwrap());
     let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
     let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
@@ -193,7 +208,7 @@ fn flush_and_compaction_run_during_a_long_job() {
     let runtime: SharedRuntime = Arc::new(TokioRuntime::new());
     let store = {
         let _entered = tokio.enter();
-        ThreadedStore::start(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap()
+        StoreHandle::start_threaded(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap()
     };
     // A long job must not block flushes, compactions or short jobs.
     let (end, ended) = mpsc::channel::<()>();
@@ -247,7 +262,7 @@ fn cold_reads_leave_the_calling_thread_and_only_gets_fill_the_block_cache() {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     tokio.block_on(async {
         let runtime: SharedRuntime = Arc::new(TokioRuntime::new());
-        let store = ThreadedStore::start(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap();
+        let store = StoreHandle::start_threaded(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap();
         let worker = std::thread::current().id();
         let fails =
             move || (std::thread::current().id() == worker).then_some(FsFault::Error(ErrorKind::Other));
