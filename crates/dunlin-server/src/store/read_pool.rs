@@ -6,19 +6,15 @@
 use super::error::store_error;
 use dunlin_replication::store::StoreError;
 use dunlin_storage::{Engine, EngineError, ReadMode};
-use dunlin_types::MonoTime;
 use dunlin_types::runtime::SharedRuntime;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Maximum number of queued reads of each priority.
 const QUEUED_MAX: usize = 4096;
-/// Longest time that a client's read waits for a thread: the default timeout of a request.
-const CLIENT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Number of clients' reads in the pool from which workers no longer try the page cache. Most reads miss it
 /// then, and a miss costs the worker several times as much as handing the read over.
 const PROBE_BELOW: usize = 8;
@@ -44,7 +40,7 @@ pub struct ReadPoolStats {
     pub completed: u64,
     /// Number of reads that were rejected because the queue was full.
     pub rejected: u64,
-    /// Number of queued reads that were dropped because they had waited too long or their caller had left.
+    /// Number of queued reads that were dropped because their caller had stopped waiting.
     pub dropped: u64,
 }
 
@@ -88,12 +84,12 @@ struct ReadQueues {
 
 #[derive(Default)]
 struct Queue {
-    /// Reads that wait for a thread, each with the time at which it was queued.
-    waiting: VecDeque<(MonoTime, Read)>,
+    /// Reads that wait for a thread.
+    waiting: VecDeque<Read>,
     stats: ReadPoolStats,
 }
 
-/// A read, which is given the pool, or `None` if it has waited too long. Returns whether it ran.
+/// A read, which is given the pool, or `None` if the queue is full. Returns whether it ran.
 type Read = Box<dyn FnOnce(Option<&Pool>) -> bool + Send>;
 
 impl ReadPool {
@@ -129,8 +125,7 @@ impl ReadPool {
     /// # Errors
     ///
     /// Fails if `read` does. Fails with [`StoreError::Overloaded`], without having run it, if the queue is
-    /// full or a client's read has waited for five seconds, and with [`StoreError::Stopping`] if the process
-    /// is shutting down.
+    /// full, and with [`StoreError::Stopping`] if the process is shutting down.
     pub fn run<T, F>(
         &self,
         priority: ReadPriority,
@@ -175,7 +170,7 @@ impl ReadPool {
             let running = Arc::clone(pool);
             pool.thread_source.execute(Box::new(move || running.work(priority, read)));
         } else if queue.waiting.len() < QUEUED_MAX {
-            queue.waiting.push_back((pool.runtime.mono(), read));
+            queue.waiting.push_back(read);
             pool.unlock(queues);
         } else {
             queue.stats.rejected += 1;
@@ -204,9 +199,8 @@ impl Pool {
             stats.dropped += u64::from(!ran);
             let next = queues.start_next(self.threads_max);
             self.unlock(queues);
-            let Some((next, queued, read)) = next else { return };
-            let late = next == ReadPriority::Client && self.runtime.mono().since(queued) > CLIENT_WAIT_MAX;
-            (priority, ran) = (next, read((!late).then_some(self)));
+            let Some((next, read)) = next else { return };
+            (priority, ran) = (next, read(Some(self)));
         }
     }
 
@@ -232,7 +226,7 @@ impl ReadQueues {
 
     /// Takes the read that a free thread should run next, and counts it as active. Clients come first, except
     /// that they cannot take the last thread from background reads: repair must go on under any load.
-    fn start_next(&mut self, threads_max: usize) -> Option<(ReadPriority, MonoTime, Read)> {
+    fn start_next(&mut self, threads_max: usize) -> Option<(ReadPriority, Read)> {
         let order = match self.background.stats.active == 0 && self.client.stats.active > 0 {
             true => [ReadPriority::Background, ReadPriority::Client],
             false => [ReadPriority::Client, ReadPriority::Background],
@@ -242,9 +236,9 @@ impl ReadQueues {
                 return None;
             }
             let queue = self.of(priority);
-            let (queued, read) = queue.waiting.pop_front()?;
+            let read = queue.waiting.pop_front()?;
             queue.stats.active += 1;
-            Some((priority, queued, read))
+            Some((priority, read))
         })
     }
 }

@@ -14,13 +14,12 @@ use std::time::Duration;
 
 #[derive(Default)]
 struct ManualRuntime {
-    now: Mutex<MonoTime>,
     threads: Mutex<VecDeque<Box<dyn FnOnce() + Send>>>,
 }
 
 impl Clock for ManualRuntime {
     fn mono(&self) -> MonoTime {
-        *self.now.lock()
+        MonoTime(0)
     }
 
     fn wall(&self) -> Micros {
@@ -117,14 +116,12 @@ fn clients_do_not_starve_background_reads() {
 }
 
 #[test]
-fn abandoned_and_late_reads_are_dropped_unread() {
+fn abandoned_reads_are_dropped_unread() {
     let test = PoolTest::new(1);
-    let mut early = test.submit("abA");
-    *test.runtime.now.lock() = MonoTime(0).after(Duration::from_secs(6));
-    drop(test.submit("c"));
-    let _recent = test.submit("d");
-    assert_eq!(test.run_thread(), "adA");
-    assert_eq!(early.remove(1).now_or_never(), Some(Err(StoreError::Overloaded)));
+    let _first = test.submit("a");
+    drop(test.submit("bc"));
+    let _last = test.submit("d");
+    assert_eq!(test.run_thread(), "ad");
     let stats = ReadPoolStats { completed: 2, dropped: 2, ..ReadPoolStats::default() };
     assert_eq!(test.pool.stats(ReadPriority::Client), stats);
 }
