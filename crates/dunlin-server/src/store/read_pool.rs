@@ -197,7 +197,7 @@ impl Pool {
             stats.active -= 1;
             stats.completed += u64::from(ran);
             stats.dropped += u64::from(!ran);
-            let next = queues.start_next(self.threads_max);
+            let next = queues.start_next(priority, self.threads_max);
             self.unlock(queues);
             let Some((next, read)) = next else { return };
             (priority, ran) = (next, read(Some(self)));
@@ -224,10 +224,12 @@ impl ReadQueues {
             && (priority == ReadPriority::Client || background < threads_max.div_ceil(4))
     }
 
-    /// Takes the read that a free thread should run next, and counts it as active. Clients come first, except
-    /// that they cannot take the last thread from background reads: repair must go on under any load.
-    fn start_next(&mut self, threads_max: usize) -> Option<(ReadPriority, Read)> {
-        let order = match self.background.stats.active == 0 && self.client.stats.active > 0 {
+    /// Takes the read that a thread should run after one of priority `last`, and counts it as active. Clients
+    /// come first, except that they cannot take the last thread from background reads: repair must go on under
+    /// any load. A single thread alternates.
+    fn start_next(&mut self, last: ReadPriority, threads_max: usize) -> Option<(ReadPriority, Read)> {
+        let are_clients_served = self.client.stats.active > 0 || last == ReadPriority::Client;
+        let order = match self.background.stats.active == 0 && are_clients_served {
             true => [ReadPriority::Background, ReadPriority::Client],
             false => [ReadPriority::Client, ReadPriority::Background],
         };

@@ -116,6 +116,13 @@ fn clients_do_not_starve_background_reads() {
 }
 
 #[test]
+fn single_thread_alternates_between_the_priorities() {
+    let test = PoolTest::new(1);
+    let _reads = test.submit("abcdAB");
+    assert_eq!(test.run_thread(), "aAbBcd");
+}
+
+#[test]
 fn abandoned_reads_are_dropped_unread() {
     let test = PoolTest::new(1);
     let _first = test.submit("a");
