@@ -36,7 +36,7 @@ pub enum StoreError {
     /// The disk is too full for client writes.
     #[error("the disk is full: {0}")]
     DiskFull(String),
-    /// A queue is full, or flushes and compactions are behind. Nothing was applied; retry later.
+    /// A queue is full, or the commit log, flushes or compactions are behind. Nothing was applied; retry later.
     #[error("the store is overloaded")]
     Overloaded,
     /// A write was appended to the commit log, but the store could not complete it or wait for the log. The

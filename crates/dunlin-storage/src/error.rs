@@ -24,7 +24,7 @@ pub enum EngineError {
     OutOfFileDescriptors(String),
     /// Write stall: too much data awaits a commit, flush or compaction. Run [`crate::Engine::maintenance`] and
     /// retry.
-    #[error("write stall: flushes and compactions cannot keep up with writes ({bytes} bytes pending)")]
+    #[error("write stall: {bytes} bytes are waiting for a commit log write, a flush or a compaction")]
     Overloaded {
         /// Bytes awaiting a commit, flush or compaction.
         bytes: u64,
