@@ -58,6 +58,7 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("cannot bootstrap the cluster", DISK),
     ("failed to save repair times", DISK),
     ("failed to save request ids", DISK),
+    ("failed to save the Merkle trees", DISK),
     ("this node's data was restored", &["restore", "rollback", "flip-log"]),
     // Crashes, power losses and restarts must not cause this message.
     ("replaced by an older copy", &["rollback", "flip-log"]),

@@ -137,6 +137,7 @@ impl Engine {
             fs: &*self.fs,
             log: &self.log,
             observer: self.options.observer.as_deref(),
+            counters: &self.counters,
             shared: &self.shared,
             block_bytes: self.options.block_bytes,
             step_bytes: self.options.step_bytes,

@@ -10,4 +10,5 @@ pub(crate) struct EngineCounters {
     pub(crate) compactions: AtomicU64,
     pub(crate) bytes_compacted: AtomicU64,
     pub(crate) compactions_deferred: AtomicU64,
+    pub(crate) checkpoints_failed: AtomicU64,
 }

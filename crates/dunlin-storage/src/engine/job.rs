@@ -3,6 +3,7 @@
 //! When the last part of a job ([`super::job_part`]) has finished, all outputs replace the inputs in one
 //! manifest update.
 
+use super::counters::EngineCounters;
 use super::table::{FrozenMemtable, LsmTable, TableIo, VersionEdit};
 use crate::compaction::CompactionReason;
 use crate::compaction::purge::PurgeRule;
@@ -73,6 +74,7 @@ pub(crate) struct JobContext<'a> {
     pub(crate) fs: &'a dyn Fs,
     pub(crate) log: &'a CommitLog,
     pub(crate) observer: Option<&'a dyn TableObserver>,
+    pub(crate) counters: &'a EngineCounters,
     pub(crate) shared: &'a Arc<SstShared>,
     pub(crate) block_bytes: usize,
     pub(crate) step_bytes: u64,
@@ -82,7 +84,7 @@ pub(crate) struct JobContext<'a> {
 
 impl<'a> JobContext<'a> {
     pub(super) fn table_io(&self) -> TableIo<'a> {
-        TableIo { fs: self.fs, log: self.log, observer: self.observer }
+        TableIo { fs: self.fs, log: self.log, observer: self.observer, counters: self.counters }
     }
 }
 

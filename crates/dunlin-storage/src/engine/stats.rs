@@ -33,6 +33,8 @@ pub struct EngineStats {
     pub bytes_compacted: u64,
     /// Number of compactions deferred for lack of disk space.
     pub compactions_deferred: u64,
+    /// Number of checkpoints of the observer's state that could not be written.
+    pub checkpoints_failed: u64,
     /// Running flushes and compactions.
     pub running: Vec<RunningJob>,
     /// Bytes in the block cache.
@@ -113,6 +115,7 @@ impl Engine {
             compactions: count(&self.counters.compactions),
             bytes_compacted: count(&self.counters.bytes_compacted),
             compactions_deferred: count(&self.counters.compactions_deferred),
+            checkpoints_failed: count(&self.counters.checkpoints_failed),
             running: jobs.report(),
             cache_bytes: self.shared.cache.bytes(),
             cache_hits: self.shared.cache.hits(),

@@ -1,5 +1,6 @@
 //! Per-table LSM state: memtables, SSTables, and atomic changes to that set.
 
+use super::counters::EngineCounters;
 use super::levels::SstLevels;
 use crate::LogPosition;
 use crate::checkpoint::{self, CheckpointFileEnd, CheckpointStamp};
@@ -73,6 +74,7 @@ pub(crate) struct TableIo<'a> {
     pub(crate) fs: &'a dyn Fs,
     pub(crate) log: &'a CommitLog,
     pub(crate) observer: Option<&'a dyn TableObserver>,
+    pub(crate) counters: &'a EngineCounters,
 }
 
 /// Detects that a table receives no writes: its state when maintenance last found no compaction to run, and
@@ -353,6 +355,7 @@ impl LsmTable {
             && let Err(error) =
                 self.write_checkpoint(io, manifest.flushed, sstables.iter().map(|(_, s)| &**s))
         {
+            // The checkpoint stays due, and the caller of `Engine::checkpoint` reports a failure that lasts.
             tracing::debug!(dir = self.dir, %error, "failed to save the Merkle trees; will retry");
         }
         if let Err(error) = manifest::write_manifest(io.fs, &self.dir, self.id, &manifest) {
@@ -446,6 +449,7 @@ impl LsmTable {
         let written =
             checkpoint::write(io.fs, &self.checkpoint_path(), (self.id, observer), end.take(), stamp);
         self.checkpoint_due.store(written.is_err(), Ordering::Relaxed);
+        io.counters.checkpoints_failed.fetch_add(u64::from(written.is_err()), Ordering::Relaxed);
         *end = Some(written?);
         Ok(())
     }

@@ -436,6 +436,7 @@ fn store(node: &Node, all: &mut Vec<MetricSample>) {
             stats.compactions_deferred,
         ),
         ("flush_written_bytes", "Bytes written by flushes", stats.bytes_flushed),
+        ("merkle_checkpoints_failed", "Failed attempts to save Merkle trees", stats.checkpoints_failed),
         ("filter_negatives", "SSTable lookups ruled out by the filter or the token range", stats.filtered),
         ("filter_positives", "SSTable lookups that passed the filter and read a block", stats.unfiltered),
         ("block_cache_hits", "Block reads served from the cache", stats.cache_hits),

@@ -140,6 +140,22 @@ fn flushes_and_compactions_keep_the_leaves() {
     assert_eq!(valid_after_start(&fs), 15);
 }
 
+#[test]
+fn failed_checkpoints_are_counted_and_stay_due() {
+    let (fs, node) = checkpointed();
+    let full = FsFault::Error(io::ErrorKind::StorageFull);
+    fs.set_hook(Some(Box::new(move |operation| operation.path.contains(".trees").then_some(full))));
+    node.engine.flush(None).unwrap();
+    assert_eq!(
+        (node.engine.stats().checkpoints_failed, node.engine.tables_to_checkpoint()),
+        (1, vec![TABLE])
+    );
+    assert!(node.engine.checkpoint(TABLE).is_err());
+    fs.set_hook(None);
+    node.engine.checkpoint(TABLE).unwrap();
+    assert_eq!((node.engine.stats().checkpoints_failed, node.engine.tables_to_checkpoint()), (2, vec![]));
+}
+
 /// Appends checkpoints on request and for each kind of change to the SSTables. Continues after errors.
 fn workload(node: &Observed) {
     for round in 0..4 {
