@@ -9,14 +9,13 @@ use dunlin_storage::engine::MaintenanceLane;
 use dunlin_storage::fs::OsFs;
 use dunlin_storage::options::Strategy;
 use dunlin_storage::parallel::Threads;
-use dunlin_storage::{Engine, EngineError, EngineOptions, LogPosition, TableOptions, UpdateError};
+use dunlin_storage::{Engine, EngineError, EngineOptions, LogPosition, ReadMode, TableOptions};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::schema::Compression;
 use dunlin_types::{Actor, Durability, Generation, HostId, Key as KeyBytes, KeyRef, Micros, Record};
 use dunlin_types::{RecordValue, TableId, Token, TokenRange};
 use siphasher::sip::SipHasher24;
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::hash::Hasher;
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -123,25 +122,33 @@ impl Dunlin {
 
     /// Overwrites a key as a client would after reading it, superseding all current versions.
     fn update(&self, key: &Key, value: &[u8], durability: Durability) -> Result<LogPosition, EngineError> {
-        let change = |present: Option<Record>| {
-            // Read the clock while the key is locked, because a key's counters must increase.
-            let now = self.now();
-            let data = Some(Bytes::copy_from_slice(value));
-            let value = RecordValue { written: Micros(now), expires: None, data };
-            let mut set = match present {
-                Some(Record::Siblings(set)) => set,
-                _ => SiblingSet::default(),
-            };
-            let seen = set.seen().clone();
-            set.write(&seen, ACTOR, now, value);
-            Ok::<_, Infallible>(Record::Siblings(set))
-        };
-        let bytes = key_bytes(key)?;
-        match self.engine.update(KeyRef::new(TABLE, self.token(key), &bytes), change, durability) {
-            Ok((_, position)) => Ok(position),
-            Err(UpdateError::Engine(error)) => Err(error),
-            Err(UpdateError::Rejected(never)) => match never {},
+        let (bytes, mut pin) = (key_bytes(key)?, None);
+        let at = KeyRef::new(TABLE, self.token(key), &bytes);
+        loop {
+            let mut locked = self.engine.lock(at.token);
+            match locked.get(at.table, at.key) {
+                Err(EngineError::WouldBlock) => drop(locked),
+                present => {
+                    return locked.merge(at.table, at.key, &self.supersede(present?, value), durability);
+                }
+            }
+            self.engine.load(pin.get_or_insert_with(|| self.engine.pin(at)), ReadMode::Blocking)?;
         }
+    }
+
+    /// Returns the record in which `value` supersedes `present`. The key must be locked, because its counters
+    /// must increase.
+    fn supersede(&self, present: Option<Record>, value: &[u8]) -> Record {
+        let now = self.now();
+        let data = Some(Bytes::copy_from_slice(value));
+        let value = RecordValue { written: Micros(now), expires: None, data };
+        let mut set = match present {
+            Some(Record::Siblings(set)) => set,
+            _ => SiblingSet::default(),
+        };
+        let seen = set.seen().clone();
+        set.write(&seen, ACTOR, now, value);
+        Record::Siblings(set)
     }
 
     /// Passes a record's value to `show`; returns false if the record has no value, or several.

@@ -103,17 +103,6 @@ impl EngineError {
     }
 }
 
-/// Failure of [`crate::Engine::update`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum UpdateError<E> {
-    /// The update function rejected the change; nothing was written.
-    #[error("the update function rejected the change; nothing was written")]
-    Rejected(E),
-    /// The engine failed to read or write the record.
-    #[error(transparent)]
-    Engine(#[from] EngineError),
-}
-
 /// Failure to open a data directory or one of its files.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]

@@ -79,7 +79,7 @@ pub use engine::{
     MaintenanceLane, MaintenanceStep, RecordPin, RunningJob, SstScrubReport, TableContents, TableStats,
     WriteTimeLookup,
 };
-pub use error::{EngineError, OpenError, UpdateError};
+pub use error::{EngineError, OpenError};
 pub use log::LogStatistics;
 pub use log::scrub::{LogCorruption, LogScrub, scrub_log};
 pub use observer::{ObserverState, TableObserver};

@@ -5,7 +5,7 @@ use super::read::lookup;
 use super::token_locks::{PinnedRecords, TokenLocks};
 use crate::LogPosition;
 use crate::entry::decode;
-use crate::error::{EngineError, UpdateError};
+use crate::error::EngineError;
 use crate::read_mode::ReadMode;
 use dunlin_types::{Durability, KeyAddress, KeyRef, Record, TableId, Token, raw_record};
 use parking_lot::MutexGuard;
@@ -126,35 +126,6 @@ impl Engine {
     /// Fails like [`Engine::get_bytes_with`].
     pub fn load(&self, pin: &RecordPin, mode: ReadMode) -> Result<(), EngineError> {
         self.token_locks.load(pin.at(), || self.current(pin.at(), mode))
-    }
-
-    /// Performs an atomic read-modify-write of one record, and waits for the disk if it is not in memory.
-    ///
-    /// `change` receives the result of [`LockedToken::get`]. Its own result is merged into the stored record,
-    /// and returned with its log position.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`UpdateError::Rejected`] if `change` fails, and [`UpdateError::Engine`] if the read or the
-    /// write fails.
-    pub fn update<E>(
-        &self,
-        at: KeyRef<'_>,
-        change: impl FnOnce(Option<Record>) -> Result<Record, E>,
-        durability: Durability,
-    ) -> Result<(Record, LogPosition), UpdateError<E>> {
-        let mut pin = None;
-        loop {
-            let mut locked = self.lock(at.token);
-            let present = locked.get(at.table, at.key);
-            if !matches!(present, Err(EngineError::WouldBlock)) {
-                let record = change(present?).map_err(UpdateError::Rejected)?;
-                let position = locked.merge(at.table, at.key, &record, durability)?;
-                return Ok((record, position));
-            }
-            drop(locked);
-            self.load(pin.get_or_insert_with(|| self.pin(at)), ReadMode::Blocking)?;
-        }
     }
 
     fn current(&self, at: KeyRef<'_>, mode: ReadMode) -> Result<Option<Record>, EngineError> {

@@ -1,7 +1,7 @@
 //! Fault injection tests: every mutating operation fails once with each kind of error, and reads fail too.
 
 use crate::crash::workload;
-use crate::support::{EngineDriver, TABLES, all, key, latest, tiny, try_all, value};
+use crate::support::{EngineDriver, TABLES, all, key, latest, tiny, try_all, update, value};
 use dunlin_storage::{Engine, EngineError, MaintenanceLane};
 use dunlin_testkit::fs::{FsFault, FsOperationKind};
 use dunlin_types::{Durability, KeyRef, Micros, RecordValue};
@@ -194,11 +194,10 @@ fn rejected_write_is_not_applied() {
     let (token, key) = key(1);
     let long =
         latest(RecordValue { written: Micros(1), expires: None, data: Some(vec![b'x'; 400 << 10].into()) });
-    let change = |_| Ok::<_, std::convert::Infallible>(long.clone());
     let engine = driver.engine();
-    match engine.update(KeyRef::new(TABLES[0], token, &key), change, Durability::Synced) {
+    match update(engine, KeyRef::new(TABLES[0], token, &key), |_| long.clone(), Durability::Synced) {
         // The write was accepted, so the failure must surface when waiting for durability.
-        Ok((_, position)) => assert!(engine.commit().is_err() && engine.durable() < position),
+        Ok(position) => assert!(engine.commit().is_err() && engine.durable() < position),
         Err(error) => assert!(
             engine.get(KeyRef::new(TABLES[0], token, &key)).expect("reads still work").is_none(),
             "{error}"

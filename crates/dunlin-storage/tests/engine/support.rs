@@ -2,7 +2,7 @@
 
 use dunlin_storage::{
     CompactionOptions, Engine, EngineError, EngineOptions, LogPosition, MaintenanceLane, OpenError,
-    PurgeRule, Strategy, TableOptions,
+    PurgeRule, ReadMode, Strategy, TableOptions,
 };
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::raw_record::RecordView;
@@ -14,6 +14,20 @@ use dunlin_types::{
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// Reads a record into memory, and merges the result of `change` into it under the token's lock.
+pub fn update(
+    engine: &Engine,
+    at: KeyRef<'_>,
+    change: impl FnOnce(Option<Record>) -> Record,
+    durability: Durability,
+) -> Result<LogPosition, EngineError> {
+    let pin = engine.pin(at);
+    engine.load(&pin, ReadMode::Blocking)?;
+    let mut locked = engine.lock(at.token);
+    let record = change(locked.get(at.table, at.key)?);
+    locked.merge(at.table, at.key, &record, durability)
+}
 
 /// SplitMix64 random number generator.
 #[derive(Clone)]
@@ -182,15 +196,9 @@ impl EngineDriver {
                 let seen = set.seen().clone();
                 set.write(&seen, actor, counter, value);
                 logged = Some(Record::Siblings(set));
-                Ok::<_, std::convert::Infallible>(logged.clone().expect("just set"))
+                logged.clone().expect("just set")
             };
-            engine
-                .update(KeyRef::new(table, token, &key), change, durability)
-                .map(|(_, position)| position)
-                .map_err(|e| match e {
-                    dunlin_storage::UpdateError::Engine(e) => e,
-                    dunlin_storage::UpdateError::Rejected(never) => match never {},
-                })
+            update(engine, KeyRef::new(table, token, &key), change, durability)
         };
         match result {
             Ok(position) => {

@@ -1,8 +1,8 @@
 //! Tests of table creation and drop, data directory locking, and concurrent use of one engine.
 
-use crate::support::{EngineDriver, TABLES, all, key, latest, table_options, tiny, value};
+use crate::support::{EngineDriver, TABLES, all, key, latest, table_options, tiny, update, value};
 use dunlin_storage::fs::OsFs;
-use dunlin_storage::{Engine, EngineError, EngineOptions, MaintenanceLane, OpenError, UpdateError};
+use dunlin_storage::{Engine, EngineError, EngineOptions, MaintenanceLane, OpenError};
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, TableId,
@@ -106,17 +106,6 @@ fn written_since_skips_older_sstables() {
 }
 
 #[test]
-fn rejected_updates_change_nothing() {
-    let mut driver = EngineDriver::new(1, tiny());
-    driver.start().expect("open");
-    let (token, key) = key(1);
-    let rejected =
-        driver.engine().update(KeyRef::new(TABLES[0], token, &key), |_| Err("no"), Durability::Synced);
-    assert_eq!(rejected, Err(UpdateError::Rejected("no")));
-    assert_eq!(driver.engine().get(KeyRef::new(TABLES[0], token, &key)), Ok(None));
-}
-
-#[test]
 fn log_segments_are_released_and_reused() {
     let mut driver = EngineDriver::new(9, tiny());
     driver.start().expect("open");
@@ -167,10 +156,9 @@ fn threads_share_an_engine() {
                         let mut own = Context::new();
                         own.advance(actor, n);
                         set.write(&own, actor, n, value.clone());
-                        Ok::<_, ()>(Record::Siblings(set))
+                        Record::Siblings(set)
                     };
-                    engine
-                        .update(KeyRef::new(TABLES[1], token, &key), add, Durability::Synced)
+                    update(engine, KeyRef::new(TABLES[1], token, &key), add, Durability::Synced)
                         .expect("update");
                     let record = Record::Latest(LwwRecord::new(actor.host, value.clone()));
                     let position = engine

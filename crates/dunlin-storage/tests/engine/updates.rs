@@ -1,6 +1,6 @@
 //! Tests of the reads that writes depend on: they never wait for the disk, and are not stale.
 
-use crate::support::{EngineDriver, TABLES, latest, tiny};
+use crate::support::{EngineDriver, TABLES, latest, tiny, update};
 use dunlin_storage::{Engine, EngineError, EngineOptions, ReadMode};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{
@@ -60,9 +60,9 @@ fn pinned_record_is_read_once_despite_flushes_and_compactions() {
     let mut seen = None;
     let change = |present| {
         seen = present;
-        Ok::<_, ()>(sibling(12))
+        sibling(12)
     };
-    engine.update(AT, change, Durability::Buffered).expect("an update that may wait for the disk");
+    update(engine, AT, change, Durability::Buffered).expect("an update that may wait for the disk");
     assert_eq!(seen, Some(all));
 }
 
