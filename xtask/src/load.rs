@@ -1,5 +1,6 @@
 //! Runs the load generator, `dunlin bench`, and reads its JSON report and its per-second timeline.
 
+use crate::bench::stats::Measurements;
 use crate::process::{Background, RunCommand, command, sleep, wait_until};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -153,7 +154,8 @@ pub(crate) fn unix_ms() -> f64 {
 }
 
 fn summarise(timeline: &str, start: f64) -> Result<LoadWindow> {
-    let (mut failed, mut max_us, mut p99s, mut rates) = (0.0, 0.0_f64, Vec::new(), Vec::new());
+    let (mut failed, mut max_us) = (0.0, 0.0_f64);
+    let (mut p99s, mut rates) = (Measurements::default(), Measurements::default());
     for line in timeline.lines().filter(|line| !line.starts_with('#')) {
         let fields: Vec<f64> = line.split(' ').filter_map(|field| field.parse().ok()).collect();
         if let [time, succeeded, failures, _p50, p99, max] = fields[..]
@@ -165,14 +167,12 @@ fn summarise(timeline: &str, start: f64) -> Result<LoadWindow> {
             p99s.push(p99 / 1000.0);
         }
     }
-    p99s.sort_by(f64::total_cmp);
-    rates.sort_by(f64::total_cmp);
-    let worst_p99_ms = *p99s.last().context("the load's timeline is empty")?;
+    ensure!(!rates.0.is_empty(), "the load's timeline is empty");
     Ok(LoadWindow {
         failed,
-        median_rate: rates[(rates.len() - 1) / 2],
-        median_p99_ms: p99s[(p99s.len() - 1) / 2],
-        worst_p99_ms,
+        median_rate: rates.median(),
+        median_p99_ms: p99s.median(),
+        worst_p99_ms: p99s.max(),
         max_ms: max_us / 1000.0,
     })
 }

@@ -21,7 +21,7 @@ mod report;
 mod restart;
 mod scaling;
 mod stages;
-mod stats;
+pub(crate) mod stats;
 mod steps;
 mod syscalls;
 mod system;
