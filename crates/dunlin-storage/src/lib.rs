@@ -64,6 +64,8 @@ pub mod fuzzing;
 mod log;
 mod manifest;
 mod memtable;
+#[cfg(test)]
+mod memtable_tests;
 mod observer;
 pub mod options;
 pub mod parallel;
@@ -91,6 +93,10 @@ pub use snapshot::{EngineSnapshot, SnapshotTable};
 pub use sstable::probe;
 
 use dunlin_types::{Key, Record, RecordBytes, Token};
+
+// `memtable` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
+// versions.
+use {parking_lot::RwLock, std::sync::atomic};
 
 /// Position in the commit log. It increases with every append over the lifetime of a data directory; a write
 /// is durable once [`Engine::durable`] has reached its position. Zero precedes every write.

@@ -6,6 +6,9 @@
 //! A crate's unit tests are compiled against a second copy of that crate, whose traits the types here do not
 //! implement. The unit tests of `dunlin-storage` therefore include the source of [`fs`] with `#[path]`, and
 //! those of `dunlin-replication` the source of [`MemoryStore`]. These sources must not refer to `crate::`.
+//!
+//! `loom_sync.rs` is no module of this crate. The loom tests include it with `#[path]`, so that the simulator
+//! does not depend on loom.
 
 pub mod conformance;
 pub mod engine_fuzzing;

@@ -3,25 +3,13 @@
 #[path = "../../src/engine/token_locks.rs"]
 mod token_locks;
 
+use crate::loom_sync::{Mutex, MutexGuard};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{
     Actor, Context, Dot, Generation, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token,
 };
-use loom::sync::{Arc, MutexGuard};
+use loom::sync::Arc;
 use token_locks::TokenLocks;
-
-/// Loom's mutex with the interface of `parking_lot`.
-struct Mutex<T>(loom::sync::Mutex<T>);
-
-impl<T> Mutex<T> {
-    fn new(value: T) -> Mutex<T> {
-        Mutex(loom::sync::Mutex::new(value))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, T> {
-        self.0.lock().unwrap()
-    }
-}
 
 const AT: KeyRef<'static> = KeyRef { table: TableId(1), token: Token(1), key: b"k" };
 
