@@ -235,6 +235,7 @@ mod tests {
     struct ManualClockRuntime {
         mono: AtomicU64,
         ahead: AtomicI64,
+        preemption_points: Mutex<Vec<&'static str>>,
     }
 
     impl Clock for ManualClockRuntime {
@@ -269,6 +270,10 @@ mod tests {
 
         fn abort_process(&self, reason: &str) {
             panic!("{reason}");
+        }
+
+        fn preemption_point(&self, point: &'static str) {
+            self.preemption_points.lock().push(point);
         }
     }
 
@@ -316,6 +321,13 @@ mod tests {
         ] {
             assert_eq!(error(&node(own, others)), expected, "{own} among {others:?}");
         }
+    }
+
+    #[test]
+    fn preemption_points_reach_the_wrapped_runtime() {
+        let (runtime, clocks) = node(0, &[]);
+        clocks.preemption_point("local_read");
+        assert_eq!(*runtime.preemption_points.lock(), ["local_read"]);
     }
 
     #[test]

@@ -31,6 +31,8 @@ mod handler;
 pub mod identity;
 mod layout;
 mod lost_ranges;
+#[cfg(test)]
+mod lost_ranges_tests;
 mod membership;
 pub mod message;
 mod parts;
@@ -41,11 +43,17 @@ mod runs;
 pub mod schema;
 mod seeds;
 mod shared;
+#[cfg(test)]
+mod shared_tests;
 mod state;
 mod status;
 mod streaming;
 pub mod system_file;
 mod topology;
+
+// `lost_ranges` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
+// versions.
+use {parking_lot::Mutex, parking_lot::RwLock, std::sync::atomic};
 
 pub use consensus::changes::SchemaChanges;
 pub use data_directory::{MembershipError, check_data_directory, load_schema};
