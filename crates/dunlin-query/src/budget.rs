@@ -1,7 +1,7 @@
 //! Memory budgets that all connections of a node share.
 
+use super::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A shared memory budget, stored as the number of bytes still available.
 #[derive(Debug)]

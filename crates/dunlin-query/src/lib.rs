@@ -19,6 +19,8 @@ pub mod logins;
 mod page;
 mod passwords;
 pub mod quota;
+#[cfg(test)]
+mod quota_tests;
 mod read;
 mod result;
 pub mod roles;
@@ -33,6 +35,10 @@ mod system;
 pub mod trace_export;
 mod write;
 pub mod yield_budget;
+
+// `budget` and `quota` import this name from here, so that `tests/interleavings.rs` can substitute model-
+// checked versions.
+use std::sync::atomic;
 
 pub use error::QueryError;
 pub use page::fuzz_page;
