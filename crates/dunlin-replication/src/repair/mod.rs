@@ -70,8 +70,8 @@ use tokio::sync::Semaphore;
 use tree::{LEAF_RECORDS, RecordHasher};
 use tree_cache::TreeCache;
 
-// `repaired_at` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
-// versions.
+// `repaired_at` and `tree_cache` import these names from here, so that `tests/interleavings.rs` can
+// substitute model-checked versions.
 use {parking_lot::Mutex, std::sync::atomic};
 
 /// Maximum number of attempts at an exchange while the peer is overloaded.

@@ -6,6 +6,8 @@
 #[path = "../../../dunlin-testkit/src/store.rs"]
 mod memory_store;
 
+mod cache;
+
 use super::exchange::{
     Exchange, ExchangePeer, RangeDiff, RangeDiffBatch, RangeRepairResult, RepairError, RepairOutcome,
 };
@@ -69,6 +71,7 @@ const INITIATOR: HostId = HostId([9; 16]);
 const NOT_OWNED: Token = Token(u64::MAX);
 
 struct RepairTestNode {
+    runtime: Arc<InstantRuntime>,
     store: Arc<MemoryStore>,
     reader: RepairReader,
     local: LocalReplica,
@@ -82,7 +85,8 @@ struct RepairTestNode {
 
 impl RepairTestNode {
     fn new(page_records: usize) -> RepairTestNode {
-        let runtime: SharedRuntime = Arc::new(InstantRuntime::default());
+        let instant = Arc::new(InstantRuntime::default());
+        let runtime: SharedRuntime = instant.clone();
         let store = Arc::new(MemoryStore::new(runtime.clone()));
         let local = LocalReplica::new(store.clone(), runtime.clone(), Arc::new(HlcClock::default()));
         let trees = Arc::new(TreeCache::new(1 << 16));
@@ -110,6 +114,7 @@ impl RepairTestNode {
             Arc::new(FixedClusterInfo { version: 5 }),
         );
         RepairTestNode {
+            runtime: instant,
             store,
             reader,
             local,
@@ -265,6 +270,30 @@ fn only_the_differing_record_is_transferred() {
     assert_eq!((outcome.leaves_differing, outcome.records_sent, outcome.records_received), (1, 0, 1));
     assert_eq!(requests, ["tree", "tree", "tree", "tree", "list", "fetch"]);
     assert_eq!(a.contents(), b.contents());
+}
+
+#[test]
+fn record_is_not_sent_if_its_range_is_lost_while_it_is_read() {
+    for sender in 0..2 {
+        let replicas = || {
+            let nodes = [RepairTestNode::new(100), RepairTestNode::new(100)];
+            nodes[sender].put(7, 1, 2);
+            nodes[1 - sender].put(7, 1, 1);
+            nodes[sender].store.scan_ms.store(100, Ordering::SeqCst);
+            nodes[sender].store.read_ms.store(100, Ordering::SeqCst);
+            nodes
+        };
+        // The sender's last wait in an exchange is for the record that it sends.
+        let nodes = replicas();
+        exchange(&nodes[0], &nodes[1], RANGE, RepairPurpose::Repair).0.unwrap();
+        let last_wait = nodes[sender].runtime.waits.load(Ordering::Relaxed);
+        let nodes = replicas();
+        let store = nodes[sender].store.clone();
+        let lose = move || store.needs_resync.store(true, Ordering::SeqCst);
+        nodes[sender].runtime.at.lock().insert(last_wait, Box::new(lose));
+        assert!(exchange(&nodes[0], &nodes[1], RANGE, RepairPurpose::Repair).0.is_err(), "sender {sender}");
+        assert_ne!(nodes[0].contents(), nodes[1].contents(), "sender {sender}");
+    }
 }
 
 #[test]

@@ -8,9 +8,7 @@
 //! Memory is bounded: when there are too many leaves, every tree is folded to half as many by adding up the
 //! sums of adjacent leaves.
 
-#[cfg(test)]
-mod tests;
-
+use super::Mutex;
 use super::by_table::tables_of;
 use super::cached_tree::{CachedLeaf, CachedTree};
 use super::leaf::LeafRead;
@@ -18,7 +16,6 @@ use super::tree::LEAF_RECORDS;
 use dunlin_storage::{ObserverState, TableObserver};
 use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::{Micros, TableId, Token, TokenRange};
-use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -217,6 +214,11 @@ impl TreeCache {
     /// Returns the number of cached leaves, for metrics.
     pub fn leaves(&self) -> usize {
         self.index.lock().leaves
+    }
+
+    #[cfg(test)]
+    pub(super) fn are_stripes_empty(&self) -> bool {
+        self.stripes.iter().all(|stripe| stripe.0.lock().is_empty())
     }
 
     fn stripes_of(&self, range: TokenRange) -> &[TreeStripe] {

@@ -372,6 +372,21 @@ fn request_id_of_a_failed_store_is_not_cached() {
 }
 
 #[test]
+fn retry_of_a_failed_write_is_applied_although_a_later_write_covers_its_dot() {
+    let cluster = RequestTestCluster::new(1, 1);
+    let mut write = cluster.write(&key("k"), "v", Consistency::Quorum);
+    write.request_id = Some([9; 16]);
+    cluster.sim.run(async {
+        cluster.nodes[0].store.fails_late.store(true, Ordering::SeqCst);
+        cluster.put(0, write.clone()).await.unwrap_err();
+        cluster.nodes[0].store.fails_late.store(false, Ordering::SeqCst);
+        cluster.put(0, cluster.write(&key("k"), "later", Consistency::Quorum)).await.unwrap();
+        cluster.put(0, write).await.unwrap();
+        assert_eq!(cluster.stored_values(0, &key("k")), ["v"]);
+    });
+}
+
+#[test]
 fn level_any_reports_maybe_applied_if_the_hint_fsync_fails() {
     let mut cluster = RequestTestCluster::new(3, 2);
     let fs = Arc::new(MemFs::new());

@@ -2,8 +2,12 @@
 
 mod restart;
 
-use super::*;
-use crate::repair::tree::HashSum;
+use crate::repair::leaf::LeafRead;
+use crate::repair::tree::{HashSum, LEAF_RECORDS};
+use crate::repair::tree_cache::TreeCache;
+use dunlin_storage::{ObserverState, TableObserver};
+use dunlin_types::codec::DecodeError;
+use dunlin_types::{Micros, TableId, Token, TokenRange};
 use proptest::prelude::*;
 
 const TABLE: TableId = TableId(1);
@@ -88,7 +92,7 @@ fn full_cache_folds_trees_and_then_evicts_them() {
     trees.written(TABLE, Token(0));
     trees.open(TABLE, b, Micros(0), 3);
     // Even fully folded, the first tree does not fit alongside the second.
-    assert_eq!(trees.plan(TABLE, a, Micros(0)).map(|p| p.leaves.len()), None);
+    assert_eq!(trees.plan(TABLE, a, Micros(0)).map(|p| p.cached().count()), None);
     assert_eq!(trees.leaves(), 8);
     trees.open(TABLE, a, Micros(0), 2);
     assert_eq!(trees.leaves(), 8, "the larger tree was halved");
@@ -123,7 +127,7 @@ fn writes_find_a_tree_in_every_stripe_that_it_overlaps() {
     trees.written(TABLE, Token(u64::MAX));
     assert_eq!(stale(&trees, TokenRange::ALL, 0), [1, 3]);
     trees.removed(TABLE, range(5, 5));
-    assert!(trees.stripes.iter().all(|stripe| stripe.0.lock().is_empty()));
+    assert!(trees.are_stripes_empty());
 }
 
 fn save(trees: &TreeCache, whole: bool) -> Vec<Vec<u8>> {
@@ -174,7 +178,7 @@ proptest! {
                 (1..4, Some(plan)) => {
                     let (sum, upto) = (HashSum::from_digest([n; 16]), Micros(u64::MAX - u64::from(n % 2)));
                     let leaf = LeafRead { sum, records: n.into(), from: Micros((n % 60).into()), upto };
-                    trees.store_leaf(&plan, usize::from(n) % plan.leaves.len(), leaf);
+                    trees.store_leaf(&plan, usize::from(n) % plan.cached().count(), leaf);
                 }
                 (4, _) => trees.written(TABLE, Token(r.first.0 + u64::from(n))),
                 (5, _) if n < 64 => trees.removed(TABLE, r),
