@@ -44,3 +44,9 @@ mod unknown_tables;
 pub mod unowned_writes;
 pub mod view;
 pub mod views;
+#[cfg(test)]
+mod views_tests;
+
+// `views` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
+// versions.
+use arc_swap::{ArcSwap, Guard};

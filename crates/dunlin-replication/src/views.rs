@@ -4,9 +4,9 @@
 //! worker but the first uses an equal copy of it, so that requests on different workers update no common
 //! reference count. Every read compares the copy with the current view, and renews it if that has changed.
 
+use super::{ArcSwap, Guard};
 use crate::message::ReplicaRejection;
 use crate::view::View;
-use arc_swap::{ArcSwap, Guard};
 use dunlin_ring::{Fence, FenceMismatch, LayoutStamp};
 use dunlin_types::HostId;
 use dunlin_types::runtime::BoxFuture;
@@ -159,38 +159,5 @@ impl Views {
             }
             changed.await;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::view::ViewParts;
-
-    fn view(revision: u32) -> View {
-        let parts = ViewParts {
-            me: HostId([1; 16]),
-            data_center: "dc1".to_owned(),
-            layouts: Vec::new(),
-            read_version: 0,
-            schema: Arc::default(),
-            alive: Default::default(),
-            not_serving: Default::default(),
-            addresses: Default::default(),
-        };
-        let mut view = View::build(parts, None);
-        view.revision = revision;
-        view
-    }
-
-    #[test]
-    fn worker_has_its_own_copy_of_the_view_that_any_worker_published_last() {
-        let main = Views::new(view(1));
-        let (one, other) = (main.for_worker(), main.for_worker());
-        let first = one.load();
-        assert!(Arc::ptr_eq(&first, &one.load()), "the copy is kept until the view changes");
-        assert!(!Arc::ptr_eq(&first, &main.load()) && !Arc::ptr_eq(&first.schema, &other.load().schema));
-        other.set(view(2));
-        assert_eq!([&main, &one, &other].map(|views| views.peek().revision), [2; 3]);
     }
 }

@@ -1,17 +1,27 @@
-//! Loom model check of late tombstones against repair and purging under all interleavings, using the
-//! production source files.
+//! Loom model checks of the state that workers share, using the production source files. The tests in this
+//! file check late tombstones against repair and purging.
 #![allow(clippy::unwrap_used, dead_code)]
 
 #[path = "../src/repair/by_table.rs"]
 mod by_table;
+#[path = "../../dunlin-testkit/src/loom_sync.rs"]
+mod loom_sync;
 #[path = "../src/repair/repaired_at.rs"]
 mod repaired_at;
+#[path = "interleavings/request_ids.rs"]
+mod request_ids;
+#[path = "interleavings/trees.rs"]
+mod trees;
+#[path = "interleavings/view.rs"]
+mod view;
+#[path = "interleavings/view_copies.rs"]
+mod view_copies;
 
-use dunlin_replication::view;
+use dunlin_replication::message;
 use dunlin_types::{HostId, Micros, TableId, Token, TokenRange};
-use loom::sync::MutexGuard;
 use loom::sync::atomic::{self, AtomicBool, AtomicU64, Ordering};
 use loom::thread;
+use loom_sync::Mutex;
 use repaired_at::{ExchangeId, ExchangeRole, RepairTimes};
 use std::sync::Arc;
 
@@ -19,15 +29,6 @@ const TABLE: TableId = TableId(1);
 const RANGE: TokenRange = TokenRange::ALL;
 const PEER: HostId = HostId([1; 16]);
 const EXCHANGE: ExchangeId = ExchangeId { peer: PEER, side: ExchangeRole::Initiator, number: 1 };
-
-#[derive(Default)]
-struct Mutex<T>(loom::sync::Mutex<T>);
-
-impl<T> Mutex<T> {
-    fn lock(&self) -> MutexGuard<'_, T> {
-        self.0.lock().unwrap()
-    }
-}
 
 /// Returns repair times, and the purge limit that compaction was last told.
 fn repair_times() -> (Arc<RepairTimes>, Arc<AtomicU64>) {

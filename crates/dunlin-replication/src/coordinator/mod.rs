@@ -12,6 +12,8 @@ mod errors;
 mod fallback_replicas;
 pub mod get;
 mod idempotency_cache;
+#[cfg(test)]
+mod idempotency_cache_tests;
 mod inspect;
 mod liveness;
 mod local_range;
@@ -52,6 +54,10 @@ use idempotency_cache::IdempotencyCache;
 use std::sync::Arc;
 use std::time::Duration;
 use stragglers::BackgroundCalls;
+
+// `idempotency_cache` imports these names from here, so that `tests/interleavings.rs` can substitute model-
+// checked versions.
+use parking_lot::{Mutex, MutexGuard};
 
 /// Coordinates the client reads, writes and scans of one worker. Cheap to clone.
 #[derive(Clone)]

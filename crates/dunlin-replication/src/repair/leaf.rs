@@ -67,7 +67,8 @@ impl LeafRead {
         self.upto = self.upto.min(*horizons.end());
     }
 
-    pub(super) fn join(self, other: LeafRead) -> LeafRead {
+    /// Returns the result for the union of two disjoint slices.
+    pub fn join(self, other: LeafRead) -> LeafRead {
         LeafRead {
             sum: self.sum + other.sum,
             records: self.records.saturating_add(other.records),
