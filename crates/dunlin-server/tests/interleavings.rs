@@ -1,17 +1,24 @@
-//! Loom model check of writers and the commit thread under all interleavings, using the production source
-//! files.
+//! Loom model checks of the store's threads, using the production source files. The tests in this file check
+//! writers against the commit thread.
 #![allow(clippy::unwrap_used, dead_code)]
 
+#[path = "interleavings/job_queue.rs"]
+mod job_queue;
+#[path = "../../dunlin-testkit/src/loom_sync.rs"]
+mod loom_sync;
 #[path = "../src/store/notifier.rs"]
 mod notifier;
+#[path = "interleavings/readers.rs"]
+mod readers;
 #[path = "../src/store/waiters.rs"]
 mod waiters;
 
 use dunlin_replication::store::StoreError;
 use dunlin_storage::LogPosition;
 use dunlin_types::Durability;
+use loom::sync::Arc;
 use loom::sync::atomic::{self, AtomicU64, Ordering};
-use loom::sync::{Arc, MutexGuard};
+use loom_sync::Mutex;
 use notifier::ThreadNotifier;
 use waiters::Waiters;
 
@@ -20,15 +27,6 @@ mod thread {
 
     /// Returns immediately, since a timeout may expire at any moment.
     pub fn park_timeout(_: std::time::Duration) {}
-}
-
-#[derive(Default)]
-struct Mutex<T>(loom::sync::Mutex<T>);
-
-impl<T> Mutex<T> {
-    fn lock(&self) -> MutexGuard<'_, T> {
-        self.0.lock().unwrap()
-    }
 }
 
 #[derive(Default)]

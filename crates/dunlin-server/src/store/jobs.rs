@@ -1,13 +1,13 @@
 //! Bounded queue of jobs that wait for the disk and therefore run off the workers.
 
+use super::Mutex;
+use super::atomic::{AtomicUsize, Ordering};
 use super::error::store_error;
 use super::notifier::ThreadNotifier;
 use dunlin_replication::store::StoreError;
 use dunlin_storage::{Engine, EngineError};
 use dunlin_types::runtime::BoxFuture;
-use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::oneshot;
 
 /// Maximum number of jobs in a queue.
@@ -66,31 +66,5 @@ impl JobQueue {
         for (_, sender) in self.queue.lock().drain(..) {
             let _ = sender.send(Err(StoreError::Stopping));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dunlin_storage::EngineOptions;
-    use dunlin_testkit::fs::MemFs;
-    use std::sync::Arc;
-
-    #[test]
-    fn job_whose_turn_comes_during_another_runs_after_it() {
-        let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::small()).unwrap();
-        let (queue, order) = (Arc::new(JobQueue::default()), Arc::new(Mutex::new(Vec::new())));
-        let (same_queue, first, second) = (queue.clone(), order.clone(), order.clone());
-        drop(queue.add(Box::new(move |engine| {
-            same_queue.run_next_in_turn(engine);
-            first.lock().push(1);
-            Ok(())
-        })));
-        drop(queue.add(Box::new(move |_| {
-            second.lock().push(2);
-            Ok(())
-        })));
-        queue.run_next_in_turn(&engine);
-        assert_eq!(*order.lock(), [1, 2]);
     }
 }

@@ -13,6 +13,8 @@ mod error;
 mod handle;
 pub mod inline;
 mod jobs;
+#[cfg(test)]
+mod jobs_tests;
 mod large;
 mod meters;
 mod notifier;
@@ -22,6 +24,8 @@ mod read_pool;
 #[cfg(test)]
 mod read_pool_tests;
 mod read_threads;
+#[cfg(test)]
+mod read_threads_tests;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -42,9 +46,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
 
-// `notifier` and `waiters` import these names from here, so that `tests/interleavings.rs` can substitute
-// model-checked versions.
-use {parking_lot::Mutex, std::sync::atomic, std::thread};
+// `jobs`, `notifier`, `read_threads` and `waiters` import these names from here, so that
+// `tests/interleavings.rs` can substitute model-checked versions.
+use {
+    parking_lot::{Condvar, Mutex, MutexGuard},
+    rustix::process::{getpriority_process, setpriority_process},
+    std::{sync::atomic, thread},
+};
 
 pub use backlog::BacklogMonitor;
 pub use disk::Disk;
@@ -245,13 +253,26 @@ impl StoreCore {
         durability: Durability,
         queue: &CommitQueue,
     ) -> BoxFuture<'static, Result<(), StoreError>> {
-        let reached = || match durability {
-            Durability::Synced => self.engine.durable(),
-            Durability::Buffered => self.engine.written(),
-        };
-        if reached() >= position {
-            return ready(Ok(()));
+        match self.has_reached(position, durability) {
+            true => ready(Ok(())),
+            false => self.add_waiter(position, durability, queue),
         }
+    }
+
+    fn has_reached(&self, position: LogPosition, durability: Durability) -> bool {
+        match durability {
+            Durability::Synced => self.engine.durable() >= position,
+            Durability::Buffered => self.engine.written() >= position,
+        }
+    }
+
+    /// Waits for a position that the commit log had not reached a moment ago.
+    fn add_waiter(
+        &self,
+        position: LogPosition,
+        durability: Durability,
+        queue: &CommitQueue,
+    ) -> BoxFuture<'static, Result<(), StoreError>> {
         let Some(waiting) = queue.waiters.add(position, durability) else {
             // Not `Overloaded`: a write that gets here is already applied and may still become durable.
             return ready(Err(StoreError::Unconfirmed(
@@ -259,8 +280,8 @@ impl StoreCore {
             )));
         };
         // The committer would not complete this waiter after a commit log failure, or if the store's last commit
-        // has ended since the check above.
-        match self.engine.accepts_writes() && reached() < position {
+        // has just ended.
+        match self.engine.accepts_writes() && !self.has_reached(position, durability) {
             true => queue.request_commit(),
             false => drop(self.complete(queue)),
         }

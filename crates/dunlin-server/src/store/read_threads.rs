@@ -8,15 +8,14 @@
 #![allow(clippy::disallowed_methods)]
 
 use super::read_pool::{ReadWork, ThreadSource};
-use parking_lot::{Condvar, Mutex, MutexGuard};
-use rustix::process::{getpriority_process, setpriority_process};
+use super::{Condvar, Mutex, MutexGuard, getpriority_process, setpriority_process, thread};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
 /// Amount by which the threads' nice value exceeds that of the process. Against one busy worker, such a thread
 /// gets a tenth of a core.
-const NICE_INCREMENT: i32 = 10;
+pub(super) const NICE_INCREMENT: i32 = 10;
 
 /// Threads that are started on demand, up to a limit, and end when this is dropped.
 pub(super) struct ReadThreads(Arc<ReadThreadsShared>);
@@ -72,7 +71,7 @@ impl Drop for ReadThreads {
 impl ReadThreadsShared {
     fn spawn(self: &Arc<Self>) -> io::Result<()> {
         let shared = Arc::clone(self);
-        std::thread::Builder::new().name("dunlin-read".into()).spawn(move || shared.run()).map(drop)
+        thread::Builder::new().name("dunlin-read".into()).spawn(move || shared.run()).map(drop)
     }
 
     /// Wakes or starts a thread if work is queued and no thread is on its way to the queue. If all threads are
@@ -116,30 +115,5 @@ impl ReadThreadsShared {
                 (state.is_waking, state.idle) = (false, state.idle - 1);
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::sync::{Barrier, mpsc};
-
-    #[test]
-    fn work_runs_in_parallel_up_to_the_limit_at_a_lower_priority() {
-        let threads = ReadThreads::start(4).unwrap();
-        let (barrier, (done, results)) = (Arc::new(Barrier::new(4)), mpsc::channel());
-        for _ in 0..200 {
-            let (barrier, done) = (barrier.clone(), done.clone());
-            threads.execute(Box::new(move || {
-                barrier.wait();
-                done.send((std::thread::current().id(), getpriority_process(None).unwrap())).unwrap();
-            }));
-        }
-        let mut seen = Vec::new();
-        for (thread, nice) in results.iter().take(200) {
-            assert_eq!(nice, (getpriority_process(None).unwrap() + NICE_INCREMENT).min(19));
-            seen.extend((!seen.contains(&thread)).then_some(thread));
-        }
-        assert_eq!(seen.len(), 4);
     }
 }

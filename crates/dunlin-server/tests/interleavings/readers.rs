@@ -1,0 +1,110 @@
+//! No read stays queued while a read thread sleeps or could be started, and all threads end when they are
+//! dropped. Loom reports either failure as a deadlock.
+
+#[path = "../../src/store/read_threads.rs"]
+mod read_threads;
+
+use crate::loom_sync::{Condvar, Mutex, MutexGuard, model, spawn};
+use read_pool::ThreadSource;
+use read_threads::ReadThreads;
+use std::io;
+use std::sync::Arc;
+
+/// The part of the read pool that its threads use.
+mod read_pool {
+    pub type ReadWork = Box<dyn FnOnce() + Send>;
+
+    pub trait ThreadSource {
+        fn execute(&self, work: ReadWork);
+    }
+}
+
+// A model's threads all run on the test's thread, which must keep its priority.
+fn getpriority_process(_: Option<()>) -> io::Result<i32> {
+    Ok(0)
+}
+
+fn setpriority_process(_: Option<()>, _: i32) -> io::Result<()> {
+    Ok(())
+}
+
+mod thread {
+    use std::cell::Cell;
+    use std::io;
+
+    thread_local! {
+        /// Number of threads that the running model can still start.
+        pub static AVAILABLE: Cell<usize> = const { Cell::new(0) };
+    }
+
+    pub struct Builder;
+
+    impl Builder {
+        pub fn new() -> Builder {
+            Builder
+        }
+
+        pub fn name(self, _: String) -> Builder {
+            self
+        }
+
+        pub fn spawn(self, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+            AVAILABLE.set(AVAILABLE.get().checked_sub(1).ok_or(io::ErrorKind::WouldBlock)?);
+            super::spawn(work);
+            Ok(())
+        }
+    }
+}
+
+/// A number of completed steps, for which threads can wait.
+#[derive(Default)]
+struct Steps {
+    count: Mutex<usize>,
+    changed: Condvar,
+}
+
+impl Steps {
+    /// Completes a step, and waits until `wanted` steps are complete.
+    fn add_and_wait(&self, wanted: usize) {
+        let mut count = self.count.lock();
+        *count += 1;
+        self.changed.notify_all();
+        while *count < wanted {
+            self.changed.wait(&mut count);
+        }
+    }
+}
+
+/// Queues a read that completes a step, and occupies its thread until `wanted` steps are complete.
+fn read(threads: &ReadThreads, steps: &Arc<Steps>, wanted: usize) {
+    let steps = steps.clone();
+    threads.execute(Box::new(move || steps.add_and_wait(wanted)));
+}
+
+#[test]
+fn second_read_gets_a_thread_while_the_first_one_runs() {
+    model(2, || {
+        thread::AVAILABLE.set(2);
+        let (threads, steps) = (ReadThreads::start(2).unwrap(), Arc::new(Steps::default()));
+        read(&threads, &steps, 3);
+        read(&threads, &steps, 0);
+        steps.add_and_wait(3);
+    });
+}
+
+/// The last read may be queued while the only thread sleeps and the start of another has not failed yet.
+#[test]
+fn reads_go_on_if_no_second_thread_can_be_started() {
+    model(2, || {
+        thread::AVAILABLE.set(1);
+        let (threads, steps) = (Arc::new(ReadThreads::start(2).unwrap()), Arc::new(Steps::default()));
+        read(&threads, &steps, 3);
+        steps.add_and_wait(2);
+        let (same_threads, same_steps) = (threads.clone(), steps.clone());
+        let other_worker = spawn(move || read(&same_threads, &same_steps, 0));
+        steps.add_and_wait(4);
+        read(&threads, &steps, 0);
+        steps.add_and_wait(6);
+        other_worker.join().unwrap();
+    });
+}
