@@ -1,9 +1,9 @@
 //! Bind markers (`?` and `:name`): placeholders whose values are sent separately from the statement text.
 //!
 //! The text protocol has no bind markers. In the native protocol a statement is parsed once to collect its
-//! markers ([`crate::parse_markers`]) and again with the bound values ([`crate::parse_with`]). Parsing again
-//! costs less than a microsecond and ensures that the statement is always interpreted against the current
-//! schema.
+//! markers ([`crate::parse_markers`]) and again with the bound values ([`crate::parse_with`]), unless they
+//! can be bound into a [`crate::Template`]. Either way it is planned against the current schema at every
+//! execution.
 
 use bytes::{Buf, Bytes};
 

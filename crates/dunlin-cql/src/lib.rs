@@ -33,6 +33,7 @@ pub mod splitter;
 pub mod statement;
 pub mod syntax;
 pub mod system;
+mod template;
 pub mod value;
 
 pub use literal::Literal;
@@ -45,3 +46,4 @@ pub use reply::{Body, CqlReply, ReplyCell};
 pub use splitter::Splitter;
 pub use statement::Statement;
 pub use syntax::SyntaxError;
+pub use template::Template;

@@ -36,6 +36,14 @@ impl Literal {
         text.parse().map_or(Literal::Number(text), Literal::Integer)
     }
 
+    /// Creates the literal that replaces a bind marker with this value.
+    pub(crate) fn bound(value: BoundValue) -> Literal {
+        match value {
+            BoundValue::Null => Literal::Null,
+            value => Literal::Bound(value),
+        }
+    }
+
     /// Returns the kind of literal for error messages, such as "a string".
     pub fn kind(&self) -> &'static str {
         match self {

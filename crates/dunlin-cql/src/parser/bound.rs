@@ -33,7 +33,7 @@ impl StatementParser<'_> {
     pub(super) fn value_of(&mut self, column: &str) -> ParseResult<Literal> {
         match self.marker("", || MarkerKind::Column(column.to_owned()))? {
             None => self.literal_or_call(0),
-            Some(bound) => Ok(bound_literal(bound)),
+            Some(bound) => Ok(Literal::bound(bound)),
         }
     }
 
@@ -41,7 +41,7 @@ impl StatementParser<'_> {
     pub(super) fn list_marker(&mut self, column: &str) -> ParseResult<Option<Vec<Literal>>> {
         match self.marker("", || MarkerKind::List(column.to_owned()))? {
             None => Ok(None),
-            Some(BoundValue::Unknown) => Ok(Some(vec![bound_literal(BoundValue::Unknown)])),
+            Some(BoundValue::Unknown) => Ok(Some(vec![Literal::bound(BoundValue::Unknown)])),
             Some(BoundValue::Value(list)) => {
                 // Check the declared length before decoding: a bound list has the same limit as a literal
                 // one.
@@ -50,7 +50,7 @@ impl StatementParser<'_> {
                     return Err(self.error(format!("more than {KEYS_PER_STATEMENT_MAX} keys")));
                 }
                 match decode_list(list) {
-                    Some(elements) => Ok(Some(elements.into_iter().map(bound_literal).collect())),
+                    Some(elements) => Ok(Some(elements.into_iter().map(Literal::bound).collect())),
                     None => Err(self.error("the value bound to IN is not a valid list")),
                 }
             }
@@ -98,13 +98,6 @@ impl StatementParser<'_> {
                 Err(_) => Err(self.error(format!("the value bound to {option} is not a valid uuid"))),
             },
         }
-    }
-}
-
-fn bound_literal(bound: BoundValue) -> Literal {
-    match bound {
-        BoundValue::Null => Literal::Null,
-        bound => Literal::Bound(bound),
     }
 }
 

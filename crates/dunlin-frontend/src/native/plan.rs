@@ -1,12 +1,12 @@
 //! Planning of native protocol statements into cluster operations or results that this node produces locally.
 
-use super::prepared::CachedStatement;
+use super::prepared::{CachedStatement, TEMPLATE_TEXT_BYTES_MAX};
 use super::reply::{ResponseFormat, context_column};
 use super::tables::{VirtualSelect, is_virtual, table_of};
 use dunlin_cql::binds::{BoundValues, Marker, MarkerKind};
 use dunlin_cql::operation::{Describe, Projection, SchemaChange, Selector, WriteOperation};
 use dunlin_cql::statement::Statement as Parsed;
-use dunlin_cql::{Operation, SessionState, parse_markers, parse_with, plan};
+use dunlin_cql::{Operation, SessionState, Template, parse_markers, parse_with, plan};
 use dunlin_native::column::{Column, ColumnSpecs, ColumnType, Scalar};
 use dunlin_native::request::Parameters;
 use dunlin_native::response::{self, SchemaChangeType};
@@ -42,7 +42,10 @@ pub(super) fn plan_statement(
     state: &SessionState,
     schema: &Schema,
 ) -> Result<NativePlan, QueryError> {
-    let statement = parse_with(text, values)?;
+    let statement = match prepared.and_then(|prepared| prepared.template.as_ref()?.bind(values)) {
+        Some(statement) => statement,
+        None => parse_with(text, values)?,
+    };
     match &statement {
         Parsed::Select(select) => {
             if let Some(table) = table_of(&select.table, &state.keyspace) {
@@ -241,8 +244,11 @@ pub(super) fn prepare(
     if markers.len() > usize::from(u16::MAX) {
         return Err(invalid(format!("too many bind markers: {}, the maximum is 65535", markers.len())));
     }
+    let template =
+        if text.len() <= TEMPLATE_TEXT_BYTES_MAX { Template::new(&parsed, markers.len()) } else { None };
     let ready = |columns, returns_context, table| CachedStatement {
         text: text.to_owned(),
+        template,
         keyspace: state.keyspace.clone(),
         columns,
         returns_context,

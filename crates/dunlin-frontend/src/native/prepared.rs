@@ -1,6 +1,7 @@
 //! Cache of prepared statements, keyed by ids that are identical on every node.
 
 use bytes::Bytes;
+use dunlin_cql::Template;
 use dunlin_native::ColumnSpecs;
 use dunlin_types::TableDef;
 use dunlin_types::schema::Schema;
@@ -16,6 +17,10 @@ const BYTES_MAX: usize = 32 << 20;
 const WORKER_BYTES_MAX: usize = 4 << 20;
 /// Approximate memory overhead of a cached statement, excluding its text.
 const STATEMENT_BYTES: usize = 1024;
+/// Approximate size of a statement's template in bytes, for each byte of its text.
+const TEMPLATE_FACTOR: usize = 8;
+/// Maximum length in bytes of a statement that gets a template.
+pub(super) const TEMPLATE_TEXT_BYTES_MAX: usize = 2048;
 
 /// Error message for a prepared statement whose table was dropped or replaced.
 pub(super) const TABLE_REPLACED: &str = "the table was dropped or re-created with other columns since this statement was prepared: prepare it again";
@@ -23,6 +28,8 @@ pub(super) const TABLE_REPLACED: &str = "the table was dropped or re-created wit
 /// A cached prepared statement.
 pub(super) struct CachedStatement {
     pub text: String,
+    /// Syntax tree that saves parsing the text at each execution, if the statement can have one.
+    pub template: Option<Template>,
     /// Keyspace for the statement's unqualified names.
     pub keyspace: String,
     /// Result columns, if the statement returns rows.
@@ -72,6 +79,7 @@ impl CachedStatement {
         };
         CachedStatement {
             text: self.text.clone(),
+            template: self.template.clone(),
             keyspace: self.keyspace.clone(),
             columns: self.columns.as_deref().cloned().map(Arc::new),
             returns_context: self.returns_context,
@@ -80,7 +88,8 @@ impl CachedStatement {
     }
 
     fn bytes(&self) -> usize {
-        STATEMENT_BYTES + self.text.len()
+        let template = if self.template.is_some() { TEMPLATE_FACTOR * self.text.len() } else { 0 };
+        STATEMENT_BYTES + self.text.len() + template
     }
 
     /// Returns whether the table still has the columns reported to clients. Some drivers would misread the
@@ -171,6 +180,7 @@ mod tests {
     fn statement(text: String) -> CachedStatement {
         CachedStatement {
             text,
+            template: None,
             keyspace: "ks".to_owned(),
             columns: None,
             returns_context: false,

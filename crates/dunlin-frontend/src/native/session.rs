@@ -401,7 +401,7 @@ impl NativeSession {
         let started = services.runtime().mono();
         services.stats.statements.fetch_add(1, Ordering::Relaxed);
         self.client.count_statement();
-        // A prepared statement's id is short, but its full text is parsed again, so count the text.
+        // A prepared statement's id is short, but its full text may be parsed again, so count the text.
         let bytes = bytes
             + pieces.iter().filter_map(JobStatement::prepared).map(|known| known.text.len()).sum::<usize>();
         let max = services.settings.statement_bytes;

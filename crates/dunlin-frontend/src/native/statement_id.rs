@@ -146,8 +146,14 @@ mod tests {
     #[test]
     fn id_starts_with_legacy_id() {
         let (keyspace, text) = (String::new(), "USE a".to_owned());
-        let statement =
-            CachedStatement { text, keyspace, columns: None, returns_context: false, table: None };
+        let statement = CachedStatement {
+            text,
+            template: None,
+            keyspace,
+            columns: None,
+            returns_context: false,
+            table: None,
+        };
         let older = blake3::hash(b"dunlin\0USE a");
         assert!(id_of(&statement, &ColumnSpecs::default()).starts_with(&older.as_bytes()[..TEXT_BYTES]));
     }
