@@ -1,18 +1,19 @@
 //! Adaptive throttle for repair and streaming: finds the highest rate at which client tail latency stays
 //! about where it is without background work. I/O-free; the caller supplies the time.
 //!
-//! The rate falls after a window with too many slow requests and rises after one without. Work is charged
-//! after it is done, as a pause. Concurrent transfers share one token bucket, and thus one rate.
+//! After each window, the rate changes in proportion to the difference between the share of slow requests and
+//! [`SLOW_SHARE`] (an integral controller). It therefore settles where the 99th percentile of latency is
+//! [`SLOW_FACTOR`] times its baseline, however the slow requests are spread over time. Work is charged after it
+//! is done, as a pause. Concurrent transfers share one token bucket, and thus one rate.
 
 use crate::speculative_retry::Quantile;
 use dunlin_types::{MonoTime, TokenBucket};
 use std::time::Duration;
 
-/// Initial rate in bytes per second (Cassandra's default for streaming). Slow requests alone do not lower the
-/// rate below it, so that transfers finish.
+/// Initial rate in bytes per second (Cassandra's default for streaming), and the minimum rate of a node without a
+/// baseline.
 const RATE_INITIAL: u64 = 24 << 20;
-/// Minimum rate in bytes per second, used when the node falls behind on client requests and would start
-/// rejecting them.
+/// Minimum rate in bytes per second, so that transfers finish.
 const RATE_MIN: u64 = 4 << 20;
 const RATE_MAX: u64 = 1 << 30;
 /// Size of one chunk of work while clients are active. It does not grow with the rate, because requests wait
@@ -28,8 +29,13 @@ const WINDOW: Duration = Duration::from_millis(100);
 /// which allows for scheduler delays.
 const SLOW_FACTOR: u32 = 2;
 const SLOW_MIN: Duration = Duration::from_millis(3);
-/// Multiple of the slow-request threshold above which the mean latency means that the node is falling behind.
-const BEHIND_FACTOR: u32 = 2;
+/// Share of slow requests at which the rate stays the same.
+const SLOW_SHARE: f64 = 0.01;
+/// Relative change of the rate per window and unit of that share: 5 % up after a window without slow requests.
+const GAIN: f64 = 5.0;
+/// Time after which the baseline is measured anew if even the minimum rate has left too many requests slow. The
+/// cause is then something else, such as more clients, and must not slow down a transfer until it ends.
+const BASELINE_STALE_AFTER: Duration = Duration::from_secs(60);
 
 /// Rate limiter for repair and streaming that adapts to client latency.
 pub(crate) struct BackgroundThrottle {
@@ -43,6 +49,8 @@ pub(crate) struct BackgroundThrottle {
     tail: Quantile,
     /// The 99th percentile without background work; `None` if the node has never served requests without it.
     baseline: Option<Duration>,
+    /// Last time at which the rate was well above its minimum, or the baseline was measured.
+    baseline_confirmed: MonoTime,
     window: ThrottleWindow,
 }
 
@@ -51,8 +59,6 @@ struct ThrottleWindow {
     began: MonoTime,
     requests: u32,
     slow: u32,
-    /// Sum of the latencies of all requests in the window.
-    took: Duration,
 }
 
 impl Default for BackgroundThrottle {
@@ -66,6 +72,7 @@ impl Default for BackgroundThrottle {
             last_request: None,
             tail,
             baseline,
+            baseline_confirmed: MonoTime::default(),
             window,
         }
     }
@@ -80,7 +87,6 @@ impl BackgroundThrottle {
         self.tail.observe(took);
         self.window.requests += 1;
         self.window.slow += u32::from(took > self.slow_threshold());
-        self.window.took += took;
         if now.since(self.window.began) >= WINDOW {
             self.adjust_rate(now);
         }
@@ -96,22 +102,21 @@ impl BackgroundThrottle {
         let tail = self.tail.estimate();
         // No background work ran recently, so this window gives the baseline latency.
         if !is_recent(self.paused_until, now) {
-            (self.baseline, self.rate) = (tail, RATE_INITIAL);
+            (self.baseline, self.baseline_confirmed, self.rate) = (tail, now, RATE_INITIAL);
             return;
         }
         self.baseline = self.baseline.min(tail);
-        let is_behind =
-            self.baseline.is_some() && window.took / window.requests > self.slow_threshold() * BEHIND_FACTOR;
-        let rate_limit = match window.slow * 100 > window.requests {
-            true if is_behind => RATE_MIN,
-            true => RATE_INITIAL,
-            false => RATE_MAX,
-        };
-        if self.rate > rate_limit {
-            self.rate = rate_limit.max(self.rate - self.rate / 4);
+        let slow_share = f64::from(window.slow) / f64::from(window.requests);
+        let factor = (1.0 + GAIN * (SLOW_SHARE - slow_share)).max(0.5);
         // Raise the rate only if it actually limited work in this window.
-        } else if self.paused_until > Some(window.began) {
-            self.rate = rate_limit.min(self.rate + self.rate / 10);
+        if factor < 1.0 || self.paused_until > Some(window.began) {
+            let rate_min = if self.baseline.is_some() { RATE_MIN } else { RATE_INITIAL };
+            self.rate = ((self.rate as f64 * factor) as u64).clamp(rate_min, RATE_MAX);
+        }
+        if self.rate > 2 * RATE_MIN {
+            self.baseline_confirmed = now;
+        } else if now.since(self.baseline_confirmed) >= BASELINE_STALE_AFTER {
+            (self.baseline, self.baseline_confirmed) = (tail, now);
         }
     }
 
@@ -188,17 +193,17 @@ mod tests {
 
     #[test]
     fn rate_converges_to_where_requests_slow_down_for_any_number_of_transfers() {
-        for (transfers, bearable) in [(3, 40), (12, 40), (12, 300)] {
+        for (transfers, bearable) in [(3, 12), (3, 40), (12, 40), (12, 300)] {
             let mut throttle = BackgroundThrottle::default();
             run(&mut throttle, 5, 0, |_| 2 * MS);
             let rate =
                 run(&mut throttle, 20, transfers, |rate| MS * if rate > bearable * MIB { 50 } else { 2 });
-            assert!((bearable * 3 / 4..=bearable).contains(&rate), "{transfers} at {bearable}: {rate}");
+            assert!((bearable * 2 / 3..=bearable).contains(&rate), "{transfers} at {bearable}: {rate}");
         }
     }
 
     #[test]
-    fn high_baseline_latency_does_not_throttle_and_rate_never_reaches_zero() {
+    fn high_baseline_latency_does_not_throttle() {
         let mut far = BackgroundThrottle::default();
         run(&mut far, 5, 0, |_| 80 * MS);
         assert!(run(&mut far, 20, 4, |_| 80 * MS) > 900);
@@ -207,12 +212,27 @@ mod tests {
             new.abs_diff(RATE_INITIAL / MIB) <= 1,
             "a new node has no baseline and stays at the initial rate: {new}"
         );
-        // Requests become slow during the transfer, regardless of its rate.
-        for (took, least) in [(6 * MS, RATE_INITIAL), (80 * MS, RATE_MIN)] {
-            let mut throttle = BackgroundThrottle::default();
+    }
+
+    #[test]
+    fn slow_requests_with_another_cause_lower_the_rate_only_for_a_while() {
+        let mut throttle = BackgroundThrottle::default();
+        run(&mut throttle, 5, 0, |_| 2 * MS);
+        let rate = run(&mut throttle, 50, 4, |_| 6 * MS);
+        assert!(rate.abs_diff(RATE_MIN / MIB) <= 1, "{rate}");
+        assert!(run(&mut throttle, 40, 4, |_| 6 * MS) > 900);
+    }
+
+    #[test]
+    fn rare_bursts_of_slow_requests_count_by_their_share() {
+        // Bursts of 5 requests, each of which is more than 1 % of its window.
+        for (period, expected) in [(1000, 100..=1024), (250, 3..=5)] {
+            let (mut throttle, requests) = (BackgroundThrottle::default(), std::cell::Cell::new(0));
             run(&mut throttle, 5, 0, |_| 2 * MS);
-            let rate = run(&mut throttle, 8, 4, |_| took);
-            assert!(rate.abs_diff(least / MIB) <= 1, "{took:?}: {rate}");
+            let rate = run(&mut throttle, 20, 4, |_| {
+                MS * if requests.replace(requests.get() + 1) % period < 5 { 50 } else { 2 }
+            });
+            assert!(expected.contains(&rate), "every {period} requests: {rate}");
         }
     }
 }
