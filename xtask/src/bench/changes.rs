@@ -55,7 +55,7 @@ impl ChangesBench {
         let mut run = ChangesRun { options: self, cluster, csv, records, errors: Vec::new() };
         let title = format!("{} MiB, {} requests/s", self.mib, self.rate);
         let columns = format!(
-            "{title} | seconds | records moved ÷ minimum | p99 before (ms) | {}",
+            "{title} | seconds | records moved ÷ minimum | p99 before (ms) | p99 ÷ before | {}",
             LoadWindow::HEADERS
         );
         println!("{}", table_header(&columns));
@@ -103,9 +103,13 @@ impl ChangesRun<'_> {
             change(&mut self.cluster)?;
             self.cluster.nodetool(1, "wait").read()
         })?;
-        let during = load.since(start)?.cells();
+        let during = load.since(start)?;
+        let slowdown = during.median_p99_ms / p99_before;
         let moved = (self.records_moved() - moved_before) / self.records as f64 / copies;
-        println!("| {name} | {seconds:.1} | {moved:.2} | {p99_before:.1} | {during} |");
+        println!(
+            "| {name} | {seconds:.1} | {moved:.2} | {p99_before:.1} | {slowdown:.1} | {} |",
+            during.cells()
+        );
         self.errors.extend(load.errors()?);
         drop(load);
         self.cluster.dunlin(1, "verify").arg(&self.csv).read().map(drop)
