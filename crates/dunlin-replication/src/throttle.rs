@@ -21,8 +21,11 @@ const RATE_MAX: u64 = 1 << 30;
 const CHUNK_BYTES: usize = 32 << 10;
 /// Minimum pause, matching the timer resolution. A shorter pause is carried over to the next one.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// Time for which clients count as active after the last response, and background work after its last pause.
+/// Time for which clients count as active after the last response.
 const ACTIVE_FOR: Duration = Duration::from_secs(1);
+/// Time after the last pause from which latencies give the baseline. In shorter gaps of a topology change, requests
+/// are still slowed down by the work of other nodes.
+const BASELINE_AFTER: Duration = Duration::from_secs(10);
 /// Length of the window over which request latencies are evaluated.
 const WINDOW: Duration = Duration::from_millis(100);
 /// Multiple of the baseline 99th percentile above which a request is slow. It must also exceed [`SLOW_MIN`],
@@ -101,7 +104,7 @@ impl BackgroundThrottle {
             std::mem::replace(&mut self.window, ThrottleWindow { began: now, ..ThrottleWindow::default() });
         let tail = self.tail.estimate();
         // No background work ran recently, so this window gives the baseline latency.
-        if !is_recent(self.paused_until, now) {
+        if self.paused_until.is_none_or(|at| now.since(at) >= BASELINE_AFTER) {
             (self.baseline, self.baseline_confirmed, self.rate) = (tail, now, RATE_INITIAL);
             return;
         }
@@ -221,6 +224,19 @@ mod tests {
         let rate = run(&mut throttle, 50, 4, |_| 6 * MS);
         assert!(rate.abs_diff(RATE_MIN / MIB) <= 1, "{rate}");
         assert!(run(&mut throttle, 40, 4, |_| 6 * MS) > 900);
+    }
+
+    #[test]
+    fn short_gap_in_background_work_does_not_raise_the_baseline() {
+        let mut throttle = BackgroundThrottle::default();
+        run(&mut throttle, 5, 0, |_| 2 * MS);
+        let mut rate_after_gap = |seconds| {
+            run(&mut throttle, 4, 4, |_| 20 * MS);
+            run(&mut throttle, seconds, 0, |_| 20 * MS);
+            run(&mut throttle, 4, 4, |_| 20 * MS)
+        };
+        assert!(rate_after_gap(5) <= RATE_MIN / MIB);
+        assert!(rate_after_gap(15) > RATE_INITIAL / MIB);
     }
 
     #[test]
