@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 /// Number of keys that each background load adds to the table.
 const LOAD_KEYS: usize = 5000;
 
-/// Measure topology changes under load: replication factor 1 to 3, 3 to 6 nodes, a replacement, 6 to 3 nodes
+/// Measure topology changes under load: replication factor 1 to 3, joins, a replacement, decommissions
 ///
 /// The load is half reads and half writes in the same table. All values are verified after each change. Fails if a
 /// request failed or a value differs.
@@ -28,7 +28,10 @@ pub struct ChangesBench {
     /// Seconds of load before each change
     #[arg(long, default_value_t = 6.0)]
     before: f64,
-    /// Start with six nodes, and measure only the decommissioning of three
+    /// Number of nodes that join the first three at once, and later leave at once
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    nodes: u8,
+    /// Start with all nodes, and measure only the decommissioning
     #[arg(long)]
     leave_only: bool,
 }
@@ -45,7 +48,10 @@ struct ChangesRun<'a> {
 impl ChangesBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
-        let cluster = BenchCluster::start(&build::release()?, work, if self.leave_only { 6 } else { 3 })?;
+        let size = self.size();
+        let cluster = BenchCluster::start(&build::release()?, work, if self.leave_only { size } else { 3 })?;
+        // Data sets that one node of the larger cluster holds.
+        let share = 3.0 / size as f64;
         if !self.leave_only {
             set_replication_factor(&cluster, 1)?;
         }
@@ -61,19 +67,19 @@ impl ChangesBench {
         println!("{}", table_header(&columns));
         if !self.leave_only {
             run.measure("replication factor 1 to 3", 2.0, |cluster| set_replication_factor(cluster, 3))?;
-            run.measure("3 to 6 nodes", 1.5, |cluster| {
-                (4..=6).try_for_each(|node| cluster.add_node(node, ""))?;
-                cluster.wait_for_members(1, 6)
+            run.measure(&format!("3 to {size} nodes"), share * f64::from(self.nodes), |cluster| {
+                (4..=size).try_for_each(|node| cluster.add_node(node, ""))?;
+                cluster.wait_for_members(1, size)
             })?;
-            run.cluster.stop_node(6, Signal::KILL)?;
-            run.cluster.wait_for_members(1, 5)?;
-            run.measure("one of 6 nodes replaced", 0.5, |cluster| {
-                cluster.add_node(7, "--replace n6")?;
-                cluster.wait_for_members(1, 6)
+            run.cluster.stop_node(size, Signal::KILL)?;
+            run.cluster.wait_for_members(1, size - 1)?;
+            run.measure(&format!("one of {size} nodes replaced"), share, |cluster| {
+                cluster.add_node(size + 1, &format!("--replace n{size}"))?;
+                cluster.wait_for_members(1, size)
             })?;
         }
-        run.measure("6 to 3 nodes", 1.5, |cluster| {
-            for node in [4, 5, if self.leave_only { 6 } else { 7 }] {
+        run.measure(&format!("{size} to 3 nodes"), share * f64::from(self.nodes), |cluster| {
+            for node in (4..size).chain([if self.leave_only { size } else { size + 1 }]) {
                 cluster.nodetool(node, "decommission --no-wait").read()?;
             }
             cluster.wait_for_members(1, 3)
@@ -81,6 +87,11 @@ impl ChangesBench {
         println!("\nAll values were intact after each change.");
         ensure!(run.errors.is_empty(), "requests failed: {}", run.errors.join("; "));
         Ok(())
+    }
+
+    /// Returns the size of the cluster after the joins.
+    fn size(&self) -> usize {
+        3 + usize::from(self.nodes)
     }
 }
 
@@ -117,7 +128,9 @@ impl ChangesRun<'_> {
 
     /// Sums the records that repair and streaming have moved. Nodes that are not running count as zero.
     fn records_moved(&self) -> f64 {
-        (1..=7).filter_map(|node| self.cluster.metric(node, "dunlin_repair_records").ok()).sum()
+        (1..=self.options.size() + 1)
+            .filter_map(|node| self.cluster.metric(node, "dunlin_repair_records").ok())
+            .sum()
     }
 }
 
