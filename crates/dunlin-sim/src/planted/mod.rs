@@ -49,7 +49,8 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
             SimOptions { statements: 8192, internode_requests: 10, ..under(&["burst", "slow-disk"]) }
         }
         Bug::RestoreUndetected | Bug::ResyncSkipped => under(&["restore", "cut"]),
-        Bug::LogUnchecked => SimOptions { padding_max: 3000, ..under(&["flip-log"]) },
+        // With many keys, the corrupt value is less likely to be overwritten before it is read.
+        Bug::LogUnchecked => SimOptions { padding_max: 3000, keys: 64, ..under(&["flip-log"]) },
         Bug::RejectionAcknowledges => under(&["failed-sync", "full-disk"]),
         Bug::AfterIgnored => {
             SimOptions { write_levels: one(), read_levels: one(), ..under(DIVERGENCE_FAULTS) }
