@@ -1,4 +1,4 @@
-//! Real nodes with several workers: statement order in both protocols, and blocked worker ports.
+//! Real nodes with several workers: statement order in both protocols, shutdown, and blocked worker ports.
 
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real time, files and threads")]
 
@@ -180,4 +180,24 @@ fn blocked_worker_port_fails_no_request_and_is_reported_until_it_is_opened() {
     forward(port);
     wait_until("the warning ends", || warning_after_requests().is_none());
     assert_eq!(warning_after_requests(), None);
+}
+
+#[test]
+fn statements_received_before_sigterm_are_executed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = LocalCluster::start_with(dir.path(), 2, &[("DUNLIN_NODE__WORKERS", "2")]);
+    let mut connection = RawTextConnection::open(cluster.client(1)).expect("node 1 accepts");
+    // The write waits for the paused node, and the read waits for the write.
+    cluster.signal(2, "STOP");
+    let pipelined = format!("CONSISTENCY ALL;{}", write_and_read("kv", "k", 1).join(";"));
+    let first = connection.statement(&pipelined);
+    cluster.signal(1, "TERM");
+    wait_until("node 1 has closed its client port", || TcpStream::connect(cluster.client(1)).is_err());
+    cluster.signal(2, "CONT");
+    for reply in [first, connection.reply()] {
+        let reply = reply.expect("a reply");
+        assert!(reply.starts_with("OK"), "{reply}");
+    }
+    let read = connection.reply().expect("a reply");
+    assert!(read.contains("ROW\tround-1"), "{read}");
 }

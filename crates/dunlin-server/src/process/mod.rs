@@ -32,6 +32,7 @@ use dunlin_frontend::{ClientListener, Protocol, descriptors};
 use dunlin_query::{ClientServices, FileSecret};
 use dunlin_storage::fs::OsFs;
 use dunlin_types::runtime::{Runtime as _, TaskHandle, TaskObserver};
+use futures::future::join_all;
 use sighup::SighupHandler;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -45,6 +46,9 @@ use workers::WorkerThreads;
 
 /// Maximum wait at shutdown for clients' in-flight statements.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time at shutdown for which statements that were already received may still start. After it they are rejected,
+/// and the node reports that it is not ready.
+const REJECT_AFTER: Duration = Duration::from_secs(2);
 
 /// Runs a node until SIGTERM or SIGINT, then shuts it down cleanly.
 ///
@@ -238,11 +242,12 @@ impl Server {
         }
         tracing::info!("stopping");
         watch.abort();
-        node.drain();
         // Sending fails only if the listeners have already exited.
         let _ = drain.send(true);
-        for clients in clients {
-            let _ = clients.await;
+        let mut closed = join_all(clients);
+        if tokio::time::timeout(REJECT_AFTER, &mut closed).await.is_err() {
+            node.drain();
+            closed.await;
         }
         // The listeners have finished first, because their in-flight statements need the store and the peers.
         node.stop().await;
