@@ -3,7 +3,7 @@
 use super::SimCluster;
 use crate::executor::{Nanos, SECOND};
 use crate::planted;
-use dunlin_cluster::JoinMode;
+use dunlin_cluster::{JoinMode, Membership};
 use dunlin_server::AdminApi;
 use dunlin_server::admin::{AdminBackend, Params};
 use dunlin_storage::snapshot;
@@ -14,6 +14,8 @@ use tokio::sync::oneshot;
 
 /// Name of the snapshot used by the restore fault.
 const SNAPSHOT: &str = "sim";
+/// Interval at which the operator checks that a dead node's removal is still pending or complete.
+const REMOVAL_CHECK_INTERVAL: Nanos = 20 * SECOND;
 
 impl SimCluster {
     /// Destroys a machine permanently and removes its node from the cluster.
@@ -62,27 +64,47 @@ impl SimCluster {
     }
 
     /// Retries removing a dead node through the other nodes until one of them considers it down and accepts.
+    /// Starts again if the node later is still a member and no removal is pending.
     pub(super) fn remove_dead_node(self: &Arc<Self>, machine: u32, gone: NodeId) {
         let cluster = self.clone();
         self.world.spawn_on_driver("operator", async move {
             loop {
-                cluster.world.sleep(SECOND).await;
-                let others = cluster.active_machines().into_iter().filter(|other| *other != machine);
-                for membership in others
-                    .filter_map(|number| Some(cluster.running(number)?.node.membership.clone()))
-                    .collect::<Vec<_>>()
-                {
-                    match membership.topology().remove(gone, false, &[]).await {
-                        Ok(()) => {
-                            return cluster.world.trace_event("removenode started", &[u64::from(machine)]);
-                        }
-                        Err(error) => {
-                            tracing::debug!(machine, %error, "node removal was rejected; will retry")
-                        }
+                cluster.request_removal(machine, gone).await;
+                // The request is lost if the only disk that has it is rolled back, or if an abort takes
+                // effect although it reports a failure.
+                loop {
+                    cluster.world.sleep(REMOVAL_CHECK_INTERVAL).await;
+                    let chains: Vec<_> =
+                        cluster.memberships_except(machine).iter().filter_map(|node| node.chain()).collect();
+                    if chains.iter().any(|chain| chain.pending_changes().any(|(host, _)| host == gone)) {
+                        continue;
+                    }
+                    if chains.iter().any(|chain| chain.completed().contains(gone)) {
+                        break;
+                    }
+                    if !chains.is_empty() {
+                        return;
                     }
                 }
             }
         });
+    }
+
+    async fn request_removal(&self, machine: u32, gone: NodeId) {
+        loop {
+            self.world.sleep(SECOND).await;
+            for membership in self.memberships_except(machine) {
+                match membership.topology().remove(gone, false, &[]).await {
+                    Ok(()) => return self.world.trace_event("removenode started", &[u64::from(machine)]),
+                    Err(error) => tracing::debug!(machine, %error, "node removal was rejected; will retry"),
+                }
+            }
+        }
+    }
+
+    fn memberships_except(&self, machine: u32) -> Vec<Arc<Membership>> {
+        let others = self.active_machines().into_iter().filter(|other| *other != machine);
+        others.filter_map(|number| Some(self.running(number)?.node.membership.clone())).collect()
     }
 
     /// Takes a snapshot now. After `after`, stops the node and restores the snapshot; restarts the node
