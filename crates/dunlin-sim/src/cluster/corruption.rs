@@ -10,12 +10,15 @@ use dunlin_storage::snapshot;
 use dunlin_storage::{EngineOptions, scrub_directory};
 use dunlin_types::{HostId as NodeId, Micros};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Name of the snapshot used by the restore fault.
 const SNAPSHOT: &str = "sim";
 /// Interval at which the operator checks that a dead node's removal is still pending or complete.
 const REMOVAL_CHECK_INTERVAL: Nanos = 20 * SECOND;
+/// Interval at which the operator asks whether a scrub has finished.
+const SCRUB_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl SimCluster {
     /// Destroys a machine permanently and removes its node from the cluster.
@@ -205,8 +208,8 @@ impl SimCluster {
         flipped
     }
 
-    /// Starts `nodetool scrub` on a running node. Returns whether it was accepted and no corrupt SSTable is
-    /// known at that moment; the caller repeats it until then.
+    /// Runs `nodetool scrub` on a running node. Returns whether it succeeded and no corrupt SSTable is known
+    /// afterwards; the caller repeats it until then.
     async fn scrub_tables(&self, machine: u32) -> bool {
         if *self.machine(machine).retired.lock() {
             return true;
@@ -216,10 +219,17 @@ impl SimCluster {
         let (host, node) = (running.host, running.node);
         let scrub = async move {
             let admin = AdminApi::new(node.clone(), None, None);
-            let done = admin.execute("scrub".to_owned(), Params::new()).await;
+            let mut done = admin.execute("scrub".to_owned(), Params::new()).await;
+            while let Ok(task) = &done
+                && task["running"] == true
+            {
+                let id = Params::from([("id".to_owned(), task["id"].to_string())]);
+                node.runtime.sleep(SCRUB_POLL_INTERVAL).await;
+                done = admin.show("task", &id);
+            }
             tracing::info!(machine, ?done, "scrub");
             let clean = node.store.engine().corrupt_sstables().is_empty();
-            _ = sender.send(done.is_ok() && clean);
+            _ = sender.send(done.is_ok_and(|task| task["error"].is_null()) && clean);
         };
         self.world.spawn(host, "online scrub", Box::pin(scrub));
         ended.await.unwrap_or(false)
@@ -231,6 +241,7 @@ impl SimCluster {
         if !std::mem::take(&mut *self.machine(machine).needs_offline_scrub.lock()) {
             return;
         }
+        self.end_power_loss(machine);
         let fs = self.disk(machine).fs();
         if planted::node::conceal_log_corruption(&self.world, fs) {
             return;
