@@ -192,10 +192,12 @@ impl<'a> ByteReader<'a> {
     /// Fails if the length is invalid or exceeds the remaining input.
     pub fn bytes(&mut self, what: &'static str) -> Result<Bytes, DecodeError> {
         let slice = self.slice(what)?;
-        Ok(match self.shared {
-            Some(shared) => shared.slice(self.offset - slice.len()..self.offset),
-            None => Bytes::copy_from_slice(slice),
-        })
+        Ok(self.share(slice))
+    }
+
+    /// Returns `part`, which was borrowed from the input, without copying it if the input buffer is shared.
+    pub(crate) fn share(&self, part: &[u8]) -> Bytes {
+        self.shared.map_or_else(|| Bytes::copy_from_slice(part), |shared| shared.slice_ref(part))
     }
 
     /// Reads a length-prefixed byte string, borrowing it from the input.

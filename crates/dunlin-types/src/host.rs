@@ -58,6 +58,12 @@ id128! {
     ClusterId
 }
 
+impl HostId {
+    /// Stands for no node. Writes with a client's timestamp carry it, so that their order does not depend on
+    /// which node coordinated them.
+    pub const NONE: HostId = HostId([0; 16]);
+}
+
 /// Counter that increases at every start of a node: `max(previous + 1, unix seconds)`. It is persisted and
 /// fsynced before the node sends any message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]

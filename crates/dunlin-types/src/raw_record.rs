@@ -9,14 +9,15 @@ use crate::host::HostId;
 use crate::record::{
     Record, RecordValue, SiblingSet, SiblingValue, VisibleValues, push_if_visible, rank, read_value,
 };
-use crate::row::Row;
+use crate::partition::{BundleMember, RangeTombstones, RawBundle};
+use crate::row::{RawRow, RawValue};
 use crate::time::{Hlc, Micros};
 use crate::version::{DOT_BYTES_MIN, skip_dot};
 use bytes::{Buf, Bytes};
 use std::cell::RefCell;
 use std::ops::Range;
 
-/// Timestamps of a record, extracted from its encoding in one pass. Only row records require allocation.
+/// Timestamps of a record, extracted from its encoding in one pass.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordView {
     /// Earliest write time of any value or tombstone; zero if there is none.
@@ -49,27 +50,40 @@ impl<'a> ValueView<'a> {
     }
 }
 
-/// Borrowed view of a last_write_wins record with a plain (non-row) value.
-struct LwwView<'a> {
-    host: HostId,
-    value: ValueView<'a>,
+/// Borrowed view of a last_write_wins record.
+#[derive(Clone, Copy, Debug)]
+pub struct LwwView<'a> {
+    /// The record's value.
+    pub value: RawValue<'a>,
+    /// Whether the payload is a row, to be read with [`RawRow`], rather than a plain value.
+    pub is_row: bool,
 }
 
 impl<'a> LwwView<'a> {
-    /// Parses a plain last_write_wins record; returns `Ok(None)` for any other record kind.
-    fn parse(bytes: &'a [u8]) -> Result<Option<LwwView<'a>>, DecodeError> {
+    /// Parses a last_write_wins row or plain value; returns `Ok(None)` for any other record kind.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the input is malformed, truncated, or has trailing bytes.
+    #[inline]
+    pub fn parse(bytes: &'a [u8]) -> Result<Option<LwwView<'a>>, DecodeError> {
         let mut reader = ByteReader::from_slice(bytes);
-        if reader.u8("record kind")? != Record::LATEST {
-            return Ok(None);
-        }
-        let view = LwwView { host: HostId(reader.array("host")?), value: ValueView::read(&mut reader)? };
+        let kind @ (Record::LATEST | Record::ROW) = reader.u8("record kind")? else { return Ok(None) };
+        let host = HostId(reader.array("host")?);
+        let ValueView { written, expires, data } = ValueView::read(&mut reader)?;
         reader.finish("end of record")?;
-        Ok(Some(view))
+        Ok(Some(LwwView { value: RawValue { host, written, expires, data }, is_row: kind == Record::ROW }))
     }
 
     fn rank(&self) -> impl Ord + '_ {
-        let ValueView { written, expires, data } = self.value;
-        rank(written, self.host, data, expires)
+        let RawValue { host, written, expires, data } = self.value;
+        rank(written, host, data, expires)
+    }
+
+    /// Returns whether both records are rows, and nothing of `older` would survive a merge.
+    fn overwrites(&self, older: &LwwView<'_>) -> bool {
+        let by_cells = || RawRow::open(self.value)?.overwrites(RawRow::open(older.value)?);
+        self.is_row && older.is_row && self.value.written > older.value.written && by_cells() == Ok(true)
     }
 }
 
@@ -104,13 +118,22 @@ impl RecordView {
             }
             Record::ROW => {
                 let host = HostId(reader.array("host")?);
-                let (written, expires, data) = read_value(&mut reader, |reader| reader.bytes("value"))?;
-                view.add(&ValueView { written, expires, data: data.as_deref() });
-                // A corrupt row is ignored here and reported when it is read.
-                let row = Row::decode(host, &RecordValue { written, expires, data }).ok();
-                let earliest = row.and_then(|row| row.written_min());
-                view.written_min = view.written_min.min(earliest.unwrap_or(written));
-            }
+let value @ ValueView { written, expires, data } = ValueView::read(&mut reader)?;
+view.add(&value);
+// A corrupt row is ignored here and reported when it is read.
+let earliest = RawRow::open(RawValue { host, written, expires, data }).and_then(RawRow::written_min);
+view.written_min = view.written_min.min(earliest.unwrap_or(written));
+}
+Record::RANGE_TOMBSTONES => {
+ for (_, written) in RangeTombstones::read(&mut reader)?.intervals() {
+   view.add(&ValueView { written: *written, expires: None, data: None });
+ }
+}
+Record::BUNDLE => {
+ for (_, member) in RawBundle::read(&mut reader)?.members {
+   view.add_member(&RecordView::parse(member)?);
+ }
+}
             _ => return Err(bad),
         }
         reader.finish("end of record")?;
@@ -126,6 +149,15 @@ impl RecordView {
     pub fn purgeable_at(&self) -> Option<Micros> {
         let dated = self.written_max > Hlc::default();
         self.dead_at.filter(|_| dated).map(|at| at.max(self.written_max))
+    }
+
+    fn add_member(&mut self, member: &RecordView) {
+        self.written_min = self.written_min.min(member.written_min);
+        self.written_max = self.written_max.max(member.written_max);
+        self.tombstone &= member.tombstone;
+        self.expires_min = [self.expires_min, member.expires_min].into_iter().flatten().min();
+        self.dead_at = self.dead_at.zip(member.dead_at).map(|(a, b)| a.max(b));
+        self.oldest_deletion = [self.oldest_deletion, member.oldest_deletion].into_iter().flatten().min();
     }
 
     fn add(&mut self, value: &ValueView<'_>) {
@@ -171,6 +203,7 @@ pub(crate) fn visible(mut bytes: Bytes, now: Micros) -> Result<VisibleValues, De
     let siblings = match reader.u8("record kind")? {
         Record::SIBLINGS => Some(skip_context(&mut reader)?),
         Record::LATEST | Record::ROW => None,
+Record::RANGE_TOMBSTONES | Record::BUNDLE => return RecordView::parse(&bytes).map(|_| VisibleValues::new()),
         _ => return Err(bad),
     };
     if siblings.is_none_or(|count| count == 1) {
@@ -237,17 +270,12 @@ fn with_versions<T>(bytes: usize, work: impl FnOnce(&mut [RawSiblingSet; 2]) -> 
 }
 
 /// Decodes the causal context and dots of an encoded record into `set`, tagging each value with `which`, the
-/// record's index (0 or 1) in a merge. Returns `Ok(false)` if it is not a siblings record.
-fn read_siblings(bytes: &[u8], which: usize, set: &mut RawSiblingSet) -> Result<bool, DecodeError> {
+/// record's index (0 or 1) in a merge. It must be a siblings record.
+fn read_siblings(bytes: &[u8], which: usize, set: &mut RawSiblingSet) -> Result<(), DecodeError> {
     let mut reader = ByteReader::from_slice(bytes);
-    let bad = reader.error("record kind");
-    match reader.u8("record kind")? {
-        Record::SIBLINGS => {}
-        Record::LATEST | Record::ROW => return RecordView::parse(bytes).map(|_| false),
-        _ => return Err(bad),
-    }
+    reader.u8("record kind")?;
     set.read(&mut reader, |reader| Ok((which, reader.range_consumed_by(ValueView::read)?)))?;
-    reader.finish("end of record").map(|()| true)
+    reader.finish("end of record")
 }
 
 /// Validates an encoded record as strictly as [`Record::decode`], without copying its values.
@@ -257,13 +285,56 @@ fn read_siblings(bytes: &[u8], which: usize, set: &mut RawSiblingSet) -> Result<
 /// Fails if the input is malformed, not canonical, or has trailing bytes.
 pub fn check(bytes: &[u8]) -> Result<(), DecodeError> {
     match bytes.first() {
-        Some(&Record::ROW) => Record::decode_slice(bytes).map(drop),
-        _ => with_versions(bytes.len(), |[set, _]| read_siblings(bytes, 0, set).map(drop)),
+        Some(&Record::SIBLINGS) => with_versions(bytes.len(), |[set, _]| read_siblings(bytes, 0, set)),
+        Some(&Record::BUNDLE) => RawBundle::parse(bytes)?.members.iter().try_for_each(|(_, member)| check(member)),
+        Some(&(Record::LATEST | Record::ROW)) => LwwView::parse(bytes).map(drop),
+        _ => RangeTombstones::decode(bytes).map(drop),
     }
 }
 
-/// Merges two row records by decoding them fully, since both nearly always contribute cells.
-fn join_rows(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult, DecodeError> {
+/// Returns whether an encoded record belongs to a last_write_wins table.
+pub(crate) fn is_last_write_wins(bytes: &[u8]) -> bool {
+    match bytes.first() {
+        Some(&Record::BUNDLE) => RawBundle::parse(bytes).is_ok_and(|bundle| bundle.members.iter().any(|(_, member)| is_last_write_wins(member))),
+        kind => matches!(kind, Some(&(Record::LATEST | Record::ROW | Record::RANGE_TOMBSTONES))),
+    }
+}
+
+/// How much of a record a range tombstone deletes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Shadowed {
+    /// Nothing.
+    No,
+    /// Some cells; the remaining record was written to `out`.
+    Partly,
+    /// The whole record.
+    Fully,
+}
+
+/// Applies a range tombstone of time `deleted` to an encoded record, like [`BundleMember::retain_after`].
+///
+/// # Errors
+///
+/// Fails if the record is malformed.
+pub fn shadow(bytes: &[u8], deleted: Hlc, out: &mut Vec<u8>) -> Result<Shadowed, DecodeError> {
+    let Some(latest) = LwwView::parse(bytes)? else { return Ok(Shadowed::No) };
+    if latest.value.written <= deleted {
+        return Ok(Shadowed::Fully);
+    }
+    if RecordView::parse(bytes)?.written_min > deleted {
+        return Ok(Shadowed::No);
+    }
+    let mut record = Record::decode_slice(bytes)?;
+    if !record.retain_after(deleted) {
+        return Ok(Shadowed::Fully);
+    }
+    out.clear();
+    record.encode(out);
+    Ok(Shadowed::Partly)
+}
+
+/// Merges two records by decoding them fully.
+fn join_decoded(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult, DecodeError> {
     let mut merged = Record::decode_slice(first)?;
     merged.merge(&Record::decode_slice(second)?);
     merged.encode(out);
@@ -290,13 +361,15 @@ pub fn join(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult
     if first == second {
         return Ok(JoinResult::First);
     }
-    if let (Some(a), Some(b)) = (LwwView::parse(first)?, LwwView::parse(second)?) {
-        return Ok(if a.rank() < b.rank() { JoinResult::Second } else { JoinResult::First });
+    if let ([Record::SIBLINGS, ..], [Record::SIBLINGS, ..]) = (first, second) {
+        return with_versions(first.len() + second.len(), |versions| join_siblings([first, second], versions, out));
     }
-    if let ([Record::ROW, ..], [Record::ROW, ..]) = (first, second) {
-        return join_rows(first, second, out);
+    match LwwView::parse(first)?.zip(LwwView::parse(second)?) {
+        Some((a, b)) if !a.is_row && !b.is_row => Ok(if a.rank() < b.rank() { JoinResult::Second } else { JoinResult::First }),
+        Some((a, b)) if a.overwrites(&b) => Ok(JoinResult::First),
+        Some((a, b)) if b.overwrites(&a) => Ok(JoinResult::Second),
+        _ => join_decoded(first, second, out),
     }
-    with_versions(first.len() + second.len(), |versions| join_siblings([first, second], versions, out))
 }
 
 fn join_siblings(
@@ -305,13 +378,8 @@ fn join_siblings(
     out: &mut Vec<u8>,
 ) -> Result<JoinResult, DecodeError> {
     let [first, second] = records;
-    match (read_siblings(first, 0, one)?, read_siblings(second, 1, other)?) {
-        (true, true) => {}
-        // Corruption mixed two record kinds; resolve it the same way as `Record::merge`.
-        (true, false) => return Ok(JoinResult::First),
-        (false, false) if first.first() == Some(&Record::ROW) => return Ok(JoinResult::First),
-        (false, _) => return Ok(JoinResult::Second),
-    }
+    read_siblings(first, 0, one)?;
+    read_siblings(second, 1, other)?;
     // Common case: the second record was written after reading the first.
     if other.includes(one) {
         return Ok(JoinResult::Second);

@@ -14,6 +14,7 @@ pub(crate) use value::{push_if_visible, read_value};
 use crate::TableId;
 use crate::codec::{ByteReader, DecodeError, put_varint};
 use crate::host::{Actor, HostId};
+use crate::partition::{BUNDLE_KIND, Bundle, BundleMember, RangeTombstones, RawBundle, TOMBSTONES_KIND};
 use crate::row::Row;
 use crate::time::{Hlc, Micros};
 use crate::version::{Context, DOT_BYTES_MIN, Dot, put_dot, read_dot};
@@ -212,21 +213,28 @@ impl LwwRecord {
         }
     }
 
-    /// Merges another replica's record into this one. A table never mixes rows and plain values; if
-    /// corruption causes a mix, the row wins regardless of merge order.
+    /// Returns the row that the record holds or, if it is a plain value, stands for.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the payload is not a valid row.
+    pub fn to_row(&self) -> Result<Row, DecodeError> {
+        if self.is_row { Row::decode(self.host, &self.value) } else { Ok(Row::from_plain(self.host, &self.value)) }
+    }
+
+    /// Merges another replica's record into this one. The result is a row if either of them is.
     fn merge(&mut self, other: &LwwRecord) {
-        match (self.is_row, other.is_row) {
+        match self.is_row || other.is_row {
             // Merging a row with itself must not change it, even if its encoding is not the one
             // `Row::to_record` would produce.
-            (true, true) if self != other => self.merge_row(other),
-            (true, _) => {}
-            (false, false) if self.rank() >= other.rank() => {}
-            (false, _) => *self = other.clone(),
+            true if self != other => self.merge_row(other),
+            false if self.rank() < other.rank() => *self = other.clone(),
+            _ => {}
         }
     }
 
     fn merge_row(&mut self, other: &LwwRecord) {
-        match (Row::decode(self.host, &self.value), Row::decode(other.host, &other.value)) {
+        match (self.to_row(), other.to_row()) {
             (Ok(mut row), Ok(theirs)) => {
                 row.merge(theirs);
                 *self = LwwRecord { is_row: true, ..row.to_record() };
@@ -245,6 +253,10 @@ pub enum Record {
     Siblings(SiblingSet),
     /// Record of a `last_write_wins` table.
     Latest(LwwRecord),
+    /// Range tombstones of a partition in a `last_write_wins` table.
+    RangeTombstones(RangeTombstones),
+    /// Several records of one partition; only in messages, hints and the commit log.
+    Bundle(Bundle<Record>),
 }
 
 impl Record {
@@ -254,20 +266,39 @@ impl Record {
     pub const LATEST: u8 = 2;
     /// Kind byte that starts the encoding of a last_write_wins record whose value is a row.
     pub const ROW: u8 = 3;
+    /// Kind byte that starts the encoding of range tombstones.
+    pub const RANGE_TOMBSTONES: u8 = TOMBSTONES_KIND;
+    /// Kind byte that starts the encoding of a bundle.
+    pub const BUNDLE: u8 = BUNDLE_KIND;
 
-    /// Merges another replica's record for the same key. A table never mixes conflict modes; if corruption
-    /// causes a mix, the siblings record wins regardless of merge order.
+    fn kind(&self) -> u8 {
+        match self {
+            Record::Siblings(_) => Record::SIBLINGS,
+            Record::Latest(latest) if latest.is_row => Record::ROW,
+            Record::Latest(_) => Record::LATEST,
+            Record::RangeTombstones(_) => Record::RANGE_TOMBSTONES,
+            Record::Bundle(_) => Record::BUNDLE,
+        }
+    }
+
+    /// Merges another replica's record for the same key. A key never mixes these variants; if corruption
+    /// causes a mix, the lower kind byte wins regardless of merge order.
     pub fn merge(&mut self, other: &Record) {
         match (&mut *self, other) {
             (Record::Siblings(mine), Record::Siblings(theirs)) => mine.merge(theirs),
             (Record::Latest(mine), Record::Latest(theirs)) => mine.merge(theirs),
-            (Record::Latest(_), Record::Siblings(_)) => *self = other.clone(),
-            (Record::Siblings(_), Record::Latest(_)) => {}
+            (Record::RangeTombstones(mine), Record::RangeTombstones(theirs)) => mine.merge(theirs),
+            (Record::Bundle(mine), Record::Bundle(theirs)) => mine.merge(theirs),
+            (mine, theirs) => {
+                if theirs.kind() < mine.kind() {
+                    *mine = theirs.clone();
+                }
+            }
         }
     }
 
     /// Returns the values visible to a read at `now`: no tombstones, no expired values and no duplicates, in
-    /// the same order on every replica.
+    /// the same order on every replica. Range tombstones and bundles have no values of their own.
     pub fn visible(&self, now: Micros) -> VisibleValues<&RecordValue> {
         match self {
             Record::Siblings(set) => {
@@ -276,6 +307,7 @@ impl Record {
                 visible
             }
             Record::Latest(latest) => latest.value.visible(now).map(|_| &latest.value).into_iter().collect(),
+Record::RangeTombstones(_) | Record::Bundle(_) => VisibleValues::new(),
         }
     }
 
@@ -283,7 +315,7 @@ impl Record {
     pub fn context(&self) -> Context {
         match self {
             Record::Siblings(set) => set.seen.clone(),
-            Record::Latest(_) => Context::new(),
+            Record::Latest(_) | Record::RangeTombstones(_) | Record::Bundle(_) => Context::new(),
         }
     }
 
@@ -292,6 +324,8 @@ impl Record {
         match self {
             Record::Siblings(set) => set.values.iter().all(|(_, v)| v.data.is_none()),
             Record::Latest(latest) => latest.value.data.is_none(),
+Record::RangeTombstones(_) => true,
+Record::Bundle(bundle) => bundle.records().all(Record::is_tombstone),
         }
     }
 
@@ -300,6 +334,8 @@ impl Record {
         match self {
             Record::Siblings(set) => set.written_max(),
             Record::Latest(latest) => latest.value.written,
+Record::RangeTombstones(ranges) => ranges.written_max().unwrap_or_default(),
+Record::Bundle(bundle) => bundle.records().map(Record::written_max).max().unwrap_or_default(),
         }
     }
 
@@ -310,6 +346,8 @@ impl Record {
         match self {
             Record::Siblings(set) => set.values.iter().filter_map(|(_, value)| of(value)).min(),
             Record::Latest(latest) => of(&latest.value),
+Record::RangeTombstones(ranges) => ranges.written_min(),
+Record::Bundle(bundle) => bundle.records().filter_map(Record::oldest_deletion).min(),
         }
     }
 
@@ -322,6 +360,8 @@ impl Record {
                 dots * DOT_BYTES_MIN + set.values.iter().map(|(_, value)| of(value)).sum::<usize>()
             }
             Record::Latest(latest) => DOT_BYTES_MIN + of(&latest.value),
+Record::RangeTombstones(ranges) => ranges.approximate_size(),
+Record::Bundle(bundle) => bundle.members().iter().map(|(suffix, record)| suffix.len() + record.approximate_size()).sum(),
         }
     }
 
@@ -331,10 +371,12 @@ impl Record {
         match self {
             Record::Siblings(set) => set.encode(out, RecordValue::encode),
             Record::Latest(latest) => {
-                out.push(if latest.is_row { Record::ROW } else { Record::LATEST });
+                out.push(self.kind());
                 out.extend_from_slice(&latest.host.0);
                 latest.value.encode(out);
             }
+Record::RangeTombstones(ranges) => ranges.encode(out),
+Record::Bundle(bundle) => bundle.encode(out, Record::encode),
         }
     }
 
@@ -376,6 +418,12 @@ impl Record {
                 value: RecordValue::decode(&mut reader)?,
                 is_row: kind == Record::ROW,
             }),
+Record::RANGE_TOMBSTONES => Record::RangeTombstones(RangeTombstones::read(&mut reader)?),
+Record::BUNDLE => {
+ let RawBundle { members, cut } = RawBundle::read(&mut reader)?;
+ let decode = |(suffix, record)| Ok((reader.share(suffix), Record::decode(&reader.share(record))?));
+ Record::Bundle(Bundle { members: members.into_iter().map(decode).collect::<Result<_, _>>()?, cut })
+}
             _ => return Err(bad),
         };
         reader.finish("end of record")?;
@@ -400,6 +448,31 @@ impl Record {
     /// leaves compare this value.
     pub fn digest(&self) -> [u8; 16] {
         self.with_bytes(digest)
+    }
+}
+
+impl BundleMember for Record {
+    fn merge_member(&mut self, other: &Record) {
+        self.merge(other);
+    }
+
+    fn range_tombstones(&self) -> Option<&RangeTombstones> {
+        if let Record::RangeTombstones(ranges) = self { Some(ranges) } else { None }
+    }
+
+    fn retain_after(&mut self, deleted: Hlc) -> bool {
+        let Record::Latest(latest) = self else { return true };
+        if latest.value.written <= deleted {
+            return false;
+        }
+        // A corrupt row is left for reads to report.
+        if latest.is_row && let Ok(mut row) = latest.to_row() {
+            if !row.retain_after(deleted) {
+                return false;
+            }
+            *latest = LwwRecord { is_row: true, ..row.to_record() };
+        }
+        true
     }
 }
 

@@ -45,7 +45,7 @@ impl RecordBytes {
 
     /// Returns whether this is a record of a last_write_wins table.
     pub fn is_last_write_wins(&self) -> bool {
-        matches!(self.0.first(), Some(&(Record::LATEST | Record::ROW)))
+        raw_record::is_last_write_wins(&self.0)
     }
 
     /// Returns whether the record has more than one sibling, without building the record.
@@ -55,6 +55,11 @@ impl RecordBytes {
     /// Fails if the start of the encoding is malformed.
     pub fn has_siblings(&self) -> Result<bool, DecodeError> {
         raw_record::has_siblings(&self.0)
+    }
+
+    /// Returns the reference-counted buffer of the encoded bytes.
+    pub fn bytes(&self) -> &Bytes {
+        &self.0
     }
 
     /// Returns the encoded bytes.

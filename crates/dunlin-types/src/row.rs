@@ -1,12 +1,14 @@
-//! Rows: the value stored under a key in a table with several value columns.
+//! Rows: the cells stored under one primary key.
 //!
 //! Each cell carries the timestamp and host of its own write, so replicas merge a row cell by cell and writes
 //! to different columns do not conflict. A row tombstone deletes all cells whose timestamp is not later than
 //! its own. The row is encoded as the payload of the record's value; cells omit the timestamp, host and
 //! expiry when they equal those of the record.
 
+mod raw;
 mod siblings;
 
+pub use raw::{RawRow, RawValue};
 pub use siblings::{sibling_rows, visible_siblings};
 
 use crate::codec::{ByteReader, DecodeError, put_bytes, put_varint};
@@ -14,21 +16,14 @@ use crate::host::HostId;
 use crate::record::{LwwRecord, RecordValue, rank};
 use crate::time::{Hlc, Micros};
 use bytes::Bytes;
+use raw::flags;
 
 /// Column number of the row marker, a cell that keeps a row alive when it has no other cells. `INSERT` writes
 /// it; `UPDATE` does not.
 pub const MARKER: u16 = 0;
 
-/// Flag bits of an encoded cell.
-mod flags {
-    pub const DATA: u8 = 1;
-    /// The cell stores its own timestamp and host, because they differ from the record's.
-    pub const OWN_WRITE: u8 = 2;
-    pub const EXPIRES: u8 = 4;
-    /// The cell stores its own expiry time, because it differs from the record's.
-    pub const OWN_EXPIRY: u8 = 8;
-    pub const ALL: u8 = 15;
-}
+/// Column of a plain value, which is the compact encoding of a write of the row marker and this column.
+pub const PLAIN_COLUMN: u16 = 1;
 
 /// One column's value or tombstone within a row.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -75,44 +70,28 @@ impl Row {
     ///
     /// Fails if the payload is not a valid row.
     pub fn decode(host: HostId, value: &RecordValue) -> Result<Row, DecodeError> {
-        let Some(data) = &value.data else {
-            return Ok(Row { deleted: Some((value.written, host)), cells: Vec::new() });
-        };
-        let mut reader = ByteReader::new(data);
-        let deleted = match reader.varint("row tombstone")? {
-            0 => None,
-            at => Some((Micros(at - 1), HostId(reader.array("row tombstone host")?))),
-        };
-        let count = reader.count(2, "cells")?;
-        let mut cells: Vec<RowCell> = Vec::with_capacity(count);
-        for _ in 0..count {
-            let bad = reader.error("cell: out of order or with unknown flags");
-            let column = reader.varint("column")?;
-            let bits = reader.u8("cell flags")?;
-            let column = match u16::try_from(column) {
-                Ok(column) if bits <= flags::ALL && cells.last().is_none_or(|last| last.column < column) => {
-                    column
-                }
-                _ => return Err(bad),
-            };
-            let has = |bit: u8| bits & bit != 0;
-            let (written, host) = match has(flags::OWN_WRITE) {
-                true => (Micros(reader.varint("write time")?), HostId(reader.array("host")?)),
-                false => (value.written, host),
-            };
-            let expires = match (has(flags::EXPIRES), has(flags::OWN_EXPIRY)) {
-                (false, _) => None,
-                (true, true) => Some(Micros(reader.varint("expiry")?)),
-                (true, false) => value.expires,
-            };
-            let data = if has(flags::DATA) { Some(reader.bytes("cell")?) } else { None };
-            cells.push(RowCell {
-                column,
-                latest: LwwRecord::new(host, RecordValue { written, expires, data }),
-            });
+        let RecordValue { written, expires, data: payload } = value;
+        let mut raw = RawRow::open(RawValue { host, written: *written, expires: *expires, data: payload.as_deref() })?;
+        let mut cells = Vec::with_capacity(raw.remaining());
+        while let Some((column, RawValue { host, written, expires, data })) = raw.next_cell()? {
+            let data = payload.as_ref().zip(data).map(|(payload, data)| payload.slice_ref(data));
+            cells.push(RowCell { column, latest: LwwRecord::new(host, RecordValue { written, expires, data }) });
         }
-        reader.finish("end of row")?;
-        Ok(Row { deleted, cells })
+        Ok(Row { deleted: raw.deleted, cells })
+    }
+
+    /// Returns the row that a plain value stands for: the marker and [`PLAIN_COLUMN`], or a row tombstone.
+    pub fn from_plain(host: HostId, value: &RecordValue) -> Row {
+        let Some(data) = &value.data else {
+            return Row { deleted: Some((value.written, host)), cells: Vec::new() };
+        };
+        let cell = |column, data| RowCell { column, latest: LwwRecord::new(host, RecordValue { data: Some(data), ..*value }) };
+        Row { deleted: None, cells: vec![cell(MARKER, Bytes::new()), cell(PLAIN_COLUMN, data.clone())] }
+    }
+
+    /// Returns the cells and cell tombstones, sorted by column.
+    pub fn cells(&self) -> &[RowCell] {
+        &self.cells
     }
 
     /// Returns whether the row write in `value` sets or deletes fewer than `columns` value columns, the
@@ -248,9 +227,11 @@ impl Row {
         self.cells.iter_mut().map(|cell| &mut cell.latest.value)
     }
 
-    /// Returns the earliest write time of any cell.
-    pub(crate) fn written_min(&self) -> Option<Hlc> {
-        self.cells.iter().map(|cell| cell.latest.value.written).min()
+    /// Removes the cells and the row tombstone that are not later than `deleted`. Returns whether any remain.
+    pub(crate) fn retain_after(&mut self, deleted: Hlc) -> bool {
+        self.deleted = self.deleted.filter(|(at, _)| *at > deleted);
+        self.cells.retain(|cell| cell.latest.value.written > deleted);
+        self.deleted.is_some() || !self.cells.is_empty()
     }
 }
 

@@ -46,7 +46,7 @@ pub struct Trimmed {
 /// Fails if the bytes are not a valid record.
 pub fn trim_expired(bytes: &[u8], kind: ValueKind, before: Micros) -> Result<Trimmed, DecodeError> {
     let mut trimmed = Trimmed::default();
-    if bytes.first() == Some(&Record::LATEST) {
+    if matches!(bytes, [Record::LATEST | Record::RANGE_TOMBSTONES, ..]) {
         return Ok(trimmed);
     }
     // Avoid the full decode, which copies the values, if nothing has expired.
@@ -58,6 +58,7 @@ pub fn trim_expired(bytes: &[u8], kind: ValueKind, before: Micros) -> Result<Tri
     }
     let mut record = Record::decode_slice(bytes)?;
     match (&mut record, kind) {
+(Record::RangeTombstones(_) | Record::Bundle(_), _) => {}
         (Record::Latest(latest), _) => {
             if let Some(row) = trimmed.trim_row(latest.host, &latest.value, before) {
                 *latest = LwwRecord { is_row: true, ..row };

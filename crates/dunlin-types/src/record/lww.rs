@@ -5,10 +5,10 @@ use crate::host::HostId;
 use crate::time::{Hlc, Micros};
 
 /// The record of a `conflicts = 'last_write_wins'` table. Conflicts are resolved by comparing write time,
-/// then tombstone over value, then host id, then value bytes; the largest wins.
+/// then tombstone over value, then host id, then expiry, then value bytes; the largest wins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LwwRecord {
-    /// Node that coordinated the write; breaks timestamp ties.
+    /// Node that assigned the timestamp, or [`HostId::NONE`] if the client did; breaks timestamp ties.
     pub host: HostId,
     /// The value or tombstone, with its write time.
     pub value: RecordValue,
@@ -30,11 +30,13 @@ impl LwwRecord {
 
 /// Returns the ordering key that decides between two last_write_wins records. At equal timestamps a tombstone
 /// beats every value, regardless of host, so `DELETE USING TIMESTAMP t` deletes data written at `t`.
+/// Between clients' timestamps the host is equal, which leaves Cassandra's rule: a value with a TTL, then the
+/// later expiry, then the greater unsigned bytes.
 pub(crate) fn rank(
     written: Hlc,
     host: HostId,
     data: Option<&[u8]>,
     expires: Option<Micros>,
 ) -> impl Ord + '_ {
-    (written, data.is_none(), host, data, expires)
+    (written, data.is_none(), host, expires, data)
 }

@@ -1,0 +1,68 @@
+//! Mutations: what a client's statement or batch changes in one partition, before versions are assigned.
+
+use crate::key::Key;
+use crate::partition::KeyRange;
+use crate::time::Micros;
+use crate::version::Context;
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+/// Column ids in ascending order with their new values; `None` deletes the cell. The
+/// [row marker](crate::row::MARKER) has an empty value.
+pub type Cells = SmallVec<[(u16, Option<Bytes>); 2]>;
+
+/// Changes to one partition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Mutation {
+    /// Serialised partition key.
+    pub partition: Key,
+    /// Changes in statement order.
+    pub changes: SmallVec<[Change; 1]>,
+}
+
+/// One change within a [`Mutation`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Change {
+    /// What is written or deleted.
+    pub kind: ChangeKind,
+    /// Client-supplied write timestamp. Only for `last_write_wins` tables.
+    pub timestamp: Option<Micros>,
+    /// Time to live in seconds, with the table's default applied; 0 means no expiry.
+    pub ttl_s: u32,
+    /// Causal context that the client has read; `None` makes the change an upsert. Only for `siblings` tables.
+    pub context: Option<Context>,
+}
+
+/// What a [`Change`] writes or deletes. Rows are named by their [key suffix](crate::partition::key), which is
+/// empty in a table without clustering columns.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ChangeKind {
+    /// Sets or deletes cells of one row.
+    Write {
+        /// Suffix of the row.
+        row: Bytes,
+        /// Cells to set or delete.
+        cells: Cells,
+    },
+    /// Deletes one row.
+    DeleteRow {
+        /// Suffix of the row.
+        row: Bytes,
+    },
+    /// Deletes a range of rows; [`KeyRange::partition`] deletes the whole partition.
+    DeleteRange(KeyRange),
+}
+
+impl Mutation {
+    /// Creates a mutation with a single change.
+    pub fn single(partition: Key, change: Change) -> Mutation {
+        Mutation { partition, changes: SmallVec::from_buf([change]) }
+    }
+}
+
+/// Creates a change without timestamp, TTL or context.
+impl From<ChangeKind> for Change {
+    fn from(kind: ChangeKind) -> Change {
+        Change { kind, timestamp: None, ttl_s: 0, context: None }
+    }
+}

@@ -1,0 +1,81 @@
+//! Storage keys of tables with clustering columns: a *prefix* that names the partition, and a *suffix* that
+//! names a record in it. Keys sort as their bytes, so the storage engine needs no column types.
+//!
+//! | part | bytes |
+//! |---|---|
+//! | prefix | length of the partition key (2, big-endian), partition key |
+//! | suffix of range tombstones | [`TOMBSTONES`], period of their write times (8, big-endian) |
+//! | suffix of the static row | [`STATICS`] |
+//! | suffix of a row | [`ROW`], the clustering values in an order-preserving encoding |
+
+use crate::key::{Key, KeyLengthError};
+use crate::time::Hlc;
+use bytes::Bytes;
+
+/// First byte of the suffix of a record of range tombstones.
+pub const TOMBSTONES: u8 = 0;
+/// The only byte of the suffix of the static row.
+pub const STATICS: u8 = 1;
+/// First byte of the suffix of a row.
+pub const ROW: u8 = 2;
+/// Suffix that sorts after every record of a partition. Nothing is stored under it.
+pub const END: u8 = 3;
+
+/// Default length of a period of range tombstones, as a power of two of microseconds: about 19 hours.
+pub const PERIOD_BITS: u32 = 36;
+
+/// Returns the prefix of all storage keys of a partition.
+///
+/// # Errors
+///
+/// Fails if the result exceeds [`crate::limits::KEY_BYTES_MAX`].
+pub fn prefix(partition: &[u8]) -> Result<Key, KeyLengthError> {
+    storage_key(partition, &[])
+}
+
+/// Returns the storage key of the record `suffix` in the partition with the given partition key.
+///
+/// # Errors
+///
+/// Fails if the result exceeds [`crate::limits::KEY_BYTES_MAX`].
+pub fn storage_key(partition: &[u8], suffix: &[u8]) -> Result<Key, KeyLengthError> {
+    // A length that does not fit in two bytes makes the key too long.
+    Key::new([&(partition.len() as u16).to_be_bytes(), partition, suffix].concat())
+}
+
+/// Splits a storage key into prefix and suffix; `None` if it is too short for the length that it states.
+#[inline]
+pub fn split(key: &[u8]) -> Option<(&[u8], &[u8])> {
+    key.split_at_checked(2 + usize::from(u16::from_be_bytes(*key.first_chunk()?)))
+}
+
+/// Returns the partition key in a storage key or prefix; `None` if that is malformed.
+#[inline]
+pub fn partition_key(key: &[u8]) -> Option<&[u8]> {
+    split(key).map(|(prefix, _)| &prefix[2..])
+}
+
+/// Returns the suffix under which a range tombstone with the given write time is stored. Each period of
+/// `2^period_bits` microseconds has its own record, which therefore ages and is purged as a whole.
+pub fn tombstones_suffix(written: Hlc, period_bits: u32) -> Bytes {
+    [&[TOMBSTONES][..], &(written.0 >> period_bits).to_be_bytes()].concat().into()
+}
+
+/// Returns whether a suffix is that of a row other than the static row.
+#[inline]
+pub fn is_row(suffix: &[u8]) -> bool {
+    suffix.first() == Some(&ROW)
+}
+
+/// Returns the least suffix that is greater than `suffix`.
+pub fn successor(suffix: &[u8]) -> Bytes {
+    [suffix, &[0]].concat().into()
+}
+
+/// Returns the least suffix that is greater than all that begin with `start`.
+pub fn prefix_end(start: &[u8]) -> Bytes {
+    match start.iter().rposition(|byte| *byte != u8::MAX) {
+        Some(last) => [&start[..last], &[start[last] + 1]].concat().into(),
+        None => Bytes::from_static(&[END]),
+    }
+}

@@ -1,0 +1,146 @@
+//! Ranges of rows within a partition, and requests to read them.
+
+use super::key::{self, END, ROW, STATICS};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+
+/// Half-open range of [key suffixes](super::key) within a partition.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct KeyRange {
+    /// Inclusive lower bound.
+    pub start: Bytes,
+    /// Exclusive upper bound.
+    pub end: Bytes,
+}
+
+/// Non-empty, disjoint ranges in ascending order.
+pub type KeyRanges = SmallVec<[KeyRange; 1]>;
+
+impl KeyRange {
+    /// Returns the range of all rows, without the static row.
+    pub const fn rows() -> KeyRange {
+        KeyRange { start: Bytes::from_static(&[ROW]), end: Bytes::from_static(&[END]) }
+    }
+
+    /// Returns the range of the static row.
+    pub const fn statics() -> KeyRange {
+        KeyRange { start: Bytes::from_static(&[STATICS]), end: Bytes::from_static(&[ROW]) }
+    }
+
+    /// Returns the range of the static row and all other rows.
+    pub const fn partition() -> KeyRange {
+        KeyRange { start: Bytes::from_static(&[STATICS]), end: Bytes::from_static(&[END]) }
+    }
+
+    /// Returns the range that contains only `suffix`.
+    pub fn single(suffix: &[u8]) -> KeyRange {
+        let end = key::successor(suffix);
+        KeyRange { start: end.slice(..suffix.len()), end }
+    }
+
+    /// Returns the range of all suffixes that begin with `start`.
+    pub fn with_prefix(start: Bytes) -> KeyRange {
+        KeyRange { end: key::prefix_end(&start), start }
+    }
+
+    /// Returns the only suffix in the range, if it contains exactly one.
+    pub fn as_single(&self) -> Option<&Bytes> {
+        (self.end.split_last() == Some((&0, &self.start[..]))).then_some(&self.start)
+    }
+
+    /// Returns whether the range contains no suffix.
+    pub fn is_empty(&self) -> bool {
+        self.start >= self.end
+    }
+
+    /// Returns whether the range contains `suffix`.
+    pub fn contains(&self, suffix: &[u8]) -> bool {
+        self.start[..] <= *suffix && *suffix < self.end[..]
+    }
+
+    /// Returns the part that both ranges contain; `None` if there is none.
+    pub fn intersection(&self, other: &KeyRange) -> Option<KeyRange> {
+        let (start, end) = ((&self.start).max(&other.start), (&self.end).min(&other.end));
+        (start < end).then(|| KeyRange { start: start.clone(), end: end.clone() })
+    }
+}
+
+/// Position at which a read of a slice stopped. The result says nothing about rows beyond it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Cut {
+    /// An ascending read is complete for the suffixes less than this one.
+    Before(Bytes),
+    /// A descending read is complete for this suffix and all greater ones.
+    From(Bytes),
+}
+
+impl Cut {
+    /// Returns the cut of a read whose last row was `suffix`.
+    pub fn after_row(suffix: &[u8], reversed: bool) -> Cut {
+        if reversed { Cut::From(Bytes::copy_from_slice(suffix)) } else { Cut::Before(key::successor(suffix)) }
+    }
+
+    /// Returns whether the read is complete for `suffix`. It always is for range tombstones and the static row.
+    pub fn includes(&self, suffix: &[u8]) -> bool {
+        !key::is_row(suffix)
+            || match self {
+                Cut::Before(end) => *suffix < end[..],
+                Cut::From(start) => *suffix >= start[..],
+            }
+    }
+
+    /// Returns the parts of `ranges` that remain to be read.
+    pub fn remaining(&self, ranges: &[KeyRange]) -> KeyRanges {
+        let rest = match self {
+            Cut::Before(start) => KeyRange { start: start.clone(), ..KeyRange::rows() },
+            Cut::From(end) => KeyRange { end: end.clone(), ..KeyRange::rows() },
+        };
+        ranges.iter().filter_map(|range| range.intersection(&rest)).collect()
+    }
+
+    /// Returns the cut that includes fewer rows. The cuts of one read all have the same direction.
+    pub(super) fn nearer(self, other: Cut) -> Cut {
+        match (self, other) {
+            (Cut::Before(a), Cut::Before(b)) => Cut::Before(a.min(b)),
+            (Cut::From(a), Cut::From(b)) => Cut::From(a.max(b)),
+            (cut @ Cut::Before(_), Cut::From(_)) | (Cut::From(_), cut @ Cut::Before(_)) => cut,
+        }
+    }
+}
+
+/// Request to read rows of one partition from a replica.
+///
+/// The result is a [`Bundle`](super::Bundle) of the range tombstones that overlap the ranges or the static row,
+/// the static row, and the rows up to a [`Cut`], including deleted and expired ones.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Slice {
+    /// Rows to read; empty to read only the static row.
+    pub ranges: KeyRanges,
+    /// Whether to begin with the last row.
+    pub reversed: bool,
+    /// Maximum number of rows, at least 1.
+    pub rows: u32,
+    /// Size in bytes after which no further row is added.
+    pub bytes: u32,
+}
+
+impl Slice {
+    /// Maximum number of rows that one read of a replica returns.
+    pub const ROWS_MAX: u32 = 512;
+    /// Size in bytes after which one read of a replica adds no further row.
+    pub const BYTES_MAX: u32 = 1 << 20;
+
+    /// Creates an ascending slice of the maximum size.
+    pub fn new(ranges: KeyRanges) -> Slice {
+        Slice { ranges, reversed: false, rows: Slice::ROWS_MAX, bytes: Slice::BYTES_MAX }
+    }
+
+    /// Returns whether the limits are within their bounds, and the ranges are ordered ranges of rows.
+    pub fn is_valid(&self) -> bool {
+        (1..=Slice::ROWS_MAX).contains(&self.rows)
+            && (1..=Slice::BYTES_MAX).contains(&self.bytes)
+            && self.ranges.iter().all(|range| key::is_row(&range.start) && !range.is_empty())
+            && self.ranges.windows(2).all(|pair| pair[0].end <= pair[1].start)
+    }
+}

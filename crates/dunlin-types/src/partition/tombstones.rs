@@ -1,0 +1,150 @@
+//! Range tombstones: deletions of ranges of rows, or of a whole partition, in a `last_write_wins` table.
+
+use super::slice::KeyRange;
+use crate::codec::{ByteReader, DecodeError, put_bytes, put_varint};
+use crate::time::{Hlc, Micros};
+use bytes::Bytes;
+
+/// Kind byte that starts the encoding.
+pub(crate) const TOMBSTONES_KIND: u8 = 4;
+
+/// Deletion times of ranges of one partition. Each deletes the cells in its range that are not later.
+///
+/// Invariant: the intervals are non-empty, disjoint and ascending, and adjacent ones differ in time. So equal
+/// deletions have equal encodings, and repeating `DELETE ... WHERE c <= n` leaves a single interval.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RangeTombstones {
+    intervals: Vec<(KeyRange, Hlc)>,
+}
+
+impl RangeTombstones {
+    /// Creates the deletion of one range.
+    pub fn new(range: KeyRange, written: Hlc) -> RangeTombstones {
+        RangeTombstones { intervals: if range.is_empty() { Vec::new() } else { vec![(range, written)] } }
+    }
+
+    /// Returns the deleted ranges in ascending order, with their deletion times.
+    pub fn intervals(&self) -> &[(KeyRange, Hlc)] {
+        &self.intervals
+    }
+
+    /// Returns whether nothing is deleted.
+    pub fn is_empty(&self) -> bool {
+        self.intervals.is_empty()
+    }
+
+    /// Returns the interval that contains `suffix`.
+    pub fn covering(&self, suffix: &[u8]) -> Option<&(KeyRange, Hlc)> {
+        self.ending_after(suffix).first().filter(|(range, _)| range.start[..] <= *suffix)
+    }
+
+    /// Returns the time at which `suffix` was deleted.
+    pub fn deleted_at(&self, suffix: &[u8]) -> Option<Hlc> {
+        self.covering(suffix).map(|(_, written)| *written)
+    }
+
+    /// Returns the earliest deletion time.
+    pub fn written_min(&self) -> Option<Hlc> {
+        self.intervals.iter().map(|(_, written)| *written).min()
+    }
+
+    /// Returns the latest deletion time.
+    pub fn written_max(&self) -> Option<Hlc> {
+        self.intervals.iter().map(|(_, written)| *written).max()
+    }
+
+    /// Returns the parts that a slice needs: those over the static row and over `rows`, which must be disjoint
+    /// and ascending.
+    pub fn clipped(&self, rows: &[KeyRange]) -> RangeTombstones {
+        let mut clipped = RangeTombstones::default();
+        for wanted in [KeyRange::statics()].iter().chain(rows) {
+            for (range, written) in self.ending_after(&wanted.start) {
+                let Some(part) = range.intersection(wanted) else { break };
+                clipped.push(&part.start, &part.end, *written);
+            }
+        }
+        clipped
+    }
+
+    /// Keeps the later deletion time at every key. Commutative, associative and idempotent.
+    pub fn merge(&mut self, other: &RangeTombstones) {
+        let mine = std::mem::take(&mut self.intervals);
+        let mut sides = [&mine[..], &other.intervals[..]];
+        let mut start = &Bytes::new();
+        loop {
+            // Up to the next bound on either side, the deletion time is constant.
+            let heads = sides.into_iter().filter_map(<[_]>::first);
+            let bounds = heads.clone().map(|(r, _)| if r.start > start { &r.start } else { &r.end });
+            let Some(end) = bounds.min() else { return };
+            if let Some(written) = heads.filter(|(range, _)| range.start <= start).map(|head| head.1).max() {
+                self.push(start, end, written);
+            }
+            sides = sides.map(|side| match side {
+                [(range, _), rest @ ..] if range.end == end => rest,
+                _ => side,
+            });
+            start = end;
+        }
+    }
+
+    fn ending_after(&self, suffix: &[u8]) -> &[(KeyRange, Hlc)] {
+        &self.intervals[self.intervals.partition_point(|(range, _)| range.end[..] <= *suffix)..]
+    }
+
+    fn push(&mut self, start: &Bytes, end: &Bytes, written: Hlc) {
+        match self.intervals.last_mut() {
+            Some((last, at)) if last.end == start && *at == written => last.end = end.clone(),
+            _ => self.intervals.push((KeyRange { start: start.clone(), end: end.clone() }, written)),
+        }
+    }
+
+    /// Returns the approximate encoded size, in bytes.
+    pub fn approximate_size(&self) -> usize {
+        self.intervals.iter().map(|(range, _)| range.start.len() + range.end.len() + 10).sum()
+    }
+
+    /// Appends the canonical encoding of the record, including the kind byte.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.push(TOMBSTONES_KIND);
+        put_varint(out, self.intervals.len() as u64);
+        for (range, written) in &self.intervals {
+            put_bytes(out, &range.start);
+            put_bytes(out, &range.end);
+            put_varint(out, written.0);
+        }
+    }
+
+    /// Decodes a record of range tombstones.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bytes are a record of another kind, malformed, or not canonical.
+    pub fn decode(bytes: &[u8]) -> Result<RangeTombstones, DecodeError> {
+        // One copy, which all bounds share.
+        let bytes = Bytes::copy_from_slice(bytes);
+        let mut reader = ByteReader::new(&bytes);
+        if reader.u8("record kind")? != TOMBSTONES_KIND {
+            return Err(DecodeError { what: "record kind", offset: 0 });
+        }
+        let tombstones = RangeTombstones::read(&mut reader)?;
+        reader.finish("end of record").map(|()| tombstones)
+    }
+
+    /// Decodes the bytes after the kind byte.
+    pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<RangeTombstones, DecodeError> {
+        let mut intervals: Vec<(KeyRange, Hlc)> = Vec::new();
+        for _ in 0..reader.count(3, "range tombstones")? {
+            let bad = reader.error("range tombstone: empty or out of order");
+            let range = KeyRange { start: reader.bytes("range start")?, end: reader.bytes("range end")? };
+            let written = Micros(reader.varint("deletion time")?);
+            let follows = |(last, at): &(KeyRange, Hlc)| {
+                last.end < range.start || (last.end == range.start && *at != written)
+            };
+            if range.is_empty() || !intervals.last().is_none_or(follows) {
+                return Err(bad);
+            }
+            intervals.push((range, written));
+        }
+        Ok(RangeTombstones { intervals })
+    }
+}
