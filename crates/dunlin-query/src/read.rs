@@ -128,6 +128,7 @@ fn get_request(
     GetRequest {
         table: Arc::clone(&request.table),
         key,
+        slice: None,
         consistency: request.consistency,
         timeout: request.timeout.unwrap_or(services.settings.read_timeout.get()),
         after,

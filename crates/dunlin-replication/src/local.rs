@@ -3,6 +3,7 @@
 use crate::message::ScanReplicaRequest;
 use crate::store::{ClientWrite, PinGuard, RecordPage, ReplicaStore, StoreError};
 use crate::trace::local_span;
+use dunlin_types::partition::Slice;
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::{Durability, Hlc, HlcClock, KeyRef, RecordBytes, TokenRange};
@@ -29,20 +30,25 @@ impl LocalReplica {
         self.clock.tick(self.runtime.wall())
     }
 
-    /// Reads a record for a client.
+    /// Reads a record for a client, or a slice of the partition with the prefix `at`.
     ///
     /// # Errors
     ///
     /// Fails if the token's range has lost data that was not refetched yet, or the store cannot read the
     /// record.
-    pub fn read(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
+    pub fn read(
+        &self,
+        at: KeyRef<'_>,
+        slice: Option<&Slice>,
+    ) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
         let (table, range) = (at.table, TokenRange { first: at.token, last: at.token });
         if let Err(error) = self.store.check_readable(table, range) {
             return MaybeReady::ready(Err(error));
         }
         self.runtime.preemption_point("local_read");
+        let read = || slice.map_or_else(|| self.store.get_bytes(at), |slice| self.store.slice(at, slice));
         // Checked again after the read: a range is marked as lost before any of its data is dropped.
-        match local_span("storage read", || self.store.get_bytes(at)) {
+        match local_span("storage read", read) {
             MaybeReady::Ready(found) => {
                 MaybeReady::ready(self.store.check_readable(table, range).and(found.into_inner()))
             }

@@ -10,10 +10,11 @@ pub mod trace;
 
 pub use rejection::ReplicaRejection;
 
-use crate::store::{ScannedRecord, SnapshotRequest};
+use crate::store::{RecordPage, ScannedRecord, SnapshotRequest};
 use bytes::Bytes;
 use dunlin_ring::Fence;
 use dunlin_transport::codec::{self, CodecError};
+use dunlin_types::partition::Slice;
 use dunlin_types::{
     ClusterError, Consistency, Context, Dot, Durability, Hlc, HostId, Key, KeyAddress, Micros, Record,
     RecordBytes, TableId, Token, TokenRange,
@@ -61,6 +62,8 @@ pub enum ReplicaRequest {
     Snapshot(SnapshotRequest),
     /// Wraps the encoded [`Envelope`] of a traced request. Since protocol revision 2.
     Traced(Bytes),
+    /// Like `Read`, for rows of the partition whose prefix is the key. Since protocol revision 5.
+    Slice(ReadRequest, Slice),
 }
 
 /// A write forwarded to the replica that will assign its version.
@@ -252,6 +255,9 @@ pub enum ReplicaResponse {
     Snapshot(Result<(), String>),
     /// Response to `Traced`: the encoded inner response and the spans recorded while handling it.
     Traced(Bytes, Vec<trace::Span>),
+    /// Response to `Scan`: a page that ends at the given position, among rows that a range tombstone covers.
+    /// Since protocol revision 5.
+    EntriesUpTo(Vec<ScannedRecord>, (Token, Key)),
 }
 
 /// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the
@@ -287,7 +293,29 @@ impl Envelope {
     }
 }
 
+impl From<RecordPage> for ReplicaResponse {
+    fn from(RecordPage { entries, more, resume }: RecordPage) -> ReplicaResponse {
+        match resume.filter(|_| more) {
+            Some(position) => ReplicaResponse::EntriesUpTo(entries, position),
+            None => ReplicaResponse::Entries { entries, truncated: more },
+        }
+    }
+}
+
 impl ReplicaResponse {
+    /// Returns the page of a response to `Scan`; `None` for any other response.
+    pub fn into_page(self) -> Option<RecordPage> {
+        match self {
+            ReplicaResponse::Entries { entries, truncated } => {
+                Some(RecordPage { entries, more: truncated, resume: None })
+            }
+            ReplicaResponse::EntriesUpTo(entries, position) => {
+                Some(RecordPage { entries, more: true, resume: Some(position) })
+            }
+            _ => None,
+        }
+    }
+
     /// Encodes the response for the transport.
     pub fn encode(&self) -> Bytes {
         /// Cached encoding of the response to almost every write.

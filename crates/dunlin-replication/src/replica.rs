@@ -10,13 +10,14 @@ use crate::message::{
 use crate::readiness::Readiness;
 use crate::repair::Responder;
 use crate::snapshot::snapshot_local;
-use crate::store::{RecordPage, StoreError};
+use crate::store::StoreError;
 use crate::trace;
 use crate::unknown_tables::UnknownTables;
 use crate::view::View;
 use bytes::Bytes;
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_transport::{Incoming, Lane};
+use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, boxed};
 use dunlin_types::{Hlc, HostId, Key, Record, RecordBytes, TableId, Token, runtime};
 use std::sync::Arc;
@@ -125,7 +126,8 @@ impl Replica {
         [request.limit, request.bytes] = [limit, bytes].map(|max| u32::try_from(max).unwrap_or(u32::MAX));
         let response =
             self.handle(Envelope { from, fence, request: ReplicaRequest::Scan(request) }, timeout).await;
-        if let ReplicaResponse::Entries { entries, .. } = &response {
+        if let ReplicaResponse::Entries { entries, .. } | ReplicaResponse::EntriesUpTo(entries, _) = &response
+        {
             foreground.throttle(runtime, entries).await;
         }
         response
@@ -141,7 +143,10 @@ impl Replica {
     fn start(&self, Envelope { from, fence, request }: Envelope, timeout: Duration) -> StartedRequest<'_> {
         let started = match request {
             ReplicaRequest::Merge(request) => self.merge(from, fence, request),
-            ReplicaRequest::Read(request) => self.read(from, fence, request, timeout),
+            ReplicaRequest::Read(request) => self.read(from, fence, request, None, timeout),
+            ReplicaRequest::Slice(request, slice) if slice.is_valid() => {
+                self.read(from, fence, request, Some(&slice), timeout)
+            }
             request => Ok(StartedRequest::Other(boxed(async move {
                 self.handle_other(from, fence, request, timeout)
                     .await
@@ -223,10 +228,11 @@ impl Replica {
             ReplicaRequest::Snapshot(request) => {
                 Ok(ReplicaResponse::Snapshot(snapshot_local(&*self.core.local.store, request).await))
             }
-            // Nested traces are invalid; merges and reads are handled in `start`.
-            ReplicaRequest::Traced(_) | ReplicaRequest::Merge(_) | ReplicaRequest::Read(_) => {
-                Err(ReplicaRejection::Malformed)
-            }
+            // Nested traces are invalid; merges, reads and valid slices are handled in `start`.
+            ReplicaRequest::Traced(_)
+            | ReplicaRequest::Merge(_)
+            | ReplicaRequest::Read(_)
+            | ReplicaRequest::Slice(..) => Err(ReplicaRejection::Malformed),
         }
     }
 
@@ -313,11 +319,12 @@ impl Replica {
         from: HostId,
         fence: Fence,
         request: ReadRequest,
+        slice: Option<&Slice>,
         timeout: Duration,
     ) -> Result<StartedRequest<'_>, ReplicaRejection> {
         let ReadRequest { at, wanted } = request;
         self.check_read(&self.core.views.peek(), from, fence, at.table, &[at.token])?;
-        let record = match self.core.local.read(at.borrowed()) {
+        let record = match self.core.local.read(at.borrowed(), slice) {
             // Dropped when the sender stops waiting, so that an overloaded disk does not serve abandoned reads.
             MaybeReady::Pending(read) => {
                 let shared = self.core.runtime.clone();
@@ -364,9 +371,9 @@ impl Replica {
         // The store reads ranges one at a time, so a scan whose sender has timed out must leave the queue.
         let page = runtime::timeout(&*self.core.runtime, timeout, page).await;
         let page = page.ok_or_else(|| ReplicaRejection::Failed("the scan timed out".into()))?;
-        let RecordPage { entries, more } = page.map_err(|error| self.store_rejection(error))?;
+        let page = page.map_err(|error| self.store_rejection(error))?;
         self.finish_read(fence.read)?;
-        Ok(ReplicaResponse::Entries { entries, truncated: more })
+        Ok(page.into())
     }
 
     /// Checks that the sender of a read uses ring layouts compatible with this node's, and that this node
@@ -410,9 +417,9 @@ fn without_data(record: RecordBytes) -> RecordBytes {
 fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
     let (one, hints) = match request {
         ReplicaRequest::Coordinate(request) => (Some(request.table), None),
-        ReplicaRequest::Merge(MergeRequest { at, .. }) | ReplicaRequest::Read(ReadRequest { at, .. }) => {
-            (Some(at.table), None)
-        }
+        ReplicaRequest::Merge(MergeRequest { at, .. })
+        | ReplicaRequest::Read(ReadRequest { at, .. })
+        | ReplicaRequest::Slice(ReadRequest { at, .. }, _) => (Some(at.table), None),
         ReplicaRequest::Scan(request) => (Some(request.table), None),
         ReplicaRequest::Hints(request) => (None, Some(&request.hints)),
         ReplicaRequest::LookupRequestId(_)

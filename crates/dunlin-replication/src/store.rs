@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use dunlin_types::codec::DecodeError;
+use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
 use dunlin_types::{
     ClusterError, Durability, Hlc, Key, KeyRef, Micros, Record, RecordBytes, TableId, Token, TokenRange,
@@ -82,8 +83,18 @@ pub(crate) fn all_decodable(entries: &[ScannedRecord]) -> bool {
 pub struct RecordPage {
     /// Records in (token, key) order.
     pub entries: Vec<ScannedRecord>,
-    /// Whether more records follow the last entry.
+    /// Whether more records may follow [`RecordPage::last_position`].
     pub more: bool,
+    /// Last position examined, if that is beyond the last entry because range tombstones cover the rows in
+    /// between. The page may then have no entries.
+    pub resume: Option<(Token, Key)>,
+}
+
+impl RecordPage {
+    /// Returns the position after which the next page starts.
+    pub fn last_position(&self) -> Option<(Token, Key)> {
+        self.resume.clone().or_else(|| self.entries.last().map(|last| (last.token, last.key.clone())))
+    }
 }
 
 /// Request to take a snapshot of all tables.
@@ -162,6 +173,17 @@ pub trait ReplicaStore: Send + Sync {
     /// Fails if the table is unknown, or if too many reads are queued, or if the record cannot be read or
     /// confirmed as durable.
     fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>>;
+
+    /// Reads rows of the partition with the prefix `at`, with the guarantees of [`ReplicaStore::get_bytes`].
+    /// Returns a bundle, or `None` if that would be empty and complete. A bundle that was merged is seen
+    /// whole or not at all, and nothing that a range tombstone covers is returned.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ReplicaStore::get_bytes`], or if the table has no clustering columns.
+    fn slice(&self, at: KeyRef<'_>, _slice: &Slice) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
+        MaybeReady::ready(Err(StoreError::UnknownTable(at.table)))
+    }
 
     /// Like [`ReplicaStore::get_bytes`], but decodes the record.
     ///

@@ -100,6 +100,7 @@ fn changed(record: &Record, change: u64) -> Record {
                 RecordValue { written: latest.value.written, expires: None, data: Some("odd".into()) };
             latest.value.written.0 += change;
         }
+        Record::RangeTombstones(_) | Record::Bundle(_) => {}
     }
     record
 }

@@ -14,6 +14,7 @@ pub mod conformance;
 pub mod engine_fuzzing;
 pub mod fs;
 mod instant_runtime;
+pub mod partition;
 mod ports;
 mod store;
 

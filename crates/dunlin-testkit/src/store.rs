@@ -1,10 +1,13 @@
 //! In-memory replica store with fault injection.
 
+use crate::partition::read_slice;
+use bytes::Bytes;
 use dunlin_replication::store::{
     ClientWrite, PinGuard, RecordPage, ReplicaStore, ScannedRecord, StoreError, UpdateFn, Updated,
     WriteObserver,
 };
 use dunlin_storage::TableObserver;
+use dunlin_types::partition::{BundleMember, RangeTombstones, Slice, key};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::{
     Durability, Hlc, Key, KeyAddress, KeyRef, Record, RecordBytes, TableId, Token, TokenRange,
@@ -154,6 +157,28 @@ impl MemoryStore {
         self.after(&self.read_ms, if is_overloaded { Err(StoreError::Overloaded) } else { result })
     }
 
+    /// Returns `found` subject to the faults and delays of reads.
+    fn finish_read(
+        &self,
+        at: KeyRef<'_>,
+        found: Option<RecordBytes>,
+    ) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
+        let found = match self.reads_overloaded.load(Ordering::SeqCst) {
+            true => Err(StoreError::Overloaded),
+            false => self.readable().map(|()| found),
+        };
+        let found = self.after(&self.read_ms, found);
+        let (mut held, key) = (self.held.subscribe(), owned(at).key);
+        MaybeReady::Pending(Box::pin(async move {
+            let is_free = |held: &Option<&str>| {
+                held.is_none_or(|prefix| !key.as_bytes().starts_with(prefix.as_bytes()))
+            };
+            // If the store was dropped, the read is no longer blocked.
+            let _ = held.wait_for(is_free).await;
+            found.await
+        }))
+    }
+
     fn durable(&self, durability: Durability) -> BoxFuture<'static, Result<(), StoreError>> {
         match durability {
             Durability::Synced => self.after(&self.sync_ms, Ok(())),
@@ -162,10 +187,21 @@ impl MemoryStore {
     }
 
     fn join(&self, records: &mut MemoryRecords, at: KeyRef<'_>, record: Record) {
+        if let Record::Bundle(bundle) = record {
+            for (suffix, member) in bundle.into_members() {
+                self.join(records, KeyRef { key: &[at.key, &suffix].concat(), ..at }, member);
+            }
+            return;
+        }
         let oldest_deletion = record.oldest_deletion();
         let observer = self.observer.get();
         observer.inspect(|observer| observer.before_write(at.table, at.token, oldest_deletion));
+        let deletes_range = record.range_tombstones().is_some();
         records.entry(owned(at)).and_modify(|old| old.merge(&record)).or_insert(record);
+        if let Some((prefix, _)) = key::split(at.key) {
+            let prefix = KeyRef { key: prefix, ..at };
+            remove_covered(records, prefix, if deletes_range { prefix } else { at });
+        }
         self.table_observer.get().inspect(|observer| observer.written(at.table, at.token));
         observer.inspect(|observer| observer.after_write(at.table, at.token, oldest_deletion));
     }
@@ -209,6 +245,39 @@ fn owned(KeyRef { table, token, key }: KeyRef<'_>) -> KeyAddress {
     KeyAddress { table, token, key: Key::new(key.to_vec()).expect("test keys are valid") }
 }
 
+/// Returns the records whose keys begin with `prefix`, with the rest of each key.
+fn with_prefix<'a>(
+    records: &'a MemoryRecords,
+    prefix: KeyRef<'a>,
+) -> impl Iterator<Item = (Bytes, &'a Record)> {
+    records.range(owned(prefix)..).map_while(move |(at, record)| {
+        let is_inside =
+            (at.table, at.token) == (prefix.table, prefix.token) && at.key.as_bytes().starts_with(prefix.key);
+        is_inside.then(|| (at.key.bytes().slice(prefix.key.len()..), record))
+    })
+}
+
+fn range_tombstones(records: &MemoryRecords, prefix: KeyRef<'_>) -> RangeTombstones {
+    let mut all = RangeTombstones::default();
+    with_prefix(records, prefix)
+        .map_while(|(_, record)| record.range_tombstones())
+        .for_each(|t| all.merge(t));
+    all
+}
+
+/// Applies the range tombstones of `partition` to the records whose keys begin with `among`.
+fn remove_covered(records: &mut MemoryRecords, partition: KeyRef<'_>, among: KeyRef<'_>) {
+    let deleted = range_tombstones(records, partition);
+    let keys: Vec<_> = with_prefix(records, among).map(|(rest, _)| [among.key, &rest].concat()).collect();
+    for key in keys {
+        let Some(time) = deleted.deleted_at(&key[partition.key.len()..]) else { continue };
+        let at = owned(KeyRef { key: &key, ..among });
+        if records.get_mut(&at).is_some_and(|record| !record.retain_after(time)) {
+            records.remove(&at);
+        }
+    }
+}
+
 impl ReplicaStore for MemoryStore {
     fn observe(&self, observer: Arc<dyn WriteObserver>) {
         let _ = self.observer.set(observer);
@@ -216,25 +285,21 @@ impl ReplicaStore for MemoryStore {
 
     fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
         let found = self.records.lock().get(&owned(at)).map(RecordBytes::from_record);
-        let found = match self.reads_overloaded.load(Ordering::SeqCst) {
-            true => Err(StoreError::Overloaded),
-            false => self.readable().map(|()| found),
-        };
-        let found = self.after(&self.read_ms, found);
-        let (mut held, key) = (self.held.subscribe(), owned(at).key);
-        MaybeReady::Pending(Box::pin(async move {
-            let is_free = |held: &Option<&str>| {
-                held.is_none_or(|prefix| !key.as_bytes().starts_with(prefix.as_bytes()))
-            };
-            // If the store was dropped, the read is no longer blocked.
-            let _ = held.wait_for(is_free).await;
-            found.await
-        }))
+        self.finish_read(at, found)
+    }
+
+    fn slice(&self, at: KeyRef<'_>, slice: &Slice) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
+        let records = with_prefix(&self.records.lock(), at).map(|(suffix, r)| (suffix, r.clone())).collect();
+        self.finish_read(at, read_slice(records, slice))
     }
 
     fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
         let records = self.records.lock();
         let written = records.get(&owned(at)).map(Record::written_max);
+        let written = written.max(key::split(at.key).and_then(|(prefix, suffix)| match suffix {
+            [] => with_prefix(&records, at).map(|(_, record)| record.written_max()).max(),
+            _ => range_tombstones(&records, KeyRef { key: prefix, ..at }).deleted_at(suffix),
+        }));
         let written = Ok(written.filter(|written| *written >= since));
         match self.cold.load(Ordering::SeqCst) {
             true => MaybeReady::Pending(self.read_from_disk(written)),

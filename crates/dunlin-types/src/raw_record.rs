@@ -6,10 +6,10 @@
 
 use crate::codec::{ByteReader, DecodeError};
 use crate::host::HostId;
+use crate::partition::{BundleMember, RangeTombstones, RawBundle};
 use crate::record::{
     Record, RecordValue, SiblingSet, SiblingValue, VisibleValues, push_if_visible, rank, read_value,
 };
-use crate::partition::{BundleMember, RangeTombstones, RawBundle};
 use crate::row::{RawRow, RawValue};
 use crate::time::{Hlc, Micros};
 use crate::version::{DOT_BYTES_MIN, skip_dot};
@@ -118,22 +118,23 @@ impl RecordView {
             }
             Record::ROW => {
                 let host = HostId(reader.array("host")?);
-let value @ ValueView { written, expires, data } = ValueView::read(&mut reader)?;
-view.add(&value);
-// A corrupt row is ignored here and reported when it is read.
-let earliest = RawRow::open(RawValue { host, written, expires, data }).and_then(RawRow::written_min);
-view.written_min = view.written_min.min(earliest.unwrap_or(written));
-}
-Record::RANGE_TOMBSTONES => {
- for (_, written) in RangeTombstones::read(&mut reader)?.intervals() {
-   view.add(&ValueView { written: *written, expires: None, data: None });
- }
-}
-Record::BUNDLE => {
- for (_, member) in RawBundle::read(&mut reader)?.members {
-   view.add_member(&RecordView::parse(member)?);
- }
-}
+                let value @ ValueView { written, expires, data } = ValueView::read(&mut reader)?;
+                view.add(&value);
+                // A corrupt row is ignored here and reported when it is read.
+                let earliest =
+                    RawRow::open(RawValue { host, written, expires, data }).and_then(RawRow::written_min);
+                view.written_min = view.written_min.min(earliest.unwrap_or(written));
+            }
+            Record::RANGE_TOMBSTONES => {
+                for (_, written) in RangeTombstones::read(&mut reader)?.intervals() {
+                    view.add(&ValueView { written: *written, expires: None, data: None });
+                }
+            }
+            Record::BUNDLE => {
+                for (_, member) in RawBundle::read(&mut reader)?.members {
+                    view.add_member(&RecordView::parse(member)?);
+                }
+            }
             _ => return Err(bad),
         }
         reader.finish("end of record")?;
@@ -203,7 +204,9 @@ pub(crate) fn visible(mut bytes: Bytes, now: Micros) -> Result<VisibleValues, De
     let siblings = match reader.u8("record kind")? {
         Record::SIBLINGS => Some(skip_context(&mut reader)?),
         Record::LATEST | Record::ROW => None,
-Record::RANGE_TOMBSTONES | Record::BUNDLE => return RecordView::parse(&bytes).map(|_| VisibleValues::new()),
+        Record::RANGE_TOMBSTONES | Record::BUNDLE => {
+            return RecordView::parse(&bytes).map(|_| VisibleValues::new());
+        }
         _ => return Err(bad),
     };
     if siblings.is_none_or(|count| count == 1) {
@@ -286,7 +289,9 @@ fn read_siblings(bytes: &[u8], which: usize, set: &mut RawSiblingSet) -> Result<
 pub fn check(bytes: &[u8]) -> Result<(), DecodeError> {
     match bytes.first() {
         Some(&Record::SIBLINGS) => with_versions(bytes.len(), |[set, _]| read_siblings(bytes, 0, set)),
-        Some(&Record::BUNDLE) => RawBundle::parse(bytes)?.members.iter().try_for_each(|(_, member)| check(member)),
+        Some(&Record::BUNDLE) => {
+            RawBundle::parse(bytes)?.members.iter().try_for_each(|(_, member)| check(member))
+        }
         Some(&(Record::LATEST | Record::ROW)) => LwwView::parse(bytes).map(drop),
         _ => RangeTombstones::decode(bytes).map(drop),
     }
@@ -295,7 +300,8 @@ pub fn check(bytes: &[u8]) -> Result<(), DecodeError> {
 /// Returns whether an encoded record belongs to a last_write_wins table.
 pub(crate) fn is_last_write_wins(bytes: &[u8]) -> bool {
     match bytes.first() {
-        Some(&Record::BUNDLE) => RawBundle::parse(bytes).is_ok_and(|bundle| bundle.members.iter().any(|(_, member)| is_last_write_wins(member))),
+        Some(&Record::BUNDLE) => RawBundle::parse(bytes)
+            .is_ok_and(|bundle| bundle.members.iter().any(|(_, member)| is_last_write_wins(member))),
         kind => matches!(kind, Some(&(Record::LATEST | Record::ROW | Record::RANGE_TOMBSTONES))),
     }
 }
@@ -362,10 +368,14 @@ pub fn join(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult
         return Ok(JoinResult::First);
     }
     if let ([Record::SIBLINGS, ..], [Record::SIBLINGS, ..]) = (first, second) {
-        return with_versions(first.len() + second.len(), |versions| join_siblings([first, second], versions, out));
+        return with_versions(first.len() + second.len(), |versions| {
+            join_siblings([first, second], versions, out)
+        });
     }
     match LwwView::parse(first)?.zip(LwwView::parse(second)?) {
-        Some((a, b)) if !a.is_row && !b.is_row => Ok(if a.rank() < b.rank() { JoinResult::Second } else { JoinResult::First }),
+        Some((a, b)) if !a.is_row && !b.is_row => {
+            Ok(if a.rank() < b.rank() { JoinResult::Second } else { JoinResult::First })
+        }
         Some((a, b)) if a.overwrites(&b) => Ok(JoinResult::First),
         Some((a, b)) if b.overwrites(&a) => Ok(JoinResult::Second),
         _ => join_decoded(first, second, out),

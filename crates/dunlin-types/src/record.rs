@@ -219,7 +219,11 @@ impl LwwRecord {
     ///
     /// Fails if the payload is not a valid row.
     pub fn to_row(&self) -> Result<Row, DecodeError> {
-        if self.is_row { Row::decode(self.host, &self.value) } else { Ok(Row::from_plain(self.host, &self.value)) }
+        if self.is_row {
+            Row::decode(self.host, &self.value)
+        } else {
+            Ok(Row::from_plain(self.host, &self.value))
+        }
     }
 
     /// Merges another replica's record into this one. The result is a row if either of them is.
@@ -307,7 +311,7 @@ impl Record {
                 visible
             }
             Record::Latest(latest) => latest.value.visible(now).map(|_| &latest.value).into_iter().collect(),
-Record::RangeTombstones(_) | Record::Bundle(_) => VisibleValues::new(),
+            Record::RangeTombstones(_) | Record::Bundle(_) => VisibleValues::new(),
         }
     }
 
@@ -324,8 +328,8 @@ Record::RangeTombstones(_) | Record::Bundle(_) => VisibleValues::new(),
         match self {
             Record::Siblings(set) => set.values.iter().all(|(_, v)| v.data.is_none()),
             Record::Latest(latest) => latest.value.data.is_none(),
-Record::RangeTombstones(_) => true,
-Record::Bundle(bundle) => bundle.records().all(Record::is_tombstone),
+            Record::RangeTombstones(_) => true,
+            Record::Bundle(bundle) => bundle.records().all(Record::is_tombstone),
         }
     }
 
@@ -334,8 +338,8 @@ Record::Bundle(bundle) => bundle.records().all(Record::is_tombstone),
         match self {
             Record::Siblings(set) => set.written_max(),
             Record::Latest(latest) => latest.value.written,
-Record::RangeTombstones(ranges) => ranges.written_max().unwrap_or_default(),
-Record::Bundle(bundle) => bundle.records().map(Record::written_max).max().unwrap_or_default(),
+            Record::RangeTombstones(ranges) => ranges.written_max().unwrap_or_default(),
+            Record::Bundle(bundle) => bundle.records().map(Record::written_max).max().unwrap_or_default(),
         }
     }
 
@@ -346,8 +350,8 @@ Record::Bundle(bundle) => bundle.records().map(Record::written_max).max().unwrap
         match self {
             Record::Siblings(set) => set.values.iter().filter_map(|(_, value)| of(value)).min(),
             Record::Latest(latest) => of(&latest.value),
-Record::RangeTombstones(ranges) => ranges.written_min(),
-Record::Bundle(bundle) => bundle.records().filter_map(Record::oldest_deletion).min(),
+            Record::RangeTombstones(ranges) => ranges.written_min(),
+            Record::Bundle(bundle) => bundle.records().filter_map(Record::oldest_deletion).min(),
         }
     }
 
@@ -360,8 +364,10 @@ Record::Bundle(bundle) => bundle.records().filter_map(Record::oldest_deletion).m
                 dots * DOT_BYTES_MIN + set.values.iter().map(|(_, value)| of(value)).sum::<usize>()
             }
             Record::Latest(latest) => DOT_BYTES_MIN + of(&latest.value),
-Record::RangeTombstones(ranges) => ranges.approximate_size(),
-Record::Bundle(bundle) => bundle.members().iter().map(|(suffix, record)| suffix.len() + record.approximate_size()).sum(),
+            Record::RangeTombstones(ranges) => ranges.approximate_size(),
+            Record::Bundle(bundle) => {
+                bundle.members().iter().map(|(suffix, record)| suffix.len() + record.approximate_size()).sum()
+            }
         }
     }
 
@@ -375,8 +381,8 @@ Record::Bundle(bundle) => bundle.members().iter().map(|(suffix, record)| suffix.
                 out.extend_from_slice(&latest.host.0);
                 latest.value.encode(out);
             }
-Record::RangeTombstones(ranges) => ranges.encode(out),
-Record::Bundle(bundle) => bundle.encode(out, Record::encode),
+            Record::RangeTombstones(ranges) => ranges.encode(out),
+            Record::Bundle(bundle) => bundle.encode(out, Record::encode),
         }
     }
 
@@ -418,12 +424,16 @@ Record::Bundle(bundle) => bundle.encode(out, Record::encode),
                 value: RecordValue::decode(&mut reader)?,
                 is_row: kind == Record::ROW,
             }),
-Record::RANGE_TOMBSTONES => Record::RangeTombstones(RangeTombstones::read(&mut reader)?),
-Record::BUNDLE => {
- let RawBundle { members, cut } = RawBundle::read(&mut reader)?;
- let decode = |(suffix, record)| Ok((reader.share(suffix), Record::decode(&reader.share(record))?));
- Record::Bundle(Bundle { members: members.into_iter().map(decode).collect::<Result<_, _>>()?, cut })
-}
+            Record::RANGE_TOMBSTONES => Record::RangeTombstones(RangeTombstones::read(&mut reader)?),
+            Record::BUNDLE => {
+                let RawBundle { members, cut } = RawBundle::read(&mut reader)?;
+                let decode =
+                    |(suffix, record)| Ok((reader.share(suffix), Record::decode(&reader.share(record))?));
+                Record::Bundle(Bundle {
+                    members: members.into_iter().map(decode).collect::<Result<_, _>>()?,
+                    cut,
+                })
+            }
             _ => return Err(bad),
         };
         reader.finish("end of record")?;
@@ -466,7 +476,9 @@ impl BundleMember for Record {
             return false;
         }
         // A corrupt row is left for reads to report.
-        if latest.is_row && let Ok(mut row) = latest.to_row() {
+        if latest.is_row
+            && let Ok(mut row) = latest.to_row()
+        {
             if !row.retain_after(deleted) {
                 return false;
             }

@@ -1,6 +1,7 @@
 //! Encoded records that can be forwarded or compared without being decoded.
 
 use crate::codec::DecodeError;
+use crate::partition::{BundleWriter, RawBundle};
 use crate::raw_record::{self, JoinResult, RecordView};
 use crate::record::{Record, VisibleValues};
 use crate::time::Micros;
@@ -100,6 +101,23 @@ impl RecordBytes {
             JoinResult::New => self.0 = joined.into(),
         }
         Ok(())
+    }
+
+    /// Returns what must be written to a replica that returned `copy` so that it has this merged record: the
+    /// record itself or, of a bundle, the members that differ. `None` if the replica lacks nothing.
+    pub fn missing_from(&self, copy: Option<&RecordBytes>) -> Option<RecordBytes> {
+        if copy == Some(self) {
+            return None;
+        }
+        let Ok(merged) = RawBundle::parse(&self.0) else { return Some(self.clone()) };
+        let present = copy.and_then(|copy| RawBundle::parse(&copy.0).ok()).unwrap_or_default();
+        let mut missing = BundleWriter::new(false);
+        for (suffix, record) in merged.members {
+            if present.get(suffix) != Some(record) {
+                missing.push(suffix, record);
+            }
+        }
+        (!missing.is_empty()).then(|| RecordBytes(missing.finish(None)))
     }
 
     /// Returns the same hash as [`Record::digest`], without decoding.

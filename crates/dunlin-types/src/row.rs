@@ -71,22 +71,26 @@ impl Row {
     /// Fails if the payload is not a valid row.
     pub fn decode(host: HostId, value: &RecordValue) -> Result<Row, DecodeError> {
         let RecordValue { written, expires, data: payload } = value;
-        let mut raw = RawRow::open(RawValue { host, written: *written, expires: *expires, data: payload.as_deref() })?;
+        let mut raw =
+            RawRow::open(RawValue { host, written: *written, expires: *expires, data: payload.as_deref() })?;
         let mut cells = Vec::with_capacity(raw.remaining());
         while let Some((column, RawValue { host, written, expires, data })) = raw.next_cell()? {
             let data = payload.as_ref().zip(data).map(|(payload, data)| payload.slice_ref(data));
-            cells.push(RowCell { column, latest: LwwRecord::new(host, RecordValue { written, expires, data }) });
+            cells.push(RowCell {
+                column,
+                latest: LwwRecord::new(host, RecordValue { written, expires, data }),
+            });
         }
         Ok(Row { deleted: raw.deleted, cells })
     }
 
-    /// Returns the row that a plain value stands for: the marker and [`PLAIN_COLUMN`], or a row tombstone.
+    /// Returns the row that a plain value stands for: a write of the marker and [`PLAIN_COLUMN`]. A plain
+    /// tombstone deletes just these two cells, so that merging before or after the conversion is the same.
     pub fn from_plain(host: HostId, value: &RecordValue) -> Row {
-        let Some(data) = &value.data else {
-            return Row { deleted: Some((value.written, host)), cells: Vec::new() };
-        };
-        let cell = |column, data| RowCell { column, latest: LwwRecord::new(host, RecordValue { data: Some(data), ..*value }) };
-        Row { deleted: None, cells: vec![cell(MARKER, Bytes::new()), cell(PLAIN_COLUMN, data.clone())] }
+        let cell =
+            |column, data| RowCell { column, latest: LwwRecord::new(host, RecordValue { data, ..*value }) };
+        let marker = value.data.as_ref().map(|_| Bytes::new());
+        Row { deleted: None, cells: vec![cell(MARKER, marker), cell(PLAIN_COLUMN, value.data.clone())] }
     }
 
     /// Returns the cells and cell tombstones, sorted by column.

@@ -58,7 +58,7 @@ pub fn trim_expired(bytes: &[u8], kind: ValueKind, before: Micros) -> Result<Tri
     }
     let mut record = Record::decode_slice(bytes)?;
     match (&mut record, kind) {
-(Record::RangeTombstones(_) | Record::Bundle(_), _) => {}
+        (Record::RangeTombstones(_) | Record::Bundle(_), _) => {}
         (Record::Latest(latest), _) => {
             if let Some(row) = trimmed.trim_row(latest.host, &latest.value, before) {
                 *latest = LwwRecord { is_row: true, ..row };

@@ -51,15 +51,20 @@ fn check_laws([a, b, c]: &[Record; 3]) {
 
 fn row() -> impl Strategy<Value = Record> {
     let cells = collection::btree_map(0u16..3, option::of((0u8..2).prop_map(|b| Bytes::from(vec![b]))), 1..4);
-    let write = (option::weighted(0.8, cells), 0u64..6, option::of(7u64..9)).prop_map(|(cells, at, expires)| {
-        let data = cells.map(|cells| Row::encode_write(cells.into_iter()));
-        Record::Latest(LwwRecord::row(HostId::NONE, &value(at, expires, data)))
-    });
+    let write =
+        (option::weighted(0.8, cells), 0u64..6, option::of(7u64..9)).prop_map(|(cells, at, expires)| {
+            let data = cells.map(|cells| Row::encode_write(cells.into_iter()));
+            Record::Latest(LwwRecord::row(HostId::NONE, &value(at, expires, data)))
+        });
     collection::vec(write, 1..3).prop_map(|writes| writes.into_iter().reduce(|a, b| merged(&a, &b)).unwrap())
 }
 
 fn row_or_plain() -> impl Strategy<Value = Record> {
-    prop_oneof![row(), (0u64..6, option::of(7u64..9), 0u8..2).prop_map(|(at, expires, data)| plain(at, expires, Some(data)))]
+    prop_oneof![
+        row(),
+        (0u64..6, option::of(7u64..9), option::of(0u8..2))
+            .prop_map(|(at, expires, data)| plain(at, expires, data))
+    ]
 }
 
 fn bundle(reversed: bool) -> impl Strategy<Value = Record> {
@@ -142,7 +147,8 @@ fn merged_bundle_ends_at_the_nearer_cut() {
 
 #[test]
 fn equal_client_timestamps_are_ordered_as_in_cassandra() {
-    let ascending = [(None, Some(5)), (None, Some(255)), (Some(8), Some(1)), (Some(9), Some(0)), (None, None)];
+    let ascending =
+        [(None, Some(5)), (None, Some(255)), (Some(8), Some(1)), (Some(9), Some(0)), (None, None)];
     for pair in ascending.map(|(expires, data)| plain(1, expires, data)).windows(2) {
         assert_eq!(merged(&pair[0], &pair[1]), pair[1]);
     }

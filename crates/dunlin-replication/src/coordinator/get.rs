@@ -1,31 +1,32 @@
-//! Single-key reads. The coordinator requests one full record, and digests from as many more replicas as the
-//! consistency level requires. It does more only if replicas differ, are slow, or do not cover the requested
-//! context.
+//! Reads of one key or slice. The coordinator requests one full record, and digests from as many more replicas
+//! as the consistency level requires. It does more only if replicas differ, are slow, or do not cover the
+//! requested context.
 
 use super::calls::ReplicaCalls;
 use super::errors::{ReplicaOutcomes, local_outcome, outcome_of};
+use super::read_call::{ReadCall, ReadCallKind, ReplicaReadResult};
 use super::stale_layout::{LayoutRetry, RetryReasons};
 use super::target::RequestTarget;
 use super::tracker::{ReadReply, ReadStep, ReadTracker};
 use super::{Coordinator, GetRequest, read_at_any_error};
 use crate::core::{ReplicationCore, count, decode_response};
 use crate::hot_keys::KeyAccess;
-use crate::message::{ReplicaReadKind, ReplicaRejection, ReplicaResponse, RequestRef};
+use crate::message::{
+    Envelope, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef,
+};
 use crate::quorum::{Mask, is_strong};
-use crate::store::StoreError;
 use crate::view::{ReplicaSet, View};
 use bytes::Bytes;
 use dunlin_transport::{Lane, TransportError};
-use dunlin_types::runtime::{BoxFuture, MaybeReady, boxed};
+use dunlin_types::partition::Slice;
+use dunlin_types::partition::key::STATICS;
+use dunlin_types::runtime::{MaybeReady, boxed};
 use dunlin_types::{
-    ClusterError, Consistency, Context as Seen, ErrorCode, Key, MonoTime, RecordBytes, ReplicaOutcome,
+    ClusterError, Consistency, Context as Seen, ErrorCode, Key, MonoTime, Record, RecordBytes, ReplicaOutcome,
 };
 use smallvec::SmallVec;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 /// Purpose of a single-key read.
@@ -44,6 +45,8 @@ pub(super) struct ReadExecutor<'a> {
     pub core: &'a ReplicationCore,
     pub target: RequestTarget,
     pub key: &'a Key,
+    /// Rows to read, if `key` is the prefix of a partition.
+    pub slice: Option<&'a Slice>,
     purpose: ReadPurpose,
     /// Start time of this attempt.
     started: MonoTime,
@@ -91,6 +94,7 @@ impl Coordinator {
         loop {
             let target = self.read_target(Arc::clone(&view), request)?;
             let mut executor = ReadExecutor::new(self, target, &request.key, ReadPurpose::Client, deadline);
+            executor.slice = request.slice.as_ref();
             let result = executor.run(request.after.as_ref()).await;
             if result.is_ok() && executor.target.is_read_stale(&self.core) {
                 // The result may rely on a set of layouts that this node has since acknowledged to be
@@ -167,6 +171,7 @@ impl<'a> ReadExecutor<'a> {
             coordinator,
             core,
             key,
+            slice: None,
             purpose,
             started,
             tracker: ReadTracker::new(target.needs.clone()),
@@ -327,9 +332,16 @@ impl<'a> ReadExecutor<'a> {
         record: Option<RecordBytes>,
         after: &Seen,
     ) -> Result<Option<RecordBytes>, Box<ClusterError>> {
+        let row =
+            self.slice.and_then(|slice| slice.ranges.first()?.as_single()).map_or(&[STATICS][..], |row| row);
         let covers = |record: &Option<RecordBytes>| {
-            let has_seen =
-                |record: &RecordBytes| record.decode().is_ok_and(|record| record.context().covers_all(after));
+            let has_seen = |record: &RecordBytes| match record.decode() {
+                // The token belongs to the one row of the slice, or else to the static row.
+                Ok(Record::Bundle(bundle)) => {
+                    bundle.get(row).is_some_and(|row| row.context().covers_all(after))
+                }
+                record => record.is_ok_and(|record| record.context().covers_all(after)),
+            };
             // A `last_write_wins` record has no causal context, so waiting could never make it cover one.
             record.as_ref().is_some_and(|record| record.is_last_write_wins() || has_seen(record))
         };
@@ -409,14 +421,13 @@ impl<'a> ReadExecutor<'a> {
         self.queried |= 1 << index;
         let host = self.target.replicas.hosts[index];
         let kind = if host == self.core.me() {
-            let response = self.core.local.read(self.target.address(self.key.as_bytes()));
+            let response = self.core.local.read(self.target.address(self.key.as_bytes()), self.slice);
             ReadCallKind::Local {
                 started: matches!(response, MaybeReady::Pending(_)).then_some(started),
                 response,
             }
         } else if let Some(peer) = self.target.view.peers.get(&host) {
-            let request = RequestRef::Read { at: self.target.address(self.key), wanted };
-            let body = request.encode(self.core.me(), self.target.view.fence);
+            let body = self.request_body(wanted);
             let timeout = self.deadline.since(started);
             let response = self.core.transport.call(peer.address, Lane::Request, body, timeout);
             ReadCallKind::Remote { started, response }
@@ -425,6 +436,15 @@ impl<'a> ReadExecutor<'a> {
             return;
         };
         self.calls.push(ReadCall { index, kind });
+    }
+
+    fn request_body(&self, wanted: ReplicaReadKind) -> Bytes {
+        let (from, fence) = (self.core.me(), self.target.view.fence);
+        let Some(slice) = self.slice else {
+            return RequestRef::Read { at: self.target.address(self.key), wanted }.encode(from, fence);
+        };
+        let read = ReadRequest { at: self.target.address(self.key.clone()), wanted };
+        Envelope { from, fence, request: ReplicaRequest::Slice(read, slice.clone()) }.encode()
     }
 
     fn handle_response(&mut self, (index, response): (usize, ReplicaReadResult)) {
@@ -499,6 +519,10 @@ impl<'a> ReadExecutor<'a> {
         &mut self,
         merged: Option<RecordBytes>,
     ) -> Result<Option<RecordBytes>, Box<ClusterError>> {
+        // Slices can differ in nothing but where they were cut.
+        if self.slice.is_some() && merged.as_ref().is_some_and(|merged| self.tracker.stale(merged) == 0) {
+            return Ok(merged);
+        }
         count(&self.core.stats.read_repairs);
         self.core.runtime.event(
             "read_repair",
@@ -541,40 +565,5 @@ impl<'a> ReadExecutor<'a> {
     /// Returns the indexes of the live replicas in query order.
     pub(super) fn order(&self) -> &[usize] {
         &self.order
-    }
-}
-
-enum ReplicaReadResult {
-    Local { started: Option<MonoTime>, response: Result<Option<RecordBytes>, StoreError> },
-    Remote { started: MonoTime, response: Result<Bytes, TransportError> },
-}
-
-enum ReadCallKind {
-    // `started` is `None` if the read did not have to wait.
-    Local { started: Option<MonoTime>, response: MaybeReady<Result<Option<RecordBytes>, StoreError>> },
-    Remote { started: MonoTime, response: BoxFuture<'static, Result<Bytes, TransportError>> },
-}
-
-/// Outstanding read call to one replica.
-struct ReadCall {
-    index: usize,
-    kind: ReadCallKind,
-}
-
-impl Future for ReadCall {
-    type Output = (usize, ReplicaReadResult);
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let index = self.index;
-        let response = match &mut self.kind {
-            ReadCallKind::Local { started, response } => Pin::new(response)
-                .poll(context)
-                .map(|response| ReplicaReadResult::Local { started: *started, response }),
-            ReadCallKind::Remote { started, response } => response
-                .as_mut()
-                .poll(context)
-                .map(|response| ReplicaReadResult::Remote { started: *started, response }),
-        };
-        response.map(|response| (index, response))
     }
 }

@@ -34,7 +34,7 @@ impl Coordinator {
     ) -> Result<Option<Record>, String> {
         let core = &self.core;
         let record = if host == core.me() {
-            let read = core.local.read(request.at.borrowed());
+            let read = core.local.read(request.at.borrowed(), None);
             read.await.map_err(|error| error.to_string())?
         } else {
             let peer = view.peers.get(&host).filter(|_| view.is_alive(host));

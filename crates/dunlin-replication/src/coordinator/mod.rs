@@ -20,6 +20,7 @@ mod local_range;
 mod local_update;
 mod put;
 mod read_before_write;
+mod read_call;
 mod read_repair;
 mod replicate;
 mod restore;
@@ -44,9 +45,9 @@ use crate::core::ReplicationCore;
 use crate::hints::HintStore;
 use crate::message::RequestId;
 use crate::repair::observer::RepairObserver;
-use crate::store::ScannedRecord;
 use crate::view::{TableView, View};
 use bytes::Bytes;
+use dunlin_types::partition::Slice;
 use dunlin_types::{
     ClusterError, Consistency, Context, Durability, ErrorCode, Key, Micros, TableDef, Token, TokenRange,
 };
@@ -103,13 +104,15 @@ pub struct PutOutcome {
     pub context: Option<Context>,
 }
 
-/// Client request to read one key.
+/// Client request to read one key, or a slice of one partition.
 #[derive(Clone, Debug)]
 pub struct GetRequest {
     /// Table to read from.
     pub table: Arc<TableDef>,
-    /// Key to read.
+    /// Key to read; with a slice, the partition's prefix.
     pub key: Key,
+    /// Rows to read from a table with clustering columns. The result is then a bundle.
+    pub slice: Option<Slice>,
     /// Consistency level: the number of replicas that must respond.
     pub consistency: Consistency,
     /// Timeout for the whole request.
@@ -133,15 +136,6 @@ pub struct ScanRequest {
     pub consistency: Consistency,
     /// Timeout for the whole request.
     pub timeout: Duration,
-}
-
-/// One page of a scan.
-#[derive(Clone, PartialEq, Debug, Default)]
-pub struct ScanPage {
-    /// Records of the page, including tombstones. Empty only at the end of the range.
-    pub entries: Vec<ScannedRecord>,
-    /// Whether more pages may follow. To continue, set `after` to the last entry.
-    pub more: bool,
 }
 
 impl Coordinator {

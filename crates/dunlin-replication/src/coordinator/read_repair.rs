@@ -11,7 +11,7 @@ use dunlin_transport::Lane;
 use dunlin_types::{Durability, RecordBytes, ReplicaOutcome};
 
 impl ReadExecutor<'_> {
-    /// Sends the merged record to the replicas that returned stale data.
+    /// Sends the merged record to the replicas that returned stale data; of a slice, the rows they lack.
     ///
     /// At monotonic levels such as QUORUM, returns `true` once as many replicas store it as the level reads,
     /// or `false` if that is not achieved in time. Replicas that were not read replace those that fail or are
@@ -25,10 +25,9 @@ impl ReadExecutor<'_> {
         let stale = self.tracker.stale(merged);
         let mut sent = stale | holders;
         let mut calls = ReplicaCalls::new();
-        let mut body = None;
-        self.send_repairs(merged, stale, &mut body, &mut calls);
+        self.send_repairs(merged, stale, &mut calls);
         let enough = !is_strong(self.target.level)
-            || self.await_repairs(merged, &mut tally, &mut sent, &mut body, &mut calls).await;
+            || self.await_repairs(merged, &mut tally, &mut sent, &mut calls).await;
         self.coordinator.finish_in_background(calls);
         enough
     }
@@ -38,7 +37,6 @@ impl ReadExecutor<'_> {
         record: &RecordBytes,
         tally: &mut QuorumTally,
         sent: &mut Mask,
-        body: &mut Option<Bytes>,
         calls: &mut ReplicaCalls<WriteCall>,
     ) -> bool {
         // Repairs are writes, so the table's read latency percentile does not apply.
@@ -84,27 +82,22 @@ impl ReadExecutor<'_> {
             if widen {
                 let others = self.order().iter().fold(0, |mask: Mask, i| mask | 1 << i) & !*sent;
                 *sent |= others;
-                self.send_repairs(record, others, body, calls);
+                self.send_repairs(record, others, calls);
             }
         }
     }
 
-    fn send_repairs(
-        &self,
-        record: &RecordBytes,
-        targets: Mask,
-        body: &mut Option<Bytes>,
-        calls: &mut ReplicaCalls<WriteCall>,
-    ) {
+    fn send_repairs(&self, merged: &RecordBytes, targets: Mask, calls: &mut ReplicaCalls<WriteCall>) {
         for (index, &host) in
             self.target.replicas.hosts.iter().enumerate().filter(|(i, _)| targets & 1 << i != 0)
         {
+            let Some(record) = &self.tracker.missing_at(index, merged) else { continue };
             if host == self.core.me() {
                 let at = self.target.address(self.key.as_bytes());
                 let done = self.core.local.merge(at, record, Durability::Synced);
                 calls.push(WriteCall::local(index, done));
             } else if let Some(peer) = self.target.view.peers.get(&host) {
-                let body = body.get_or_insert_with(|| self.repair_body(record)).clone();
+                let body = self.repair_body(record);
                 calls.push(WriteCall::remote(
                     index,
                     self.core.transport.call(

@@ -7,7 +7,7 @@ use super::get::read_order;
 use super::stale_layout::{LayoutRetry, RetryReasons};
 use super::target::RequestTarget;
 use super::tracker::QuorumProgress;
-use super::{Coordinator, ScanPage, ScanRequest, read_at_any_error};
+use super::{Coordinator, ScanRequest, read_at_any_error};
 use crate::hot_keys::KeyAccess;
 use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse, ScanReplicaRequest};
 use crate::store::{RecordPage, ScannedRecord, all_decodable};
@@ -47,19 +47,20 @@ struct ScanExecutor<'a> {
 }
 
 impl Coordinator {
-    /// Reads one page of a token range. Cancel-safe.
+    /// Reads one page of a token range, including tombstones. Records are merged key by key, so the caller must
+    /// apply range tombstones. Cancel-safe.
     ///
     /// # Errors
     ///
     /// Fails if the level is ANY, the node has not joined a cluster, the table was dropped, or too few
     /// replicas of a sub-range are up or respond in time.
-    pub async fn scan(&self, request: ScanRequest) -> Result<ScanPage, Box<ClusterError>> {
+    pub async fn scan(&self, request: ScanRequest) -> Result<RecordPage, Box<ClusterError>> {
         if request.consistency == Consistency::Any {
             return Err(read_at_any_error());
         }
         let deadline = self.core.runtime.mono().after(request.timeout);
         let mut after = request.after;
-        let mut page = ScanPage::default();
+        let mut page = RecordPage::default();
         let mut view = self.core.views.load();
         let mut start = after.as_ref().map_or(request.range.first, |a| a.0.max(request.range.first));
         let mut concurrency = 1;
@@ -87,7 +88,7 @@ impl Coordinator {
             // Results are consumed in ring order and discarded after the first failure, so that the page has
             // no holes.
             for (sub_range, result) in sub_ranges.iter().zip(pages) {
-                let RecordPage { entries, more } = match result {
+                let RecordPage { entries, more, resume } = match result {
                     Ok(reply) => reply,
                     Err(failure) => {
                         failed = Some(failure);
@@ -95,12 +96,13 @@ impl Coordinator {
                     }
                 };
                 page.entries.extend(entries);
+                page.resume = resume;
                 let last = sub_range.range.last;
                 page.more = more || last < request.range.last;
                 if more || page.entries.len() >= limit || !page.more {
                     if page.entries.len() > limit {
                         page.entries.truncate(limit);
-                        page.more = true;
+                        (page.more, page.resume) = (true, None);
                     }
                     return Ok(page);
                 }
@@ -249,13 +251,13 @@ impl ScanExecutor<'_> {
                 Envelope { from: core.me(), fence: self.view.fence, request: ReplicaRequest::Scan(request) }
                     .encode();
             let response = match core.call(peer, Lane::Request, body, core.remaining(self.deadline)).await {
-                Ok(ReplicaResponse::Entries { entries, truncated: more }) if all_decodable(&entries) => {
-                    Ok(RecordPage { entries, more })
-                }
                 Ok(ReplicaResponse::Rejected(rejection)) => {
                     Err(ReplicaScanError(outcome_of(&rejection), Some(rejection)))
                 }
-                Ok(_) => Err(ReplicaScanError(ReplicaOutcome::Failed, None)),
+                Ok(response) => response
+                    .into_page()
+                    .filter(|page| all_decodable(&page.entries))
+                    .ok_or(ReplicaScanError(ReplicaOutcome::Failed, None)),
                 Err(error) => Err(ReplicaScanError(error.outcome(), None)),
             };
             (index, response)
@@ -271,9 +273,8 @@ fn same_hosts(left: &ReplicaSet, right: &ReplicaSet) -> bool {
 /// ends where the first truncated page ends. On an undecodable record, returns the index of its replica as
 /// the error.
 fn merge_pages(replies: Vec<(usize, RecordPage)>, limit: usize) -> Result<RecordPage, usize> {
-    let position = |entry: &ScannedRecord| (entry.token, entry.key.clone());
-    let ends = replies.iter().filter(|(_, page)| page.more).filter_map(|(_, page)| page.entries.last());
-    let boundary = ends.map(position).min();
+    let boundary =
+        replies.iter().filter(|(_, page)| page.more).filter_map(|(_, page)| page.last_position()).min();
     let is_past_boundary =
         |e: &ScannedRecord| boundary.as_ref().is_some_and(|end| (e.token, &e.key) > (end.0, &end.1));
     let of_page =
@@ -281,8 +282,11 @@ fn merge_pages(replies: Vec<(usize, RecordPage)>, limit: usize) -> Result<Record
     let mut all: Vec<(usize, ScannedRecord)> = replies.into_iter().flat_map(of_page).collect();
     // Each page is already sorted, so this sort only merges them and leaves a single page unchanged.
     all.sort_by(|(_, a), (_, b)| (a.token, &a.key).cmp(&(b.token, &b.key)));
-    let mut merged =
-        RecordPage { entries: Vec::with_capacity(limit.min(all.len())), more: boundary.is_some() };
+    let mut merged = RecordPage {
+        entries: Vec::with_capacity(limit.min(all.len())),
+        more: boundary.is_some(),
+        resume: None,
+    };
     for (index, entry) in all {
         if is_past_boundary(&entry) {
             break;
@@ -291,11 +295,13 @@ fn merge_pages(replies: Vec<(usize, RecordPage)>, limit: usize) -> Result<Record
         if let Some(last) = merged.entries.last_mut().filter(same) {
             last.record.join(&entry.record).map_err(|_| index)?;
         } else if merged.entries.len() == limit {
-            merged.more = true;
-            break;
+            return Ok(RecordPage { more: true, ..merged });
         } else {
             merged.entries.push(entry);
         }
+    }
+    if merged.last_position() < boundary {
+        merged.resume = boundary;
     }
     Ok(merged)
 }
@@ -320,7 +326,7 @@ mod tests {
         // Later replies carry newer records.
         let reply = |(index, (tokens, more)): (usize, &(&[u64], bool))| {
             let entries = tokens.iter().map(|token| entry(*token, index as u64)).collect();
-            (index, RecordPage { entries, more: *more })
+            (index, RecordPage { entries, more: *more, resume: None })
         };
         for back in [false, true] {
             let mut replies: Vec<_> = replies.iter().enumerate().map(reply).collect();
@@ -334,7 +340,7 @@ mod tests {
             if back {
                 replies.reverse();
             }
-            assert_eq!(merge_pages(replies, limit), Ok(RecordPage { entries: expected, more }));
+            assert_eq!(merge_pages(replies, limit), Ok(RecordPage { entries: expected, more, resume: None }));
         }
     }
 
@@ -349,10 +355,19 @@ mod tests {
     }
 
     #[test]
+    fn merged_page_ends_where_a_replica_stopped_among_covered_rows() {
+        let stopped = RecordPage { entries: vec![], more: true, resume: Some((Token(2), entry(2, 0).key)) };
+        let stale = RecordPage { entries: vec![entry(1, 0), entry(3, 0)], more: false, resume: None };
+        let expected = RecordPage { entries: vec![entry(1, 0)], ..stopped.clone() };
+        assert_eq!(merge_pages(vec![(0, stopped), (1, stale)], 9), Ok(expected));
+    }
+
+    #[test]
     fn undecodable_record_fails_its_replica() {
         let mut bad = entry(1, 1);
         bad.record = RecordBytes::new(vec![3, 4].into());
-        let page = |entry: &ScannedRecord| RecordPage { entries: vec![entry.clone()], more: false };
+        let page =
+            |entry: &ScannedRecord| RecordPage { entries: vec![entry.clone()], more: false, resume: None };
         assert_eq!(merge_pages(vec![(0, page(&entry(1, 2))), (2, page(&bad))], 9), Err(2));
     }
 }

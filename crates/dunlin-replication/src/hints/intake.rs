@@ -62,12 +62,8 @@ impl HintStore {
 /// tombstone purged, so delivering it could resurrect them.
 pub(super) fn is_too_old(core: &ReplicationCore, view: &View, hint: &Hint) -> bool {
     let grace_s = view.table(hint.at.table).map_or(0, |table| table.def.gc_grace_s);
-    let oldest = match &hint.record {
-        Record::Siblings(set) => set.values().iter().map(|(_, value)| value.written).min(),
-        Record::Latest(_) => None,
-    };
     // A sibling may be much older than the hint that carries it, so the earlier of the two times counts.
-    let since = oldest.unwrap_or(hint.created).min(hint.created);
+    let since = oldest_sibling(&hint.record).unwrap_or(hint.created).min(hint.created);
     core.runtime.wall().0.saturating_sub(since.0) > u64::from(grace_s).saturating_mul(1_000_000)
 }
 
@@ -108,4 +104,12 @@ pub(super) async fn apply_locally(
         core.views.check(&now, (from, fence), Fence::check_write)?;
     }
     Ok(outcomes)
+}
+
+fn oldest_sibling(record: &Record) -> Option<dunlin_types::Hlc> {
+    match record {
+        Record::Siblings(set) => set.values().iter().map(|(_, value)| value.written).min(),
+        Record::Bundle(bundle) => bundle.records().filter_map(oldest_sibling).min(),
+        Record::Latest(_) | Record::RangeTombstones(_) => None,
+    }
 }

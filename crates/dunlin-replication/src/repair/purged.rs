@@ -38,7 +38,7 @@ pub(super) fn redelete(
             Some(Record::Latest(LwwRecord { value: tombstone, ..latest }))
         }
         Record::Latest(latest) if latest.is_row => cell_tombstones(&latest, theirs, horizon, columns),
-        Record::Latest(_) => None,
+        Record::Latest(_) | Record::RangeTombstones(_) | Record::Bundle(_) => None,
     }
 }
 

@@ -88,6 +88,6 @@ impl Repairer {
                 "a scan page has an undecodable record or does not advance the position",
             ));
         }
-        Ok(RecordPage { entries, more })
+        Ok(RecordPage { entries, more, resume: None })
     }
 }

@@ -109,6 +109,7 @@ fn name_of(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::Merge(_) => "write",
         ReplicaRequest::Read(read) if read.wanted == ReplicaReadKind::Digest => "digest read",
         ReplicaRequest::Read(_) => "read",
+        ReplicaRequest::Slice(..) => "slice",
         ReplicaRequest::Scan(_) => "scan",
         ReplicaRequest::Hints(_) => "hint",
         ReplicaRequest::LookupRequestId(_) => "request id lookup",

@@ -368,6 +368,7 @@ impl RequestTestCluster {
 
     pub fn read(&self, key: &Key, level: Consistency) -> GetRequest {
         GetRequest {
+            slice: None,
             table: Arc::clone(&self.siblings),
             key: key.clone(),
             consistency: level,

@@ -2,7 +2,8 @@
 
 use crate::net::LinkState;
 use crate::{RequestTestCluster, key};
-use dunlin_replication::coordinator::{ScanPage, ScanRequest};
+use dunlin_replication::coordinator::ScanRequest;
+use dunlin_replication::store::RecordPage;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::schema::KeyType;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, Token, TokenRange};
@@ -15,7 +16,7 @@ async fn scan(
     level: Consistency,
     after: Option<(Token, Key)>,
     limit: usize,
-) -> Result<ScanPage, Box<ClusterError>> {
+) -> Result<RecordPage, Box<ClusterError>> {
     let request = ScanRequest {
         table: Arc::clone(&cluster.siblings),
         range: TokenRange::ALL,

@@ -76,7 +76,7 @@ impl StoreCore {
             let found = engine.scan_with(table, range, after, limit, bytes, mode)?;
             let entry = |(token, key, record)| ScannedRecord { token, key, record };
             let entries = found.entries.into_iter().map(entry).collect();
-            Ok((RecordPage { entries, more: found.more }, found.visible_at))
+            Ok((RecordPage { entries, more: found.more, resume: None }, found.visible_at))
         };
         let (page, visible_at) = self.reads.run(ReadPriority::Background, read).await?;
         self.note_reads(table, &page.entries);

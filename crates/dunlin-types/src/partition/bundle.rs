@@ -43,7 +43,9 @@ impl<R: BundleMember> Bundle<R> {
         });
         let mut deleted = RangeTombstones::default();
         members.iter().map_while(|(_, record)| record.range_tombstones()).for_each(|t| deleted.merge(t));
-        members.retain_mut(|(suffix, record)| deleted.deleted_at(suffix).is_none_or(|at| record.retain_after(at)));
+        members.retain_mut(|(suffix, record)| {
+            deleted.deleted_at(suffix).is_none_or(|at| record.retain_after(at))
+        });
         Bundle { members, cut }
     }
 
@@ -79,7 +81,8 @@ impl<R: BundleMember> Bundle<R> {
     pub fn merge(&mut self, other: &Bundle<R>) {
         let mut members = std::mem::take(&mut self.members);
         members.extend_from_slice(&other.members);
-        *self = Bundle::new(members, self.cut.take().into_iter().chain(other.cut.clone()).reduce(Cut::nearer));
+        *self =
+            Bundle::new(members, self.cut.take().into_iter().chain(other.cut.clone()).reduce(Cut::nearer));
     }
 
     /// Appends the canonical encoding, including the kind byte.

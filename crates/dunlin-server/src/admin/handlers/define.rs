@@ -156,8 +156,8 @@ async fn holds_rows(node: &Node, table: Arc<TableDef>) -> Result<bool, AdminErro
                 return Ok(true);
             }
         }
-        match page.entries.into_iter().next_back().filter(|_| page.more) {
-            Some(last) => after = Some((last.token, last.key)),
+        match page.last_position().filter(|_| page.more) {
+            Some(last) => after = Some(last),
             None => return Ok(false),
         }
     }

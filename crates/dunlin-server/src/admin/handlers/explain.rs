@@ -108,6 +108,8 @@ fn describe(replica: &mut KeyReplica, copy: &Record, now: Micros) {
     match copy {
         Record::Siblings(set) => set.values().iter().for_each(|(_, value)| count(value)),
         Record::Latest(latest) => count(&latest.value),
+        Record::RangeTombstones(ranges) => ranges.intervals().iter().for_each(|_| replica.tombstones += 1),
+        Record::Bundle(bundle) => bundle.records().for_each(|member| describe(replica, member, now)),
     }
     replica.bytes = copy.to_bytes().len();
     replica.written = ReplyCell::WriteTime(copy.written_max()).to_text().map(|text| text.to_string());

@@ -184,6 +184,7 @@ fn cells(record: &[u8], is_row: bool) -> u64 {
     let cells = match Record::decode_slice(record) {
         Ok(Record::Siblings(set)) => set.values().iter().map(|(dot, value)| of(dot.actor.host, value)).sum(),
         Ok(Record::Latest(latest)) => of(latest.host, &latest.value),
+        Ok(Record::RangeTombstones(_) | Record::Bundle(_)) => 0,
         // Not expected: the engine has already validated the record.
         Err(_) => 0,
     };

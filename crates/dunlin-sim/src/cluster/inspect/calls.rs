@@ -82,7 +82,7 @@ impl CheckedHandler {
 fn layout_version_of(body: &Bytes) -> Option<u64> {
     let Envelope { fence, request, .. } = Envelope::decode(body).ok()?;
     match request {
-        ReplicaRequest::Read(_) | ReplicaRequest::Scan(_) => Some(fence.read),
+        ReplicaRequest::Read(_) | ReplicaRequest::Slice(..) | ReplicaRequest::Scan(_) => Some(fence.read),
         ReplicaRequest::Merge(merge) if merge.reason != MergeReason::Repair => Some(fence.newest.version),
         ReplicaRequest::Coordinate(_) => Some(fence.newest.version),
         _ => None,
