@@ -21,7 +21,7 @@ use dunlin_testkit::engine_fuzzing;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::record::{LwwRecord, SiblingSet};
-use dunlin_types::schema::{Schema, ValueType};
+use dunlin_types::schema::{ColumnType, Schema};
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, Key, KeyAddress, KeyRef, Micros, Record, RecordBytes,
     RecordValue, TableId, Token, TokenRange,
@@ -332,7 +332,7 @@ fn native_seeds() -> Vec<Vec<u8>> {
 /// Checks that every accepted bound value round-trips through its text form. The first byte selects the type.
 fn bound_value(data: &[u8]) {
     let Some((first, value)) = data.split_first() else { return };
-    let value_type = ValueType::ALL[usize::from(*first) % ValueType::ALL.len()];
+    let value_type = &ColumnType::SCALARS[usize::from(*first) % ColumnType::SCALARS.len()];
     let came = Literal::Bound(BoundValue::Value(Bytes::copy_from_slice(value)));
     let Ok(stored) = value_bytes(value_type, came) else { return };
     let shown = value_text(value_type, &stored);

@@ -7,7 +7,7 @@ use crate::output::{self, CellType, object};
 use crate::settings::Settings;
 use anyhow::{Context as _, anyhow, ensure};
 use dunlin_client::call::WriteKeyCall;
-use dunlin_client::{Client, ClientError, Context, CqlValue, ScanRow, TableColumns, ValueType};
+use dunlin_client::{Client, ClientError, ColumnType, Context, CqlValue, ScanRow, TableColumns};
 use dunlin_terminal::{BufferedStdout, errln, outln, printable};
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use std::io::{IsTerminal, Read};
@@ -161,7 +161,7 @@ pub async fn put(args: PutArgs) -> anyhow::Result<ExitCode> {
     let value = match bytes {
         None => columns.value_from_text(&args.value)?,
         Some(bytes) => match columns.value_type {
-            ValueType::Text | ValueType::Ascii | ValueType::Blob => bytes.into(),
+            ColumnType::Text | ColumnType::Ascii | ColumnType::Blob => bytes.into(),
             _ => columns.value_from_text(String::from_utf8_lossy(&bytes).trim())?,
         },
     };

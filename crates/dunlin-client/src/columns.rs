@@ -8,7 +8,7 @@ use dunlin_cql::Literal;
 use dunlin_cql::name::{Quoted, TableName};
 use dunlin_cql::value::{TypeError, key_literal_from_text, value_literal_from_text};
 use dunlin_types::ConflictMode;
-use dunlin_types::schema::{KeyType, ValueType};
+use dunlin_types::schema::ColumnType;
 
 /// Key column, value column and conflict mode of a table with exactly one value column.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,11 +16,11 @@ pub struct TableColumns {
     /// Name of the key column.
     pub key: String,
     /// Type of the key column.
-    pub key_type: KeyType,
+    pub key_type: ColumnType,
     /// Name of the value column.
     pub value: String,
     /// Type of the value column.
-    pub value_type: ValueType,
+    pub value_type: ColumnType,
     /// Whether concurrent values are kept as siblings.
     pub conflicts: ConflictMode,
 }
@@ -42,7 +42,7 @@ impl TableColumns {
     ///
     /// Fails if the text is not valid for the column's type.
     pub fn key_literal(&self, cell: &str) -> Result<Literal, TypeError> {
-        key_literal_from_text(self.key_type, cell)
+        key_literal_from_text(&self.key_type, cell)
     }
 
     /// Parses cell text as a literal for the value column.
@@ -51,7 +51,7 @@ impl TableColumns {
     ///
     /// Fails if the text is not valid for the column's type.
     pub fn value_literal(&self, cell: &str) -> Result<Literal, TypeError> {
-        value_literal_from_text(self.value_type, cell)
+        value_literal_from_text(&self.value_type, cell)
     }
 
     /// Parses cell text as a key.
@@ -60,7 +60,7 @@ impl TableColumns {
     ///
     /// Fails if the text is not valid for the key column's type.
     pub fn key_from_text(&self, cell: &str) -> Result<CqlValue, TypeError> {
-        CqlValue::from_text(self.key_type.as_value(), cell)
+        CqlValue::from_text(&self.key_type, cell)
     }
 
     /// Parses cell text as a value.
@@ -69,7 +69,7 @@ impl TableColumns {
     ///
     /// Fails if the text is not valid for the value column's type.
     pub fn value_from_text(&self, cell: &str) -> Result<CqlValue, TypeError> {
-        CqlValue::from_text(self.value_type, cell)
+        CqlValue::from_text(&self.value_type, cell)
     }
 
     /// Returns the statement that lists the tables with this name in all keyspaces.
@@ -88,9 +88,9 @@ impl TableColumns {
         let value = schema.only_column()?;
         Ok(TableColumns {
             key: schema.key.clone(),
-            key_type: schema.key_type,
+            key_type: schema.key_type.clone(),
             value: value.name.to_string(),
-            value_type: value.value_type,
+            value_type: value.value_type.clone(),
             conflicts: schema.conflicts,
         })
     }
@@ -130,7 +130,7 @@ mod tests {
         ]);
         let found = TableColumns::find(&reply, &"\"Shop\".\"T\"".parse().unwrap()).unwrap();
         assert_eq!((found.key_name(), found.value_name()), ("\"Id\"".into(), "\"select\"".into()));
-        assert_eq!((found.key_type, found.value_type), (KeyType::Bigint, ValueType::Double));
+        assert_eq!((found.key_type, found.value_type), (ColumnType::Bigint, ColumnType::Double));
         assert_eq!(found.conflicts, ConflictMode::LastWriteWins);
         for absent in ["shop.t", "other.t", "\"T\""] {
             assert_eq!(TableColumns::find(&reply, &absent.parse().unwrap()), None, "{absent}");

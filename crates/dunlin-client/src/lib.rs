@@ -54,7 +54,7 @@ pub use dunlin_cql::name::TableName;
 pub use dunlin_cql::reply::{SharedText, TraceLine};
 pub use dunlin_cql::value::TypeError;
 pub use dunlin_types::Durability;
-pub use dunlin_types::schema::{KeyType, ValueType};
+pub use dunlin_types::schema::ColumnType;
 pub use dunlin_types::{ConflictMode, Consistency, ErrorCode, Token};
 pub use error::ClientError;
 pub use failover::FailoverConnection;

@@ -5,7 +5,7 @@ use crate::reply::StatementReply;
 use dunlin_cql::Literal;
 use dunlin_cql::name::TableName;
 use dunlin_types::ConflictMode;
-use dunlin_types::schema::{KeyType, ValueType};
+use dunlin_types::schema::ColumnType;
 use std::sync::Arc;
 
 /// Keyspace assumed for unqualified table names.
@@ -19,7 +19,7 @@ const SEPARATOR: &str = ", ";
 pub(crate) struct TableSchema {
     pub name: TableName,
     pub key: String,
-    pub key_type: KeyType,
+    pub key_type: ColumnType,
     /// The columns other than the key, in the order of their definition.
     pub values: Vec<ColumnSchema>,
     pub conflicts: ConflictMode,
@@ -29,7 +29,7 @@ pub(crate) struct TableSchema {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ColumnSchema {
     pub name: Arc<str>,
-    pub value_type: ValueType,
+    pub value_type: ColumnType,
 }
 
 impl TableSchema {
@@ -53,7 +53,7 @@ impl TableSchema {
         Some(TableSchema {
             name: table.clone(),
             key: cell("key_column")?.to_owned(),
-            key_type: KeyType::from_name(cell("key_type")?)?,
+            key_type: ColumnType::from_name(cell("key_type")?)?,
             values: parse_columns(cell("value_column")?, cell("value_type")?)?,
             conflicts: if cell("conflicts") == Some(lww.name()) { lww } else { ConflictMode::Siblings },
         })
@@ -89,7 +89,7 @@ fn parse_columns(names: &str, types: &str) -> Option<Vec<ColumnSchema>> {
         return None;
     }
     let column = |(name, of): (&str, &str)| {
-        Some(ColumnSchema { name: name.into(), value_type: ValueType::from_name(of)? })
+        Some(ColumnSchema { name: name.into(), value_type: ColumnType::from_name(of)? })
     };
     names.into_iter().zip(types).map(column).collect()
 }

@@ -5,7 +5,7 @@ use data_encoding::HEXLOWER;
 use dunlin_cql::Literal;
 use dunlin_cql::reply::SharedText;
 use dunlin_cql::value::{TypeError, value_bytes, value_literal_from_text, value_text};
-use dunlin_types::schema::{DATE_EPOCH_DAYS, ValueType};
+use dunlin_types::schema::{ColumnType, DATE_EPOCH_DAYS};
 use std::fmt;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -142,37 +142,44 @@ impl CqlValue {
     /// # Errors
     ///
     /// Fails if the text is not valid for the type.
-    pub fn from_text(value_type: ValueType, text: &str) -> Result<CqlValue, TypeError> {
+    pub fn from_text(value_type: &ColumnType, text: &str) -> Result<CqlValue, TypeError> {
         let bytes = value_bytes(value_type, value_literal_from_text(value_type, text)?)?;
         CqlValue::from_stored(value_type, &bytes)
             .ok_or_else(|| TypeError(format!("{text:?} is not a valid {}", value_type.name())))
     }
 
     /// Decodes stored bytes. Returns `None` if they are not valid for the type.
-    fn from_stored(value_type: ValueType, bytes: &Bytes) -> Option<CqlValue> {
+    fn from_stored(value_type: &ColumnType, bytes: &Bytes) -> Option<CqlValue> {
         let stored = bytes.as_ref();
         Some(match value_type {
-            ValueType::Text | ValueType::Ascii => CqlValue::Text(SharedText::from_utf8(bytes.clone()).ok()?),
-            ValueType::Blob => CqlValue::Blob(bytes.clone()),
-            ValueType::Bigint => CqlValue::Bigint(i64::from_be_bytes(stored.try_into().ok()?)),
-            ValueType::Int => CqlValue::Bigint(i32::from_be_bytes(stored.try_into().ok()?).into()),
-            ValueType::Smallint => CqlValue::Bigint(i16::from_be_bytes(stored.try_into().ok()?).into()),
-            ValueType::Tinyint => CqlValue::Bigint(i8::from_be_bytes(stored.try_into().ok()?).into()),
-            ValueType::Double => CqlValue::Double(f64::from_be_bytes(stored.try_into().ok()?)),
-            ValueType::Float => CqlValue::Float(f32::from_be_bytes(stored.try_into().ok()?)),
-            ValueType::Varint | ValueType::Decimal => CqlValue::Number(value_text(value_type, bytes)),
-            ValueType::Boolean => CqlValue::Boolean(stored == [1]),
-            ValueType::Uuid | ValueType::Timeuuid => CqlValue::Uuid(Uuid::from_slice(stored).ok()?),
-            ValueType::Timestamp => CqlValue::Timestamp(i64::from_be_bytes(stored.try_into().ok()?)),
-            ValueType::Date => {
+            ColumnType::Text | ColumnType::Ascii => {
+                CqlValue::Text(SharedText::from_utf8(bytes.clone()).ok()?)
+            }
+            ColumnType::Blob => CqlValue::Blob(bytes.clone()),
+            ColumnType::Bigint => CqlValue::Bigint(i64::from_be_bytes(stored.try_into().ok()?)),
+            ColumnType::Int => CqlValue::Bigint(i32::from_be_bytes(stored.try_into().ok()?).into()),
+            ColumnType::Smallint => CqlValue::Bigint(i16::from_be_bytes(stored.try_into().ok()?).into()),
+            ColumnType::Tinyint => CqlValue::Bigint(i8::from_be_bytes(stored.try_into().ok()?).into()),
+            ColumnType::Double => CqlValue::Double(f64::from_be_bytes(stored.try_into().ok()?)),
+            ColumnType::Float => CqlValue::Float(f32::from_be_bytes(stored.try_into().ok()?)),
+            ColumnType::Varint | ColumnType::Decimal => CqlValue::Number(value_text(value_type, bytes)),
+            ColumnType::Boolean => CqlValue::Boolean(stored == [1]),
+            ColumnType::Uuid | ColumnType::Timeuuid => CqlValue::Uuid(Uuid::from_slice(stored).ok()?),
+            ColumnType::Timestamp => CqlValue::Timestamp(i64::from_be_bytes(stored.try_into().ok()?)),
+            ColumnType::Date => {
                 let days = u32::from_be_bytes(stored.try_into().ok()?) ^ DATE_EPOCH_DAYS;
                 CqlValue::Date(days.cast_signed())
             }
-            ValueType::Time => {
+            ColumnType::Time => {
                 let nanos = i64::from_be_bytes(stored.try_into().ok()?);
                 CqlValue::Time(Duration::from_nanos(nanos.try_into().ok()?))
             }
-            ValueType::Inet => CqlValue::Inet(match <[u8; 4]>::try_from(stored) {
+            ColumnType::Duration
+            | ColumnType::List(_)
+            | ColumnType::Set(_)
+            | ColumnType::Map(_)
+            | ColumnType::Tuple(_) => return None,
+            ColumnType::Inet => CqlValue::Inet(match <[u8; 4]>::try_from(stored) {
                 Ok(address) => address.into(),
                 Err(_) => <[u8; 16]>::try_from(stored).ok()?.into(),
             }),
@@ -180,29 +187,29 @@ impl CqlValue {
     }
 
     /// Returns the only column type that accepts this value, or `None` if several may.
-    fn own_type(&self) -> Option<ValueType> {
+    fn own_type(&self) -> Option<ColumnType> {
         match self {
-            CqlValue::Timestamp(_) => Some(ValueType::Timestamp),
-            CqlValue::Date(_) => Some(ValueType::Date),
-            CqlValue::Time(_) => Some(ValueType::Time),
-            CqlValue::Inet(_) => Some(ValueType::Inet),
+            CqlValue::Timestamp(_) => Some(ColumnType::Timestamp),
+            CqlValue::Date(_) => Some(ColumnType::Date),
+            CqlValue::Time(_) => Some(ColumnType::Time),
+            CqlValue::Inet(_) => Some(ColumnType::Inet),
             _ => None,
         }
     }
 
     /// Parses a cell received from a node. Stored bytes that are invalid for the column's type arrive as a
     /// blob.
-    pub(crate) fn from_cell(value_type: ValueType, cell: SharedText) -> Result<CqlValue, TypeError> {
+    pub(crate) fn from_cell(value_type: &ColumnType, cell: SharedText) -> Result<CqlValue, TypeError> {
         match value_type {
-            ValueType::Text => Ok(CqlValue::Text(cell)),
+            ColumnType::Text => Ok(CqlValue::Text(cell)),
             _ => CqlValue::from_text(value_type, &cell)
-                .or_else(|error| CqlValue::from_text(ValueType::Blob, &cell).map_err(|_| error)),
+                .or_else(|error| CqlValue::from_text(&ColumnType::Blob, &cell).map_err(|_| error)),
         }
     }
 
     /// Converts the value to a statement literal for a column of the given type.
-    pub(crate) fn into_literal(self, value_type: ValueType) -> Result<Literal, TypeError> {
-        if let Some(own) = self.own_type().filter(|own| *own != value_type) {
+    pub(crate) fn into_literal(self, value_type: &ColumnType) -> Result<Literal, TypeError> {
+        if let Some(own) = self.own_type().filter(|own| own != value_type) {
             return Err(TypeError(format!(
                 "expected a value for {}, found a {}",
                 value_type.name(),
@@ -210,20 +217,21 @@ impl CqlValue {
             )));
         }
         let literal = match (value_type, self) {
-            (ValueType::Text | ValueType::Ascii, CqlValue::Blob(bytes)) => match SharedText::from_utf8(bytes)
-            {
-                Ok(text) => Literal::Text(text.into()),
-                Err(error) => return Err(TypeError(format!("expected text, found bytes: {error}"))),
-            },
-            (ValueType::Blob, CqlValue::Text(text)) => return Ok(Literal::Blob(text.as_bytes().to_vec())),
-            (ValueType::Text, CqlValue::Text(text)) => return Ok(Literal::Text(text.into())),
-            (ValueType::Blob, CqlValue::Blob(bytes)) => return Ok(Literal::Blob(bytes.into())),
+            (ColumnType::Text | ColumnType::Ascii, CqlValue::Blob(bytes)) => {
+                match SharedText::from_utf8(bytes) {
+                    Ok(text) => Literal::Text(text.into()),
+                    Err(error) => return Err(TypeError(format!("expected text, found bytes: {error}"))),
+                }
+            }
+            (ColumnType::Blob, CqlValue::Text(text)) => return Ok(Literal::Blob(text.as_bytes().to_vec())),
+            (ColumnType::Text, CqlValue::Text(text)) => return Ok(Literal::Text(text.into())),
+            (ColumnType::Blob, CqlValue::Blob(bytes)) => return Ok(Literal::Blob(bytes.into())),
             (_, CqlValue::Text(text)) => Literal::Text(text.into()),
             (_, CqlValue::Blob(bytes)) => Literal::Blob(bytes.into()),
             (_, CqlValue::Bigint(n)) => Literal::Integer(n.into()),
             (_, CqlValue::Double(x)) => x.into(),
             (_, CqlValue::Float(x)) => x.into(),
-            (_, CqlValue::Number(text)) => value_literal_from_text(ValueType::Decimal, &text)?,
+            (_, CqlValue::Number(text)) => value_literal_from_text(&ColumnType::Decimal, &text)?,
             (_, CqlValue::Boolean(b)) => Literal::Boolean(b),
             (_, CqlValue::Uuid(id)) => Literal::Uuid(id),
             (
@@ -247,13 +255,13 @@ impl fmt::Display for CqlValue {
             CqlValue::Float(x) => Literal::from(*x).fmt(f),
             CqlValue::Boolean(b) => b.fmt(f),
             CqlValue::Uuid(id) => id.fmt(f),
-            CqlValue::Timestamp(millis) => stored(ValueType::Timestamp, &millis.to_be_bytes()).fmt(f),
+            CqlValue::Timestamp(millis) => stored(&ColumnType::Timestamp, &millis.to_be_bytes()).fmt(f),
             CqlValue::Date(days) => {
-                stored(ValueType::Date, &(days.cast_unsigned() ^ DATE_EPOCH_DAYS).to_be_bytes()).fmt(f)
+                stored(&ColumnType::Date, &(days.cast_unsigned() ^ DATE_EPOCH_DAYS).to_be_bytes()).fmt(f)
             }
             CqlValue::Time(time) => {
                 let nanos = i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
-                stored(ValueType::Time, &nanos.to_be_bytes()).fmt(f)
+                stored(&ColumnType::Time, &nanos.to_be_bytes()).fmt(f)
             }
             CqlValue::Inet(address) => address.fmt(f),
         }
@@ -351,52 +359,52 @@ mod tests {
     #[test]
     fn matching_values_convert_to_literals() {
         for (value_type, value, literal) in [
-            (ValueType::Text, CqlValue::from("it's"), "'it''s'"),
-            (ValueType::Text, CqlValue::from(b"bytes"), "'bytes'"),
-            (ValueType::Blob, CqlValue::from(&[0xca, 0xfe][..]), "0xcafe"),
-            (ValueType::Blob, CqlValue::from("AZ"), "0x415a"),
-            (ValueType::Bigint, CqlValue::from(-5), "-5"),
-            (ValueType::Double, CqlValue::from(5), "5"),
-            (ValueType::Double, CqlValue::from(f64::NEG_INFINITY), "-Infinity"),
-            (ValueType::Boolean, CqlValue::from(true), "true"),
-            (ValueType::Uuid, CqlValue::from(Uuid::nil()), "00000000-0000-0000-0000-000000000000"),
-            (ValueType::Smallint, CqlValue::from(7), "7"),
-            (ValueType::Float, CqlValue::from(0.1_f32), "0.1"),
-            (ValueType::Decimal, CqlValue::Number("+1.50".into()), "1.50"),
+            (ColumnType::Text, CqlValue::from("it's"), "'it''s'"),
+            (ColumnType::Text, CqlValue::from(b"bytes"), "'bytes'"),
+            (ColumnType::Blob, CqlValue::from(&[0xca, 0xfe][..]), "0xcafe"),
+            (ColumnType::Blob, CqlValue::from("AZ"), "0x415a"),
+            (ColumnType::Bigint, CqlValue::from(-5), "-5"),
+            (ColumnType::Double, CqlValue::from(5), "5"),
+            (ColumnType::Double, CqlValue::from(f64::NEG_INFINITY), "-Infinity"),
+            (ColumnType::Boolean, CqlValue::from(true), "true"),
+            (ColumnType::Uuid, CqlValue::from(Uuid::nil()), "00000000-0000-0000-0000-000000000000"),
+            (ColumnType::Smallint, CqlValue::from(7), "7"),
+            (ColumnType::Float, CqlValue::from(0.1_f32), "0.1"),
+            (ColumnType::Decimal, CqlValue::Number("+1.50".into()), "1.50"),
             (
-                ValueType::Varint,
+                ColumnType::Varint,
                 CqlValue::Number("123456789012345678901234567890123456789012".into()),
                 "123456789012345678901234567890123456789012",
             ),
             (
-                ValueType::Timestamp,
+                ColumnType::Timestamp,
                 CqlValue::from(SystemTime::UNIX_EPOCH - Duration::from_micros(1)),
                 "'1969-12-31T23:59:59.999Z'",
             ),
-            (ValueType::Timestamp, CqlValue::from("2026-12-24"), "'2026-12-24'"),
-            (ValueType::Date, CqlValue::Date(-1), "'1969-12-31'"),
-            (ValueType::Time, CqlValue::Time(Duration::from_secs(3600)), "'01:00:00'"),
-            (ValueType::Inet, CqlValue::from(IpAddr::from([127, 0, 0, 1])), "'127.0.0.1'"),
+            (ColumnType::Timestamp, CqlValue::from("2026-12-24"), "'2026-12-24'"),
+            (ColumnType::Date, CqlValue::Date(-1), "'1969-12-31'"),
+            (ColumnType::Time, CqlValue::Time(Duration::from_secs(3600)), "'01:00:00'"),
+            (ColumnType::Inet, CqlValue::from(IpAddr::from([127, 0, 0, 1])), "'127.0.0.1'"),
         ] {
-            assert_eq!(value.into_literal(value_type).unwrap().to_string(), literal);
+            assert_eq!(value.into_literal(&value_type).unwrap().to_string(), literal);
         }
     }
 
     #[test]
     fn mismatched_values_give_descriptive_errors() {
         for (value_type, value, part) in [
-            (ValueType::Text, CqlValue::from(5), "a string such as 'abc'"),
-            (ValueType::Text, CqlValue::from(&[0xff][..]), "expected text"),
-            (ValueType::Bigint, CqlValue::from("5; DROP TABLE t"), "an integer such as 42"),
-            (ValueType::Bigint, CqlValue::from(1.5), "an integer such as 42"),
-            (ValueType::Boolean, CqlValue::from(1), "true or false"),
-            (ValueType::Tinyint, CqlValue::from(128), "is out of range for a tinyint"),
-            (ValueType::Text, CqlValue::Date(1), "a value for text, found a date"),
-            (ValueType::Decimal, CqlValue::Number("5; DROP TABLE t".into()), "a number such as 1.5"),
-            (ValueType::Ascii, CqlValue::from("é".as_bytes()), "ASCII"),
-            (ValueType::Timestamp, CqlValue::Timestamp(i64::MAX), "a time such as"),
+            (ColumnType::Text, CqlValue::from(5), "a string such as 'abc'"),
+            (ColumnType::Text, CqlValue::from(&[0xff][..]), "expected text"),
+            (ColumnType::Bigint, CqlValue::from("5; DROP TABLE t"), "an integer such as 42"),
+            (ColumnType::Bigint, CqlValue::from(1.5), "an integer such as 42"),
+            (ColumnType::Boolean, CqlValue::from(1), "true or false"),
+            (ColumnType::Tinyint, CqlValue::from(128), "is out of range for a tinyint"),
+            (ColumnType::Text, CqlValue::Date(1), "a value for text, found a date"),
+            (ColumnType::Decimal, CqlValue::Number("5; DROP TABLE t".into()), "a number such as 1.5"),
+            (ColumnType::Ascii, CqlValue::from("é".as_bytes()), "ASCII"),
+            (ColumnType::Timestamp, CqlValue::Timestamp(i64::MAX), "a time such as"),
         ] {
-            let error = value.into_literal(value_type).unwrap_err().to_string();
+            let error = value.into_literal(&value_type).unwrap_err().to_string();
             assert!(error.contains(part), "{error}");
         }
     }
@@ -404,26 +412,26 @@ mod tests {
     #[test]
     fn cells_parse_as_values_and_fall_back_to_blob() {
         for (value_type, cell, value) in [
-            (ValueType::Text, "0x00", CqlValue::from("0x00")),
-            (ValueType::Blob, "0x00ff", CqlValue::from(&[0x00, 0xff][..])),
-            (ValueType::Bigint, "-7", CqlValue::from(-7)),
-            (ValueType::Bigint, "0x07", CqlValue::from(&[0x07][..])),
-            (ValueType::Double, "-Infinity", CqlValue::from(f64::NEG_INFINITY)),
-            (ValueType::Boolean, "false", CqlValue::from(false)),
-            (ValueType::Int, "-7", CqlValue::from(-7)),
-            (ValueType::Float, "0.1", CqlValue::from(0.1_f32)),
-            (ValueType::Decimal, "1.50", CqlValue::Number("1.50".into())),
-            (ValueType::Timestamp, "1970-01-01T00:00:01.000Z", CqlValue::Timestamp(1000)),
-            (ValueType::Date, "1970-01-02", CqlValue::Date(1)),
-            (ValueType::Time, "00:00:01.5", CqlValue::Time(Duration::from_millis(1500))),
-            (ValueType::Inet, "::1", CqlValue::Inet("::1".parse().unwrap())),
+            (ColumnType::Text, "0x00", CqlValue::from("0x00")),
+            (ColumnType::Blob, "0x00ff", CqlValue::from(&[0x00, 0xff][..])),
+            (ColumnType::Bigint, "-7", CqlValue::from(-7)),
+            (ColumnType::Bigint, "0x07", CqlValue::from(&[0x07][..])),
+            (ColumnType::Double, "-Infinity", CqlValue::from(f64::NEG_INFINITY)),
+            (ColumnType::Boolean, "false", CqlValue::from(false)),
+            (ColumnType::Int, "-7", CqlValue::from(-7)),
+            (ColumnType::Float, "0.1", CqlValue::from(0.1_f32)),
+            (ColumnType::Decimal, "1.50", CqlValue::Number("1.50".into())),
+            (ColumnType::Timestamp, "1970-01-01T00:00:01.000Z", CqlValue::Timestamp(1000)),
+            (ColumnType::Date, "1970-01-02", CqlValue::Date(1)),
+            (ColumnType::Time, "00:00:01.5", CqlValue::Time(Duration::from_millis(1500))),
+            (ColumnType::Inet, "::1", CqlValue::Inet("::1".parse().unwrap())),
         ] {
-            let found = CqlValue::from_cell(value_type, cell.into()).unwrap();
+            let found = CqlValue::from_cell(&value_type, cell.into()).unwrap();
             assert_eq!(found, value);
             assert_eq!(found.to_string(), cell);
         }
-        assert!(CqlValue::from_cell(ValueType::Bigint, "x".into()).is_err());
-        let at = CqlValue::from_text(ValueType::Timestamp, "1969-12-31T23:59:59.999Z").unwrap();
+        assert!(CqlValue::from_cell(&ColumnType::Bigint, "x".into()).is_err());
+        let at = CqlValue::from_text(&ColumnType::Timestamp, "1969-12-31T23:59:59.999Z").unwrap();
         assert_eq!(at.as_system_time(), Some(SystemTime::UNIX_EPOCH - Duration::from_millis(1)));
         assert_eq!(CqlValue::Number("12".into()).as_i64(), Some(12));
     }

@@ -13,9 +13,7 @@ pub use outcome::SchemaOutcome;
 use dunlin_cql::describe;
 use dunlin_cql::operation::SchemaChange;
 use dunlin_ring::Layout;
-use dunlin_types::schema::{
-    Compaction, Compression, GC_GRACE_DEFAULT_S, KeyType, Replication, Schema, SchemaStamp, ValueType,
-};
+use dunlin_types::schema::{Replication, Schema, SchemaStamp};
 use dunlin_types::{ConflictMode, ErrorCode, KeyspaceDef, TableDef, TableId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,23 +35,7 @@ pub fn default_schema(stamp: SchemaStamp, table: u64, replication_factor: u32) -
         id: 0,
     };
     schema.set_keyspace(DEFAULT_KEYSPACE, stamp, Some(keyspace));
-    let def = TableDef {
-        id: TableId(table),
-        keyspace: DEFAULT_KEYSPACE.to_owned(),
-        name: DEFAULT_TABLE.to_owned(),
-        key_column: "key".to_owned(),
-        key_type: KeyType::Text,
-        value_column: "value".to_owned(),
-        value_type: ValueType::Text,
-        row: None,
-        conflicts: ConflictMode::Siblings,
-        default_time_to_live_s: 0,
-        gc_grace_s: GC_GRACE_DEFAULT_S,
-        compression: Compression::default(),
-        compaction: Compaction::default(),
-        speculative_retry: "99p".to_owned(),
-        comment: String::new(),
-    };
+    let def = TableDef::key_value(TableId(table), DEFAULT_KEYSPACE, DEFAULT_TABLE, ConflictMode::Siblings);
     schema.set_table(DEFAULT_KEYSPACE, DEFAULT_TABLE, stamp, Some(def));
     schema
 }

@@ -7,7 +7,7 @@ use crate::splitter::{ConstructKind, Splitter};
 use crate::syntax::ExpectedSyntax;
 use crate::system::{self, SystemTable};
 use dunlin_types::Consistency;
-use dunlin_types::schema::ValueType;
+use dunlin_types::schema::ColumnType;
 
 /// Keywords that can start a statement.
 pub const STATEMENTS: [&str; 28] = [
@@ -145,7 +145,7 @@ fn add_candidates(candidates: &mut Vec<String>, expected: ExpectedSyntax, names:
         ExpectedSyntax::BatchStatement => keywords(&["APPLY", "DELETE", "INSERT", "UPDATE"]),
         ExpectedSyntax::UsingOption => keywords(&USING_OPTIONS),
         ExpectedSyntax::Consistency => keywords(&Consistency::ALL.map(Consistency::name)),
-        ExpectedSyntax::Type => keywords(&ValueType::ALL.map(ValueType::name)),
+        ExpectedSyntax::Type => keywords(&ColumnType::SCALARS.map(|ty| ty.name())),
         ExpectedSyntax::Option => keywords(&WITH_OPTIONS),
         ExpectedSyntax::CopyOption => keywords(&COPY_OPTIONS),
         ExpectedSyntax::Topic => candidates.extend(help::topics().map(str::to_uppercase)),

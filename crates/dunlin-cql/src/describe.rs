@@ -2,7 +2,7 @@
 
 use crate::literal::write_string;
 use crate::name::{Quoted, TableName};
-use dunlin_types::schema::{ConflictMode, KeyType, KeyspaceDef, Replication, Schema, TableDef, ValueType};
+use dunlin_types::schema::{ConflictMode, KeyspaceDef, Replication, Schema, TableDef};
 use std::fmt::Write;
 
 /// Keyspace and table created at cluster bootstrap. They already exist when `DESCRIBE` output is replayed.
@@ -49,8 +49,8 @@ fn create_table(create: &str, def: &TableDef) -> String {
     format!(
         "{create} {} ({} {} PRIMARY KEY{}) WITH conflicts = '{}' AND {};",
         name_of(def),
-        Quoted(&def.key_column),
-        def.key_type.name(),
+        Quoted(&def.partition_key()[0].name),
+        def.partition_key()[0].ty.name(),
         value_columns(def),
         def.conflicts.name(),
         table_options(def)
@@ -59,7 +59,11 @@ fn create_table(create: &str, def: &TableDef) -> String {
 
 /// Formats the value column definitions, each preceded by a comma.
 fn value_columns(def: &TableDef) -> String {
-    def.value_columns().map(|(_, name, of)| format!(", {} {}", Quoted(name), of.name())).collect()
+    def.value_columns()
+        .map(|dunlin_types::schema::ColumnDef { name, ty: of, .. }| {
+            format!(", {} {}", Quoted(name), of.name())
+        })
+        .collect()
 }
 
 fn name_of(def: &TableDef) -> TableName {
@@ -86,7 +90,7 @@ pub fn table_differences(existing: &TableDef, requested: &TableDef) -> Vec<Strin
     let column = |name: &str, kind: &str| format!("{} {kind}", Quoted(name));
     let of = |def: &TableDef| {
         [
-            ("its key column", column(&def.key_column, def.key_type.name())),
+            ("its key column", column(&def.partition_key()[0].name, def.partition_key()[0].ty.name())),
             ("its value column list", value_columns(def).trim_start_matches(", ").to_owned()),
             ("conflicts", def.conflicts.name().to_owned()),
             ("default_time_to_live", def.default_time_to_live_s.to_string()),
@@ -151,8 +155,7 @@ pub fn keyspace_and_tables(schema: &Schema, name: &str) -> Vec<String> {
 /// still has the default table must fail instead of being skipped silently.
 fn is_default_table(def: &TableDef) -> bool {
     (def.keyspace.as_str(), def.name.as_str()) == DEFAULT_TABLE
-        && (def.key_column.as_str(), def.key_type) == ("key", KeyType::Text)
-        && (def.value_column.as_str(), def.value_type) == ("value", ValueType::Text)
+        && def.columns == TableDef::key_value(def.id, "", "", def.conflicts).columns
         && def.conflicts == ConflictMode::default()
 }
 

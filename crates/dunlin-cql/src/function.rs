@@ -1,7 +1,7 @@
 //! CQL functions that can replace a constant, such as `now()` or `textAsBlob('a')`. They are evaluated during
 //! planning, with the session's clock and random number generator.
 
-use dunlin_types::schema::ValueType;
+use dunlin_types::schema::ColumnType;
 use std::fmt;
 
 /// Built-in CQL function, with the same meaning as in Cassandra.
@@ -24,9 +24,15 @@ pub enum Function {
     /// `toUnixTimestamp(x)` of a `timeuuid`, `timestamp` or `date`: milliseconds as a `bigint`.
     ToUnixTimestamp,
     /// `textAsBlob('a')` and its equivalents for other types: the stored bytes of a value.
-    AsBlob(ValueType),
+    AsBlob(&'static ColumnType),
     /// `blobAsText(0x61)` and its equivalents for other types: decodes stored bytes into a value.
-    FromBlob(ValueType),
+    FromBlob(&'static ColumnType),
+}
+
+fn scalar(name: &str) -> Option<&'static ColumnType> {
+    static SCALARS: [ColumnType; 19] = ColumnType::SCALARS;
+    let named = ColumnType::from_name(name)?;
+    SCALARS.iter().find(|ty| **ty == named)
 }
 
 impl Function {
@@ -43,8 +49,8 @@ impl Function {
             "todate" => Function::ToDate,
             "tounixtimestamp" | "unixtimestampof" => Function::ToUnixTimestamp,
             other => match (other.strip_suffix("asblob"), other.strip_prefix("blobas")) {
-                (Some(type_name), _) => Function::AsBlob(ValueType::from_name(type_name)?),
-                (_, Some(type_name)) => Function::FromBlob(ValueType::from_name(type_name)?),
+                (Some(type_name), _) => Function::AsBlob(scalar(type_name)?),
+                (_, Some(type_name)) => Function::FromBlob(scalar(type_name)?),
                 _ => return None,
             },
         })
@@ -63,29 +69,29 @@ impl Function {
     }
 
     /// Returns the function's result type.
-    pub fn result_type(self) -> ValueType {
+    pub fn result_type(self) -> &'static ColumnType {
         match self {
-            Function::Uuid => ValueType::Uuid,
-            Function::Now => ValueType::Timeuuid,
-            Function::CurrentTimestamp | Function::ToTimestamp => ValueType::Timestamp,
-            Function::CurrentDate | Function::ToDate => ValueType::Date,
-            Function::CurrentTime => ValueType::Time,
-            Function::ToUnixTimestamp => ValueType::Bigint,
-            Function::AsBlob(_) => ValueType::Blob,
+            Function::Uuid => &ColumnType::Uuid,
+            Function::Now => &ColumnType::Timeuuid,
+            Function::CurrentTimestamp | Function::ToTimestamp => &ColumnType::Timestamp,
+            Function::CurrentDate | Function::ToDate => &ColumnType::Date,
+            Function::CurrentTime => &ColumnType::Time,
+            Function::ToUnixTimestamp => &ColumnType::Bigint,
+            Function::AsBlob(_) => &ColumnType::Blob,
             Function::FromBlob(value_type) => value_type,
         }
     }
 
     /// Returns the function that converts type `from` to type `to`, if there is one.
     #[cfg(feature = "planner")]
-    pub(crate) fn conversion(from: ValueType, to: ValueType) -> Option<Function> {
-        let is_time = matches!(from, ValueType::Timeuuid | ValueType::Timestamp | ValueType::Date);
+    pub(crate) fn conversion(from: &ColumnType, to: &ColumnType) -> Option<Function> {
+        let is_time = matches!(from, ColumnType::Timeuuid | ColumnType::Timestamp | ColumnType::Date);
         match to {
-            ValueType::Timestamp if is_time => Some(Function::ToTimestamp),
-            ValueType::Date if is_time => Some(Function::ToDate),
-            ValueType::Bigint if is_time => Some(Function::ToUnixTimestamp),
-            ValueType::Blob => Some(Function::AsBlob(from)),
-            _ if from == ValueType::Blob => Some(Function::FromBlob(to)),
+            ColumnType::Timestamp if is_time => Some(Function::ToTimestamp),
+            ColumnType::Date if is_time => Some(Function::ToDate),
+            ColumnType::Bigint if is_time => Some(Function::ToUnixTimestamp),
+            ColumnType::Blob => Some(Function::AsBlob(scalar(from.name())?)),
+            _ if *from == ColumnType::Blob => Some(Function::FromBlob(scalar(to.name())?)),
             _ => None,
         }
     }

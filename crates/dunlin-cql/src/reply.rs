@@ -9,7 +9,7 @@ mod text;
 
 use crate::value::{flip_sign_bit, value_text};
 use bytes::Bytes;
-use dunlin_types::schema::{KeyType, ValueType};
+use dunlin_types::schema::ColumnType;
 use dunlin_types::{ErrorCode, Micros, Token};
 
 pub use reader::{ReplyError, ReplyReader};
@@ -25,7 +25,7 @@ pub enum ReplyCell {
     /// Plain text.
     Text(SharedText),
     /// Typed value in its stored encoding.
-    Value(ValueType, Bytes),
+    Value(ColumnType, Bytes),
     /// Ring token of a key.
     Token(Token),
     /// Write timestamp.
@@ -45,7 +45,7 @@ impl ReplyCell {
         Some(match self {
             ReplyCell::Null => return None,
             ReplyCell::Text(text) => text.clone(),
-            ReplyCell::Value(value_type, bytes) => value_text(*value_type, bytes),
+            ReplyCell::Value(value_type, bytes) => value_text(value_type, bytes),
             ReplyCell::Token(token) => token.0.to_string().into(),
             ReplyCell::WriteTime(at) => return timestamp(*at),
             ReplyCell::Seconds(seconds) => seconds.to_string().into(),
@@ -63,11 +63,11 @@ impl ReplyCell {
 }
 
 /// Returns the result cell for a stored key. Bytes that are invalid for the type are shown as a blob.
-pub fn key_cell(key_type: KeyType, bytes: &Bytes) -> ReplyCell {
+pub fn key_cell(key_type: &ColumnType, bytes: &Bytes) -> ReplyCell {
     match key_type {
-        KeyType::Bigint if bytes.len() == 8 => ReplyCell::Value(ValueType::Bigint, flip_sign_bit(bytes)),
-        KeyType::Bigint => ReplyCell::Value(ValueType::Blob, bytes.clone()),
-        _ => ReplyCell::Value(key_type.as_value(), bytes.clone()),
+        ColumnType::Bigint if bytes.len() == 8 => ReplyCell::Value(ColumnType::Bigint, flip_sign_bit(bytes)),
+        ColumnType::Bigint => ReplyCell::Value(ColumnType::Blob, bytes.clone()),
+        _ => ReplyCell::Value(key_type.clone(), bytes.clone()),
     }
 }
 

@@ -28,7 +28,7 @@ use crate::literal::Literal;
 use crate::reply::SharedText;
 use bytes::Bytes;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
-use dunlin_types::schema::{KeyType, ValueType};
+use dunlin_types::schema::ColumnType;
 use error::{invalid_text, mismatch};
 use std::net::IpAddr;
 use uuid::{Uuid, Version};
@@ -42,13 +42,13 @@ const SIGN: u64 = 1 << 63;
 /// # Errors
 ///
 /// Fails if the literal is not a valid value of the key type.
-pub fn key_bytes(key_type: KeyType, literal: Literal) -> Result<Bytes, TypeError> {
-    let bytes = value_bytes(key_type.as_value(), literal)?;
+pub fn key_bytes(key_type: &ColumnType, literal: Literal) -> Result<Bytes, TypeError> {
+    let bytes = value_bytes(key_type, literal)?;
     Ok(match key_type {
-        KeyType::Bigint => flip_sign_bit(&bytes),
-        KeyType::Decimal => number::canonical_decimal(&bytes).unwrap_or(bytes),
-        KeyType::Float if bytes.as_ref() == (-0.0_f32).to_be_bytes() => Bytes::from_static(&[0; 4]),
-        KeyType::Double if bytes.as_ref() == (-0.0_f64).to_be_bytes() => Bytes::from_static(&[0; 8]),
+        ColumnType::Bigint => flip_sign_bit(&bytes),
+        ColumnType::Decimal => number::canonical_decimal(&bytes).unwrap_or(bytes),
+        ColumnType::Float if bytes.as_ref() == (-0.0_f32).to_be_bytes() => Bytes::from_static(&[0; 4]),
+        ColumnType::Double if bytes.as_ref() == (-0.0_f64).to_be_bytes() => Bytes::from_static(&[0; 8]),
         _ => bytes,
     })
 }
@@ -58,8 +58,8 @@ pub fn key_bytes(key_type: KeyType, literal: Literal) -> Result<Bytes, TypeError
 /// # Errors
 ///
 /// Fails if the literal is not a valid value of the type.
-pub fn value_bytes(value_type: ValueType, literal: Literal) -> Result<Bytes, TypeError> {
-    use ValueType as Type;
+pub fn value_bytes(value_type: &ColumnType, literal: Literal) -> Result<Bytes, TypeError> {
+    use ColumnType as Type;
     Ok(match (value_type, literal) {
         (_, Literal::Bound(BoundValue::Value(bytes))) => return canonicalize_bound(value_type, bytes),
         (_, Literal::Bound(BoundValue::Unknown)) => placeholder_value(value_type),
@@ -88,18 +88,18 @@ pub fn value_bytes(value_type: ValueType, literal: Literal) -> Result<Bytes, Typ
 }
 
 /// Validates a bound value in the native protocol's encoding and returns its canonical stored form.
-fn canonicalize_bound(value_type: ValueType, bytes: Bytes) -> Result<Bytes, TypeError> {
+fn canonicalize_bound(value_type: &ColumnType, bytes: Bytes) -> Result<Bytes, TypeError> {
     let stored = match value_type {
-        ValueType::Blob => Some(bytes.clone()),
-        ValueType::Text => std::str::from_utf8(&bytes).is_ok().then(|| bytes.clone()),
+        ColumnType::Blob => Some(bytes.clone()),
+        ColumnType::Text => std::str::from_utf8(&bytes).is_ok().then(|| bytes.clone()),
         // A round trip through a literal both validates the value and makes it canonical.
         _ => value_literal(value_type, &bytes).and_then(|literal| value_bytes(value_type, literal).ok()),
     };
     stored.ok_or_else(|| {
         let why = match (value_type, bytes.len()) {
-            (ValueType::Timestamp, 8) | (ValueType::Date, 4) => " (the year must be between 1 and 9999)",
-            (ValueType::Time, 8) => " of day: nanoseconds since midnight must be less than 86400000000000",
-            (ValueType::Varint | ValueType::Decimal, number::BYTES_MAX..) => {
+            (ColumnType::Timestamp, 8) | (ColumnType::Date, 4) => " (the year must be between 1 and 9999)",
+            (ColumnType::Time, 8) => " of day: nanoseconds since midnight must be less than 86400000000000",
+            (ColumnType::Varint | ColumnType::Decimal, number::BYTES_MAX..) => {
                 ": a number can have at most 513 bytes"
             }
             _ => ": bind a value of the type reported by PREPARE",
@@ -109,17 +109,18 @@ fn canonicalize_bound(value_type: ValueType, bytes: Bytes) -> Result<Bytes, Type
 }
 
 /// Returns a valid placeholder of the type, for planning a statement whose bound values are not yet known.
-fn placeholder_value(value_type: ValueType) -> Bytes {
+fn placeholder_value(value_type: &ColumnType) -> Bytes {
     Bytes::from_static(match value_type {
-        ValueType::Text | ValueType::Ascii | ValueType::Blob | ValueType::Boolean => &[0],
-        ValueType::Tinyint | ValueType::Varint => &[0],
-        ValueType::Smallint => &[0; 2],
-        ValueType::Int | ValueType::Float | ValueType::Inet => &[0; 4],
-        ValueType::Date => &[0x80, 0, 0, 0],
-        ValueType::Decimal => &[0; 5],
-        ValueType::Bigint | ValueType::Double | ValueType::Timestamp | ValueType::Time => &[0; 8],
-        ValueType::Uuid => &[0; 16],
-        ValueType::Timeuuid => &[0, 0, 0, 0, 0, 0, 0x10, 0, 0x80, 0, 0, 0, 0, 0, 0, 0],
+        ColumnType::Text | ColumnType::Ascii | ColumnType::Blob | ColumnType::Boolean => &[0],
+        ColumnType::Tinyint | ColumnType::Varint => &[0],
+        ColumnType::Smallint => &[0; 2],
+        ColumnType::Int | ColumnType::Float | ColumnType::Inet => &[0; 4],
+        ColumnType::Date => &[0x80, 0, 0, 0],
+        ColumnType::Decimal => &[0; 5],
+        ColumnType::Bigint | ColumnType::Double | ColumnType::Timestamp | ColumnType::Time => &[0; 8],
+        ColumnType::Uuid => &[0; 16],
+        ColumnType::Timeuuid => &[0, 0, 0, 0, 0, 0, 0x10, 0, 0x80, 0, 0, 0, 0, 0, 0, 0],
+        _ => &[],
     })
 }
 
@@ -140,9 +141,9 @@ pub(crate) fn flip_sign_bit(bytes: &Bytes) -> Bytes {
 }
 
 /// Formats a stored value as text. Bytes that are invalid for the type are shown as a blob.
-pub fn value_text(value_type: ValueType, bytes: &Bytes) -> SharedText {
+pub fn value_text(value_type: &ColumnType, bytes: &Bytes) -> SharedText {
     let text = match value_type {
-        ValueType::Text => SharedText::from_utf8(bytes.clone()).ok(),
+        ColumnType::Text => SharedText::from_utf8(bytes.clone()).ok(),
         _ => value_literal(value_type, bytes).map(|literal| match literal {
             Literal::Text(text) | Literal::Number(text) => text.into(),
             literal => literal.to_string().into(),
@@ -152,45 +153,50 @@ pub fn value_text(value_type: ValueType, bytes: &Bytes) -> SharedText {
 }
 
 /// Decodes a stored key to a literal; `None` if the bytes are invalid for the type.
-pub fn key_literal(key_type: KeyType, bytes: &[u8]) -> Option<Literal> {
+pub fn key_literal(key_type: &ColumnType, bytes: &[u8]) -> Option<Literal> {
     match key_type {
-        KeyType::Bigint => {
+        ColumnType::Bigint => {
             let n = (u64::from_be_bytes(bytes.try_into().ok()?) ^ SIGN) as i64;
             Some(Literal::Integer(n.into()))
         }
-        _ => value_literal(key_type.as_value(), bytes),
+        _ => value_literal(key_type, bytes),
     }
 }
 
 /// Decodes a stored value to a literal; `None` if the bytes are invalid for the type.
-pub fn value_literal(value_type: ValueType, bytes: &[u8]) -> Option<Literal> {
+pub fn value_literal(value_type: &ColumnType, bytes: &[u8]) -> Option<Literal> {
     Some(match value_type {
-        ValueType::Text => Literal::Text(std::str::from_utf8(bytes).ok()?.to_owned()),
-        ValueType::Ascii => {
+        ColumnType::Text => Literal::Text(std::str::from_utf8(bytes).ok()?.to_owned()),
+        ColumnType::Ascii => {
             Literal::Text(std::str::from_utf8(bytes).ok().filter(|text| text.is_ascii())?.to_owned())
         }
-        ValueType::Blob => Literal::Blob(bytes.to_vec()),
-        ValueType::Bigint => Literal::Integer(i64::from_be_bytes(bytes.try_into().ok()?).into()),
-        ValueType::Int => Literal::Integer(i32::from_be_bytes(bytes.try_into().ok()?).into()),
-        ValueType::Smallint => Literal::Integer(i16::from_be_bytes(bytes.try_into().ok()?).into()),
-        ValueType::Tinyint => Literal::Integer(i8::from_be_bytes(bytes.try_into().ok()?).into()),
-        ValueType::Double => f64::from_be_bytes(bytes.try_into().ok()?).into(),
-        ValueType::Float => f32::from_be_bytes(bytes.try_into().ok()?).into(),
-        ValueType::Varint => Literal::number(number::varint_text(bytes)?),
-        ValueType::Decimal => Literal::number(number::decimal_text(bytes)?),
-        ValueType::Boolean => Literal::Boolean(match bytes {
+        ColumnType::Blob => Literal::Blob(bytes.to_vec()),
+        ColumnType::Bigint => Literal::Integer(i64::from_be_bytes(bytes.try_into().ok()?).into()),
+        ColumnType::Int => Literal::Integer(i32::from_be_bytes(bytes.try_into().ok()?).into()),
+        ColumnType::Smallint => Literal::Integer(i16::from_be_bytes(bytes.try_into().ok()?).into()),
+        ColumnType::Tinyint => Literal::Integer(i8::from_be_bytes(bytes.try_into().ok()?).into()),
+        ColumnType::Double => f64::from_be_bytes(bytes.try_into().ok()?).into(),
+        ColumnType::Float => f32::from_be_bytes(bytes.try_into().ok()?).into(),
+        ColumnType::Varint => Literal::number(number::varint_text(bytes)?),
+        ColumnType::Decimal => Literal::number(number::decimal_text(bytes)?),
+        ColumnType::Boolean => Literal::Boolean(match bytes {
             [0] => false,
             [1] => true,
             _ => return None,
         }),
-        ValueType::Uuid => Literal::Uuid(Uuid::from_slice(bytes).ok()?),
-        ValueType::Timeuuid => {
+        ColumnType::Uuid => Literal::Uuid(Uuid::from_slice(bytes).ok()?),
+        ColumnType::Timeuuid => {
             Literal::Uuid(Uuid::from_slice(bytes).ok().filter(|id| id.get_version() == Some(Version::Mac))?)
         }
-        ValueType::Timestamp | ValueType::Date | ValueType::Time => {
+        ColumnType::Timestamp | ColumnType::Date | ColumnType::Time => {
             Literal::Text(time::text(value_type, bytes)?)
         }
-        ValueType::Inet => Literal::Text(match <[u8; 4]>::try_from(bytes) {
+        ColumnType::Duration
+        | ColumnType::List(_)
+        | ColumnType::Set(_)
+        | ColumnType::Map(_)
+        | ColumnType::Tuple(_) => return None,
+        ColumnType::Inet => Literal::Text(match <[u8; 4]>::try_from(bytes) {
             Ok(address) => IpAddr::from(address).to_string(),
             Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_string(),
         }),
@@ -203,13 +209,13 @@ pub fn value_literal(value_type: ValueType, bytes: &[u8]) -> Option<Literal> {
 /// # Errors
 ///
 /// Fails if the text is not a valid value of the key type.
-pub fn key_literal_from_text(key_type: KeyType, text: &str) -> Result<Literal, TypeError> {
-    let literal = value_literal_from_text(key_type.as_value(), text)?;
-    if !matches!(key_type, KeyType::Decimal | KeyType::Double | KeyType::Float) {
+pub fn key_literal_from_text(key_type: &ColumnType, text: &str) -> Result<Literal, TypeError> {
+    let literal = value_literal_from_text(key_type, text)?;
+    if !matches!(key_type, ColumnType::Decimal | ColumnType::Double | ColumnType::Float) {
         return Ok(literal);
     }
     let key = key_bytes(key_type, literal)?;
-    key_literal(key_type, &key).ok_or_else(|| invalid_text(key_type.as_value(), text))
+    key_literal(key_type, &key).ok_or_else(|| invalid_text(key_type, text))
 }
 
 /// Parses the text of a value cell into a literal; the inverse of [`value_text`]. Different spellings of one
@@ -218,20 +224,22 @@ pub fn key_literal_from_text(key_type: KeyType, text: &str) -> Result<Literal, T
 /// # Errors
 ///
 /// Fails if the text is not a valid value of the type.
-pub fn value_literal_from_text(value_type: ValueType, text: &str) -> Result<Literal, TypeError> {
+pub fn value_literal_from_text(value_type: &ColumnType, text: &str) -> Result<Literal, TypeError> {
     let wrong = || invalid_text(value_type, text);
     let literal = match value_type {
-        ValueType::Text => return Ok(Literal::Text(text.to_owned())),
-        ValueType::Blob => {
+        ColumnType::Text => return Ok(Literal::Text(text.to_owned())),
+        ColumnType::Blob => {
             let bytes =
                 text.strip_prefix("0x").and_then(|hex| HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok());
             return bytes.map(Literal::Blob).ok_or_else(wrong);
         }
-        ValueType::Boolean => return text.parse().map(Literal::Boolean).map_err(|_| wrong()),
-        ValueType::Uuid | ValueType::Timeuuid => Literal::Uuid(Uuid::parse_str(text).map_err(|_| wrong())?),
-        ValueType::Ascii | ValueType::Timestamp | ValueType::Date | ValueType::Time | ValueType::Inet => {
-            Literal::Text(text.to_owned())
-        }
+        ColumnType::Boolean => return text.parse().map(Literal::Boolean).map_err(|_| wrong()),
+        ColumnType::Uuid | ColumnType::Timeuuid => Literal::Uuid(Uuid::parse_str(text).map_err(|_| wrong())?),
+        ColumnType::Ascii
+        | ColumnType::Timestamp
+        | ColumnType::Date
+        | ColumnType::Time
+        | ColumnType::Inet => Literal::Text(text.to_owned()),
         _ => number::literal_from_text(value_type, text).ok_or_else(wrong)?,
     };
     let bytes = value_bytes(value_type, literal)?;

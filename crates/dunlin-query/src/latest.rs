@@ -3,6 +3,7 @@
 //! Only the response is reduced: the stored siblings stay until a write supersedes them.
 
 use dunlin_types::row::Row;
+use dunlin_types::trim::ValueKind;
 use dunlin_types::{HostId, Micros, Record, RecordValue, TableDef};
 
 /// Returns the latest of a record's live (not deleted or expired) values or, for a table with several value
@@ -23,7 +24,7 @@ pub(crate) fn latest(
         let equal = siblings.filter(|sibling| sibling.visible(now) == value.data.as_ref());
         equal.max_by_key(|sibling| sibling.written).unwrap_or(value)
     });
-    if table.row.is_none() {
+    if table.value_kind == ValueKind::Plain {
         return live.max_by_key(|value| value.written).cloned();
     }
     let mut merged = Row::default();

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use dunlin_cql::ReplyCell;
 use dunlin_cql::authorization::AuthRequirement;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef, SUPERUSER};
-use dunlin_types::schema::{Schema, ValueType};
+use dunlin_types::schema::{ColumnType, Schema};
 
 /// The columns of `LIST ROLES`.
-pub const COLUMNS: [(&str, ValueType); 3] =
-    [("role", ValueType::Text), ("super", ValueType::Boolean), ("login", ValueType::Boolean)];
+pub const COLUMNS: [(&str, ColumnType); 3] =
+    [("role", ColumnType::Text), ("super", ColumnType::Boolean), ("login", ColumnType::Boolean)];
 
 /// Returns the result of `LIST ROLES`.
 pub(crate) fn roles(
@@ -20,7 +20,7 @@ pub(crate) fn roles(
     of: Option<String>,
 ) -> QueryRows {
     let row = |name: &str, is_super: bool, login: bool| {
-        let boolean = |is: bool| ReplyCell::Value(ValueType::Boolean, Bytes::copy_from_slice(&[is.into()]));
+        let boolean = |is: bool| ReplyCell::Value(ColumnType::Boolean, Bytes::copy_from_slice(&[is.into()]));
         vec![ReplyCell::text(name), boolean(is_super), boolean(login)]
     };
     let view = services.view();

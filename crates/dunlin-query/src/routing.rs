@@ -46,7 +46,7 @@ impl KeyRoute {
     /// Computes the route of a key; `None` until the node is part of a cluster.
     pub fn for_key(view: &View, table: &TableView, key: &Key) -> Option<KeyRoute> {
         let layout = view.read_layout()?;
-        let token = layout.token(table.def.key_type, key);
+        let token = layout.token(&table.def, key);
         let vnode = layout.vnode_of(token);
         let owners = |placed: &LayoutPlacement| LayoutReplicas {
             version: placed.layout.version,

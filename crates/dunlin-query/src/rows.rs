@@ -12,7 +12,8 @@ use dunlin_cql::{ReplyCell, value};
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::VisibleValues;
 use dunlin_types::row::{Row, visible_siblings};
-use dunlin_types::schema::ValueType;
+use dunlin_types::schema::ColumnType;
+use dunlin_types::trim::ValueKind;
 use dunlin_types::{
     Context, ErrorCode, HostId, Key, Micros, Record, RecordBytes, RecordValue, TableDef, Token,
 };
@@ -55,7 +56,8 @@ impl<'a> SelectResultBuilder<'a> {
     ///
     /// Fails if the record cannot be decoded.
     pub fn open(&mut self, record: RecordBytes) -> Result<(Context, VisibleValues), DecodeError> {
-        let (has_cells, reduces) = (self.table.row.is_some(), self.siblings == SiblingRows::Latest);
+        let (has_cells, reduces) =
+            (self.table.value_kind == ValueKind::Row, self.siblings == SiblingRows::Latest);
         let needs_context = self.projection.shows_context() || self.siblings == SiblingRows::AllWithContext;
         // Only a context and the merging of siblings need the whole record.
         if !(needs_context || (has_cells || reduces) && record.has_siblings()?) {
@@ -115,9 +117,7 @@ impl<'a> SelectResultBuilder<'a> {
             let rows = ResultRowBuilder { services: self.services, table: self.table, shown, now: self.now };
             let services = self.services;
             let token = || {
-                token.or_else(|| {
-                    services.view().read_layout().map(|layout| layout.token(self.table.key_type, key))
-                })
+                token.or_else(|| services.view().read_layout().map(|layout| layout.token(&self.table, key)))
             };
             rows.add(key, token, values, context, &mut self.rows);
         }
@@ -138,7 +138,7 @@ impl<'a> SelectResultBuilder<'a> {
         let rows = match self.projection {
             Projection::Count(name) => {
                 let count = Bytes::copy_from_slice(&self.count.to_be_bytes());
-                QueryRows::new(vec![name.clone()], vec![vec![ReplyCell::Value(ValueType::Bigint, count)]])
+                QueryRows::new(vec![name.clone()], vec![vec![ReplyCell::Value(ColumnType::Bigint, count)]])
             }
             Projection::Rows(shown) => {
                 convert(shown, &mut self.rows)
@@ -184,7 +184,9 @@ impl ResultRowBuilder<'_> {
         let mut token = Some(token);
         for (show, _) in self.shown {
             first.push(match show {
-                Selector::Key | Selector::KeyAs(_) => key_cell(self.table.key_type, key.bytes()),
+                Selector::Key | Selector::KeyAs(_) => {
+                    key_cell(&self.table.partition_key()[0].ty, key.bytes())
+                }
                 Selector::Token => {
                     token.take().and_then(|token| token()).map_or(ReplyCell::Null, ReplyCell::Token)
                 }
@@ -201,7 +203,9 @@ impl ResultRowBuilder<'_> {
     }
 
     fn row(&self, mut row: Vec<ReplyCell>, value: &RecordValue) -> Vec<ReplyCell> {
-        let opened = self.table.row.as_ref().and_then(|_| Row::decode(PLACEHOLDER_HOST, value).ok());
+        let opened = (self.table.value_kind == ValueKind::Row)
+            .then_some(value)
+            .and_then(|value| Row::decode(PLACEHOLDER_HOST, value).ok());
         let of = |number: u16| match &opened {
             Some(row) => row.cell(number, self.now),
             None => Some(value),
@@ -210,7 +214,8 @@ impl ResultRowBuilder<'_> {
             let shown = match show {
                 Selector::Value(number) | Selector::ValueAs(number, _) => {
                     let data = of(*number).and_then(|value| value.data.clone());
-                    data.map(|data| ReplyCell::Value(self.table.type_of(*number), data))
+                    data.zip(self.table.column_by_id(*number))
+                        .map(|(data, column)| ReplyCell::Value(column.ty.clone(), data))
                 }
                 Selector::Ttl(number) => {
                     let expires = of(*number).and_then(|value| value.expires);
@@ -236,7 +241,8 @@ fn convert(shown: &[(Selector, String)], rows: &mut [Vec<ReplyCell>]) -> Result<
         let (Selector::KeyAs(function) | Selector::ValueAs(_, function)) = show else { continue };
         for row in &mut *rows {
             if let ReplyCell::Value(of, bytes) = &row[at] {
-                row[at] = ReplyCell::Value(function.result_type(), function.apply(*of, bytes.clone())?);
+                row[at] =
+                    ReplyCell::Value(function.result_type().clone(), function.apply(of, bytes.clone())?);
             }
         }
     }

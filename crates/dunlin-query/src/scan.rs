@@ -22,7 +22,7 @@ pub(crate) async fn scan(
 ) -> Result<QueryRows, QueryError> {
     let layout = services.view().read_layout().cloned().ok_or_else(QueryError::no_cluster)?;
     let builder = SelectResultBuilder::new(services, &request.table, &request.projection, request.siblings);
-    let Some(range) = request.tokens(|key| layout.token(request.table.key_type, key)) else {
+    let Some(range) = request.tokens(|key| layout.token(&request.table, key)) else {
         return builder.finish(false, diagnostics);
     };
     let page = match &request.page {

@@ -26,7 +26,10 @@ use std::sync::LazyLock;
 
 /// Revision of the internode protocol, including membership messages. Existing messages never change. A new
 /// variant increments the revision, and is sent only once [`crate::view::View::revision`] has reached it.
-pub const REVISION: u32 = 4;
+pub const REVISION: u32 = 5;
+
+/// First [`REVISION`] with composite keys, clustering columns and changes to a table's columns.
+pub const PARTITIONS_REVISION: u32 = 5;
 
 /// An internode request with its sender and the ring layouts under which it was sent.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use crate::vnode::{BadVnodeCount, Vnode, VnodeCount};
 use crate::walk::Walker;
 use bytes::Bytes;
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
-use dunlin_types::schema::{KeyType, KeyspaceDef, Replication};
+use dunlin_types::schema::{KeyspaceDef, Replication, TableDef};
 use dunlin_types::{ClusterId, HostId, Key, PartitionerKey, Token, TokenRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -232,9 +232,9 @@ impl Layout {
         altered::replication_of(&self.altered, keyspace)
     }
 
-    /// Computes the token of a key with the cluster's partitioner.
-    pub fn token(&self, key_type: KeyType, key: &Key) -> Token {
-        self.partitioner.token(&self.partitioner_key, key_type, key)
+    /// Computes the token of a storage key or partition prefix of `table` with the cluster's partitioner.
+    pub fn token(&self, table: &TableDef, key: &Key) -> Token {
+        self.partitioner.token(&self.partitioner_key, table, key)
     }
 
     /// Returns the vnode that contains `token`.

@@ -13,7 +13,7 @@
 //!
 //! ```
 //! use dunlin_ring::{Layout, Member, VnodeCount};
-//! use dunlin_types::schema::{KeyType, Replication};
+//! use dunlin_types::schema::{ConflictMode, Replication, TableDef, TableId};
 //! use dunlin_types::{ClusterId, HostId, Key, PartitionerKey};
 //! use std::net::SocketAddr;
 //!
@@ -34,7 +34,8 @@
 //! let first = Layout::bootstrap(ClusterId([1; 16]), "demo", PartitionerKey([2; 16]), vnodes, member(1));
 //! let layout = first.next(2, (1..=4).map(member).collect(), Vec::new());
 //!
-//! let token = layout.token(KeyType::Text, &Key::new("alice")?);
+//! let table = TableDef::key_value(TableId(1), "shop", "users", ConflictMode::Siblings);
+//! let token = layout.token(&table, &Key::new("alice")?);
 //! let replicas = layout.replicas(token, &Replication::Simple(3));
 //! assert_eq!(replicas.len(), 3);
 //! assert_eq!(replicas[0], layout.owner(layout.vnode_of(token)));

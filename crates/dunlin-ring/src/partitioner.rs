@@ -1,7 +1,7 @@
 //! Partitioners, which map keys to tokens. The partitioner is chosen at cluster bootstrap
 //! (`docs/decisions/partitioner.md`).
 
-use dunlin_types::schema::KeyType;
+use dunlin_types::schema::{ColumnDef, ColumnType, TableDef};
 use dunlin_types::{Key, PartitionerKey, Token};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -18,13 +18,14 @@ pub enum Partitioner {
 }
 
 impl Partitioner {
-    /// Computes the token of a key, given the cluster's secret.
-    pub fn token(self, secret: &PartitionerKey, key_type: KeyType, key: &Key) -> Token {
+    /// Computes the token of a storage key or partition prefix of `table`, given the cluster's secret.
+    pub fn token(self, secret: &PartitionerKey, table: &TableDef, key: &Key) -> Token {
+        let key = table.partition_of(key.as_bytes());
         match self {
             Partitioner::SipHash => secret.token(key),
             // Cassandra's tokens are signed, starting at -2^63. It assigns the lowest token to no key,
             // because its ranges exclude their start.
-            Partitioner::Murmur3 => match drivers_hash(key_type, key.as_bytes()) ^ 1 << 63 {
+            Partitioner::Murmur3 => match drivers_hash(table.partition_key(), key) ^ 1 << 63 {
                 0 => Token(u64::MAX),
                 token => Token(token),
             },
@@ -50,10 +51,12 @@ impl fmt::Display for Partitioner {
 }
 
 /// Hashes a key as Cassandra drivers do, in its native protocol encoding. That equals the stored encoding
-/// except for the sign bit of a `bigint`.
-fn drivers_hash(key_type: KeyType, stored: &[u8]) -> u64 {
-    match (key_type, <[u8; 8]>::try_from(stored)) {
-        (KeyType::Bigint, Ok(bytes)) => murmur3(&(u64::from_be_bytes(bytes) ^ 1 << 63).to_be_bytes()),
+/// except for the sign bit of a partition key that is a single `bigint`.
+fn drivers_hash(columns: &[ColumnDef], stored: &[u8]) -> u64 {
+    match (columns, <[u8; 8]>::try_from(stored)) {
+        ([ColumnDef { ty: ColumnType::Bigint, .. }], Ok(bytes)) => {
+            murmur3(&(u64::from_be_bytes(bytes) ^ 1 << 63).to_be_bytes())
+        }
         _ => murmur3(stored),
     }
 }
@@ -94,6 +97,26 @@ fn avalanche(word: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_types::schema::{ColumnKind, Columns, ConflictMode, SortOrder, TableId};
+
+    fn table(key: ColumnType, is_clustered: bool) -> TableDef {
+        let kind =
+            if is_clustered { ColumnKind::Clustering(SortOrder::Ascending) } else { ColumnKind::Regular };
+        let columns = Columns::new([("k", key, ColumnKind::PartitionKey), ("c", ColumnType::Int, kind)]);
+        TableDef::new(TableId(1), "ks", "t", columns.unwrap(), ConflictMode::LastWriteWins)
+    }
+
+    #[test]
+    fn rows_have_the_token_of_their_partition_key() {
+        for partitioner in [Partitioner::SipHash, Partitioner::Murmur3] {
+            let token = |is_clustered, key: &'static str| {
+                let table = table(ColumnType::Bigint, is_clustered);
+                partitioner.token(&PartitionerKey([7; 16]), &table, &Key::new(key).unwrap())
+            };
+            assert_eq!(token(true, "\0\x08abcdefgh"), token(false, "abcdefgh"));
+            assert_eq!(token(true, "\0\x08abcdefgh\x02row"), token(false, "abcdefgh"));
+        }
+    }
 
     /// The expected tokens were computed by cassandra-driver 3.30.1.
     #[test]
@@ -112,7 +135,8 @@ mod tests {
             (&hashes_to_the_lowest, i64::MAX),
         ] {
             let key = Key::new(key.to_vec()).unwrap();
-            let token = Partitioner::Murmur3.token(&PartitionerKey([7; 16]), KeyType::Blob, &key);
+            let token =
+                Partitioner::Murmur3.token(&PartitionerKey([7; 16]), &table(ColumnType::Blob, false), &key);
             assert_eq!(i64::MIN.wrapping_add_unsigned(token.0), expected, "{key:?}");
         }
     }
@@ -122,11 +146,11 @@ mod tests {
         let token = |key_type, bits: u64| {
             Partitioner::Murmur3.token(
                 &PartitionerKey([7; 16]),
-                key_type,
+                &table(key_type, false),
                 &Key::new(bits.to_be_bytes().to_vec()).unwrap(),
             )
         };
-        assert_eq!(token(KeyType::Bigint, (1 << 63) + 42), token(KeyType::Blob, 42));
+        assert_eq!(token(ColumnType::Bigint, (1 << 63) + 42), token(ColumnType::Blob, 42));
     }
 
     #[test]

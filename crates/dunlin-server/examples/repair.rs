@@ -14,7 +14,6 @@ use dunlin_server::Node;
 use dunlin_storage::RangeDigest;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::LwwRecord;
-use dunlin_types::schema::KeyType;
 use dunlin_types::{
     Durability, HostId, Key, KeyRef, Micros, Record, RecordBytes, RecordValue, TableId, TokenRange,
 };
@@ -99,7 +98,9 @@ async fn run(what: &str, hub: &Hub, nodes: &[Arc<Node>], table: TableId, data: u
 
 async fn put(node: &Node, table: TableId, i: u64, written: u64) {
     let key = Key::new(format!("user{i:012}")).expect("a short key");
-    let token = node.view().newest_layout().expect("a layout").token(KeyType::Text, &key);
+    let view = node.view();
+    let token =
+        view.newest_layout().expect("a layout").token(&view.table(table).expect("the table").def, &key);
     let mut data = vec![b'v'; VALUE_BYTES];
     data[..8].copy_from_slice(&i.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
     let value = RecordValue { written: Micros(written), expires: None, data: Some(data.into()) };

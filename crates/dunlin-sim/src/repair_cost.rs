@@ -7,7 +7,7 @@
 use crate::cluster::{ConvergedRecords, SimCluster};
 use crate::executor::Nanos;
 use crate::oracle::{Rule, Violation};
-use dunlin_types::schema::KeyType;
+use dunlin_types::schema::{ConflictMode, TableDef, TableId};
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, Key, KeyRef, Record, RecordBytes, RecordValue, Token,
 };
@@ -73,9 +73,10 @@ fn key_in_fullest_vnode<'a>(
 ) -> Option<(&'a Key, Token, &'a Record)> {
     let view = cluster.running_all().first()?.node.view();
     let layout = view.read_layout()?;
+    let table = TableDef::key_value(TableId(0), "", "", ConflictMode::Siblings);
     let mut by_vnode: BTreeMap<_, Vec<(&Key, Token, &Record)>> = BTreeMap::new();
     for (key, record) in records {
-        let token = layout.token(KeyType::Text, key);
+        let token = layout.token(&table, key);
         if let Some(record) = record {
             let vnode = layout.vnodes.vnode_of(token);
             by_vnode.entry(vnode).or_default().push((key, token, record));

@@ -117,9 +117,9 @@ pub struct PartitionerKey(pub [u8; 16]);
 
 impl PartitionerKey {
     /// Computes a key's token: the 64-bit `SipHash-2-4` (Aumasson, Bernstein 2012) of the key's bytes only.
-    pub fn token(&self, key: &Key) -> Token {
+    pub fn token(&self, key: &(impl AsRef<[u8]> + ?Sized)) -> Token {
         let mut hasher = SipHasher24::new_with_key(&self.0);
-        hasher.write(key.as_bytes());
+        hasher.write(key.as_ref());
         Token(hasher.finish())
     }
 }

@@ -6,34 +6,24 @@
 //! fetching the registers returned by [`Schema::since`].
 
 mod column;
+mod column_type;
+mod encoding;
+mod options;
 pub mod role;
+mod table;
 
 use crate::host::HostId;
 use crate::time::Hlc;
+use options::merge_option;
 use role::{Resource, RoleDef};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
-pub use column::{DATE_EPOCH_DAYS, KeyType, ValueType};
-
-/// Unique id of a table, generated randomly when the table is created or truncated, so that a later table
-/// with the same name never sees the old data.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct TableId(pub u64);
-
-impl fmt::Display for TableId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
-
-impl fmt::Debug for TableId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
+pub use column::{COLUMNS_MAX, ColumnDef, ColumnError, ColumnId, ColumnKind, Columns, SortOrder};
+pub use column_type::{ColumnType, DATE_EPOCH_DAYS};
+pub use options::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption};
+pub use table::{TableDef, TableId};
 
 /// Replication strategy of a keyspace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -62,162 +52,6 @@ pub struct KeyspaceDef {
     pub id: u64,
 }
 
-/// Policy of a table for resolving concurrent writes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum ConflictMode {
-    /// Keep all concurrent writes as siblings (`'siblings'`).
-    #[default]
-    Siblings,
-    /// Keep only the write with the highest timestamp (`'last_write_wins'`).
-    LastWriteWins,
-}
-
-impl ConflictMode {
-    /// Returns the mode's name as used in `WITH conflicts = '...'`.
-    pub fn name(self) -> &'static str {
-        match self {
-            ConflictMode::Siblings => "siblings",
-            ConflictMode::LastWriteWins => "last_write_wins",
-        }
-    }
-}
-
-/// Compression of SSTable blocks.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Compression {
-    /// LZ4 block format.
-    #[default]
-    Lz4,
-    /// Zstandard.
-    Zstd,
-    /// No compression.
-    None,
-}
-
-impl Compression {
-    /// Returns the algorithm's name as used in `WITH compression = '...'`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Compression::Lz4 => "lz4",
-            Compression::Zstd => "zstd",
-            Compression::None => "none",
-        }
-    }
-}
-
-/// Compaction strategy for a table's SSTables.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Compaction {
-    /// Leveled compaction: levels of non-overlapping SSTables, with low read and space amplification.
-    #[default]
-    Leveled,
-    /// Size-tiered compaction: merges SSTables of similar size. Has lower write amplification and suits
-    /// write-heavy tables.
-    Tiered,
-}
-
-impl Compaction {
-    /// Returns the strategy's name as used in `WITH compaction = '...'`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Compaction::Leveled => "leveled",
-            Compaction::Tiered => "tiered",
-        }
-    }
-}
-
-/// Definition of a value column in a table that stores rows (a table with zero or several value columns).
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ValueColumn {
-    /// Column name.
-    pub name: String,
-    /// Column type.
-    pub value_type: ValueType,
-}
-
-/// Definition of a table: one key column, its value columns, and table options.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct TableDef {
-    /// Unique id of the table.
-    pub id: TableId,
-    /// Name of the keyspace that contains the table.
-    pub keyspace: String,
-    /// Table name.
-    pub name: String,
-    /// Name of the key column.
-    pub key_column: String,
-    /// Type of the key column.
-    pub key_type: KeyType,
-    /// Name of the value column, if the table has exactly one.
-    pub value_column: String,
-    /// Type of the value column.
-    pub value_type: ValueType,
-    /// Value columns of a table that does not have exactly one. Such a table stores a row under each key; see
-    /// [`crate::row`].
-    #[serde(default)]
-    pub row: Option<Vec<ValueColumn>>,
-    /// Policy for resolving concurrent writes.
-    pub conflicts: ConflictMode,
-    /// Default TTL in seconds for writes that specify none; 0 means no expiry.
-    pub default_time_to_live_s: u32,
-    /// Minimum age at which a tombstone may be purged, in seconds.
-    pub gc_grace_s: u32,
-    /// Compression of the table's SSTables.
-    pub compression: Compression,
-    /// Compaction strategy. Defaults to leveled for schemas saved before this option existed.
-    #[serde(default)]
-    pub compaction: Compaction,
-    /// Speculative retry policy as the user wrote it, such as `99p`, `50ms` or `none`.
-    pub speculative_retry: String,
-    /// Free-form table comment.
-    pub comment: String,
-}
-
-impl TableDef {
-    /// Returns the number, name and type of each value column. Row columns are numbered from 1; a single
-    /// non-row value column has number 0.
-    pub fn value_columns(&self) -> impl Iterator<Item = (u16, &str, ValueType)> {
-        let single = self.row.is_none().then_some((0, self.value_column.as_str(), self.value_type));
-        let of_row = self.row.iter().flatten();
-        single
-            .into_iter()
-            .chain((1..).zip(of_row).map(|(n, column)| (n, column.name.as_str(), column.value_type)))
-    }
-
-    /// Returns the type of the value column with the given number.
-    pub fn type_of(&self, number: u16) -> ValueType {
-        let of_row = self.row.as_ref().and_then(|row| row.get(usize::from(number).checked_sub(1)?));
-        of_row.map_or(self.value_type, |column| column.value_type)
-    }
-
-    /// Returns the number and type of the value column with the given name.
-    pub fn value_column(&self, name: &str) -> Option<(u16, ValueType)> {
-        self.value_columns().find(|(_, column, _)| *column == name).map(|(n, _, value_type)| (n, value_type))
-    }
-
-    /// Applies an `ALTER TABLE` to this definition: only the options that differ between `from` and `to` take
-    /// their values from `to`, so concurrent changes to other options are kept.
-    pub fn with_changes(&self, from: &TableDef, to: &TableDef) -> TableDef {
-        TableDef {
-            default_time_to_live_s: merge_option(
-                &self.default_time_to_live_s,
-                &from.default_time_to_live_s,
-                &to.default_time_to_live_s,
-            ),
-            gc_grace_s: merge_option(&self.gc_grace_s, &from.gc_grace_s, &to.gc_grace_s),
-            compression: merge_option(&self.compression, &from.compression, &to.compression),
-            compaction: merge_option(&self.compaction, &from.compaction, &to.compaction),
-            speculative_retry: merge_option(
-                &self.speculative_retry,
-                &from.speculative_retry,
-                &to.speculative_retry,
-            ),
-            comment: merge_option(&self.comment, &from.comment, &to.comment),
-            ..self.clone()
-        }
-    }
-}
-
 impl KeyspaceDef {
     /// Applies an `ALTER KEYSPACE` to this definition: only the options that differ between `from` and `to`
     /// take their values from `to`, so concurrent changes to other options are kept.
@@ -231,13 +65,6 @@ impl KeyspaceDef {
         }
     }
 }
-
-fn merge_option<T: PartialEq + Clone>(present: &T, from: &T, to: &T) -> T {
-    if from == to { present.clone() } else { to.clone() }
-}
-
-/// Default of `gc_grace_seconds`: ten days.
-pub const GC_GRACE_DEFAULT_S: u32 = 864_000;
 
 /// Timestamp and originating host of a schema change. Later changes have larger stamps.
 pub type SchemaStamp = (Hlc, HostId);

@@ -19,7 +19,7 @@ use crate::time::Micros;
 use bytes::Bytes;
 
 /// Kind of value that a table stores. A siblings record does not encode this, so the caller must supply it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub enum ValueKind {
     /// Each value is the bytes of the table's single value column.
     Plain,

@@ -1,7 +1,7 @@
 //! Tests of schema merging and role permissions.
 
 use dunlin_types::schema::role::{Permission, Resource, RoleDef};
-use dunlin_types::schema::{KeyType, Replication, Schema, SchemaStamp, ValueType};
+use dunlin_types::schema::{Replication, Schema, SchemaStamp};
 use dunlin_types::{HostId, KeyspaceDef, Micros, TableDef, TableId};
 
 fn at(time: u64) -> SchemaStamp {
@@ -14,23 +14,7 @@ fn keyspace(name: &str) -> KeyspaceDef {
 }
 
 fn table(name: &str, id: u64) -> TableDef {
-    TableDef {
-        id: TableId(id),
-        keyspace: "shop".into(),
-        name: name.into(),
-        key_column: "k".into(),
-        key_type: KeyType::Text,
-        value_column: "v".into(),
-        value_type: ValueType::Text,
-        row: None,
-        conflicts: Default::default(),
-        default_time_to_live_s: 0,
-        gc_grace_s: 1,
-        compression: Default::default(),
-        compaction: Default::default(),
-        speculative_retry: String::new(),
-        comment: String::new(),
-    }
+    TableDef::key_value(TableId(id), "shop", name, Default::default())
 }
 
 fn in_shop(table: &str) -> Resource {

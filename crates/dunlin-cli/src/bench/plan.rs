@@ -6,7 +6,7 @@ use dunlin_client::{Connection, TableColumns};
 use dunlin_cql::Literal;
 use dunlin_cql::name::TableName;
 use dunlin_types::ConflictMode;
-use dunlin_types::schema::{KeyType, ValueType};
+use dunlin_types::schema::ColumnType;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::sync::OnceLock;
@@ -48,9 +48,9 @@ impl BenchPlan {
             table: TableName { keyspace: None, table: String::new() },
             columns: TableColumns {
                 key: "key".to_owned(),
-                key_type: KeyType::Text,
+                key_type: ColumnType::Text,
                 value: "value".to_owned(),
-                value_type: ValueType::Text,
+                value_type: ColumnType::Text,
                 conflicts: ConflictMode::Siblings,
             },
             prefix: "key".to_owned(),

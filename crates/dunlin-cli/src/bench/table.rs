@@ -12,7 +12,7 @@ use dunlin_client::{Connection, TableColumns};
 use dunlin_cql::Literal;
 use dunlin_cql::name::{Quoted, TableName};
 use dunlin_terminal::errln;
-use dunlin_types::schema::{KeyType, ValueType};
+use dunlin_types::schema::ColumnType;
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ impl BenchTable {
             .await?
             .with_context(|| format!("table {} does not exist", self.table))?;
         ensure!(
-            plan.columns.key_type == KeyType::Text && plan.columns.value_type == ValueType::Text,
+            plan.columns.key_type == ColumnType::Text && plan.columns.value_type == ColumnType::Text,
             "the benchmark needs text keys and values, but {} maps {} to {}",
             self.table,
             plan.columns.key_type.name(),

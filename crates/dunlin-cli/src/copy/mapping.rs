@@ -168,14 +168,14 @@ mod tests {
     use super::*;
     use crate::copy::dialect::CsvDialect;
     use crate::copy::records::CsvReader;
-    use dunlin_types::schema::{KeyType, ValueType};
+    use dunlin_types::schema::ColumnType;
 
     fn columns() -> TableColumns {
         TableColumns {
             key: "Sku".into(),
-            key_type: KeyType::Text,
+            key_type: ColumnType::Text,
             value: "cents".into(),
-            value_type: ValueType::Bigint,
+            value_type: ColumnType::Bigint,
             conflicts: ConflictMode::Siblings,
         }
     }

@@ -134,7 +134,7 @@ impl<'a> GetCall<'a> {
 
     fn statement(&self, schema: &TableSchema, selection: &ColumnSelection) -> Result<Statement, ClientError> {
         let items = column_items(&selection.resolve(schema)?).chain(context_item(schema)).collect();
-        let key = self.key.clone().into_literal(schema.key_type.as_value())?;
+        let key = self.key.clone().into_literal(&schema.key_type)?;
         Ok(Statement::Select(SelectStatement {
             items,
             table: self.table.clone(),

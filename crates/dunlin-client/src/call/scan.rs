@@ -147,7 +147,7 @@ impl ScanCall {
             let Some(key) = cells.next().flatten() else { continue };
             let Some(value) = decode(&columns, &mut cells)? else { continue };
             rows.push(ScanRow {
-                key: CqlValue::from_cell(schema.key_type.as_value(), key)?,
+                key: CqlValue::from_cell(&schema.key_type, key)?,
                 value,
                 context: cells.next().flatten().map(|context| Context::new(&*context)),
             });

@@ -70,5 +70,5 @@ pub(super) fn decode_row(
 }
 
 fn decode_cell(column: &ColumnSchema, cells: &mut ReplyCells) -> Result<Option<CqlValue>, TypeError> {
-    cells.next().flatten().map(|cell| CqlValue::from_cell(column.value_type, cell)).transpose()
+    cells.next().flatten().map(|cell| CqlValue::from_cell(&column.value_type, cell)).transpose()
 }

@@ -131,7 +131,7 @@ impl<'a> WriteKeyCall<'a> {
     fn statement(&self, schema: &TableSchema) -> Result<Statement, ClientError> {
         let (table, using) = (self.table.clone(), self.using.clone());
         let key_column = schema.key.clone();
-        let key = self.key.clone().into_literal(schema.key_type.as_value())?;
+        let key = self.key.clone().into_literal(&schema.key_type)?;
         let (columns, values) = match &self.change {
             KeyChange::Delete => {
                 let delete = WriteStatement::Delete { columns: Vec::new(), table, using, key_column, key };
@@ -162,6 +162,6 @@ impl<'a> IntoFuture for WriteKeyCall<'a> {
 
 /// Returns the column name and the literal that write a cell; `None` is null.
 fn cell(column: &ColumnSchema, value: Option<&CqlValue>) -> Result<(String, Literal), ClientError> {
-    let literal = value.map_or(Ok(Literal::Null), |value| value.clone().into_literal(column.value_type))?;
+    let literal = value.map_or(Ok(Literal::Null), |value| value.clone().into_literal(&column.value_type))?;
     Ok((column.name.as_ref().to_owned(), literal))
 }

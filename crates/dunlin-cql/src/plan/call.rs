@@ -8,7 +8,7 @@ use crate::literal::{FunctionCall, Literal};
 use crate::value::{TypeError, value_bytes};
 use bytes::Bytes;
 use dunlin_types::Micros;
-use dunlin_types::schema::{DATE_EPOCH_DAYS, ValueType};
+use dunlin_types::schema::{ColumnType, DATE_EPOCH_DAYS};
 use uuid::timestamp::UUID_TICKS_BETWEEN_EPOCHS;
 use uuid::{Builder, Uuid};
 
@@ -20,13 +20,13 @@ impl Planner<'_> {
     /// # Errors
     ///
     /// Fails if the function's result type does not match `wanted`, or if evaluation fails.
-    pub fn resolve_literal(&self, wanted: ValueType, literal: Literal) -> Result<Literal, TypeError> {
+    pub fn resolve_literal(&self, wanted: &ColumnType, literal: Literal) -> Result<Literal, TypeError> {
         let Literal::Call(call) = literal else { return Ok(literal) };
         let found = call.function.result_type();
         let fits = found == wanted
             || matches!(
                 (found, wanted),
-                (ValueType::Timeuuid, ValueType::Uuid) | (ValueType::Ascii, ValueType::Text)
+                (ColumnType::Timeuuid, ColumnType::Uuid) | (ColumnType::Ascii, ColumnType::Text)
             );
         if !fits {
             let hint =
@@ -66,8 +66,9 @@ impl Planner<'_> {
                 value_bytes(value_type, self.resolve_literal(value_type, argument)?)?
             }
             Function::FromBlob(_) => {
-                let bytes = value_bytes(ValueType::Blob, self.resolve_literal(ValueType::Blob, argument)?)?;
-                call.function.apply(ValueType::Blob, bytes)?
+                let bytes =
+                    value_bytes(&ColumnType::Blob, self.resolve_literal(&ColumnType::Blob, argument)?)?;
+                call.function.apply(&ColumnType::Blob, bytes)?
             }
         })
     }
@@ -104,8 +105,8 @@ impl Planner<'_> {
     fn time_of(&self, call: &FunctionCall, argument: Literal) -> Result<i64, TypeError> {
         let value_type = match &argument {
             Literal::Call(inner) => inner.function.result_type(),
-            Literal::Uuid(_) => ValueType::Timeuuid,
-            _ => ValueType::Timestamp,
+            Literal::Uuid(_) => &ColumnType::Timeuuid,
+            _ => &ColumnType::Timestamp,
         };
         let bytes = value_bytes(value_type, self.resolve_literal(value_type, argument)?)?;
         millis_of(value_type, &bytes).ok_or_else(|| {
@@ -124,7 +125,7 @@ impl Function {
     /// # Errors
     ///
     /// Fails if the function does not accept that type, or if the bytes are not a valid value.
-    pub fn apply(self, of: ValueType, bytes: Bytes) -> Result<Bytes, TypeError> {
+    pub fn apply(self, of: &ColumnType, bytes: Bytes) -> Result<Bytes, TypeError> {
         let wrong = || TypeError(format!("{self} cannot be applied to this {} value", of.name()));
         match self {
             Function::ToTimestamp | Function::ToUnixTimestamp => {
@@ -147,13 +148,13 @@ impl Function {
 }
 
 /// Decodes a `timestamp`, `date` or `timeuuid` value to milliseconds since 1970.
-fn millis_of(value_type: ValueType, bytes: &[u8]) -> Option<i64> {
+fn millis_of(value_type: &ColumnType, bytes: &[u8]) -> Option<i64> {
     match value_type {
-        ValueType::Timestamp => <[u8; 8]>::try_from(bytes).ok().map(i64::from_be_bytes),
-        ValueType::Date => <[u8; 4]>::try_from(bytes)
+        ColumnType::Timestamp => <[u8; 8]>::try_from(bytes).ok().map(i64::from_be_bytes),
+        ColumnType::Date => <[u8; 4]>::try_from(bytes)
             .ok()
             .map(|days| (i64::from(u32::from_be_bytes(days)) - i64::from(DATE_EPOCH_DAYS)) * DAY_MS),
-        ValueType::Timeuuid => {
+        ColumnType::Timeuuid => {
             Uuid::from_slice(bytes).ok().and_then(|id| id.get_timestamp()).and_then(|at| {
                 let ticks = i128::from(at.to_gregorian().0) - i128::from(UUID_TICKS_BETWEEN_EPOCHS);
                 i64::try_from(ticks.div_euclid(10_000)).ok()

@@ -7,7 +7,8 @@ use crate::name::{Quoted, TableName};
 use crate::system;
 use crate::value;
 use bytes::Bytes;
-use dunlin_types::schema::{KeyspaceDef, Schema, ValueType};
+use dunlin_types::schema::{ColumnType, KeyspaceDef, Schema};
+use dunlin_types::trim::ValueKind;
 use dunlin_types::{Key, Micros, TableDef};
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -92,15 +93,15 @@ pub(super) fn nearest<'n>(wrong: &str, names: impl Iterator<Item = &'n str>) -> 
 
 /// Checks that `column` is the table's key column.
 pub(super) fn check_key_column(table: &TableDef, column: &str) -> PlanResult<()> {
-    if column == table.key_column {
+    if column == table.partition_key()[0].name {
         return Ok(());
     }
-    Err(if table.value_column(column).is_some() {
+    Err(if find_value_column(table, column).is_some() {
         invalid(format!(
             "{} is {} value column; rows can only be looked up by the key column {}",
             Quoted(column),
-            if table.row.is_some() { "a" } else { "the" },
-            Quoted(&table.key_column)
+            if table.value_kind == ValueKind::Row { "a" } else { "the" },
+            Quoted(&table.partition_key()[0].name)
         ))
     } else {
         unknown_column(table, column)
@@ -108,18 +109,21 @@ pub(super) fn check_key_column(table: &TableDef, column: &str) -> PlanResult<()>
 }
 
 /// Returns the number and type of a value column.
-pub(super) fn value_column(table: &TableDef, column: &str) -> PlanResult<(u16, ValueType)> {
-    table.value_column(column).ok_or_else(|| {
-        if column != table.key_column {
+pub(super) fn value_column<'t>(table: &'t TableDef, column: &str) -> PlanResult<(u16, &'t ColumnType)> {
+    find_value_column(table, column).ok_or_else(|| {
+        if column != table.partition_key()[0].name {
             return unknown_column(table, column);
         }
-        let (names, of) = (value_names(table), if table.row.is_some() { "columns are" } else { "column is" });
+        let (names, of) = (
+            value_names(table),
+            if table.value_kind == ValueKind::Row { "columns are" } else { "column is" },
+        );
         invalid(format!("{} is the key column; the value {of} {names}", Quoted(column)))
     })
 }
 
 fn value_names(table: &TableDef) -> String {
-    table.value_columns().map(|(_, name, _)| Quoted(name).to_string()).collect::<Vec<_>>().join(", ")
+    table.value_columns().map(|column| Quoted(&column.name).to_string()).collect::<Vec<_>>().join(", ")
 }
 
 pub(super) fn unknown_column(table: &TableDef, column: &str) -> PlanError {
@@ -131,7 +135,7 @@ pub(super) fn unknown_column(table: &TableDef, column: &str) -> PlanError {
         "table {} has no column {}; its columns are {} (key){values}",
         Quoted(&table.name),
         Quoted(column),
-        Quoted(&table.key_column)
+        Quoted(&table.partition_key()[0].name)
     ))
 }
 
@@ -142,14 +146,16 @@ impl Planner<'_> {
     ///
     /// Fails if the literal has the wrong type, or if the key is empty or too long.
     pub fn key(&self, table: &TableDef, literal: Literal) -> PlanResult<Key> {
-        let constant = self.resolve_literal(table.key_type.as_value(), literal);
-        let bytes = constant.and_then(|literal| value::key_bytes(table.key_type, literal)).map_err(|e| {
-            invalid(format!(
-                "invalid value for key column {} of type {}: {e}",
-                Quoted(&table.key_column),
-                table.key_type.name()
-            ))
-        })?;
+        let constant = self.resolve_literal(&table.partition_key()[0].ty, literal);
+        let bytes = constant
+            .and_then(|literal| value::key_bytes(&table.partition_key()[0].ty, literal))
+            .map_err(|e| {
+                invalid(format!(
+                    "invalid value for key column {} of type {}: {e}",
+                    Quoted(&table.partition_key()[0].name),
+                    table.partition_key()[0].ty.name()
+                ))
+            })?;
         Key::new(bytes).map_err(|e| match e.length {
             0 => invalid(e.to_string()),
             _ => too_large(e.to_string()),
@@ -165,7 +171,12 @@ impl Planner<'_> {
         if literal == Literal::Null {
             return Err(invalid("a value cannot be null; use DELETE to remove a key"));
         }
-        self.encode_column(&table.value_column, table.value_type, literal, self.session.value_bytes_max)
+        self.encode_column(
+            &table.regulars()[0].name,
+            &table.regulars()[0].ty,
+            literal,
+            self.session.value_bytes_max,
+        )
     }
 
     /// Converts a literal to the stored bytes of a column of the given type.
@@ -176,7 +187,7 @@ impl Planner<'_> {
     pub fn encode_column(
         &self,
         column: &str,
-        value_type: ValueType,
+        value_type: &ColumnType,
         literal: Literal,
         bytes_max: usize,
     ) -> PlanResult<Bytes> {
@@ -192,4 +203,8 @@ impl Planner<'_> {
         }
         Ok(bytes)
     }
+}
+
+pub(super) fn find_value_column<'t>(table: &'t TableDef, name: &str) -> Option<(u16, &'t ColumnType)> {
+    table.column(name).filter(|column| !column.kind.is_key()).map(|column| (column.id, &column.ty))
 }

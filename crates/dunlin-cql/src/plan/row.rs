@@ -8,7 +8,7 @@ use crate::name::Quoted;
 use bytes::Bytes;
 use dunlin_types::TableDef;
 use dunlin_types::row::{MARKER, Row};
-use dunlin_types::schema::ValueType;
+use dunlin_types::schema::ColumnType;
 use std::collections::BTreeMap;
 
 /// Splits the columns of an `INSERT`, which may be in any order, into the key and the other cells.
@@ -17,24 +17,28 @@ pub(super) fn key_and_cells(
     cells: Vec<(String, Literal)>,
 ) -> PlanResult<(Literal, Vec<(String, Literal)>)> {
     let (mut keys, cells): (Vec<_>, Vec<_>) =
-        cells.into_iter().partition(|(column, _)| *column == table.key_column);
-    if let Some((column, _)) = cells.iter().find(|(column, _)| table.value_column(column).is_none()) {
+        cells.into_iter().partition(|(column, _)| *column == table.partition_key()[0].name);
+    if let Some((column, _)) =
+        cells.iter().find(|(column, _)| super::lookup::find_value_column(table, column).is_none())
+    {
         return Err(unknown_column(table, column));
     }
     match (keys.pop(), keys.is_empty()) {
         (Some((_, key)), true) => Ok((key, cells)),
-        (Some(_), false) => {
-            Err(invalid(format!("column {} is specified more than once", Quoted(&table.key_column))))
-        }
-        (None, _) => {
-            Err(invalid(format!("INSERT must include the key column {}", Quoted(&table.key_column))))
-        }
+        (Some(_), false) => Err(invalid(format!(
+            "column {} is specified more than once",
+            Quoted(&table.partition_key()[0].name)
+        ))),
+        (None, _) => Err(invalid(format!(
+            "INSERT must include the key column {}",
+            Quoted(&table.partition_key()[0].name)
+        ))),
     }
 }
 
 /// Returns whether the empty byte string is a valid value of this type.
-fn allows_empty(value_type: ValueType) -> bool {
-    matches!(value_type, ValueType::Text | ValueType::Ascii | ValueType::Blob)
+fn allows_empty(value_type: &ColumnType) -> bool {
+    matches!(value_type, ColumnType::Text | ColumnType::Ascii | ColumnType::Blob)
 }
 
 impl Planner<'_> {
@@ -53,7 +57,7 @@ impl Planner<'_> {
         cells: Vec<(String, Literal)>,
         with_marker: bool,
     ) -> PlanResult<Bytes> {
-        let columns = table.row.as_ref().map_or(1, |columns| columns.len().max(1));
+        let columns = table.regulars().len().max(1);
         let cell_max = self.session.value_bytes_max / columns;
         let mut written: BTreeMap<u16, Option<Bytes>> = BTreeMap::new();
         if with_marker {

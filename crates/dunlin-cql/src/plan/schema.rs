@@ -12,8 +12,8 @@ use crate::system;
 use dunlin_types::ErrorCode;
 use dunlin_types::limits::{REPLICATION_FACTOR_MAX, REPLICATION_FACTORS_SUM_MAX};
 use dunlin_types::schema::{
-    Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeyType, KeyspaceDef, Replication, TableDef,
-    TableId, ValueColumn, ValueType,
+    ColumnKind, ColumnType, Columns, Compaction, Compression, ConflictMode, KeyspaceDef, Replication,
+    TableDef, TableId,
 };
 use std::collections::BTreeMap;
 
@@ -91,39 +91,18 @@ impl Planner<'_> {
         let keyspace = self.keyspace(self.keyspace_of(&name))?.name.clone();
         check_name(&name.table, "table")?;
         let (key, values) = split_columns(&columns, &primary_key)?;
-        let values: Vec<ValueColumn> = values
-            .into_iter()
-            .map(|column| {
-                let value_type =
-                    ValueType::from_name(&column.type_name).ok_or_else(|| unknown_type(&column.type_name))?;
-                Ok(ValueColumn { name: column.name.clone(), value_type })
-            })
-            .collect::<PlanResult<_>>()?;
-        // A single value column is stored as a plain value; any other number uses the row encoding.
-        let (value, row) = match <[ValueColumn; 1]>::try_from(values) {
-            Ok([value]) => (value, None),
-            Err(values) => (ValueColumn { name: String::new(), value_type: ValueType::Blob }, Some(values)),
+        let typed = |column: &ColumnSpec, kind| {
+            let ty = ColumnType::from_name(&column.type_name).filter(|ty| *ty != ColumnType::Duration);
+            Ok((column.name.clone(), ty.ok_or_else(|| unknown_type(&column.type_name))?, kind))
         };
-        let mut def = TableDef {
-            id: TableId(0),
-            keyspace,
-            name: name.table,
-            key_column: key.name.clone(),
-            key_type: KeyType::from_name(&key.type_name).ok_or_else(|| unknown_type(&key.type_name))?,
-            value_column: value.name,
-            value_type: value.value_type,
-            row,
-            conflicts: match self.session.protocol {
-                ClientProtocol::Text => ConflictMode::Siblings,
-                ClientProtocol::Native => ConflictMode::LastWriteWins,
-            },
-            default_time_to_live_s: 0,
-            gc_grace_s: GC_GRACE_DEFAULT_S,
-            compression: Compression::default(),
-            compaction: Compaction::default(),
-            speculative_retry: "99p".to_owned(),
-            comment: String::new(),
+        let values = values.into_iter().map(|column| typed(column, ColumnKind::Regular));
+        let columns = values.chain([typed(key, ColumnKind::PartitionKey)]).collect::<PlanResult<Vec<_>>>()?;
+        let columns = Columns::new(columns).map_err(|error| invalid(error.to_string()))?;
+        let conflicts = match self.session.protocol {
+            ClientProtocol::Text => ConflictMode::Siblings,
+            ClientProtocol::Native => ConflictMode::LastWriteWins,
         };
+        let mut def = TableDef::new(TableId(0), &keyspace, &name.table, columns, conflicts);
         set_table_options(&mut def, options, true)?;
         match self.schema.table(&def.keyspace, &def.name) {
             _ if if_not_exists => Ok(Operation::SchemaIfNeeded(SchemaChange::CreateTable(def))),
@@ -236,7 +215,7 @@ fn unknown_type(name: &str) -> PlanError {
     if ["counter", "duration", "frozen", "list", "map", "set", "tuple", "vector"].contains(&base) {
         return invalid(format!("{base} columns are not supported"));
     }
-    let names = ValueType::ALL.map(ValueType::name);
+    let names = ColumnType::SCALARS.map(|ty| ty.name());
     let hint = cql_equivalent(name).or_else(|| nearest(name, names.iter().copied()));
     let hint = hint.map_or(String::new(), |hint| format!("; did you mean {hint}?"));
     invalid(format!(

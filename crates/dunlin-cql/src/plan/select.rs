@@ -41,7 +41,7 @@ impl Planner<'_> {
                 all.iter().try_for_each(|(column, _)| check_key_column(table, column))?;
                 return Err(invalid(format!(
                     "WHERE accepts only one condition on the key: {} = ...",
-                    Quoted(&table.key_column)
+                    Quoted(&table.partition_key()[0].name)
                 )));
             }
             Condition::In { column, keys } => {
@@ -167,16 +167,14 @@ fn projection(table: &TableDef, items: Vec<SelectItem>, protocol: ClientProtocol
         _ => {}
     }
     if items.is_empty() {
-        let mut values: Vec<_> = table
-            .value_columns()
-            .map(|(number, name, _)| (Selector::Value(number), name.to_owned()))
-            .collect();
+        let mut values: Vec<_> =
+            table.value_columns().map(|column| (Selector::Value(column.id), column.name.clone())).collect();
         // Use Cassandra's column order, because some clients read columns by position.
         if protocol == ClientProtocol::Native {
             values.sort_by(|(_, a), (_, b)| a.cmp(b));
         }
         return Ok(Projection::Rows(
-            [(Selector::Key, table.key_column.clone())].into_iter().chain(values).collect(),
+            [(Selector::Key, table.partition_key()[0].name.clone())].into_iter().chain(values).collect(),
         ));
     }
     let selectors = items.into_iter().map(|item| resolve_selector(table, item)).collect::<PlanResult<_>>()?;
@@ -186,8 +184,8 @@ fn projection(table: &TableDef, items: Vec<SelectItem>, protocol: ClientProtocol
 /// Resolves a `SELECT` item to its selector and column heading.
 fn resolve_selector(table: &TableDef, item: SelectItem) -> PlanResult<(Selector, String)> {
     Ok(match item {
-        SelectItem::Column(name) if name == table.key_column => (Selector::Key, name),
-        SelectItem::Column(name) => match table.value_column(&name) {
+        SelectItem::Column(name) if name == table.partition_key()[0].name => (Selector::Key, name),
+        SelectItem::Column(name) => match super::lookup::find_value_column(table, &name) {
             Some((number, _)) => (Selector::Value(number), name),
             None => return Err(unknown_column(table, &name)),
         },
@@ -210,9 +208,11 @@ fn resolve_selector(table: &TableDef, item: SelectItem) -> PlanResult<(Selector,
             (Selector::Token, format!("token({name})"))
         }
         SelectItem::Converted(function, name) => {
-            let (selector, of) = match table.value_column(&name) {
+            let (selector, of) = match super::lookup::find_value_column(table, &name) {
                 Some((number, of)) => (Selector::ValueAs(number, function), of),
-                None if name == table.key_column => (Selector::KeyAs(function), table.key_type.as_value()),
+                None if name == table.partition_key()[0].name => {
+                    (Selector::KeyAs(function), &table.partition_key()[0].ty)
+                }
                 None => return Err(unknown_column(table, &name)),
             };
             if Function::conversion(of, function.result_type()) != Some(function) {

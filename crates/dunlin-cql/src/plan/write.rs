@@ -10,6 +10,7 @@ use crate::operation::{Operation, WriteOperation};
 use crate::statement::{UsingOptions, WriteStatement};
 use bytes::Bytes;
 use dunlin_types::limits::{KEYS_PER_STATEMENT_MAX, VALUE_BYTES_MAX};
+use dunlin_types::trim::ValueKind;
 use dunlin_types::{ConflictMode, Durability, Key, Micros, TableDef};
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ impl Planner<'_> {
         let (key, value) = match statement {
             WriteStatement::Insert { columns, values, .. } => {
                 let cells = pairs(columns, values)?;
-                if table.row.is_some() {
+                if table.value_kind == ValueKind::Row {
                     let (k, cells) = row::key_and_cells(table, cells.collect())?;
                     (self.written_key(table, k, &using)?, Some(self.row(table, cells, true)?))
                 } else {
@@ -54,7 +55,7 @@ impl Planner<'_> {
                 }
                 deletes = true;
                 let nulls = columns.into_iter().map(|column| (column, Literal::Null)).collect::<Vec<_>>();
-                let cells = match nulls.is_empty() || table.row.is_none() {
+                let cells = match nulls.is_empty() || table.value_kind == ValueKind::Plain {
                     // Deleting the only value column deletes the whole key.
                     true => None,
                     false => Some(self.row(table, nulls, false)?),
@@ -103,14 +104,15 @@ impl Planner<'_> {
 
     /// Encodes the value that an `UPDATE` of these columns stores.
     fn encode_update(&self, table: &TableDef, cells: Vec<(String, Literal)>) -> PlanResult<Bytes> {
-        if table.row.is_some() {
+        if table.value_kind == ValueKind::Row {
             return self.row(table, cells, false);
         }
         match <[_; 1]>::try_from(cells) {
             Ok([(_, value)]) => self.value(table, value),
-            Err(_) => {
-                Err(invalid(format!("column {} is specified more than once", Quoted(&table.value_column))))
-            }
+            Err(_) => Err(invalid(format!(
+                "column {} is specified more than once",
+                Quoted(&table.regulars()[0].name)
+            ))),
         }
     }
 
@@ -170,9 +172,9 @@ fn key_and_value(
 ) -> PlanResult<(Literal, Literal)> {
     let (mut k, mut v) = (None, None);
     for (column, literal) in cells {
-        let slot = if column == table.key_column {
+        let slot = if column == table.partition_key()[0].name {
             &mut k
-        } else if column == table.value_column {
+        } else if column == table.regulars()[0].name {
             &mut v
         } else {
             return Err(unknown_column(table, &column));
@@ -185,8 +187,8 @@ fn key_and_value(
         (Some(k), Some(v)) => Ok((k, v)),
         _ => Err(invalid(format!(
             "INSERT must include both columns of the table: {} and {}",
-            Quoted(&table.key_column),
-            Quoted(&table.value_column)
+            Quoted(&table.partition_key()[0].name),
+            Quoted(&table.regulars()[0].name)
         ))),
     }
 }

@@ -2,34 +2,37 @@
 
 use crate::lexer::shorten;
 use crate::literal::Literal;
-use dunlin_types::schema::ValueType;
+use dunlin_types::schema::ColumnType;
 
 /// Error for a literal or text that is not a valid value of the requested type; holds the message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct TypeError(pub String);
 
-fn sample(value_type: ValueType) -> &'static str {
+fn sample(value_type: &ColumnType) -> &'static str {
     match value_type {
-        ValueType::Text => "a string such as 'abc'",
-        ValueType::Ascii => "a string of ASCII characters such as 'abc'",
-        ValueType::Blob => "a blob such as 0xCAFE",
-        ValueType::Bigint | ValueType::Int | ValueType::Smallint | ValueType::Tinyint | ValueType::Varint => {
-            "an integer such as 42"
-        }
-        ValueType::Double | ValueType::Float | ValueType::Decimal => "a number such as 1.5",
-        ValueType::Boolean => "true or false",
-        ValueType::Uuid => "a uuid such as 550e8400-e29b-41d4-a716-446655440000",
-        ValueType::Timeuuid => "a uuid of version 1 such as 50554d6e-29bb-11e5-b345-feff819cdc9f",
-        ValueType::Timestamp => "a time such as '2026-12-24 10:00:00+0100', or milliseconds since 1970",
-        ValueType::Date => "a date such as '2026-12-24'",
-        ValueType::Time => "a time of day such as '10:00:00.123'",
-        ValueType::Inet => "an address such as '127.0.0.1'",
+        ColumnType::Text => "a string such as 'abc'",
+        ColumnType::Ascii => "a string of ASCII characters such as 'abc'",
+        ColumnType::Blob => "a blob such as 0xCAFE",
+        ColumnType::Bigint
+        | ColumnType::Int
+        | ColumnType::Smallint
+        | ColumnType::Tinyint
+        | ColumnType::Varint => "an integer such as 42",
+        ColumnType::Double | ColumnType::Float | ColumnType::Decimal => "a number such as 1.5",
+        ColumnType::Boolean => "true or false",
+        ColumnType::Uuid => "a uuid such as 550e8400-e29b-41d4-a716-446655440000",
+        ColumnType::Timeuuid => "a uuid of version 1 such as 50554d6e-29bb-11e5-b345-feff819cdc9f",
+        ColumnType::Timestamp => "a time such as '2026-12-24 10:00:00+0100', or milliseconds since 1970",
+        ColumnType::Date => "a date such as '2026-12-24'",
+        ColumnType::Time => "a time of day such as '10:00:00.123'",
+        ColumnType::Inet => "an address such as '127.0.0.1'",
+        _ => "a value of a supported type",
     }
 }
 
 /// Creates the error for a literal of the wrong kind.
-pub(super) fn mismatch(value_type: ValueType, literal: &Literal) -> TypeError {
+pub(super) fn mismatch(value_type: &ColumnType, literal: &Literal) -> TypeError {
     let found = match literal {
         Literal::Null => "null".to_owned(),
         Literal::Text(_) | Literal::Blob(_) | Literal::Bound(_) => literal.kind().to_owned(),
@@ -40,6 +43,6 @@ pub(super) fn mismatch(value_type: ValueType, literal: &Literal) -> TypeError {
 }
 
 /// Creates the error for text that does not parse as a value of the type.
-pub(super) fn invalid_text(value_type: ValueType, text: &str) -> TypeError {
+pub(super) fn invalid_text(value_type: &ColumnType, text: &str) -> TypeError {
     TypeError(format!("expected {}, found {:?}", sample(value_type), shorten(text)))
 }

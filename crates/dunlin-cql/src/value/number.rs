@@ -4,7 +4,7 @@ use super::error::{TypeError, mismatch};
 use crate::lexer::shorten;
 use crate::literal::Literal;
 use bytes::Bytes;
-use dunlin_types::schema::ValueType;
+use dunlin_types::schema::ColumnType;
 use num_bigint::{BigInt, Sign};
 
 /// Maximum size in bytes of a `varint`, or of the unscaled value of a `decimal`: 4096 bits and a sign.
@@ -18,45 +18,45 @@ const DIGITS_MAX: usize = 1236;
 const ZEROS_MAX: i32 = 38;
 
 /// Encodes a numeric literal as a value of the given type.
-pub(super) fn from_literal(value_type: ValueType, literal: &Literal) -> Result<Bytes, TypeError> {
+pub(super) fn from_literal(value_type: &ColumnType, literal: &Literal) -> Result<Bytes, TypeError> {
     match (value_type, literal) {
-        (ValueType::Bigint, Literal::Integer(n)) => {
-            fixed::<i64>(value_type, *n).map(|n| copied(&n.to_be_bytes()))
+        (ColumnType::Bigint, Literal::Integer(n)) => {
+            fixed::<i64>(value_type.clone(), *n).map(|n| copied(&n.to_be_bytes()))
         }
-        (ValueType::Int, Literal::Integer(n)) => {
-            fixed::<i32>(value_type, *n).map(|n| copied(&n.to_be_bytes()))
+        (ColumnType::Int, Literal::Integer(n)) => {
+            fixed::<i32>(value_type.clone(), *n).map(|n| copied(&n.to_be_bytes()))
         }
-        (ValueType::Smallint, Literal::Integer(n)) => {
-            fixed::<i16>(value_type, *n).map(|n| copied(&n.to_be_bytes()))
+        (ColumnType::Smallint, Literal::Integer(n)) => {
+            fixed::<i16>(value_type.clone(), *n).map(|n| copied(&n.to_be_bytes()))
         }
-        (ValueType::Tinyint, Literal::Integer(n)) => {
-            fixed::<i8>(value_type, *n).map(|n| copied(&n.to_be_bytes()))
+        (ColumnType::Tinyint, Literal::Integer(n)) => {
+            fixed::<i8>(value_type.clone(), *n).map(|n| copied(&n.to_be_bytes()))
         }
-        (ValueType::Double, Literal::Integer(n)) => Ok(copied(&(*n as f64).to_be_bytes())),
-        (ValueType::Float, Literal::Integer(n)) => Ok(copied(&(*n as f32).to_be_bytes())),
-        (ValueType::Varint, Literal::Integer(n)) => Ok(BigInt::from(*n).to_signed_bytes_be().into()),
-        (ValueType::Decimal, Literal::Integer(n)) => {
+        (ColumnType::Double, Literal::Integer(n)) => Ok(copied(&(*n as f64).to_be_bytes())),
+        (ColumnType::Float, Literal::Integer(n)) => Ok(copied(&(*n as f32).to_be_bytes())),
+        (ColumnType::Varint, Literal::Integer(n)) => Ok(BigInt::from(*n).to_signed_bytes_be().into()),
+        (ColumnType::Decimal, Literal::Integer(n)) => {
             Ok(Decimal { digits: BigInt::from(*n), scale: 0 }.to_bytes())
         }
-        (ValueType::Double, Literal::Number(text)) => {
+        (ColumnType::Double, Literal::Number(text)) => {
             let x = text.parse::<f64>().map_err(|_| mismatch(value_type, literal))?;
             // Use a single bit pattern for NaN, so that equal concurrent values have equal bytes.
             let x = if x.is_nan() { f64::NAN } else { x };
             in_range(value_type, text, x.is_infinite()).map(|()| copied(&x.to_be_bytes()))
         }
-        (ValueType::Float, Literal::Number(text)) => {
+        (ColumnType::Float, Literal::Number(text)) => {
             let x = text.parse::<f32>().map_err(|_| mismatch(value_type, literal))?;
             let x = if x.is_nan() { f32::NAN } else { x };
             in_range(value_type, text, x.is_infinite()).map(|()| copied(&x.to_be_bytes()))
         }
-        (ValueType::Decimal, Literal::Number(text)) => {
+        (ColumnType::Decimal, Literal::Number(text)) => {
             let decimal = Decimal::parse(text)?.ok_or_else(|| mismatch(value_type, literal))?;
             Ok(decimal.to_bytes())
         }
         // An integer arrives as text only if it exceeds 128 bits, so no fixed-width type can hold it.
         (_, Literal::Number(text)) if is_integer(text) => match value_type {
-            ValueType::Varint => Ok(parse_big_integer(text)?.to_signed_bytes_be().into()),
-            ValueType::Bigint | ValueType::Int | ValueType::Smallint | ValueType::Tinyint => {
+            ColumnType::Varint => Ok(parse_big_integer(text)?.to_signed_bytes_be().into()),
+            ColumnType::Bigint | ColumnType::Int | ColumnType::Smallint | ColumnType::Tinyint => {
                 Err(out_of_range(value_type, text))
             }
             _ => Err(mismatch(value_type, literal)),
@@ -66,12 +66,12 @@ pub(super) fn from_literal(value_type: ValueType, literal: &Literal) -> Result<B
 }
 
 /// Parses cell text as a numeric literal; `None` if its syntax is invalid for the type.
-pub(super) fn literal_from_text(value_type: ValueType, text: &str) -> Option<Literal> {
+pub(super) fn literal_from_text(value_type: &ColumnType, text: &str) -> Option<Literal> {
     // The sign is kept in `+-1`, which would otherwise be accepted as `-1`.
     let text = text.strip_prefix('+').filter(|text| !text.starts_with('-')).unwrap_or(text);
     let is_number = match value_type {
-        ValueType::Double | ValueType::Float => text.parse::<f64>().is_ok(),
-        ValueType::Decimal => parts(text).is_some(),
+        ColumnType::Double | ColumnType::Float => text.parse::<f64>().is_ok(),
+        ColumnType::Decimal => parts(text).is_some(),
         _ => is_integer(text),
     };
     is_number.then(|| Literal::number(text.to_owned()))
@@ -81,22 +81,22 @@ fn copied(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
-fn fixed<T: TryFrom<i128>>(value_type: ValueType, n: i128) -> Result<T, TypeError> {
-    T::try_from(n).map_err(|_| out_of_range(value_type, &n.to_string()))
+fn fixed<T: TryFrom<i128>>(value_type: ColumnType, n: i128) -> Result<T, TypeError> {
+    T::try_from(n).map_err(|_| out_of_range(&value_type, &n.to_string()))
 }
 
-fn out_of_range(value_type: ValueType, text: &str) -> TypeError {
+fn out_of_range(value_type: &ColumnType, text: &str) -> TypeError {
     let (name, bits) = match value_type {
-        ValueType::Bigint => ("a bigint", 63),
-        ValueType::Int => ("an int", 31),
-        ValueType::Smallint => ("a smallint", 15),
+        ColumnType::Bigint => ("a bigint", 63),
+        ColumnType::Int => ("an int", 31),
+        ColumnType::Smallint => ("a smallint", 15),
         _ => ("a tinyint", 7),
     };
     TypeError(format!("{} is out of range for {name} (-2^{bits} to 2^{bits} - 1)", shorten(text)))
 }
 
 /// Rejects a finite literal that overflowed to infinity.
-fn in_range(value_type: ValueType, text: &str, is_infinite: bool) -> Result<(), TypeError> {
+fn in_range(value_type: &ColumnType, text: &str, is_infinite: bool) -> Result<(), TypeError> {
     // The last character distinguishes an overflow such as `1e999` from an explicit `Infinity`.
     if is_infinite && text.ends_with(|c: char| c.is_ascii_digit()) {
         return Err(TypeError(format!("{} is too large for a {}", shorten(text), value_type.name())));

@@ -16,11 +16,11 @@ fn decimal() -> impl Strategy<Value = String> {
 }
 
 /// Generates a value of any type, as a user might write it.
-fn written() -> impl Strategy<Value = (ValueType, Literal)> {
-    use ValueType as Type;
-    let number = |value_type: Type| move |text: String| (value_type, Literal::number(text));
-    let text = |value_type: Type| move |text: String| (value_type, Literal::Text(text));
-    let integer = |value_type: Type| move |n: i64| (value_type, Literal::Integer(n.into()));
+fn written() -> impl Strategy<Value = (ColumnType, Literal)> {
+    use ColumnType as Type;
+    let number = |value_type: Type| move |text: String| (value_type.clone(), Literal::number(text));
+    let text = |value_type: Type| move |text: String| (value_type.clone(), Literal::Text(text));
+    let integer = |value_type: Type| move |n: i64| (value_type.clone(), Literal::Integer(n.into()));
     let times = prop_oneof![
         any::<i64>().prop_map(|n| (Type::Timestamp, Literal::Integer((n % 60_000_000_000_000).into()))),
         (0..86_400_000_000_000i64).prop_map(integer(Type::Time)),
@@ -52,23 +52,19 @@ fn written() -> impl Strategy<Value = (ValueType, Literal)> {
     prop_oneof![times, numbers, others]
 }
 
-fn key_type_of(value_type: ValueType) -> KeyType {
-    KeyType::ALL.into_iter().find(|t| t.as_value() == value_type).unwrap()
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
     fn values_round_trip_through_bytes_text_and_binding((value_type, literal) in written()) {
-        let bytes = value_bytes(value_type, literal.clone()).unwrap();
-        let shown = value_literal(value_type, &bytes).unwrap();
-        prop_assert_eq!(value_bytes(value_type, shown.clone()).unwrap(), bytes.clone(), "{}", shown);
-        let text = value_text(value_type, &bytes);
-        let back = value_literal_from_text(value_type, &text).unwrap();
+        let bytes = value_bytes(&value_type, literal.clone()).unwrap();
+        let shown = value_literal(&value_type, &bytes).unwrap();
+        prop_assert_eq!(value_bytes(&value_type, shown.clone()).unwrap(), bytes.clone(), "{}", shown);
+        let text = value_text(&value_type, &bytes);
+        let back = value_literal_from_text(&value_type, &text).unwrap();
         prop_assert_eq!(&back, &shown, "{}", text);
         let bound_value = Literal::Bound(BoundValue::Value(bytes.clone()));
-        prop_assert_eq!(value_bytes(value_type, bound_value).unwrap(), bytes);
+        prop_assert_eq!(value_bytes(&value_type, bound_value).unwrap(), bytes);
         let statement = crate::parse(&format!("SELECT * FROM t WHERE k = {shown}")).unwrap();
         let crate::Statement::Select(select) = statement else { panic!() };
         let key = crate::statement::Condition::Equals { column: "k".into(), key: shown };
@@ -77,7 +73,7 @@ proptest! {
 
     #[test]
     fn keys_round_trip_through_bytes_and_text((value_type, literal) in written()) {
-        let key_type = key_type_of(value_type);
+        let key_type = &value_type;
         let bytes = key_bytes(key_type, literal).unwrap();
         let shown = key_literal(key_type, &bytes).unwrap();
         prop_assert_eq!(key_bytes(key_type, shown.clone()).unwrap(), bytes.clone());
@@ -87,36 +83,36 @@ proptest! {
 
     #[test]
     fn equal_decimals_encode_to_the_same_key(digits in "-?[1-9][0-9]{0,30}", scale in -60i64..60, zeros in 0usize..45) {
-        let key = |text: String| key_bytes(KeyType::Decimal, Literal::number(text)).unwrap();
+        let key = |text: String| key_bytes(&ColumnType::Decimal, Literal::number(text)).unwrap();
         let first = key(format!("{digits}e{scale}"));
         let longer = format!("{digits}{}", "0".repeat(zeros));
         prop_assert_eq!(&key(format!("{longer}e{}", scale - zeros as i64)), &first);
-        let shown = key_literal_from_text(KeyType::Decimal, &format!("{longer}e{}", scale - zeros as i64));
-        prop_assert_eq!(shown.ok(), key_literal(KeyType::Decimal, &first));
+        let shown = key_literal_from_text(&ColumnType::Decimal, &format!("{longer}e{}", scale - zeros as i64));
+        prop_assert_eq!(shown.ok(), key_literal(&ColumnType::Decimal, &first));
     }
 
     #[test]
     fn bound_varint_is_stored_in_canonical_form(n: i64, longer in 0usize..20) {
         let fill = if n < 0 { 0xff } else { 0 };
         let bound_bytes = [vec![fill; longer], n.to_be_bytes().to_vec()].concat();
-        let stored = value_bytes(ValueType::Varint, Literal::Bound(BoundValue::Value(bound_bytes.into()))).unwrap();
-        prop_assert_eq!(&stored, &value_bytes(ValueType::Varint, Literal::Integer(n.into())).unwrap());
+        let stored = value_bytes(&ColumnType::Varint, Literal::Bound(BoundValue::Value(bound_bytes.into()))).unwrap();
+        prop_assert_eq!(&stored, &value_bytes(&ColumnType::Varint, Literal::Integer(n.into())).unwrap());
         prop_assert!(stored.len() <= 8);
     }
 
     #[test]
     fn bigint_keys_sort_as_numbers(a: i64, b: i64) {
-        let bytes = |n: i64| key_bytes(KeyType::Bigint, Literal::Integer(n.into())).unwrap();
+        let bytes = |n: i64| key_bytes(&ColumnType::Bigint, Literal::Integer(n.into())).unwrap();
         prop_assert_eq!(a.cmp(&b), bytes(a).cmp(&bytes(b)));
     }
 
     #[test]
     fn arbitrary_bytes_can_be_formatted_and_bound(bytes in prop::collection::vec(any::<u8>(), 0..20)) {
         let bytes = Bytes::from(bytes);
-        for value_type in ValueType::ALL {
+        for value_type in ColumnType::SCALARS.iter().take(18) {
             let text = value_text(value_type, &bytes);
             prop_assert!(bytes.is_empty() || !text.is_empty());
-            prop_assert!(key_cell(key_type_of(value_type), &bytes).to_text().is_some());
+            prop_assert!(key_cell(&value_type, &bytes).to_text().is_some());
             let bound_value = Literal::Bound(BoundValue::Value(bytes.clone()));
             if let Ok(stored) = value_bytes(value_type, bound_value) {
                 // Every accepted value must round-trip through its text form.
@@ -128,7 +124,7 @@ proptest! {
 
     #[test]
     fn arbitrary_text_does_not_panic(text in "[-+0-9.eE:TZ ]{0,30}|.{0,20}") {
-        for value_type in ValueType::ALL {
+        for value_type in ColumnType::SCALARS.iter().take(18) {
             if let Ok(literal) = value_literal_from_text(value_type, &text) {
                 value_bytes(value_type, literal).unwrap();
             }
@@ -147,28 +143,28 @@ fn encodings_match_the_native_protocol() {
         let bytes = value_bytes(value_type, literal).unwrap();
         assert_eq!((bytes.as_ref(), &*value_text(value_type, &bytes)), (stored, shown), "{written}");
     };
-    use ValueType::*;
-    check(Int, "-2", &[0xff, 0xff, 0xff, 0xfe], "-2");
-    check(Smallint, "258", &[1, 2], "258");
-    check(Tinyint, "-128", &[0x80], "-128");
-    check(Float, "0.1", &0.1_f32.to_be_bytes(), "0.1");
+    use ColumnType::*;
+    check(&Int, "-2", &[0xff, 0xff, 0xff, 0xfe], "-2");
+    check(&Smallint, "258", &[1, 2], "258");
+    check(&Tinyint, "-128", &[0x80], "-128");
+    check(&Float, "0.1", &0.1_f32.to_be_bytes(), "0.1");
     // The examples of section 6.17 of the specification.
-    check(Varint, "0", &[0], "0");
-    check(Varint, "127", &[0x7f], "127");
-    check(Varint, "128", &[0, 0x80], "128");
-    check(Varint, "-128", &[0x80], "-128");
-    check(Varint, "-129", &[0xff, 0x7f], "-129");
-    check(Decimal, "1.10", &[0, 0, 0, 2, 110], "1.10");
-    check(Decimal, "-5e3", &[0xff, 0xff, 0xff, 0xfd, 0xfb], "-5E+3");
-    check(Decimal, "0.0000001", &[0, 0, 0, 7, 1], "1E-7");
-    check(Decimal, "0.000001", &[0, 0, 0, 6, 1], "0.000001");
-    check(Date, "1970-01-01", &[0x80, 0, 0, 0], "1970-01-01");
-    check(Date, "1969-12-31", &[0x7f, 0xff, 0xff, 0xff], "1969-12-31");
-    check(Time, "0:00:00.000000001", &[0, 0, 0, 0, 0, 0, 0, 1], "00:00:00.000000001");
-    check(Time, "9:30", &34_200_000_000_000_i64.to_be_bytes(), "09:30:00");
-    check(Inet, "127.0.0.1", &[127, 0, 0, 1], "127.0.0.1");
-    check(Inet, "::ffff:127.0.0.1", &[127, 0, 0, 1], "127.0.0.1");
-    check(Inet, "::1", &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1], "::1");
+    check(&Varint, "0", &[0], "0");
+    check(&Varint, "127", &[0x7f], "127");
+    check(&Varint, "128", &[0, 0x80], "128");
+    check(&Varint, "-128", &[0x80], "-128");
+    check(&Varint, "-129", &[0xff, 0x7f], "-129");
+    check(&Decimal, "1.10", &[0, 0, 0, 2, 110], "1.10");
+    check(&Decimal, "-5e3", &[0xff, 0xff, 0xff, 0xfd, 0xfb], "-5E+3");
+    check(&Decimal, "0.0000001", &[0, 0, 0, 7, 1], "1E-7");
+    check(&Decimal, "0.000001", &[0, 0, 0, 6, 1], "0.000001");
+    check(&Date, "1970-01-01", &[0x80, 0, 0, 0], "1970-01-01");
+    check(&Date, "1969-12-31", &[0x7f, 0xff, 0xff, 0xff], "1969-12-31");
+    check(&Time, "0:00:00.000000001", &[0, 0, 0, 0, 0, 0, 0, 1], "00:00:00.000000001");
+    check(&Time, "9:30", &34_200_000_000_000_i64.to_be_bytes(), "09:30:00");
+    check(&Inet, "127.0.0.1", &[127, 0, 0, 1], "127.0.0.1");
+    check(&Inet, "::ffff:127.0.0.1", &[127, 0, 0, 1], "127.0.0.1");
+    check(&Inet, "::1", &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1], "::1");
     for (written, millis, shown) in [
         ("1970-01-01", 0, "1970-01-01T00:00:00.000Z"),
         ("1970-01-01 00:00", 0, "1970-01-01T00:00:00.000Z"),
@@ -180,7 +176,7 @@ fn encodings_match_the_native_protocol() {
         ("0001-01-01", -62_135_596_800_000, "0001-01-01T00:00:00.000Z"),
         ("9999-12-31T23:59:59.999", 253_402_300_799_999, "9999-12-31T23:59:59.999Z"),
     ] {
-        check(Timestamp, written, &i64::to_be_bytes(millis), shown);
+        check(&Timestamp, written, &i64::to_be_bytes(millis), shown);
     }
 }
 
@@ -188,9 +184,9 @@ fn encodings_match_the_native_protocol() {
 #[test]
 fn longest_decimal_with_positive_exponent_is_a_valid_key() {
     let literal = Literal::number(format!("{}e20", "7".repeat(1234)));
-    let key = key_bytes(KeyType::Decimal, literal).unwrap();
-    let shown = key_literal(KeyType::Decimal, &key).unwrap();
-    assert_eq!(key_bytes(KeyType::Decimal, shown), Ok(key));
+    let key = key_bytes(&ColumnType::Decimal, literal).unwrap();
+    let shown = key_literal(&ColumnType::Decimal, &key).unwrap();
+    assert_eq!(key_bytes(&ColumnType::Decimal, shown), Ok(key));
 }
 
 #[test]
@@ -199,43 +195,51 @@ fn type_errors_state_the_expected_type() {
         assert_eq!(value_bytes(value_type, literal), Err(TypeError(message.into())));
     };
     let text = |text: &str| Literal::Text(text.to_owned());
-    check(ValueType::Text, Literal::Integer(5), "expected a string such as 'abc', found an integer 5");
-    check(ValueType::Bigint, text("x"), "expected an integer such as 42, found a string");
-    check(ValueType::Int, 1.5.into(), "expected an integer such as 42, found a decimal number 1.5");
-    check(ValueType::Boolean, Literal::Null, "expected true or false, found null");
+    check(&ColumnType::Text, Literal::Integer(5), "expected a string such as 'abc', found an integer 5");
+    check(&ColumnType::Bigint, text("x"), "expected an integer such as 42, found a string");
+    check(&ColumnType::Int, 1.5.into(), "expected an integer such as 42, found a decimal number 1.5");
+    check(&ColumnType::Boolean, Literal::Null, "expected true or false, found null");
     let large = Literal::Integer(1 << 64);
-    check(ValueType::Bigint, large, "18446744073709551616 is out of range for a bigint (-2^63 to 2^63 - 1)");
-    check(ValueType::Tinyint, Literal::Integer(128), "128 is out of range for a tinyint (-2^7 to 2^7 - 1)");
-    check(ValueType::Float, Literal::number("1e39".into()), "1e39 is too large for a float");
-    check(ValueType::Date, text("24.12.2026"), "expected a date such as '2026-12-24', found \"24.12.2026\"");
     check(
-        ValueType::Timestamp,
+        &ColumnType::Bigint,
+        large,
+        "18446744073709551616 is out of range for a bigint (-2^63 to 2^63 - 1)",
+    );
+    check(&ColumnType::Tinyint, Literal::Integer(128), "128 is out of range for a tinyint (-2^7 to 2^7 - 1)");
+    check(&ColumnType::Float, Literal::number("1e39".into()), "1e39 is too large for a float");
+    check(
+        &ColumnType::Date,
+        text("24.12.2026"),
+        "expected a date such as '2026-12-24', found \"24.12.2026\"",
+    );
+    check(
+        &ColumnType::Timestamp,
         text("2026-12-24 10:00:00.1234"),
         "timestamps have millisecond precision, but \"2026-12-24 10:00:00.1234\" has more fractional digits",
     );
-    for value_type in [ValueType::Varint, ValueType::Decimal] {
-        let error = value_bytes(value_type, Literal::number("9".repeat(3000))).unwrap_err().0;
+    for value_type in [ColumnType::Varint, ColumnType::Decimal] {
+        let error = value_bytes(&value_type, Literal::number("9".repeat(3000))).unwrap_err().0;
         assert_eq!(error, "number too large: 3000 digits, the maximum is 513 bytes (about 1236 digits)");
     }
     for (value_type, wrong) in [
-        (ValueType::Timestamp, "yesterday"),
-        (ValueType::Timestamp, "2026"),
-        (ValueType::Timestamp, "2026-02-30"),
-        (ValueType::Timestamp, "10000-01-01"),
-        (ValueType::Timestamp, "2026-12-24T10:00[Europe/Berlin]"),
-        (ValueType::Timestamp, "999999999999999999"),
-        (ValueType::Date, "0000-01-01"),
-        (ValueType::Date, "2026-12-24T10:00"),
-        (ValueType::Time, "24:00"),
-        (ValueType::Time, "2026-12-24T10:00"),
-        (ValueType::Inet, "localhost"),
-        (ValueType::Ascii, "é"),
-        (ValueType::Timeuuid, "550e8400-e29b-41d4-a716-446655440000"),
-        (ValueType::Varint, "1_000"),
-        (ValueType::Decimal, "1.5; DROP TABLE t"),
-        (ValueType::Decimal, "1e99999999999"),
+        (ColumnType::Timestamp, "yesterday"),
+        (ColumnType::Timestamp, "2026"),
+        (ColumnType::Timestamp, "2026-02-30"),
+        (ColumnType::Timestamp, "10000-01-01"),
+        (ColumnType::Timestamp, "2026-12-24T10:00[Europe/Berlin]"),
+        (ColumnType::Timestamp, "999999999999999999"),
+        (ColumnType::Date, "0000-01-01"),
+        (ColumnType::Date, "2026-12-24T10:00"),
+        (ColumnType::Time, "24:00"),
+        (ColumnType::Time, "2026-12-24T10:00"),
+        (ColumnType::Inet, "localhost"),
+        (ColumnType::Ascii, "é"),
+        (ColumnType::Timeuuid, "550e8400-e29b-41d4-a716-446655440000"),
+        (ColumnType::Varint, "1_000"),
+        (ColumnType::Decimal, "1.5; DROP TABLE t"),
+        (ColumnType::Decimal, "1e99999999999"),
     ] {
-        assert!(value_literal_from_text(value_type, wrong).is_err(), "{wrong}");
+        assert!(value_literal_from_text(&value_type, wrong).is_err(), "{wrong}");
     }
 }
 
@@ -247,22 +251,22 @@ fn bound_values_that_clients_cannot_read_back_are_rejected() {
     };
     let years = "(the year must be between 1 and 9999)";
     check(
-        ValueType::Timestamp,
+        &ColumnType::Timestamp,
         &i64::MAX.to_be_bytes(),
         &format!("the 8-byte bound value is not a valid timestamp {years}"),
     );
-    check(ValueType::Date, &[0; 4], &format!("the 4-byte bound value is not a valid date {years}"));
+    check(&ColumnType::Date, &[0; 4], &format!("the 4-byte bound value is not a valid date {years}"));
     check(
-        ValueType::Time,
+        &ColumnType::Time,
         &86_400_000_000_000_i64.to_be_bytes(),
         "the 8-byte bound value is not a valid time of day: nanoseconds since midnight must be less than \
          86400000000000",
     );
     let hint = "bind a value of the type reported by PREPARE";
-    check(ValueType::Int, &[0; 3], &format!("the 3-byte bound value is not a valid int: {hint}"));
-    check(ValueType::Varint, &[], &format!("the 0-byte bound value is not a valid varint: {hint}"));
+    check(&ColumnType::Int, &[0; 3], &format!("the 3-byte bound value is not a valid int: {hint}"));
+    check(&ColumnType::Varint, &[], &format!("the 0-byte bound value is not a valid varint: {hint}"));
     check(
-        ValueType::Varint,
+        &ColumnType::Varint,
         &[1; 514],
         "the 514-byte bound value is not a valid varint: a number can have at most 513 bytes",
     );

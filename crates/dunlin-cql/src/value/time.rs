@@ -4,7 +4,7 @@
 
 use super::error::{TypeError, invalid_text};
 use bytes::Bytes;
-use dunlin_types::schema::{DATE_EPOCH_DAYS, ValueType};
+use dunlin_types::schema::{ColumnType, DATE_EPOCH_DAYS};
 use jiff::SignedDuration;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::fmt::temporal::Pieces;
@@ -14,17 +14,17 @@ const DAY_S: i64 = 86_400;
 const DAY_NS: i64 = DAY_S * 1_000_000_000;
 
 /// Parses a string literal into the stored bytes of a `timestamp`, `date` or `time`.
-pub(super) fn from_text(value_type: ValueType, text: &str) -> Result<Bytes, TypeError> {
+pub(super) fn from_text(value_type: &ColumnType, text: &str) -> Result<Bytes, TypeError> {
     // Up to 8 digits probably mean a year or a date, not milliseconds in the first hours of 1970.
-    if value_type == ValueType::Timestamp
+    if *value_type == ColumnType::Timestamp
         && text.len() > 8
         && let Ok(n) = text.parse::<i64>()
     {
         return from_integer(value_type, n.into());
     }
     match value_type {
-        ValueType::Date => date(text).and_then(date_bytes),
-        ValueType::Time => {
+        ColumnType::Date => date(text).and_then(date_bytes),
+        ColumnType::Time => {
             time(text).and_then(|time| time_bytes(time.duration_since(Time::midnight()).as_nanos()))
         }
         _ => match timestamp(text) {
@@ -40,9 +40,9 @@ pub(super) fn from_text(value_type: ValueType, text: &str) -> Result<Bytes, Type
 }
 
 /// Encodes milliseconds since 1970 as a `timestamp`, or nanoseconds since midnight as a `time`.
-pub(super) fn from_integer(value_type: ValueType, n: i128) -> Result<Bytes, TypeError> {
+pub(super) fn from_integer(value_type: &ColumnType, n: i128) -> Result<Bytes, TypeError> {
     match value_type {
-        ValueType::Time => time_bytes(n).ok_or_else(|| {
+        ColumnType::Time => time_bytes(n).ok_or_else(|| {
             TypeError(format!(
                 "{n} is not a valid time of day: expected nanoseconds from 0 to less than {DAY_NS}"
             ))
@@ -54,14 +54,14 @@ pub(super) fn from_integer(value_type: ValueType, n: i128) -> Result<Bytes, Type
 }
 
 /// Formats a stored `timestamp`, `date` or `time`; `None` if the bytes are invalid for the type.
-pub(super) fn text(value_type: ValueType, bytes: &[u8]) -> Option<String> {
+pub(super) fn text(value_type: &ColumnType, bytes: &[u8]) -> Option<String> {
     match value_type {
-        ValueType::Date => {
+        ColumnType::Date => {
             let days = i64::from(u32::from_be_bytes(bytes.try_into().ok()?)) - i64::from(DATE_EPOCH_DAYS);
             let date = EPOCH.date().checked_add(SignedDuration::from_secs(days * DAY_S)).ok()?;
             (date.year() > 0).then(|| date.to_string())
         }
-        ValueType::Time => {
+        ColumnType::Time => {
             let nanos = i64::from_be_bytes(bytes.try_into().ok()?);
             let time = Time::midnight().checked_add(SignedDuration::from_nanos(nanos)).ok()?;
             (0..DAY_NS).contains(&nanos).then(|| time.to_string())
@@ -112,5 +112,5 @@ fn time_bytes(nanos: i128) -> Option<Bytes> {
 fn timestamp_bytes(millis: i128) -> Option<Bytes> {
     let bytes = Bytes::copy_from_slice(&i64::try_from(millis).ok()?.to_be_bytes());
     // Reuse the formatter's range check, so that every stored timestamp can be printed.
-    text(ValueType::Timestamp, &bytes).is_some().then_some(bytes)
+    text(&ColumnType::Timestamp, &bytes).is_some().then_some(bytes)
 }

@@ -13,7 +13,7 @@ use dunlin_native::response::{self, SchemaChangeType};
 use dunlin_query::QueryError;
 use dunlin_query::error::ErrorDetail;
 use dunlin_query::roles;
-use dunlin_types::schema::{Schema, ValueType};
+use dunlin_types::schema::{ColumnType as ValueType, Schema};
 use dunlin_types::{ConflictMode, ErrorCode, Micros, TableDef};
 use std::sync::Arc;
 
@@ -204,10 +204,7 @@ fn scalar(name: &str) -> Scalar {
 
 /// Returns the type of a table's column.
 fn type_of(table: &TableDef, column: &str) -> Scalar {
-    match column == table.key_column {
-        true => scalar(table.key_type.name()),
-        false => scalar(table.value_column(column).map_or(table.value_type, |(_, of)| of).name()),
-    }
+    scalar(table.column(column).map_or("blob", |column| column.ty.name()))
 }
 
 fn columns(table: &TableDef, projection: &Projection) -> Arc<ColumnSpecs> {
@@ -217,8 +214,10 @@ fn columns(table: &TableDef, projection: &Projection) -> Arc<ColumnSpecs> {
             .iter()
             .map(|(show, name)| {
                 let scalar = match show {
-                    Selector::Key => scalar(table.key_type.name()),
-                    Selector::Value(number) => scalar(table.type_of(*number).name()),
+                    Selector::Key => scalar(table.partition_key()[0].ty.name()),
+                    Selector::Value(number) => {
+                        scalar(table.column_by_id(*number).map_or("blob", |column| column.ty.name()))
+                    }
                     Selector::KeyAs(function) | Selector::ValueAs(_, function) => {
                         scalar(function.result_type().name())
                     }
@@ -285,8 +284,7 @@ pub(super) fn prepare(
     let Some(table) = table else {
         return Ok((ready(columns, false, None), ColumnSpecs::default(), Vec::new()));
     };
-    let is_key =
-        |marker: &Marker| matches!(&marker.kind, MarkerKind::Column(column) if *column == table.key_column);
+    let is_key = |marker: &Marker| matches!(&marker.kind, MarkerKind::Column(column) if *column == table.partition_key()[0].name);
     let keys = markers.iter().position(is_key).and_then(|at| u16::try_from(at).ok()).into_iter().collect();
     let of_markers = marker_columns(&markers, |column| Some(ColumnType::One(type_of(&table, column))));
     let of_markers =

@@ -96,12 +96,10 @@ impl CachedStatement {
     /// rows of a different table.
     pub fn is_current(&self, schema: &Schema) -> bool {
         let Some(then) = &self.table else { return true };
-        let shape = |def: &TableDef| (def.key_type, def.value_type, def.row.clone(), def.conflicts);
-        schema.shared_table(&then.keyspace, &then.name).is_some_and(|now| {
-            Arc::ptr_eq(now, then)
-                || shape(now) == shape(then)
-                    && (&now.key_column, &now.value_column) == (&then.key_column, &then.value_column)
-        })
+        let shape = |def: &TableDef| (def.columns.clone(), def.value_kind, def.conflicts);
+        schema
+            .shared_table(&then.keyspace, &then.name)
+            .is_some_and(|now| Arc::ptr_eq(now, then) || shape(now) == shape(then))
     }
 }
 

@@ -247,7 +247,7 @@ fn put(rows: &mut RowsResult, cell: &ReplyCell) {
 mod tests {
     use super::*;
     use dunlin_types::error::WriteApplied;
-    use dunlin_types::schema::ValueType;
+    use dunlin_types::schema::ColumnType;
 
     #[test]
     fn possibly_applied_write_never_maps_to_retryable_error() {
@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn response_larger_than_a_frame_is_an_error() {
-        let value = ReplyCell::Value(ValueType::Blob, vec![0; 16 << 20].into());
+        let value = ReplyCell::Value(ColumnType::Blob, vec![0; 16 << 20].into());
         let reply =
             Ok(QueryResult::Rows(QueryRows::new(vec!["v".to_owned(); 16], vec![vec![value; 16]]))).into();
         let response = ResponseFormat::default().to_response(reply).message;

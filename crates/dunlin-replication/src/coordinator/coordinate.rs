@@ -21,6 +21,7 @@ use dunlin_types::error::WriteApplied;
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::row::Row;
 use dunlin_types::runtime::boxed;
+use dunlin_types::trim::ValueKind;
 use dunlin_types::{
     ClusterError, Consistency, Context, Dot, ErrorCode, HostId, Micros, MonoTime, NotReadyReason, Record,
     RecordBytes, RecordValue,
@@ -43,8 +44,7 @@ impl Coordinator {
         let Some(table) = view.table(request.table).cloned() else {
             return Err(CoordinateError::Rejected(ReplicaRejection::UnknownTable));
         };
-        let Some(token) = view.newest_layout().map(|layout| layout.token(table.def.key_type, &request.key))
-        else {
+        let Some(token) = view.newest_layout().map(|layout| layout.token(&table.def, &request.key)) else {
             return Err(CoordinateError::Rejected(ReplicaRejection::NotServing(NotReadyReason::Joining)));
         };
         let target = RequestTarget::of_write(view, table, token, request.consistency);
@@ -143,7 +143,9 @@ impl Coordinator {
         // This write bypasses the local replica. Under the node's usual actor, a later version vector entry
         // would cover its dot and supersede it unseen.
         let dot = Dot { actor: core.actor.non_replica_actor(), counter };
-        let columns = target.table.def.row.as_ref().map(Vec::len).filter(|_| value.data.is_some());
+        let columns = (target.table.def.value_kind == ValueKind::Row)
+            .then(|| target.table.def.regulars().len())
+            .filter(|_| value.data.is_some());
         // A partial row write inherits the cells it does not set, which are unavailable here. It therefore
         // supersedes nothing.
         let is_partial = columns.is_some_and(|columns| Row::lacks_cells(&value, columns));

@@ -123,8 +123,7 @@ impl Coordinator {
     /// are up.
     fn read_target(&self, view: Arc<View>, request: &GetRequest) -> Result<RequestTarget, Box<ClusterError>> {
         let table = self.table_view(&view, &request.table)?;
-        let Some(token) = view.newest_layout().map(|layout| layout.token(table.def.key_type, &request.key))
-        else {
+        let Some(token) = view.newest_layout().map(|layout| layout.token(&table.def, &request.key)) else {
             return Err(Box::new(ClusterError::new(
                 ErrorCode::NotReady,
                 "this node does not know the ring yet",

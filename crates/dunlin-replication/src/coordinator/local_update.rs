@@ -14,6 +14,7 @@ use crate::store::{ClientWrite, RecordUpdate, StoreError, Updated};
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
+use dunlin_types::trim::ValueKind;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, MonoTime, Record, RecordValue};
 use std::sync::Arc;
 
@@ -59,7 +60,7 @@ impl RecordUpdate for AssignmentAttempt<'_> {
             table,
             key: &request.key,
             value: RecordValue { written, expires: request.expires, data: request.value.clone() },
-            is_row: target.table.def.row.is_some(),
+            is_row: target.table.def.value_kind == ValueKind::Row,
             context: request.context.as_ref(),
             request: request.request_id.map(|id| (id, &*coordinator.requests)),
             prior,

@@ -23,6 +23,7 @@ use dunlin_types::limits::{TIMESTAMP_AHEAD_MAX_US, VALUE_BYTES_MAX};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
 use dunlin_types::schema::ConflictMode;
+use dunlin_types::trim::ValueKind;
 use dunlin_types::{
     ClusterError, Consistency, Context, ErrorCode, HostId, Key, Micros, MonoTime, Record, RecordValue,
     ReplicaOutcome, TableDef,
@@ -199,7 +200,7 @@ impl Coordinator {
         level: Consistency,
     ) -> Result<Arc<RequestTarget>, Box<ClusterError>> {
         let table = self.table_view(&view, def).map_err(never_applied)?;
-        let Some(token) = view.newest_layout().map(|layout| layout.token(def.key_type, key)) else {
+        let Some(token) = view.newest_layout().map(|layout| layout.token(def, key)) else {
             return Err(not_applied(ErrorCode::NotReady, "this node does not know the ring yet", level));
         };
         let target = RequestTarget::of_write(view, table, token, level);
@@ -384,9 +385,9 @@ fn is_unavailable_and_not_applied(error: &ClusterError) -> bool {
 /// recognised.
 fn latest(host: HostId, value: RecordValue, table: &TableDef) -> (WriteMark, Record) {
     let mark = WriteMark::Time(value.written);
-    let latest = match table.row {
-        Some(_) => LwwRecord::row(host, &value),
-        None => LwwRecord::new(host, value),
+    let latest = match table.value_kind {
+        ValueKind::Row => LwwRecord::row(host, &value),
+        ValueKind::Plain => LwwRecord::new(host, value),
     };
     (mark, Record::Latest(latest))
 }

@@ -15,6 +15,7 @@ use crate::quorum::is_local;
 use crate::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::row::Row;
+use dunlin_types::trim::ValueKind;
 use dunlin_types::{ClusterError, Consistency, Context, ErrorCode, HostId, MonoTime, Record, RecordBytes};
 use std::sync::Arc;
 
@@ -33,7 +34,8 @@ pub(super) struct PriorRead<'a> {
 impl<'a> PriorRead<'a> {
     /// Returns the read that has to precede `write` at the replica `me`; `None` if the local copy is enough.
     pub fn of(write: &'a CoordinateRequest, target: &RequestTarget, me: HostId) -> Option<PriorRead<'a>> {
-        let columns = target.table.def.row.as_ref().map(Vec::len);
+        let columns =
+            (target.table.def.value_kind == ValueKind::Row).then(|| target.table.def.regulars().len());
         let needs_rows =
             columns.zip(write.value.as_ref()).is_some_and(|(n, data)| !Row::is_complete(data, n));
         let local = target.replicas.index_of(me).map_or(0, |index| 1 << index);

@@ -29,7 +29,7 @@ impl Trimming {
     /// in `view`.
     pub fn of(view: &View, table: TableId) -> Trimming {
         let def = view.table(table).map(|table| &table.def);
-        let kind = if def.is_some_and(|def| def.row.is_some()) { ValueKind::Row } else { ValueKind::Plain };
+        let kind = def.map_or(ValueKind::Plain, |def| def.value_kind);
         Trimming { kind, enabled: def.is_some() && view.revision >= TRIM_SINCE }
     }
 

@@ -1,6 +1,6 @@
 //! Tests of requests whose record must first be read from disk.
 
-use crate::{RequestTestCluster, host, key, member};
+use crate::{RequestTestCluster, host, key, member, text_table};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::message::{
     Envelope, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse,
@@ -8,7 +8,7 @@ use dunlin_replication::message::{
 use dunlin_replication::replica::Replica;
 use dunlin_replication::view::View;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::schema::{KeyType, Replication};
+use dunlin_types::schema::Replication;
 use dunlin_types::{Consistency, ErrorCode, Key, KeyAddress, Micros};
 use futures::future::{join, join_all};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ fn replica_abandons_a_read_when_its_sender_stops_waiting() {
     let node = &cluster.nodes[0];
     let (replica, view) = (Replica::new(node.coordinator.clone(), node.readiness.clone()), node.views.load());
     let read = |timeout_ms| {
-        let token = view.layouts[0].token(KeyType::Text, &key("k"));
+        let token = view.layouts[0].token(&text_table(), &key("k"));
         let at = KeyAddress { table: cluster.latest.id, token, key: key("k") };
         let request = ReplicaRequest::Read(ReadRequest { at, wanted: ReplicaReadKind::Record });
         let envelope = Envelope { from: host(1), fence: view.fence, request };
@@ -119,7 +119,7 @@ fn retry_is_rejected_while_the_only_replica_that_knows_it_cannot_read_the_record
 fn replica_that_loses_the_range_while_waiting_does_not_apply_the_write() {
     let cluster = cold(RequestTestCluster::with_joiners(1, 2, 1));
     let next = Arc::new(cluster.layout.next(3, (0..2).map(member).collect(), Vec::new()));
-    let owners = |key: &Key| next.replicas(next.token(KeyType::Text, key), &Replication::Simple(1));
+    let owners = |key: &Key| next.replicas(next.token(&text_table(), key), &Replication::Simple(1));
     let key = (0..1000).map(|i| key(&format!("k{i}"))).find(|key| owners(key).contains(&host(1))).unwrap();
     let change = async {
         cluster.pause(5).await;

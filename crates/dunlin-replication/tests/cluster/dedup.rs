@@ -2,12 +2,11 @@
 //! the retry.
 
 use crate::net::LinkState;
-use crate::{RequestTestCluster, context, key};
+use crate::{RequestTestCluster, context, key, text_table};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::store::ReplicaStore;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::record::LwwRecord;
-use dunlin_types::schema::KeyType;
 use dunlin_types::{Consistency, Context, Durability, KeyRef, Micros, Record, RecordBytes, RecordValue};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -132,7 +131,7 @@ fn retry_supersedes_writes_acknowledged_before_the_first_attempt() {
     {
         let cluster = RequestTestCluster::new(4, 3);
         let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
-        let token = cluster.layout.token(KeyType::Text, &key);
+        let token = cluster.layout.token(&text_table(), &key);
         let mut write = cluster.write(&key, "next", Consistency::Quorum);
         (write.table, write.request_id) = (Arc::clone(&cluster.latest), Some(ID));
         let sync_ms =

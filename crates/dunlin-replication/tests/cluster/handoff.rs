@@ -3,13 +3,13 @@
 
 use crate::hints::start_delivery;
 use crate::net::LinkState;
-use crate::{RequestTestCluster, host, key, member};
+use crate::{RequestTestCluster, host, key, member, text_table};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::Replica;
 use dunlin_replication::view::{View, ViewParts};
-use dunlin_types::schema::{KeyType, Replication};
+use dunlin_types::schema::Replication;
 use dunlin_types::{Consistency, Durability, Key, KeyAddress, Micros, Record, Token};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ fn sent(cluster: &RequestTestCluster) -> (usize, usize) {
 /// Writes a key through node 0, and returns its token and record.
 async fn record(cluster: &RequestTestCluster, key: &Key) -> (Token, Record) {
     cluster.put(0, cluster.write(key, "v", Consistency::One)).await.unwrap();
-    (cluster.layout.token(KeyType::Text, key), cluster.nodes[0].store.peek(key).unwrap())
+    (cluster.layout.token(&text_table(), key), cluster.nodes[0].store.peek(key).unwrap())
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn hints_that_expire_during_delivery_are_dropped() {
         cluster.put(0, write).await.unwrap();
         let large = cluster.nodes[0].store.peek(&key("k")).unwrap();
         let hints = &cluster.nodes[0].hints;
-        let token = cluster.layout.token(KeyType::Text, &key("k"));
+        let token = cluster.layout.token(&text_table(), &key("k"));
         for name in 0..4 {
             hints.add(
                 host(1),
@@ -215,7 +215,7 @@ fn joining() -> (RequestTestCluster, Arc<dunlin_ring::Layout>, Key, usize) {
     let next = Arc::new(cluster.layout.next(3, (0..4).map(member).collect(), Vec::new()));
     for i in 0..1000 {
         let key = key(&format!("k{i}"));
-        let owners = next.replicas(next.token(KeyType::Text, &key), &Replication::Simple(3));
+        let owners = next.replicas(next.token(&text_table(), &key), &Replication::Simple(3));
         if let Some(loser) = (1..3).find(|node| !owners.contains(&host(*node))) {
             return (cluster, next, key, loser);
         }

@@ -2,11 +2,11 @@
 //! delivered once the replica is up.
 
 use crate::net::LinkState;
-use crate::{RequestTestCluster, host, key};
+use crate::{RequestTestCluster, host, key, text_table};
 use dunlin_replication::hints::{HintConfig, HintStore, delivery};
 use dunlin_storage::fs::{Fs as _, OpenMode};
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::schema::{ConflictMode, KeyType};
+use dunlin_types::schema::ConflictMode;
 use dunlin_types::{Consistency, Durability, KeyAddress};
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +68,7 @@ fn hints_survive_a_restart_and_a_crash_after_sync() {
         cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
         cluster.nodes[0].store.peek(&key("k")).unwrap()
     });
-    let token = cluster.layout.token(KeyType::Text, &key("k"));
+    let token = cluster.layout.token(&text_table(), &key("k"));
     let hints = HintStore::open(fs.clone(), Arc::clone(&runtime), HintConfig::default()).unwrap();
     for name in ["a", "b", "c"] {
         assert!(hints.add(
@@ -97,7 +97,7 @@ fn crash_loses_no_fsynced_hint_and_creates_no_invalid_one() {
         cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
         cluster.nodes[0].store.peek(&key("k")).unwrap()
     });
-    let token = cluster.layout.token(KeyType::Text, &key("k"));
+    let token = cluster.layout.token(&text_table(), &key("k"));
     for seed in 0..50 {
         let fs = Arc::new(MemFs::new());
         let config = HintConfig { segment_bytes: 400, ..HintConfig::default() };
@@ -132,7 +132,7 @@ fn hint_window_and_size_limit_are_enforced() {
         cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
         cluster.nodes[0].store.peek(&key("k")).unwrap()
     });
-    let token = cluster.layout.token(KeyType::Text, &key("k"));
+    let token = cluster.layout.token(&text_table(), &key("k"));
     let config = HintConfig { target_bytes_max: 300.into(), ..HintConfig::default() };
     let hints = HintStore::open(Arc::new(MemFs::new()), Arc::clone(&runtime), config).unwrap();
     let mut keys = 0;
@@ -161,7 +161,7 @@ fn total_size_limit_applies_to_the_first_hint_for_another_host() {
         cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
         cluster.nodes[0].store.peek(&key("k")).unwrap()
     });
-    let token = cluster.layout.token(KeyType::Text, &key("k"));
+    let token = cluster.layout.token(&text_table(), &key("k"));
     let config = HintConfig { total_bytes_max: 1, ..HintConfig::default() };
     let hints = HintStore::open(Arc::new(MemFs::new()), runtime, config).unwrap();
     let at = KeyAddress { table: cluster.siblings.id, token, key: key("k") };
@@ -202,7 +202,7 @@ fn hints_for_a_former_owner_go_to_the_current_owners() {
         cluster.put(0, cluster.write(&key("k"), "v", Consistency::One)).await.unwrap();
         let record = cluster.nodes[0].store.peek(&key("k")).unwrap();
         cluster.nodes[0].hints.truncate(None);
-        let token = cluster.layout.token(KeyType::Text, &key("k"));
+        let token = cluster.layout.token(&text_table(), &key("k"));
         cluster.mark_down(0, &[]);
         cluster.nodes[0].hints.add(
             host(12),

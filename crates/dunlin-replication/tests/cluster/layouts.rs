@@ -2,9 +2,9 @@
 //! rejected.
 
 use crate::net::LinkState;
-use crate::{RequestTestCluster, host, member};
+use crate::{RequestTestCluster, host, member, text_table};
 use dunlin_ring::{Layout, LayoutStamp};
-use dunlin_types::schema::{KeyType, Replication};
+use dunlin_types::schema::Replication;
 use dunlin_types::{Consistency, ErrorCode, Key};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +16,7 @@ fn joining() -> (RequestTestCluster, Arc<Layout>, Key) {
     let next = Arc::new(cluster.layout.next(3, (0..4).map(member).collect(), Vec::new()));
     let keys = (0..1000).map(|i| crate::key(&format!("k{i}")));
     let gained =
-        |key: &Key| next.replicas(next.token(KeyType::Text, key), &Replication::Simple(3)).contains(&host(3));
+        |key: &Key| next.replicas(next.token(&text_table(), key), &Replication::Simple(3)).contains(&host(3));
     let key = keys.into_iter().find(gained).expect("node 3 gains some key");
     (cluster, next, key)
 }
@@ -60,7 +60,7 @@ fn failed_replica_is_replaced_in_every_layout() {
     let cluster = RequestTestCluster::with_joiners(3, 6, 3);
     let next = Arc::new(cluster.layout.next(3, (0..6).map(member).collect(), Vec::new()));
     let stays = |key: &Key| {
-        let owners = next.replicas(next.token(KeyType::Text, key), &Replication::Simple(3));
+        let owners = next.replicas(next.token(&text_table(), key), &Replication::Simple(3));
         let mut old = (0..3).filter(|node| owners.contains(&host(*node)));
         old.next().filter(|_| old.next().is_none())
     };
@@ -93,7 +93,7 @@ fn coordinator_with_a_stale_layout_is_rejected_catches_up_and_retries() {
         assert!(stamps.contains(&LayoutStamp::of(&next)));
     });
     for node in (0..4).filter(|n| {
-        next.replicas(next.token(KeyType::Text, &key), &Replication::Simple(3)).contains(&host(*n))
+        next.replicas(next.token(&text_table(), &key), &Replication::Simple(3)).contains(&host(*n))
     }) {
         assert_eq!(cluster.stored_values(node, &key), ["v"], "node {node}");
     }
@@ -143,7 +143,7 @@ fn coordinator_using_a_retired_layout_catches_up_and_retries() {
     let (cluster, next, _) = joining();
     // A key that one old member no longer owns.
     let lost = |key: &Key| {
-        let owners = next.replicas(next.token(KeyType::Text, key), &Replication::Simple(3));
+        let owners = next.replicas(next.token(&text_table(), key), &Replication::Simple(3));
         (1..3).any(|n| !owners.contains(&host(n)))
     };
     let key = (0..1000).map(|i| crate::key(&format!("k{i}"))).find(lost).expect("some key moved");

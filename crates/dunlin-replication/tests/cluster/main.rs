@@ -35,7 +35,7 @@ use dunlin_testkit::fs::MemFs;
 use dunlin_transport::{Handler, Incoming, Transport};
 use dunlin_types::runtime::{BoxFuture, Clock, SharedRuntime};
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::schema::{Compaction, Compression, KeyType, Replication, Schema, ValueColumn, ValueType};
+use dunlin_types::schema::{ColumnKind, ColumnType, Columns, Replication, Schema};
 use dunlin_types::{
     Actor, ClusterError, ClusterId, Consistency, Context, Durability, Generation, HlcClock, HostId, Key,
     KeyspaceDef, Micros, PartitionerKey, Record, TableDef, TableId,
@@ -132,23 +132,12 @@ pub fn member_in(data_center: &str, index: usize) -> Member {
 }
 
 pub fn table(id: u64, conflicts: ConflictMode) -> TableDef {
-    TableDef {
-        id: TableId(id),
-        keyspace: "ks".into(),
-        name: format!("t{id}"),
-        key_column: "k".into(),
-        key_type: KeyType::Text,
-        value_column: "v".into(),
-        value_type: ValueType::Text,
-        row: None,
-        conflicts,
-        default_time_to_live_s: 0,
-        gc_grace_s: 864_000,
-        compression: Compression::Lz4,
-        compaction: Compaction::default(),
-        speculative_retry: "99p".into(),
-        comment: String::new(),
-    }
+    TableDef::key_value(TableId(id), "ks", &format!("t{id}"), conflicts)
+}
+
+/// Returns a table with a text key, for computing tokens.
+pub fn text_table() -> TableDef {
+    table(1, ConflictMode::Siblings)
 }
 
 impl RequestTestCluster {
@@ -208,8 +197,10 @@ impl RequestTestCluster {
         schema.set_keyspace("ks", stamp, Some(keyspace));
         schema.set_table("ks", "t1", stamp, Some(table(1, ConflictMode::Siblings)));
         schema.set_table("ks", "t2", stamp, Some(table(2, ConflictMode::LastWriteWins)));
-        let column = |name: &str| ValueColumn { name: name.into(), value_type: ValueType::Text };
-        let rows = TableDef { row: Some(vec![column("a"), column("b")]), ..table(3, ConflictMode::Siblings) };
+        let columns =
+            [("k", ColumnKind::PartitionKey), ("a", ColumnKind::Regular), ("b", ColumnKind::Regular)];
+        let columns = Columns::new(columns.map(|(name, kind)| (name, ColumnType::Text, kind))).unwrap();
+        let rows = TableDef::new(TableId(3), "ks", "t3", columns, ConflictMode::Siblings);
         schema.set_table("ks", "t3", stamp, Some(rows));
         let schema = Arc::new(schema);
         let rows = Arc::clone(schema.shared_table("ks", "t3").unwrap());
@@ -322,7 +313,7 @@ impl RequestTestCluster {
     pub fn key_at(&self, layout: &Layout, factor: u32, wanted: &[usize]) -> Key {
         let wanted: Vec<HostId> = wanted.iter().map(|i| host(*i)).collect();
         let found = (0..100_000).map(|i| key(&format!("k{i}"))).find(|key| {
-            let replicas = layout.replicas(layout.token(KeyType::Text, key), &Replication::Simple(factor));
+            let replicas = layout.replicas(layout.token(&text_table(), key), &Replication::Simple(factor));
             replicas.len() >= wanted.len() && wanted.iter().all(|h| replicas.contains(h))
         });
         found.expect("some key has these replicas")
@@ -333,7 +324,7 @@ impl RequestTestCluster {
         let view = self.nodes[0].views.load();
         let table = view.table(self.siblings.id).unwrap();
         let mut keys = (0..100_000).map(|i| key(&format!("k{i}")));
-        keys.find(|key| view.owns(table, self.layout.token(KeyType::Text, key), host(node)))
+        keys.find(|key| view.owns(table, self.layout.token(&text_table(), key), host(node)))
             .expect("the node owns at least one key")
     }
 

@@ -4,7 +4,7 @@
 use crate::hints::start_delivery;
 use crate::net::LinkState;
 use crate::scan::scan_all;
-use crate::{RequestTestCluster, host, key, member};
+use crate::{RequestTestCluster, host, key, member, text_table};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest,
@@ -13,7 +13,7 @@ use dunlin_replication::message::{
 use dunlin_replication::replica::Replica;
 use dunlin_ring::{Layout, LayoutStamp};
 use dunlin_types::record::LwwRecord;
-use dunlin_types::schema::{KeyType, Replication};
+use dunlin_types::schema::Replication;
 use dunlin_types::{Consistency, Durability, Key, KeyAddress, Record, RecordBytes, RecordValue};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,7 +32,7 @@ impl Join {
         let cluster = Arc::new(RequestTestCluster::with_joiners(3, 4, 3));
         let next = Arc::new(cluster.layout.next(3, (0..4).map(member).collect(), Vec::new()));
         let key = cluster.key_at(&next, 3, &[3]);
-        let owners = next.replicas(next.token(KeyType::Text, &key), &Replication::Simple(3));
+        let owners = next.replicas(next.token(&text_table(), &key), &Replication::Simple(3));
         let loser = (0..3).find(|node| !owners.contains(&host(*node))).unwrap();
         Join { cluster, next, key, loser }
     }
@@ -63,7 +63,7 @@ impl Join {
     }
 
     fn address(&self) -> KeyAddress {
-        let token = self.next.token(KeyType::Text, &self.key);
+        let token = self.next.token(&text_table(), &self.key);
         KeyAddress { table: self.cluster.latest.id, token, key: self.key.clone() }
     }
 

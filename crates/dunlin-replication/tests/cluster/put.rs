@@ -1,7 +1,7 @@
 //! Write tests: choice of coordinator, required acknowledgements, no duplicate forwarding, and error details.
 
 use crate::net::LinkState;
-use crate::{RequestTestCluster, context, key};
+use crate::{RequestTestCluster, context, key, text_table};
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::ReplicaRequest;
 use dunlin_replication::repair::repaired_at::{ExchangeId, ExchangeRole};
@@ -10,7 +10,6 @@ use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use dunlin_types::record::{LwwRecord, SiblingSet};
-use dunlin_types::schema::KeyType;
 use dunlin_types::{
     Actor, Consistency, Context, Dot, Durability, ErrorCode, Generation, HostId, KeyRef, Micros,
     NotReadyReason, Record, RecordBytes, RecordValue, ReplicaOutcome,
@@ -225,7 +224,7 @@ fn write_beyond_the_sibling_limit_is_rejected_with_the_merged_context() {
 fn surviving_siblings_are_not_resent() {
     let cluster = RequestTestCluster::new(3, 3);
     let (key, core) = (key("k"), &cluster.nodes[0].core);
-    let token = cluster.layout.token(KeyType::Text, &key);
+    let token = cluster.layout.token(&text_table(), &key);
     cluster.sim.run(async {
         for n in 0..40 {
             let value = format!("{n:02}{}", "x".repeat(100_000));
@@ -295,7 +294,7 @@ fn last_write_wins_keeps_the_later_timestamp_and_rejects_future_ones() {
 fn last_write_wins_supersedes_earlier_acknowledged_writes_despite_clock_skew() {
     let cluster = RequestTestCluster::new(4, 3);
     let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
-    let token = cluster.layout.token(KeyType::Text, &key);
+    let token = cluster.layout.token(&text_table(), &key);
     let assert_reads = async |value: &str| {
         let mut read = cluster.read(&key, Consistency::All);
         read.table = Arc::clone(&cluster.latest);
@@ -465,7 +464,7 @@ fn earlier_incarnations_are_closed_after_repair_with_all_owners() {
     cluster.nodes[0] = cluster.make_incarnation(0, Generation(old.generation.0 + 1));
     let node = &cluster.nodes[0];
     cluster.sim.run(async {
-        let token = cluster.layout.token(KeyType::Text, &key);
+        let token = cluster.layout.token(&text_table(), &key);
         let table = cluster.siblings.id;
         node.store.merge(KeyRef::new(table, token, &key), &record, Durability::Synced).await.unwrap();
         let vector = |node: usize| match cluster.nodes[node].store.peek(&key) {
@@ -531,7 +530,7 @@ fn writes_to_an_incomplete_range_get_standalone_dots() {
     let key = key("k");
     cluster.sim.run(async {
         let node = &cluster.nodes[0];
-        let (token, table) = (cluster.layout.token(KeyType::Text, &key), cluster.siblings.id);
+        let (token, table) = (cluster.layout.token(&text_table(), &key), cluster.siblings.id);
         let range = cluster.layout.range_of(cluster.layout.vnode_of(token));
         let dot_of = |outcome| context(outcome).dots()[0].actor;
         let put = || {
@@ -569,7 +568,7 @@ fn restored_record_is_merged_unchanged_by_every_owner() {
             restore().await.unwrap();
             restore().await.unwrap();
             for node in &cluster.nodes[1..] {
-                let (table, token) = (cluster.siblings.id, cluster.layout.token(KeyType::Text, &key));
+                let (table, token) = (cluster.siblings.id, cluster.layout.token(&text_table(), &key));
                 assert_eq!(
                     node.store.get(KeyRef::new(table, token, &key)).await.unwrap().as_ref(),
                     Some(&record)

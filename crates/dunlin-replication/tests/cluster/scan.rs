@@ -5,7 +5,6 @@ use crate::{RequestTestCluster, key};
 use dunlin_replication::coordinator::ScanRequest;
 use dunlin_replication::store::RecordPage;
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::schema::KeyType;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, Token, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +57,7 @@ fn every_key_is_returned_once_for_any_page_size() {
         for key in &expected {
             cluster.put(0, cluster.write(key, "v", Consistency::All)).await.unwrap();
         }
-        expected.sort_by_key(|key| cluster.layout.token(KeyType::Text, key));
+        expected.sort_by_key(|key| cluster.layout.token(&crate::text_table(), key));
         for limit in [1, 7, 100, 1000] {
             for level in [Consistency::One, Consistency::Quorum, Consistency::All] {
                 assert_eq!(scan_all(&cluster, 1, level, limit).await, expected, "{level}, {limit} a page");

@@ -3,12 +3,12 @@
 
 use crate::hints::start_delivery;
 use crate::net::LinkState;
-use crate::{RequestTestCluster, host};
+use crate::{RequestTestCluster, host, text_table};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::schema::{ConflictMode, KeyType, Replication};
+use dunlin_types::schema::{ConflictMode, Replication};
 use dunlin_types::{Consistency, ErrorCode, Key, ReplicaOutcome};
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,7 +67,7 @@ fn fallback_replicas_meet_the_level_and_deliver_their_hints() {
             let stored = hints(&cluster);
             assert_eq!(stored.iter().map(|(_, targets)| targets.len()).sum::<usize>(), 2, "{stored:?}");
             let next =
-                cluster.layout.fallbacks(cluster.layout.token(KeyType::Text, &key), &Replication::Simple(3));
+                cluster.layout.fallbacks(cluster.layout.token(&text_table(), &key), &Replication::Simple(3));
             assert!(
                 stored.iter().all(|(node, _)| next[..2].contains(&host(*node))),
                 "the next two nodes on the ring are the fallbacks: {stored:?}"

@@ -19,7 +19,7 @@ use dunlin_transport::{Handler, Incoming, Lane, Transport, TransportError};
 use dunlin_types::host::{Actor, ClusterId, Generation};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
-use dunlin_types::schema::{Compaction, Compression, KeyType, Replication, Schema, ValueType};
+use dunlin_types::schema::{Replication, Schema};
 use dunlin_types::{
     ConflictMode, Durability, HlcClock, HostId, Key, KeyRef, KeyspaceDef, Micros, PartitionerKey, Record,
     RecordBytes, RecordValue, TableDef, TableId, Token,
@@ -127,26 +127,16 @@ pub fn schema(tables: &[TableId]) -> Arc<Schema> {
     schema.set_keyspace("ks", stamp, Some(keyspace));
     for id in tables {
         let name = format!("t{id}");
-        let table = TableDef {
-            id: *id,
-            keyspace: "ks".to_owned(),
-            name: name.clone(),
-            key_column: "k".to_owned(),
-            key_type: KeyType::Text,
-            value_column: "v".to_owned(),
-            value_type: ValueType::Text,
-            row: None,
-            conflicts: ConflictMode::LastWriteWins,
-            default_time_to_live_s: 0,
-            gc_grace_s: 0,
-            compression: Compression::None,
-            compaction: Compaction::default(),
-            speculative_retry: String::new(),
-            comment: String::new(),
-        };
+        let table =
+            TableDef { gc_grace_s: 0, ..TableDef::key_value(*id, "ks", &name, ConflictMode::LastWriteWins) };
         schema.set_table("ks", &name, stamp, Some(table));
     }
     Arc::new(schema)
+}
+
+/// Returns a table with a text key, for computing tokens.
+pub fn text_table() -> TableDef {
+    TableDef::key_value(TABLE, "ks", "t", ConflictMode::LastWriteWins)
 }
 
 impl RepairTestCluster {
@@ -193,7 +183,7 @@ impl RepairTestCluster {
             RecordValue { written: Micros(written), expires: None, data: Some(Bytes::from_static(b"value")) };
         let record = Record::Latest(LwwRecord::new(host(0), value));
         let key = Key::new(key.to_be_bytes().to_vec()).unwrap();
-        let token = self.layouts[0].token(KeyType::Text, &key);
+        let token = self.layouts[0].token(&text_table(), &key);
         run(self.nodes[i].store.merge(
             KeyRef::new(TABLE, token, &key),
             &RecordBytes::from_record(&record),
@@ -218,7 +208,7 @@ impl RepairTestCluster {
     pub fn write_at_majorities(&self, keys: u32) {
         for k in 0..keys {
             let key = Key::new(k.to_be_bytes().to_vec()).unwrap();
-            let owners = self.owners(0, self.layouts[0].token(KeyType::Text, &key));
+            let owners = self.owners(0, self.layouts[0].token(&text_table(), &key));
             for (n, owner) in owners.iter().enumerate() {
                 if n != k as usize % 3 {
                     let i = (0..self.nodes.len()).find(|&i| host(i) == *owner).unwrap();
@@ -240,7 +230,7 @@ impl RepairTestCluster {
         let mut gained = 0;
         for k in 0..keys {
             let key = Key::new(k.to_be_bytes().to_vec()).unwrap();
-            let token = self.layouts[0].token(KeyType::Text, &key);
+            let token = self.layouts[0].token(&text_table(), &key);
             if self.owners(1, token).contains(&host(i)) {
                 assert!(held.contains_key(&(token, key)), "key {k} is missing");
                 gained += 1;

@@ -4,7 +4,7 @@
 
 mod cluster;
 
-use cluster::{RepairTestCluster, TABLE, address, host, run, schema, view};
+use cluster::{RepairTestCluster, TABLE, address, host, run, schema, text_table, view};
 use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
@@ -13,7 +13,6 @@ use dunlin_replication::repair::resync::ResyncOutcome;
 use dunlin_replication::transfer::{self, TransferError, TransferProgress};
 use dunlin_ring::LayoutStamp;
 use dunlin_types::record::LwwRecord;
-use dunlin_types::schema::KeyType;
 use dunlin_types::{
     Durability, Key, KeyAddress, Micros, MonoTime, Record, RecordBytes, RecordValue, TableId, Token,
     TokenRange,
@@ -456,7 +455,7 @@ fn scheduled_repair_converges_all_replicas() {
 fn write_is_not_acknowledged_if_the_layout_changes_during_the_merge() {
     let mut cluster = RepairTestCluster::new(4, 3);
     let key = Key::new("k").unwrap();
-    let token = cluster.layouts[0].token(KeyType::Text, &key);
+    let token = cluster.layouts[0].token(&text_table(), &key);
     let value = RecordValue { written: Micros(5), expires: None, data: None };
     let merge = MergeRequest {
         at: KeyAddress { table: TABLE, token, key },

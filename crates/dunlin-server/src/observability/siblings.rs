@@ -6,7 +6,6 @@ use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::large_siblings::SiblingSetSize;
 use dunlin_replication::view::View;
 use dunlin_storage::{Engine, EngineError, ReadMode};
-use dunlin_types::schema::KeyType;
 use dunlin_types::{Key, KeyAddress, KeyRef, Record, TableId};
 use std::sync::Arc;
 
@@ -31,9 +30,9 @@ pub(crate) async fn check(core: &ReplicationCore, store: &dyn LocalStore) {
     let mut keys = store.large_records().take(SUSPECTS_MAX);
     if let (Some((table, key)), Some(layout)) = (core.large_siblings.next_to_recheck(), view.newest_layout())
     {
-        // If the table was dropped, the lookup finds nothing whatever the token, so any key type will do.
-        let key_type = view.table(table).map_or(KeyType::Blob, |table| table.def.key_type);
-        let known = KeyAddress { table, token: layout.token(key_type, &key), key };
+        // If the table was dropped, the lookup finds nothing whatever the token.
+        let token = view.table(table).map(|table| layout.token(&table.def, &key)).unwrap_or_default();
+        let known = KeyAddress { table, token, key };
         keys.retain(|at| *at != known);
         keys.push(known);
     }
@@ -73,7 +72,7 @@ async fn measure(
 /// Formats a key for messages as `keyspace.table 'key'`, truncating long keys.
 pub(crate) fn name(view: &View, table: TableId, key: &Key) -> String {
     let Some(def) = view.schema.table_by_id(table) else { return format!("{table} {key:?}") };
-    let literal = key_literal(def.key_type, key.as_bytes());
+    let literal = key_literal(&def.partition_key()[0].ty, key.as_bytes());
     let text = literal.map_or_else(|| format!("{key:?}"), |literal| literal.to_string());
     let printable = |c: char| if c.is_control() { ' ' } else { c };
     let mut shown: String = text.chars().take(KEY_CHARS_MAX).map(printable).collect();

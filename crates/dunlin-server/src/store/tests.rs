@@ -10,7 +10,7 @@ use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_testkit::{InstantRuntime, conformance, run};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::runtime::{MaybeReady, SharedRuntime};
-use dunlin_types::schema::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeyType, ValueType};
+use dunlin_types::schema::{Compression, ConflictMode};
 use dunlin_types::{
     Durability, HostId, Key, KeyRef, Micros, Record, RecordBytes, RecordValue, TableDef, TableId, Token,
     TokenRange,
@@ -39,21 +39,8 @@ fn options() -> ThreadOptions {
 
 fn table() -> TableDef {
     TableDef {
-        id: TableId(1),
-        keyspace: "ks".into(),
-        name: "t".into(),
-        key_column: "k".into(),
-        key_type: KeyType::Text,
-        value_column: "v".into(),
-        value_type: ValueType::Text,
-        row: None,
-        conflicts: ConflictMode::LastWriteWins,
-        default_time_to_live_s: 0,
-        gc_grace_s: GC_GRACE_DEFAULT_S,
         compression: Compression::None,
-        compaction: Compaction::default(),
-        speculative_retry: "none".into(),
-        comment: String::new(),
+        ..TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins)
     }
 }
 

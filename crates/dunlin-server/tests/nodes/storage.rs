@@ -138,7 +138,7 @@ fn large_sibling_set_created_by_merges_is_reported() {
         let (_hub, _, nodes) = cluster(1).await;
         let (node, key) = (&nodes[0], Key::new("large").expect("a key"));
         let def = node.view().schema.table("dunlin", "kv").expect("the table").clone();
-        let token = node.view().newest_layout().expect("a layout").token(def.key_type, &key);
+        let token = node.view().newest_layout().expect("a layout").token(&def, &key);
         for host in 1..=3 {
             let dot =
                 Dot { actor: Actor { host: HostId([host; 16]), generation: Generation(1) }, counter: 1 };

@@ -281,7 +281,7 @@ async fn equal_records(
                 "the node knows no replica placement for the workload table".to_owned(),
             );
         };
-        let token = layout.token(def.key_type, key);
+        let token = layout.token(def, key);
         let purge_before = purge_horizon(&nodes[0], u64::from(def.gc_grace_s), clocks_skewed);
         let replicas = view.replicas(table_view, token);
         let mut first: Option<(String, Option<Record>, Bytes)> = None;

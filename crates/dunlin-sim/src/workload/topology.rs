@@ -173,7 +173,7 @@ fn is_on_a_replica(nodes: &[RunningNode], (keyspace, key): &AcknowledgedRow) -> 
     let holds = |running: &RunningNode| {
         let view = running.node.view();
         let def = view.schema.table(keyspace, "t")?;
-        let token = view.read_layout()?.token(def.key_type, &key);
+        let token = view.read_layout()?.token(def, &key);
         let found = running.node.store.engine().get(KeyRef::new(def.id, token, &key)).ok()?;
         Some(found.is_some() && view.owns(view.table(def.id)?, token, view.me))
     };

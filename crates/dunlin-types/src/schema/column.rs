@@ -1,225 +1,270 @@
-//! Column types. Schemas serialise them by variant index, on disk and between nodes, so new types must be
-//! appended.
+//! The columns of a table: their ids, kinds and order.
 
+use super::column_type::ColumnType;
 use serde::{Deserialize, Serialize};
 
-/// Type of a key column.
+/// Id under which the cells of a column are stored. 0 is the row marker. A table never reuses an id, so a
+/// column that is dropped and added again is empty.
+pub type ColumnId = u16;
+
+/// Maximum number of columns in a table, including the primary key.
+pub const COLUMNS_MAX: usize = 4096;
+
+/// Direction in which a clustering column sorts the rows of a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum KeyType {
-    /// UTF-8 string.
-    Text,
-    /// Arbitrary bytes.
-    Blob,
-    /// 64-bit signed integer.
-    Bigint,
-    /// 128-bit UUID.
-    Uuid,
-    /// 32-bit signed integer.
-    Int,
-    /// 16-bit signed integer.
-    Smallint,
-    /// 8-bit signed integer.
-    Tinyint,
-    /// Arbitrary-precision integer.
-    Varint,
-    /// Arbitrary-precision decimal number.
-    Decimal,
-    /// IEEE 754 single-precision number.
-    Float,
-    /// IEEE 754 double-precision number.
-    Double,
-    /// True or false.
-    Boolean,
-    /// Point in time, with millisecond precision.
-    Timestamp,
-    /// Calendar date without a time of day.
-    Date,
-    /// Time of day, with nanosecond precision.
-    Time,
-    /// An IP address.
-    Inet,
-    /// Time-based UUID.
-    Timeuuid,
-    /// ASCII string.
-    Ascii,
+pub enum SortOrder {
+    /// `ASC`.
+    Ascending,
+    /// `DESC`.
+    Descending,
 }
 
-/// Stored value of the [`ValueType::Date`] 1970-01-01. Dates are stored as days since the Unix epoch, offset
-/// by 2^31.
-pub const DATE_EPOCH_DAYS: u32 = 1 << 31;
-
-/// Type of a value column.
+/// Role of a column in its table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum ValueType {
-    /// UTF-8 string.
-    Text,
-    /// Arbitrary bytes.
-    Blob,
-    /// 64-bit signed integer.
-    Bigint,
-    /// IEEE 754 double-precision number.
-    Double,
-    /// True or false.
-    Boolean,
-    /// 128-bit UUID.
-    Uuid,
-    /// 32-bit signed integer.
-    Int,
-    /// 16-bit signed integer.
-    Smallint,
-    /// 8-bit signed integer.
-    Tinyint,
-    /// IEEE 754 single-precision number.
-    Float,
-    /// Point in time, with millisecond precision.
-    Timestamp,
-    /// Calendar date without a time of day.
-    Date,
-    /// Time of day, with nanosecond precision.
-    Time,
-    /// An IP address.
-    Inet,
-    /// Time-based UUID.
-    Timeuuid,
-    /// Arbitrary-precision integer.
-    Varint,
-    /// Arbitrary-precision decimal number.
-    Decimal,
-    /// ASCII string.
-    Ascii,
+pub enum ColumnKind {
+    /// Part of the partition key, which determines the token.
+    PartitionKey,
+    /// Part of the primary key that identifies and sorts rows within a partition.
+    Clustering(SortOrder),
+    /// Has one value per partition.
+    Static,
+    /// Has one value per row.
+    Regular,
 }
 
-impl KeyType {
-    /// All key types, in declaration order.
-    pub const ALL: [KeyType; 18] = [
-        KeyType::Text,
-        KeyType::Blob,
-        KeyType::Bigint,
-        KeyType::Uuid,
-        KeyType::Int,
-        KeyType::Smallint,
-        KeyType::Tinyint,
-        KeyType::Varint,
-        KeyType::Decimal,
-        KeyType::Float,
-        KeyType::Double,
-        KeyType::Boolean,
-        KeyType::Timestamp,
-        KeyType::Date,
-        KeyType::Time,
-        KeyType::Inet,
-        KeyType::Timeuuid,
-        KeyType::Ascii,
-    ];
+impl ColumnKind {
+    /// Returns whether the column is part of the primary key.
+    pub fn is_key(self) -> bool {
+        matches!(self, ColumnKind::PartitionKey | ColumnKind::Clustering(_))
+    }
 
-    /// Returns the CQL name of the type.
+    /// Returns the name of the kind in `system_schema.columns`.
     pub fn name(self) -> &'static str {
-        self.as_value().name()
+        ["partition_key", "clustering", "static", "regular"][self.rank()]
     }
 
-    /// Looks up a key type by its lower-case CQL name.
-    pub fn from_name(name: &str) -> Option<KeyType> {
-        let named = ValueType::from_name(name)?;
-        KeyType::ALL.into_iter().find(|t| t.as_value() == named)
-    }
-
-    /// Returns the equivalent value column type.
-    pub fn as_value(self) -> ValueType {
+    /// Returns the position of the kind in `SELECT *` order.
+    fn rank(self) -> usize {
         match self {
-            KeyType::Text => ValueType::Text,
-            KeyType::Blob => ValueType::Blob,
-            KeyType::Bigint => ValueType::Bigint,
-            KeyType::Uuid => ValueType::Uuid,
-            KeyType::Int => ValueType::Int,
-            KeyType::Smallint => ValueType::Smallint,
-            KeyType::Tinyint => ValueType::Tinyint,
-            KeyType::Varint => ValueType::Varint,
-            KeyType::Decimal => ValueType::Decimal,
-            KeyType::Float => ValueType::Float,
-            KeyType::Double => ValueType::Double,
-            KeyType::Boolean => ValueType::Boolean,
-            KeyType::Timestamp => ValueType::Timestamp,
-            KeyType::Date => ValueType::Date,
-            KeyType::Time => ValueType::Time,
-            KeyType::Inet => ValueType::Inet,
-            KeyType::Timeuuid => ValueType::Timeuuid,
-            KeyType::Ascii => ValueType::Ascii,
+            ColumnKind::PartitionKey => 0,
+            ColumnKind::Clustering(_) => 1,
+            ColumnKind::Static => 2,
+            ColumnKind::Regular => 3,
         }
     }
 }
 
-impl ValueType {
-    /// All value types, in declaration order.
-    pub const ALL: [ValueType; 18] = [
-        ValueType::Text,
-        ValueType::Blob,
-        ValueType::Bigint,
-        ValueType::Double,
-        ValueType::Boolean,
-        ValueType::Uuid,
-        ValueType::Int,
-        ValueType::Smallint,
-        ValueType::Tinyint,
-        ValueType::Float,
-        ValueType::Timestamp,
-        ValueType::Date,
-        ValueType::Time,
-        ValueType::Inet,
-        ValueType::Timeuuid,
-        ValueType::Varint,
-        ValueType::Decimal,
-        ValueType::Ascii,
-    ];
+/// Definition of a column.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ColumnDef {
+    /// Id of the column, which a rename does not change.
+    pub id: ColumnId,
+    /// Column name.
+    pub name: String,
+    /// Column type.
+    pub ty: ColumnType,
+    /// Role of the column.
+    pub kind: ColumnKind,
+}
 
-    /// Looks up a value type by its lower-case CQL name. `varchar` is an alias of `text`.
-    pub fn from_name(name: &str) -> Option<ValueType> {
-        let name = if name == "varchar" { "text" } else { name };
-        ValueType::ALL.into_iter().find(|t| t.name() == name)
-    }
+/// Reason why a list of columns, or a change to one, is invalid.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ColumnError {
+    /// No column is part of the partition key.
+    #[error("a table needs a primary key: add PRIMARY KEY after the key column's type")]
+    NoPartitionKey,
+    /// Two columns have this name.
+    #[error("the table already has a column named {0}")]
+    Duplicate(String),
+    /// No column has this name.
+    #[error("the table has no column named {0}")]
+    Unknown(String),
+    /// This column is static in a table without clustering columns.
+    #[error("column {0} cannot be static, because the table has no clustering columns")]
+    StaticWithoutClustering(String),
+    /// A change would add or drop this primary key column.
+    #[error("column {0} is part of the primary key, which cannot be changed")]
+    PrimaryKey(String),
+    /// The table would have more than [`COLUMNS_MAX`] columns.
+    #[error("a table can have at most {COLUMNS_MAX} columns")]
+    TooMany,
+    /// All column ids have been used.
+    #[error("the table has had {} columns, including dropped ones; create a new table", ColumnId::MAX)]
+    IdsExhausted,
+}
 
-    /// Returns the CQL name of the type.
-    pub fn name(self) -> &'static str {
-        match self {
-            ValueType::Text => "text",
-            ValueType::Blob => "blob",
-            ValueType::Bigint => "bigint",
-            ValueType::Double => "double",
-            ValueType::Boolean => "boolean",
-            ValueType::Uuid => "uuid",
-            ValueType::Int => "int",
-            ValueType::Smallint => "smallint",
-            ValueType::Tinyint => "tinyint",
-            ValueType::Float => "float",
-            ValueType::Timestamp => "timestamp",
-            ValueType::Date => "date",
-            ValueType::Time => "time",
-            ValueType::Inet => "inet",
-            ValueType::Timeuuid => "timeuuid",
-            ValueType::Varint => "varint",
-            ValueType::Decimal => "decimal",
-            ValueType::Ascii => "ascii",
+/// The columns of a table. There is at least one partition key column, and names are unique.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(try_from = "ColumnLists")]
+pub struct Columns {
+    /// Current columns in `SELECT *` order.
+    live: Vec<ColumnDef>,
+    /// The most recently dropped column of each name.
+    dropped: Vec<ColumnDef>,
+    /// Index in `live` at which each kind of column starts.
+    #[serde(skip)]
+    starts: [usize; 4],
+    /// Id and index in `live` of each column, sorted by id.
+    #[serde(skip)]
+    by_id: Vec<(ColumnId, usize)>,
+}
+
+/// Serialised form of [`Columns`].
+#[derive(Deserialize)]
+struct ColumnLists {
+    live: Vec<ColumnDef>,
+    dropped: Vec<ColumnDef>,
+}
+
+impl TryFrom<ColumnLists> for Columns {
+    type Error = ColumnError;
+
+    fn try_from(ColumnLists { mut live, dropped }: ColumnLists) -> Result<Columns, ColumnError> {
+        if live.len() > COLUMNS_MAX {
+            return Err(ColumnError::TooMany);
+        }
+        let mut names = std::collections::BTreeSet::new();
+        if let Some(repeated) = live.iter().find(|column| !names.insert(&column.name)) {
+            return Err(ColumnError::Duplicate(repeated.name.clone()));
+        }
+        live.sort_by(|a, b| sort_key(a).cmp(&sort_key(b)));
+        let starts = [0, 1, 2, 3].map(|rank| live.partition_point(|column| column.kind.rank() < rank));
+        let mut by_id: Vec<_> = live.iter().map(|column| column.id).zip(0..).collect();
+        by_id.sort_unstable();
+        let columns = Columns { live, dropped, starts, by_id };
+        match (columns.partition_key(), columns.clustering(), columns.statics()) {
+            ([], ..) => Err(ColumnError::NoPartitionKey),
+            (_, [], [first, ..]) => Err(ColumnError::StaticWithoutClustering(first.name.clone())),
+            _ => Ok(columns),
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Key for a stable sort into `SELECT *` order: key columns keep their order, the others go by name.
+fn sort_key(column: &ColumnDef) -> (usize, &str) {
+    (column.kind.rank(), if column.kind.is_key() { "" } else { &column.name })
+}
 
-    #[test]
-    fn variant_indexes_are_stable() {
-        for (index, key_type) in KeyType::ALL.into_iter().enumerate() {
-            assert_eq!(key_type as usize, index);
+impl Columns {
+    /// Creates the columns of a new table. Key columns must be given in primary key order. Static and regular
+    /// columns get the ids from 1 in the given order, and key columns the ids after those.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no partition key, a name is repeated, there are too many columns, or a table without
+    /// clustering columns has a static one.
+    pub fn new<N: Into<String>>(
+        columns: impl IntoIterator<Item = (N, ColumnType, ColumnKind)>,
+    ) -> Result<Columns, ColumnError> {
+        let (keys, values): (Vec<_>, Vec<_>) = columns.into_iter().partition(|(.., kind)| kind.is_key());
+        let numbered = (1..=ColumnId::MAX).zip(values.into_iter().chain(keys));
+        let live = numbered.map(|(id, (name, ty, kind))| ColumnDef { id, name: name.into(), ty, kind });
+        ColumnLists { live: live.collect(), dropped: Vec::new() }.try_into()
+    }
+
+    /// Returns these columns and the given static or regular ones, which get unused ids.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Columns::new`], if a new column is a key column, or if no id is left.
+    pub fn with_added(
+        &self,
+        columns: impl IntoIterator<Item = (String, ColumnType, ColumnKind)>,
+    ) -> Result<Columns, ColumnError> {
+        let mut lists = self.lists();
+        let mut id = self.live.iter().chain(&self.dropped).map(|column| column.id).max().unwrap_or(0);
+        for (name, ty, kind) in columns {
+            if kind.is_key() {
+                return Err(ColumnError::PrimaryKey(name));
+            }
+            id = id.checked_add(1).ok_or(ColumnError::IdsExhausted)?;
+            lists.live.push(ColumnDef { id, name, ty, kind });
         }
-        for (index, value_type) in ValueType::ALL.into_iter().enumerate() {
-            assert_eq!(value_type as usize, index);
+        lists.try_into()
+    }
+
+    /// Returns these columns without the named ones.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a column does not exist or is part of the primary key.
+    pub fn with_dropped<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Result<Columns, ColumnError> {
+        let mut lists = self.lists();
+        for name in names {
+            let column = self.by_name(name).ok_or_else(|| ColumnError::Unknown(name.to_owned()))?;
+            if column.kind.is_key() {
+                return Err(ColumnError::PrimaryKey(name.to_owned()));
+            }
+            lists.live.retain(|other| other.id != column.id);
+            // An earlier column of this name has a lower id, so the highest id ever used stays recorded.
+            lists.dropped.retain(|other| other.name != name);
+            lists.dropped.push(column.clone());
         }
-        // The original types must keep their indexes.
-        assert_eq!(
-            KeyType::ALL[..4].iter().map(|t| t.name()).collect::<Vec<_>>(),
-            ["text", "blob", "bigint", "uuid"]
-        );
-        let values: Vec<_> = ValueType::ALL[..6].iter().map(|t| t.name()).collect();
-        assert_eq!(values, ["text", "blob", "bigint", "double", "boolean", "uuid"]);
+        lists.try_into()
+    }
+
+    /// Returns these columns with the primary key column `from` renamed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no primary key column named `from`, or a column is named `to`.
+    pub fn with_renamed(&self, from: &str, to: &str) -> Result<Columns, ColumnError> {
+        let mut lists = self.lists();
+        let column = lists.live.iter_mut().find(|column| column.kind.is_key() && column.name == from);
+        to.clone_into(&mut column.ok_or_else(|| ColumnError::Unknown(from.to_owned()))?.name);
+        if from == to {
+            return Err(ColumnError::Duplicate(to.to_owned()));
+        }
+        lists.try_into()
+    }
+
+    /// Returns the most recently dropped column of each name, including names that are in use again.
+    pub fn dropped(&self) -> &[ColumnDef] {
+        &self.dropped
+    }
+
+    fn lists(&self) -> ColumnLists {
+        ColumnLists { live: self.live.clone(), dropped: self.dropped.clone() }
+    }
+
+    pub(super) fn all(&self) -> &[ColumnDef] {
+        &self.live
+    }
+
+    pub(super) fn partition_key(&self) -> &[ColumnDef] {
+        &self.live[..self.starts[1]]
+    }
+
+    pub(super) fn clustering(&self) -> &[ColumnDef] {
+        &self.live[self.starts[1]..self.starts[2]]
+    }
+
+    pub(super) fn primary_key(&self) -> &[ColumnDef] {
+        &self.live[..self.starts[2]]
+    }
+
+    pub(super) fn statics(&self) -> &[ColumnDef] {
+        &self.live[self.starts[2]..self.starts[3]]
+    }
+
+    pub(super) fn regulars(&self) -> &[ColumnDef] {
+        &self.live[self.starts[3]..]
+    }
+
+    pub(super) fn in_id_order(&self) -> impl Iterator<Item = &ColumnDef> {
+        self.by_id.iter().map(|(_, at)| &self.live[*at])
+    }
+
+    pub(super) fn by_name(&self, name: &str) -> Option<&ColumnDef> {
+        self.primary_key().iter().find(|column| column.name == name).or_else(|| {
+            [self.regulars(), self.statics()].into_iter().find_map(|sorted| {
+                sorted.binary_search_by(|column| column.name.as_str().cmp(name)).ok().map(|at| &sorted[at])
+            })
+        })
+    }
+
+    pub(super) fn by_id(&self, id: ColumnId) -> Option<&ColumnDef> {
+        let at = self.by_id.binary_search_by_key(&id, |(id, _)| *id).ok()?;
+        Some(&self.live[self.by_id[at].1])
     }
 }

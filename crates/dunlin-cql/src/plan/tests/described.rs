@@ -1,7 +1,9 @@
 //! Tests that replaying `DESCRIBE` output recreates the same schema.
 
 use super::*;
-use dunlin_types::schema::{Compression, ConflictMode, KeyType, KeyspaceDef, Replication, ValueType};
+use dunlin_types::schema::{
+    ColumnKind, ColumnType, Columns, Compression, ConflictMode, KeyspaceDef, Replication,
+};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -33,7 +35,10 @@ fn keyspace_def() -> impl Strategy<Value = KeyspaceDef> {
 
 fn table_def() -> impl Strategy<Value = TableDef> {
     let names = ("[a-zA-Z0-9_]{1,10}", "[a-zA-Z \"']{1,8}", "[0-9_]{1,8}");
-    let types = (prop::sample::select(&KeyType::ALL[..]), prop::sample::select(&ValueType::ALL[..]));
+    let types = (
+        prop::sample::select(ColumnType::SCALARS[..18].to_vec()),
+        prop::sample::select(ColumnType::SCALARS[..18].to_vec()),
+    );
     let modes = (
         prop::sample::select(&[ConflictMode::Siblings, ConflictMode::LastWriteWins][..]),
         prop::sample::select(&[Compression::Lz4, Compression::Zstd, Compression::None][..]),
@@ -42,21 +47,23 @@ fn table_def() -> impl Strategy<Value = TableDef> {
     );
     (names, types, modes, 0u32..1000, 0u32..1_000_000, text()).prop_map(
         |(names, types, (conflicts, compression, compaction, retry), ttl, gc_grace_s, comment)| TableDef {
-            id: TableId(0),
-            keyspace: "fast".into(),
-            name: names.0,
-            key_column: names.1,
-            key_type: types.0,
-            value_column: names.2,
-            value_type: types.1,
-            row: None,
-            conflicts,
             default_time_to_live_s: ttl,
             gc_grace_s,
             compression,
             compaction,
             speculative_retry: retry.into(),
             comment,
+            ..TableDef::new(
+                TableId(0),
+                "fast",
+                &names.0,
+                Columns::new([
+                    (names.1, types.0, ColumnKind::PartitionKey),
+                    (names.2, types.1, ColumnKind::Regular),
+                ])
+                .unwrap(),
+                conflicts,
+            )
         },
     )
 }
@@ -95,7 +102,14 @@ fn default_table_is_described_with_if_not_exists() {
     );
     // A different table with the same name must not be described with IF NOT EXISTS.
     let stamp = (Micros(schema.stamp_max().0 + 1), HostId([1; 16]));
-    let other = TableDef { value_type: ValueType::Blob, ..schema.table("dunlin", "kv").unwrap().clone() };
+    let other = TableDef {
+        columns: Columns::new([
+            ("key", ColumnType::Text, ColumnKind::PartitionKey),
+            ("value", ColumnType::Blob, ColumnKind::Regular),
+        ])
+        .unwrap(),
+        ..schema.table("dunlin", "kv").unwrap().clone()
+    };
     schema.set_table("dunlin", "kv", stamp, Some(other));
     assert!(
         describe::schema(&schema)[2].starts_with("CREATE TABLE dunlin.kv (key text PRIMARY KEY, value blob)")

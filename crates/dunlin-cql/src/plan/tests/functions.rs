@@ -4,7 +4,7 @@ use super::*;
 use crate::value::value_text;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::{Clock, Rng};
-use dunlin_types::schema::ValueType;
+use dunlin_types::schema::ColumnType;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Fake clock starting at noon on 2026-12-24, and a counter in place of random numbers.
@@ -29,7 +29,7 @@ impl Rng for FakeSources {
 
 fn with_sources(statement: &str) -> Result<Vec<Bytes>, String> {
     let mut schema = schema();
-    for value_type in ValueType::ALL.map(ValueType::name) {
+    for value_type in ColumnType::SCALARS.iter().take(18).map(|ty| ty.name()) {
         define(
             &mut schema,
             &format!("CREATE TABLE of_{value_type} (k {value_type} PRIMARY KEY, v {value_type})"),
@@ -50,29 +50,29 @@ fn with_sources(statement: &str) -> Result<Vec<Bytes>, String> {
 
 #[test]
 fn functions_can_replace_literals() {
-    let check = |value_type: ValueType, function: &str, expected: &str| {
+    let check = |value_type: ColumnType, function: &str, expected: &str| {
         let name = value_type.name();
         let written = format!("INSERT INTO of_{name} (k, v) VALUES ({function}, {function})");
         let values = with_sources(&written).unwrap_or_else(|e| panic!("{written}: {e}"));
-        assert_eq!(&*value_text(value_type, &values[1]), expected, "{written}");
+        assert_eq!(&*value_text(&value_type, &values[1]), expected, "{written}");
     };
-    check(ValueType::Timestamp, "currentTimestamp()", "2026-12-24T12:00:00.123Z");
-    check(ValueType::Timestamp, "toTimestamp(now())", "2026-12-24T12:00:00.123Z");
-    check(ValueType::Timestamp, "to_timestamp(current_date())", "2026-12-24T00:00:00.000Z");
-    check(ValueType::Timestamp, "dateOf(50554d6e-29bb-11e5-b345-feff819cdc9f)", "2015-07-14T00:00:18.805Z");
+    check(ColumnType::Timestamp, "currentTimestamp()", "2026-12-24T12:00:00.123Z");
+    check(ColumnType::Timestamp, "toTimestamp(now())", "2026-12-24T12:00:00.123Z");
+    check(ColumnType::Timestamp, "to_timestamp(current_date())", "2026-12-24T00:00:00.000Z");
+    check(ColumnType::Timestamp, "dateOf(50554d6e-29bb-11e5-b345-feff819cdc9f)", "2015-07-14T00:00:18.805Z");
     check(
-        ValueType::Timestamp,
+        ColumnType::Timestamp,
         "toTimestamp(13814000-1dd2-11b2-8000-000000000000)",
         "1970-01-01T00:00:00.000Z",
     );
-    check(ValueType::Date, "CURRENTDATE()", "2026-12-24");
-    check(ValueType::Date, "toDate('1969-12-31 23:00')", "1969-12-31");
-    check(ValueType::Time, "currentTime()", "12:00:00.123456");
-    check(ValueType::Bigint, "toUnixTimestamp(now())", "1798113600123");
-    check(ValueType::Blob, "textAsBlob('it''s')", "0x69742773");
-    check(ValueType::Blob, "int_as_blob(-2)", "0xfffffffe");
-    check(ValueType::Text, "blobAsText(0x6974)", "it");
-    check(ValueType::Text, "blobAsVarchar(textAsBlob('a'))", "a");
+    check(ColumnType::Date, "CURRENTDATE()", "2026-12-24");
+    check(ColumnType::Date, "toDate('1969-12-31 23:00')", "1969-12-31");
+    check(ColumnType::Time, "currentTime()", "12:00:00.123456");
+    check(ColumnType::Bigint, "toUnixTimestamp(now())", "1798113600123");
+    check(ColumnType::Blob, "textAsBlob('it''s')", "0x69742773");
+    check(ColumnType::Blob, "int_as_blob(-2)", "0xfffffffe");
+    check(ColumnType::Text, "blobAsText(0x6974)", "it");
+    check(ColumnType::Text, "blobAsVarchar(textAsBlob('a'))", "a");
 }
 
 #[test]

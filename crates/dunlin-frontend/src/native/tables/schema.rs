@@ -233,8 +233,16 @@ fn columns(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
         ]
     };
     let of_table = |def: &TableDef| {
-        let mut columns = vec![column(def, &def.key_column, "partition_key", 0, def.key_type.name())];
-        let values = def.value_columns().map(|(_, name, of)| column(def, name, "regular", -1, of.name()));
+        let mut columns = vec![column(
+            def,
+            &def.partition_key()[0].name,
+            "partition_key",
+            0,
+            def.partition_key()[0].ty.name(),
+        )];
+        let values = def.value_columns().map(|dunlin_types::schema::ColumnDef { name, ty: of, .. }| {
+            column(def, name, "regular", -1, of.name())
+        });
         columns.extend(values);
         columns
     };

@@ -12,7 +12,7 @@ use dunlin_cql::value::value_bytes;
 use dunlin_cql::{Literal, SessionState, evaluate};
 use dunlin_native::column::{Column, ColumnSpecs, ColumnType, Scalar};
 use dunlin_native::response::RowsResult;
-use dunlin_types::schema::ValueType;
+use dunlin_types::schema::ColumnType as ValueType;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -194,7 +194,7 @@ fn cell(column: &str, column_type: ColumnType, value: &Literal) -> Result<Virtua
     };
     let value_type =
         ValueType::from_name(scalar.name()).ok_or_else(|| format!("unsupported type {column_type}"))?;
-    let bytes = value_bytes(value_type, value.clone());
+    let bytes = value_bytes(&value_type, value.clone());
     bytes.map(|bytes| Some(bytes.to_vec())).map_err(|error| format!("{column} is {column_type}: {error}"))
 }
 

@@ -125,7 +125,7 @@ async fn create_table(
     let present = view.schema.shared_table(&requested.keyspace, &requested.name);
     let present = present
         .ok_or_else(|| AdminError::Conflict("the table was dropped right after it was created".to_owned()))?;
-    let shape = |def: &TableDef| (def.key_type, def.value_type, def.row.clone(), def.conflicts);
+    let shape = |def: &TableDef| (def.columns.clone(), def.value_kind, def.conflicts);
     if shape(present) != shape(&requested) {
         let differs = describe::table_differences(present, &requested).join("; ");
         return Err(AdminError::Conflict(format!(

@@ -64,7 +64,7 @@ pub(super) async fn explain(node: &Node, params: &Params) -> Result<ExplainRespo
             Err(error) => replica.error = Some(error),
         }
     }
-    let literal = key_literal(def.key_type, key.as_bytes());
+    let literal = key_literal(&def.partition_key()[0].ty, key.as_bytes());
     Ok(ExplainResponse {
         table: format!("{}.{}", def.keyspace, def.name),
         key: literal.map_or_else(|| format!("{key:?}"), |literal| literal.to_string()),

@@ -265,8 +265,8 @@ pub(super) fn named_key(node: &Node, params: &Params) -> Result<(TableDef, Key, 
     let layout = view
         .read_layout()
         .ok_or_else(|| AdminError::Conflict("this node is not part of a cluster yet".to_owned()))?;
-    let key = parse_key(def.key_type, text)?;
-    let token = layout.token(def.key_type, &key);
+    let key = parse_key(&def.partition_key()[0].ty, text)?;
+    let token = layout.token(&def, &key);
     Ok((def, key, token))
 }
 
@@ -307,7 +307,7 @@ pub(super) fn endpoints(node: &Node, params: &Params) -> Result<EndpointsRespons
     Ok(EndpointsResponse { token: token.0.to_string(), vnode: vnode.0, endpoints: endpoints.collect() })
 }
 
-fn parse_key(kind: dunlin_types::schema::KeyType, text: &str) -> Result<Key, AdminError> {
+fn parse_key(kind: &dunlin_types::schema::ColumnType, text: &str) -> Result<Key, AdminError> {
     let wrong = |e: dunlin_cql::value::TypeError| AdminError::BadRequest(e.to_string());
     let literal = dunlin_cql::value::key_literal_from_text(kind, text).map_err(wrong)?;
     let bytes = dunlin_cql::value::key_bytes(kind, literal).map_err(wrong)?;

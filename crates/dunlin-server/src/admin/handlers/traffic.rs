@@ -14,6 +14,7 @@ use dunlin_replication::hot_keys::{Frequency, KeyAccess, RequestSampler, Sampled
 use dunlin_replication::latencies::LatencyBuckets;
 use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::row::Row;
+use dunlin_types::trim::ValueKind;
 use dunlin_types::{HostId, Record, RecordValue, TableId, Token, TokenRange};
 use parking_lot::Mutex;
 use std::ops::ControlFlow;
@@ -60,7 +61,7 @@ pub(super) fn top_partitions(node: &Node, params: &Params) -> Result<TopPartitio
     let view = node.view();
     let partition = |((table, key), found): (SampledKey, Frequency)| {
         let def = view.schema.table_by_id(table)?;
-        let key = key_cell(def.key_type, key.bytes()).to_text()?.to_string();
+        let key = key_cell(&def.partition_key()[0].ty, key.bytes()).to_text()?.to_string();
         let table = format!("{}.{}", def.keyspace, def.name);
         Some(PartitionCount { table, key, count: found.count, error: found.error })
     };
@@ -111,7 +112,7 @@ fn percentiles(latencies: &LatencyBuckets) -> Percentiles {
 pub(super) async fn table_histograms(node: &Node, params: &Params) -> Result<TableHistograms, AdminError> {
     let def = named_table(node, params)?;
     let rows = Arc::new(Mutex::new(RowSample::default()));
-    let (found, table, is_row) = (rows.clone(), def.id, def.row.is_some());
+    let (found, table, is_row) = (rows.clone(), def.id, def.value_kind == ValueKind::Row);
     let sample = move |engine: &Engine| {
         *found.lock() = RowSample::of(engine, table, is_row)?;
         Ok(())

@@ -68,7 +68,7 @@ impl SimCluster {
                 continue;
             };
             for key in keys {
-                let token = layout.token(def.key_type, key);
+                let token = layout.token(def, key);
                 let found = engine.get(KeyRef::new(def.id, token, key)).ok().flatten();
                 if let Some(found) = found.filter(|found| found.visible_at <= engine.durable()) {
                     let of_key: &mut BTreeMap<_, _> =

@@ -1,0 +1,183 @@
+//! Table definitions.
+
+use super::column::{ColumnDef, ColumnId, ColumnKind, Columns};
+use super::column_type::ColumnType;
+use super::options::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption, merge_option};
+use crate::trim::ValueKind;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// Unique id of a table, generated randomly when the table is created or truncated, so that a later table
+/// with the same name never sees the old data.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct TableId(pub u64);
+
+impl fmt::Display for TableId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl fmt::Debug for TableId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// Definition of a table: its columns and options.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TableDef {
+    /// Unique id of the table.
+    pub id: TableId,
+    /// Name of the keyspace that contains the table.
+    pub keyspace: String,
+    /// Table name.
+    pub name: String,
+    /// The table's columns.
+    pub columns: Columns,
+    /// [`ValueKind::Plain`] if the table was created with no clustering columns and one regular column. Such
+    /// a table may store the row marker and cell 1 as a plain value. Never changes.
+    pub value_kind: ValueKind,
+    /// Policy for resolving concurrent writes.
+    pub conflicts: ConflictMode,
+    /// Default TTL in seconds for writes that specify none; 0 means no expiry.
+    pub default_time_to_live_s: u32,
+    /// Minimum age at which a tombstone may be purged, in seconds.
+    pub gc_grace_s: u32,
+    /// Compression of the table's SSTables.
+    pub compression: Compression,
+    /// Compaction strategy.
+    pub compaction: Compaction,
+    /// Speculative retry policy as the user wrote it, such as `99p`, `50ms` or `none`.
+    pub speculative_retry: String,
+    /// Free-form table comment.
+    pub comment: String,
+    /// Cassandra options that have no effect here and differ from their defaults, by name.
+    pub kept_options: BTreeMap<String, KeptOption>,
+}
+
+impl TableDef {
+    /// Creates a table with default options.
+    pub fn new(
+        id: TableId,
+        keyspace: &str,
+        name: &str,
+        columns: Columns,
+        conflicts: ConflictMode,
+    ) -> TableDef {
+        let is_plain = columns.clustering().is_empty() && columns.regulars().len() == 1;
+        TableDef {
+            id,
+            keyspace: keyspace.to_owned(),
+            name: name.to_owned(),
+            columns,
+            value_kind: if is_plain { ValueKind::Plain } else { ValueKind::Row },
+            conflicts,
+            default_time_to_live_s: 0,
+            gc_grace_s: GC_GRACE_DEFAULT_S,
+            compression: Compression::default(),
+            compaction: Compaction::default(),
+            speculative_retry: "99p".to_owned(),
+            comment: String::new(),
+            kept_options: BTreeMap::new(),
+        }
+    }
+
+    /// Creates the table `(key text PRIMARY KEY, value text)` with default options.
+    pub fn key_value(id: TableId, keyspace: &str, name: &str, conflicts: ConflictMode) -> TableDef {
+        let columns = Columns::new([
+            ("key", ColumnType::Text, ColumnKind::PartitionKey),
+            ("value", ColumnType::Text, ColumnKind::Regular),
+        ]);
+        TableDef::new(id, keyspace, name, columns.expect("these columns are valid"), conflicts)
+    }
+
+    /// Returns all columns in Cassandra's `SELECT *` order: partition key, clustering, static, regular.
+    pub fn columns(&self) -> &[ColumnDef] {
+        self.columns.all()
+    }
+
+    /// Returns the partition key columns in key order. There is at least one.
+    pub fn partition_key(&self) -> &[ColumnDef] {
+        self.columns.partition_key()
+    }
+
+    /// Returns the clustering columns in key order.
+    pub fn clustering(&self) -> &[ColumnDef] {
+        self.columns.clustering()
+    }
+
+    /// Returns the partition key columns followed by the clustering columns.
+    pub fn primary_key(&self) -> &[ColumnDef] {
+        self.columns.primary_key()
+    }
+
+    /// Returns the static columns, sorted by name.
+    pub fn statics(&self) -> &[ColumnDef] {
+        self.columns.statics()
+    }
+
+    /// Returns the regular columns, sorted by name.
+    pub fn regulars(&self) -> &[ColumnDef] {
+        self.columns.regulars()
+    }
+
+    /// Returns the static and regular columns in the order of their ids, which is declaration order.
+    pub fn value_columns(&self) -> impl Iterator<Item = &ColumnDef> {
+        self.columns.in_id_order().filter(|column| !column.kind.is_key())
+    }
+
+    /// Returns the column with the given name.
+    pub fn column(&self, name: &str) -> Option<&ColumnDef> {
+        self.columns.by_name(name)
+    }
+
+    /// Returns the column with the given id, unless it was dropped.
+    pub fn column_by_id(&self, id: ColumnId) -> Option<&ColumnDef> {
+        self.columns.by_id(id)
+    }
+
+    /// Returns whether the table has clustering columns.
+    pub fn is_clustered(&self) -> bool {
+        !self.clustering().is_empty()
+    }
+
+    /// Returns the serialised partition key within a storage key or a partition prefix. A malformed key is
+    /// returned whole.
+    pub fn partition_of<'a>(&self, key: &'a [u8]) -> &'a [u8] {
+        let prefixed = key.split_first_chunk().filter(|_| self.is_clustered());
+        prefixed
+            .and_then(|(length, rest)| rest.get(..usize::from(u16::from_be_bytes(*length))))
+            .unwrap_or(key)
+    }
+
+    /// Applies an `ALTER TABLE` to this definition: only the options that differ between `from` and `to` take
+    /// their values from `to`, so concurrent changes to other options are kept.
+    pub fn with_changes(&self, from: &TableDef, to: &TableDef) -> TableDef {
+        let mut kept_options = self.kept_options.clone();
+        kept_options
+            .retain(|name, _| to.kept_options.contains_key(name) || !from.kept_options.contains_key(name));
+        let changed =
+            to.kept_options.iter().filter(|(name, value)| from.kept_options.get(*name) != Some(value));
+        kept_options.extend(changed.map(|(name, value)| (name.clone(), value.clone())));
+        TableDef {
+            kept_options,
+            default_time_to_live_s: merge_option(
+                &self.default_time_to_live_s,
+                &from.default_time_to_live_s,
+                &to.default_time_to_live_s,
+            ),
+            gc_grace_s: merge_option(&self.gc_grace_s, &from.gc_grace_s, &to.gc_grace_s),
+            compression: merge_option(&self.compression, &from.compression, &to.compression),
+            compaction: merge_option(&self.compaction, &from.compaction, &to.compaction),
+            speculative_retry: merge_option(
+                &self.speculative_retry,
+                &from.speculative_retry,
+                &to.speculative_retry,
+            ),
+            comment: merge_option(&self.comment, &from.comment, &to.comment),
+            ..self.clone()
+        }
+    }
+}
