@@ -3,77 +3,7 @@
 
 use crate::wire::{put_int, put_short, put_string};
 
-macro_rules! scalars {
-    ($($(#[$doc:meta])* $variant:ident = $id:literal $name:literal,)*) => {
-        /// A CQL type that is not a collection.
-        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        #[repr(u16)]
-        pub enum Scalar { $($(#[$doc])* $variant = $id,)* }
-
-        impl Scalar {
-            /// Returns the CQL name of the type.
-            pub fn name(self) -> &'static str {
-                match self { $(Scalar::$variant => $name,)* }
-            }
-
-            /// Returns the type with this CQL name, if there is one.
-            pub fn from_name(name: &str) -> Option<Scalar> {
-                match name { $($name => Some(Scalar::$variant),)* _ => None }
-            }
-        }
-    };
-}
-scalars! {
-    /// ASCII text.
-    Ascii = 0x01 "ascii",
-    /// Signed 64-bit integer.
-    Bigint = 0x02 "bigint",
-    /// Arbitrary bytes.
-    Blob = 0x03 "blob",
-    /// Boolean, encoded as one byte.
-    Boolean = 0x04 "boolean",
-    /// Decimal number, encoded as a scale and an unscaled integer.
-    Decimal = 0x06 "decimal",
-    /// 64-bit IEEE 754 floating-point number.
-    Double = 0x07 "double",
-    /// 32-bit IEEE 754 floating-point number.
-    Float = 0x08 "float",
-    /// Signed 32-bit integer.
-    Int = 0x09 "int",
-    /// Milliseconds since the Unix epoch.
-    Timestamp = 0x0b "timestamp",
-    /// UUID (16 bytes).
-    Uuid = 0x0c "uuid",
-    /// UTF-8 text.
-    Text = 0x0d "text",
-    /// Arbitrary-precision integer.
-    Varint = 0x0e "varint",
-    /// Version 1 (time-based) UUID.
-    Timeuuid = 0x0f "timeuuid",
-    /// IPv4 or IPv6 address (4 or 16 bytes).
-    Inet = 0x10 "inet",
-    /// Date as an unsigned day count, with the Unix epoch at 2^31.
-    Date = 0x11 "date",
-    /// Time of day in nanoseconds since midnight.
-    Time = 0x12 "time",
-    /// Signed 16-bit integer.
-    Smallint = 0x13 "smallint",
-    /// Signed 8-bit integer.
-    Tinyint = 0x14 "tinyint",
-}
-
-/// The type of a column.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ColumnType {
-    /// A single scalar value.
-    One(Scalar),
-    /// A CQL `list<T>`.
-    List(Scalar),
-    /// A CQL `set<T>`.
-    Set(Scalar),
-    /// A CQL `map<K, V>`.
-    Map(Scalar, Scalar),
-}
+pub use dunlin_types::schema::ColumnType;
 
 /// Name and type of a result column or bind marker.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -85,43 +15,59 @@ pub struct Column {
 }
 
 impl Column {
-    /// Creates a column of a scalar type.
-    pub fn new(name: impl Into<String>, scalar: Scalar) -> Column {
-        Column { name: name.into(), column_type: ColumnType::One(scalar) }
+    /// Creates a column.
+    pub fn new(name: impl Into<String>, column_type: ColumnType) -> Column {
+        Column { name: name.into(), column_type }
     }
 }
 
-impl ColumnType {
-    /// Appends the type in the native protocol's `[option]` encoding.
-    fn put(self, out: &mut Vec<u8>) {
-        match self {
-            ColumnType::One(scalar) => put_short(out, scalar as u16),
-            ColumnType::List(scalar) => {
-                put_short(out, 0x20);
-                put_short(out, scalar as u16);
-            }
-            ColumnType::Map(key, value) => {
-                put_short(out, 0x21);
-                put_short(out, key as u16);
-                put_short(out, value as u16);
-            }
-            ColumnType::Set(scalar) => {
-                put_short(out, 0x22);
-                put_short(out, scalar as u16);
-            }
-        }
+fn type_id(ty: &ColumnType) -> u16 {
+    match ty {
+        // Before protocol version 5, `duration` is a custom type.
+        ColumnType::Duration => 0x00,
+        ColumnType::Ascii => 0x01,
+        ColumnType::Bigint => 0x02,
+        ColumnType::Blob => 0x03,
+        ColumnType::Boolean => 0x04,
+        ColumnType::Decimal => 0x06,
+        ColumnType::Double => 0x07,
+        ColumnType::Float => 0x08,
+        ColumnType::Int => 0x09,
+        ColumnType::Timestamp => 0x0b,
+        ColumnType::Uuid => 0x0c,
+        ColumnType::Text => 0x0d,
+        ColumnType::Varint => 0x0e,
+        ColumnType::Timeuuid => 0x0f,
+        ColumnType::Inet => 0x10,
+        ColumnType::Date => 0x11,
+        ColumnType::Time => 0x12,
+        ColumnType::Smallint => 0x13,
+        ColumnType::Tinyint => 0x14,
+        ColumnType::List(_) => 0x20,
+        ColumnType::Map(_) => 0x21,
+        ColumnType::Set(_) => 0x22,
+        ColumnType::Tuple(_) => 0x31,
     }
 }
 
-/// Formats the type in CQL syntax.
-impl std::fmt::Display for ColumnType {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            ColumnType::One(scalar) => f.write_str(scalar.name()),
-            ColumnType::List(scalar) => write!(f, "list<{}>", scalar.name()),
-            ColumnType::Set(scalar) => write!(f, "set<{}>", scalar.name()),
-            ColumnType::Map(key, value) => write!(f, "map<{}, {}>", key.name(), value.name()),
+/// Appends a type in the native protocol's `[option]` encoding.
+fn put_type(out: &mut Vec<u8>, ty: &ColumnType) {
+    put_short(out, type_id(ty));
+    match ty {
+        ColumnType::Duration => put_string(out, "org.apache.cassandra.db.marshal.DurationType"),
+        ColumnType::List(element) | ColumnType::Set(element) => put_type(out, element),
+        ColumnType::Map(entry) => {
+            put_type(out, &entry.0);
+            put_type(out, &entry.1);
         }
+        ColumnType::Tuple(fields) => {
+            put_short(
+                out,
+                u16::try_from(fields.len()).expect("a tuple has no more fields than a table has columns"),
+            );
+            fields.iter().for_each(|field| put_type(out, field));
+        }
+        _ => {}
     }
 }
 
@@ -186,7 +132,7 @@ impl ColumnSpecs {
         put_string(out, &self.table);
         for column in &self.columns {
             put_string(out, &column.name);
-            column.column_type.put(out);
+            put_type(out, &column.column_type);
         }
     }
 }

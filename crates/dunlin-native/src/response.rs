@@ -409,7 +409,7 @@ impl RowsResult {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::column::{Column, Scalar};
+    use crate::column::{Column, ColumnType};
 
     fn body(response: &NativeResponse, warnings: &[String]) -> Vec<u8> {
         let mut out = Vec::new();
@@ -424,7 +424,7 @@ mod tests {
         let columns = ColumnSpecs {
             keyspace: "k".to_owned(),
             table: "t".to_owned(),
-            columns: vec![Column::new("a", Scalar::Int)],
+            columns: vec![Column::new("a", ColumnType::Int)],
         };
         let mut rows = RowsResult { columns: columns.into(), count: 2, ..RowsResult::default() };
         rows.put_cell(Some(&[0, 0, 0, 5]));

@@ -2,7 +2,7 @@
 
 use dunlin_cql::describe;
 use dunlin_cql::operation::Describe;
-use dunlin_native::column::{Column, ColumnSpecs, Scalar};
+use dunlin_native::column::{Column, ColumnSpecs, ColumnType};
 use dunlin_native::response::RowsResult;
 use dunlin_replication::view::View;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub(super) fn rows(view: &View, what: &Describe) -> RowsResult {
         Describe::Keyspace(name) => (&DESCRIBED, keyspace(view, name)),
         Describe::Table(def) => (&DESCRIBED, vec![table(def)]),
     };
-    let headings = columns.iter().map(|name| Column::new(*name, Scalar::Text)).collect();
+    let headings = columns.iter().map(|name| Column::new(*name, ColumnType::Text)).collect();
     let columns =
         ColumnSpecs { keyspace: "system".to_owned(), table: "describe".to_owned(), columns: headings };
     let mut out = RowsResult { columns: Arc::new(columns), count: rows.len(), ..RowsResult::default() };

@@ -7,13 +7,13 @@ use dunlin_cql::binds::{BoundValues, Marker, MarkerKind};
 use dunlin_cql::operation::{Describe, Projection, SchemaChange, Selector, WriteOperation};
 use dunlin_cql::statement::Statement as Parsed;
 use dunlin_cql::{Operation, SessionState, Template, parse_markers, parse_with, plan};
-use dunlin_native::column::{Column, ColumnSpecs, ColumnType, Scalar};
+use dunlin_native::column::{Column, ColumnSpecs, ColumnType};
 use dunlin_native::request::Parameters;
 use dunlin_native::response::{self, SchemaChangeType};
 use dunlin_query::QueryError;
 use dunlin_query::error::ErrorDetail;
 use dunlin_query::roles;
-use dunlin_types::schema::{ColumnType as ValueType, Schema};
+use dunlin_types::schema::Schema;
 use dunlin_types::{ConflictMode, ErrorCode, Micros, TableDef};
 use std::sync::Arc;
 
@@ -126,7 +126,7 @@ fn response_format(
             ResponseFormat { columns, is_paged: scan.page_rows.is_some(), ..shape }
         }
         Operation::ListRoles { .. } => {
-            let column = |(name, of): &(&str, ValueType)| Column::new(*name, scalar(of.name()));
+            let column = |(name, of): &(&str, ColumnType)| Column::new(*name, scalar(of.name()));
             let columns = roles::COLUMNS.iter().map(column).collect();
             let (keyspace, table) = ("system_auth".to_owned(), "roles".to_owned());
             ResponseFormat { columns: Some(Arc::new(ColumnSpecs { keyspace, table, columns })), ..shape }
@@ -198,18 +198,18 @@ fn schema_change_notice(change: &SchemaChange) -> Option<response::SchemaChangeN
     })
 }
 
-fn scalar(name: &str) -> Scalar {
-    Scalar::from_name(name).expect("every CQL column type has a native protocol type id")
+fn scalar(name: &str) -> ColumnType {
+    ColumnType::from_name(name).expect("every CQL column type has a native protocol type id")
 }
 
 /// Returns the type of a table's column.
-fn type_of(table: &TableDef, column: &str) -> Scalar {
+fn type_of(table: &TableDef, column: &str) -> ColumnType {
     scalar(table.column(column).map_or("blob", |column| column.ty.name()))
 }
 
 fn columns(table: &TableDef, projection: &Projection) -> Arc<ColumnSpecs> {
     let columns = match projection {
-        Projection::Count(name) => vec![Column::new(name, Scalar::Bigint)],
+        Projection::Count(name) => vec![Column::new(name, ColumnType::Bigint)],
         Projection::Rows(shown) => shown
             .iter()
             .map(|(show, name)| {
@@ -221,9 +221,9 @@ fn columns(table: &TableDef, projection: &Projection) -> Arc<ColumnSpecs> {
                     Selector::KeyAs(function) | Selector::ValueAs(_, function) => {
                         scalar(function.result_type().name())
                     }
-                    Selector::Context => Scalar::Text,
-                    Selector::Ttl(_) => Scalar::Int,
-                    Selector::WriteTime(_) | Selector::Token => Scalar::Bigint,
+                    Selector::Context => ColumnType::Text,
+                    Selector::Ttl(_) => ColumnType::Int,
+                    Selector::WriteTime(_) | Selector::Token => ColumnType::Bigint,
                 };
                 Column::new(name, scalar)
             })
@@ -286,7 +286,7 @@ pub(super) fn prepare(
     };
     let is_key = |marker: &Marker| matches!(&marker.kind, MarkerKind::Column(column) if *column == table.partition_key()[0].name);
     let keys = markers.iter().position(is_key).and_then(|at| u16::try_from(at).ok()).into_iter().collect();
-    let of_markers = marker_columns(&markers, |column| Some(ColumnType::One(type_of(&table, column))));
+    let of_markers = marker_columns(&markers, |column| Some(type_of(&table, column)));
     let of_markers =
         ColumnSpecs { keyspace: table.keyspace.clone(), table: table.name.clone(), columns: of_markers };
     Ok((ready(columns, returns_context, Some(table)), of_markers, keys))
@@ -295,15 +295,15 @@ pub(super) fn prepare(
 /// Returns the name and type of each bind marker.
 fn marker_columns(markers: &[Marker], column_type: impl Fn(&str) -> Option<ColumnType>) -> Vec<Column> {
     let of = |place: &MarkerKind| match place {
-        MarkerKind::Column(column) => column_type(column).unwrap_or(ColumnType::One(Scalar::Blob)),
+        MarkerKind::Column(column) => column_type(column).unwrap_or(ColumnType::Blob),
         MarkerKind::List(column) => match column_type(column) {
-            Some(ColumnType::One(scalar)) => ColumnType::List(scalar),
-            _ => ColumnType::List(Scalar::Blob),
+            Some(scalar) => ColumnType::list(scalar),
+            _ => ColumnType::list(ColumnType::Blob),
         },
-        MarkerKind::Int => ColumnType::One(Scalar::Int),
-        MarkerKind::Token | MarkerKind::Bigint => ColumnType::One(Scalar::Bigint),
-        MarkerKind::Text => ColumnType::One(Scalar::Text),
-        MarkerKind::Uuid => ColumnType::One(Scalar::Uuid),
+        MarkerKind::Int => ColumnType::Int,
+        MarkerKind::Token | MarkerKind::Bigint => ColumnType::Bigint,
+        MarkerKind::Text => ColumnType::Text,
+        MarkerKind::Uuid => ColumnType::Uuid,
     };
     markers.iter().map(|marker| Column { name: marker.name.clone(), column_type: of(&marker.kind) }).collect()
 }

@@ -7,7 +7,7 @@
 use super::token::signed_token;
 use dunlin_cql::ReplyCell;
 use dunlin_native::NativeResponse;
-use dunlin_native::column::{Column, ColumnSpecs, Scalar};
+use dunlin_native::column::{Column, ColumnSpecs, ColumnType};
 use dunlin_native::response::{
     self, NativeError, NativeErrorKind, ReplicaCounts, ResponseExtras, RowsResult,
 };
@@ -213,7 +213,7 @@ pub(super) fn context_column() -> Arc<ColumnSpecs> {
 }
 
 fn texts(headings: Vec<String>) -> Arc<ColumnSpecs> {
-    let columns = headings.into_iter().map(|name| Column::new(name, Scalar::Text)).collect();
+    let columns = headings.into_iter().map(|name| Column::new(name, ColumnType::Text)).collect();
     Arc::new(ColumnSpecs { keyspace: "system".to_owned(), table: "answer".to_owned(), columns })
 }
 

@@ -1,21 +1,22 @@
 //! Column types of the virtual tables, and the encoding of their cells.
 
-use dunlin_native::column::{ColumnType, Scalar};
+use dunlin_native::column::ColumnType;
 use dunlin_native::wire::{inet_bytes, put_bytes, put_int};
 use std::net::IpAddr;
 
 /// A cell in the native protocol encoding of its column's type; `None` is null.
 pub(super) type VirtualCell = Option<Vec<u8>>;
 
-pub(super) const TEXT: ColumnType = ColumnType::One(Scalar::Text);
-pub(super) const INT: ColumnType = ColumnType::One(Scalar::Int);
-pub(super) const UUID: ColumnType = ColumnType::One(Scalar::Uuid);
-pub(super) const INET: ColumnType = ColumnType::One(Scalar::Inet);
-pub(super) const BOOLEAN: ColumnType = ColumnType::One(Scalar::Boolean);
-pub(super) const DOUBLE: ColumnType = ColumnType::One(Scalar::Double);
-pub(super) const TEXTS: ColumnType = ColumnType::List(Scalar::Text);
-pub(super) const TEXT_SET: ColumnType = ColumnType::Set(Scalar::Text);
-pub(super) const TEXT_MAP: ColumnType = ColumnType::Map(Scalar::Text, Scalar::Text);
+pub(super) const TEXT: ColumnType = ColumnType::Text;
+pub(super) const INT: ColumnType = ColumnType::Int;
+pub(super) const UUID: ColumnType = ColumnType::Uuid;
+pub(super) const INET: ColumnType = ColumnType::Inet;
+pub(super) const BOOLEAN: ColumnType = ColumnType::Boolean;
+pub(super) const DOUBLE: ColumnType = ColumnType::Double;
+
+pub(super) fn text_map_type() -> ColumnType {
+    ColumnType::map(TEXT, TEXT)
+}
 
 pub(super) fn text(text: impl AsRef<str>) -> VirtualCell {
     Some(text.as_ref().as_bytes().to_vec())

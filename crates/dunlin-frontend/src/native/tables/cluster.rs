@@ -1,11 +1,11 @@
 //! `system.local`, `system.peers` and `system.peers_v2`: cluster members and their tokens.
 
-use super::cells::{INET, INT, TEXT, TEXT_SET, UUID, VirtualCell, inet, int, text, texts};
+use super::cells::{INET, INT, TEXT, UUID, VirtualCell, inet, int, text, texts};
 use super::definition::{VirtualTable, VirtualTableSource};
 use super::schema::version;
 use crate::native::RELEASE_VERSION;
 use crate::native::token::signed_token;
-use dunlin_native::column::{ColumnType, Scalar};
+use dunlin_native::column::ColumnType;
 use dunlin_ring::{Layout, Member, Partitioner};
 use dunlin_types::HostId;
 use std::net::SocketAddr;
@@ -17,70 +17,72 @@ const TOKENS_MAX: usize = 256;
 /// instead, they reach a uniformly random node. Some drivers fail on an unknown name.
 const PARTITIONER: &str = "org.apache.cassandra.dht.Murmur3Partitioner";
 
-pub(super) const TABLES: &[VirtualTable] = &[
-    VirtualTable {
-        keyspace: "system",
-        name: "local",
-        columns: &[
-            ("key", TEXT),
-            ("bootstrapped", TEXT),
-            ("broadcast_address", INET),
-            ("broadcast_port", INT),
-            ("cluster_name", TEXT),
-            ("cql_version", TEXT),
-            ("data_center", TEXT),
-            ("gossip_generation", INT),
-            ("host_id", UUID),
-            ("listen_address", INET),
-            ("listen_port", INT),
-            ("native_protocol_version", TEXT),
-            ("partitioner", TEXT),
-            ("rack", TEXT),
-            ("release_version", TEXT),
-            ("rpc_address", INET),
-            ("rpc_port", INT),
-            ("schema_version", UUID),
-            ("tokens", TEXT_SET),
-            ("truncated_at", ColumnType::Map(Scalar::Uuid, Scalar::Blob)),
-        ],
-        rows: local,
-    },
-    VirtualTable {
-        keyspace: "system",
-        name: "peers",
-        columns: &[
-            ("peer", INET),
-            ("data_center", TEXT),
-            ("host_id", UUID),
-            ("preferred_ip", INET),
-            ("rack", TEXT),
-            ("release_version", TEXT),
-            ("rpc_address", INET),
-            ("schema_version", UUID),
-            ("tokens", TEXT_SET),
-        ],
-        rows: peers,
-    },
-    VirtualTable {
-        keyspace: "system",
-        name: "peers_v2",
-        columns: &[
-            ("peer", INET),
-            ("peer_port", INT),
-            ("data_center", TEXT),
-            ("host_id", UUID),
-            ("native_address", INET),
-            ("native_port", INT),
-            ("preferred_ip", INET),
-            ("preferred_port", INT),
-            ("rack", TEXT),
-            ("release_version", TEXT),
-            ("schema_version", UUID),
-            ("tokens", TEXT_SET),
-        ],
-        rows: peers_v2,
-    },
-];
+pub(super) fn definitions() -> Vec<VirtualTable> {
+    vec![
+        VirtualTable {
+            keyspace: "system",
+            name: "local",
+            columns: vec![
+                ("key", TEXT),
+                ("bootstrapped", TEXT),
+                ("broadcast_address", INET),
+                ("broadcast_port", INT),
+                ("cluster_name", TEXT),
+                ("cql_version", TEXT),
+                ("data_center", TEXT),
+                ("gossip_generation", INT),
+                ("host_id", UUID),
+                ("listen_address", INET),
+                ("listen_port", INT),
+                ("native_protocol_version", TEXT),
+                ("partitioner", TEXT),
+                ("rack", TEXT),
+                ("release_version", TEXT),
+                ("rpc_address", INET),
+                ("rpc_port", INT),
+                ("schema_version", UUID),
+                ("tokens", ColumnType::set(TEXT)),
+                ("truncated_at", ColumnType::map(ColumnType::Uuid, ColumnType::Blob)),
+            ],
+            rows: local,
+        },
+        VirtualTable {
+            keyspace: "system",
+            name: "peers",
+            columns: vec![
+                ("peer", INET),
+                ("data_center", TEXT),
+                ("host_id", UUID),
+                ("preferred_ip", INET),
+                ("rack", TEXT),
+                ("release_version", TEXT),
+                ("rpc_address", INET),
+                ("schema_version", UUID),
+                ("tokens", ColumnType::set(TEXT)),
+            ],
+            rows: peers,
+        },
+        VirtualTable {
+            keyspace: "system",
+            name: "peers_v2",
+            columns: vec![
+                ("peer", INET),
+                ("peer_port", INT),
+                ("data_center", TEXT),
+                ("host_id", UUID),
+                ("native_address", INET),
+                ("native_port", INT),
+                ("preferred_ip", INET),
+                ("preferred_port", INT),
+                ("rack", TEXT),
+                ("release_version", TEXT),
+                ("schema_version", UUID),
+                ("tokens", ColumnType::set(TEXT)),
+            ],
+            rows: peers_v2,
+        },
+    ]
+}
 
 fn local(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
     let view = &source.view;

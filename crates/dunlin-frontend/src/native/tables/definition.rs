@@ -21,7 +21,7 @@ pub(in crate::native) struct VirtualTableSource<'a> {
 pub(in crate::native) struct VirtualTable {
     pub(super) keyspace: &'static str,
     pub(super) name: &'static str,
-    pub(super) columns: &'static [(&'static str, ColumnType)],
+    pub(super) columns: Vec<(&'static str, ColumnType)>,
     /// Generates all rows, each with one cell per column.
     pub(super) rows: fn(&VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>>,
 }
@@ -29,7 +29,7 @@ pub(in crate::native) struct VirtualTable {
 impl VirtualTable {
     /// Returns the type of the named column, if it exists.
     pub fn column_type(&self, name: &str) -> Option<ColumnType> {
-        self.columns.iter().find(|(column, _)| *column == name).map(|(_, column_type)| *column_type)
+        self.columns.iter().find(|(column, _)| *column == name).map(|(_, column_type)| column_type.clone())
     }
 
     /// Returns result metadata for `columns` of this table.

@@ -11,6 +11,7 @@ mod select;
 mod traces;
 
 use definition::VirtualTable;
+use std::sync::LazyLock;
 
 pub(super) use definition::VirtualTableSource;
 pub(super) use select::{VirtualSelect, table_of};
@@ -25,6 +26,8 @@ pub(super) fn is_virtual(keyspace: &str) -> bool {
 
 impl VirtualTable {
     fn all() -> impl Iterator<Item = &'static VirtualTable> {
-        [cluster::TABLES, schema::TABLES, traces::TABLES].into_iter().flatten()
+        static ALL: LazyLock<[Vec<VirtualTable>; 3]> =
+            LazyLock::new(|| [cluster::definitions(), schema::definitions(), traces::definitions()]);
+        ALL.iter().flatten()
     }
 }

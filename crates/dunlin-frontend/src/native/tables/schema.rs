@@ -1,30 +1,29 @@
 //! `system_schema` and `system_virtual_schema`: keyspaces, tables and columns.
 
 use super::cells::{
-    BOOLEAN, DOUBLE, INT, TEXT, TEXT_MAP, TEXT_SET, TEXTS, UUID, VirtualCell, boolean, double, int, text,
-    text_map, texts,
+    BOOLEAN, DOUBLE, INT, TEXT, UUID, VirtualCell, boolean, double, int, text, text_map, text_map_type, texts,
 };
 use super::definition::{VirtualTable, VirtualTableSource};
-use dunlin_native::column::{ColumnType, Scalar};
+use dunlin_native::column::ColumnType;
 use dunlin_types::TableDef;
 use dunlin_types::schema::{Compaction, Compression, Replication, Schema};
 
 /// Appends the option columns that drivers read for tables and views to the given columns.
 macro_rules! with_options {
     ($($column:expr,)*) => {
-        &[
+        vec![
             $($column,)*
             ("additional_write_policy", TEXT),
             ("bloom_filter_fp_chance", DOUBLE),
-            ("caching", TEXT_MAP),
+            ("caching", text_map_type()),
             ("cdc", BOOLEAN),
             ("comment", TEXT),
-            ("compaction", TEXT_MAP),
-            ("compression", TEXT_MAP),
+            ("compaction", text_map_type()),
+            ("compression", text_map_type()),
             ("crc_check_chance", DOUBLE),
             ("dclocal_read_repair_chance", DOUBLE),
             ("default_time_to_live", INT),
-            ("extensions", ColumnType::Map(Scalar::Text, Scalar::Blob)),
+            ("extensions", ColumnType::map(ColumnType::Text, ColumnType::Blob)),
             ("gc_grace_seconds", INT),
             ("id", UUID),
             ("max_index_interval", INT),
@@ -42,104 +41,124 @@ const COLUMNS: &[(&str, ColumnType)] = &[
     ("table_name", TEXT),
     ("column_name", TEXT),
     ("clustering_order", TEXT),
-    ("column_name_bytes", ColumnType::One(Scalar::Blob)),
+    ("column_name_bytes", ColumnType::Blob),
     ("kind", TEXT),
     ("position", INT),
     ("type", TEXT),
 ];
 
 /// Defines an empty table for a feature that Dunlin lacks. Drivers fail to connect if the table is missing.
-const fn empty(
+fn empty(
     keyspace: &'static str,
     name: &'static str,
-    columns: &'static [(&'static str, ColumnType)],
+    columns: Vec<(&'static str, ColumnType)>,
 ) -> VirtualTable {
     VirtualTable { keyspace, name, columns, rows: |_| Vec::new() }
 }
 
-pub(super) const TABLES: &[VirtualTable] = &[
-    VirtualTable {
-        keyspace: "system_schema",
-        name: "keyspaces",
-        columns: &[("keyspace_name", TEXT), ("durable_writes", BOOLEAN), ("replication", TEXT_MAP)],
-        rows: keyspaces,
-    },
-    VirtualTable {
-        keyspace: "system_schema",
-        name: "tables",
-        columns: with_options![("keyspace_name", TEXT), ("table_name", TEXT), ("flags", TEXT_SET),],
-        rows: tables,
-    },
-    VirtualTable { keyspace: "system_schema", name: "columns", columns: COLUMNS, rows: columns },
-    empty(
-        "system_schema",
-        "views",
-        with_options![
-            ("keyspace_name", TEXT),
-            ("view_name", TEXT),
-            ("base_table_id", UUID),
-            ("base_table_name", TEXT),
-            ("include_all_columns", BOOLEAN),
-            ("where_clause", TEXT),
-        ],
-    ),
-    empty(
-        "system_schema",
-        "types",
-        &[("keyspace_name", TEXT), ("type_name", TEXT), ("field_names", TEXTS), ("field_types", TEXTS)],
-    ),
-    empty(
-        "system_schema",
-        "indexes",
-        &[
-            ("keyspace_name", TEXT),
-            ("table_name", TEXT),
-            ("index_name", TEXT),
-            ("kind", TEXT),
-            ("options", TEXT_MAP),
-        ],
-    ),
-    empty(
-        "system_schema",
-        "triggers",
-        &[("keyspace_name", TEXT), ("table_name", TEXT), ("trigger_name", TEXT), ("options", TEXT_MAP)],
-    ),
-    empty(
-        "system_schema",
-        "functions",
-        &[
-            ("keyspace_name", TEXT),
-            ("function_name", TEXT),
-            ("argument_types", TEXTS),
-            ("argument_names", TEXTS),
-            ("body", TEXT),
-            ("called_on_null_input", BOOLEAN),
-            ("language", TEXT),
-            ("return_type", TEXT),
-        ],
-    ),
-    empty(
-        "system_schema",
-        "aggregates",
-        &[
-            ("keyspace_name", TEXT),
-            ("aggregate_name", TEXT),
-            ("argument_types", TEXTS),
-            ("final_func", TEXT),
-            ("initcond", TEXT),
-            ("return_type", TEXT),
-            ("state_func", TEXT),
-            ("state_type", TEXT),
-        ],
-    ),
-    empty("system_virtual_schema", "keyspaces", &[("keyspace_name", TEXT)]),
-    empty(
-        "system_virtual_schema",
-        "tables",
-        &[("keyspace_name", TEXT), ("table_name", TEXT), ("comment", TEXT)],
-    ),
-    empty("system_virtual_schema", "columns", COLUMNS),
-];
+pub(super) fn definitions() -> Vec<VirtualTable> {
+    vec![
+        VirtualTable {
+            keyspace: "system_schema",
+            name: "keyspaces",
+            columns: vec![
+                ("keyspace_name", TEXT),
+                ("durable_writes", BOOLEAN),
+                ("replication", text_map_type()),
+            ],
+            rows: keyspaces,
+        },
+        VirtualTable {
+            keyspace: "system_schema",
+            name: "tables",
+            columns: with_options![
+                ("keyspace_name", TEXT),
+                ("table_name", TEXT),
+                ("flags", ColumnType::set(TEXT)),
+            ],
+            rows: tables,
+        },
+        VirtualTable { keyspace: "system_schema", name: "columns", columns: COLUMNS.to_vec(), rows: columns },
+        empty(
+            "system_schema",
+            "views",
+            with_options![
+                ("keyspace_name", TEXT),
+                ("view_name", TEXT),
+                ("base_table_id", UUID),
+                ("base_table_name", TEXT),
+                ("include_all_columns", BOOLEAN),
+                ("where_clause", TEXT),
+            ],
+        ),
+        empty(
+            "system_schema",
+            "types",
+            vec![
+                ("keyspace_name", TEXT),
+                ("type_name", TEXT),
+                ("field_names", ColumnType::list(TEXT)),
+                ("field_types", ColumnType::list(TEXT)),
+            ],
+        ),
+        empty(
+            "system_schema",
+            "indexes",
+            vec![
+                ("keyspace_name", TEXT),
+                ("table_name", TEXT),
+                ("index_name", TEXT),
+                ("kind", TEXT),
+                ("options", text_map_type()),
+            ],
+        ),
+        empty(
+            "system_schema",
+            "triggers",
+            vec![
+                ("keyspace_name", TEXT),
+                ("table_name", TEXT),
+                ("trigger_name", TEXT),
+                ("options", text_map_type()),
+            ],
+        ),
+        empty(
+            "system_schema",
+            "functions",
+            vec![
+                ("keyspace_name", TEXT),
+                ("function_name", TEXT),
+                ("argument_types", ColumnType::list(TEXT)),
+                ("argument_names", ColumnType::list(TEXT)),
+                ("body", TEXT),
+                ("called_on_null_input", BOOLEAN),
+                ("language", TEXT),
+                ("return_type", TEXT),
+            ],
+        ),
+        empty(
+            "system_schema",
+            "aggregates",
+            vec![
+                ("keyspace_name", TEXT),
+                ("aggregate_name", TEXT),
+                ("argument_types", ColumnType::list(TEXT)),
+                ("final_func", TEXT),
+                ("initcond", TEXT),
+                ("return_type", TEXT),
+                ("state_func", TEXT),
+                ("state_type", TEXT),
+            ],
+        ),
+        empty("system_virtual_schema", "keyspaces", vec![("keyspace_name", TEXT)]),
+        empty(
+            "system_virtual_schema",
+            "tables",
+            vec![("keyspace_name", TEXT), ("table_name", TEXT), ("comment", TEXT)],
+        ),
+        empty("system_virtual_schema", "columns", COLUMNS.to_vec()),
+    ]
+}
 
 /// Returns the `schema_version` UUID, which is equal on all nodes with the same schema. Drivers wait for
 /// schema agreement after each change.

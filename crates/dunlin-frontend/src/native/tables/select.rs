@@ -10,9 +10,8 @@ use dunlin_cql::name::TableName;
 use dunlin_cql::statement::{Condition, SelectItem, SelectStatement};
 use dunlin_cql::value::value_bytes;
 use dunlin_cql::{Literal, SessionState, evaluate};
-use dunlin_native::column::{Column, ColumnSpecs, ColumnType, Scalar};
+use dunlin_native::column::{Column, ColumnSpecs, ColumnType};
 use dunlin_native::response::RowsResult;
-use dunlin_types::schema::ColumnType as ValueType;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -73,27 +72,24 @@ impl VirtualSelect {
                 }
                 SelectItem::Json(column) => {
                     let (at, of) = table.find_column(column)?;
-                    if !matches!(
-                        of,
-                        ColumnType::One(Scalar::Text) | ColumnType::Map(Scalar::Text, Scalar::Text)
-                    ) {
+                    if of != ColumnType::Text && of != super::cells::text_map_type() {
                         return Err(format!(
                             "toJson supports only text and map<text, text> columns, but {column} is {of}"
                         ));
                     }
                     let name = name.unwrap_or_else(|| format!("system.tojson({column})"));
-                    (VirtualSelector::Json(at), name, ColumnType::One(Scalar::Text))
+                    (VirtualSelector::Json(at), name, ColumnType::Text)
                 }
                 SelectItem::Constant(call) => {
                     let value = evaluate(call, state).map_err(|error| error.message)?;
                     let name = name.unwrap_or_else(|| format!("system.{call}").to_lowercase());
                     let scalar =
-                        Scalar::from_name(call.function.result_type().name()).unwrap_or(Scalar::Blob);
-                    (VirtualSelector::Constant(value), name, ColumnType::One(scalar))
+                        ColumnType::from_name(call.function.result_type().name()).unwrap_or(ColumnType::Blob);
+                    (VirtualSelector::Constant(value), name, scalar)
                 }
                 SelectItem::Count if select.items.len() == 1 => {
                     counts = true;
-                    columns.push(Column::new(name.unwrap_or_else(|| "count".to_owned()), Scalar::Bigint));
+                    columns.push(Column::new(name.unwrap_or_else(|| "count".to_owned()), ColumnType::Bigint));
                     continue;
                 }
                 _ => {
@@ -110,7 +106,8 @@ impl VirtualSelect {
         if select.items.is_empty() {
             shown = (0..table.columns.len()).map(VirtualSelector::Column).collect();
             let all = table.columns.iter();
-            columns = all.map(|(name, of)| Column { name: (*name).to_owned(), column_type: *of }).collect();
+            columns =
+                all.map(|(name, of)| Column { name: (*name).to_owned(), column_type: of.clone() }).collect();
         }
         Ok(VirtualSelect {
             table,
@@ -141,7 +138,8 @@ impl VirtualSelect {
                     VirtualSelector::Column(at) => rows.put_cell(row[*at].as_deref()),
                     VirtualSelector::Constant(value) => rows.put_cell(Some(value)),
                     VirtualSelector::Json(at) => {
-                        let json = row[*at].as_ref().map(|cell| json(self.table.columns[*at].1, cell));
+                        let json =
+                            row[*at].as_ref().map(|cell| json(self.table.columns[*at].1.clone(), cell));
                         rows.put_cell(json.as_deref().map(str::as_bytes));
                     }
                 }
@@ -155,7 +153,7 @@ impl VirtualTable {
     fn find_column(&self, name: &str) -> Result<(usize, ColumnType), String> {
         let at = self.columns.iter().position(|(column, _)| *column == name);
         let at = at.ok_or_else(|| format!("{}.{} has no column {name}", self.keyspace, self.name))?;
-        Ok((at, self.columns[at].1))
+        Ok((at, self.columns[at].1.clone()))
     }
 }
 
@@ -165,7 +163,8 @@ fn filters(
 ) -> Result<Vec<(usize, BTreeSet<VirtualCell>)>, String> {
     let filter = |column: &String, values: &[Literal]| {
         let (at, column_type) = table.find_column(column)?;
-        let cells = values.iter().map(|value| cell(column, column_type, value)).collect::<Result<_, _>>()?;
+        let cells =
+            values.iter().map(|value| cell(column, column_type.clone(), value)).collect::<Result<_, _>>()?;
         Ok((at, cells))
     };
     match condition {
@@ -181,11 +180,11 @@ fn filters(
 
 /// Encodes a literal as a cell of the column's type.
 fn cell(column: &str, column_type: ColumnType, value: &Literal) -> Result<VirtualCell, String> {
-    let scalar = match (column_type, value) {
+    let scalar = match (&column_type, value) {
         (_, Literal::Bound(BoundValue::Value(bytes))) => return Ok(Some(bytes.to_vec())),
         // The value is not bound yet.
         (_, Literal::Bound(_)) => return Ok(None),
-        (ColumnType::One(scalar), _) => scalar,
+        (scalar, _) if ColumnType::SCALARS.contains(scalar) => scalar,
         _ => {
             return Err(format!(
                 "cannot filter on {column}: its type {column_type} is not supported in conditions"
@@ -193,7 +192,7 @@ fn cell(column: &str, column_type: ColumnType, value: &Literal) -> Result<Virtua
         }
     };
     let value_type =
-        ValueType::from_name(scalar.name()).ok_or_else(|| format!("unsupported type {column_type}"))?;
+        ColumnType::from_name(scalar.name()).ok_or_else(|| format!("unsupported type {column_type}"))?;
     let bytes = value_bytes(&value_type, value.clone());
     bytes.map(|bytes| Some(bytes.to_vec())).map_err(|error| format!("{column} is {column_type}: {error}"))
 }
@@ -202,7 +201,7 @@ fn cell(column: &str, column_type: ColumnType, value: &Literal) -> Result<Virtua
 fn json(column_type: ColumnType, cell: &[u8]) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let value = match column_type {
-        ColumnType::Map(Scalar::Text, Scalar::Text) => entries(Bytes::copy_from_slice(cell))
+        ColumnType::Map(_) => entries(Bytes::copy_from_slice(cell))
             .into_iter()
             .map(|(name, value)| (text(&name), serde_json::Value::String(text(&value))))
             .collect::<serde_json::Map<_, _>>()

@@ -1,43 +1,45 @@
 //! `system_traces`: sessions and events of traced statements.
 
-use super::cells::{INET, INT, TEXT, TEXT_MAP, UUID, VirtualCell, inet, int, text, text_map};
+use super::cells::{INET, INT, TEXT, UUID, VirtualCell, inet, int, text, text_map, text_map_type};
 use super::definition::{VirtualTable, VirtualTableSource};
 use crate::native::traces::NativeTrace;
 use dunlin_cql::authorization::AuthRequirement;
-use dunlin_native::column::{ColumnType, Scalar};
+use dunlin_native::column::ColumnType;
 
-pub(super) const TABLES: &[VirtualTable] = &[
-    VirtualTable {
-        keyspace: "system_traces",
-        name: "sessions",
-        columns: &[
-            ("session_id", UUID),
-            ("client", INET),
-            ("command", TEXT),
-            ("coordinator", INET),
-            ("coordinator_port", INT),
-            ("duration", INT),
-            ("parameters", TEXT_MAP),
-            ("request", TEXT),
-            ("started_at", ColumnType::One(Scalar::Timestamp)),
-        ],
-        rows: sessions,
-    },
-    VirtualTable {
-        keyspace: "system_traces",
-        name: "events",
-        columns: &[
-            ("session_id", UUID),
-            ("event_id", ColumnType::One(Scalar::Timeuuid)),
-            ("activity", TEXT),
-            ("source", INET),
-            ("source_port", INT),
-            ("source_elapsed", INT),
-            ("thread", TEXT),
-        ],
-        rows: events,
-    },
-];
+pub(super) fn definitions() -> Vec<VirtualTable> {
+    vec![
+        VirtualTable {
+            keyspace: "system_traces",
+            name: "sessions",
+            columns: vec![
+                ("session_id", UUID),
+                ("client", INET),
+                ("command", TEXT),
+                ("coordinator", INET),
+                ("coordinator_port", INT),
+                ("duration", INT),
+                ("parameters", text_map_type()),
+                ("request", TEXT),
+                ("started_at", ColumnType::Timestamp),
+            ],
+            rows: sessions,
+        },
+        VirtualTable {
+            keyspace: "system_traces",
+            name: "events",
+            columns: vec![
+                ("session_id", UUID),
+                ("event_id", ColumnType::Timeuuid),
+                ("activity", TEXT),
+                ("source", INET),
+                ("source_port", INT),
+                ("source_elapsed", INT),
+                ("thread", TEXT),
+            ],
+            rows: events,
+        },
+    ]
+}
 
 fn micros(n: u64) -> VirtualCell {
     int(i32::try_from(n).unwrap_or(i32::MAX))

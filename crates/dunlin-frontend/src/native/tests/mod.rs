@@ -21,7 +21,6 @@ use dunlin_native::{ColumnType, NativeFrame, NativeResponse};
 use dunlin_query::ClientSettings;
 use dunlin_query::admission::AdmissionSettings;
 use dunlin_query::concurrency_limit::ConcurrencyLimitSettings;
-use dunlin_types::schema::ColumnType as ValueType;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -454,7 +453,7 @@ fn every_type_round_trips_as_bound_value() {
     run(async {
         let (node, native) = (TestNode::start().await, Arc::<NativeServices>::default());
         let mut client = NativeTestClient::new(&node, &native).await;
-        for value_type in ValueType::SCALARS.iter().take(18) {
+        for value_type in ColumnType::SCALARS.iter().take(18) {
             let (name, (_, shown)) = (value_type.name(), example(value_type));
             client
                 .query(
