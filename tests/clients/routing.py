@@ -42,7 +42,7 @@ def tokens(session):
 async def main():
     connection = await Cassandra.connect(NODES[0], ("admin", PASSWORD) if PASSWORD else None)
     session = connection.session
-    session.execute(f"CREATE KEYSPACE {KEYSPACE} WITH replication = {{'class': 'NetworkTopologyStrategy', 'dc1': {REPLICAS}}}")
+    session.execute(f"CREATE KEYSPACE {KEYSPACE} WITH replication = {{'class': 'NetworkTopologyStrategy', 'datacenter1': {REPLICAS}}}")
     session.set_keyspace(KEYSPACE)
     is_murmur3 = os.environ["DUNLIN_PARTITIONER"] == "murmur3"
     async with step("requests sent to a replica") as remarks:

@@ -120,11 +120,12 @@ impl MembershipCore {
         let contacts = Arc::new(Contacts::default());
         let mut state = MembershipState {
             gossip,
-            chain,
+            chain: chain.clone(),
             draft: None,
             schema_digest: schema_digest(schema.version()),
             schema,
             schema_ballot: acceptor.ballot(),
+            is_data_center_configured: !member.data_center.is_empty(),
             member,
             join_request: JoinRequest::new(settings.join_mode.clone()),
             loss_check: LossCheck::default(),
@@ -140,6 +141,7 @@ impl MembershipCore {
             contacts: contacts.clone(),
             discovery_status: "it is searching for its cluster".to_owned(),
         };
+        state.choose_data_center(chain.as_ref());
         state.update_readiness(&*runtime);
         let first = state.view(&empty);
         Arc::new(MembershipCore {

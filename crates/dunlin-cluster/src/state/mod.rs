@@ -5,6 +5,7 @@
 //! `join`, `readiness`, `admission`, `resync` and `verification`.
 
 mod admission;
+mod data_center;
 mod debounce;
 pub(crate) mod down_log;
 mod join;
@@ -55,6 +56,8 @@ pub(crate) struct MembershipState {
     /// This node's configured name, location, weight and addresses, which it requests to have recorded in the
     /// ring.
     pub(crate) member: Member,
+    /// Whether the data centre in `member` comes from the configuration.
+    pub(crate) is_data_center_configured: bool,
     /// State of this node's request to join.
     pub(crate) join_request: JoinRequest,
     /// Cached results of checking whether the requested topology changes would lose data.

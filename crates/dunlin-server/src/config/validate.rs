@@ -19,8 +19,10 @@ pub(super) fn all(config: &Config) -> Vec<ConfigError> {
         check_text("cluster.name", &config.cluster.name, 256),
         check_text("node.name", &config.node.name, 253),
         check_text("node.rack", &config.node.rack, 256),
-        check_text("node.data_center", &config.node.data_center, 256),
     ];
+    if !config.node.data_center.is_empty() {
+        checked.push(check_text("node.data_center", &config.node.data_center, 256));
+    }
     checked.extend(config.cluster.seeds.iter().map(|seed| check_address("cluster.seeds", seed)));
     checked.extend([
         check_address("internode.address", &config.internode.address),

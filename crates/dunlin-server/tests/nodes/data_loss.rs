@@ -83,16 +83,37 @@ async fn cleanup(node: &Arc<Node>) -> String {
 }
 
 #[test]
+fn unconfigured_nodes_stay_in_the_former_default_data_center() {
+    run(async {
+        let (hub, disk) = (Arc::new(Hub::default()), MemFs::new());
+        let mut former = config(1, 1);
+        former.node.data_center = "dc1".to_owned();
+        let first = start(&hub, &disk, former, 1);
+        until("the node is ready", || first.readiness.not_ready_reason().is_none()).await;
+        stop(first).await;
+
+        let nodes = [start(&hub, &disk, config(1, 1), 1), start(&hub, &MemFs::new(), config(2, 1), 2)];
+        until("two nodes in one layout", || is_converged(&nodes, 2)).await;
+        for node in nodes {
+            let view = node.view();
+            assert_eq!(view.data_center, "dc1");
+            assert!(view.newest_layout().unwrap().members.iter().all(|member| member.data_center == "dc1"));
+            node.stop().await;
+        }
+    });
+}
+
+#[test]
 fn unknown_data_center_error_lists_the_known_ones() {
     run(async {
         let node = start(&Arc::new(Hub::default()), &MemFs::new(), config(1, 1), 1);
         until("the node is ready", || node.readiness.not_ready_reason().is_none()).await;
-        let mistyped = "WITH replication = {'class': 'NetworkTopologyStrategy', 'dc1': 1, 'DC1': 1}";
+        let mistyped = "WITH replication = {'class': 'NetworkTopologyStrategy', 'datacenter1': 1, 'DC1': 1}";
         for statement in ["CREATE KEYSPACE ks", "CREATE KEYSPACE IF NOT EXISTS ks", "ALTER KEYSPACE dunlin"] {
             let reply = node.session().execute(&format!("{statement} {mistyped}")).await;
             assert_eq!(reply.code(), Some(ErrorCode::Invalid), "{statement}");
             let text = format!("{reply:?}");
-            assert!(text.contains("unknown data center 'DC1'") && text.contains("has 'dc1'"), "{text}");
+            assert!(text.contains("unknown data center 'DC1'") && text.contains("has 'datacenter1'"), "{text}");
         }
         // A schema script that is applied again changes nothing, so it passes.
         ok(&node, &format!("CREATE KEYSPACE IF NOT EXISTS dunlin {mistyped}")).await;

@@ -86,7 +86,7 @@ pub(super) fn info(node: &Node) -> InfoResponse {
         host_id: node.host().to_string(),
         cluster_name: node.config.cluster.name.clone(),
         cluster_id: layout.map(|l| l.cluster.to_string()),
-        data_center: node.config.node.data_center.clone(),
+        data_center: view.data_center.clone(),
         rack: node.config.node.rack.clone(),
         version: VERSION.to_owned(),
         generation: node.identity.generation().0,
