@@ -7,9 +7,13 @@ use crate::output::{self, CellType, object};
 use crate::settings::Settings;
 use anyhow::{Context as _, anyhow, ensure};
 use dunlin_client::call::WriteKeyCall;
-use dunlin_client::{Client, ClientError, ColumnType, Context, CqlValue, ScanRow, TableColumns};
+use dunlin_client::{
+    Client, ClientError, ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue, ScanRow, TableSchema,
+};
+use dunlin_cql::key_text;
 use dunlin_terminal::{BufferedStdout, errln, outln, printable};
 use dunlin_types::limits::VALUE_BYTES_MAX;
+use serde_json::Value;
 use std::io::{IsTerminal, Read};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -21,7 +25,7 @@ use tokio::time::Instant;
 struct TableClient {
     settings: Settings,
     client: Client,
-    columns: Arc<TableColumns>,
+    schema: Arc<TableSchema>,
     deadline: Instant,
 }
 
@@ -30,11 +34,11 @@ impl TableClient {
         let settings = target.settings()?;
         let deadline = Instant::now() + settings.timeout;
         let client = settings.client()?;
-        let columns = client
-            .columns(&target.table)
+        let schema = client
+            .schema(&target.table)
             .await
             .map_err(|error| explain_error(error, settings.timeout, false))?;
-        Ok(TableClient { settings, client, columns, deadline })
+        Ok(TableClient { settings, client, schema, deadline })
     }
 
     /// Returns the time remaining until the subcommand's deadline, at least 1 ms.
@@ -46,11 +50,18 @@ impl TableClient {
         explain_error(error, self.settings.timeout, is_write)
     }
 
-    fn key_as_json(&self, key: &str) -> serde_json::Value {
-        CellType::of(self.columns.key_type.name()).value(key)
+    /// Parses a key argument: the values of the primary key or of its first columns, separated by colons.
+    fn parse_key(&self, text: &str) -> anyhow::Result<CqlKey> {
+        let columns = self.schema.primary_key();
+        let values = columns.iter().zip(key_text::split(text, columns.len()));
+        values.map(|(column, value)| Ok(CqlValue::from_text(&column.ty, &value)?)).collect()
     }
 
-    async fn write(&self, write: WriteKeyCall<'_>, key: &str, format: Format) -> anyhow::Result<ExitCode> {
+    fn key_as_json(&self, key: &CqlKey) -> Value {
+        as_json(self.schema.primary_key(), key.iter().map(Some))
+    }
+
+    async fn write(&self, write: WriteKeyCall<'_>, key: &CqlKey, format: Format) -> anyhow::Result<ExitCode> {
         let written =
             write.timeout(self.remaining()).await.map_err(|error| self.explain_error(error, true))?;
         if format == Format::Json {
@@ -85,7 +96,7 @@ fn explain_error(error: ClientError, timeout: Duration, is_write: bool) -> anyho
     anyhow!(text)
 }
 
-fn print_json<const N: usize>(members: [(&str, serde_json::Value); N]) -> anyhow::Result<()> {
+fn print_json<const N: usize>(members: [(&str, Value); N]) -> anyhow::Result<()> {
     outln!("{}", object(members.into_iter()).trim_end())?;
     Ok(())
 }
@@ -98,23 +109,23 @@ fn print_json<const N: usize>(members: [(&str, serde_json::Value); N]) -> anyhow
 /// Fails if the settings or the key are invalid, or the read fails.
 pub async fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
     let table = TableClient::open(&args.target).await?;
-    let key = table.columns.key_from_text(&args.key)?;
-    let read = table.client.get(&args.target.table, key).timeout(table.remaining());
+    let key = table.parse_key(&args.key)?;
+    let read = table.client.get(&args.target.table, &key).timeout(table.remaining()).all_columns();
     let found = read.await.map_err(|error| table.explain_error(error, false))?;
     let context = found.context.as_ref().map(Context::as_str);
     match args.format {
         Format::Json => {
-            let of = CellType::of(table.columns.value_type.name());
-            let values: Vec<_> = found.values.iter().map(|value| of.value(&value.to_string())).collect();
+            let columns = table.schema.value_columns();
+            let values: Vec<_> = found.values.iter().map(|row| as_json(columns, values_of(row))).collect();
             print_json([
-                ("key", table.key_as_json(&args.key)),
+                ("key", table.key_as_json(&key)),
                 ("values", values.into()),
                 ("context", context.into()),
             ])?;
         }
         Format::Text => {
-            for value in &found.values {
-                outln!("{}", format_value(value))?;
+            for row in &found.values {
+                outln!("{}", format_row(row))?;
             }
             if found.has_siblings() {
                 errln!("{} concurrent values; to replace them all:", found.values.len());
@@ -128,8 +139,36 @@ pub async fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
     Ok(if found.is_absent() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// Formats a value as text, escaping control characters if standard output is a terminal.
-fn format_value(value: &CqlValue) -> String {
+fn values_of(row: &CqlRow) -> impl Iterator<Item = Option<&CqlValue>> {
+    row.cells().map(|(_, value)| value)
+}
+
+/// Pairs the name of each column with its value as JSON.
+fn members<'a>(
+    columns: &'a [ColumnSchema],
+    values: impl Iterator<Item = Option<&'a CqlValue>>,
+) -> impl Iterator<Item = (&'a str, Value)> {
+    columns.iter().zip(values).map(|(column, value)| {
+        (&*column.name, value.map(|value| CellType::of(column.ty.name()).value(&value.to_string())).into())
+    })
+}
+
+/// Converts the value of a single column to a JSON value, and those of several columns to an object.
+fn as_json<'a>(columns: &'a [ColumnSchema], values: impl Iterator<Item = Option<&'a CqlValue>>) -> Value {
+    let mut members = members(columns, values);
+    if columns.len() == 1 { members.next().map(|(_, value)| value).into() } else { members.collect() }
+}
+
+fn tsv_line<'a>(values: impl Iterator<Item = Option<&'a CqlValue>>) -> String {
+    output::tsv(&[values.map(|value| Some(value?.to_string().into())).collect()])
+}
+
+/// Formats several values as tab-separated cells. A single value is formatted as it is, except that control
+/// characters are escaped if standard output is a terminal.
+fn format_row(row: &CqlRow) -> String {
+    let [Some(value)] = values_of(row).collect::<Vec<_>>()[..] else {
+        return tsv_line(values_of(row)).trim_end_matches('\n').to_owned();
+    };
     let text = value.to_string();
     if !std::io::stdout().is_terminal() {
         return text;
@@ -156,23 +195,21 @@ pub async fn put(args: PutArgs) -> anyhow::Result<ExitCode> {
         },
     };
     let table = TableClient::open(&args.target).await?;
-    let columns = &table.columns;
-    let key = columns.key_from_text(&args.key)?;
-    let value = match bytes {
-        None => columns.value_from_text(&args.value)?,
-        Some(bytes) => match columns.value_type {
-            ColumnType::Text | ColumnType::Ascii | ColumnType::Blob => bytes.into(),
-            _ => columns.value_from_text(String::from_utf8_lossy(&bytes).trim())?,
-        },
+    let key = table.parse_key(&args.key)?;
+    let ty = &table.schema.only_value_column()?.ty;
+    let value = match (bytes, ty) {
+        (None, _) => CqlValue::from_text(ty, &args.value)?,
+        (Some(bytes), ColumnType::Text | ColumnType::Ascii | ColumnType::Blob) => bytes.into(),
+        (Some(bytes), _) => CqlValue::from_text(ty, String::from_utf8_lossy(&bytes).trim())?,
     };
-    let mut write = table.client.put(&args.target.table, key, value);
+    let mut write = table.client.put(&args.target.table, &key, value);
     if let Some(context) = &args.context {
         write = write.context(Context::new(context));
     }
     if let Some(ttl) = args.ttl {
         write = write.ttl(ttl);
     }
-    table.write(write, &args.key, args.format).await
+    table.write(write, &key, args.format).await
 }
 
 /// Reads a value from `source`; fails if it exceeds the maximum value size of any node.
@@ -191,32 +228,39 @@ fn read_value(source: impl Read, name: &str) -> anyhow::Result<Vec<u8>> {
 /// Fails if the settings or the key are invalid, or the delete fails.
 pub async fn delete(args: DeleteArgs) -> anyhow::Result<ExitCode> {
     let table = TableClient::open(&args.target).await?;
-    let mut write = table.client.delete(&args.target.table, table.columns.key_from_text(&args.key)?);
+    let key = table.parse_key(&args.key)?;
+    let mut write = table.client.delete(&args.target.table, &key);
     if let Some(context) = &args.context {
         write = write.context(Context::new(context));
     }
-    table.write(write, &args.key, args.format).await
+    table.write(write, &key, args.format).await
 }
 
-/// Prints the rows of a table page by page, up to `--limit`.
+/// Prints the rows of a table or partition page by page, up to `--limit`.
 ///
 /// # Errors
 ///
 /// Fails if the settings are invalid, a page cannot be read, or the output cannot be written.
 pub async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
     let table = TableClient::open(&args.target).await?;
-    let mut scan = table.client.scan(&args.target.table);
+    let mut scan = match &args.partition {
+        Some(prefix) => table.client.slice(&args.target.table, table.parse_key(prefix)?),
+        None => table.client.scan(&args.target.table),
+    };
+    if args.reverse {
+        scan = scan.reversed();
+    }
     if let Some(limit) = args.limit {
         scan = scan.limit(limit);
     }
-    let mut rows = scan.rows();
+    let mut rows = scan.all_columns();
     let mut left = args.limit.unwrap_or(u64::MAX);
     let mut out = BufferedStdout::new();
     while left > 0
         && let Some(row) = rows.next().await
     {
         match row {
-            Ok(row) => out.write(line(&row, &table.columns, args.format).as_bytes())?,
+            Ok(row) => out.write(line(&row, &table.schema, args.format).as_bytes())?,
             Err(error) => {
                 // Flush the rows that were read before the error.
                 out.flush()?;
@@ -229,16 +273,10 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn line(row: &ScanRow, columns: &TableColumns, format: Format) -> String {
-    let (key, value) = (row.key.to_string(), row.value.to_string());
+fn line(row: &ScanRow<CqlRow>, schema: &TableSchema, format: Format) -> String {
+    let values = (0..schema.primary_key().len()).map(|index| row.key.get(index)).chain(values_of(&row.value));
     match format {
-        Format::Text => output::tsv(&[vec![Some(key.into()), Some(value.into())]]),
-        Format::Json => object(
-            [
-                (columns.key.as_str(), CellType::of(columns.key_type.name()).value(&key)),
-                (columns.value.as_str(), CellType::of(columns.value_type.name()).value(&value)),
-            ]
-            .into_iter(),
-        ),
+        Format::Text => tsv_line(values),
+        Format::Json => object(members(&schema.columns, values)),
     }
 }

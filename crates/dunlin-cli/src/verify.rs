@@ -4,10 +4,11 @@
 
 use crate::args::VerifyArgs;
 use crate::copy::dialect::CsvDialect;
-use crate::copy::mapping::{CsvField, Mapping};
-use crate::copy::records::{CsvCells, CsvReader};
+use crate::copy::mapping::{Mapping, listed};
+use crate::copy::records::CsvReader;
+use crate::copy::values::{ParsedRecord, RecordValues, literal};
 use anyhow::{Context, bail};
-use dunlin_client::{Connection, StatementReply, TableColumns};
+use dunlin_client::{ColumnSchema, Connection, SharedText, StatementReply};
 use dunlin_terminal::{ProgressReporter, outln, printable};
 use std::collections::{BTreeMap, VecDeque};
 use std::process::ExitCode;
@@ -25,8 +26,12 @@ const DIFFERENCES_MAX: usize = 1 << 20;
 struct ExpectedValues {
     line: u64,
     key: String,
+    /// Whether these are the static values of a partition.
+    is_static: bool,
+    /// The statement that reads the values.
+    select: String,
     context: String,
-    /// The values as CQL literals, so that `1` and `01` compare as the same number.
+    /// Each sibling's values as CQL literals, so that `1` and `01` compare as the same number.
     values: Vec<String>,
 }
 
@@ -60,31 +65,25 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
     let mut connection = settings.connector().connect(&settings.hosts()[0]).await?;
     connection.execute(&format!("CONSISTENCY {}", settings.consistency)).await?;
     let table = &args.target.table;
-    let columns =
-        connection.columns(table).await?.with_context(|| format!("table {table} does not exist"))?;
+    let schema = connection.schema(table).await?.with_context(|| format!("table {table} does not exist"))?;
     let mut records = CsvReader::new(file, CsvDialect::default());
-    let mut mapping = Mapping::plain();
+    let mut mapping = Mapping::new(&schema, &[]).map_err(anyhow::Error::msg)?;
     if args.header {
         let Some(header) = records.next().await.with_context(|| name.clone())? else {
             bail!("{name} is empty, but a header row was expected");
         };
-        let found = header.cells.and_then(|cells| Mapping::from_header(&columns, &cells, &[]));
+        let found = header.cells.and_then(|cells| Mapping::from_header(&schema, &cells, &[]));
         mapping = found.map_err(|reason| anyhow::anyhow!("{name}: header: {reason}"))?;
     }
-    let mut run = ReadPipeline {
-        select: select(&columns, table),
-        waiting: VecDeque::new(),
-        bytes: 0,
-        connection,
-        columns,
-    };
+    let mut run = ReadPipeline { mapping, connection, waiting: VecDeque::new(), bytes: 0 };
     let mut results = VerifyResults::default();
     let mut progress = ProgressReporter::start();
     let mut open: Option<ExpectedValues> = None;
+    let mut last_statics = None;
     while let Some(record) = records.next().await.with_context(|| name.clone())? {
-        let row = record.cells.and_then(|cells| expected(&run.columns, &mapping, record.line, &cells));
-        let row = match row {
-            Ok(row) => row,
+        let parsed = record.cells.and_then(|cells| ParsedRecord::new(&run.mapping, &cells));
+        let ParsedRecord { statics, row } = match parsed {
+            Ok(parsed) => parsed,
             Err(reason) => {
                 results.unreadable += 1;
                 if results.unreadable <= SHOWN_MAX {
@@ -93,6 +92,11 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
                 continue;
             }
         };
+        if let Some(values) = statics.as_ref().filter(|_| statics != last_statics) {
+            run.queue_read(ExpectedValues::new(&run.mapping, record.line, values), &mut results).await?;
+        }
+        last_statics = statics;
+        let Some(row) = row.map(|row| ExpectedValues::new(&run.mapping, record.line, &row)) else { continue };
         match &mut open {
             Some(open) if !row.context.is_empty() && open.key == row.key && open.context == row.context => {
                 open.values.extend(row.values);
@@ -114,31 +118,31 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
     report(&results)
 }
 
-fn select(columns: &TableColumns, table: &dunlin_client::TableName) -> String {
-    format!("SELECT {} FROM {table} WHERE {} = ", columns.value_name(), columns.key_name())
+impl ExpectedValues {
+    fn new(mapping: &Mapping, line: u64, record: &RecordValues) -> ExpectedValues {
+        let is_static = record.key.len() < mapping.key.len();
+        // The partition key is selected too, because DISTINCT requires it and the file may have no values.
+        let selected = listed(compared_columns(mapping, is_static).chain(mapping.schema.partition_key()));
+        let (distinct, table) = (if is_static { "DISTINCT " } else { "" }, &mapping.schema.name);
+        ExpectedValues {
+            line,
+            key: listed(&record.key),
+            is_static,
+            select: format!("SELECT {distinct}{selected} FROM {table} WHERE {}", record.condition(mapping)),
+            context: record.context.clone(),
+            values: vec![listed(&record.values)],
+        }
+    }
 }
 
-fn expected(
-    columns: &TableColumns,
-    mapping: &Mapping,
-    line: u64,
-    cells: &CsvCells,
-) -> Result<ExpectedValues, String> {
-    if cells.len() != mapping.width() {
-        return Err(format!("the row has {} columns, not {}", cells.len(), mapping.width()));
-    }
-    let key = columns.key_literal(&cells.text(mapping.key())?).map_err(|error| error.0)?;
-    let value = columns.value_literal(&cells.text(mapping.value())?).map_err(|error| error.0)?;
-    let context = match mapping.index_of(CsvField::Context) {
-        Some(index) => cells.text(index)?.into_owned(),
-        None => String::new(),
-    };
-    Ok(ExpectedValues { line, key: key.to_string(), context, values: vec![value.to_string()] })
+/// Returns the file's static or regular columns.
+fn compared_columns(mapping: &Mapping, is_static: bool) -> impl Iterator<Item = &ColumnSchema> {
+    let group = if is_static { &mapping.statics } else { &mapping.regulars };
+    group.columns.iter().map(|(_, column)| column)
 }
 
 struct ReadPipeline {
-    select: String,
-    columns: TableColumns,
+    mapping: Mapping,
     connection: Connection,
     waiting: VecDeque<ExpectedValues>,
     /// Total size in bytes of the expected values of the reads in flight.
@@ -151,7 +155,7 @@ impl ReadPipeline {
         expected: ExpectedValues,
         results: &mut VerifyResults,
     ) -> anyhow::Result<()> {
-        self.connection.queue(&format!("{}{}", self.select, expected.key));
+        self.connection.queue(&expected.select);
         self.bytes += expected.values.iter().map(String::len).sum::<usize>();
         self.waiting.push_back(expected);
         if self.waiting.len() >= WINDOW || self.bytes > WINDOW_BYTES {
@@ -172,7 +176,7 @@ impl ReadPipeline {
     }
 
     async fn compare(&mut self, results: &mut VerifyResults) -> anyhow::Result<()> {
-        let Some(ExpectedValues { line, key, mut values, .. }) = self.waiting.pop_front() else {
+        let Some(ExpectedValues { line, key, is_static, mut values, .. }) = self.waiting.pop_front() else {
             return Ok(());
         };
         let reply = self.connection.receive().await?.with_context(|| format!("cannot read key {key}"))?;
@@ -180,7 +184,7 @@ impl ReadPipeline {
         results.checked += 1;
         values.sort_unstable();
         values.dedup();
-        match self.find_mismatch(&reply, &values) {
+        match self.find_mismatch(&reply, is_static, &values) {
             None => drop(results.mismatches.remove(&key)),
             Some(mismatch)
                 if results.mismatches.len() < DIFFERENCES_MAX || results.mismatches.contains_key(&key) =>
@@ -192,15 +196,18 @@ impl ReadPipeline {
         Ok(())
     }
 
-    fn find_mismatch(&self, reply: &StatementReply, expected: &[String]) -> Option<Mismatch> {
-        let cell = |row: &Vec<Option<dunlin_client::SharedText>>| {
-            let text = row.first().and_then(|cell| cell.as_deref()).unwrap_or_default();
-            match self.columns.value_literal(text) {
-                Ok(literal) => literal.to_string(),
-                Err(_) => text.to_owned(),
-            }
+    fn find_mismatch(
+        &self,
+        reply: &StatementReply,
+        is_static: bool,
+        expected: &[String],
+    ) -> Option<Mismatch> {
+        let values = |row: &Vec<Option<SharedText>>| {
+            listed(compared_columns(&self.mapping, is_static).zip(row).map(|(column, cell)| {
+                literal(column, cell.as_deref()).map_or_else(|_| listed(cell), |literal| literal.to_string())
+            }))
         };
-        let mut found: Vec<String> = reply.rows.iter().map(cell).collect();
+        let mut found: Vec<String> = reply.rows.iter().map(values).collect();
         found.sort_unstable();
         match found.as_slice() {
             [] => Some(Mismatch::Missing),

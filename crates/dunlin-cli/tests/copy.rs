@@ -253,7 +253,7 @@ fn header_columns_are_mapped_by_name_and_unknown_ones_rejected() {
     assert_eq!(table.values("k"), ["v"]);
     for (text, part) in [
         ("lemma,gloss\na,b\n", "\"lemma\" is not one of the columns key, value"),
-        ("key\na\n", "value is missing"),
+        ("value\na\n", "key is missing"),
         ("key,value,note\na,b,c\n", "\"note\" is not one of the columns"),
         ("", "the file is empty"),
     ] {
@@ -309,7 +309,7 @@ fn export_is_atomic() {
     let (status, out, err) = copy(&host, &format!("{statement} WITH header = true"));
     assert_eq!((status, err.as_str()), (0, ""));
     assert!(out.starts_with("2 rows written in "), "{out}");
-    assert_eq!(std::fs::read_to_string(&file).unwrap(), "key,value\na,\"x,y\"\nb,\"\"\n");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "key,value\na,\"x,y\"\nb,\n");
     // Siblings cannot be represented in two columns.
     let host = with_rows(["ROW\ta\t1\n", "ROW\ta\t2\n"]);
     let (status, out, err) = copy(&host, &statement);

@@ -1,16 +1,20 @@
 //! The calls of a [`crate::Client`]. Each call is a builder for its options and runs when awaited.
 
 mod batch;
+mod clauses;
 mod execute;
 mod get;
 mod limits;
+mod row_stream;
 mod scan;
 mod selection;
 mod write;
 
 pub use batch::{BatchCall, BatchResults};
+pub(crate) use clauses::ClusteringBounds;
 pub use execute::ExecuteCall;
 pub use get::{GetCall, GetResult, MultiGetCall};
-pub use scan::{RowStream, ScanCall, ScanRow};
+pub use row_stream::{RowStream, ScanRow};
+pub use scan::ScanCall;
 pub(crate) use write::KeyChange;
 pub use write::{WriteKeyCall, WriteReceipt};

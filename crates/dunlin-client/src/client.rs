@@ -1,12 +1,16 @@
 //! The cluster-level client.
 
-use crate::call::{BatchCall, ExecuteCall, GetCall, KeyChange, MultiGetCall, ScanCall, WriteKeyCall};
-use crate::columns::TableColumns;
+use crate::call::{
+    BatchCall, ClusteringBounds, ExecuteCall, GetCall, KeyChange, MultiGetCall, ScanCall, WriteKeyCall,
+};
 use crate::dispatch::Dispatch;
 use crate::error::ClientError;
+use crate::key::CqlKey;
 use crate::row::CqlRow;
+use crate::schema::TableSchema;
 use crate::value::CqlValue;
 use dunlin_cql::name::TableName;
+use std::ops::RangeBounds;
 use std::sync::Arc;
 
 /// A client for a Dunlin cluster. Clones share all state, so use one client per process.
@@ -52,8 +56,8 @@ impl Client {
         self.dispatch.cluster.addresses()
     }
 
-    /// Reads a key. For a table with several value columns, finish the call with [`GetCall::columns`] or
-    /// [`GetCall::all_columns`].
+    /// Reads the row with this primary key, which is a tuple if it has several columns. For a table with several
+    /// value columns, finish the call with [`GetCall::columns`] or [`GetCall::all_columns`].
     ///
     /// # Examples
     ///
@@ -67,13 +71,13 @@ impl Client {
     /// assert_eq!(found.values, ["3 apples"]);
     /// # Ok(()) });
     /// ```
-    pub fn get<'a>(&'a self, table: &'a TableName, key: impl Into<CqlValue>) -> GetCall<'a> {
+    pub fn get<'a>(&'a self, table: &'a TableName, key: impl Into<CqlKey>) -> GetCall<'a> {
         GetCall::new(&self.dispatch, table, key.into())
     }
 
     /// Reads several keys concurrently and independently. Results are in the order of the keys, and a failed
     /// read does not affect the others.
-    pub fn multi_get<'a, K: Into<CqlValue>>(
+    pub fn multi_get<'a, K: Into<CqlKey>>(
         &'a self,
         table: &'a TableName,
         keys: impl IntoIterator<Item = K>,
@@ -108,13 +112,14 @@ impl Client {
     pub fn put<'a>(
         &'a self,
         table: &'a TableName,
-        key: impl Into<CqlValue>,
+        key: impl Into<CqlKey>,
         value: impl Into<CqlValue>,
     ) -> WriteKeyCall<'a> {
         WriteKeyCall::new(&self.dispatch, table, key.into(), KeyChange::Value(value.into()))
     }
 
-    /// Writes the cells of `row`, and leaves the key's other cells unchanged.
+    /// Writes the cells of `row`, and leaves the key's other cells unchanged. If all cells are static, the
+    /// partition key is enough.
     ///
     /// # Examples
     ///
@@ -132,7 +137,7 @@ impl Client {
     pub fn put_row<'a>(
         &'a self,
         table: &'a TableName,
-        key: impl Into<CqlValue>,
+        key: impl Into<CqlKey>,
         row: CqlRow,
     ) -> WriteKeyCall<'a> {
         WriteKeyCall::new(&self.dispatch, table, key.into(), KeyChange::Row(row))
@@ -140,8 +145,26 @@ impl Client {
 
     /// Deletes a key. Without a causal context, it supersedes the values that the coordinating replica
     /// stores.
-    pub fn delete<'a>(&'a self, table: &'a TableName, key: impl Into<CqlValue>) -> WriteKeyCall<'a> {
+    pub fn delete<'a>(&'a self, table: &'a TableName, key: impl Into<CqlKey>) -> WriteKeyCall<'a> {
         WriteKeyCall::new(&self.dispatch, table, key.into(), KeyChange::Delete)
+    }
+
+    /// Deletes all rows whose primary key starts with `prefix`: a partition key, optionally followed by clustering
+    /// values. Deleting a whole partition also deletes its static values. The call is retried only if it was
+    /// certainly not applied.
+    pub fn delete_all<'a>(&'a self, table: &'a TableName, prefix: impl Into<CqlKey>) -> WriteKeyCall<'a> {
+        self.delete_range::<CqlValue>(table, prefix, ..)
+    }
+
+    /// Like [`Client::delete_all`], but deletes only the rows whose next clustering value is in `range`.
+    pub fn delete_range<'a, V: Into<CqlValue> + Clone>(
+        &'a self,
+        table: &'a TableName,
+        prefix: impl Into<CqlKey>,
+        range: impl RangeBounds<V>,
+    ) -> WriteKeyCall<'a> {
+        let change = KeyChange::DeleteRange(ClusteringBounds::new(range));
+        WriteKeyCall::new(&self.dispatch, table, prefix.into(), change)
     }
 
     /// Executes several writes concurrently, each with its own result. A batch is not a transaction. Writes
@@ -186,7 +209,34 @@ impl Client {
     /// # Ok(()) });
     /// ```
     pub fn scan(&self, table: &TableName) -> ScanCall {
-        ScanCall::new(&self.dispatch, table)
+        ScanCall::new(&self.dispatch, table, None)
+    }
+
+    /// Reads the rows whose primary key starts with `prefix`: a partition key, optionally followed by clustering
+    /// values. Only one page is in memory at a time, however wide the partition is.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use dunlin_client::TableName;
+    /// # dunlin_tests::doctest::with_client(async |client, _| {
+    /// client.execute("CREATE TABLE dunlin.chat (room text, seq int, body text, PRIMARY KEY (room, seq))").await?;
+    /// let chat: TableName = "dunlin.chat".parse()?;
+    /// for (seq, body) in [(1, "a"), (2, "b"), (3, "c"), (4, "d")] {
+    ///     client.put(&chat, ("lobby", seq), body).await?;
+    /// }
+    /// client.delete_range(&chat, "lobby", ..=1).await?;
+    ///
+    /// let mut found = Vec::new();
+    /// let mut rows = client.slice(&chat, "lobby").range(..4).reversed().rows();
+    /// while let Some(row) = rows.next().await {
+    ///     found.push(row?.value);
+    /// }
+    /// assert_eq!(found, ["c", "b"]);
+    /// # Ok(()) });
+    /// ```
+    pub fn slice(&self, table: &TableName, prefix: impl Into<CqlKey>) -> ScanCall {
+        ScanCall::new(&self.dispatch, table, Some(prefix.into()))
     }
 
     /// Executes one raw statement. Session statements (`USE`, `CONSISTENCY`, ...) are rejected, because
@@ -208,20 +258,18 @@ impl Client {
         ExecuteCall::new(&self.dispatch, statement)
     }
 
-    /// Returns a table's columns and their types, from the client's cache if the table was used before.
+    /// Returns a table's columns and conflict mode.
+    ///
+    /// The client caches them for up to ten seconds, and refreshes them when a call does not match them. Reads
+    /// of all columns may omit a column that another client added within that time.
     ///
     /// # Errors
     ///
-    /// Fails if the table does not exist, does not have exactly one value column, has unsupported column
-    /// types, or cannot be looked up on any node.
-    pub async fn columns(&self, table: &TableName) -> Result<Arc<TableColumns>, ClientError> {
-        let cached = self.dispatch.cached_schema(table).and_then(|schema| TableColumns::of(&schema).ok());
-        match cached {
-            Some(columns) => Ok(Arc::new(columns)),
-            None => {
-                let schema = self.dispatch.fetch_schema(table, self.dispatch.deadline(None)).await?;
-                TableColumns::of(&schema).map(Arc::new)
-            }
+    /// Fails if the table does not exist, has unsupported column types, or cannot be looked up on any node.
+    pub async fn schema(&self, table: &TableName) -> Result<Arc<TableSchema>, ClientError> {
+        match self.dispatch.schemas.get(table) {
+            Some(schema) => Ok(schema),
+            None => self.dispatch.fetch_schema(table, self.dispatch.deadline(None)).await,
         }
     }
 }

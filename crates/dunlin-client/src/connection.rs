@@ -7,10 +7,10 @@
 )]
 
 use crate::address::NodeAddress;
-use crate::columns::TableColumns;
 use crate::error::{ClientError, timed_out};
 use crate::probe::{HANDSHAKE_MAX, speaks_tls};
 use crate::reply::{ErrorReply, StatementReply, outcome};
+use crate::schema::TableSchema;
 use crate::statement;
 use crate::stream::MaybeTlsStream;
 use crate::tls;
@@ -203,8 +203,8 @@ impl Connection {
     /// # Errors
     ///
     /// Fails if the query fails; see [`Connection::execute`].
-    pub async fn columns(&mut self, table: &TableName) -> Result<Option<TableColumns>, ClientError> {
-        Ok(TableColumns::find(&self.execute(&TableColumns::query(table)).await?, table))
+    pub async fn schema(&mut self, table: &TableName) -> Result<Option<TableSchema>, ClientError> {
+        Ok(TableSchema::find(&self.execute(&TableSchema::query(table)).await?, table))
     }
 
     /// Sends one statement and waits for its reply.

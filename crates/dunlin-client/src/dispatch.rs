@@ -13,11 +13,11 @@ use crate::peers::PEERS_QUERY;
 use crate::reply::StatementReply;
 use crate::retry::{Idempotence, retry_delay};
 use crate::schema::TableSchema;
+use crate::schema_cache::SchemaCache;
 use bytes::Bytes;
 use dunlin_cql::name::TableName;
 use dunlin_types::ErrorCode;
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -38,7 +38,7 @@ pub(crate) struct Dispatch {
     pub idempotent_writes: bool,
     pub discovery: bool,
     /// Cached schemas of the tables used so far.
-    schemas: Mutex<BTreeMap<String, Arc<TableSchema>>>,
+    pub schemas: SchemaCache,
     /// Background task that refreshes the node list; started by the first statement.
     refresh_task: OnceLock<JoinHandle<()>>,
 }
@@ -72,7 +72,7 @@ impl Dispatch {
             timeout,
             idempotent_writes,
             discovery,
-            schemas: Mutex::default(),
+            schemas: SchemaCache::default(),
             refresh_task: OnceLock::new(),
         }
     }
@@ -153,14 +153,14 @@ impl Dispatch {
         table: &TableName,
         idempotence: Idempotence,
         deadline: CallDeadline,
-        statement: impl Fn(&TableSchema) -> Result<dunlin_cql::Statement, ClientError>,
+        statement: impl Fn(&TableSchema) -> Result<String, ClientError>,
     ) -> Result<(StatementReply, Arc<TableSchema>), ClientError> {
-        let cached = self.cached_schema(table);
+        let cached = self.schemas.get(table);
         let schema = match &cached {
             Some(cached) => cached.clone(),
             None => self.fetch_schema(table, deadline).await?,
         };
-        let outcome = match statement(&schema).map(|statement| text(&statement)) {
+        let outcome = match statement(&schema).map(text) {
             Ok(text) => self.run(text, idempotence, deadline).await,
             Err(error) => Err(error),
         };
@@ -170,7 +170,9 @@ impl Dispatch {
         };
         let may_be_stale = match &error {
             ClientError::Failed(failure) => failure.kind() == Some(ErrorCode::Invalid),
-            ClientError::NoColumn { .. } | ClientError::NotSingleValue { .. } => true,
+            ClientError::NoColumn { .. }
+            | ClientError::NotSingleValue { .. }
+            | ClientError::KeyLength { .. } => true,
             _ => false,
         };
         // A schema fetched for this call is already fresh, so fetching it again would not help.
@@ -182,7 +184,7 @@ impl Dispatch {
             return Err(error);
         }
         // Safe even if not idempotent: the first statement was either never sent or rejected as invalid.
-        let reply = self.run(text(&statement(&fresh)?), idempotence, deadline).await?;
+        let reply = self.run(text(statement(&fresh)?), idempotence, deadline).await?;
         Ok((reply, fresh))
     }
 
@@ -194,20 +196,9 @@ impl Dispatch {
     ) -> Result<Arc<TableSchema>, ClientError> {
         let query = Bytes::from(format!("{};\n", TableSchema::query(table)));
         let listed = self.run(query, Idempotence::ReadOnly, deadline).await?;
-        let name = table.to_string();
-        let mut all = self.schemas.lock().expect("the schema cache mutex is not poisoned");
-        let Some(found) = TableSchema::find(&listed, table) else {
-            all.remove(&name);
-            return Err(ClientError::NoTable { table: name });
-        };
-        let found = Arc::new(found);
-        all.insert(name, found.clone());
-        Ok(found)
-    }
-
-    /// Returns a table's cached schema, if any.
-    pub(crate) fn cached_schema(&self, table: &TableName) -> Option<Arc<TableSchema>> {
-        self.schemas.lock().expect("the schema cache mutex is not poisoned").get(&table.to_string()).cloned()
+        let found = TableSchema::find(&listed, table).map(Arc::new);
+        self.schemas.set(table, found.clone());
+        found.ok_or_else(|| ClientError::NoTable { table: table.to_string() })
     }
 
     fn start_discovery(self: &Arc<Self>) {
@@ -243,8 +234,8 @@ async fn refresh(dispatch: Weak<Dispatch>) {
 }
 
 /// Encodes a statement for sending.
-fn text(statement: &dunlin_cql::Statement) -> Bytes {
-    Bytes::from(format!("{statement};\n"))
+fn text(statement: String) -> Bytes {
+    Bytes::from(statement + ";\n")
 }
 
 /// Returns the later error, unless only the earlier one says that a write may have been applied: a later

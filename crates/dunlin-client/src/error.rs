@@ -97,6 +97,16 @@ pub enum ClientError {
         /// The name that was given.
         column: String,
     },
+    /// A key has too few or too many values for the call. Nothing was sent.
+    #[error("a key of {given} values does not fit this operation: the primary key of {table} is ({columns})")]
+    KeyLength {
+        /// Name of the table.
+        table: String,
+        /// The columns of the primary key, separated by commas.
+        columns: String,
+        /// Number of values given.
+        given: usize,
+    },
     /// A single value was read or written, but the table does not have exactly one value column. Use a
     /// [`crate::CqlRow`] instead. Nothing was sent.
     #[error("table {table} has {columns} value columns, but this operation requires exactly one")]

@@ -1,95 +1,139 @@
-//! Table definitions as the client caches them, read from `system.tables`.
+//! Table definitions as the client reads them from `system.tables`.
 
 use crate::error::ClientError;
 use crate::reply::StatementReply;
 use dunlin_cql::Literal;
-use dunlin_cql::name::TableName;
+use dunlin_cql::name::{Quoted, TableName};
+use dunlin_cql::system::parse_column_list;
 use dunlin_types::ConflictMode;
-use dunlin_types::schema::ColumnType;
+use dunlin_types::schema::{ColumnKind, ColumnType};
+use std::fmt;
 use std::sync::Arc;
 
 /// Keyspace assumed for unqualified table names.
 pub(crate) const KEYSPACE: &str = "dunlin";
 
-/// Separator of the lists of value column names and types in `system.tables`.
-const SEPARATOR: &str = ", ";
-
-/// A table's key column, value columns and conflict mode.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct TableSchema {
+/// A table's columns and conflict mode.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TableSchema {
+    /// Name of the table, with its keyspace.
     pub name: TableName,
-    pub key: String,
-    pub key_type: ColumnType,
-    /// The columns other than the key, in the order of their definition.
-    pub values: Vec<ColumnSchema>,
+    /// The partition key, clustering, static and regular columns, in that order.
+    pub columns: Vec<ColumnSchema>,
+    /// Whether concurrent writes are kept as siblings.
     pub conflicts: ConflictMode,
 }
 
-/// Name and type of a value column.
+/// A column of a table. [`fmt::Display`] formats its name, quoted as needed for a statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ColumnSchema {
+pub struct ColumnSchema {
+    /// Name of the column, without quotes.
     pub name: Arc<str>,
-    pub value_type: ColumnType,
+    /// Type of the column's values.
+    pub ty: ColumnType,
+    /// The column's role in the table.
+    pub kind: ColumnKind,
+}
+
+impl fmt::Display for ColumnSchema {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Quoted(&self.name).fmt(f)
+    }
 }
 
 impl TableSchema {
     /// Returns the statement that lists the tables with this name in all keyspaces.
-    pub(crate) fn query(table: &TableName) -> String {
+    pub fn query(table: &TableName) -> String {
         let name = Literal::Text(table.table.clone());
         format!("SELECT * FROM system.tables WHERE table_name = {name}")
     }
 
-    /// Extracts a table's definition from the reply to [`TableSchema::query`]. Returns `None` if the table does
-    /// not exist or has columns that this client does not support.
-    pub(crate) fn find(reply: &StatementReply, table: &TableName) -> Option<TableSchema> {
-        let keyspace = table.keyspace.as_deref().unwrap_or(KEYSPACE);
-        let cell_of = |row: usize, name| reply.rows[row].get(reply.column(name)?)?.as_deref();
-        let row = (0..reply.rows.len()).find(|&row| {
-            cell_of(row, "keyspace_name") == Some(keyspace)
-                && cell_of(row, "table_name") == Some(&*table.table)
-        })?;
-        let cell = |name| cell_of(row, name);
-        let lww = ConflictMode::LastWriteWins;
-        Some(TableSchema {
-            name: table.clone(),
-            key: cell("key_column")?.to_owned(),
-            key_type: ColumnType::from_name(cell("key_type")?)?,
-            values: parse_columns(cell("value_column")?, cell("value_type")?)?,
-            conflicts: if cell("conflicts") == Some(lww.name()) { lww } else { ConflictMode::Siblings },
+    /// Returns the tables in a reply to `SELECT * FROM system.tables`, except those with column types that this
+    /// client does not support.
+    pub fn all(reply: &StatementReply) -> impl Iterator<Item = TableSchema> {
+        reply.rows.iter().filter_map(|row| {
+            let cell = |name| row.get(reply.column(name)?)?.as_deref();
+            let columns = match cell("columns") {
+                Some(list) => parse_column_list(list)?
+                    .into_iter()
+                    .map(|(name, ty, kind)| ColumnSchema { name: name.into(), ty, kind })
+                    .collect(),
+                // Nodes before protocol revision 5 have only these lists, and one key column.
+                None => [
+                    pair_lists(cell("key_column")?, cell("key_type")?, ColumnKind::PartitionKey)?,
+                    pair_lists(cell("value_column")?, cell("value_type")?, ColumnKind::Regular)?,
+                ]
+                .concat(),
+            };
+            let (keyspace, table) = (cell("keyspace_name")?.to_owned(), cell("table_name")?.to_owned());
+            let lww = ConflictMode::LastWriteWins;
+            Some(TableSchema {
+                name: TableName { keyspace: Some(keyspace), table },
+                columns,
+                conflicts: if cell("conflicts") == Some(lww.name()) { lww } else { ConflictMode::Siblings },
+            })
         })
     }
 
-    /// Returns the value column of a table that has exactly one.
-    pub(crate) fn only_column(&self) -> Result<&ColumnSchema, ClientError> {
-        match self.values.as_slice() {
+    /// Extracts a table from the reply to [`TableSchema::query`]. Returns `None` if the table does not exist or
+    /// has column types that this client does not support.
+    pub fn find(reply: &StatementReply, table: &TableName) -> Option<TableSchema> {
+        let keyspace = table.keyspace.as_deref().unwrap_or(KEYSPACE);
+        TableSchema::all(reply)
+            .find(|found| found.name.keyspace.as_deref() == Some(keyspace) && found.name.table == table.table)
+    }
+
+    /// Returns the columns of the partition key.
+    pub fn partition_key(&self) -> &[ColumnSchema] {
+        &self.columns[..self.columns.partition_point(|column| column.kind == ColumnKind::PartitionKey)]
+    }
+
+    /// Returns the columns of the partition key, followed by the clustering columns.
+    pub fn primary_key(&self) -> &[ColumnSchema] {
+        &self.columns[..self.columns.partition_point(|column| column.kind.is_key())]
+    }
+
+    /// Returns the static and regular columns.
+    pub fn value_columns(&self) -> &[ColumnSchema] {
+        &self.columns[self.primary_key().len()..]
+    }
+
+    /// Returns the only static or regular column.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table has none or several.
+    pub fn only_value_column(&self) -> Result<&ColumnSchema, ClientError> {
+        match self.value_columns() {
             [column] => Ok(column),
             all => Err(ClientError::NotSingleValue { table: self.name.to_string(), columns: all.len() }),
         }
     }
 
-    /// Returns a column by which to select a key's causal context, if the table has contexts. All value columns
-    /// of a key share one context.
-    pub(crate) fn context_column(&self) -> Option<&ColumnSchema> {
-        self.values.first().filter(|_| self.conflicts == ConflictMode::Siblings)
+    /// Returns a column by which to select a row's causal context, if the table has contexts. All regular
+    /// columns of a row share one context.
+    pub fn context_column(&self) -> Option<&ColumnSchema> {
+        let regular = self.columns.iter().find(|column| column.kind == ColumnKind::Regular);
+        regular.filter(|_| self.conflicts == ConflictMode::Siblings)
     }
 
-    /// Returns the value column with this name.
-    pub(crate) fn column(&self, name: &str) -> Result<&ColumnSchema, ClientError> {
-        let found = self.values.iter().find(|column| *column.name == *name);
+    /// Returns the static or regular column with this name.
+    pub(crate) fn value_column(&self, name: &str) -> Result<&ColumnSchema, ClientError> {
+        let found = self.value_columns().iter().find(|column| *column.name == *name);
         found.ok_or_else(|| ClientError::NoColumn { table: self.name.to_string(), column: name.to_owned() })
     }
 }
 
-/// Pairs the lists of column names and types. Returns `None` if a type is unknown, or if there are several
-/// columns and a name contains the separator.
-fn parse_columns(names: &str, types: &str) -> Option<Vec<ColumnSchema>> {
-    let types: Vec<&str> = types.split_terminator(SEPARATOR).collect();
-    let names = if types.len() == 1 { vec![names] } else { names.split_terminator(SEPARATOR).collect() };
+/// Pairs comma-separated lists of unquoted names and of types. Returns `None` if a type is unknown, or if there
+/// are several columns and a name contains the separator.
+fn pair_lists(names: &str, types: &str, kind: ColumnKind) -> Option<Vec<ColumnSchema>> {
+    let types: Vec<&str> = types.split_terminator(", ").collect();
+    let names = if types.len() == 1 { vec![names] } else { names.split_terminator(", ").collect() };
     if names.len() != types.len() {
         return None;
     }
-    let column = |(name, of): (&str, &str)| {
-        Some(ColumnSchema { name: name.into(), value_type: ColumnType::from_name(of)? })
+    let column = |(name, ty): (&str, &str)| {
+        Some(ColumnSchema { name: name.into(), ty: ColumnType::from_name(ty)?, kind })
     };
     names.into_iter().zip(types).map(column).collect()
 }
@@ -99,9 +143,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn column_lists_are_split_only_if_unambiguous() {
+    fn lists_of_older_nodes_are_split_only_if_unambiguous() {
         let names = |names, types| {
-            let columns = parse_columns(names, types)?;
+            let columns = pair_lists(names, types, ColumnKind::Regular)?;
             Some(columns.iter().map(|column| &*column.name).collect::<Vec<_>>().join("|"))
         };
         assert_eq!(names("", "").as_deref(), Some(""));
@@ -109,5 +153,28 @@ mod tests {
         assert_eq!(names("a, b", "text").as_deref(), Some("a, b"));
         assert_eq!(names("a, b, c", "text, int"), None);
         assert_eq!(names("a, b", "text, soundex"), None);
+    }
+
+    #[test]
+    fn table_lookup_respects_keyspace_and_quoting() {
+        let rows = [
+            ["other", "T", "k text partition_key", "siblings"],
+            ["Shop", "T", "\"Id\" int partition_key, at int asc, v double regular", "last_write_wins"],
+            ["dunlin", "T", "k soundex partition_key", "siblings"],
+        ];
+        let reply = StatementReply {
+            columns: Some(["keyspace_name", "table_name", "columns", "conflicts"].map(str::to_owned).into()),
+            rows: rows.map(|row| row.map(|cell| Some(cell.into())).into()).into(),
+            ..StatementReply::default()
+        };
+        let found = TableSchema::find(&reply, &"\"Shop\".\"T\"".parse().unwrap()).unwrap();
+        let names = |columns: &[ColumnSchema]| columns.iter().map(ToString::to_string).collect::<Vec<_>>();
+        assert_eq!(names(found.partition_key()), ["\"Id\""]);
+        assert_eq!(names(found.primary_key()), ["\"Id\"", "at"]);
+        assert_eq!(found.only_value_column().unwrap().ty, ColumnType::Double);
+        assert_eq!(found.conflicts, ConflictMode::LastWriteWins);
+        for absent in ["shop.t", "other.t", "\"T\""] {
+            assert_eq!(TableSchema::find(&reply, &absent.parse().unwrap()), None, "{absent}");
+        }
     }
 }

@@ -122,8 +122,13 @@ const READ_KEYWORDS: [&str; 7] = ["SELECT", "EXPLAIN", "DESCRIBE", "DESC", "SHOW
 
 /// Returns whether the statement is read-only and therefore safe to retry.
 pub(crate) fn is_read_only(text: &str) -> bool {
+    starts_with_keyword(text, &READ_KEYWORDS)
+}
+
+/// Returns whether the statement's first word is one of `keywords`.
+pub(crate) fn starts_with_keyword(text: &str, keywords: &[&str]) -> bool {
     let first = statements(text).next().and_then(|piece| split_tokens(piece.body).next());
-    first.is_some_and(|first| READ_KEYWORDS.iter().any(|keyword| keyword.eq_ignore_ascii_case(first)))
+    first.is_some_and(|first| keywords.iter().any(|keyword| keyword.eq_ignore_ascii_case(first)))
 }
 
 fn split_tokens(text: &str) -> impl Iterator<Item = &str> {

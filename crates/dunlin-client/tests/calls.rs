@@ -220,14 +220,14 @@ async fn pages_are_fetched_lazily() {
     let mut rows = client.scan(&t()).rows();
     assert_eq!(seen.count(), 0);
     for i in 0..4 {
-        assert_eq!(rows.next().await.unwrap().unwrap().key, format!("k{i}").as_str());
+        assert_eq!(rows.next().await.unwrap().unwrap().key[0], format!("k{i}").as_str());
     }
     assert_eq!(seen.count(), 2);
     let page = rows.page().cloned().unwrap();
     assert_eq!(page, PageToken::new("p2"));
     drop(rows);
     let mut rows = client.scan(&t()).page(page).rows();
-    assert_eq!(rows.next().await.unwrap().unwrap().key, "k4");
+    assert_eq!(rows.next().await.unwrap().unwrap().key[0], "k4");
 }
 
 #[tokio::test]

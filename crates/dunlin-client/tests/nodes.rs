@@ -154,7 +154,7 @@ async fn many_calls_share_few_connections() {
     let (addr, connections) = batching_node(100).await;
     let client = Client::builder().nodes([addr]).connections_per_node(1).build().unwrap();
     let table = t();
-    client.columns(&table).await.unwrap();
+    client.schema(&table).await.unwrap();
     let found = client.multi_get(&table, (0..100).map(|i| format!("k{i}"))).await;
     for (i, found) in found.into_iter().enumerate() {
         assert_eq!(found.unwrap().values, [format!("k{i}").as_str()]);
@@ -169,7 +169,7 @@ async fn in_flight_limit_is_enforced_with_busy_error() {
     let builder = Client::builder().nodes([addr]).connections_per_node(1).in_flight_max(2);
     let client = builder.timeout(limit).build().unwrap();
     let table = t();
-    client.columns(&table).await.unwrap();
+    client.schema(&table).await.unwrap();
     let (mut timed_out, mut busy) = (0, 0);
     for found in client.multi_get(&table, (0..6).map(|i| format!("k{i}"))).await {
         match found.unwrap_err() {
@@ -209,7 +209,7 @@ fn write_in_flight_at_runtime_shutdown_may_have_been_applied() {
         other.block_on(async { tokio::time::sleep(Duration::from_millis(1500)).await });
     });
     let client = Client::builder().nodes([addr]).idempotent_writes(false).build().unwrap();
-    mine.block_on(client.columns(&t())).unwrap();
+    mine.block_on(client.schema(&t())).unwrap();
     let third = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let outcome = third.block_on(async {
         let table = t();

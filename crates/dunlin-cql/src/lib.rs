@@ -18,6 +18,7 @@ pub mod complete;
 pub mod describe;
 pub mod function;
 pub mod help;
+pub mod key_text;
 pub mod lexer;
 pub mod limits;
 pub mod literal;

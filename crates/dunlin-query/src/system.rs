@@ -1,7 +1,7 @@
 //! Rows of the tables in the `system` keyspace.
 
 use crate::services::ClientServices;
-use dunlin_cql::system::SystemTable;
+use dunlin_cql::system::{SystemTable, column_list};
 use dunlin_cql::{ReplyCell, describe};
 use dunlin_replication::view::View;
 use dunlin_types::NotReadyReason;
@@ -94,8 +94,8 @@ fn tables(view: &View) -> Vec<Vec<ReplyCell>> {
                 ReplyCell::text(&def.keyspace),
                 ReplyCell::text(&def.name),
                 ReplyCell::text(def.id.to_string()),
-                ReplyCell::text(&def.partition_key()[0].name),
-                ReplyCell::text(def.partition_key()[0].ty.name()),
+                joined(def.primary_key().iter().map(|column| column.name.as_str()).collect()),
+                joined(def.primary_key().iter().map(|column| column.ty.name()).collect()),
                 joined(def.value_columns().map(|column| column.name.as_str()).collect()),
                 joined(def.value_columns().map(|column| column.ty.name()).collect()),
                 ReplyCell::text(def.conflicts.name()),
@@ -105,6 +105,7 @@ fn tables(view: &View) -> Vec<Vec<ReplyCell>> {
                 ReplyCell::text(def.compression.name()),
                 ReplyCell::text(&def.speculative_retry),
                 ReplyCell::text(&def.comment),
+                ReplyCell::text(column_list(def.columns())),
             ]
         })
         .collect()

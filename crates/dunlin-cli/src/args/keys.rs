@@ -10,7 +10,7 @@ use std::time::Duration;
     --format json gives {\"key\", \"values\", \"context\"}. An absent key has a context too, for a first write conditional on the key still being absent."
 )]
 pub struct GetArgs {
-    /// The key
+    /// The key; for a primary key of several columns, their values separated by colons
     #[arg(allow_hyphen_values = true)]
     pub key: String,
     #[command(flatten)]
@@ -27,7 +27,7 @@ pub struct GetArgs {
     --format json gives {\"key\", \"applied\", \"context\"}; the context can be passed to the next write of this key."
 )]
 pub struct PutArgs {
-    /// The key
+    /// The key; for a primary key of several columns, their values separated by colons
     #[arg(allow_hyphen_values = true)]
     pub key: String,
     /// The value; - takes it from standard input, @FILE from a file
@@ -54,7 +54,7 @@ pub struct PutArgs {
     after_help = "Example: dunlin delete alice\n--format json gives {\"key\", \"applied\", \"context\"}. Deleting a key that does not exist is not an error."
 )]
 pub struct DeleteArgs {
-    /// The key
+    /// The key; for a primary key of several columns, their values separated by colons
     #[arg(allow_hyphen_values = true)]
     pub key: String,
     /// Causal context from an earlier read or write; only the versions it covers are deleted
@@ -74,6 +74,12 @@ pub struct DeleteArgs {
 pub struct ScanArgs {
     #[command(flatten)]
     pub target: TargetArgs,
+    /// Read only this partition: its key and any leading clustering values, separated by colons
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
+    pub partition: Option<String>,
+    /// Read the partition in the reverse of its clustering order
+    #[arg(long, requires = "partition")]
+    pub reverse: bool,
     /// Stop after this many rows
     #[arg(long)]
     pub limit: Option<u64>,

@@ -2,11 +2,9 @@
 
 use crate::args::BenchArgs;
 use crate::settings::Settings;
-use dunlin_client::{Connection, TableColumns};
+use dunlin_client::Connection;
 use dunlin_cql::Literal;
 use dunlin_cql::name::TableName;
-use dunlin_types::ConflictMode;
-use dunlin_types::schema::ColumnType;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::sync::OnceLock;
@@ -19,7 +17,10 @@ pub struct BenchPlan {
     pub settings: Settings,
     /// The table that the benchmark reads and writes.
     pub table: TableName,
-    pub columns: TableColumns,
+    /// Name of the key column, quoted as needed.
+    pub key_column: String,
+    /// Name of the value column, quoted as needed.
+    pub value_column: String,
     /// Prefix of every key. Neither the prefix nor the value contains characters that need quoting.
     pub prefix: String,
     /// The value used for every write.
@@ -46,13 +47,8 @@ impl BenchPlan {
             hosts: settings.hosts(),
             settings,
             table: TableName { keyspace: None, table: String::new() },
-            columns: TableColumns {
-                key: "key".to_owned(),
-                key_type: ColumnType::Text,
-                value: "value".to_owned(),
-                value_type: ColumnType::Text,
-                conflicts: ConflictMode::Siblings,
-            },
+            key_column: "key".to_owned(),
+            value_column: "value".to_owned(),
             prefix: "key".to_owned(),
             value,
             written: Vec::new(),
@@ -98,13 +94,9 @@ impl BenchPlan {
             bits.fetch_or(1 << (n % 64), Ordering::Relaxed);
         }
         let [before, after] = self.put.get_or_init(|| {
-            let BenchPlan { table, columns, prefix, value, .. } = self;
+            let BenchPlan { table, key_column, value_column, prefix, value, .. } = self;
             [
-                format!(
-                    "INSERT INTO {table} ({}, {}) VALUES ('{prefix}",
-                    columns.key_name(),
-                    columns.value_name()
-                ),
+                format!("INSERT INTO {table} ({key_column}, {value_column}) VALUES ('{prefix}"),
                 format!("', '{value}') USING DURABILITY {};", self.args.durability.name()),
             ]
         });
@@ -113,19 +105,18 @@ impl BenchPlan {
 
     pub fn get_statement(&self, n: u64) -> String {
         let [before, after] = self.get.get_or_init(|| {
-            let BenchPlan { table, columns, prefix, .. } = self;
-            let (key, value) = (columns.key_name(), columns.value_name());
-            [format!("SELECT {value} FROM {table} WHERE {key} = '{prefix}"), "';".to_owned()]
+            let BenchPlan { table, key_column, value_column, prefix, .. } = self;
+            [format!("SELECT {value_column} FROM {table} WHERE {key_column} = '{prefix}"), "';".to_owned()]
         });
         [before.as_str(), &key_suffix(n), after].concat()
     }
 
     pub fn delete_statement(&self, n: u64) -> String {
-        format!("DELETE FROM {} WHERE {} = {};", self.table, self.columns.key_name(), self.key(n))
+        format!("DELETE FROM {} WHERE {} = {};", self.table, self.key_column, self.key(n))
     }
 
     pub fn scan_statement(&self, token: u64) -> String {
-        format!("SELECT * FROM {} WHERE TOKEN({}) > {token} LIMIT 50;", self.table, self.columns.key_name())
+        format!("SELECT * FROM {} WHERE TOKEN({}) > {token} LIMIT 50;", self.table, self.key_column)
     }
 }
 

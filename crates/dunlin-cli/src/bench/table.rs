@@ -8,7 +8,7 @@ use super::plan::BenchPlan;
 use super::progress::with_progress;
 use crate::args::BenchArgs;
 use anyhow::{Context, ensure};
-use dunlin_client::{Connection, TableColumns};
+use dunlin_client::Connection;
 use dunlin_cql::Literal;
 use dunlin_cql::name::{Quoted, TableName};
 use dunlin_terminal::errln;
@@ -85,20 +85,23 @@ impl BenchTable {
             );
             connection.execute(&create).await?;
         }
-        plan.columns = columns(&mut connection, &self.table)
-            .await?
-            .with_context(|| format!("table {} does not exist", self.table))?;
+        let schema = connection.schema(&self.table).await?;
+        let schema = schema.with_context(|| format!("table {} does not exist", self.table))?;
+        let ([key], [value]) = (schema.primary_key(), schema.value_columns()) else {
+            anyhow::bail!("the benchmark needs one key column and one value column, unlike {}", self.table);
+        };
         ensure!(
-            plan.columns.key_type == ColumnType::Text && plan.columns.value_type == ColumnType::Text,
+            key.ty == ColumnType::Text && value.ty == ColumnType::Text,
             "the benchmark needs text keys and values, but {} maps {} to {}",
             self.table,
-            plan.columns.key_type.name(),
-            plan.columns.value_type.name()
+            key.ty,
+            value.ty
         );
+        (plan.key_column, plan.value_column) = (key.to_string(), value.to_string());
         let known = async {
             for client in 1..plan.hosts.len() {
                 let mut connection = plan.connect(client).await?;
-                while columns(&mut connection, &self.table).await?.is_none() {
+                while connection.schema(&self.table).await?.is_none() {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
             }
@@ -178,10 +181,6 @@ async fn replication(connection: &mut Connection) -> anyhow::Result<String> {
             format!("{{'class': 'NetworkTopologyStrategy'{}}}", each.collect::<String>())
         }
     })
-}
-
-async fn columns(connection: &mut Connection, table: &TableName) -> anyhow::Result<Option<TableColumns>> {
-    Ok(connection.columns(table).await?)
 }
 
 /// Drops the keyspace, trying the nodes in turn until one succeeds or `CLEANUP_TIMEOUT` expires.

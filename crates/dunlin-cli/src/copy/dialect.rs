@@ -21,13 +21,15 @@ impl Default for CsvDialect {
 }
 
 impl CsvDialect {
-    /// Appends a CSV row to `out`, including the line terminator.
-    pub fn write_row<'c>(&self, out: &mut Vec<u8>, cells: impl IntoIterator<Item = &'c str>) {
+    /// Appends a CSV row to `out`, including the line terminator. A null is written as nothing.
+    pub fn write_row<'c>(&self, out: &mut Vec<u8>, cells: impl IntoIterator<Item = Option<&'c str>>) {
         for (i, cell) in cells.into_iter().enumerate() {
             if i > 0 {
                 out.push(self.delimiter);
             }
-            self.write_cell(out, cell.as_bytes());
+            if let Some(cell) = cell {
+                self.write_cell(out, cell.as_bytes());
+            }
         }
         out.push(b'\n');
     }
@@ -80,7 +82,7 @@ mod tests {
 
     fn written(dialect: CsvDialect, cells: &[&str]) -> String {
         let mut out = Vec::new();
-        dialect.write_row(&mut out, cells.iter().copied());
+        dialect.write_row(&mut out, cells.iter().copied().map(Some));
         String::from_utf8(out).unwrap()
     }
 

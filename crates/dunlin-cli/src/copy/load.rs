@@ -10,7 +10,7 @@ use super::rows::{PendingRow, RowBuilder};
 use super::sender::RowSender;
 use super::statement::CopyStatement;
 use anyhow::{Context, bail};
-use dunlin_client::{FailoverConnection, TableColumns, TableName};
+use dunlin_client::{FailoverConnection, TableSchema};
 use dunlin_terminal::ProgressReporter;
 use futures::future::try_join_all;
 use std::cell::Cell;
@@ -47,15 +47,14 @@ pub struct Source<'s, R> {
 /// fails permanently or stalls. Rejected rows are not errors.
 pub async fn load<R: AsyncRead + Unpin>(
     cluster: FailoverConnection,
-    table: TableName,
-    columns: TableColumns,
+    schema: TableSchema,
     copy: &CopyStatement,
     source: Source<'_, R>,
     copy_progress: &CopyProgress,
 ) -> anyhow::Result<()> {
     let Source { name, records, bytes, is_interactive } = source;
-    let mapping = mapping(copy, &columns, records, copy_progress).await.with_context(|| name.to_owned())?;
-    let rows = RowBuilder::new(table, columns, mapping, copy_progress.keeps_rows());
+    let mapping = mapping(copy, &schema, records, copy_progress).await.with_context(|| name.to_owned())?;
+    let rows = RowBuilder::new(mapping, copy_progress.keeps_rows());
     let mut queues = Vec::new();
     let mut senders = Vec::new();
     for number in 0..SENDERS {
@@ -79,17 +78,17 @@ pub async fn load<R: AsyncRead + Unpin>(
 /// Determines the file's column mapping from its header row or from the COPY statement.
 async fn mapping<R: AsyncRead + Unpin>(
     copy: &CopyStatement,
-    columns: &TableColumns,
+    schema: &TableSchema,
     records: &mut CsvReader<R>,
     copy_progress: &CopyProgress,
 ) -> anyhow::Result<Mapping> {
     if !copy.header {
-        return Mapping::from_statement(columns, &copy.columns).map_err(anyhow::Error::msg);
+        return Mapping::new(schema, &copy.columns).map_err(anyhow::Error::msg);
     }
     let Some(header) = records.next().await? else {
         bail!("the file is empty, but a header row was expected")
     };
-    let found = header.cells.and_then(|cells| Mapping::from_header(columns, &cells, &copy.columns));
+    let found = header.cells.and_then(|cells| Mapping::from_header(schema, &cells, &copy.columns));
     // Count the header line as done, so that the line number reported for resuming is correct.
     copy_progress.begin(header.line);
     copy_progress.done(header.line, 0);
@@ -113,15 +112,19 @@ async fn read<R: AsyncRead + Unpin>(
     };
     while let Some(record) = records.next().await? {
         position.set(records.position());
-        let row = match &record.cells {
+        let ready = match &record.cells {
             Ok(cells) => rows.push(&record, cells),
             Err(reason) => Err(reason.clone()),
         };
-        match row {
-            Ok(row) => {
+        match ready {
+            Ok(ready) => {
                 copy_progress.begin(record.line);
+                // A line that is written by two statements is done only when both are.
+                if ready.iter().flatten().any(|row| row.records == 0) {
+                    copy_progress.begin(record.line);
+                }
                 drop(record);
-                if let Some(row) = row {
+                for row in ready.into_iter().flatten() {
                     dispatch(row).await;
                 }
             }

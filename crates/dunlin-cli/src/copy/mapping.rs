@@ -2,82 +2,60 @@
 
 use super::records::CsvCells;
 use super::statement::CopyColumn;
-use dunlin_client::TableColumns;
-use dunlin_cql::name::Quoted;
+use dunlin_client::{ColumnKind, ColumnSchema, TableSchema};
 use dunlin_types::ConflictMode;
 
-/// The content of one CSV file column.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CsvField {
-    /// The row's key.
-    Key,
-    /// The row's value.
-    Value,
-    /// The causal context: consecutive rows with the same key and context are siblings.
-    Context,
-    /// The value's remaining time to live in seconds; empty means no expiry.
-    Ttl,
-}
-
-impl CsvField {
-    const ALL: [CsvField; 4] = [CsvField::Key, CsvField::Value, CsvField::Context, CsvField::Ttl];
-
-    /// Returns the field's column name as written in a CSV header.
-    pub fn name(self, columns: &TableColumns) -> String {
-        match self {
-            CsvField::Key => columns.key.clone(),
-            CsvField::Value => columns.value.clone(),
-            CsvField::Context => format!("context({})", columns.value),
-            CsvField::Ttl => format!("ttl({})", columns.value),
-        }
-    }
-
-    /// Returns the field's selector as written in a SELECT statement.
-    pub fn selector(self, columns: &TableColumns) -> String {
-        match self {
-            CsvField::Key => columns.key_name(),
-            CsvField::Value => columns.value_name(),
-            CsvField::Context => format!("CONTEXT({})", columns.value_name()),
-            CsvField::Ttl => format!("TTL({})", columns.value_name()),
-        }
-    }
-}
-
-/// The field held by each column of a CSV file, in file order. Always includes the key and the value, and has
-/// no duplicates.
+/// The table column that each column of a CSV file holds or refers to. It includes the whole primary key, and
+/// has no duplicates.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mapping(Vec<CsvField>);
+pub struct Mapping {
+    /// The table.
+    pub schema: TableSchema,
+    /// The file's columns, in file order.
+    pub fields: Vec<CopyColumn>,
+    /// The primary key columns in key order, each with its index in the file.
+    pub key: Vec<(usize, ColumnSchema)>,
+    /// The static columns.
+    pub statics: MappedColumns,
+    /// The regular columns.
+    pub regulars: MappedColumns,
+    /// Index of the causal context. Consecutive records with the same key and context are siblings.
+    pub context: Option<usize>,
+}
+
+/// Value columns that one statement writes.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct MappedColumns {
+    /// The columns, each with its index in the file.
+    pub columns: Vec<(usize, ColumnSchema)>,
+    /// Index of their remaining time to live in seconds.
+    pub ttl: Option<usize>,
+}
 
 impl Mapping {
-    /// Returns the default mapping: key, then value.
-    pub fn plain() -> Mapping {
-        Mapping(vec![CsvField::Key, CsvField::Value])
-    }
-
-    /// Builds the mapping from the COPY statement's column list; an empty list means key and value.
+    /// Builds the mapping from a column list; an empty list means all columns, in the order of `SELECT *`.
     ///
     /// # Errors
     ///
-    /// Fails if a column is unknown, duplicated or missing, or if a context column is used with a
-    /// last-write-wins table.
-    pub fn from_statement(columns: &TableColumns, named: &[CopyColumn]) -> Result<Mapping, String> {
-        if named.is_empty() {
-            return Ok(Mapping::plain());
+    /// Fails if a column is unknown or duplicated, a key column is missing, or a context or TTL does not apply.
+    pub fn new(schema: &TableSchema, named: &[CopyColumn]) -> Result<Mapping, String> {
+        let fields: Vec<_> = match named {
+            [] => schema.columns.iter().map(|column| CopyColumn::Column(column.name.to_string())).collect(),
+            named => named.to_vec(),
+        };
+        let (key, statics, regulars) = Default::default();
+        let mut mapping =
+            Mapping { schema: schema.clone(), fields: Vec::new(), key, statics, regulars, context: None };
+        for field in fields {
+            mapping.push(field)?;
         }
-        let field = |named: &CopyColumn| match named {
-            CopyColumn::Column(name) if *name == columns.key => Some(CsvField::Key),
-            CopyColumn::Column(name) if *name == columns.value => Some(CsvField::Value),
-            CopyColumn::Context(name) if *name == columns.value => Some(CsvField::Context),
-            CopyColumn::Ttl(name) if *name == columns.value => Some(CsvField::Ttl),
-            _ => None,
-        };
-        let shown = |named: &CopyColumn| match named {
-            CopyColumn::Column(name) => Quoted(name).to_string(),
-            CopyColumn::Context(name) => format!("CONTEXT({})", Quoted(name)),
-            CopyColumn::Ttl(name) => format!("TTL({})", Quoted(name)),
-        };
-        let fields = named.iter().map(|named| field(named).ok_or_else(|| unknown(&shown(named), columns)));
-        Mapping(fields.collect::<Result<_, _>>()?).checked(columns)
+        for column in schema.primary_key() {
+            let index = mapping.fields.iter().position(|field| *field.column() == *column.name);
+            let missing =
+                || format!("{column} is missing from the column list; it is part of the primary key");
+            mapping.key.push((index.ok_or_else(missing)?, column.clone()));
+        }
+        Ok(mapping)
     }
 
     /// Builds the mapping from a CSV header row; `named` is the COPY statement's column list.
@@ -86,81 +64,66 @@ impl Mapping {
     ///
     /// Fails if the header's columns are invalid for the table, or differ from a non-empty `named`.
     pub fn from_header(
-        columns: &TableColumns,
+        schema: &TableSchema,
         cells: &CsvCells,
         named: &[CopyColumn],
     ) -> Result<Mapping, String> {
-        let field = |name: &str| {
-            let is = |field: &&CsvField| field.name(columns) == name;
-            let is_but_for_case = |field: &&CsvField| field.name(columns).eq_ignore_ascii_case(name);
-            CsvField::ALL.iter().find(is).or_else(|| CsvField::ALL.iter().find(is_but_for_case)).copied()
+        let known: Vec<(String, CopyColumn)> = [CopyColumn::Column, CopyColumn::Context, CopyColumn::Ttl]
+            .into_iter()
+            .flat_map(|field| schema.columns.iter().map(move |column| field(column.name.to_string())))
+            .map(|field| (field.heading(), field))
+            .collect();
+        let field = |index| {
+            let name = cells.text(index)?;
+            let exact = known.iter().find(|(heading, _)| *heading == name);
+            let found =
+                exact.or_else(|| known.iter().find(|(heading, _)| heading.eq_ignore_ascii_case(&name)));
+            found.map(|(_, field)| field.clone()).ok_or_else(|| unknown(&format!("{name:?}"), schema))
         };
-        let mut fields = Vec::new();
-        for i in 0..cells.len() {
-            let name = cells.text(i)?;
-            fields.push(field(&name).ok_or_else(|| unknown(&format!("{name:?}"), columns))?);
-        }
-        let found = Mapping(fields).checked(columns)?;
-        if !named.is_empty() && Mapping::from_statement(columns, named)? != found {
-            let names: Vec<String> = found.fields().map(|field| field.selector(columns)).collect();
+        let mapping = Mapping::new(schema, &(0..cells.len()).map(field).collect::<Result<Vec<_>, _>>()?)?;
+        if !named.is_empty() && named != mapping.fields {
+            let found = listed(&mapping.fields);
             return Err(format!(
-                "the header has columns ({}), which differ from the statement's column list",
-                names.join(", ")
+                "the header has columns ({found}), which differ from the statement's column list"
             ));
         }
-        Ok(found)
+        Ok(mapping)
     }
 
-    fn checked(self, columns: &TableColumns) -> Result<Mapping, String> {
-        for field in CsvField::ALL {
-            let times = self.0.iter().filter(|other| **other == field).count();
-            let is_needed = matches!(field, CsvField::Key | CsvField::Value);
-            if times > 1 {
-                return Err(format!("{} is listed twice", field.selector(columns)));
+    /// Adds the file's next column.
+    fn push(&mut self, field: CopyColumn) -> Result<(), String> {
+        let column = self.schema.columns.iter().find(|column| *column.name == *field.column());
+        let column = column.ok_or_else(|| unknown(&field.to_string(), &self.schema))?;
+        let group = if column.kind == ColumnKind::Static { &mut self.statics } else { &mut self.regulars };
+        let index = self.fields.len();
+        match field {
+            _ if self.fields.contains(&field) => return Err(format!("{field} is listed twice")),
+            CopyColumn::Column(_) if column.kind.is_key() => {}
+            CopyColumn::Column(_) => group.columns.push((index, column.clone())),
+            CopyColumn::Context(_) if self.schema.conflicts == ConflictMode::LastWriteWins => {
+                return Err("a last_write_wins table has no contexts".to_owned());
             }
-            if times == 0 && is_needed {
-                let (key, value) = (columns.key_name(), columns.value_name());
-                return Err(format!(
-                    "{} is missing from the column list; the table has ({key}, {value})",
-                    field.selector(columns)
-                ));
+            CopyColumn::Context(_) if column.kind == ColumnKind::Regular && self.context.is_none() => {
+                self.context = Some(index);
+            }
+            CopyColumn::Context(_) => return Err(format!("{field}: list the context of one regular column")),
+            CopyColumn::Ttl(_) if !column.kind.is_key() && group.ttl.is_none() => group.ttl = Some(index),
+            CopyColumn::Ttl(_) => {
+                return Err(format!("{field}: list the TTL of at most one regular and one static column"));
             }
         }
-        if self.index_of(CsvField::Context).is_some() && columns.conflicts == ConflictMode::LastWriteWins {
-            return Err("a last_write_wins table has no contexts".to_owned());
-        }
-        Ok(self)
-    }
-
-    /// Returns the fields in file order.
-    pub fn fields(&self) -> impl Iterator<Item = CsvField> {
-        self.0.iter().copied()
-    }
-
-    /// Returns the number of columns in the file.
-    pub fn width(&self) -> usize {
-        self.0.len()
-    }
-
-    /// Returns the index of the file column that holds `field`, if any.
-    pub fn index_of(&self, field: CsvField) -> Option<usize> {
-        self.0.iter().position(|other| *other == field)
-    }
-
-    /// Returns the index of the key column.
-    pub fn key(&self) -> usize {
-        self.index_of(CsvField::Key).expect("a validated mapping has a key column")
-    }
-
-    /// Returns the index of the value column.
-    pub fn value(&self) -> usize {
-        self.index_of(CsvField::Value).expect("a validated mapping has a value column")
+        self.fields.push(field);
+        Ok(())
     }
 }
 
-fn unknown(name: &str, columns: &TableColumns) -> String {
-    let names: Vec<String> = CsvField::ALL.iter().map(|field| field.selector(columns)).collect();
-    format!("{name} is not one of the columns {}", names.join(", "))
+/// Formats items as a comma-separated list.
+pub fn listed(items: impl IntoIterator<Item = impl ToString>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+fn unknown(name: &str, schema: &TableSchema) -> String {
+    format!("{name} is not one of the columns {}", listed(&schema.columns))
 }
 
 #[cfg(test)]
@@ -168,55 +131,43 @@ mod tests {
     use super::*;
     use crate::copy::dialect::CsvDialect;
     use crate::copy::records::CsvReader;
-    use dunlin_types::schema::ColumnType;
 
-    fn columns() -> TableColumns {
-        TableColumns {
-            key: "Sku".into(),
-            key_type: ColumnType::Text,
-            value: "cents".into(),
-            value_type: ColumnType::Bigint,
-            conflicts: ConflictMode::Siblings,
-        }
-    }
-
-    fn header(line: &str) -> CsvCells {
+    fn mapping(header: &str, named: &[CopyColumn], conflicts: ConflictMode) -> Result<Mapping, String> {
+        let list =
+            "\"Sku\" text partition_key, day int asc, name text static, cents int regular, n int regular";
+        let columns = dunlin_cql::system::parse_column_list(list).unwrap().into_iter();
+        let columns = columns.map(|(name, ty, kind)| ColumnSchema { name: name.into(), ty, kind }).collect();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let mut records = CsvReader::new(line.as_bytes(), CsvDialect::default());
-        runtime.block_on(records.next()).unwrap().unwrap().cells.unwrap()
+        let mut records = CsvReader::new(header.as_bytes(), CsvDialect::default());
+        let cells = runtime.block_on(records.next()).unwrap().unwrap().cells.unwrap();
+        Mapping::from_header(&TableSchema { name: "t".parse().unwrap(), columns, conflicts }, &cells, named)
     }
 
     #[test]
     fn a_header_maps_by_name() {
-        let of = |line: &str, named: &[CopyColumn]| Mapping::from_header(&columns(), &header(line), named);
-        assert_eq!(of("cents,Sku", &[]).unwrap().0, [CsvField::Value, CsvField::Key]);
-        let all = of("context(cents),sku,CENTS,TTL(cents)", &[]).unwrap();
-        assert_eq!(all.0, [CsvField::Context, CsvField::Key, CsvField::Value, CsvField::Ttl]);
-        let named = [CopyColumn::Column("cents".into()), CopyColumn::Column("Sku".into())];
-        assert_eq!((of("cents,Sku", &named).unwrap().key(), all.value()), (1, 2));
-        for (line, part) in [
-            ("lemma,gloss", "\"lemma\" is not one of the columns \"Sku\", cents, CONTEXT(cents)"),
-            ("Sku", "cents is missing"),
-            ("Sku,note,cents", "\"note\" is not one of the columns"),
-            ("Sku,cents,cents", "cents is listed twice"),
-        ] {
-            let error = of(line, &[]).unwrap_err();
-            assert!(error.contains(part), "{line}: {error}");
-        }
-        let error = of("Sku,cents", &named).unwrap_err();
-        assert!(error.contains("the header has columns (\"Sku\", cents)"), "{error}");
+        let header = "context(cents),day,sku,CENTS,TTL(cents),name,ttl(name)";
+        let Mapping { key, statics, regulars, context, .. } =
+            mapping(header, &[], ConflictMode::Siblings).unwrap();
+        assert_eq!([key[0].0, key[1].0, regulars.columns[0].0, statics.columns[0].0], [2, 1, 3, 5]);
+        assert_eq!([context, regulars.ttl, statics.ttl], [Some(0), Some(4), Some(6)]);
+        assert!(mapping(header, &[], ConflictMode::LastWriteWins).unwrap_err().contains("last_write_wins"));
     }
 
     #[test]
-    fn context_column_requires_a_siblings_table() {
-        let named = [
-            CopyColumn::Column("Sku".into()),
-            CopyColumn::Column("cents".into()),
-            CopyColumn::Context("cents".into()),
-        ];
-        assert!(Mapping::from_statement(&columns(), &named).is_ok());
-        let lww = TableColumns { conflicts: ConflictMode::LastWriteWins, ..columns() };
-        assert!(Mapping::from_statement(&lww, &named).unwrap_err().contains("last_write_wins"));
-        assert!(Mapping::from_statement(&columns(), &named[1..]).unwrap_err().contains("\"Sku\" is missing"));
+    fn invalid_headers_are_explained() {
+        let named = ["day", "Sku"].map(|name| CopyColumn::Column(name.into()));
+        assert!(mapping("day,Sku", &named, ConflictMode::Siblings).is_ok());
+        for (header, part) in [
+            ("lemma,gloss", "\"lemma\" is not one of the columns \"Sku\", day, name"),
+            ("Sku,cents", "day is missing"),
+            ("Sku,day,cents,cents", "cents is listed twice"),
+            ("Sku,day,ttl(cents),ttl(n)", "TTL(n): list the TTL of at most one"),
+            ("Sku,ttl(day)", "TTL(day): list"),
+            ("Sku,day,context(name)", "CONTEXT(name): list"),
+            ("Sku,day", "the header has columns (\"Sku\", day)"),
+        ] {
+            let error = mapping(header, &named, ConflictMode::Siblings).unwrap_err();
+            assert!(error.contains(part), "{header}: {error}");
+        }
     }
 }

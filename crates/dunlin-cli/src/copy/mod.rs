@@ -1,7 +1,7 @@
 //! `COPY table [(column, ...)] FROM|TO 'file.csv'|STDIN|STDOUT [WITH option = value [AND ...]]`.
 //!
 //! FROM ([`load`]): [`records`] splits the file into CSV records, [`mapping`] maps file columns to table
-//! columns, [`rows`] validates cells and builds statements, and several [`sender`]s pipeline them. A row that
+//! columns, [`values`] validates cells, [`rows`] builds statements, and [`sender`]s pipeline them. A row that
 //! fails transiently (node failure, timeout) is retried, with the same request id where a duplicate write
 //! would create a sibling. An invalid row is counted and reported with its line number while the rest is
 //! loaded; [`progress`] tracks both.
@@ -18,6 +18,7 @@ mod rows;
 mod sender;
 mod statement;
 mod unload;
+pub mod values;
 
 pub use load::{Source, load};
 pub use progress::{CopyProgress, STALL_TIMEOUT};

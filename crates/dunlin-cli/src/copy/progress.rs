@@ -5,7 +5,7 @@
 use anyhow::Context as _;
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
@@ -21,8 +21,9 @@ const SHOWN_MAX: usize = 5;
 pub struct CopyProgress {
     /// Number of rows loaded or exported so far.
     pub rows: Cell<u64>,
-    /// Starting line numbers of the rows that were read but are not yet written or rejected.
-    pending: RefCell<BTreeSet<u64>>,
+    /// Starting line numbers of the rows that were read but are not yet written or rejected, each with its
+    /// number of outstanding writes.
+    pending: RefCell<BTreeMap<u64, u8>>,
     /// Highest starting line number of any row read so far.
     lines: Cell<u64>,
     /// Start time and reason of the current stall of each connection.
@@ -62,15 +63,24 @@ impl CopyProgress {
 
     /// Records that the row starting at `line` was read and is pending.
     pub fn begin(&self, line: u64) {
-        self.pending.borrow_mut().insert(line);
+        *self.pending.borrow_mut().entry(line).or_default() += 1;
         self.lines.set(self.lines.get().max(line));
     }
 
     /// Records that the row starting at `line` is no longer pending, and adds `rows` to the number of rows
     /// loaded.
     pub fn done(&self, line: u64, rows: u64) {
-        self.pending.borrow_mut().remove(&line);
+        self.end_write(line);
         self.rows.set(self.rows.get() + rows);
+    }
+
+    fn end_write(&self, line: u64) {
+        if let Entry::Occupied(mut writes) = self.pending.borrow_mut().entry(line) {
+            *writes.get_mut() -= 1;
+            if *writes.get() == 0 {
+                writes.remove();
+            }
+        }
     }
 
     /// Records a rejected row and appends it to the rejects file, if there is one.
@@ -79,7 +89,7 @@ impl CopyProgress {
     ///
     /// Fails if the rejects file cannot be written.
     pub fn reject(&self, line: u64, reason: &str, raw: &Bytes) -> anyhow::Result<()> {
-        self.pending.borrow_mut().remove(&line);
+        self.end_write(line);
         self.lines.set(self.lines.get().max(line));
         let mut rejects = self.rejects.borrow_mut();
         rejects.count += 1;
@@ -108,7 +118,7 @@ impl CopyProgress {
 
     /// Returns the line number before which every row was either written or rejected.
     pub fn done_before(&self) -> u64 {
-        self.pending.borrow().first().copied().unwrap_or(self.lines.get() + 1)
+        self.pending.borrow().keys().next().copied().unwrap_or(self.lines.get() + 1)
     }
 
     /// Records the reason why a connection is stalled, keeping the stall's original start time.

@@ -43,6 +43,11 @@ impl CsvCells {
         self.spans.len()
     }
 
+    /// Returns whether cell `i` is empty and unquoted, which means null.
+    pub fn is_null(&self, i: usize) -> bool {
+        self.spans[i].is_empty() && self.raw.get(self.spans[i].end) != Some(&self.dialect.quote)
+    }
+
     /// Returns the unescaped text of cell `i`.
     ///
     /// # Errors
@@ -534,7 +539,7 @@ mod tests {
             let dialect = CsvDialect { delimiter, quote, escape: escape.unwrap_or(quote) };
             let mut out = Vec::new();
             for (a, b) in &rows {
-                dialect.write_row(&mut out, [a.as_str(), b.as_str()]);
+                dialect.write_row(&mut out, [Some(a.as_str()), Some(b.as_str())]);
             }
             let mut records = CsvReader::new(ChunkedReader(&out, 3), dialect);
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

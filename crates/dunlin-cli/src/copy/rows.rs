@@ -1,25 +1,28 @@
-//! Converts CSV records to table rows: validates cells against the column types and builds the INSERT
-//! statements.
+//! Builds the INSERT statements that write CSV records.
 
-use super::mapping::{CsvField, Mapping};
+use super::mapping::{MappedColumns, Mapping, listed};
 use super::records::{CsvCells, CsvRecord};
+use super::values::{ParsedRecord, RecordValues};
 use bytes::Bytes;
-use dunlin_client::{TableColumns, TableName};
+use dunlin_client::ColumnSchema;
 use dunlin_cql::Literal;
 use dunlin_types::{ConflictMode, limits};
+use std::fmt::Write as _;
 use std::hash::{BuildHasher, RandomState};
 use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
 
 /// Maximum number of values of one key that are written as siblings.
 const SIBLINGS_MAX: usize = 100;
-/// Maximum size of a statement apart from its value: the key as a blob literal, names and options.
-const STATEMENT_OVERHEAD_BYTES_MAX: usize = 2 * limits::KEY_BYTES_MAX + 2048;
+/// Bytes of the statement size limit that are reserved for a causal context.
+const CONTEXT_BYTES_MAX: usize = 64 << 10;
 
 /// A row of a COPY FROM that is waiting to be written to the table.
 pub struct PendingRow {
     /// Line number on which the row starts in the file.
     pub line: u64,
+    /// Number of records that the write completes: 1, or 0 for static values that accompany a row.
+    pub records: u64,
     /// Hash of the row's key.
     pub key_hash: u64,
     /// The statements that write the row.
@@ -72,6 +75,7 @@ impl PendingRow {
     fn new(line: u64, key: u64, write: RowWrite, raw: Bytes) -> PendingRow {
         PendingRow {
             line,
+            records: 1,
             key_hash: key,
             write,
             raw,
@@ -94,168 +98,141 @@ impl PendingRow {
 }
 
 /// Converts CSV records to rows, grouping consecutive siblings.
+///
+/// Static values are written by a statement of their own, keyed by the partition, and only when they differ
+/// from those of the previous record. The rows of a wide partition can therefore be written concurrently.
 pub struct RowBuilder {
-    table: TableName,
-    columns: TableColumns,
     mapping: Mapping,
+    /// Start of the INSERT statement of a row, up to its values.
+    row_insert: String,
+    /// Start of the INSERT statement of static values.
+    static_insert: String,
     keeps_raw: bool,
     hasher: RandomState,
-    /// Base of the ids by which nodes deduplicate retried writes: each write uses this plus its line number.
-    request_id_base: u128,
+    /// The last id by which nodes deduplicate retried writes. It starts at a random number.
+    request_id: u128,
+    last_statics: Option<RecordValues>,
     /// The most recent row, held back because more of its siblings may follow.
     open: Option<SiblingGroup>,
 }
 
 struct SiblingGroup {
-    key: Literal,
-    context: String,
-    values: Vec<CsvValue>,
+    first: RecordValues,
+    writes: Vec<SiblingWrite>,
     bytes: usize,
 }
 
-struct CsvValue {
-    line: u64,
-    literal: Literal,
-    ttl: Option<u32>,
-    raw: Bytes,
-}
-
 impl RowBuilder {
-    /// Creates a row builder for a table; `keeps_raw` retains each record's bytes for the rejects file.
-    pub fn new(table: TableName, columns: TableColumns, mapping: Mapping, keeps_raw: bool) -> RowBuilder {
-        let request_id_base = Uuid::new_v4().as_u128();
+    /// Creates a row builder; `keeps_raw` retains each record's bytes for the rejects file.
+    pub fn new(mapping: Mapping, keeps_raw: bool) -> RowBuilder {
+        let insert = |key: &[ColumnSchema], group: &MappedColumns| {
+            let names = listed(key.iter().chain(group.columns.iter().map(|(_, column)| column)));
+            format!("INSERT INTO {} ({names}) VALUES ", mapping.schema.name)
+        };
         RowBuilder {
-            table,
-            columns,
+            row_insert: insert(mapping.schema.primary_key(), &mapping.regulars),
+            static_insert: insert(mapping.schema.partition_key(), &mapping.statics),
             mapping,
             keeps_raw,
             hasher: RandomState::new(),
-            request_id_base,
+            request_id: Uuid::new_v4().as_u128(),
+            last_statics: None,
             open: None,
         }
     }
 
-    /// Validates a record and returns the row that it completes, if any. If the file has a causal context
-    /// column, the previous row is returned, because siblings of the current one may follow.
+    /// Validates a record and returns the writes that are ready: a row, and static values. If the file has a
+    /// causal context column, the row is the previous one, because siblings of the current one may follow.
     ///
     /// # Errors
     ///
     /// Fails with the reason if the record has the wrong number of columns, an invalid cell, or exceeds a
     /// size or sibling limit.
-    pub fn push(&mut self, record: &CsvRecord, cells: &CsvCells) -> Result<Option<PendingRow>, String> {
-        if cells.len() != self.mapping.width() {
-            return Err(format!("the row has {} columns, not {}", cells.len(), self.mapping.width()));
+    pub fn push(&mut self, record: &CsvRecord, cells: &CsvCells) -> Result<[Option<PendingRow>; 2], String> {
+        let ParsedRecord { statics, row } = ParsedRecord::new(&self.mapping, cells)?;
+        let (line, raw) = (record.line, if self.keeps_raw { record.raw.clone() } else { Bytes::new() });
+        let mut ready = [None, None];
+        if let Some(values) = statics.as_ref().filter(|_| row.is_none() || statics != self.last_statics) {
+            let write = RowWrite::Single(self.statement(self.static_insert.clone(), values)?);
+            let pending = PendingRow::new(line, self.hash(&values.key), write, raw.clone());
+            ready[1] = Some(PendingRow { records: row.is_none().into(), ..pending });
         }
-        let named = |name: &str| format!("{name}: ");
-        let key = cells.text(self.mapping.key())?;
-        let key = self.columns.key_literal(&key).map_err(|error| named(&self.columns.key) + &error.0)?;
-        let value = cells.text(self.mapping.value())?;
-        let value =
-            self.columns.value_literal(&value).map_err(|error| named(&self.columns.value) + &error.0)?;
-        let (length, written) = match &value {
-            Literal::Text(text) => {
-                (text.len(), text.len() + memchr::memchr_iter(b'\'', text.as_bytes()).count())
-            }
-            Literal::Blob(bytes) => (bytes.len(), 2 * bytes.len()),
-            _ => (0, 0),
+        if let Some(values) = row {
+            let statement = self.statement(self.row_insert.clone(), &values)?;
+            ready[0] = self.push_row(values, SiblingWrite { line, statement, raw })?;
+        }
+        self.last_statics = statics;
+        Ok(ready)
+    }
+
+    /// Returns the row that is still held back at the end of the input, if any.
+    pub fn finish(&mut self) -> Option<PendingRow> {
+        let SiblingGroup { first, mut writes, .. } = self.open.take()?;
+        let (line, hash) = (writes.first()?.line, self.hash(&first.key));
+        let Some(context) = self.mapping.context.filter(|_| writes.len() > 1) else {
+            let SiblingWrite { statement, raw, .. } = writes.pop()?;
+            return Some(PendingRow::new(line, hash, RowWrite::Single(statement), raw));
         };
-        if length > limits::VALUE_BYTES_MAX {
-            return Err(format!(
-                "the value has {length} bytes, more than the maximum for any table ({})",
-                limits::VALUE_BYTES_MAX
-            ));
-        }
-        if written + STATEMENT_OVERHEAD_BYTES_MAX > limits::STATEMENT_BYTES_MAX {
-            return Err(format!(
-                "the statement would have more than {written} bytes, which exceeds the statement size limit"
-            ));
-        }
-        let ttl = match self.mapping.index_of(CsvField::Ttl).map(|index| cells.text(index)).transpose()? {
-            Some(text) if !text.is_empty() => {
-                let bad =
-                    |_| format!("{}: {text:?} is not a number of seconds", CsvField::Ttl.name(&self.columns));
-                Some(text.parse().map_err(bad)?)
-            }
-            _ => None,
-        };
-        let context =
-            match self.mapping.index_of(CsvField::Context).map(|index| cells.text(index)).transpose()? {
-                Some(context) => context.into_owned(),
-                None => String::new(),
-            };
-        let raw = if self.keeps_raw { record.raw.clone() } else { Bytes::new() };
+        // Every write to a siblings table already has a USING clause.
+        writes.iter_mut().for_each(|write| write.statement.push_str(" AND CONTEXT "));
+        let Mapping { fields, schema, .. } = &self.mapping;
+        let read = format!(
+            "SELECT {} FROM {} WHERE {}",
+            fields[context],
+            schema.name,
+            first.condition(&self.mapping)
+        );
+        let write = RowWrite::Siblings(SiblingWrites { read, context: None, writes, done: 0 });
+        Some(PendingRow::new(line, hash, write, Bytes::new()))
+    }
+
+    fn push_row(&mut self, values: RecordValues, write: SiblingWrite) -> Result<Option<PendingRow>, String> {
+        let bytes = values.bytes();
         if let Some(open) = &mut self.open
-            && !context.is_empty()
-            && open.key == key
-            && open.context == context
+            && !values.context.is_empty()
+            && (&open.first.key, &open.first.context) == (&values.key, &values.context)
         {
-            if open.values.len() == SIBLINGS_MAX || open.bytes + length > limits::VALUE_BYTES_MAX {
+            if open.writes.len() == SIBLINGS_MAX || open.bytes + bytes > limits::VALUE_BYTES_MAX {
                 return Err(format!(
                     "too many siblings: COPY allows at most {SIBLINGS_MAX} per key, totalling at most {} MiB",
                     limits::VALUE_BYTES_MAX >> 20
                 ));
             }
-            open.values.push(CsvValue { line: record.line, literal: value, ttl, raw });
-            open.bytes += length;
+            open.writes.push(write);
+            open.bytes += bytes;
             return Ok(None);
         }
-        let value = CsvValue { line: record.line, literal: value, ttl, raw };
-        let open = SiblingGroup { key, context, values: vec![value], bytes: length };
-        let before = match self.mapping.index_of(CsvField::Context) {
-            Some(_) => self.open.replace(open),
-            None => return Ok(Some(self.row(open))),
-        };
-        Ok(before.map(|before| self.row(before)))
+        let previous = self.finish();
+        self.open = Some(SiblingGroup { first: values, writes: vec![write], bytes });
+        Ok(if self.mapping.context.is_some() { previous } else { self.finish() })
     }
 
-    /// Returns the row that is still held back at the end of the input, if any.
-    pub fn finish(&mut self) -> Option<PendingRow> {
-        let open = self.open.take()?;
-        Some(self.row(open))
+    fn hash(&self, key: &[Literal]) -> u64 {
+        self.hasher.hash_one(listed(key))
     }
 
-    fn row(&self, open: SiblingGroup) -> PendingRow {
-        let SiblingGroup { key, mut values, .. } = open;
-        let hash = self.hasher.hash_one(key.to_string());
-        if values.len() == 1
-            && let Some(value) = values.pop()
-        {
-            let write = RowWrite::Single(self.statement(&key, &value, None));
-            return PendingRow::new(value.line, hash, write, value.raw);
+    /// Completes the start of an INSERT statement with the values and options.
+    fn statement(&mut self, mut statement: String, values: &RecordValues) -> Result<String, String> {
+        for (index, value) in values.key.iter().chain(&values.values).enumerate() {
+            let _ = write!(statement, "{}{value}", if index == 0 { "(" } else { ", " });
         }
-        let line = values.first().map_or(0, |value| value.line);
-        let write = |value: CsvValue| SiblingWrite {
-            statement: self.statement(&key, &value, Some("CONTEXT ")),
-            line: value.line,
-            raw: value.raw,
-        };
-        let read = format!(
-            "SELECT CONTEXT({}) FROM {} WHERE {} = {key}",
-            self.columns.value_name(),
-            self.table,
-            self.columns.key_name()
-        );
-        let writes = values.into_iter().map(write).collect();
-        let row_write = RowWrite::Siblings(SiblingWrites { read, context: None, writes, done: 0 });
-        PendingRow::new(line, hash, row_write, Bytes::new())
-    }
-
-    fn statement(&self, key: &Literal, value: &CsvValue, last: Option<&str>) -> String {
-        let (key_name, value_name) = (self.columns.key_name(), self.columns.value_name());
-        let mut statement = format!(
-            "INSERT INTO {} ({key_name}, {value_name}) VALUES ({key}, {})",
-            self.table, value.literal
-        );
+        statement.push(')');
+        let mut keyword = "USING";
         // Without a request id, a retried write could become a sibling of a value that has replaced it since.
-        let request = (self.columns.conflicts == ConflictMode::Siblings).then(|| {
-            format!("REQUEST '{}'", Uuid::from_u128(self.request_id_base.wrapping_add(value.line.into())))
-        });
-        let ttl = value.ttl.map(|seconds| format!("TTL {seconds}"));
-        let options: Vec<String> = [request, ttl, last.map(str::to_owned)].into_iter().flatten().collect();
-        if !options.is_empty() {
-            statement.push_str(" USING ");
-            statement.push_str(&options.join(" AND "));
+        if self.mapping.schema.conflicts == ConflictMode::Siblings {
+            self.request_id = self.request_id.wrapping_add(1);
+            let _ = write!(statement, " USING REQUEST '{}'", Uuid::from_u128(self.request_id));
+            keyword = "AND";
         }
-        statement
+        if let Some(seconds) = values.ttl {
+            let _ = write!(statement, " {keyword} TTL {seconds}");
+        }
+        if statement.len() + CONTEXT_BYTES_MAX > limits::STATEMENT_BYTES_MAX {
+            let bytes = statement.len();
+            return Err(format!(
+                "the statement would have {bytes} bytes, which exceeds the statement size limit"
+            ));
+        }
+        Ok(statement)
     }
 }

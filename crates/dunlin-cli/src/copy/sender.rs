@@ -205,7 +205,7 @@ impl<'t> RowSender<'t> {
     fn done(&self, row: PendingRow) {
         let mut next = Some(Box::new(row));
         while let Some(row) = next {
-            self.copy_progress.done(row.line, 1);
+            self.copy_progress.done(row.line, row.records);
             next = row.replaced;
         }
     }
@@ -364,7 +364,7 @@ impl RowBatch {
             1 => writes().for_each(|statement| connection.queue(statement)),
             _ => {
                 let mut text = String::with_capacity(self.bytes + 4 * BATCH_ROWS);
-                text.push_str("BEGIN BATCH\n");
+                text.push_str("BEGIN UNLOGGED BATCH\n");
                 writes().for_each(|statement| {
                     text.push_str(statement);
                     text.push_str(";\n");

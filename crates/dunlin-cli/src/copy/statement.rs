@@ -3,7 +3,9 @@
 use super::dialect::CsvDialect;
 use dunlin_cql::SyntaxError;
 use dunlin_cql::lexer::{LexToken, Lexer, TokenKind};
+use dunlin_cql::name::Quoted;
 use dunlin_cql::name::TableName;
+use std::fmt;
 use std::path::PathBuf;
 
 /// Direction of a COPY statement.
@@ -24,6 +26,34 @@ pub enum CopyColumn {
     Context(String),
     /// `TTL(column)`: the value's remaining time to live.
     Ttl(String),
+}
+
+impl CopyColumn {
+    /// Returns the name of the table column that the entry refers to.
+    pub fn column(&self) -> &str {
+        let (CopyColumn::Column(name) | CopyColumn::Context(name) | CopyColumn::Ttl(name)) = self;
+        name
+    }
+
+    /// Returns the entry's name in a CSV header.
+    pub fn heading(&self) -> String {
+        match self {
+            CopyColumn::Column(name) => name.clone(),
+            CopyColumn::Context(name) => format!("context({name})"),
+            CopyColumn::Ttl(name) => format!("ttl({name})"),
+        }
+    }
+}
+
+/// Formats the entry as a selector of a SELECT statement.
+impl fmt::Display for CopyColumn {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CopyColumn::Column(name) => Quoted(name).fmt(f),
+            CopyColumn::Context(name) => write!(f, "CONTEXT({})", Quoted(name)),
+            CopyColumn::Ttl(name) => write!(f, "TTL({})", Quoted(name)),
+        }
+    }
 }
 
 /// A parsed COPY statement.
@@ -47,8 +77,8 @@ pub struct CopyStatement {
 
 /// COPY options of other tools that are not supported, each with a hint for the user.
 const UNSUPPORTED_OPTIONS: [(&str, &str); 7] = [
-    ("null", "no column is ever null in Dunlin: an empty cell is an empty string"),
-    ("nullval", "no column is ever null in Dunlin: an empty cell is an empty string"),
+    ("null", "an empty cell is null, and a quoted empty cell is an empty string"),
+    ("nullval", "an empty cell is null, and a quoted empty cell is an empty string"),
     ("errfile", "use rejects = 'file' to save the rows that could not be loaded"),
     (
         "skiprows",
@@ -128,7 +158,7 @@ impl<'t> CopyParser<'t> {
             let mut token = self.lexer.next_token()?;
             let named = match function {
                 Some(function) if token.kind == TokenKind::Symbol("(") => {
-                    let inner = function(self.name("the value column")?);
+                    let inner = function(self.name("a column")?);
                     let close = self.lexer.next_token()?;
                     if close.kind != TokenKind::Symbol(")") {
                         return Err(self.expected(")", &close));
@@ -318,7 +348,7 @@ mod tests {
             ("COPY t TO STDIN", 11, "or STDOUT"),
             ("COPY t (a b) TO 'x'", 11, "expected , or )"),
             ("COPY t FROM 'x' WITH head = 1", 22, "no option head; its options are header, delimiter"),
-            ("COPY t FROM 'x' WITH null = ''", 22, "no option null: no column"),
+            ("COPY t FROM 'x' WITH null = ''", 22, "no option null: an empty cell"),
             ("COPY t FROM 'x' WITH header = 1", 31, "header = true"),
             ("COPY t FROM 'x' WITH header = true, delimiter = ';'", 35, "expected AND"),
             ("COPY t FROM 'x' WITH delimiter = 'é'", 34, "one ASCII character"),

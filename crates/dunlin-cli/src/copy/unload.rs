@@ -3,11 +3,11 @@
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: writes the user's file and uses real time")]
 
 use super::atomic_file::AtomicFile;
-use super::mapping::{CsvField, Mapping};
+use super::mapping::{Mapping, listed};
 use super::progress::{CopyProgress, STALL_TIMEOUT};
-use super::statement::CopyStatement;
+use super::statement::{CopyColumn, CopyStatement};
 use anyhow::{Context, bail};
-use dunlin_client::{ClientError, FailoverConnection, SharedText, StatementReply, TableColumns, TableName};
+use dunlin_client::{ClientError, ColumnSchema, FailoverConnection, SharedText, StatementReply, TableSchema};
 use dunlin_terminal::{BufferedStdout, ProgressReporter};
 use dunlin_types::Backoff;
 use std::fs::{File, OpenOptions};
@@ -25,22 +25,22 @@ const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(50), max: Dura
 /// siblings and there is no context column.
 pub async fn unload(
     mut failover: FailoverConnection,
-    table: TableName,
-    columns: TableColumns,
+    schema: TableSchema,
     copy: &CopyStatement,
     copy_progress: &CopyProgress,
 ) -> anyhow::Result<()> {
-    let mapping = Mapping::from_statement(&columns, &copy.columns).map_err(anyhow::Error::msg)?;
+    let mapping = Mapping::new(&schema, &copy.columns).map_err(anyhow::Error::msg)?;
     let mut out = CopyOutput::open(copy.file.as_deref())?;
     let mut bytes = Vec::new();
     if copy.header {
-        let names: Vec<String> = mapping.fields().map(|field| field.name(&columns)).collect();
-        copy.dialect.write_row(&mut bytes, names.iter().map(String::as_str));
+        let names: Vec<String> = mapping.fields.iter().map(CopyColumn::heading).collect();
+        copy.dialect.write_row(&mut bytes, names.iter().map(|name| Some(name.as_str())));
     }
-    let items: Vec<String> = mapping.fields().map(|field| field.selector(&columns)).collect();
-    let select = format!("SELECT {} FROM {table}", items.join(", "));
-    let has_context = mapping.index_of(CsvField::Context).is_some();
-    let mut last_key: Option<SharedText> = None;
+    let select = format!("SELECT {} FROM {}", listed(&mapping.fields), schema.name);
+    // Siblings that differ in none of the exported columns are harmless duplicates.
+    let context_needed =
+        schema.context_column().filter(|_| mapping.context.is_none() && !mapping.regulars.columns.is_empty());
+    let mut last_key: Vec<SharedText> = Vec::new();
     let mut page: Option<String> = None;
     let started = Instant::now();
     let mut progress = ProgressReporter::start();
@@ -50,12 +50,15 @@ pub async fn unload(
             execute_with_retry(&mut failover, &format!("{select}{using}"), copy_progress, &mut progress)
                 .await?;
         for row in &reply.rows {
-            let key = row.get(mapping.key()).cloned().flatten();
-            if !has_context && key.is_some() && key == last_key {
-                bail!(siblings_error(key.as_deref().unwrap_or_default(), &table, &columns, &out));
+            if let Some(column) = context_needed {
+                let key: Vec<_> =
+                    mapping.key.iter().filter_map(|(index, _)| row.get(*index)?.clone()).collect();
+                if key == last_key {
+                    bail!(siblings_error(&listed(key), &mapping, column, &out));
+                }
+                last_key = key;
             }
-            last_key = key;
-            copy.dialect.write_row(&mut bytes, row.iter().map(|cell| cell.as_deref().unwrap_or_default()));
+            copy.dialect.write_row(&mut bytes, row.iter().map(Option::as_deref));
             if bytes.len() >= 1 << 20 {
                 out.write(&bytes)?;
                 bytes.clear();
@@ -79,12 +82,12 @@ pub async fn unload(
     out.finish()
 }
 
-fn siblings_error(key: &str, table: &TableName, columns: &TableColumns, out: &CopyOutput) -> String {
-    let (k, v) = (columns.key_name(), columns.value_name());
+fn siblings_error(key: &str, mapping: &Mapping, column: &ColumnSchema, out: &CopyOutput) -> String {
+    let (table, fields) = (&mapping.schema.name, listed(&mapping.fields));
     let effect = if matches!(out, CopyOutput::File(_)) { ": no file was written" } else { "" };
     format!(
-        "key {key:?} has several concurrent values, which a two-column file cannot represent{effect}. Use \
-         COPY {table} ({k}, {v}, CONTEXT({v})) TO ... to add a third column from which COPY FROM restores \
+        "key {key:?} has several concurrent values, which these columns cannot represent{effect}. Use \
+         COPY {table} ({fields}, CONTEXT({column})) TO ... to add a column from which COPY FROM restores \
          them, or resolve them to one value first"
     )
 }

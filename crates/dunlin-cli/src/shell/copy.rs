@@ -11,7 +11,7 @@ use crate::args::RowFormat;
 use crate::copy::records::CsvReader;
 use crate::copy::{self, CopyDirection, CopyProgress, CopyStatement, Source};
 use anyhow::{Context, bail};
-use dunlin_client::{ErrorReply, TableColumns, TableName};
+use dunlin_client::{ErrorReply, TableName, TableSchema};
 use dunlin_cql::Statement;
 use dunlin_terminal::{ProgressReporter, StdoutError, errln, explain, outln, printable};
 use serde_json::json;
@@ -101,16 +101,16 @@ async fn run(
         (Some(path), CopyDirection::From) => Some((path, open(path).await?)),
         _ => None,
     };
-    let (table, columns) = columns(session, &copy.table, copy_progress).await?;
+    let schema = schema(session, &copy.table, copy_progress).await?;
     let cluster = session.fork_for_copy();
     if copy.direction == CopyDirection::To {
-        return copy::unload(cluster, table, columns, copy, copy_progress).await;
+        return copy::unload(cluster, schema, copy, copy_progress).await;
     }
     if let Some((path, (file, bytes))) = file {
         let mut records = CsvReader::new(file, copy.dialect);
         let source =
             Source { name: &path.display().to_string(), records: &mut records, bytes, is_interactive: false };
-        return copy::load(cluster, table, columns, copy, source, copy_progress).await;
+        return copy::load(cluster, schema, copy, source, copy_progress).await;
     }
     let name = "STDIN";
     if let Some(statements) = ctx.origin.statements.filter(|statements| statements.is_standard_input()) {
@@ -118,7 +118,7 @@ async fn run(
         let (input, read) = statements.take_input().await.context(name)?;
         let mut records = CsvReader::until_mark(input, read, copy.dialect);
         let source = Source { name, records: &mut records, bytes: None, is_interactive: false };
-        let done = copy::load(cluster, table, columns, copy, source, copy_progress).await;
+        let done = copy::load(cluster, schema, copy, source, copy_progress).await;
         let lines = records.lines();
         let (input, rest) = records.into_rest();
         statements.restore_input(input, rest, lines);
@@ -128,11 +128,11 @@ async fn run(
         errln!("enter the rows to load; finish with a line containing \\. or with Ctrl-D:");
         let mut records = CsvReader::until_mark(Terminal::default(), bytes::BytesMut::new(), copy.dialect);
         let source = Source { name, records: &mut records, bytes: None, is_interactive: true };
-        return copy::load(cluster, table, columns, copy, source, copy_progress).await;
+        return copy::load(cluster, schema, copy, source, copy_progress).await;
     }
     let mut records = CsvReader::new(tokio::io::stdin(), copy.dialect);
     let source = Source { name, records: &mut records, bytes: None, is_interactive: false };
-    copy::load(cluster, table, columns, copy, source, copy_progress).await
+    copy::load(cluster, schema, copy, source, copy_progress).await
 }
 
 async fn open(path: &Path) -> anyhow::Result<(tokio::fs::File, Option<u64>)> {
@@ -147,20 +147,18 @@ async fn open(path: &Path) -> anyhow::Result<(tokio::fs::File, Option<u64>)> {
 }
 
 /// Fetches the table's fully qualified name and its columns.
-async fn columns(
+async fn schema(
     session: &mut ShellSession,
     table: &TableName,
     copy_progress: &CopyProgress,
-) -> anyhow::Result<(TableName, TableColumns)> {
+) -> anyhow::Result<TableSchema> {
     let described = query_with_retry(session, &format!("DESCRIBE TABLE {table}"), copy_progress).await?;
     let text: Vec<&str> = described.rows.iter().filter_map(|row| row.last()?.as_deref()).collect();
     let Ok(Statement::CreateTable { table: qualified, .. }) = dunlin_cql::parse(&text.join("\n")) else {
         bail!("cannot parse the definition of {table} returned by the node");
     };
-    let listed = query_with_retry(session, &TableColumns::query(&qualified), copy_progress).await?;
-    let columns = TableColumns::find(&listed, &qualified)
-        .with_context(|| format!("table {qualified} does not exist"))?;
-    Ok((qualified, columns))
+    let listed = query_with_retry(session, &TableSchema::query(&qualified), copy_progress).await?;
+    TableSchema::find(&listed, &qualified).with_context(|| format!("table {qualified} does not exist"))
 }
 
 /// Runs a query, retrying transient failures for as long as COPY retries rows.

@@ -28,8 +28,10 @@ COPY table [(column, ...)] TO 'file.csv' | STDOUT [WITH option = value [AND ...]
   FROM loads the rows of a CSV file; the last row of a key wins. An invalid row is reported with its line number and
   the rest is loaded; a row that fails because nodes are down is retried for a minute. Exit status 1 if any row
   was rejected. TO exports a table's rows; the file appears only once it is complete.
-  Columns: the table's two in any order, and CONTEXT(value), TTL(value). With CONTEXT(value), consecutive rows with the
-  same key and context are loaded as concurrent values; without it, TO fails on a key that has concurrent values.
+  Columns: the primary key and any others, in any order; by default all, in the order of SELECT *. An empty cell is null,
+  and "" is an empty string. TTL(column) is the time to live of the whole row or, for a static column, of all static
+  values. With CONTEXT(column), consecutive rows with the same key and context are loaded as concurrent values; without
+  it, TO fails on a row that has concurrent values.
   Options:
     header = true         the first row names the columns, in any order
     delimiter = ';'       cell separator; '\t' is a tab

@@ -6,6 +6,7 @@ use super::history::{self, HistoryFile};
 use super::input::CompletionHelper;
 use super::origin::StatementOrigin;
 use super::state::ShellState;
+use dunlin_client::TableSchema;
 use dunlin_cql::complete::CompletionNames;
 use dunlin_cql::splitter::{self, ScriptSegment};
 use dunlin_terminal::{errln, outln};
@@ -128,15 +129,12 @@ async fn names(shell: &mut ShellState) -> Option<CompletionNames> {
         reply = shell.session.query("SELECT * FROM system.tables;") => reply.ok()?,
     };
     let mut names = CompletionNames::default();
-    let columns = reply.columns.unwrap_or_default();
-    for (kind, wanted) in [
-        (&mut names.keyspaces, &["keyspace_name"][..]),
-        (&mut names.tables, &["table_name"]),
-        (&mut names.columns, &["key_column", "value_column"]),
-    ] {
-        for index in wanted.iter().filter_map(|name| columns.iter().position(|c| c == name)) {
-            kind.extend(reply.rows.iter().filter_map(|row| Some(row.get(index)?.as_deref()?.to_owned())));
-        }
+    for table in TableSchema::all(&reply) {
+        names.keyspaces.extend(table.name.keyspace);
+        names.tables.push(table.name.table);
+        names.columns.extend(table.columns.iter().map(|column| column.name.to_string()));
+    }
+    for kind in [&mut names.keyspaces, &mut names.tables, &mut names.columns] {
         kind.sort();
         kind.dedup();
     }

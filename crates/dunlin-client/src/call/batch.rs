@@ -6,7 +6,7 @@ use crate::dispatch::{CallDeadline, Dispatch};
 use crate::error::ClientError;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::IntoFuture;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -48,8 +48,12 @@ impl<'a> IntoFuture for BatchCall<'a> {
     fn into_future(self) -> Self::IntoFuture {
         let deadline = self.dispatch.deadline(self.timeout);
         let mut by_key: BTreeMap<_, Vec<(usize, WriteKeyCall<'a>)>> = BTreeMap::new();
+        let paths: BTreeSet<_> = self.writes.iter().map(WriteKeyCall::path).collect();
         for (index, write) in self.writes.into_iter().enumerate() {
-            by_key.entry(write.grouping_key()).or_default().push((index, write));
+            // A write joins the group of the widest range deletion that may cover it.
+            let path = write.path();
+            let widest = (0..=path.len()).find_map(|length| paths.get(&path[..length]));
+            by_key.entry(widest).or_default().push((index, write));
         }
         let run_group = |group| -> BoxFuture<'a, _> { Box::pin(run_sequentially(group, deadline)) };
         let groups: Vec<_> = by_key.into_values().map(run_group).collect();

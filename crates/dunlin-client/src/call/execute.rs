@@ -45,7 +45,11 @@ impl<'a> IntoFuture for ExecuteCall<'a> {
                 true => Idempotence::ReadOnly,
                 false => Idempotence::NotIdempotent,
             };
-            dispatch.run(text.into(), idempotence, deadline).await
+            let outcome = dispatch.run(text.into(), idempotence, deadline).await;
+            if statement::starts_with_keyword(self.statement, &["ALTER", "DROP"]) {
+                dispatch.schemas.clear();
+            }
+            outcome
         })
     }
 }

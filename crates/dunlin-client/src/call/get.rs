@@ -1,18 +1,18 @@
 //! Reads by key.
 
+use super::clauses::{CallOptions, row_condition};
 use super::limits::{CONCURRENCY_MAX, server_timeout};
-use super::selection::{ColumnSelection, DecodeCells, column_items, context_item, decode_row, decode_value};
+use super::selection::{ColumnSelection, DecodeCells, decode_row, decode_value, selectors};
 use crate::dispatch::{CallDeadline, Dispatch};
 use crate::error::ClientError;
+use crate::key::CqlKey;
 use crate::reply::StatementReply;
 use crate::retry::Idempotence;
 use crate::row::CqlRow;
 use crate::schema::TableSchema;
 use crate::tokens::Context;
 use crate::value::CqlValue;
-use dunlin_cql::Statement;
 use dunlin_cql::name::TableName;
-use dunlin_cql::statement::{Condition, SelectStatement, UsingOptions};
 use dunlin_types::Consistency;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
@@ -56,14 +56,14 @@ impl<T> GetResult<T> {
 pub struct GetCall<'a> {
     dispatch: &'a Arc<Dispatch>,
     table: &'a TableName,
-    key: CqlValue,
-    using: UsingOptions,
+    key: CqlKey,
+    using: CallOptions,
     timeout: Option<Duration>,
 }
 
 impl<'a> GetCall<'a> {
-    pub(crate) fn new(dispatch: &'a Arc<Dispatch>, table: &'a TableName, key: CqlValue) -> GetCall<'a> {
-        GetCall { dispatch, table, key, using: UsingOptions::default(), timeout: None }
+    pub(crate) fn new(dispatch: &'a Arc<Dispatch>, table: &'a TableName, key: CqlKey) -> GetCall<'a> {
+        GetCall { dispatch, table, key, using: CallOptions::default(), timeout: None }
     }
 
     /// Overrides the client's consistency level for this call.
@@ -132,16 +132,10 @@ impl<'a> GetCall<'a> {
         Ok(GetResult { values: values.collect::<Result<_, _>>()?, context })
     }
 
-    fn statement(&self, schema: &TableSchema, selection: &ColumnSelection) -> Result<Statement, ClientError> {
-        let items = column_items(&selection.resolve(schema)?).chain(context_item(schema)).collect();
-        let key = self.key.clone().into_literal(&schema.key_type)?;
-        Ok(Statement::Select(SelectStatement {
-            items,
-            table: self.table.clone(),
-            condition: Condition::Equals { column: schema.key.clone(), key },
-            limit: None,
-            using: self.using.clone(),
-        }))
+    fn statement(&self, schema: &TableSchema, selection: &ColumnSelection) -> Result<String, ClientError> {
+        let selectors = selectors(schema, selection.resolve(schema)?.iter(), true);
+        let condition = row_condition(schema, &self.key)?;
+        Ok(format!("SELECT {selectors} FROM {} WHERE {condition}{}", self.table, self.using))
     }
 }
 
@@ -167,7 +161,7 @@ impl<'a> IntoFuture for GetCall<'a> {
 pub struct MultiGetCall<'a> {
     dispatch: &'a Arc<Dispatch>,
     table: &'a TableName,
-    keys: Vec<CqlValue>,
+    keys: Vec<CqlKey>,
     consistency: Option<Consistency>,
     timeout: Option<Duration>,
 }
@@ -176,7 +170,7 @@ impl<'a> MultiGetCall<'a> {
     pub(crate) fn new(
         dispatch: &'a Arc<Dispatch>,
         table: &'a TableName,
-        keys: Vec<CqlValue>,
+        keys: Vec<CqlKey>,
     ) -> MultiGetCall<'a> {
         MultiGetCall { dispatch, table, keys, consistency: None, timeout: None }
     }
@@ -202,7 +196,7 @@ impl<'a> IntoFuture for MultiGetCall<'a> {
         let MultiGetCall { dispatch, table, keys, consistency, timeout } = self;
         let deadline = dispatch.deadline(timeout);
         let gets = keys.into_iter().map(move |key| {
-            let using = UsingOptions { consistency, ..UsingOptions::default() };
+            let using = CallOptions { consistency, ..CallOptions::default() };
             GetCall { dispatch, table, key, using, timeout }.run_until(
                 deadline,
                 ColumnSelection::Only,

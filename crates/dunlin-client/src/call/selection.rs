@@ -1,11 +1,11 @@
 //! The value columns that a read selects, and the decoding of their cells.
 
+use super::clauses::joined;
 use crate::error::ClientError;
 use crate::row::CqlRow;
 use crate::schema::{ColumnSchema, TableSchema};
 use crate::value::CqlValue;
 use dunlin_cql::reply::SharedText;
-use dunlin_cql::statement::SelectItem;
 use dunlin_cql::value::TypeError;
 use std::borrow::Cow;
 
@@ -35,21 +35,26 @@ impl ColumnSelection {
         schema: &'s TableSchema,
     ) -> Result<Cow<'s, [ColumnSchema]>, ClientError> {
         match self {
-            ColumnSelection::Only => Ok(std::slice::from_ref(schema.only_column()?).into()),
-            ColumnSelection::All => Ok(schema.values.as_slice().into()),
-            ColumnSelection::Named(names) => names.iter().map(|name| schema.column(name).cloned()).collect(),
+            ColumnSelection::Only => Ok(std::slice::from_ref(schema.only_value_column()?).into()),
+            ColumnSelection::All => Ok(schema.value_columns().into()),
+            ColumnSelection::Named(names) => {
+                names.iter().map(|name| schema.value_column(name).cloned()).collect()
+            }
         }
     }
 }
 
-/// Returns the `SELECT` items for these columns.
-pub(super) fn column_items(columns: &[ColumnSchema]) -> impl Iterator<Item = SelectItem> {
-    columns.iter().map(|column| SelectItem::Column(column.name.as_ref().to_owned()))
-}
-
-/// Returns the `SELECT` item for a key's causal context, if the table has contexts.
-pub(super) fn context_item(schema: &TableSchema) -> Option<SelectItem> {
-    schema.context_column().map(|column| SelectItem::Context(column.name.as_ref().to_owned()))
+/// Returns the selectors of `columns`, followed by that of the row's causal context if `with_context` is set and
+/// the table has contexts.
+pub(super) fn selectors<'c>(
+    schema: &TableSchema,
+    columns: impl IntoIterator<Item = &'c ColumnSchema>,
+    with_context: bool,
+) -> String {
+    let context = schema.context_column().filter(|_| with_context).map(|column| format!("CONTEXT({column})"));
+    let list = joined(columns.into_iter().map(ColumnSchema::to_string).chain(context), ", ");
+    // A read without columns still tells whether the row exists.
+    if list.is_empty() { joined(schema.primary_key(), ", ") } else { list }
 }
 
 /// Decodes the cell of [`ColumnSelection::Only`], skipping a null.
@@ -69,6 +74,9 @@ pub(super) fn decode_row(
     Ok(Some(CqlRow::from_cells(cells.collect::<Result<_, TypeError>>()?)))
 }
 
-fn decode_cell(column: &ColumnSchema, cells: &mut ReplyCells) -> Result<Option<CqlValue>, TypeError> {
-    cells.next().flatten().map(|cell| CqlValue::from_cell(&column.value_type, cell)).transpose()
+pub(super) fn decode_cell(
+    column: &ColumnSchema,
+    cells: &mut ReplyCells,
+) -> Result<Option<CqlValue>, TypeError> {
+    cells.next().flatten().map(|cell| CqlValue::from_cell(&column.ty, cell)).transpose()
 }

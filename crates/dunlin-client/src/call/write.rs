@@ -1,16 +1,18 @@
-//! Single-key writes and deletes.
+//! Writes and deletions within one partition.
 
+use super::clauses::{CallOptions, ClusteringBounds, check_key, joined, row_condition, slice_condition};
 use super::limits::server_timeout;
 use crate::dispatch::{CallDeadline, Dispatch};
 use crate::error::ClientError;
+use crate::key::CqlKey;
 use crate::retry::Idempotence;
 use crate::row::CqlRow;
 use crate::schema::{ColumnSchema, KEYSPACE, TableSchema};
 use crate::tokens::Context;
 use crate::value::CqlValue;
+use dunlin_cql::Literal;
 use dunlin_cql::name::TableName;
-use dunlin_cql::statement::{UsingOptions, WriteStatement};
-use dunlin_cql::{Literal, Statement};
+use dunlin_types::schema::ColumnKind;
 use dunlin_types::{Consistency, Durability};
 use futures::future::BoxFuture;
 use std::future::IntoFuture;
@@ -34,18 +36,20 @@ pub(crate) enum KeyChange {
     /// Writes some value columns by name.
     Row(CqlRow),
     Delete,
+    /// Deletes the rows whose primary key starts with the key and continues within these bounds.
+    DeleteRange(ClusteringBounds),
 }
 
-/// A call that writes or deletes one key, created by [`crate::Client::put`], [`crate::Client::put_row`] or
-/// [`crate::Client::delete`]. Await it, or pass it to [`crate::Client::batch`].
+/// A write or deletion, created by [`crate::Client::put`], [`crate::Client::delete`] and their variants.
+/// Await it, or pass it to [`crate::Client::batch`].
 #[derive(Debug, Clone)]
 #[must_use = "a write does nothing until it is awaited or added to a batch"]
 pub struct WriteKeyCall<'a> {
     dispatch: &'a Arc<Dispatch>,
     table: &'a TableName,
-    key: CqlValue,
+    key: CqlKey,
     change: KeyChange,
-    using: UsingOptions,
+    using: CallOptions,
     timeout: Option<Duration>,
 }
 
@@ -53,10 +57,10 @@ impl<'a> WriteKeyCall<'a> {
     pub(crate) fn new(
         dispatch: &'a Arc<Dispatch>,
         table: &'a TableName,
-        key: CqlValue,
+        key: CqlKey,
         change: KeyChange,
     ) -> WriteKeyCall<'a> {
-        WriteKeyCall { dispatch, table, key, change, using: UsingOptions::default(), timeout: None }
+        WriteKeyCall { dispatch, table, key, change, using: CallOptions::default(), timeout: None }
     }
 
     /// Makes the write supersede exactly the values that the causal context `context` covers. Values written
@@ -70,13 +74,13 @@ impl<'a> WriteKeyCall<'a> {
     /// table's default. A delete with a TTL is rejected.
     pub fn ttl(mut self, ttl: Duration) -> WriteKeyCall<'a> {
         let seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
-        self.using.ttl_s = Some(seconds.into());
+        self.using.ttl_s = Some(seconds);
         self
     }
 
     /// Sets the write timestamp in microseconds since the Unix epoch, for `last_write_wins` tables.
     pub fn timestamp(mut self, micros: u64) -> WriteKeyCall<'a> {
-        self.using.timestamp_us = Some(micros.into());
+        self.using.timestamp_us = Some(micros);
         self
     }
 
@@ -105,17 +109,18 @@ impl<'a> WriteKeyCall<'a> {
         self
     }
 
-    /// Returns a grouping key that is equal for writes to the same key, however the table and key were
-    /// specified.
-    pub(super) fn grouping_key(&self) -> (String, String, Vec<u8>) {
-        let keyspace = self.table.keyspace.as_deref().unwrap_or(KEYSPACE).to_owned();
-        let key = self.key.as_bytes().map_or_else(|| self.key.to_string().into_bytes(), <[u8]>::to_vec);
-        (keyspace, self.table.table.clone(), key)
+    /// Returns the keyspace, table and key values of the write, however they were specified. Two writes can
+    /// affect the same row only if the path of one starts with that of the other.
+    pub(super) fn path(&self) -> Vec<Vec<u8>> {
+        let names = [self.table.keyspace.as_deref().unwrap_or(KEYSPACE), &self.table.table];
+        let bytes = |value: &CqlValue| value.as_bytes().map_or_else(|| value.to_string().into(), Vec::from);
+        names.into_iter().map(Vec::from).chain(self.key.iter().map(bytes)).collect()
     }
 
     pub(super) async fn run_until(mut self, deadline: CallDeadline) -> Result<WriteReceipt, ClientError> {
         let dispatch = self.dispatch;
-        if dispatch.idempotent_writes {
+        // A repeated range deletion could remove rows that were written since the first attempt.
+        if dispatch.idempotent_writes && !matches!(self.change, KeyChange::DeleteRange(_)) {
             self.using.request.get_or_insert_with(Uuid::new_v4);
         }
         let idempotence = match self.using.request {
@@ -128,25 +133,36 @@ impl<'a> WriteKeyCall<'a> {
         Ok(WriteReceipt { context: reply.field("context").map(Context::new) })
     }
 
-    fn statement(&self, schema: &TableSchema) -> Result<Statement, ClientError> {
-        let (table, using) = (self.table.clone(), self.using.clone());
-        let key_column = schema.key.clone();
-        let key = self.key.clone().into_literal(&schema.key_type)?;
-        let (columns, values) = match &self.change {
-            KeyChange::Delete => {
-                let delete = WriteStatement::Delete { columns: Vec::new(), table, using, key_column, key };
-                return Ok(Statement::Write(delete));
-            }
-            KeyChange::Value(value) => {
-                let (column, value) = cell(schema.only_column()?, Some(value))?;
-                (vec![key_column, column], vec![key, value])
-            }
+    fn statement(&self, schema: &TableSchema) -> Result<String, ClientError> {
+        let delete =
+            |condition: String| format!("DELETE FROM {}{} WHERE {condition}", self.table, self.using);
+        match &self.change {
+            KeyChange::Value(value) => self.insert(schema, &[(schema.only_value_column()?, Some(value))]),
             KeyChange::Row(row) => {
-                let cells = row.cells().map(|(name, value)| cell(schema.column(name)?, value));
-                std::iter::once(Ok((key_column, key))).chain(cells).collect::<Result<_, _>>()?
+                let cells = row.cells().map(|(name, value)| Ok((schema.value_column(name)?, value)));
+                self.insert(schema, &cells.collect::<Result<Vec<_>, ClientError>>()?)
             }
-        };
-        Ok(Statement::Write(WriteStatement::Insert { table, columns, values, using }))
+            KeyChange::Delete => row_condition(schema, &self.key).map(delete),
+            KeyChange::DeleteRange(bounds) => slice_condition(schema, &self.key, bounds).map(delete),
+        }
+    }
+
+    /// Builds the statement that writes `cells`, in which `None` is null.
+    fn insert(
+        &self,
+        schema: &TableSchema,
+        cells: &[(&ColumnSchema, Option<&CqlValue>)],
+    ) -> Result<String, ClientError> {
+        let is_static = cells.iter().all(|(column, _)| column.kind == ColumnKind::Static);
+        let required = if is_static { schema.partition_key() } else { schema.primary_key() };
+        check_key(schema, &self.key, required.len()..=schema.primary_key().len())?;
+        let cells = schema.primary_key().iter().zip(self.key.iter().map(Some)).chain(cells.iter().copied());
+        let names = joined(cells.clone().map(|(column, _)| column), ", ");
+        let literals = cells.map(|(column, value)| {
+            value.map_or(Ok(Literal::Null), |value| value.clone().into_literal(&column.ty))
+        });
+        let literals = joined(literals.collect::<Result<Vec<_>, _>>()?, ", ");
+        Ok(format!("INSERT INTO {} ({names}) VALUES ({literals}){}", self.table, self.using))
     }
 }
 
@@ -158,10 +174,4 @@ impl<'a> IntoFuture for WriteKeyCall<'a> {
         let deadline = self.dispatch.deadline(self.timeout);
         Box::pin(self.run_until(deadline))
     }
-}
-
-/// Returns the column name and the literal that write a cell; `None` is null.
-fn cell(column: &ColumnSchema, value: Option<&CqlValue>) -> Result<(String, Literal), ClientError> {
-    let literal = value.map_or(Ok(Literal::Null), |value| value.clone().into_literal(&column.value_type))?;
-    Ok((column.name.as_ref().to_owned(), literal))
 }

@@ -105,6 +105,13 @@ pub async fn echo(gate: Arc<tokio::sync::Semaphore>) -> (String, MockStatementLo
 
 /// Returns the canned reply if the statement is one of the client's metadata queries.
 pub fn metadata_reply(statement: &str) -> Option<&'static str> {
+    if statement.contains("system.tables") && statement.contains("'chat'") {
+        return Some(
+            "COLUMNS\tkeyspace_name\ttable_name\tconflicts\tcolumns\nROW\tdunlin\tchat\tlast_write_wins\t\
+             room text partition_key, day int partition_key, seq int desc, topic text static, body text regular\n\
+             END\trows=1\n",
+        );
+    }
     if statement.contains("system.tables") {
         return Some(
             "COLUMNS\tkeyspace_name\ttable_name\tkey_column\tkey_type\tvalue_column\tvalue_type\tconflicts\n\

@@ -113,7 +113,10 @@ fn unknown_data_center_error_lists_the_known_ones() {
             let reply = node.session().execute(&format!("{statement} {mistyped}")).await;
             assert_eq!(reply.code(), Some(ErrorCode::Invalid), "{statement}");
             let text = format!("{reply:?}");
-            assert!(text.contains("unknown data center 'DC1'") && text.contains("has 'datacenter1'"), "{text}");
+            assert!(
+                text.contains("unknown data center 'DC1'") && text.contains("has 'datacenter1'"),
+                "{text}"
+            );
         }
         // A schema script that is applied again changes nothing, so it passes.
         ok(&node, &format!("CREATE KEYSPACE IF NOT EXISTS dunlin {mistyped}")).await;

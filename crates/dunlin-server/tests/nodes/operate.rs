@@ -72,7 +72,8 @@ fn decommission_matches_its_plan() {
         let predicted = plan(&nodes[0], &[("change", "decommission"), ("host", "n4")]).await;
         assert_eq!((predicted.change.as_str(), predicted.obstacles.len()), ("n4 leaves", 0), "{predicted:?}");
         assert!(status(&nodes[0]).transition.changes.is_empty(), "a plan must not change anything");
-        let (moved, placement) = (&predicted.keyspaces[0], &predicted.keyspaces[0].data_centers["datacenter1"]);
+        let (moved, placement) =
+            (&predicted.keyspaces[0], &predicted.keyspaces[0].data_centers["datacenter1"]);
         assert_eq!((placement.replicas, placement.racks), (3, 1));
         assert!(moved.bytes.unwrap() > 0);
         // With three replicas on three nodes, the remaining nodes gain exactly the ranges that the leaving

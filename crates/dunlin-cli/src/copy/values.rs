@@ -1,0 +1,113 @@
+//! Converts a CSV record to CQL literals, validating its cells against the column types.
+
+use super::mapping::{MappedColumns, Mapping};
+use super::records::CsvCells;
+use dunlin_client::{ColumnSchema, ColumnType};
+use dunlin_cql::Literal;
+use dunlin_cql::value::value_literal_from_text;
+use dunlin_types::limits::VALUE_BYTES_MAX;
+
+/// Values that one statement writes: the regular values of a row, or the static values of a partition.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RecordValues {
+    /// The primary key; for static values, the partition key.
+    pub key: Vec<Literal>,
+    /// One value for each of the [`MappedColumns`].
+    pub values: Vec<Literal>,
+    /// Time to live in seconds.
+    pub ttl: Option<u32>,
+    /// Causal context from the file, or empty.
+    pub context: String,
+}
+
+/// The content of one CSV record.
+pub struct ParsedRecord {
+    /// The static values, if the file has static columns.
+    pub statics: Option<RecordValues>,
+    /// The row; `None` for a partition that has only static values.
+    pub row: Option<RecordValues>,
+}
+
+impl ParsedRecord {
+    /// Parses the cells of a record.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the reason if the record has the wrong number of cells, or one is invalid for its column.
+    pub fn new(mapping: &Mapping, cells: &CsvCells) -> Result<ParsedRecord, String> {
+        if cells.len() != mapping.fields.len() {
+            return Err(format!("the row has {} columns, not {}", cells.len(), mapping.fields.len()));
+        }
+        let (partition, clustering) = mapping.key.split_at(mapping.schema.partition_key().len());
+        let has_statics = !mapping.statics.columns.is_empty();
+        let has_row = !has_statics
+            || clustering.iter().chain(&mapping.regulars.columns).any(|(index, _)| !cells.is_null(*index));
+        let statics = || RecordValues::new(cells, partition, &mapping.statics, None);
+        let row = || RecordValues::new(cells, &mapping.key, &mapping.regulars, mapping.context);
+        Ok(ParsedRecord {
+            statics: has_statics.then(statics).transpose()?,
+            row: has_row.then(row).transpose()?,
+        })
+    }
+}
+
+impl RecordValues {
+    fn new(
+        cells: &CsvCells,
+        key: &[(usize, ColumnSchema)],
+        group: &MappedColumns,
+        context: Option<usize>,
+    ) -> Result<RecordValues, String> {
+        let literals = |columns: &[(usize, ColumnSchema)]| -> Result<Vec<Literal>, String> {
+            let cell = |index| (!cells.is_null(index)).then(|| cells.text(index)).transpose();
+            columns.iter().map(|(index, column)| literal(column, cell(*index)?.as_deref())).collect()
+        };
+        let text = |index: Option<usize>| index.map_or(Ok("".into()), |index| cells.text(index));
+        let ttl = match &*text(group.ttl)? {
+            "" => None,
+            ttl => Some(ttl.parse().map_err(|_| format!("the TTL {ttl:?} is not a number of seconds"))?),
+        };
+        let context = text(context)?.into_owned();
+        let parsed = RecordValues { key: literals(key)?, values: literals(&group.columns)?, ttl, context };
+        match parsed.bytes() {
+            ..=VALUE_BYTES_MAX => Ok(parsed),
+            bytes => Err(format!(
+                "the row has {bytes} bytes, more than the maximum for any table ({VALUE_BYTES_MAX})"
+            )),
+        }
+    }
+
+    /// Returns the total size of the text and blob values.
+    pub fn bytes(&self) -> usize {
+        let bytes = |value: &Literal| match value {
+            Literal::Text(text) => text.len(),
+            Literal::Blob(bytes) => bytes.len(),
+            _ => 0,
+        };
+        self.values.iter().map(bytes).sum()
+    }
+
+    /// Returns the condition of a `WHERE` clause that selects the key.
+    pub fn condition(&self, mapping: &Mapping) -> String {
+        let relations =
+            mapping.key.iter().zip(&self.key).map(|((_, column), value)| format!("{column} = {value}"));
+        relations.collect::<Vec<_>>().join(" AND ")
+    }
+}
+
+/// Parses a cell, which is `None` for null. Different spellings of one value give the same literal.
+///
+/// # Errors
+///
+/// Fails if the cell is invalid for the column's type, or is null in a key column.
+pub fn literal(column: &ColumnSchema, cell: Option<&str>) -> Result<Literal, String> {
+    // Some programs quote every cell, including missing numbers.
+    let is_text = matches!(column.ty, ColumnType::Text | ColumnType::Ascii);
+    match cell.filter(|text| is_text || !text.is_empty()) {
+        Some(text) => {
+            value_literal_from_text(&column.ty, text).map_err(|error| format!("{}: {error}", column.name))
+        }
+        None if column.kind.is_key() => Err(format!("{}: a key must not be empty", column.name)),
+        None => Ok(Literal::Null),
+    }
+}

@@ -1,0 +1,112 @@
+//! The `WHERE` and `USING` clauses of the statements that typed calls send.
+
+use crate::error::ClientError;
+use crate::key::CqlKey;
+use crate::schema::{ColumnSchema, TableSchema};
+use crate::value::CqlValue;
+use dunlin_cql::Literal;
+use dunlin_types::{Consistency, Durability};
+use std::fmt::{self, Display, Write as _};
+use std::ops::{Bound, RangeBounds};
+use std::time::Duration;
+use uuid::Uuid;
+
+/// Formats `items` with `separator` between them.
+pub(super) fn joined(items: impl IntoIterator<Item = impl Display>, separator: &str) -> String {
+    let mut text = String::new();
+    for (index, item) in items.into_iter().enumerate() {
+        let _ = write!(text, "{}{item}", if index == 0 { "" } else { separator });
+    }
+    text
+}
+
+/// Bounds on the first clustering column that a key leaves out: each an operator and a value.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ClusteringBounds(Vec<(&'static str, CqlValue)>);
+
+impl ClusteringBounds {
+    pub(crate) fn new<V: Into<CqlValue> + Clone>(range: impl RangeBounds<V>) -> ClusteringBounds {
+        let bound = |bound: Bound<&V>, including, excluding| match bound {
+            Bound::Included(value) => Some((including, value.clone().into())),
+            Bound::Excluded(value) => Some((excluding, value.clone().into())),
+            Bound::Unbounded => None,
+        };
+        let both = [bound(range.start_bound(), ">=", ">"), bound(range.end_bound(), "<=", "<")];
+        ClusteringBounds(both.into_iter().flatten().collect())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// Checks that the number of values in `key` is within `allowed`.
+pub(super) fn check_key(
+    schema: &TableSchema,
+    key: &CqlKey,
+    allowed: impl RangeBounds<usize>,
+) -> Result<(), ClientError> {
+    if allowed.contains(&key.len()) {
+        return Ok(());
+    }
+    let (table, columns) = (schema.name.to_string(), joined(schema.primary_key(), ", "));
+    Err(ClientError::KeyLength { table, columns, given: key.len() })
+}
+
+/// Returns the condition that selects the row with the complete primary key `key`.
+pub(super) fn row_condition(schema: &TableSchema, key: &CqlKey) -> Result<String, ClientError> {
+    check_key(schema, key, schema.primary_key().len()..)?;
+    slice_condition(schema, key, &ClusteringBounds::default())
+}
+
+/// Returns the condition that selects the rows whose primary key starts with `prefix` and continues within
+/// `bounds`.
+pub(super) fn slice_condition(
+    schema: &TableSchema,
+    prefix: &CqlKey,
+    bounds: &ClusteringBounds,
+) -> Result<String, ClientError> {
+    let columns = schema.primary_key();
+    check_key(schema, prefix, schema.partition_key().len()..columns.len() + usize::from(bounds.is_empty()))?;
+    let relation = |column: &ColumnSchema, operator: &str, value: &CqlValue| {
+        value.clone().into_literal(&column.ty).map(|literal| format!("{column} {operator} {literal}"))
+    };
+    let equal = columns.iter().zip(prefix.iter()).map(|(column, value)| relation(column, "=", value));
+    let bounded = bounds.0.iter().map(|(operator, value)| relation(&columns[prefix.len()], operator, value));
+    Ok(equal.chain(bounded).collect::<Result<Vec<_>, _>>()?.join(" AND "))
+}
+
+/// The options of a call. [`Display`] formats them as a `USING` clause with a leading space, if any is set.
+#[derive(Debug, Clone, Default)]
+pub(super) struct CallOptions {
+    pub consistency: Option<Consistency>,
+    pub ttl_s: Option<u64>,
+    pub context: Option<String>,
+    pub after: Option<String>,
+    pub timestamp_us: Option<u64>,
+    pub timeout: Option<Duration>,
+    pub durability: Option<Durability>,
+    pub request: Option<Uuid>,
+    pub page: Option<String>,
+}
+
+impl Display for CallOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let token = |name, token: &Option<String>| Some(format!("{name} {}", Literal::Text(token.clone()?)));
+        let options = [
+            self.consistency.map(|level| format!("CONSISTENCY {level}")),
+            self.ttl_s.map(|seconds| format!("TTL {seconds}")),
+            token("CONTEXT", &self.context),
+            token("AFTER", &self.after),
+            self.timestamp_us.map(|micros| format!("TIMESTAMP {micros}")),
+            self.timeout.map(|timeout| format!("TIMEOUT {}ms", timeout.as_millis())),
+            self.durability.map(|durability| format!("DURABILITY {}", durability.name())),
+            self.request.map(|id| format!("REQUEST '{id}'")),
+            token("PAGE", &self.page),
+        ];
+        for (index, option) in options.iter().flatten().enumerate() {
+            write!(f, " {} {option}", if index == 0 { "USING" } else { "AND" })?;
+        }
+        Ok(())
+    }
+}
