@@ -1,9 +1,9 @@
 //! CQL lexer: yields one token at a time and borrows from the input where possible.
 
+use crate::duration;
 use crate::syntax::SyntaxError;
 use data_encoding::HEXLOWER_PERMISSIVE;
 use std::borrow::Cow;
-use std::time::Duration;
 use uuid::Uuid;
 
 /// Kind and content of a lexer token.
@@ -21,8 +21,10 @@ pub enum TokenKind<'a> {
     Integer(i128),
     /// Number with a fraction or an exponent, or an integer of more than 128 bits, kept as written.
     Number(&'a str),
-    /// Number with a time unit, such as `500ms`.
-    Duration(Duration),
+    /// Duration such as `500ms`, `1h30m` or `P1D`, kept as written.
+    Duration(&'a str),
+    /// Blob literal with an odd number of digits, kept as written.
+    MalformedBlob(&'a str),
     /// A uuid.
     Uuid(Uuid),
     /// Punctuation.
@@ -48,6 +50,10 @@ fn symbol_at(text: &[u8]) -> Option<&'static str> {
         // Two-character symbols come first, because their first character is a symbol too.
         [b'<', b'=', ..] => "<=",
         [b'>', b'=', ..] => ">=",
+        [b'!', b'=', ..] => "!=",
+        [b'+', b'=', ..] => "+=",
+        [b'-', b'=', ..] => "-=",
+        [b'/', ..] => "/",
         [b'<', ..] => "<",
         [b'>', ..] => ">",
         [b'=', ..] => "=",
@@ -97,10 +103,15 @@ impl<'a> Lexer<'a> {
         let Some(first) = rest.as_bytes().first().copied() else {
             return Ok(LexToken { kind: TokenKind::End, start, end: start });
         };
+        let iso_duration = match rest.as_bytes() {
+            [b'P', ..] | [b'-', b'P', ..] => duration::literal_length(rest).unwrap_or(0),
+            _ => 0,
+        };
         let (kind, length) = match first {
             b'\'' => self.quoted('\'', "string", TokenKind::Text)?,
             b'"' => self.quoted('"', "name", TokenKind::QuotedName)?,
             b'$' => self.raw_string()?,
+            _ if iso_duration > 0 => (TokenKind::Duration(&rest[..iso_duration]), iso_duration),
             // Try a UUID first, because it starts like a number or a name.
             _ => match uuid_at(rest) {
                 Some(id) => (TokenKind::Uuid(id), 36),
@@ -125,6 +136,11 @@ impl<'a> Lexer<'a> {
         };
         self.at += length;
         Ok(LexToken { kind, start, end: self.at })
+    }
+
+    /// Continues at a byte offset, which must be a character boundary.
+    pub(crate) fn seek(&mut self, offset: usize) {
+        self.at = offset;
     }
 
     /// Returns the current byte offset in the input.
@@ -208,6 +224,9 @@ impl<'a> Lexer<'a> {
         let digits = |from: usize| bytes[from..].iter().take_while(|b| b.is_ascii_digit()).count();
         if rest.starts_with("0x") || rest.starts_with("0X") {
             let length = identifier_length(rest);
+            if length % 2 == 1 && bytes[2..length].iter().all(u8::is_ascii_hexdigit) {
+                return Ok((TokenKind::MalformedBlob(&rest[..length]), length));
+            }
             let blob = HEXLOWER_PERMISSIVE
                 .decode(&bytes[2..length])
                 .map_err(|_| self.error("invalid blob: expected two hex digits per byte after 0x"))?;
@@ -215,9 +234,7 @@ impl<'a> Lexer<'a> {
         }
         let sign = usize::from(bytes[0] == b'-');
         let mut end = sign + digits(sign);
-        let whole = end;
-        // Without a digit after it, the dot is a token of its own, as in `1.x`.
-        if bytes.get(end) == Some(&b'.') && digits(end + 1) > 0 {
+        if bytes.get(end) == Some(&b'.') {
             end += 1 + digits(end + 1);
         }
         if matches!(bytes.get(end), Some(b'e' | b'E')) {
@@ -229,32 +246,17 @@ impl<'a> Lexer<'a> {
             }
         }
         let unit = &rest[end..end + identifier_length(&rest[end..])];
-        if unit.is_empty() {
+        if unit.is_empty() && !rest[end..].starts_with('µ') {
             let text = &rest[..end];
             // Other numbers stay text until the column type is known, so that `decimal` and `varint` lose no
             // digits.
             return Ok((text.parse().map_or(TokenKind::Number(text), TokenKind::Integer), end));
         }
-        if end > whole {
-            return Err(
-                self.error(format!("expected a number, found {}", shorten(&rest[..end + unit.len()])))
-            );
-        }
-        let unit_us: u64 = match unit.to_ascii_lowercase().as_str() {
-            "us" => 1,
-            "ms" => 1000,
-            "s" => 1_000_000,
-            "m" => 60_000_000,
-            _ => {
-                return Err(self.error(format!(
-                    "expected a number or a duration in us, ms, s or m, found {}",
-                    shorten(&rest[..end + unit.len()])
-                )));
-            }
-        };
-        let micros = rest[..end].parse::<u64>().ok().and_then(|n| n.checked_mul(unit_us));
-        let micros = micros.ok_or_else(|| self.error("the duration is out of range"))?;
-        Ok((TokenKind::Duration(Duration::from_micros(micros)), end + unit.len()))
+        let length = duration::literal_length(rest).ok_or_else(|| {
+            let found = shorten(&rest[..end + unit.len()]);
+            self.error(format!("expected a number or a duration such as 1h30m, found {found}"))
+        })?;
+        Ok((TokenKind::Duration(&rest[..length]), length))
     }
 }
 
@@ -330,7 +332,7 @@ mod tests {
             Integer(-42),
             Number("1.5"),
             Number("-2e3"),
-            Duration(std::time::Duration::from_millis(500)),
+            Duration("500ms"),
             Uuid(id.parse().unwrap()),
             Symbol("<="),
             Symbol("<"),
@@ -344,7 +346,10 @@ mod tests {
         let long = "9999999999999999999999999999999999999999";
         assert_eq!(kinds(long), Ok(vec![Number(long)]));
         assert_eq!(kinds("1.10 1E+9"), Ok(vec![Number("1.10"), Number("1E+9")]));
-        assert_eq!(kinds("1.x"), Ok(vec![Integer(1), Symbol("."), Word("x")]));
+        assert_eq!(
+            kinds("1. -P1D P1X 0xABC"),
+            Ok(vec![Number("1."), Duration("-P1D"), Word("P1X"), MalformedBlob("0xABC")])
+        );
     }
 
     #[test]
@@ -357,10 +362,9 @@ mod tests {
         check("$$b$", 1, 1, "expected $$ to end the string that starts here");
         check("$b", 1, 1, "expected $$ to start a string, found a single $");
         check("/* a", 1, 1, "expected */ to end the comment that starts here");
-        check("0xABC", 1, 1, "invalid blob: expected two hex digits per byte after 0x");
-        check("5days", 1, 1, "expected a number or a duration in us, ms, s or m, found 5days");
+        check("0xAG", 1, 1, "invalid blob: expected two hex digits per byte after 0x");
+        check("5days", 1, 1, "expected a number or a duration such as 1h30m, found 5days");
         check("@", 1, 1, "unexpected character '@'");
-        check("99999999999999999999s", 1, 1, "the duration is out of range");
     }
 
     proptest! {

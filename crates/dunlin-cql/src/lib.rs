@@ -16,8 +16,15 @@ pub mod binds;
 pub mod complete;
 #[cfg(feature = "planner")]
 pub mod describe;
+pub mod duration;
+#[cfg(feature = "planner")]
+mod error;
+#[cfg(feature = "planner")]
+pub mod expression;
 pub mod function;
 pub mod help;
+#[cfg(feature = "planner")]
+pub mod key;
 pub mod key_text;
 pub mod lexer;
 pub mod limits;
@@ -29,12 +36,15 @@ mod parser;
 #[cfg(feature = "planner")]
 mod plan;
 mod print;
+#[cfg(feature = "planner")]
+pub mod projection;
 pub mod reply;
 pub mod splitter;
 pub mod statement;
 pub mod syntax;
 pub mod system;
 mod template;
+pub mod term;
 pub mod value;
 
 pub use literal::Literal;

@@ -12,6 +12,14 @@ pub const SELECT_ITEMS_MAX: usize = 64;
 pub const TYPE_NESTING_MAX: usize = 8;
 /// Maximum nesting depth of function calls.
 pub const CALL_NESTING_MAX: usize = 8;
+/// Maximum height of an expression's syntax tree.
+pub const TERM_NESTING_MAX: usize = 32;
+/// Maximum number of arguments of a function, or of fields of a tuple.
+pub const ARGUMENTS_MAX: usize = 256;
+/// Maximum number of bind markers in a statement: the native protocol counts values in 16 bits.
+pub const MARKERS_MAX: usize = 65_535;
+/// Maximum total size of the values that functions or `SELECT JSON` compute for one row, in bytes.
+pub const COMPUTED_ROW_BYTES_MAX: usize = 64 << 20;
 /// Maximum length of a keyspace, table or column name, in bytes.
 pub const NAME_BYTES_MAX: usize = 48;
 /// Maximum length of a password, in bytes.

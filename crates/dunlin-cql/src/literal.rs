@@ -22,6 +22,10 @@ pub enum Literal {
     Boolean(bool),
     /// `550e8400-e29b-41d4-a716-446655440000`.
     Uuid(Uuid),
+    /// `1h30m` or `PT1H30M`, kept as written.
+    Duration(String),
+    /// `0xABC`, with an odd number of digits. As in Cassandra, it is valid syntax but a value of no type.
+    MalformedBlob(String),
     /// `null`.
     Null,
     /// Value supplied for a bind marker.
@@ -58,6 +62,8 @@ impl Literal {
             Literal::Number(_) => "a decimal number",
             Literal::Boolean(_) => "a boolean",
             Literal::Uuid(_) => "a uuid",
+            Literal::Duration(_) => "a duration",
+            Literal::MalformedBlob(_) => "an odd number of hex digits",
             Literal::Null => "null",
             Literal::Bound(BoundValue::Unset) => "no value",
             Literal::Bound(_) => "a bound value",
@@ -106,7 +112,9 @@ impl fmt::Display for Literal {
             Literal::Text(text) => write_string(f, text),
             Literal::Blob(bytes) => write!(f, "0x{}", HEXLOWER.encode(bytes)),
             Literal::Integer(n) => write!(f, "{n}"),
-            Literal::Number(text) => f.write_str(text),
+            Literal::Number(text) | Literal::Duration(text) | Literal::MalformedBlob(text) => {
+                f.write_str(text)
+            }
             Literal::Boolean(b) => write!(f, "{b}"),
             Literal::Uuid(id) => write!(f, "{id}"),
             Literal::Null => f.write_str("null"),

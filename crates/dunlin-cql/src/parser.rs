@@ -14,6 +14,7 @@ mod schema;
 mod select;
 mod session;
 mod shell;
+mod term;
 #[cfg(test)]
 mod tests;
 
@@ -114,6 +115,8 @@ pub(crate) struct StatementParser<'a> {
     completing: bool,
     /// Bind marker mode; `None` if bind markers are not allowed.
     binding: Option<Binding<'a>>,
+    /// Number of bind markers so far; `None` if bind markers are not allowed.
+    markers: Option<usize>,
 }
 
 impl<'a> StatementParser<'a> {
@@ -128,6 +131,7 @@ impl<'a> StatementParser<'a> {
             recording: true,
             completing: false,
             binding: None,
+            markers: None,
         })
     }
 
@@ -294,6 +298,8 @@ impl<'a> StatementParser<'a> {
             TokenKind::Blob(bytes) => Literal::Blob(std::mem::take(bytes)),
             TokenKind::Integer(n) => Literal::Integer(*n),
             TokenKind::Number(text) => Literal::Number((*text).to_owned()),
+            TokenKind::Duration(text) => Literal::Duration((*text).to_owned()),
+            TokenKind::MalformedBlob(text) => Literal::MalformedBlob((*text).to_owned()),
             TokenKind::Uuid(id) => Literal::Uuid(*id),
             TokenKind::Word(word) if word.eq_ignore_ascii_case("true") => Literal::Boolean(true),
             TokenKind::Word(word) if word.eq_ignore_ascii_case("false") => Literal::Boolean(false),
@@ -302,10 +308,13 @@ impl<'a> StatementParser<'a> {
             TokenKind::Word(word) if word.eq_ignore_ascii_case("infinity") => f64::INFINITY.into(),
             TokenKind::Symbol("-") => {
                 self.advance()?;
-                if !self.is_keyword("INFINITY") {
+                if self.is_unlisted_keyword("NAN") {
+                    f64::NAN.into()
+                } else if self.is_keyword("INFINITY") {
+                    f64::NEG_INFINITY.into()
+                } else {
                     return self.fail(ExpectedSyntax::Keyword("INFINITY"));
                 }
-                f64::NEG_INFINITY.into()
             }
             _ => return self.fail(ExpectedSyntax::Constant),
         };

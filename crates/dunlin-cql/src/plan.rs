@@ -1,7 +1,6 @@
 //! Planner: turns statements into operations and performs every check that does not need stored data.
 
 mod call;
-mod error;
 mod lookup;
 mod role;
 mod row;
@@ -14,6 +13,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+use crate::error;
 use crate::literal::FunctionCall;
 use crate::operation::{Describe, Operation};
 use crate::statement::{DescribeStatement, Statement};
@@ -25,8 +25,9 @@ use error::{PlanResult, invalid};
 use lookup::Planner;
 use std::cell::OnceCell;
 
+pub use crate::expression::FunctionSources;
 pub use error::PlanError;
-pub use session::{ClientProtocol, FunctionSources, SessionState};
+pub use session::{ClientProtocol, SessionState};
 
 /// Evaluates a function call with constant arguments and returns the result in its stored encoding.
 ///

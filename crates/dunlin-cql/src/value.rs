@@ -9,21 +9,31 @@
 //! - `timestamp`: milliseconds since 1970 in 8 bytes. `date`: days in 4 bytes, with 1970 at 2^31. `time`:
 //!   nanoseconds since midnight in 8 bytes.
 //! - `boolean`: one byte, 0 or 1. `inet`: 4 or 16 bytes. `uuid`, `timeuuid`: 16 bytes.
+//! - `duration`: months, days and nanoseconds as variable-length integers.
 //! - `text`, `ascii`, `blob`: the bytes themselves.
 //!
 //! Encodings are canonical: there is a single NaN, and IPv4-mapped IPv6 addresses are stored as IPv4. Equal
 //! concurrent values therefore have equal bytes.
 //!
-//! Keys use the same encoding, except that a `bigint` key has its sign bit flipped so that keys sort
-//! numerically. Numerically equal values are the same key: `1.50` and `1.5`, `0.0` and `-0.0`.
+//! Most types also have an empty value, which has no bytes and differs from null. Its literal is `0x`,
+//! except for text.
+//!
+//! A partition key of one column uses the same encoding, except that a `bigint` has its sign bit flipped. In a
+//! table without clustering columns, numerically equal values are the same key: `1.50` and `1.5`, `0.0` and
+//! `-0.0`.
 
+pub(crate) mod calendar;
+pub(crate) mod decimal;
 mod error;
-mod number;
+pub(crate) mod nested;
+pub(crate) mod number;
 #[cfg(test)]
 mod tests;
-mod time;
+pub(crate) mod time;
+pub(crate) mod validate;
 
 use crate::binds::BoundValue;
+use crate::duration::CqlDuration;
 use crate::literal::Literal;
 use crate::reply::SharedText;
 use bytes::Bytes;
@@ -34,6 +44,8 @@ use std::net::IpAddr;
 use uuid::{Uuid, Version};
 
 pub use error::TypeError;
+pub use nested::elements;
+pub use validate::validate;
 
 const SIGN: u64 = 1 << 63;
 
@@ -43,14 +55,18 @@ const SIGN: u64 = 1 << 63;
 ///
 /// Fails if the literal is not a valid value of the key type.
 pub fn key_bytes(key_type: &ColumnType, literal: Literal) -> Result<Bytes, TypeError> {
-    let bytes = value_bytes(key_type, literal)?;
-    Ok(match key_type {
+    Ok(single_key(key_type, value_bytes(key_type, literal)?))
+}
+
+/// Converts a value to the key of a table whose primary key is one column.
+pub(crate) fn single_key(key_type: &ColumnType, bytes: Bytes) -> Bytes {
+    match key_type {
         ColumnType::Bigint => flip_sign_bit(&bytes),
         ColumnType::Decimal => number::canonical_decimal(&bytes).unwrap_or(bytes),
         ColumnType::Float if bytes.as_ref() == (-0.0_f32).to_be_bytes() => Bytes::from_static(&[0; 4]),
         ColumnType::Double if bytes.as_ref() == (-0.0_f64).to_be_bytes() => Bytes::from_static(&[0; 8]),
         _ => bytes,
-    })
+    }
 }
 
 /// Encodes a literal as a stored value. The length is not checked.
@@ -61,50 +77,36 @@ pub fn key_bytes(key_type: &ColumnType, literal: Literal) -> Result<Bytes, TypeE
 pub fn value_bytes(value_type: &ColumnType, literal: Literal) -> Result<Bytes, TypeError> {
     use ColumnType as Type;
     Ok(match (value_type, literal) {
-        (_, Literal::Bound(BoundValue::Value(bytes))) => return canonicalize_bound(value_type, bytes),
+        (_, Literal::Bound(BoundValue::Value(bytes))) => return validate(value_type, &bytes),
         (_, Literal::Bound(BoundValue::Unknown)) => placeholder_value(value_type),
         (Type::Text, Literal::Text(text)) => text.into_bytes().into(),
         (Type::Ascii, Literal::Text(text)) if text.is_ascii() => text.into_bytes().into(),
         (Type::Ascii, Literal::Text(text)) => return Err(invalid_text(value_type, &text)),
         (Type::Blob, Literal::Blob(bytes)) => bytes.into(),
+        (_, Literal::Blob(bytes)) if bytes.is_empty() && has_empty_literal(value_type) => Bytes::new(),
         (Type::Boolean, Literal::Boolean(b)) => Bytes::from_static(if b { &[1] } else { &[0] }),
         (Type::Uuid, Literal::Uuid(id)) => Bytes::copy_from_slice(id.as_bytes()),
         (Type::Timeuuid, Literal::Uuid(id)) if id.get_version() == Some(Version::Mac) => {
             Bytes::copy_from_slice(id.as_bytes())
         }
+        (Type::Duration, Literal::Duration(text)) => {
+            CqlDuration::parse(&text).ok_or_else(|| invalid_text(value_type, &text))?.to_bytes()
+        }
+        (Type::Inet | Type::Timestamp, Literal::Text(text)) if text.is_empty() => Bytes::new(),
         (Type::Inet, Literal::Text(text)) => match text.parse() {
-            Ok(address) => inet(address),
+            Ok(address) => validate::inet_bytes(address),
             Err(_) => return Err(invalid_text(value_type, &text)),
         },
         (Type::Timestamp | Type::Date | Type::Time, Literal::Text(text)) => {
             time::from_text(value_type, &text)?
         }
-        (Type::Timestamp | Type::Time, Literal::Integer(n)) => time::from_integer(value_type, n)?,
+        (Type::Timestamp | Type::Date | Type::Time, Literal::Integer(n)) => {
+            time::from_integer(value_type, n)?
+        }
         (_, literal @ (Literal::Integer(_) | Literal::Number(_))) => {
             number::from_literal(value_type, &literal)?
         }
         (_, literal) => return Err(mismatch(value_type, &literal)),
-    })
-}
-
-/// Validates a bound value in the native protocol's encoding and returns its canonical stored form.
-fn canonicalize_bound(value_type: &ColumnType, bytes: Bytes) -> Result<Bytes, TypeError> {
-    let stored = match value_type {
-        ColumnType::Blob => Some(bytes.clone()),
-        ColumnType::Text => std::str::from_utf8(&bytes).is_ok().then(|| bytes.clone()),
-        // A round trip through a literal both validates the value and makes it canonical.
-        _ => value_literal(value_type, &bytes).and_then(|literal| value_bytes(value_type, literal).ok()),
-    };
-    stored.ok_or_else(|| {
-        let why = match (value_type, bytes.len()) {
-            (ColumnType::Timestamp, 8) | (ColumnType::Date, 4) => " (the year must be between 1 and 9999)",
-            (ColumnType::Time, 8) => " of day: nanoseconds since midnight must be less than 86400000000000",
-            (ColumnType::Varint | ColumnType::Decimal, number::BYTES_MAX..) => {
-                ": a number can have at most 513 bytes"
-            }
-            _ => ": bind a value of the type reported by PREPARE",
-        };
-        TypeError(format!("the {}-byte bound value is not a valid {}{why}", bytes.len(), value_type.name()))
     })
 }
 
@@ -124,12 +126,9 @@ fn placeholder_value(value_type: &ColumnType) -> Bytes {
     })
 }
 
-/// Encodes an IP address, storing an IPv4-mapped IPv6 address as IPv4.
-fn inet(address: IpAddr) -> Bytes {
-    match address.to_canonical() {
-        IpAddr::V4(address) => Bytes::copy_from_slice(&address.octets()),
-        IpAddr::V6(address) => Bytes::copy_from_slice(&address.octets()),
-    }
+/// Returns whether `0x` stands for the empty value of a type, so that `COPY` can restore what it exported.
+fn has_empty_literal(ty: &ColumnType) -> bool {
+    !matches!(ty, ColumnType::Text | ColumnType::Ascii) && validate(ty, &Bytes::new()).is_ok()
 }
 
 /// Flips the sign bit, converting a `bigint` between its value encoding and its key encoding.
@@ -144,12 +143,34 @@ pub(crate) fn flip_sign_bit(bytes: &Bytes) -> Bytes {
 pub fn value_text(value_type: &ColumnType, bytes: &Bytes) -> SharedText {
     let text = match value_type {
         ColumnType::Text => SharedText::from_utf8(bytes.clone()).ok(),
+        ColumnType::List(_) | ColumnType::Set(_) | ColumnType::Map(_) | ColumnType::Tuple(_) => {
+            nested_text(value_type, bytes).map(SharedText::from)
+        }
         _ => value_literal(value_type, bytes).map(|literal| match literal {
             Literal::Text(text) | Literal::Number(text) => text.into(),
             literal => literal.to_string().into(),
         }),
     };
     text.unwrap_or_else(|| format!("0x{}", HEXLOWER.encode(bytes)).into())
+}
+
+/// Formats a collection or tuple in CQL syntax.
+fn nested_text(ty: &ColumnType, bytes: &Bytes) -> Option<String> {
+    let mut out = String::new();
+    for (at, element) in elements(ty, bytes)?.iter().enumerate() {
+        let element_type = nested::element_type(ty, at)?;
+        out += nested::separator(ty, at);
+        match element.as_ref().map(|element| (element, value_literal(element_type, element))) {
+            Some((_, Some(literal))) => out += &literal.to_string(),
+            Some((element, None)) => out += &value_text(element_type, element),
+            None => out += "null",
+        }
+    }
+    Some(match ty {
+        ColumnType::List(_) => format!("[{out}]"),
+        ColumnType::Tuple(_) => format!("({out})"),
+        _ => format!("{{{out}}}"),
+    })
 }
 
 /// Decodes a stored key to a literal; `None` if the bytes are invalid for the type.
@@ -171,6 +192,7 @@ pub fn value_literal(value_type: &ColumnType, bytes: &[u8]) -> Option<Literal> {
             Literal::Text(std::str::from_utf8(bytes).ok().filter(|text| text.is_ascii())?.to_owned())
         }
         ColumnType::Blob => Literal::Blob(bytes.to_vec()),
+        _ if bytes.is_empty() && has_empty_literal(value_type) => Literal::Blob(Vec::new()),
         ColumnType::Bigint => Literal::Integer(i64::from_be_bytes(bytes.try_into().ok()?).into()),
         ColumnType::Int => Literal::Integer(i32::from_be_bytes(bytes.try_into().ok()?).into()),
         ColumnType::Smallint => Literal::Integer(i16::from_be_bytes(bytes.try_into().ok()?).into()),
@@ -191,11 +213,8 @@ pub fn value_literal(value_type: &ColumnType, bytes: &[u8]) -> Option<Literal> {
         ColumnType::Timestamp | ColumnType::Date | ColumnType::Time => {
             Literal::Text(time::text(value_type, bytes)?)
         }
-        ColumnType::Duration
-        | ColumnType::List(_)
-        | ColumnType::Set(_)
-        | ColumnType::Map(_)
-        | ColumnType::Tuple(_) => return None,
+        ColumnType::Duration => Literal::Duration(CqlDuration::from_bytes(bytes)?.to_string()),
+        ColumnType::List(_) | ColumnType::Set(_) | ColumnType::Map(_) | ColumnType::Tuple(_) => return None,
         ColumnType::Inet => Literal::Text(match <[u8; 4]>::try_from(bytes) {
             Ok(address) => IpAddr::from(address).to_string(),
             Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_string(),
@@ -233,6 +252,7 @@ pub fn value_literal_from_text(value_type: &ColumnType, text: &str) -> Result<Li
                 text.strip_prefix("0x").and_then(|hex| HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok());
             return bytes.map(Literal::Blob).ok_or_else(wrong);
         }
+        _ if text == "0x" && has_empty_literal(value_type) => Literal::Blob(Vec::new()),
         ColumnType::Boolean => return text.parse().map(Literal::Boolean).map_err(|_| wrong()),
         ColumnType::Uuid | ColumnType::Timeuuid => Literal::Uuid(Uuid::parse_str(text).map_err(|_| wrong())?),
         ColumnType::Ascii
@@ -240,6 +260,7 @@ pub fn value_literal_from_text(value_type: &ColumnType, text: &str) -> Result<Li
         | ColumnType::Date
         | ColumnType::Time
         | ColumnType::Inet => Literal::Text(text.to_owned()),
+        ColumnType::Duration => Literal::Duration(text.to_owned()),
         _ => number::literal_from_text(value_type, text).ok_or_else(wrong)?,
     };
     let bytes = value_bytes(value_type, literal)?;

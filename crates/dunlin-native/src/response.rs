@@ -167,6 +167,8 @@ pub enum NativeErrorKind {
         /// Name of the table; empty if the error is about the keyspace itself.
         table: String,
     },
+    /// A function or operator failed.
+    FunctionFailure,
     /// This node has no prepared statement with this id; the client must prepare it again.
     Unprepared(Bytes),
 }
@@ -200,6 +202,7 @@ impl NativeErrorKind {
             NativeErrorKind::ReadTimeout(_) => 0x1200,
             NativeErrorKind::ReadFailure(_) => 0x1300,
             NativeErrorKind::WriteFailure(_) => 0x1500,
+            NativeErrorKind::FunctionFailure => 0x1400,
             NativeErrorKind::Syntax => 0x2000,
             NativeErrorKind::Unauthorized => 0x2100,
             NativeErrorKind::Invalid => 0x2200,
@@ -237,6 +240,12 @@ impl NativeErrorKind {
             NativeErrorKind::AlreadyExists { keyspace, table } => {
                 put_string(out, keyspace);
                 put_string(out, table);
+            }
+            NativeErrorKind::FunctionFailure => {
+                // The function's keyspace, name and argument types. Only the message says what failed.
+                put_string(out, "system");
+                put_string(out, "");
+                put_short(out, 0);
             }
             NativeErrorKind::Unprepared(id) => put_short_bytes(out, id),
             _ => {}

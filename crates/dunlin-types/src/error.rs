@@ -66,6 +66,8 @@ codes! {
     TooLarge = "TOO_LARGE",
     /// Internal server error, caused by a bug.
     Internal = "INTERNAL",
+    /// A function or operator failed on its arguments, as in a division by zero; nothing was applied.
+    FunctionFailure = "FUNCTION_FAILURE",
 }
 
 impl fmt::Display for ErrorCode {

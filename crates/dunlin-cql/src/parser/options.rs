@@ -2,6 +2,7 @@
 
 use super::{KEYWORD_BYTES_MAX, ParseResult, StatementParser, upper};
 use crate::binds::MarkerKind;
+use crate::duration::CqlDuration;
 use crate::lexer::TokenKind;
 use crate::limits;
 use crate::literal::Literal;
@@ -136,11 +137,15 @@ impl StatementParser<'_> {
     }
 
     fn duration(&mut self) -> ParseResult<Duration> {
-        let TokenKind::Duration(duration) = self.current.kind else {
+        let TokenKind::Duration(text) = self.current.kind else {
             return self.fail(ExpectedSyntax::Duration);
         };
+        let duration = CqlDuration::parse(text).filter(|duration| duration.months == 0 && duration.days == 0);
+        let nanos = duration
+            .and_then(|duration| u64::try_from(duration.nanos).ok())
+            .ok_or_else(|| self.error("the duration is out of range"))?;
         self.advance()?;
-        Ok(duration)
+        Ok(Duration::from_nanos(nanos))
     }
 
     fn durability(&mut self) -> ParseResult<Durability> {

@@ -1,8 +1,8 @@
 //! Evaluation of CQL functions, using the session's clock and random number generator.
 
 use super::lookup::Planner;
-use super::session::FunctionSources;
 use crate::binds::BoundValue;
+use crate::expression::FunctionSources;
 use crate::function::Function;
 use crate::literal::{FunctionCall, Literal};
 use crate::value::{TypeError, value_bytes};

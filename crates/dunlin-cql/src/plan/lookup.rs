@@ -2,6 +2,7 @@
 
 use super::error::{PlanError, PlanResult, invalid, too_large};
 use super::session::SessionState;
+pub(super) use crate::error::{hint, nearest};
 use crate::literal::Literal;
 use crate::name::{Quoted, TableName};
 use crate::system;
@@ -62,33 +63,6 @@ impl<'a> Planner<'a> {
             Quoted(keyspace)
         )))
     }
-}
-
-/// Returns an error message suffix for an unknown name: `; did you mean x?` if a similar name exists,
-/// otherwise the list of names if there are at most four, otherwise nothing.
-pub(super) fn hint<'n>(wrong: &str, names: impl Iterator<Item = &'n str>) -> String {
-    let names: Vec<&str> = names.collect();
-    if let Some(name) = nearest(wrong, names.iter().copied()) {
-        return format!("; did you mean {}?", Quoted(name));
-    }
-    match names.len() {
-        1..=4 => {
-            let names: Vec<String> = names.iter().map(|name| Quoted(name).to_string()).collect();
-            format!("; available: {}", names.join(", "))
-        }
-        _ => String::new(),
-    }
-}
-
-/// Returns the name closest to `wrong`, if its edit distance is small enough to be a typo.
-pub(super) fn nearest<'n>(wrong: &str, names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
-    let lower = wrong.to_ascii_lowercase();
-    let max_distance = (lower.chars().count() / 3).clamp(1, 3);
-    names
-        .map(|name| (strsim::osa_distance(&lower, &name.to_ascii_lowercase()), name))
-        .filter(|(distance, _)| *distance <= max_distance)
-        .min()
-        .map(|(_, name)| name)
 }
 
 /// Checks that `column` is the table's key column.

@@ -1,11 +1,9 @@
 //! Session state that planning depends on.
 
+use crate::expression::FunctionSources;
 use crate::limits::PAGE_ROWS_DEFAULT;
 use dunlin_types::Consistency;
 use dunlin_types::limits::VALUE_BYTES_MAX;
-use dunlin_types::runtime::{Clock, Rng, SharedRuntime};
-use std::fmt;
-use std::sync::Arc;
 
 /// Wire protocol of a client. Native protocol clients were written for Cassandra, so they get Cassandra's
 /// defaults.
@@ -50,35 +48,5 @@ impl Default for SessionState {
             value_bytes_max: VALUE_BYTES_MAX,
             sources: None,
         }
-    }
-}
-
-/// Clock and random number generator for functions such as `now()` and `uuid()`. The server supplies them, so
-/// this crate stays pure.
-#[derive(Clone)]
-pub struct FunctionSources {
-    pub(super) clock: Arc<dyn Clock>,
-    rng: Arc<dyn Rng>,
-}
-
-impl FunctionSources {
-    /// Creates sources backed by a node's runtime.
-    pub fn new(runtime: SharedRuntime) -> FunctionSources {
-        FunctionSources::from_parts(Arc::clone(&runtime) as Arc<dyn Clock>, runtime)
-    }
-
-    pub(super) fn from_parts(clock: Arc<dyn Clock>, rng: Arc<dyn Rng>) -> FunctionSources {
-        FunctionSources { clock, rng }
-    }
-
-    pub(super) fn random(&self) -> [u8; 16] {
-        let halves = [self.rng.random(), self.rng.random()];
-        (u128::from(halves[0]) << 64 | u128::from(halves[1])).to_be_bytes()
-    }
-}
-
-impl fmt::Debug for FunctionSources {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("FunctionSources")
     }
 }

@@ -27,7 +27,11 @@ fn sample(value_type: &ColumnType) -> &'static str {
         ColumnType::Date => "a date such as '2026-12-24'",
         ColumnType::Time => "a time of day such as '10:00:00.123'",
         ColumnType::Inet => "an address such as '127.0.0.1'",
-        _ => "a value of a supported type",
+        ColumnType::Duration => {
+            "a duration such as 1h30m, without quotes and with its units in descending order"
+        }
+        ColumnType::Tuple(_) => "a tuple such as (1, 2)",
+        ColumnType::List(_) | ColumnType::Set(_) | ColumnType::Map(_) => "a collection",
     }
 }
 
@@ -35,8 +39,10 @@ fn sample(value_type: &ColumnType) -> &'static str {
 pub(super) fn mismatch(value_type: &ColumnType, literal: &Literal) -> TypeError {
     let found = match literal {
         Literal::Null => "null".to_owned(),
-        Literal::Text(_) | Literal::Blob(_) | Literal::Bound(_) => literal.kind().to_owned(),
-        Literal::Number(text) => format!("{} {}", literal.kind(), shorten(text)),
+        Literal::Text(_) | Literal::Blob(_) | Literal::MalformedBlob(_) | Literal::Bound(_) => {
+            literal.kind().to_owned()
+        }
+        Literal::Number(text) | Literal::Duration(text) => format!("{} {}", literal.kind(), shorten(text)),
         _ => format!("{} {literal}", literal.kind()),
     };
     TypeError(format!("expected {}, found {found}", sample(value_type)))

@@ -1,21 +1,12 @@
 //! Numeric types: fixed-width integers, IEEE 754 floats, and arbitrary-precision `varint` and `decimal`.
 
+use super::decimal::{BYTES_MAX, DIGITS_MAX, Decimal};
 use super::error::{TypeError, mismatch};
 use crate::lexer::shorten;
 use crate::literal::Literal;
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;
-use num_bigint::{BigInt, Sign};
-
-/// Maximum size in bytes of a `varint`, or of the unscaled value of a `decimal`: 4096 bits and a sign.
-/// Formatting a number takes time quadratic in its length, and a page can contain thousands of them; this
-/// size takes 11 microseconds.
-pub(super) const BYTES_MAX: usize = 513;
-/// Maximum number of decimal digits in a number of `BYTES_MAX` bytes.
-const DIGITS_MAX: usize = 1236;
-/// Maximum number of trailing zeros that a `decimal` key stores explicitly, so that it prints as 100 instead
-/// of 1E+2.
-const ZEROS_MAX: i32 = 38;
+use num_bigint::BigInt;
 
 /// Encodes a numeric literal as a value of the given type.
 pub(super) fn from_literal(value_type: &ColumnType, literal: &Literal) -> Result<Bytes, TypeError> {
@@ -50,7 +41,7 @@ pub(super) fn from_literal(value_type: &ColumnType, literal: &Literal) -> Result
             in_range(value_type, text, x.is_infinite()).map(|()| copied(&x.to_be_bytes()))
         }
         (ColumnType::Decimal, Literal::Number(text)) => {
-            let decimal = Decimal::parse(text)?.ok_or_else(|| mismatch(value_type, literal))?;
+            let decimal = parse_decimal(text)?.ok_or_else(|| mismatch(value_type, literal))?;
             Ok(decimal.to_bytes())
         }
         // An integer arrives as text only if it exceeds 128 bits, so no fixed-width type can hold it.
@@ -108,7 +99,7 @@ fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
 }
 
-fn is_integer(text: &str) -> bool {
+pub(crate) fn is_integer(text: &str) -> bool {
     is_digits(text.strip_prefix('-').unwrap_or(text))
 }
 
@@ -132,19 +123,12 @@ pub(super) fn varint_text(bytes: &[u8]) -> Option<String> {
 
 /// Formats a stored `decimal`; `None` if the bytes are invalid.
 pub(super) fn decimal_text(bytes: &[u8]) -> Option<String> {
-    Decimal::from_bytes(bytes).map(|decimal| decimal.to_text())
+    Decimal::from_bytes(bytes).map(|decimal| decimal.to_string())
 }
 
 /// Returns the canonical encoding shared by all numerically equal decimals; `None` if the bytes are invalid.
 pub(super) fn canonical_decimal(bytes: &[u8]) -> Option<Bytes> {
     Decimal::from_bytes(bytes).map(|decimal| decimal.normalize().to_bytes())
-}
-
-/// Arbitrary-precision decimal with the value `digits` / 10^`scale`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Decimal {
-    digits: BigInt,
-    scale: i32,
 }
 
 /// Splits a decimal literal into its signed integer digits, fraction digits and exponent.
@@ -154,80 +138,20 @@ fn parts(text: &str) -> Option<(&str, &str, i64)> {
         None => (text, 0),
     };
     let (whole, fraction) = match number.split_once('.') {
-        Some((whole, fraction)) if is_digits(fraction) => (whole, fraction),
+        Some((whole, fraction)) if fraction.is_empty() || is_digits(fraction) => (whole, fraction),
         Some(_) => return None,
         None => (number, ""),
     };
     is_integer(whole).then_some((whole, fraction, exponent))
 }
 
-impl Decimal {
-    /// Parses a decimal, preserving its precision. Returns `Ok(None)` if the text is not a decimal number.
-    fn parse(text: &str) -> Result<Option<Decimal>, TypeError> {
-        let Some((whole, fraction, exponent)) = parts(text) else { return Ok(None) };
-        let digits = parse_big_integer(&[whole, fraction].concat())?;
-        let length = i64::try_from(fraction.len()).unwrap_or(i64::MAX);
-        match length.checked_sub(exponent).and_then(|scale| i32::try_from(scale).ok()) {
-            Some(scale) => Ok(Some(Decimal { digits, scale })),
-            None => Err(TypeError(format!("the exponent of {} is too large for a decimal", shorten(text)))),
-        }
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Decimal> {
-        let (scale, digits) = bytes.split_first_chunk()?;
-        let is_valid = (1..=BYTES_MAX).contains(&digits.len());
-        is_valid.then(|| Decimal {
-            digits: BigInt::from_signed_bytes_be(digits),
-            scale: i32::from_be_bytes(*scale),
-        })
-    }
-
-    fn to_bytes(&self) -> Bytes {
-        [&self.scale.to_be_bytes()[..], &self.digits.to_signed_bytes_be()].concat().into()
-    }
-
-    /// Formats the number like `to-scientific-string` of the General Decimal Arithmetic specification,
-    /// version 1.70, and Java's `BigDecimal`. All digits, including trailing zeros, are preserved.
-    fn to_text(&self) -> String {
-        let digits = self.digits.magnitude().to_string();
-        let sign = if self.digits.sign() == Sign::Minus { "-" } else { "" };
-        let length = i64::try_from(digits.len()).unwrap_or(i64::MAX);
-        let exponent = length - 1 - i64::from(self.scale);
-        if self.scale < 0 || exponent < -6 {
-            let (first, rest) = digits.split_at(1);
-            let point = if rest.is_empty() { "" } else { "." };
-            return format!("{sign}{first}{point}{rest}E{exponent:+}");
-        }
-        match usize::try_from(self.scale).unwrap_or_default() {
-            0 => format!("{sign}{digits}"),
-            behind if behind < digits.len() => {
-                let (whole, fraction) = digits.split_at(digits.len() - behind);
-                format!("{sign}{whole}.{fraction}")
-            }
-            behind => format!("{sign}0.{digits:0>behind$}"),
-        }
-    }
-
-    /// Returns the same number in the canonical form used for keys.
-    fn normalize(self) -> Decimal {
-        // Zero is the same number at every scale, and stripping its zeros would leave no digits.
-        if self.digits.sign() == Sign::NoSign {
-            return Decimal { digits: self.digits, scale: 0 };
-        }
-        let text = self.digits.to_string();
-        let zeros = text.len() - text.trim_end_matches('0').len();
-        // Strip only as many zeros as keep the scale at or above `i32::MIN`.
-        let zeros =
-            zeros.min(usize::try_from(i64::from(self.scale) - i64::from(i32::MIN)).unwrap_or(usize::MAX));
-        let digits = BigInt::parse_bytes(&text.as_bytes()[..text.len() - zeros], 10).unwrap_or(self.digits);
-        let scale = self.scale.saturating_sub(i32::try_from(zeros).unwrap_or(i32::MAX));
-        if (-ZEROS_MAX..0).contains(&scale) {
-            let whole = &digits * BigInt::from(10).pow(scale.unsigned_abs());
-            // A longer encoding would be rejected by `from_bytes`, so it keeps the exponent instead.
-            if whole.to_signed_bytes_be().len() <= BYTES_MAX {
-                return Decimal { digits: whole, scale: 0 };
-            }
-        }
-        Decimal { digits, scale }
+/// Parses a decimal, preserving its precision. Returns `Ok(None)` if the text is not a decimal number.
+pub(crate) fn parse_decimal(text: &str) -> Result<Option<Decimal>, TypeError> {
+    let Some((whole, fraction, exponent)) = parts(text) else { return Ok(None) };
+    let digits = parse_big_integer(&[whole, fraction].concat())?;
+    let length = i64::try_from(fraction.len()).unwrap_or(i64::MAX);
+    match length.checked_sub(exponent).and_then(|scale| i32::try_from(scale).ok()) {
+        Some(scale) => Ok(Some(Decimal { digits, scale })),
+        None => Err(TypeError(format!("the exponent of {} is too large for a decimal", shorten(text)))),
     }
 }

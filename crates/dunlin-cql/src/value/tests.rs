@@ -172,7 +172,10 @@ fn encodings_match_the_native_protocol() {
         ("1969-12-31 23:59:59.999Z", -1, "1969-12-31T23:59:59.999Z"),
         ("1970-01-01 00:00:00.001000+00:00", 1, "1970-01-01T00:00:00.001Z"),
         ("1798113600123", 1_798_113_600_123, "2026-12-24T12:00:00.123Z"),
-        ("20261224", 1_798_070_400_000, "2026-12-24T00:00:00.000Z"),
+        ("5", 5, "1970-01-01T00:00:00.005Z"),
+        ("1970-1-1 0:0:1.0019 UTC", 1001, "1970-01-01T00:00:01.001Z"),
+        ("1970-01-01-0100", 3_600_000, "1970-01-01T01:00:00.000Z"),
+        ("9223372036854775807", i64::MAX, "+292278994-08-17T07:12:55.807Z"),
         ("0001-01-01", -62_135_596_800_000, "0001-01-01T00:00:00.000Z"),
         ("9999-12-31T23:59:59.999", 253_402_300_799_999, "9999-12-31T23:59:59.999Z"),
     ] {
@@ -214,8 +217,8 @@ fn type_errors_state_the_expected_type() {
     );
     check(
         &ColumnType::Timestamp,
-        text("2026-12-24 10:00:00.1234"),
-        "timestamps have millisecond precision, but \"2026-12-24 10:00:00.1234\" has more fractional digits",
+        text("2026-12-24 10:00 CET"),
+        "named time zones other than UTC are not supported: replace \"CET\" with an offset such as +0100",
     );
     for value_type in [ColumnType::Varint, ColumnType::Decimal] {
         let error = value_bytes(&value_type, Literal::number("9".repeat(3000))).unwrap_err().0;
@@ -223,12 +226,12 @@ fn type_errors_state_the_expected_type() {
     }
     for (value_type, wrong) in [
         (ColumnType::Timestamp, "yesterday"),
-        (ColumnType::Timestamp, "2026"),
+        (ColumnType::Timestamp, "2026-12"),
         (ColumnType::Timestamp, "2026-02-30"),
         (ColumnType::Timestamp, "10000-01-01"),
         (ColumnType::Timestamp, "2026-12-24T10:00[Europe/Berlin]"),
-        (ColumnType::Timestamp, "999999999999999999"),
-        (ColumnType::Date, "0000-01-01"),
+        (ColumnType::Timestamp, "9999999999999999999"),
+        (ColumnType::Date, "2026-1-1"),
         (ColumnType::Date, "2026-12-24T10:00"),
         (ColumnType::Time, "24:00"),
         (ColumnType::Time, "2026-12-24T10:00"),
@@ -244,18 +247,11 @@ fn type_errors_state_the_expected_type() {
 }
 
 #[test]
-fn bound_values_that_clients_cannot_read_back_are_rejected() {
+fn invalid_bound_values_are_rejected() {
     let check = |value_type, bytes: &[u8], message: &str| {
         let bound_value = Literal::Bound(BoundValue::Value(Bytes::copy_from_slice(bytes)));
         assert_eq!(value_bytes(value_type, bound_value), Err(TypeError(message.into())));
     };
-    let years = "(the year must be between 1 and 9999)";
-    check(
-        &ColumnType::Timestamp,
-        &i64::MAX.to_be_bytes(),
-        &format!("the 8-byte bound value is not a valid timestamp {years}"),
-    );
-    check(&ColumnType::Date, &[0; 4], &format!("the 4-byte bound value is not a valid date {years}"));
     check(
         &ColumnType::Time,
         &86_400_000_000_000_i64.to_be_bytes(),
@@ -264,7 +260,7 @@ fn bound_values_that_clients_cannot_read_back_are_rejected() {
     );
     let hint = "bind a value of the type reported by PREPARE";
     check(&ColumnType::Int, &[0; 3], &format!("the 3-byte bound value is not a valid int: {hint}"));
-    check(&ColumnType::Varint, &[], &format!("the 0-byte bound value is not a valid varint: {hint}"));
+    check(&ColumnType::Date, &[], &format!("the 0-byte bound value is not a valid date: {hint}"));
     check(
         &ColumnType::Varint,
         &[1; 514],

@@ -1,116 +1,147 @@
 //! The `timestamp`, `date` and `time` types: ISO 8601 text, in UTC unless an offset is given.
 //!
-//! Only the years 1 to 9999 are accepted, because every client's calendar library supports them.
+//! The text is split here because Cassandra accepts forms that ISO 8601 parsers do not, such as
+//! `2026-1-5 9:30 UTC` and `2026-01-05-0800`.
 
+use super::calendar::{CivilDate, DAY_MS, DAY_NS};
 use super::error::{TypeError, invalid_text};
+use crate::lexer::shorten;
 use bytes::Bytes;
 use dunlin_types::schema::{ColumnType, DATE_EPOCH_DAYS};
 use jiff::SignedDuration;
-use jiff::civil::{Date, DateTime, Time};
-use jiff::fmt::temporal::Pieces;
-
-const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
-const DAY_S: i64 = 86_400;
-const DAY_NS: i64 = DAY_S * 1_000_000_000;
+use jiff::civil::Time;
+use std::ops::RangeInclusive;
 
 /// Parses a string literal into the stored bytes of a `timestamp`, `date` or `time`.
-pub(super) fn from_text(value_type: &ColumnType, text: &str) -> Result<Bytes, TypeError> {
-    // Up to 8 digits probably mean a year or a date, not milliseconds in the first hours of 1970.
-    if *value_type == ColumnType::Timestamp
-        && text.len() > 8
-        && let Ok(n) = text.parse::<i64>()
-    {
-        return from_integer(value_type, n.into());
+pub(super) fn from_text(ty: &ColumnType, text: &str) -> Result<Bytes, TypeError> {
+    if let Ok(n) = text.parse() {
+        return from_integer(ty, n);
     }
-    match value_type {
-        ColumnType::Date => date(text).and_then(date_bytes),
-        ColumnType::Time => {
-            time(text).and_then(|time| time_bytes(time.duration_since(Time::midnight()).as_nanos()))
+    let mut scanner = TimeScanner(text);
+    let number = match ty {
+        ColumnType::Date => scanner.days(2).map(|days| i128::from(days) + i128::from(DATE_EPOCH_DAYS)),
+        ColumnType::Time => scanner.nanos().map(i128::from),
+        _ => scanner.millis(),
+    };
+    match (number, scanner.0) {
+        (Some(n), "") => from_integer(ty, n).map_err(|_| invalid_text(ty, text)),
+        (Some(_), zone) if *ty == ColumnType::Timestamp && zone.starts_with(char::is_alphabetic) => {
+            Err(TypeError(format!(
+                "named time zones other than UTC are not supported: replace {:?} with an offset such as +0100",
+                shorten(zone)
+            )))
         }
-        _ => match timestamp(text) {
-            Some(at) if at.subsec_nanos() % 1_000_000 != 0 => {
-                return Err(TypeError(format!(
-                    "timestamps have millisecond precision, but {text:?} has more fractional digits"
-                )));
-            }
-            at => at.and_then(|at| timestamp_bytes(at.as_millis())),
-        },
+        _ => Err(invalid_text(ty, text)),
     }
-    .ok_or_else(|| invalid_text(value_type, text))
 }
 
-/// Encodes milliseconds since 1970 as a `timestamp`, or nanoseconds since midnight as a `time`.
-pub(super) fn from_integer(value_type: &ColumnType, n: i128) -> Result<Bytes, TypeError> {
-    match value_type {
-        ColumnType::Time => time_bytes(n).ok_or_else(|| {
-            TypeError(format!(
-                "{n} is not a valid time of day: expected nanoseconds from 0 to less than {DAY_NS}"
-            ))
-        }),
-        _ => timestamp_bytes(n).ok_or_else(|| {
-            TypeError(format!("timestamp {n} (milliseconds since 1970) is outside the years 1 to 9999"))
-        }),
-    }
+/// Encodes milliseconds since 1970 as a `timestamp`, days with 1970 at 2^31 as a `date`, or nanoseconds since
+/// midnight as a `time`.
+pub(super) fn from_integer(ty: &ColumnType, n: i128) -> Result<Bytes, TypeError> {
+    let long = i64::try_from(n).ok().map(|n| Bytes::copy_from_slice(&n.to_be_bytes()));
+    let (bytes, expected) = match ty {
+        ColumnType::Date => (
+            u32::try_from(n).ok().map(|n| Bytes::copy_from_slice(&n.to_be_bytes())),
+            "days from 0 to 2^32 - 1",
+        ),
+        ColumnType::Time => (
+            long.filter(|_| (0..DAY_NS.into()).contains(&n)),
+            "nanoseconds from 0 to less than 86400000000000",
+        ),
+        _ => (long, "milliseconds from -2^63 to 2^63 - 1"),
+    };
+    bytes.ok_or_else(|| TypeError(format!("{n} is not a valid {ty}: expected {expected}")))
 }
 
 /// Formats a stored `timestamp`, `date` or `time`; `None` if the bytes are invalid for the type.
-pub(super) fn text(value_type: &ColumnType, bytes: &[u8]) -> Option<String> {
-    match value_type {
-        ColumnType::Date => {
-            let days = i64::from(u32::from_be_bytes(bytes.try_into().ok()?)) - i64::from(DATE_EPOCH_DAYS);
-            let date = EPOCH.date().checked_add(SignedDuration::from_secs(days * DAY_S)).ok()?;
-            (date.year() > 0).then(|| date.to_string())
-        }
-        ColumnType::Time => {
-            let nanos = i64::from_be_bytes(bytes.try_into().ok()?);
-            let time = Time::midnight().checked_add(SignedDuration::from_nanos(nanos)).ok()?;
-            (0..DAY_NS).contains(&nanos).then(|| time.to_string())
-        }
-        _ => {
-            let millis = i64::from_be_bytes(bytes.try_into().ok()?);
-            let at = EPOCH.checked_add(SignedDuration::from_millis(millis)).ok()?;
-            (at.year() > 0).then(|| format!("{at:.3}Z"))
-        }
+pub(super) fn text(ty: &ColumnType, bytes: &[u8]) -> Option<String> {
+    if *ty == ColumnType::Date {
+        let days = i64::from(u32::from_be_bytes(bytes.try_into().ok()?)) - i64::from(DATE_EPOCH_DAYS);
+        return Some(CivilDate::from_days(days).to_string());
     }
-}
-
-fn date(text: &str) -> Option<Date> {
-    let is_plain = text.len() == 10 && text.bytes().all(|b| b.is_ascii_digit() || b == b'-');
-    text.parse().ok().filter(|_| is_plain)
-}
-
-fn time(text: &str) -> Option<Time> {
-    let is_plain = text.contains(':') && text.bytes().all(|b| b.is_ascii_digit() || b == b':' || b == b'.');
-    // Accept a single-digit hour, as in 9:30.
-    let padded = if text.find(':') == Some(1) { format!("0{text}") } else { text.to_owned() };
-    is_plain.then(|| padded.parse().ok()).flatten()
-}
-
-/// Parses a timestamp into the duration since 1970.
-fn timestamp(text: &str) -> Option<SignedDuration> {
-    let pieces = Pieces::parse(text).ok()?;
-    // Only numeric offsets are applied below, so a named zone would be silently ignored.
-    if pieces.time_zone_annotation().is_some() {
-        return None;
+    let n = i64::from_be_bytes(bytes.try_into().ok()?);
+    if *ty == ColumnType::Time {
+        return Some(time_of_day(n)?.to_string());
     }
-    let local = pieces.date().to_datetime(pieces.time().unwrap_or(Time::midnight()));
-    let offset = pieces.to_numeric_offset().map_or(0, |offset| offset.seconds());
-    local.duration_since(EPOCH).checked_sub(SignedDuration::from_secs(offset.into()))
+    Some(format!(
+        "{}T{:.3}Z",
+        CivilDate::from_days(n.div_euclid(DAY_MS)),
+        time_of_day(n.rem_euclid(DAY_MS) * 1_000_000)?
+    ))
 }
 
-fn date_bytes(date: Date) -> Option<Bytes> {
-    let days = date.duration_since(EPOCH.date()).as_secs() / DAY_S + i64::from(DATE_EPOCH_DAYS);
-    let days = u32::try_from(days).ok().filter(|_| date.year() > 0)?;
-    Some(Bytes::copy_from_slice(&days.to_be_bytes()))
+/// Returns the time `nanos` after midnight; `None` if that is not within the day.
+pub(crate) fn time_of_day(nanos: i64) -> Option<Time> {
+    Time::midnight().checked_add(SignedDuration::from_nanos(nanos)).ok()
 }
 
-fn time_bytes(nanos: i128) -> Option<Bytes> {
-    let nanos = i64::try_from(nanos).ok().filter(|nanos| (0..DAY_NS).contains(nanos))?;
-    Some(Bytes::copy_from_slice(&nanos.to_be_bytes()))
-}
+/// The unread part of a text. Its methods return `None` if the text is malformed.
+struct TimeScanner<'a>(&'a str);
 
-fn timestamp_bytes(millis: i128) -> Option<Bytes> {
-    let bytes = Bytes::copy_from_slice(&i64::try_from(millis).ok()?.to_be_bytes());
-    // Reuse the formatter's range check, so that every stored timestamp can be printed.
-    text(&ColumnType::Timestamp, &bytes).is_some().then_some(bytes)
+impl TimeScanner<'_> {
+    fn accept(&mut self, prefix: &str) -> bool {
+        let found = self.0.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix));
+        if found {
+            self.0 = &self.0[prefix.len()..];
+        }
+        found
+    }
+
+    fn sign(&mut self) -> Option<i64> {
+        if self.accept("-") { Some(-1) } else { self.accept("+").then_some(1) }
+    }
+
+    /// Reads `prefix` and then a number with the given count of digits.
+    fn number(&mut self, prefix: &str, digits: RangeInclusive<usize>) -> Option<i64> {
+        let text = self.0.strip_prefix(prefix)?;
+        let length = text.bytes().take(*digits.end()).take_while(u8::is_ascii_digit).count();
+        let number = text[..length].parse().ok().filter(|_| digits.contains(&length))?;
+        self.0 = &text[length..];
+        Some(number)
+    }
+
+    /// Reads a date whose month and day have at least `digits_min` digits. Returns days since 1970.
+    fn days(&mut self, digits_min: usize) -> Option<i64> {
+        let year = match self.sign() {
+            Some(sign) => sign * self.number("", 4..=9)?,
+            None => self.number("", 4..=4)?,
+        };
+        let mut field = || self.number("-", digits_min..=2)?.try_into().ok();
+        CivilDate { year, month: field()?, day: field()? }.to_days()
+    }
+
+    /// Reads a time of day up to 24:00. Returns nanoseconds since midnight.
+    fn nanos(&mut self) -> Option<i64> {
+        let (hour, minute, second) =
+            (self.number("", 1..=2)?, self.number(":", 1..=2)?, self.number(":", 1..=2));
+        let mut nanos = ((hour * 60 + minute) * 60 + second.unwrap_or(0)) * 1_000_000_000;
+        if second.is_some() && self.accept(".") {
+            let before = self.0.len();
+            let fraction = self.number("", 1..=9)?;
+            nanos += (before - self.0.len()..9).fold(fraction, |fraction, _| fraction * 10);
+        }
+        (minute < 60 && second < Some(60) && nanos <= DAY_NS).then_some(nanos)
+    }
+
+    /// Reads an optional time zone. Returns its offset from UTC in minutes.
+    fn offset_minutes(&mut self) -> Option<i64> {
+        self.accept(" ");
+        let _ = self.accept("UTC") || self.accept("GMT") || self.accept("Z");
+        let Some(sign) = self.sign() else { return Some(0) };
+        let hours = self.number("", 2..=2)?;
+        let minutes = self.number(":", 2..=2).or_else(|| self.number("", 2..=2)).unwrap_or(0);
+        (hours <= 18 && minutes < 60).then_some(sign * (hours * 60 + minutes))
+    }
+
+    /// Reads a timestamp. Returns milliseconds since 1970, rounded down.
+    fn millis(&mut self) -> Option<i128> {
+        let days = self.days(1)?;
+        let has_time =
+            self.accept("T") || self.accept(" ") && self.0.starts_with(|c: char| c.is_ascii_digit());
+        let nanos = if has_time { self.nanos()? } else { 0 };
+        Some(
+            i128::from(days) * i128::from(DAY_MS)
+                + i128::from(nanos / 1_000_000 - self.offset_minutes()? * 60_000),
+        )
+    }
 }

@@ -147,6 +147,7 @@ impl ResponseFormat {
                 };
                 NativeErrorKind::AlreadyExists { keyspace, table }
             }
+            ErrorCode::FunctionFailure => NativeErrorKind::FunctionFailure,
             ErrorCode::Unauthenticated => NativeErrorKind::BadCredentials,
             ErrorCode::Unauthorized => NativeErrorKind::Unauthorized,
             ErrorCode::Unavailable if not_applied => NativeErrorKind::Unavailable {

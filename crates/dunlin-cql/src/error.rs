@@ -1,0 +1,65 @@
+//! Errors of planning and of evaluating expressions.
+
+use crate::lexer::shorten;
+use crate::name::Quoted;
+use dunlin_types::schema::ColumnDef;
+use dunlin_types::{ErrorCode, TableDef};
+
+/// Error for a syntactically valid statement that cannot be executed. Nothing was applied.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{code}: {message}")]
+pub struct PlanError {
+    /// Error code, such as `INVALID`, `ALREADY_EXISTS` or `TOO_LARGE`.
+    pub code: ErrorCode,
+    /// Human-readable description of the problem and, where possible, its fix.
+    pub message: String,
+}
+
+pub(crate) type PlanResult<T> = Result<T, PlanError>;
+
+pub(crate) fn invalid(message: impl Into<String>) -> PlanError {
+    PlanError { code: ErrorCode::Invalid, message: message.into() }
+}
+
+pub(crate) fn too_large(message: impl Into<String>) -> PlanError {
+    PlanError { code: ErrorCode::TooLarge, message: message.into() }
+}
+
+pub(crate) fn function_failure(message: impl Into<String>) -> PlanError {
+    PlanError { code: ErrorCode::FunctionFailure, message: message.into() }
+}
+
+/// Creates the error for a name that is not among `columns`. `table` is `None` for a system table.
+pub(crate) fn unknown_column(table: Option<&TableDef>, columns: &[ColumnDef], name: &str) -> PlanError {
+    let table = table.map_or("the table".to_owned(), |table| format!("table {}", Quoted(&table.name)));
+    let name = shorten(name);
+    let hint = hint(&name, columns.iter().map(|column| column.name.as_str()));
+    invalid(format!("{table} has no column {}{hint}", Quoted(&name)))
+}
+
+/// Returns an error message suffix for an unknown name: `; did you mean x?` if a similar name exists,
+/// otherwise the list of names if there are at most four, otherwise nothing.
+pub(crate) fn hint<'n>(wrong: &str, names: impl Iterator<Item = &'n str>) -> String {
+    let names: Vec<&str> = names.collect();
+    if let Some(name) = nearest(wrong, names.iter().copied()) {
+        return format!("; did you mean {}?", Quoted(name));
+    }
+    match names.len() {
+        1..=4 => {
+            let names: Vec<String> = names.iter().map(|name| Quoted(name).to_string()).collect();
+            format!("; available: {}", names.join(", "))
+        }
+        _ => String::new(),
+    }
+}
+
+/// Returns the name closest to `wrong`, if its edit distance is small enough to be a typo.
+pub(crate) fn nearest<'n>(wrong: &str, names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
+    let lower = wrong.to_ascii_lowercase();
+    let max_distance = (lower.chars().count() / 3).clamp(1, 3);
+    names
+        .map(|name| (strsim::osa_distance(&lower, &name.to_ascii_lowercase()), name))
+        .filter(|(distance, _)| *distance <= max_distance)
+        .min()
+        .map(|(_, name)| name)
+}

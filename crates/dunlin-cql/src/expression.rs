@@ -1,0 +1,21 @@
+//! Typed expressions.
+//!
+//! A [`Typer`] resolves the names and types of a [`Term`](crate::term::Term) once, when its statement is
+//! prepared. The resulting [`Expression`] is evaluated at each execution, in an [`Environment`] that holds the
+//! bound values. All values are in the native protocol's encoding; see [`crate::value`].
+
+mod calls;
+mod environment;
+mod format;
+mod function;
+pub(crate) mod json;
+pub(crate) mod row;
+mod selection;
+pub(crate) mod tree;
+mod typer;
+mod types;
+
+pub use environment::{Environment, FunctionSources};
+pub use json::json_row;
+pub use tree::{ColumnSpec, Expression};
+pub use typer::Typer;

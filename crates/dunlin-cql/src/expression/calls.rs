@@ -1,0 +1,243 @@
+//! The signatures of the native functions, and type checking of calls.
+
+use super::function::{MathFunction, NativeFunction as Function};
+use super::typer::{Typed, Typer, apply, argument_name, assign, unknown_type};
+use super::types::{NUMBERS, accepts_literal, default_type, is_assignable, is_number};
+use crate::error::{PlanError, PlanResult, invalid, nearest};
+use crate::lexer::shorten;
+use crate::term::Term;
+use dunlin_types::schema::ColumnType as Type;
+
+/// Types that a parameter accepts.
+enum Parameter {
+    Any,
+    Exactly(Type),
+    OneOf(&'static [Type]),
+    /// The type of the function's result.
+    LikeResult,
+}
+
+/// Type of a function's result.
+enum ResultType {
+    Fixed(Type),
+    LikeFirstArgument,
+    LikeReceiver,
+}
+
+/// A function, its parameters, how many of the last parameters are optional, and its result.
+struct Signature<'a>(Function, &'a [Parameter], usize, ResultType);
+
+use Parameter::{Any, Exactly, LikeResult, OneOf};
+use ResultType::{Fixed, LikeFirstArgument, LikeReceiver};
+
+const fn generator(function: Function, result: Type) -> Signature<'static> {
+    Signature(function, &[], 0, Fixed(result))
+}
+
+const fn unary(function: Function, parameter: &[Parameter; 1], result: Type) -> Signature<'_> {
+    Signature(function, parameter, 0, Fixed(result))
+}
+
+const fn math(function: MathFunction) -> Signature<'static> {
+    static NUMBER: [Parameter; 1] = [OneOf(&NUMBERS)];
+    Signature(Function::Math(function), &NUMBER, 0, LikeFirstArgument)
+}
+
+static TIMES: [Type; 4] = [Type::Timeuuid, Type::Timestamp, Type::Date, Type::Time];
+static TIMESTAMP: [Parameter; 1] = [Exactly(Type::Timestamp)];
+static TIMEUUID: [Parameter; 1] = [Exactly(Type::Timeuuid)];
+static PARTIAL_MASK: [Parameter; 4] =
+    [OneOf(&[Type::Text, Type::Ascii]), Exactly(Type::Int), Exactly(Type::Int), Exactly(Type::Text)];
+
+/// All native functions except the blob conversions. Each name may also be written without its underscores.
+static FUNCTIONS: [(&str, Signature<'_>); 27] = [
+    ("uuid", generator(Function::RandomUuid, Type::Uuid)),
+    ("now", generator(Function::Now, Type::Timeuuid)),
+    ("current_timeuuid", generator(Function::Now, Type::Timeuuid)),
+    ("current_timestamp", generator(Function::Now, Type::Timestamp)),
+    ("current_date", generator(Function::Now, Type::Date)),
+    ("current_time", generator(Function::Now, Type::Time)),
+    ("min_timeuuid", unary(Function::MinTimeuuid, &TIMESTAMP, Type::Timeuuid)),
+    ("max_timeuuid", unary(Function::MaxTimeuuid, &TIMESTAMP, Type::Timeuuid)),
+    (
+        "to_date",
+        Signature(Function::Cast, &[OneOf(&[Type::Timeuuid, Type::Timestamp])], 0, Fixed(Type::Date)),
+    ),
+    (
+        "to_timestamp",
+        Signature(Function::Cast, &[OneOf(&[Type::Timeuuid, Type::Date])], 0, Fixed(Type::Timestamp)),
+    ),
+    (
+        "to_unix_timestamp",
+        Signature(
+            Function::Cast,
+            &[OneOf(&[Type::Timeuuid, Type::Timestamp, Type::Date])],
+            0,
+            Fixed(Type::Bigint),
+        ),
+    ),
+    // Cassandra 5.0 removed these two, but applications written for earlier versions use them.
+    ("dateof", unary(Function::Cast, &TIMEUUID, Type::Timestamp)),
+    ("unixtimestampof", unary(Function::Cast, &TIMEUUID, Type::Bigint)),
+    (
+        "floor",
+        Signature(
+            Function::Floor,
+            &[OneOf(&TIMES), Exactly(Type::Duration), LikeResult],
+            1,
+            LikeFirstArgument,
+        ),
+    ),
+    ("abs", math(MathFunction::Abs)),
+    ("exp", math(MathFunction::Exp)),
+    ("log", math(MathFunction::Log)),
+    ("log10", math(MathFunction::Log10)),
+    ("round", math(MathFunction::Round)),
+    ("to_json", Signature(Function::ToJson, &[Any], 0, Fixed(Type::Text))),
+    ("from_json", Signature(Function::FromJson, &[Exactly(Type::Text)], 0, LikeReceiver)),
+    ("mask_null", Signature(Function::MaskNull, &[Any], 0, LikeFirstArgument)),
+    ("mask_default", Signature(Function::MaskDefault, &[Any], 0, LikeFirstArgument)),
+    ("mask_replace", Signature(Function::MaskReplace, &[Any, LikeResult], 0, LikeFirstArgument)),
+    ("mask_inner", Signature(Function::MaskInner, &PARTIAL_MASK, 1, LikeFirstArgument)),
+    ("mask_outer", Signature(Function::MaskOuter, &PARTIAL_MASK, 1, LikeFirstArgument)),
+    ("mask_hash", Signature(Function::MaskHash, &[Any, Exactly(Type::Text)], 1, Fixed(Type::Blob))),
+];
+
+impl Typer<'_> {
+    pub(super) fn call(
+        &mut self,
+        name: &str,
+        arguments: &[Term],
+        expected: Option<&Type>,
+    ) -> PlanResult<Typed> {
+        match (name, arguments) {
+            ("token", _) => return self.token(arguments),
+            ("ttl" | "writetime" | "maxwritetime" | "context", _) => {
+                return self.cell_metadata(name, arguments);
+            }
+            ("count", [argument]) => return self.count(Some(argument)),
+            ("count", _) => return Err(invalid("COUNT takes one argument, or *")),
+            _ => {}
+        }
+        if let Some((from, to)) = blob_conversion(name) {
+            return self.native_call(
+                name,
+                &unary(Function::Reinterpret, &[Exactly(from)], to),
+                arguments,
+                None,
+            );
+        }
+        let is_named =
+            |known: &str| known == name || known.bytes().filter(|byte| *byte != b'_').eq(name.bytes());
+        let (_, signature) =
+            FUNCTIONS.iter().find(|(known, _)| is_named(known)).ok_or_else(|| unknown_function(name))?;
+        self.native_call(name, signature, arguments, expected)
+    }
+
+    fn native_call(
+        &mut self,
+        name: &str,
+        signature: &Signature<'_>,
+        terms: &[Term],
+        expected: Option<&Type>,
+    ) -> PlanResult<Typed> {
+        let Signature(function, parameters, optional, result) = signature;
+        let (least, most) = (parameters.len() - optional, parameters.len());
+        if !(least..=most).contains(&terms.len()) {
+            let count = if least == most { most.to_string() } else { format!("{least} or {most}") };
+            return Err(invalid(format!(
+                "wrong number of arguments for {name}(): expected {count}, found {}",
+                terms.len()
+            )));
+        }
+        let receiver_type = expected.filter(|_| self.selection.is_none());
+        let result_type = |arguments: &[Typed]| match (result, arguments) {
+            (Fixed(ty), _) => Ok(ty.clone()),
+            (LikeFirstArgument, [(_, Type::Timeuuid), ..]) if *function == Function::Floor => {
+                Ok(Type::Timestamp)
+            }
+            (LikeFirstArgument, [(_, ty), ..]) => Ok(ty.clone()),
+            _ => receiver_type
+                .cloned()
+                .ok_or_else(|| invalid(format!("{name}() can only supply the value of a column"))),
+        };
+        let preferred = self.operand_type(expected).filter(|_| matches!(result, LikeFirstArgument));
+        let mut arguments = Vec::with_capacity(terms.len());
+        for (at, (term, parameter)) in terms.iter().zip(*parameters).enumerate() {
+            let receiver = argument_name(at, name);
+            arguments.push(match parameter {
+                Any => self.infer(term, &receiver, preferred)?,
+                OneOf(types) => self.overloaded_argument(term, &receiver, types, preferred)?,
+                Exactly(ty) => (self.check(term, &receiver, ty)?, ty.clone()),
+                LikeResult => {
+                    let ty = result_type(&arguments)?;
+                    (self.check(term, &receiver, &ty)?, ty)
+                }
+            });
+        }
+        let result = result_type(&arguments)?;
+        Ok(apply(*function, arguments, result))
+    }
+
+    /// Checks an argument that may have any of `types`.
+    fn overloaded_argument(
+        &mut self,
+        term: &Term,
+        receiver: &str,
+        types: &[Type],
+        preferred: Option<&Type>,
+    ) -> PlanResult<Typed> {
+        let mut expected = preferred.filter(|ty| types.contains(ty));
+        if let (Term::Literal(literal), None) = (term, expected)
+            && !default_type(literal).is_some_and(|ty| types.contains(&ty))
+        {
+            let mut candidates = types.iter().filter(|ty| accepts_literal(ty, literal));
+            expected = candidates.next();
+            if candidates.next().is_some() {
+                return Err(unknown_type(term));
+            }
+        }
+        let (node, found) = self.infer(term, receiver, expected)?;
+        let exact = types.iter().find(|ty| **ty == found);
+        let Some(ty) = exact.or_else(|| types.iter().find(|ty| !is_number(ty) && is_assignable(&found, ty)))
+        else {
+            let names: Vec<_> = types.iter().map(Type::name).collect();
+            return Err(invalid(format!(
+                "{receiver} has type {found}, but must have one of: {}",
+                names.join(", ")
+            )));
+        };
+        Ok(assign((node, found), ty))
+    }
+}
+
+/// Returns the parameter and result types of a function such as `int_as_blob` or `blobasint`.
+fn blob_conversion(name: &str) -> Option<(Type, Type)> {
+    let (from, to) = match name.strip_suffix("_as_blob").or_else(|| name.strip_suffix("asblob")) {
+        Some(from) => (Type::from_name(from)?, Type::Blob),
+        None => (
+            Type::Blob,
+            Type::from_name(name.strip_prefix("blob_as_").or_else(|| name.strip_prefix("blobas"))?)?,
+        ),
+    };
+    (from != to).then_some((from, to))
+}
+
+fn unknown_function(name: &str) -> PlanError {
+    let name = shorten(name);
+    let feature = match &*name {
+        "min" | "max" | "sum" | "avg" => "aggregates other than COUNT",
+        name if name.starts_with("collection_") || name.starts_with("map_") => "collection functions",
+        name if name.starts_with("similarity_") => "vector functions",
+        name => match nearest(
+            name,
+            FUNCTIONS.iter().map(|(known, _)| *known).chain(["writetime", "context", "token"]),
+        ) {
+            Some(known) => return invalid(format!("unknown function {name}; did you mean {known}?")),
+            None => {
+                return invalid(format!("unknown function {name}; user-defined functions are not supported"));
+            }
+        },
+    };
+    invalid(format!("{feature} are not supported: {name}()"))
+}

@@ -1,0 +1,138 @@
+//! Evaluation of native functions, operators and casts.
+
+mod decimal;
+mod mask;
+mod numeric;
+mod time;
+
+use super::environment::Environment;
+use super::format::cassandra_text;
+use super::json;
+use super::types::{is_number, is_text};
+use crate::error::{PlanResult, function_failure, invalid};
+use crate::term::Operator;
+use crate::value::nested::join_elements;
+use crate::value::validate;
+use bytes::Bytes;
+use dunlin_types::schema::ColumnType;
+use numeric::Number;
+
+pub(super) use numeric::MathFunction;
+
+/// Built-in function. The types of an [`Overload`] complete its meaning.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NativeFunction {
+    RandomUuid,
+    /// The current time, as a value of the result type.
+    Now,
+    MinTimeuuid,
+    MaxTimeuuid,
+    Floor,
+    /// Converts a value to the result type.
+    Cast,
+    /// Takes the bytes of a value as a value of the result type.
+    Reinterpret,
+    Arithmetic(Operator),
+    Negate,
+    Math(MathFunction),
+    Tuple,
+    ToJson,
+    FromJson,
+    MaskNull,
+    MaskDefault,
+    MaskReplace,
+    MaskInner,
+    MaskOuter,
+    MaskHash,
+}
+
+/// A function with the types that it has in one call.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Overload {
+    pub function: NativeFunction,
+    pub parameters: Vec<ColumnType>,
+    pub result: ColumnType,
+}
+
+impl Overload {
+    /// Calls the function with one argument for each parameter.
+    pub fn apply(
+        &self,
+        arguments: &[Option<Bytes>],
+        environment: &Environment<'_>,
+    ) -> PlanResult<Option<Bytes>> {
+        use NativeFunction as Function;
+        let Overload { function, parameters, result } = self;
+        Ok(Some(match (*function, arguments) {
+            (Function::RandomUuid, _) => Bytes::copy_from_slice(
+                uuid::Builder::from_random_bytes(environment.random()?).as_uuid().as_bytes(),
+            ),
+            (Function::Now, _) => time::now(result, environment)?,
+            (Function::Tuple, _) => join_elements(result, arguments),
+            (Function::ToJson, [value]) => json::to_json(&parameters[0], value.as_ref()).into(),
+            (Function::MaskDefault, _) => mask::default_value(result),
+            (Function::MaskReplace, [_, replacement]) => return Ok(replacement.clone()),
+            (Function::MaskInner | Function::MaskOuter, [Some(text), options @ ..]) => {
+                mask::partial(result, text, options, *function == Function::MaskInner)?
+            }
+            (Function::MaskHash, [Some(value), algorithm @ ..]) => {
+                mask::hash(value, algorithm.iter().flatten().next())?
+            }
+            (Function::FromJson, [Some(text)]) => {
+                return json::from_json(result, text)
+                    .map_err(|error| function_failure(format!("from_json() failed: {error}")));
+            }
+            (Function::Reinterpret, [Some(value)]) => validate(result, value).map_err(|_| {
+                invalid(format!("the {}-byte {} is not a valid {result}", value.len(), parameters[0]))
+            })?,
+            // The remaining functions return null if an argument is null, or is empty and not text.
+            _ if arguments
+                .iter()
+                .zip(parameters)
+                .any(|(value, ty)| value.as_ref().is_none_or(|value| value.is_empty() && !is_text(ty))) =>
+            {
+                return Ok(None);
+            }
+            (Function::MinTimeuuid, [Some(at)]) => time::min_timeuuid(at)?,
+            (Function::MaxTimeuuid, [Some(at)]) => time::max_timeuuid(at)?,
+            (Function::Floor, [Some(at), Some(step), start @ ..]) => {
+                time::floor(&parameters[0], at, step, start.iter().flatten().next(), result)?
+            }
+            (Function::Cast, [Some(value)]) => cast(&parameters[0], value, result)?,
+            (Function::Negate, [Some(value)]) => Number::decode(result, value)?.negate().encode(result)?,
+            (Function::Math(function), [Some(value)]) => {
+                function.apply(Number::decode(result, value)?)?.encode(result)?
+            }
+            (Function::Arithmetic(operator), [Some(left), Some(right)]) => {
+                self.arithmetic(left, operator, right)?
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    fn arithmetic(&self, left: &[u8], operator: Operator, right: &[u8]) -> PlanResult<Bytes> {
+        match &self.result {
+            ColumnType::Text | ColumnType::Ascii => Ok([left, right].concat().into()),
+            ty @ (ColumnType::Timestamp | ColumnType::Date) => {
+                time::shift(ty, left, right, if operator == Operator::Add { 1 } else { -1 })
+            }
+            ty => {
+                let (left, right) =
+                    (Number::decode(&self.parameters[0], left)?, Number::decode(&self.parameters[1], right)?);
+                numeric::arithmetic(left, operator, right, ty)?.encode(ty)
+            }
+        }
+    }
+}
+
+fn cast(from: &ColumnType, value: &Bytes, to: &ColumnType) -> PlanResult<Bytes> {
+    if is_text(to) {
+        Ok(cassandra_text(from, value).into())
+    } else if !is_number(to) {
+        time::encode(to, time::millis(from, value)?)
+    } else if is_number(from) {
+        Number::decode(from, value)?.encode(to)
+    } else {
+        Number::Integer(time::millis(from, value)?).encode(to)
+    }
+}

@@ -1,0 +1,138 @@
+//! Values and rows as JSON, in the form that Cassandra reads and writes.
+
+use super::format::cassandra_text;
+use super::types::{is_number, is_text};
+use crate::error::{PlanError, invalid, unknown_column};
+use crate::lexer::shorten;
+use crate::literal::Literal;
+use crate::name::Quoted;
+use crate::value::nested::{element_type, separator};
+use crate::value::{TypeError, elements, validate, value_bytes, value_literal_from_text};
+use bytes::Bytes;
+use dunlin_types::TableDef;
+use dunlin_types::schema::{ColumnDef, ColumnType};
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+/// Parses the document of an `INSERT JSON` into the columns that it names and their values; `None` is null.
+/// Names are converted to lower case unless they are in double quotes within the JSON string.
+///
+/// # Errors
+///
+/// Fails if the document is not a JSON object, names an unknown column, or has an invalid value.
+pub fn json_row<'a>(
+    table: &'a TableDef,
+    json: &[u8],
+) -> Result<Vec<(&'a ColumnDef, Option<Bytes>)>, PlanError> {
+    // Raw values keep all digits of a `decimal` or `varint`.
+    let object: BTreeMap<String, &RawValue> =
+        serde_json::from_slice(json).map_err(|error| match error.is_data() {
+            true => invalid("INSERT JSON takes a JSON object with the names of columns as keys"),
+            false => invalid(format!("invalid JSON: {error}")),
+        })?;
+    let mut row = BTreeMap::new();
+    for (key, value) in object {
+        let quoted = key.strip_prefix('"').and_then(|key| key.strip_suffix('"'));
+        let name = quoted.map_or_else(|| key.to_lowercase(), str::to_owned);
+        let column =
+            table.column(&name).ok_or_else(|| unknown_column(Some(table), table.columns(), &name))?;
+        let value = scalar(&column.ty, value.get()).map_err(|error| {
+            invalid(format!("invalid JSON value for column {} of type {}: {error}", Quoted(&name), column.ty))
+        })?;
+        row.insert(column.id, (column, value));
+    }
+    Ok(row.into_values().collect())
+}
+
+/// Parses a JSON document as a value of type `ty`.
+pub(super) fn from_json(ty: &ColumnType, json: &[u8]) -> Result<Option<Bytes>, TypeError> {
+    scalar(ty, serde_json::from_slice::<&RawValue>(json).map_err(malformed)?.get())
+}
+
+fn malformed(error: serde_json::Error) -> TypeError {
+    TypeError(format!("invalid JSON: {error}"))
+}
+
+/// Converts one well-formed JSON value. A value of any type may be given as a string.
+fn scalar(ty: &ColumnType, json: &str) -> Result<Option<Bytes>, TypeError> {
+    let literal = match json.bytes().next() {
+        Some(b'n') => return Ok(None),
+        Some(first @ (b't' | b'f')) => Literal::Boolean(first == b't'),
+        Some(b'-' | b'0'..=b'9') if is_number(ty) || *ty == ColumnType::Timestamp => {
+            Literal::number(json.to_owned())
+        }
+        Some(b'"') => {
+            let text: String = serde_json::from_str(json).map_err(malformed)?;
+            match ty {
+                ColumnType::Duration if text.is_empty() => Literal::Duration(ZERO_DURATION.to_owned()),
+                _ if text.is_empty() && *ty != ColumnType::Blob && validate(ty, &Bytes::new()).is_ok() => {
+                    return Ok(Some(Bytes::new()));
+                }
+                ColumnType::Boolean => value_literal_from_text(ty, &text.to_ascii_lowercase())?,
+                _ => value_literal_from_text(ty, &text)?,
+            }
+        }
+        _ => return Err(TypeError(format!("{} is not a valid {ty}", shorten(json)))),
+    };
+    value_bytes(ty, literal).map(Some)
+}
+
+/// The duration that is an empty string in JSON.
+const ZERO_DURATION: &str = "0s";
+
+/// Formats a value as JSON.
+pub(crate) fn to_json(ty: &ColumnType, value: Option<&Bytes>) -> String {
+    let Some(value) = value.filter(|value| !value.is_empty() || is_text(ty) || *ty == ColumnType::Blob)
+    else {
+        return "null".to_owned();
+    };
+    if let Some(elements) = elements(ty, value) {
+        return nested(ty, &elements);
+    }
+    let text = cassandra_text(ty, value);
+    match ty {
+        // JSON has no NaN and no infinity.
+        ColumnType::Float | ColumnType::Double if text.ends_with(char::is_alphabetic) => "null".to_owned(),
+        ColumnType::Timestamp => string(&text.replace('T', " ")),
+        ColumnType::Duration if text == ZERO_DURATION => string(""),
+        _ if is_number(ty) || *ty == ColumnType::Boolean => text,
+        _ => string(&text),
+    }
+}
+
+fn nested(ty: &ColumnType, elements: &[Option<Bytes>]) -> String {
+    let is_map = matches!(ty, ColumnType::Map(_));
+    let mut out = String::new();
+    for (at, element) in elements.iter().enumerate() {
+        let json = to_json(element_type(ty, at).unwrap_or(&ColumnType::Blob), element.as_ref());
+        out += separator(ty, at);
+        // The keys of a JSON object must be strings.
+        out += &if is_map && at % 2 == 0 && !json.starts_with('"') { string(&json) } else { json };
+    }
+    if is_map { format!("{{{out}}}") } else { format!("[{out}]") }
+}
+
+/// Returns the key of a result column in a row of `SELECT JSON`.
+pub(crate) fn object_key(name: &str) -> String {
+    if name.to_lowercase() == name { string(name) } else { string(&format!("\"{name}\"")) }
+}
+
+/// Quotes a string. Unlike `serde_json`, Cassandra writes escapes with upper-case hex digits.
+fn string(text: &str) -> String {
+    let mut out = String::with_capacity(text.len() + 2);
+    out.push('"');
+    for c in text.chars() {
+        match c {
+            '"' | '\\' => out.extend(['\\', c]),
+            '\u{8}' => out += "\\b",
+            '\t' => out += "\\t",
+            '\n' => out += "\\n",
+            '\u{c}' => out += "\\f",
+            '\r' => out += "\\r",
+            ..' ' => write!(out, "\\u{:04X}", u32::from(c)).expect("writing to a string cannot fail"),
+            _ => out.push(c),
+        }
+    }
+    out + "\""
+}

@@ -1,0 +1,186 @@
+//! The typed expression tree and its evaluation.
+
+use super::environment::Environment;
+use super::function::Overload;
+use super::row::{RowInput, RowSource};
+use crate::binds::BoundValue;
+use crate::error::{PlanError, PlanResult, invalid, too_large};
+use crate::key::{KeyValues, serialize_partition_key};
+use crate::value::validate;
+use bytes::Bytes;
+use dunlin_types::Token;
+use dunlin_types::limits::VALUE_BYTES_MAX;
+use dunlin_types::schema::{ColumnDef, ColumnType};
+use smallvec::SmallVec;
+
+/// Name and type of a bind marker or of a result column.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ColumnSpec {
+    /// Name that clients see.
+    pub name: String,
+    /// Type of the values.
+    pub ty: ColumnType,
+}
+
+/// Type-checked expression that does not depend on a row.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Expression(pub(crate) ExpressionNode);
+
+impl Expression {
+    /// Returns the validated value of the expression. Only a bind marker can be unset.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a bound value is missing or invalid, or if a function fails.
+    #[inline]
+    pub fn evaluate(&self, environment: &Environment<'_>) -> Result<BoundValue, PlanError> {
+        let value = match &self.0 {
+            ExpressionNode::Marker(index, _)
+                if matches!(environment.values.get(*index), Some(BoundValue::Unset)) =>
+            {
+                return Ok(BoundValue::Unset);
+            }
+            node => node.evaluate(&Evaluation { environment, row: None, counts: &[] })?,
+        };
+        Ok(value.map_or(BoundValue::Null, BoundValue::Value))
+    }
+
+    /// Returns the index of the bind marker, if the expression is nothing else.
+    pub fn marker(&self) -> Option<usize> {
+        match self.0 {
+            ExpressionNode::Marker(index, _) => Some(index),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the same bound values always give the same result.
+    pub fn is_deterministic(&self) -> bool {
+        !self.0.contains(&ExpressionNode::is_generator)
+    }
+}
+
+/// Node of a typed expression.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum ExpressionNode {
+    Constant(Option<Bytes>),
+    Marker(usize, Box<ColumnSpec>),
+    Call(Box<Overload>, Vec<ExpressionNode>),
+    Row(Box<RowInput>),
+    Token(Box<TokenCall>),
+    /// Result of the statement's `COUNT` with this index.
+    Count(usize),
+}
+
+/// Call of `token()` in a `SELECT` clause.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct TokenCall {
+    pub partition_key: Vec<ColumnDef>,
+    pub is_clustered: bool,
+    pub arguments: Vec<ExpressionNode>,
+}
+
+/// Everything that an expression can read.
+pub(crate) struct Evaluation<'a> {
+    pub environment: &'a Environment<'a>,
+    /// The current row. Without one, all columns are null.
+    pub row: Option<&'a dyn RowSource>,
+    pub counts: &'a [u64],
+}
+
+impl ExpressionNode {
+    /// Returns whether this node or one below it satisfies `test`.
+    pub fn contains(&self, test: &impl Fn(&ExpressionNode) -> bool) -> bool {
+        test(self)
+            || match self {
+                ExpressionNode::Call(_, arguments) => arguments.iter().any(|node| node.contains(test)),
+                ExpressionNode::Token(call) => call.arguments.iter().any(|node| node.contains(test)),
+                _ => false,
+            }
+    }
+
+    /// Returns whether this node reads the clock or the random number generator, as exactly the functions
+    /// without arguments do.
+    pub fn is_generator(&self) -> bool {
+        matches!(self, ExpressionNode::Call(_, arguments) if arguments.is_empty())
+    }
+
+    pub fn is_aggregate(&self) -> bool {
+        self.contains(&|node| matches!(node, ExpressionNode::Count(_)))
+    }
+
+    pub fn evaluate(&self, evaluation: &Evaluation<'_>) -> PlanResult<Option<Bytes>> {
+        Ok(match self {
+            ExpressionNode::Constant(value) => value.clone(),
+            ExpressionNode::Marker(index, spec) => match evaluation.environment.values.get(*index) {
+                Some(BoundValue::Value(value)) => Some(
+                    validate(&spec.ty, value).map_err(|error| invalid_value(&spec.name, &spec.ty, error))?,
+                ),
+                Some(BoundValue::Null) => None,
+                _ => {
+                    return Err(invalid(format!(
+                        "bind marker {} needs a value: it must not be unset",
+                        spec.name
+                    )));
+                }
+            },
+            ExpressionNode::Call(overload, arguments) => {
+                overload.apply(&evaluate_arguments(arguments, evaluation)?, evaluation.environment)?
+            }
+            ExpressionNode::Row(input) => evaluation.row.and_then(|row| input.read(row)),
+            // Cassandra's tokens are signed.
+            ExpressionNode::Token(call) => {
+                call.evaluate(evaluation)?.map(|token| bigint(token.0 ^ (1 << 63)))
+            }
+            ExpressionNode::Count(index) => evaluation.counts.get(*index).copied().map(bigint),
+        })
+    }
+
+    /// Returns a copy in which everything that does not depend on an aggregate is replaced by its value.
+    pub fn evaluate_partially(&self, evaluation: &Evaluation<'_>) -> PlanResult<ExpressionNode> {
+        Ok(match self {
+            _ if !self.is_aggregate() => ExpressionNode::Constant(self.evaluate(evaluation)?),
+            ExpressionNode::Call(overload, arguments) => {
+                let arguments = arguments.iter().map(|node| node.evaluate_partially(evaluation));
+                ExpressionNode::Call(overload.clone(), arguments.collect::<PlanResult<_>>()?)
+            }
+            _ => self.clone(),
+        })
+    }
+}
+
+impl TokenCall {
+    pub fn evaluate(&self, evaluation: &Evaluation<'_>) -> PlanResult<Option<Token>> {
+        let values: Option<KeyValues> =
+            evaluate_arguments(&self.arguments, evaluation)?.into_iter().collect();
+        let (Some(values), Some(row)) = (values, evaluation.row) else { return Ok(None) };
+        Ok(row.token(&serialize_partition_key(&self.partition_key, self.is_clustered, &values)?))
+    }
+}
+
+/// Evaluates the arguments of a call. Their total size is limited, because nested calls can multiply it.
+fn evaluate_arguments(
+    arguments: &[ExpressionNode],
+    evaluation: &Evaluation<'_>,
+) -> PlanResult<SmallVec<[Option<Bytes>; 4]>> {
+    let (mut values, mut bytes) = (SmallVec::new(), 0);
+    for argument in arguments {
+        let value = argument.evaluate(evaluation)?;
+        bytes += value.as_ref().map_or(0, Bytes::len);
+        if bytes > VALUE_BYTES_MAX {
+            return Err(too_large(format!(
+                "the arguments of a function have more than {VALUE_BYTES_MAX} bytes"
+            )));
+        }
+        values.push(value);
+    }
+    Ok(values)
+}
+
+fn bigint(bits: u64) -> Bytes {
+    Bytes::copy_from_slice(&bits.to_be_bytes())
+}
+
+/// Creates the error for a value that does not fit the column, option or parameter `name`.
+pub(super) fn invalid_value(name: &str, ty: &ColumnType, why: impl std::fmt::Display) -> PlanError {
+    invalid(format!("invalid value for {name} of type {ty}: {why}"))
+}

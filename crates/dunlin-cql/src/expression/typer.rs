@@ -1,0 +1,245 @@
+//! Type checking of terms.
+//!
+//! Types flow in both directions. A literal or bind marker takes the type that its receiver expects, so `1 / 2`
+//! assigned to a `double` is 0.5. Every other term has a type of its own, which must be assignable to the
+//! receiver's.
+
+use super::function::{NativeFunction, Overload};
+use super::tree::{ColumnSpec, Expression, ExpressionNode, invalid_value};
+use super::types::{accepts_literal, arithmetic_type, default_type, is_assignable, is_castable, is_number};
+use crate::error::{PlanError, PlanResult, invalid};
+use crate::lexer::shorten;
+use crate::literal::Literal;
+use crate::term::{BindMarker, Operator, Term};
+use crate::value::value_bytes;
+use dunlin_types::TableDef;
+use dunlin_types::schema::{ColumnDef, ColumnType};
+
+/// Type checker for the terms of one statement on one table. It collects the statement's bind markers.
+#[derive(Debug)]
+pub struct Typer<'a> {
+    /// `None` for a system table.
+    pub(super) table: Option<&'a TableDef>,
+    pub(crate) columns: &'a [ColumnDef],
+    markers: Vec<(usize, ColumnSpec)>,
+    /// Present while a `SELECT` clause is checked.
+    pub(crate) selection: Option<SelectionInputs>,
+}
+
+/// What a `SELECT` clause reads.
+#[derive(Debug, Default)]
+pub(crate) struct SelectionInputs {
+    pub columns: Vec<ColumnDef>,
+    /// The argument of each `COUNT`; `None` for `COUNT(*)`.
+    pub counts: Vec<Option<ExpressionNode>>,
+}
+
+/// Expression with its type.
+pub(crate) type Typed = (ExpressionNode, ColumnType);
+
+impl<'a> Typer<'a> {
+    /// Creates a type checker for a statement on `table`.
+    pub fn new(table: &'a TableDef) -> Typer<'a> {
+        Typer { table: Some(table), ..Typer::for_columns(table.columns()) }
+    }
+
+    /// Creates a type checker for a system table, given its columns in the order of `SELECT *`.
+    pub fn for_columns(columns: &'a [ColumnDef]) -> Typer<'a> {
+        Typer { table: None, columns, markers: Vec::new(), selection: None }
+    }
+
+    /// Checks a term whose value goes to the column or option `receiver`, which also names a `?` marker.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the term is not a valid expression of type `ty`, or if it refers to a column.
+    pub fn value(&mut self, term: &Term, receiver: &str, ty: &ColumnType) -> Result<Expression, PlanError> {
+        self.check(term, receiver, ty).map(Expression)
+    }
+
+    /// Returns the index, name and type of each bind marker in the terms checked so far.
+    pub fn into_markers(self) -> Vec<(usize, ColumnSpec)> {
+        self.markers
+    }
+
+    /// Checks a term that must have type `ty`.
+    pub(super) fn check(
+        &mut self,
+        term: &Term,
+        receiver: &str,
+        ty: &ColumnType,
+    ) -> PlanResult<ExpressionNode> {
+        if let Term::Literal(literal) = term {
+            return constant(literal, receiver, ty);
+        }
+        let (node, found) = self.infer(term, receiver, Some(ty))?;
+        if !is_assignable(&found, ty) {
+            let term = term.to_string();
+            let hint =
+                if is_castable(&found, ty) { format!("; use CAST(... AS {ty})") } else { String::new() };
+            return Err(invalid_value(
+                receiver,
+                ty,
+                format_args!("{} has type {found}{hint}", shorten(&term)),
+            ));
+        }
+        Ok(assign((node, found), ty).0)
+    }
+
+    /// Finds the type of a term. Literals and markers take the `expected` type if they can.
+    pub(crate) fn infer(
+        &mut self,
+        term: &Term,
+        receiver: &str,
+        expected: Option<&ColumnType>,
+    ) -> PlanResult<Typed> {
+        match term {
+            Term::Literal(literal) => {
+                let ty = expected.filter(|ty| accepts_literal(ty, literal)).cloned();
+                let ty = ty.or_else(|| default_type(literal)).ok_or_else(|| unknown_type(term))?;
+                Ok((constant(literal, receiver, &ty)?, ty))
+            }
+            Term::Marker(marker) => {
+                Ok(self.marker(marker, receiver, expected.ok_or_else(|| unknown_type(term))?))
+            }
+            Term::Column(name) => self.column_value(name),
+            Term::Call { name, arguments } => self.call(name, arguments, expected),
+            Term::CountRows => self.count(None),
+            Term::Cast(term, ty) => self.cast(term, ty),
+            Term::Hint(ty, term) => Ok((self.check(term, receiver, ty)?, ty.clone())),
+            Term::Negation(term) => {
+                match self.infer(term, &argument_name(0, "_negate"), self.operand_type(expected))? {
+                    (node, ty) if is_number(&ty) => {
+                        Ok(apply(NativeFunction::Negate, vec![(node, ty.clone())], ty))
+                    }
+                    (_, ty) => Err(invalid(format!("a value of type {ty} cannot be negated"))),
+                }
+            }
+            Term::Arithmetic(left, operator, right) => self.arithmetic(left, *operator, right, expected),
+            Term::Tuple(terms) => self.tuple(terms, receiver, expected),
+            Term::Collection(text) => Err(invalid(format!(
+                "collections and user-defined types are not supported: {}",
+                shorten(text)
+            ))),
+        }
+    }
+
+    /// Finds the type of a term that must not be a bare literal.
+    pub(crate) fn infer_selected(&mut self, term: &Term) -> PlanResult<Typed> {
+        if matches!(term, Term::Literal(_)) {
+            Err(unknown_type(term))
+        } else {
+            self.infer(term, SELECTION, None)
+        }
+    }
+
+    fn marker(&mut self, marker: &BindMarker, receiver: &str, ty: &ColumnType) -> Typed {
+        let default = if self.selection.is_some() { SELECTION } else { receiver };
+        let spec = ColumnSpec { name: marker.name.as_deref().unwrap_or(default).to_owned(), ty: ty.clone() };
+        self.markers.push((marker.index, spec.clone()));
+        (ExpressionNode::Marker(marker.index, Box::new(spec)), ty.clone())
+    }
+
+    fn cast(&mut self, term: &Term, to: &ColumnType) -> PlanResult<Typed> {
+        let (node, from) = match self.selection {
+            Some(_) => self.infer_selected(term)?,
+            None => self.infer(term, &argument_name(0, &format!("cast_as_{to}")), None)?,
+        };
+        if from == *to {
+            Ok((node, from))
+        } else if is_castable(&from, to) {
+            Ok(apply(NativeFunction::Cast, vec![(node, from)], to.clone()))
+        } else {
+            Err(invalid(format!("a value of type {from} cannot be cast to {to}")))
+        }
+    }
+
+    /// Returns the type for the literals of a calculation whose result should have type `expected`. In a
+    /// `SELECT` clause, numbers keep their default types.
+    pub(super) fn operand_type<'t>(&self, expected: Option<&'t ColumnType>) -> Option<&'t ColumnType> {
+        expected.filter(|ty| self.selection.is_none() || !is_number(ty))
+    }
+
+    fn arithmetic(
+        &mut self,
+        left: &Term,
+        operator: Operator,
+        right: &Term,
+        expected: Option<&ColumnType>,
+    ) -> PlanResult<Typed> {
+        // Clients see Cassandra's names of the operators, misspelling included, in the names of markers.
+        let function = match operator {
+            Operator::Add => "_add",
+            Operator::Subtract => "_substract",
+            Operator::Multiply => "_multiply",
+            Operator::Divide => "_divide",
+            Operator::Remainder => "_modulo",
+        };
+        let expected = self.operand_type(expected);
+        // Operands of several numeric types give the same result type, so it does not determine a marker's.
+        let for_operand =
+            |term: &Term| expected.filter(|ty| !(is_number(ty) && matches!(term, Term::Marker(_))));
+        let left = self.infer(left, &argument_name(0, function), for_operand(left))?;
+        let expected = match left.1 {
+            ColumnType::Timestamp | ColumnType::Date => Some(&ColumnType::Duration),
+            _ => for_operand(right),
+        };
+        let right = self.infer(right, &argument_name(1, function), expected)?;
+        let result = arithmetic_type(&left.1, operator, &right.1).ok_or_else(|| {
+            invalid(format!(
+                "the operator {} does not apply to the types {} and {}",
+                operator.symbol(),
+                left.1,
+                right.1
+            ))
+        })?;
+        Ok(apply(NativeFunction::Arithmetic(operator), vec![left, right], result))
+    }
+
+    fn tuple(&mut self, terms: &[Term], receiver: &str, expected: Option<&ColumnType>) -> PlanResult<Typed> {
+        let fields: Vec<Typed> = match (terms, expected) {
+            (_, Some(ColumnType::Tuple(types))) if types.len() == terms.len() => {
+                let check = |(term, ty): (_, &ColumnType)| Ok((self.check(term, receiver, ty)?, ty.clone()));
+                terms.iter().zip(types.iter()).map(check).collect::<PlanResult<_>>()?
+            }
+            ([term], _) => return self.infer(term, receiver, expected),
+            _ => terms.iter().map(|term| self.infer(term, receiver, None)).collect::<PlanResult<_>>()?,
+        };
+        let types: Vec<_> = fields.iter().map(|(_, ty)| ty.clone()).collect();
+        Ok(apply(NativeFunction::Tuple, fields, ColumnType::Tuple(types.into())))
+    }
+}
+
+/// Name of an anonymous bind marker in a `SELECT` clause.
+const SELECTION: &str = "[selection]";
+
+fn constant(literal: &Literal, receiver: &str, ty: &ColumnType) -> PlanResult<ExpressionNode> {
+    Ok(ExpressionNode::Constant(match literal {
+        Literal::Null => None,
+        _ => Some(value_bytes(ty, literal.clone()).map_err(|error| invalid_value(receiver, ty, error))?),
+    }))
+}
+
+/// Builds a call.
+pub(super) fn apply(function: NativeFunction, arguments: Vec<Typed>, result: ColumnType) -> Typed {
+    let (arguments, parameters) = arguments.into_iter().unzip();
+    (
+        ExpressionNode::Call(Box::new(Overload { function, parameters, result: result.clone() }), arguments),
+        result,
+    )
+}
+
+/// Gives an expression a type to which its own is assignable.
+pub(super) fn assign(typed: Typed, ty: &ColumnType) -> Typed {
+    if typed.1 == *ty { typed } else { apply(NativeFunction::Reinterpret, vec![typed], ty.clone()) }
+}
+
+/// Returns the name of an anonymous bind marker that is an argument of a function.
+pub(super) fn argument_name(position: usize, function: &str) -> String {
+    format!("arg{position}(system.{function})")
+}
+
+pub(super) fn unknown_type(term: &Term) -> PlanError {
+    let term = term.to_string();
+    invalid(format!("cannot infer the type of {0}: put the type before it, as in (int) {0}", shorten(&term)))
+}

@@ -1,0 +1,12 @@
+//! Conversion between the values of primary key columns and the bytes of storage keys.
+//!
+//! All values are in the native protocol's encoding and have been validated; see [`crate::value`].
+
+mod clustering;
+mod partition;
+#[cfg(test)]
+mod tests;
+
+pub use clustering::{clustering_values, compare, encode_clustering, needs_cell};
+pub(crate) use partition::serialize_partition_key;
+pub use partition::{KeyValues, partition_key, partition_values};

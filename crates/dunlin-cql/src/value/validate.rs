@@ -1,0 +1,94 @@
+//! Validation of values that arrive as bytes.
+
+use super::calendar::DAY_NS;
+use super::decimal::{BYTES_MAX, Decimal};
+use super::error::TypeError;
+use super::nested::{element_type, elements, join_elements};
+use crate::duration::CqlDuration;
+use bytes::Bytes;
+use dunlin_types::schema::ColumnType;
+use num_bigint::BigInt;
+use std::net::{IpAddr, Ipv6Addr};
+
+/// Validates a value in the native protocol's encoding and returns its canonical form.
+///
+/// # Errors
+///
+/// Fails if the bytes are not a value of the type.
+pub fn validate(ty: &ColumnType, value: &Bytes) -> Result<Bytes, TypeError> {
+    canonical(ty, value).ok_or_else(|| {
+        let why = match (ty, value.len()) {
+            (ColumnType::Time, 8) => " of day: nanoseconds since midnight must be less than 86400000000000",
+            (ColumnType::Varint | ColumnType::Decimal, BYTES_MAX..) => {
+                ": a number can have at most 513 bytes"
+            }
+            _ => ": bind a value of the type reported by PREPARE",
+        };
+        TypeError(format!("the {}-byte bound value is not a valid {ty}{why}", value.len()))
+    })
+}
+
+fn canonical(ty: &ColumnType, value: &Bytes) -> Option<Bytes> {
+    use ColumnType as Type;
+    let bytes = &value[..];
+    let is_valid = match (ty, bytes.len()) {
+        (Type::Blob, _) => true,
+        (Type::Text, _) => str::from_utf8(bytes).is_ok(),
+        (Type::Ascii, _) => bytes.is_ascii(),
+        (Type::List(_) | Type::Set(_) | Type::Map(_) | Type::Tuple(_), _) => {
+            return canonical_elements(ty, value);
+        }
+        // As in Cassandra, only the types that predate CQL have an empty value.
+        (_, 0) => !matches!(ty, Type::Tinyint | Type::Smallint | Type::Date | Type::Time | Type::Duration),
+        (Type::Boolean, 1) => return Some(Bytes::from_static(if bytes[0] == 0 { &[0] } else { &[1] })),
+        (Type::Float, _) if f32::from_be_bytes(bytes.try_into().ok()?).is_nan() => {
+            return Some(float_bytes(f32::NAN));
+        }
+        (Type::Double, _) if f64::from_be_bytes(bytes.try_into().ok()?).is_nan() => {
+            return Some(double_bytes(f64::NAN));
+        }
+        (Type::Tinyint, 1)
+        | (Type::Smallint, 2)
+        | (Type::Int | Type::Date | Type::Float | Type::Inet, 4)
+        | (Type::Bigint | Type::Timestamp | Type::Double, 8)
+        | (Type::Uuid, 16) => true,
+        (Type::Time, _) => (0..DAY_NS).contains(&i64::from_be_bytes(bytes.try_into().ok()?)),
+        (Type::Timeuuid, 16) => bytes[6] >> 4 == 1,
+        (Type::Inet, _) => return Some(inet_bytes(Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).into())),
+        (Type::Varint, ..=BYTES_MAX) => {
+            return Some(BigInt::from_signed_bytes_be(bytes).to_signed_bytes_be().into());
+        }
+        (Type::Decimal, _) => return Some(Decimal::from_bytes(bytes)?.to_bytes()),
+        (Type::Duration, _) => return Some(CqlDuration::from_bytes(bytes)?.to_bytes()),
+        _ => false,
+    };
+    is_valid.then(|| value.clone())
+}
+
+fn canonical_elements(ty: &ColumnType, value: &Bytes) -> Option<Bytes> {
+    let mut elements = elements(ty, value)?;
+    for (at, element) in elements.iter_mut().enumerate() {
+        if let Some(element) = element {
+            *element = canonical(element_type(ty, at)?, element)?;
+        }
+    }
+    Some(join_elements(ty, &elements))
+}
+
+/// Encodes a `float`, with one bit pattern for every NaN.
+pub(crate) fn float_bytes(x: f32) -> Bytes {
+    Bytes::copy_from_slice(&if x.is_nan() { 0x7fc0 << 16 } else { x.to_bits() }.to_be_bytes())
+}
+
+/// Encodes a `double`, with one bit pattern for every NaN.
+pub(crate) fn double_bytes(x: f64) -> Bytes {
+    Bytes::copy_from_slice(&if x.is_nan() { 0x7ff8 << 48 } else { x.to_bits() }.to_be_bytes())
+}
+
+/// Encodes an IP address, storing an IPv4-mapped IPv6 address as IPv4.
+pub(super) fn inet_bytes(address: IpAddr) -> Bytes {
+    match address.to_canonical() {
+        IpAddr::V4(address) => Bytes::copy_from_slice(&address.octets()),
+        IpAddr::V6(address) => Bytes::copy_from_slice(&address.octets()),
+    }
+}
