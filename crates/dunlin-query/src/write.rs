@@ -8,8 +8,10 @@ use crate::yield_budget::KeyYieldBudget;
 use dunlin_cql::operation::WriteOperation;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_types::error::WriteApplied;
+use dunlin_types::mutation::{Change, ChangeKind, Mutation};
+use dunlin_types::record::{LwwRecord, RecordValue, ValueKind};
 use dunlin_types::runtime::blocking;
-use dunlin_types::{Key, MonoTime, TableId};
+use dunlin_types::{HostId, Key, Micros, MonoTime, TableId};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,14 +27,15 @@ pub(crate) async fn put(
         Some(text) => Some(services.open_context(&write.table, &write.key, text)?),
         None => None,
     };
+    let change = Change {
+        kind: change_of(write),
+        timestamp: write.timestamp,
+        ttl_s: write.ttl_s.unwrap_or(0),
+        context,
+    };
     let request = PutRequest {
         table: Arc::clone(&write.table),
-        key: write.key.clone(),
-        value: write.value.take(),
-        // The planner has already applied the table's default TTL, so an absent TTL means no expiry.
-        ttl_s: Some(write.ttl_s.unwrap_or(0)),
-        context,
-        timestamp: write.timestamp,
+        mutation: Mutation::single(write.key.clone(), change),
         request_id: write.request.map(|id| id.into_bytes()),
         consistency: write.consistency,
         timeout: write.timeout.unwrap_or(services.settings.write_timeout.get()),
@@ -117,6 +120,19 @@ fn batch_error(error: QueryError, index: usize, applied: u64, unknown: bool) -> 
         applied: if applied > 0 || unknown { Some(WriteApplied::Maybe) } else { error.applied },
         batch: Some(BatchProgress { applied, failed: index + 1 }),
         ..error.in_batch(index + 1)
+    }
+}
+
+fn change_of(write: &mut WriteOperation) -> ChangeKind {
+    let row = bytes::Bytes::new();
+    let data @ Some(_) = write.value.take() else { return ChangeKind::DeleteRow { row } };
+    let value = RecordValue { written: Micros(0), expires: None, data };
+    let written = LwwRecord { host: HostId::NONE, value, is_row: write.table.value_kind == ValueKind::Row }
+        .to_row()
+        .unwrap_or_default();
+    ChangeKind::Write {
+        row,
+        cells: written.cells().iter().map(|cell| (cell.column, cell.latest.value.data.clone())).collect(),
     }
 }
 

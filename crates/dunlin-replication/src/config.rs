@@ -17,6 +17,8 @@ pub struct ReplicationConfig {
     pub scan_page_bytes: u32,
     /// Retry delay that an OVERLOADED error suggests to the client.
     pub retry_after: Duration,
+    /// Length of the period whose range tombstones share a record, as a power of two of microseconds.
+    pub tombstone_period_bits: u32,
     /// Repair and range transfer settings.
     pub repair: RepairConfig,
 }
@@ -29,6 +31,7 @@ impl Default for ReplicationConfig {
             idempotency_cache_max: 262_144,
             scan_page_bytes: 1 << 20,
             retry_after: Duration::from_millis(100),
+            tombstone_period_bits: dunlin_types::partition::key::PERIOD_BITS,
             repair: RepairConfig::default(),
         }
     }

@@ -6,6 +6,7 @@
 pub mod hints;
 mod rejection;
 pub mod repair;
+pub mod rows;
 pub mod trace;
 
 pub use rejection::ReplicaRejection;
@@ -21,7 +22,9 @@ use dunlin_types::{
 };
 use hints::{HintsRequest, HintsResponse};
 use repair::{RepairRequest, RepairResponse};
+use rows::RowWrite;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 use std::sync::LazyLock;
 
 /// Revision of the internode protocol, including membership messages. Existing messages never change. A new
@@ -67,9 +70,31 @@ pub enum ReplicaRequest {
     Traced(Bytes),
     /// Like `Read`, for rows of the partition whose prefix is the key. Since protocol revision 5.
     Slice(ReadRequest, Slice),
+    /// Like `Coordinate`, for the writes that it cannot express. Since protocol revision 5.
+    CoordinateRows(Box<SiblingWrite>),
+    /// Like `LookupRequestId`, for a write to the rows with these suffixes in a `siblings` table. Since protocol
+    /// revision 5.
+    LookupRows(RequestIdLookup, Vec<Bytes>),
 }
 
-/// A write forwarded to the replica that will assign its version.
+/// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct SiblingWrite {
+    /// Table to write to.
+    pub table: TableId,
+    /// Storage key of the only row, or the partition's prefix if the rows are written as a bundle.
+    pub key: Key,
+    /// Rows in ascending order. The response has the causal context of the last one.
+    pub rows: SmallVec<[RowWrite; 1]>,
+    /// Request id that makes a client's retry idempotent.
+    pub request_id: Option<RequestId>,
+    /// Consistency level: the number of acknowledgements to wait for.
+    pub consistency: Consistency,
+    /// Durability that a replica must reach before it acknowledges.
+    pub durability: Durability,
+}
+
+/// A write of one key, forwarded to the replica that will assign its version.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct CoordinateRequest {
     /// Table to write to.
@@ -143,11 +168,17 @@ pub enum WriteMark {
 }
 
 impl WriteMark {
+    /// Returns the timestamp of a `last_write_wins` write.
+    pub(crate) fn time(self) -> Option<Hlc> {
+        if let WriteMark::Time(at) = self { Some(at) } else { None }
+    }
+
     /// Returns whether `record` contains the write or a version that superseded it.
     pub fn is_in(self, record: &Record) -> bool {
         match (self, record) {
             (WriteMark::Dot(dot), Record::Siblings(set)) => set.seen().covers(dot),
             (WriteMark::Time(at), Record::Latest(latest)) => latest.value.written >= at,
+            (_, Record::Bundle(bundle)) => bundle.records().any(|member| self.is_in(member)),
             _ => false,
         }
     }
@@ -176,7 +207,8 @@ pub struct RequestIdLookup {
 pub struct KnownWrite {
     /// Dot or timestamp that identifies the write.
     pub mark: WriteMark,
-    /// The replica's current record, which covers the write.
+    /// The replica's current record, which covers the write. In a `last_write_wins` table with clustering columns,
+    /// where a range tombstone may have replaced it, this is an empty bundle and the caller rebuilds the write.
     pub record: Record,
 }
 

@@ -3,9 +3,10 @@
 use crate::coordinator::{CoordinateError, Coordinator, rejection_of};
 use crate::core::{ReplicationCore, count};
 use crate::local::later_write;
+use crate::message::rows::added_cells;
 use crate::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection,
-    ReplicaRequest, ReplicaResponse, ScanReplicaRequest,
+    ReplicaRequest, ReplicaResponse, ScanReplicaRequest, SiblingWrite,
 };
 use crate::readiness::Readiness;
 use crate::repair::Responder;
@@ -19,7 +20,7 @@ use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_transport::{Incoming, Lane};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, boxed};
-use dunlin_types::{Hlc, HostId, Key, Record, RecordBytes, TableId, Token, runtime};
+use dunlin_types::{Hlc, HostId, Key, Record, RecordBytes, TableDef, TableId, Token, runtime};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +44,7 @@ enum StartedRequest<'a> {
     Merge(PendingMerge),
     Read {
         record: MaybeReady<Result<Option<RecordBytes>, StoreError>>,
+        table: TableId,
         wanted: ReplicaReadKind,
         /// Version of the ring layout that the sender reads from.
         layout: u64,
@@ -165,8 +167,8 @@ impl Replica {
                 }
                 Err(error) => Err(self.store_rejection(error)),
             },
-            StartedRequest::Read { record, wanted, layout } => match record.await {
-                Ok(record) => self.finish_read(*layout).map(|()| self.read_response(record, *wanted)),
+            StartedRequest::Read { record, table, wanted, layout } => match record.await {
+                Ok(record) => self.finish_read(*layout).map(|()| self.read_response(record, *table, *wanted)),
                 Err(error) => Err(self.store_rejection(error)),
             },
             StartedRequest::Other(response) => Ok(response.await),
@@ -198,25 +200,25 @@ impl Replica {
                 .not_ready_reason()
                 .map_or(Ok(()), |reason| Err(ReplicaRejection::NotServing(reason)))
         };
+        let lookup = |request, rows: Vec<Bytes>| async move {
+            let found = self.coordinator.lookup_request_id(request, &rows, timeout).await;
+            found.map_err(|error| self.store_rejection(error))
+        };
         match request {
             ReplicaRequest::Coordinate(request) => {
                 serving()?;
-                // Finish shortly before the sender times out, so that it receives the detailed error.
-                let deadline =
-                    self.core.runtime.mono().after(timeout - (timeout / 10).min(Duration::from_millis(50)));
-                match self.coordinator.coordinate_forwarded(request, (from, fence), deadline).await {
-                    Ok(context) => Ok(ReplicaResponse::Coordinated(Ok(context))),
-                    Err(CoordinateError::Failed(error)) => Ok(ReplicaResponse::Coordinated(Err(error))),
-                    Err(CoordinateError::Rejected(rejection)) => Err(rejection),
-                }
+                let kind = self.core.views.peek().table(request.table).map(|table| table.def.value_kind);
+                let write = SiblingWrite::from_single(request, kind.ok_or(ReplicaRejection::UnknownTable)?);
+                self.coordinate(write, (from, fence), timeout).await
+            }
+            ReplicaRequest::CoordinateRows(write) => {
+                serving()?;
+                self.coordinate(*write, (from, fence), timeout).await
             }
             ReplicaRequest::Ping => serving().map(|()| ReplicaResponse::Pong),
             ReplicaRequest::Scan(request) => self.scan(from, fence, request, timeout).await,
-            ReplicaRequest::LookupRequestId(request) => self
-                .coordinator
-                .lookup_request_id(request, timeout)
-                .await
-                .map_err(|error| self.store_rejection(error)),
+            ReplicaRequest::LookupRequestId(request) => lookup(request, Vec::new()).await,
+            ReplicaRequest::LookupRows(request, rows) => lookup(request, rows).await,
             ReplicaRequest::Hints(request) => {
                 boxed(self.coordinator.hints.receive(&self.core, from, fence, request))
                     .await
@@ -236,6 +238,22 @@ impl Replica {
         }
     }
 
+    async fn coordinate(
+        &self,
+        write: SiblingWrite,
+        sender: (HostId, Fence),
+        timeout: Duration,
+    ) -> Result<ReplicaResponse, ReplicaRejection> {
+        // Finish shortly before the sender times out, so that it receives the detailed error.
+        let deadline =
+            self.core.runtime.mono().after(timeout - (timeout / 10).min(Duration::from_millis(50)));
+        match self.coordinator.coordinate_forwarded(write, sender, deadline).await {
+            Ok(context) => Ok(ReplicaResponse::Coordinated(Ok(context))),
+            Err(CoordinateError::Failed(error)) => Ok(ReplicaResponse::Coordinated(Err(error))),
+            Err(CoordinateError::Rejected(rejection)) => Err(rejection),
+        }
+    }
+
     fn merge(
         &self,
         from: HostId,
@@ -250,9 +268,10 @@ impl Replica {
             view.fence.newest
         };
         let times = record.view().map_err(|_| ReplicaRejection::Malformed)?;
-        // Begun before the merge: afterwards the write would find its own timestamp.
+        // Begun before the merge: afterwards the write would find its own timestamp. The earliest time counts,
+        // because a batch may mix the coordinator's timestamp with later ones of the client.
         let superseded_by = match reason == MergeReason::Write && record.is_last_write_wins() {
-            true => local.store.written_since(at.borrowed(), times.written_max),
+            true => local.store.written_since(at.borrowed(), times.written_min),
             false => MaybeReady::ready(Ok(None)),
         };
         if reason != MergeReason::Repair {
@@ -334,7 +353,7 @@ impl Replica {
             }
             ready => ready,
         };
-        Ok(StartedRequest::Read { record, wanted, layout: fence.read })
+        Ok(StartedRequest::Read { record, table: at.table, wanted, layout: fence.read })
     }
 
     /// Checks, after reading for a sender that reads from the ring layout with version `layout`, that this
@@ -344,14 +363,22 @@ impl Replica {
         if layout < mine.read { Err(ReplicaRejection::StaleLayout(mine.newest)) } else { Ok(()) }
     }
 
-    fn read_response(&self, record: Option<RecordBytes>, wanted: ReplicaReadKind) -> ReplicaResponse {
+    fn read_response(
+        &self,
+        record: Option<RecordBytes>,
+        table: TableId,
+        wanted: ReplicaReadKind,
+    ) -> ReplicaResponse {
         let is_long = record.as_ref().is_some_and(|record| record.length() > DIGEST_FROM_BYTES);
         let shortens = || is_long || self.core.runtime.buggify("digest_of_short");
         match wanted {
             ReplicaReadKind::Digest if shortens() => {
                 ReplicaResponse::Digest(record.as_ref().map(RecordBytes::digest))
             }
-            ReplicaReadKind::Versions if shortens() => ReplicaResponse::Record(record.map(without_data)),
+            ReplicaReadKind::Versions if shortens() => match self.core.views.peek().table(table) {
+                Some(table) => ReplicaResponse::Record(record.map(|record| without_data(record, &table.def))),
+                None => ReplicaResponse::Record(record),
+            },
             _ => ReplicaResponse::Record(record),
         }
     }
@@ -407,9 +434,11 @@ impl Replica {
 
 /// Strips the sibling data from a record, for [`ReplicaReadKind::Versions`]. A corrupt record is returned
 /// unchanged and is rejected by the coordinator.
-fn without_data(record: RecordBytes) -> RecordBytes {
+fn without_data(record: RecordBytes, table: &TableDef) -> RecordBytes {
     let Ok(Record::Siblings(mut set)) = record.decode() else { return record };
-    set.strip_data();
+    // The coordinator may not know yet that a column was added, and must learn that there are cells to inherit.
+    let kept: Vec<_> = added_cells(&set, table).map(|(dot, _)| dot).collect();
+    set.strip_data(&kept);
     RecordBytes::from_record(&Record::Siblings(set))
 }
 
@@ -417,12 +446,14 @@ fn without_data(record: RecordBytes) -> RecordBytes {
 fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
     let (one, hints) = match request {
         ReplicaRequest::Coordinate(request) => (Some(request.table), None),
+        ReplicaRequest::CoordinateRows(write) => (Some(write.table), None),
         ReplicaRequest::Merge(MergeRequest { at, .. })
         | ReplicaRequest::Read(ReadRequest { at, .. })
         | ReplicaRequest::Slice(ReadRequest { at, .. }, _) => (Some(at.table), None),
         ReplicaRequest::Scan(request) => (Some(request.table), None),
         ReplicaRequest::Hints(request) => (None, Some(&request.hints)),
         ReplicaRequest::LookupRequestId(_)
+        | ReplicaRequest::LookupRows(..)
         | ReplicaRequest::Repair(_)
         | ReplicaRequest::Ping
         | ReplicaRequest::Snapshot(_)

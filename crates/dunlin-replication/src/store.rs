@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use dunlin_types::codec::DecodeError;
+use dunlin_types::partition::Bundle;
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
 use dunlin_types::{
@@ -108,9 +109,15 @@ pub struct SnapshotRequest {
     pub metadata: Bytes,
 }
 
-/// The caller's part of a read-modify-write. Both methods run under the token's mutex, which every write of the
+/// The caller's part of a read-modify-write. Its methods run under the token's mutex, which every write of the
 /// token takes, so they must be fast and must neither block nor call the store. Each is called at most once.
 pub trait RecordUpdate {
+    /// Returns the key suffixes of the rows to update, if the key is a partition's prefix. The current record
+    /// is then a bundle of those that exist.
+    fn members(&self) -> &[Bytes] {
+        &[]
+    }
+
     /// Returns the record to merge into the current one.
     ///
     /// # Errors
@@ -126,6 +133,24 @@ impl<F: FnMut(Option<Record>) -> Result<Record, Box<ClusterError>>> RecordUpdate
     fn change(&mut self, present: Option<Record>) -> Result<Record, Box<ClusterError>> {
         self(present)
     }
+}
+
+/// Returns the current record of an update of `key`, reading stored records with `get`.
+///
+/// # Errors
+///
+/// Fails with the first error of `get`.
+pub fn read_for_update<E>(
+    key: &[u8],
+    update: &dyn RecordUpdate,
+    get: impl Fn(&[u8]) -> Result<Option<Record>, E>,
+) -> Result<Option<Record>, E> {
+    let suffixes @ [_, ..] = update.members() else { return get(key) };
+    let mut members = Vec::with_capacity(suffixes.len());
+    for suffix in suffixes {
+        members.extend(get(&[key, suffix].concat())?.map(|record| (suffix.clone(), record)));
+    }
+    Ok(Some(Record::Bundle(Bundle::new(members, None))))
 }
 
 /// Update function of [`ReplicaStore::update`]: a closure or another [`RecordUpdate`].

@@ -4,7 +4,7 @@ use crate::partition::read_slice;
 use bytes::Bytes;
 use dunlin_replication::store::{
     ClientWrite, PinGuard, RecordPage, ReplicaStore, ScannedRecord, StoreError, UpdateFn, Updated,
-    WriteObserver,
+    WriteObserver, read_for_update,
 };
 use dunlin_storage::TableObserver;
 use dunlin_types::partition::{BundleMember, RangeTombstones, Slice, key};
@@ -343,12 +343,15 @@ impl ReplicaStore for MemoryStore {
         change: UpdateFn<'_>,
         durability: Durability,
     ) -> Result<Updated, StoreError> {
-        let is_pinned = self.pins.lock().get(&owned(at)).is_some_and(|pin| pin.strong_count() > 0);
-        if self.cold.load(Ordering::SeqCst) && !is_pinned {
-            return Err(StoreError::NotInMemory);
-        }
         let mut records = self.records.lock();
-        let old = records.get(&owned(at)).cloned();
+        let old = read_for_update(at.key, change, |key| {
+            let at = owned(KeyRef { key, ..at });
+            let is_pinned = self.pins.lock().get(&at).is_some_and(|pin| pin.strong_count() > 0);
+            match self.cold.load(Ordering::SeqCst) && !is_pinned {
+                true => Err(StoreError::NotInMemory),
+                false => Ok(records.get(&at).cloned()),
+            }
+        })?;
         let changed = self.writable().and_then(|()| change.change(old).map_err(StoreError::Rejected));
         match (changed, self.fails_late.load(Ordering::SeqCst)) {
             (Ok(_), true) => Err(StoreError::Overloaded),

@@ -95,6 +95,14 @@ impl<'a> ByteReader<'a> {
         Ok(byte)
     }
 
+    /// Consumes the next byte if it equals `byte`, and returns whether it did.
+    #[inline]
+    pub(crate) fn skip_if(&mut self, byte: u8) -> bool {
+        let matches = self.bytes.get(self.offset) == Some(&byte);
+        self.offset += usize::from(matches);
+        matches
+    }
+
     /// Reads a canonical (shortest-form) LEB128 varint.
     ///
     /// # Errors

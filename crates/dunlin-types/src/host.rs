@@ -85,9 +85,18 @@ impl Actor {
     /// replica. It must differ from the regular actor, whose counter in a version vector also covers all of
     /// that actor's earlier writes.
     pub fn non_replica_actor(self) -> Actor {
+        self.masked(*b"without any copy")
+    }
+
+    /// Returns the version vector actor for the logged batches that this node coordinates.
+    pub fn batch_actor(self) -> Actor {
+        self.masked(*b"a logged batch..")
+    }
+
+    /// Derives another actor. The masks determine stored actor ids and must not change.
+    fn masked(self, masks: [u8; 16]) -> Actor {
         let mut host = self.host;
-        // The mask determines stored actor ids and must not change.
-        for (byte, mask) in host.0.iter_mut().zip(*b"without any copy") {
+        for (byte, mask) in host.0.iter_mut().zip(masks) {
             *byte ^= mask;
         }
         Actor { host, generation: self.generation }

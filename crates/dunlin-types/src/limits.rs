@@ -33,6 +33,15 @@ pub const REPLICATION_FACTOR_MAX: u32 = 16;
 pub const REPLICATION_FACTORS_SUM_MAX: u32 = 32;
 /// Maximum number of keys in one `IN (...)` clause, and of statements in one batch.
 pub const KEYS_PER_STATEMENT_MAX: usize = 10_000;
+/// Maximum number of rows and ranges that one write changes in a partition.
+pub const MUTATION_CHANGES_MAX: usize = 10_000;
+/// Maximum number of rows that one write names in a partition of a `siblings` table. They are all read and
+/// written in one step under the partition's mutex.
+pub const MUTATION_SIBLING_ROWS_MAX: usize = 1024;
+/// Maximum size of the keys and values of one write to a partition, and of a logged batch, in bytes.
+pub const MUTATION_BYTES_MAX: usize = 32 << 20;
+/// Number of deleted ranges in a partition beyond which a client cannot add another.
+pub const RANGE_TOMBSTONES_MAX: usize = 16_384;
 
 // The merged siblings must fit in one record even if every possible replica concurrently accepted a
 // maximum-size set.

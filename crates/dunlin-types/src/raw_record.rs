@@ -8,7 +8,8 @@ use crate::codec::{ByteReader, DecodeError};
 use crate::host::HostId;
 use crate::partition::{BundleMember, RangeTombstones, RawBundle};
 use crate::record::{
-    Record, RecordValue, SiblingSet, SiblingValue, VisibleValues, push_if_visible, rank, read_value,
+    ROW_TAG, Record, RecordValue, SiblingSet, SiblingValue, ValueKind, VisibleValues, push_if_visible, rank,
+    read_value,
 };
 use crate::row::{RawRow, RawValue};
 use crate::time::{Hlc, Micros};
@@ -108,7 +109,7 @@ impl RecordView {
         match reader.u8("record kind")? {
             Record::SIBLINGS => {
                 for _ in 0..skip_context(&mut reader)? {
-                    skip_dot(&mut reader)?;
+                    skip_version(&mut reader)?;
                     view.add(&ValueView::read(&mut reader)?);
                 }
             }
@@ -190,6 +191,46 @@ fn skip_context(reader: &mut ByteReader<'_>) -> Result<usize, DecodeError> {
     reader.count(DOT_BYTES_MIN + 2, "siblings")
 }
 
+/// Skips what precedes the value of a sibling, and returns whether that value is tagged as a row.
+#[inline(always)]
+fn skip_version(reader: &mut ByteReader<'_>) -> Result<bool, DecodeError> {
+    skip_dot(reader).map(|()| reader.skip_if(ROW_TAG))
+}
+
+/// Returns whether an encoded record says of any of its values that it is a row.
+pub(crate) fn has_tagged_rows(bytes: &[u8]) -> Result<bool, DecodeError> {
+    let mut reader = ByteReader::from_slice(bytes);
+    let kind = reader.u8("record kind")?;
+    if kind != Record::SIBLINGS {
+        return Ok(kind == Record::ROW);
+    }
+    for _ in 0..skip_context(&mut reader)? {
+        if skip_version(&mut reader)? {
+            return Ok(true);
+        }
+        ValueView::read(&mut reader)?;
+    }
+    Ok(false)
+}
+
+/// Returns the value of a siblings record that has exactly one, in a table of the given kind; `None` for any
+/// other record. The view's host is [`HostId::NONE`].
+///
+/// # Errors
+///
+/// Fails if the input is malformed, truncated, or has trailing bytes.
+#[inline]
+pub fn only_sibling(bytes: &[u8], kind: ValueKind) -> Result<Option<LwwView<'_>>, DecodeError> {
+    let mut reader = ByteReader::from_slice(bytes);
+    if reader.u8("record kind")? != Record::SIBLINGS || skip_context(&mut reader)? != 1 {
+        return Ok(None);
+    }
+    let is_row = skip_version(&mut reader)? || kind == ValueKind::Row;
+    let ValueView { written, expires, data } = ValueView::read(&mut reader)?;
+    reader.finish("end of record")?;
+    Ok(Some(LwwView { value: RawValue { host: HostId::NONE, written, expires, data }, is_row }))
+}
+
 /// Returns whether an encoded record has more than one sibling. Reads only as far as their count.
 pub(crate) fn has_siblings(bytes: &[u8]) -> Result<bool, DecodeError> {
     let mut reader = ByteReader::from_slice(bytes);
@@ -211,7 +252,7 @@ pub(crate) fn visible(mut bytes: Bytes, now: Micros) -> Result<VisibleValues, De
     };
     if siblings.is_none_or(|count| count == 1) {
         match siblings {
-            Some(_) => skip_dot(&mut reader)?,
+            Some(_) => drop(skip_version(&mut reader)?),
             None => drop(reader.array::<16>("host")?),
         }
         let ValueView { written, expires, data } = ValueView::read(&mut reader)?;
@@ -229,7 +270,7 @@ pub(crate) fn visible(mut bytes: Bytes, now: Micros) -> Result<VisibleValues, De
     }
     let mut values = VisibleValues::new();
     for _ in 0..siblings.unwrap_or_default() {
-        skip_dot(&mut reader)?;
+        skip_version(&mut reader)?;
         push_if_visible(&mut values, RecordValue::decode(&mut reader)?, now);
     }
     reader.finish("end of record")?;

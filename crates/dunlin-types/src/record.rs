@@ -8,7 +8,7 @@ mod value;
 
 pub use lww::LwwRecord;
 pub(crate) use lww::rank;
-pub use value::{RecordValue, SiblingValue, VisibleValues};
+pub use value::{RecordValue, SiblingValue, ValueKind, VisibleValues};
 pub(crate) use value::{push_if_visible, read_value};
 
 use crate::TableId;
@@ -31,6 +31,9 @@ thread_local! {
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
+/// Byte between the dot and the value of a sibling that is tagged as a row. No value starts with it.
+pub(crate) const ROW_TAG: u8 = 4;
+
 /// The record of a `conflicts = 'siblings'` table: a dotted version vector set.
 ///
 /// Invariant: `values` is sorted by dot, and `seen` covers every dot in it. A dot that is covered by `seen`
@@ -39,11 +42,13 @@ thread_local! {
 pub struct SiblingSet<V = RecordValue> {
     seen: Context,
     values: Vec<(Dot, V)>,
+    /// Dots of the values that are [tagged as rows](SiblingSet::tag_row), sorted.
+    tagged: Vec<Dot>,
 }
 
 impl<V> Default for SiblingSet<V> {
     fn default() -> SiblingSet<V> {
-        SiblingSet { seen: Context::new(), values: Vec::new() }
+        SiblingSet { seen: Context::new(), values: Vec::new(), tagged: Vec::new() }
     }
 }
 
@@ -59,9 +64,22 @@ impl SiblingSet {
         &self.values
     }
 
-    /// Returns mutable references to the sibling values; their dots cannot be changed.
-    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut RecordValue> {
-        self.values.iter_mut().map(|(_, value)| value)
+    /// Returns mutable references to the sibling values, each with whether it is tagged as a row.
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = (&mut RecordValue, bool)> {
+        self.values.iter_mut().map(|(dot, value)| (value, self.tagged.binary_search(dot).is_ok()))
+    }
+
+    /// Tags a sibling as a row in a table whose untagged values are plain. The tag is stored with the value, so
+    /// it does not depend on which version of the schema a node knows.
+    pub fn tag_row(&mut self, dot: Dot) {
+        if let (Some(_), Err(at)) = (self.get(dot), self.tagged.binary_search(&dot)) {
+            self.tagged.insert(at, dot);
+        }
+    }
+
+    /// Returns whether a sibling is [tagged as a row](SiblingSet::tag_row).
+    pub fn is_tagged(&self, dot: Dot) -> bool {
+        self.tagged.binary_search(&dot).is_ok()
     }
 
     /// Applies a new write at the coordinating replica: removes the siblings that `context` covers and adds
@@ -71,7 +89,7 @@ impl SiblingSet {
     /// the actor coordinated for the key and that is not superseded, so all of the actor's writes up to
     /// `counter` can be marked as seen. `counter` must be higher than any the actor has used before.
     pub fn write(&mut self, context: &Context, actor: Actor, counter: u64, value: RecordValue) {
-        self.values.retain(|(dot, _)| !context.covers(*dot));
+        self.supersede(|dot| context.covers(dot));
         self.seen.join(context);
         self.seen.advance(actor, counter);
         let dot = Dot { actor, counter };
@@ -96,7 +114,7 @@ impl SiblingSet {
     pub fn detached(context: &Context, dot: Dot, value: RecordValue) -> SiblingSet {
         let mut seen = context.clone();
         seen.add_dot(dot);
-        SiblingSet { seen, values: vec![(dot, value)] }
+        SiblingSet { seen, values: vec![(dot, value)], tagged: Vec::new() }
     }
 
     /// Returns a copy of a dropped table's record with new version vector actors, so that it can be restored
@@ -108,13 +126,19 @@ impl SiblingSet {
         let mut values: Vec<_> = self.values.iter().map(renamed).collect();
         // Renaming the actors may have changed the order of the dots.
         values.sort_by_key(|v| v.0);
-        SiblingSet { seen: self.seen.map_actors(actor), values }
+        let mut tagged: Vec<_> =
+            self.tagged.iter().map(|dot| Dot { actor: actor(dot.actor), ..*dot }).collect();
+        tagged.sort_unstable();
+        SiblingSet { seen: self.seen.map_actors(actor), values, tagged }
     }
 
-    /// Removes the data of every sibling, leaving versions and write times. The result must never be stored:
-    /// its values look like tombstones.
-    pub fn strip_data(&mut self) {
-        self.values.iter_mut().for_each(|(_, value)| value.data = None);
+    /// Removes the data of the siblings other than `kept`, leaving versions and write times. The result must
+    /// never be stored: its values look like tombstones.
+    pub fn strip_data(&mut self, kept: &[Dot]) {
+        self.values
+            .iter_mut()
+            .filter(|(dot, _)| !kept.contains(dot))
+            .for_each(|(_, value)| value.data = None);
     }
 
     /// Returns the latest write time of any sibling; zero if there is none.
@@ -125,6 +149,7 @@ impl SiblingSet {
     /// Removes, as superseded, the siblings whose dot matches the predicate.
     pub fn supersede(&mut self, is_superseded: impl Fn(Dot) -> bool) {
         self.values.retain(|(dot, _)| !is_superseded(*dot));
+        self.tagged.retain(|dot| !is_superseded(*dot));
     }
 }
 
@@ -162,6 +187,9 @@ impl<V: SiblingValue> SiblingSet<V> {
             }
         }
         values.sort_by_key(|v| v.0);
+        let is_tagged =
+            |dot: &Dot| self.tagged.binary_search(dot).is_ok() || other.tagged.binary_search(dot).is_ok();
+        self.tagged = values.iter().map(|(dot, _)| *dot).filter(is_tagged).collect();
         self.values = values;
         // Joined last: the loop above must test against what this side had seen before the merge.
         self.seen.join(&other.seen);
@@ -174,6 +202,9 @@ impl<V: SiblingValue> SiblingSet<V> {
         put_varint(out, self.values.len() as u64);
         for (dot, value) in &self.values {
             put_dot(out, *dot);
+            if self.tagged.binary_search(dot).is_ok() {
+                out.push(ROW_TAG);
+            }
             encode_value(value, out);
         }
     }
@@ -185,7 +216,8 @@ impl<V: SiblingValue> SiblingSet<V> {
         reader: &mut ByteReader<'a>,
         decode_value: impl Fn(&mut ByteReader<'a>) -> Result<V, DecodeError>,
     ) -> Result<(), DecodeError> {
-        let SiblingSet { seen, values } = self;
+        let SiblingSet { seen, values, tagged } = self;
+        tagged.clear();
         seen.read(reader)?;
         // The minimum size per sibling keeps a corrupt count from causing a huge allocation.
         let count = reader.count(DOT_BYTES_MIN + 2, "siblings")?;
@@ -196,6 +228,9 @@ impl<V: SiblingValue> SiblingSet<V> {
             let dot = read_dot(reader)?;
             if !seen.covers(dot) || values.last().is_some_and(|last| last.0 >= dot) {
                 return Err(bad);
+            }
+            if reader.skip_if(ROW_TAG) {
+                tagged.push(dot);
             }
             values.push((dot, decode_value(reader)?));
         }

@@ -11,7 +11,7 @@ mod siblings;
 pub use raw::{RawRow, RawValue};
 pub use siblings::{sibling_rows, visible_siblings};
 
-use crate::codec::{ByteReader, DecodeError, put_bytes, put_varint};
+use crate::codec::{DecodeError, put_bytes, put_varint};
 use crate::host::HostId;
 use crate::record::{LwwRecord, RecordValue, rank};
 use crate::time::{Hlc, Micros};
@@ -98,19 +98,24 @@ impl Row {
         &self.cells
     }
 
-    /// Returns whether the row write in `value` sets or deletes fewer than `columns` value columns, the
-    /// number that the table has.
-    pub fn lacks_cells(value: &RecordValue, columns: usize) -> bool {
-        let row = Row::decode(HostId([0; 16]), value);
-        row.is_ok_and(|row| row.cells.iter().filter(|cell| cell.column != MARKER).count() < columns)
+    /// Returns the row that one write sets. `cells` must be in ascending order of column; `None` deletes a cell.
+    pub fn from_cells(
+        host: HostId,
+        written: Hlc,
+        expires: Option<Micros>,
+        cells: &[(u16, Option<Bytes>)],
+    ) -> Row {
+        let cell = |(column, data): &(u16, Option<Bytes>)| {
+            let value =
+                RecordValue { written, expires: expires.filter(|_| data.is_some()), data: data.clone() };
+            RowCell { column: *column, latest: LwwRecord::new(host, value) }
+        };
+        Row { deleted: None, cells: cells.iter().map(cell).collect() }
     }
 
-    /// Returns whether the encoded row write `data` sets the row marker and all of the table's `columns`
-    /// value columns, so that it needs no cell from an earlier row.
-    pub fn is_complete(data: &Bytes, columns: usize) -> bool {
-        let mut reader = ByteReader::new(data);
-        reader.varint("row tombstone") == Ok(0)
-            && reader.varint("cells").is_ok_and(|cells| cells > columns as u64)
+    /// Removes the cells of the columns for which `keep` returns `false`.
+    pub fn retain_columns(&mut self, keep: impl Fn(u16) -> bool) {
+        self.cells.retain(|cell| keep(cell.column));
     }
 
     /// Returns the number of cells that hold a value, excluding the row marker.
@@ -157,7 +162,8 @@ impl Row {
             return LwwRecord::new(host, RecordValue { written, expires: None, data: None });
         }
         let expires = self.expires();
-        let mut out = Vec::with_capacity(64);
+        let sizes = self.cells.iter().map(|cell| 8 + cell.latest.value.data.as_ref().map_or(0, Bytes::len));
+        let mut out = Vec::with_capacity(32 + sizes.sum::<usize>());
         match self.deleted {
             None => put_varint(&mut out, 0),
             Some((at, host)) => {
@@ -297,14 +303,6 @@ mod tests {
             let value = RecordValue { written: Micros(1), expires: None, data: Some(data.into()) };
             let _ = Row::decode(host(1), &value);
         }
-    }
-
-    #[test]
-    fn a_write_is_complete_with_the_marker_and_every_column() {
-        let write = |columns: &[u16]| Row::encode_write(columns.iter().map(|column| (*column, None)));
-        assert!(Row::is_complete(&write(&[MARKER, 1, 2]), 2));
-        assert!(!Row::is_complete(&write(&[1, 2]), 2));
-        assert!(!Row::is_complete(&write(&[MARKER, 2]), 2));
     }
 
     #[test]

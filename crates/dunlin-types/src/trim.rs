@@ -12,20 +12,12 @@
 
 use crate::codec::DecodeError;
 use crate::host::HostId;
-use crate::raw_record::RecordView;
+use crate::raw_record::{RecordView, has_tagged_rows};
+pub use crate::record::ValueKind;
 use crate::record::{LwwRecord, Record, RecordValue};
 use crate::row::Row;
 use crate::time::Micros;
 use bytes::Bytes;
-
-/// Kind of value that a table stores. A siblings record does not encode this, so the caller must supply it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
-pub enum ValueKind {
-    /// Each value is the bytes of the table's single value column.
-    Plain,
-    /// Each value is an encoded [`Row`] with one cell per column.
-    Row,
-}
 
 /// Result of replacing a record's expired cells and siblings with tombstones ([`trim_expired`]).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -50,27 +42,26 @@ pub fn trim_expired(bytes: &[u8], kind: ValueKind, before: Micros) -> Result<Tri
         return Ok(trimmed);
     }
     // Avoid the full decode, which copies the values, if nothing has expired.
-    if kind == ValueKind::Plain {
+    if kind == ValueKind::Plain && !has_tagged_rows(bytes)? {
         let next_expiry = RecordView::parse(bytes)?.expires_min;
         if next_expiry.is_none_or(|at| at >= before) {
             return Ok(Trimmed { next_expiry, ..trimmed });
         }
     }
     let mut record = Record::decode_slice(bytes)?;
-    match (&mut record, kind) {
-        (Record::RangeTombstones(_) | Record::Bundle(_), _) => {}
-        (Record::Latest(latest), _) => {
+    match &mut record {
+        Record::RangeTombstones(_) | Record::Bundle(_) => {}
+        Record::Latest(latest) => {
             if let Some(row) = trimmed.trim_row(latest.host, &latest.value, before) {
                 *latest = LwwRecord { is_row: true, ..row };
             }
         }
-        (Record::Siblings(set), ValueKind::Plain) => {
-            for value in set.values_mut() {
-                trimmed.trim_value(value, before);
-            }
-        }
-        (Record::Siblings(set), ValueKind::Row) => {
-            for value in set.values_mut() {
+        Record::Siblings(set) => {
+            for (value, is_tagged) in set.values_mut() {
+                if kind == ValueKind::Plain && !is_tagged {
+                    trimmed.trim_value(value, before);
+                    continue;
+                }
                 // A sibling stores no host of its own. With the highest one, cells that inherit the sibling's write
                 // time still do so afterwards, and the encoding only shrinks.
                 if let Some(row) = trimmed.trim_row(HostId([u8::MAX; 16]), value, before) {

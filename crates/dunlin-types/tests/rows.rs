@@ -24,7 +24,6 @@ fn row(written: u64, cells: &[(u16, Option<&'static str>)]) -> Row {
 fn marker_and_cell_tombstones_are_not_counted_as_values() {
     let cells = [(MARKER, Some("")), (1, Some("a")), (2, None), (3, Some("c")), (4, Some("d"))];
     assert_eq!(row(1, &cells).value_count(), 3);
-    assert!(!Row::lacks_cells(&write(1, &cells), 4) && Row::lacks_cells(&write(1, &cells), 5));
 }
 
 #[test]

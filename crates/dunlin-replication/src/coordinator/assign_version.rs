@@ -3,16 +3,12 @@
 
 use super::idempotency_cache::IdempotencyCache;
 use super::local_range::LocalRangeState;
-use crate::large_siblings::{LargeSiblingSets, SiblingSetSize};
-use crate::message::{KnownWrite, RequestId, WriteMark};
-use dunlin_types::error::WriteApplied;
-use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
+use super::row_update::{PriorState, RowUpdate};
+use super::sibling_write::PerRow;
+use crate::large_siblings::LargeSiblingSets;
+use crate::message::{KnownWrite, SiblingWrite, WriteMark};
 use dunlin_types::record::SiblingSet;
-use dunlin_types::row::{Row, sibling_rows};
-use dunlin_types::{
-    Actor, ClusterError, Context, Dot, ErrorCode, Generation, HostId, Key, Micros, Record, RecordValue,
-    TableId,
-};
+use dunlin_types::{Actor, ClusterError, Dot, Generation, Hlc, Micros, Record, TableDef};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum number of dots of one actor that a record lists outside its version vector. At this limit the
@@ -20,17 +16,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// vector entry.
 const DETACHED_DOTS_MAX: usize = 32;
 
-/// State of a key on other replicas, as read before a write.
-pub(super) enum PriorState {
-    /// The other replicas were not queried, or do not have the key.
-    Nothing,
+/// What other replicas reported before a write.
+pub(super) enum Observed {
     /// A replica recognised the request id: the write is a duplicate.
-    Duplicate(KnownWrite),
-    /// Versions and write times of the siblings on the other replicas, without their values. A write without
-    /// a causal context supersedes these versions.
-    Versions(SiblingSet),
-    /// Full rows of the other replicas, from which the write inherits the cells that it does not set.
-    Rows(SiblingSet),
+    Duplicate(Box<KnownWrite>),
+    /// The state of each row.
+    Rows(PerRow<PriorState>),
 }
 
 /// Version of a write that was applied to the local record.
@@ -62,17 +53,12 @@ impl Version {
 pub(super) struct VersionAssignment<'a, C> {
     pub actor: Actor,
     pub dots: &'a AtomicU64,
-    pub table: TableId,
-    pub key: &'a Key,
-    pub value: RecordValue,
-    /// Whether the value is a row write, which inherits unset cells from the versions it supersedes.
-    pub is_row: bool,
-    /// Causal context that the client sent with the write. With `None` (an upsert), the write supersedes
-    /// every version in the local record and in [`VersionAssignment::prior`].
-    pub context: Option<&'a Context>,
-    pub request: Option<(RequestId, &'a IdempotencyCache)>,
-    /// State of the key on other replicas.
-    pub prior: &'a PriorState,
+    pub table: &'a TableDef,
+    pub write: &'a SiblingWrite,
+    /// Reading of this node's hybrid clock.
+    pub now: Hlc,
+    pub requests: &'a IdempotencyCache,
+    pub observed: &'a Observed,
     /// If the siblings that the write does not supersede total at least this many bytes, the write is stored
     /// and sent without them ("detached"), so that they are not rewritten or resent.
     pub detach_threshold_bytes: usize,
@@ -93,36 +79,25 @@ impl<C: LocalRangeState> VersionAssignment<'_, C> {
     ///
     /// Fails with TOO_MANY_SIBLINGS if the key would exceed the limit on sibling count or total size.
     pub fn run(&self, old: Option<Record>) -> Result<(Record, Version), Box<ClusterError>> {
-        let VersionAssignment { actor, table, key, request, .. } = *self;
-        let mut set = match old {
-            Some(Record::Siblings(set)) => set,
-            _ => SiblingSet::default(),
+        let VersionAssignment { actor, table, write, .. } = *self;
+        let priors = match self.observed {
+            Observed::Rows(priors) => priors,
+            Observed::Duplicate(known) => {
+                let mut record = known.record.clone();
+                old.inspect(|old| record.merge(old));
+                return Ok((record, Version::Duplicate(known.mark)));
+            }
         };
-        if let PriorState::Duplicate(known) = self.prior {
-            let mut record = Record::Siblings(set);
-            record.merge(&known.record);
-            return Ok((record, Version::Duplicate(known.mark)));
-        }
         // Check the cache again under the key's lock: a concurrent attempt of the same write may have been
         // applied since the lookup.
-        if let Some((id, requests)) = request
-            && let Some(WriteMark::Dot(dot)) = requests.get(id, table, key).map(|write| write.mark)
-            && set.seen().covers(dot)
+        if let Some(known) = write.request_id.and_then(|id| self.requests.get(id, table.id, &write.key))
+            && let Some(old) = old.as_ref().filter(|old| known.mark.is_in(old))
         {
-            return Ok((Record::Siblings(set), Version::Duplicate(WriteMark::Dot(dot))));
+            return Ok((old.clone(), Version::Duplicate(known.mark)));
         }
-        let (supersedes, value) = self.resolve(&mut set);
-        let bytes = |value: &RecordValue| value.data.as_ref().map_or(0, |data| data.len());
-        let surviving = set.values().iter().filter(|(dot, _)| !supersedes.covers(*dot));
-        let (count, surviving_bytes) =
-            surviving.fold((0, 0), |(n, sum), (_, left)| (n + 1, sum + bytes(left)));
-        let all = SiblingSetSize { siblings: count + 1, bytes: surviving_bytes + bytes(&value) };
-        self.large_siblings.record(table, key, all);
-        // Only surviving siblings count, so a write that supersedes them all is always accepted and can
-        // resolve a key that has reached the limits.
-        if count >= SIBLINGS_MAX || (count > 0 && all.bytes > SIBLINGS_BYTES_MAX) {
-            return Err(too_many_siblings(&set));
-        }
+        let mut sets = write.split(old);
+        let latest = sets.iter_mut().zip(priors).map(|(set, prior)| prior.merge_into(set)).max();
+        let written = self.now.max(Micros(latest.unwrap_or_default().0.saturating_add(1)));
         // Allocated under the key's lock, so that the counters of one key increase in write order.
         let counter = self.dots.fetch_add(1, Ordering::Relaxed) + 1;
         // A version vector entry covers all earlier writes of the actor. If the local replica is incomplete
@@ -130,43 +105,31 @@ impl<C: LocalRangeState> VersionAssignment<'_, C> {
         // missing writes, so a standalone dot is used.
         let complete = self.local.is_complete();
         let dot = Dot { actor: if complete { actor } else { actor.non_replica_actor() }, counter };
-        let of_actor = set.seen().dots().iter().filter(|other| other.actor == dot.actor).count();
-        let detached =
-            count > 0 && surviving_bytes >= self.detach_threshold_bytes && of_actor < DETACHED_DOTS_MAX;
-        match (detached, complete) {
-            (true, _) => set = SiblingSet::detached(&supersedes, dot, value),
-            (false, true) => set.write(&supersedes, actor, counter, value),
-            (false, false) => set.merge(&SiblingSet::detached(&supersedes, dot, value)),
-        }
-        // A detached write cannot close earlier incarnations, because it omits their surviving siblings.
-        for actor in [actor, actor.non_replica_actor()].into_iter().filter(|_| !detached) {
-            close_ended_incarnations(&mut set, actor, &self.local);
-        }
-        Ok((Record::Siblings(set), Version::New(dot)))
-    }
-
-    /// Merges the rows read from other replicas into `set`, and returns the versions that the write
-    /// supersedes and the value that it stores.
-    fn resolve(&self, set: &mut SiblingSet) -> (Context, RecordValue) {
-        if let PriorState::Rows(rows) = self.prior {
-            set.merge(rows);
-        }
-        let mut supersedes = self.context.unwrap_or(set.seen()).clone();
-        let mut latest = set.written_max();
-        if let PriorState::Versions(versions) = self.prior {
-            supersedes.join(versions.seen());
-            latest = latest.max(versions.written_max());
-        }
-        let mut value = self.value.clone();
-        if self.is_row {
-            // Write times distinguish a row's own cells from inherited ones, and order deletions after the
-            // cells they remove.
-            value.written = value.written.max(Micros(latest.0.saturating_add(1)));
-            if value.data.is_some() {
-                value = inherit_cells(set, &supersedes, self.actor.host, value);
+        for ((row, set), prior) in write.rows.iter().zip(&mut sets).zip(priors) {
+            let mut update = RowUpdate::new(table, row, set, dot, written);
+            if let PriorState::Versions(versions) = prior {
+                update.supersedes.join(versions.seen());
+            }
+            let surviving = update.check_limits(write, row, set, self.large_siblings)?;
+            let of_actor = set.seen().dots().iter().filter(|other| other.actor == dot.actor).count();
+            if surviving.siblings > 0
+                && surviving.bytes >= self.detach_threshold_bytes
+                && of_actor < DETACHED_DOTS_MAX
+            {
+                // A detached write cannot close earlier incarnations, because it omits their surviving siblings.
+                *set = update.detached();
+                continue;
+            }
+            if complete {
+                update.apply(set);
+            } else {
+                set.merge(&update.detached());
+            }
+            for actor in [actor, actor.non_replica_actor(), actor.batch_actor()] {
+                close_ended_incarnations(set, actor, &self.local);
             }
         }
-        (supersedes, value)
+        Ok((write.join(sets), Version::New(dot)))
     }
 }
 
@@ -185,37 +148,12 @@ fn close_ended_incarnations(set: &mut SiblingSet, actor: Actor, local: &impl Loc
     }
 }
 
-/// Completes a partial row write. Unset cells come from the siblings covered by `seen`, or from all current
-/// siblings if the covered ones have since been replaced.
-fn inherit_cells(set: &SiblingSet, seen: &Context, host: HostId, value: RecordValue) -> RecordValue {
-    let Ok(mut row) = Row::decode(host, &value) else { return value };
-    let has_seen_sibling = set.values().iter().any(|(dot, _)| seen.covers(*dot));
-    let mut before = Row::default();
-    for ((dot, _), sibling) in set.values().iter().zip(sibling_rows(set, value.written)) {
-        if !has_seen_sibling || seen.covers(*dot) {
-            before.combine(sibling, value.written);
-        }
-    }
-    row.fill_from(before);
-    row.to_record().value
-}
-
-fn too_many_siblings(set: &SiblingSet) -> Box<ClusterError> {
-    let message = format!(
-        "the key has {} siblings, too many or too large to add another; read the key, merge the siblings, \
-         and write the result with the returned context",
-        set.values().len()
-    );
-    let mut error = ClusterError::new(ErrorCode::TooManySiblings, message);
-    error.applied = Some(WriteApplied::No);
-    error.context = Some(set.seen().clone());
-    Box::new(error)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_types::{Hlc, HostId};
+    use crate::message::CoordinateRequest;
+    use dunlin_types::schema::ConflictMode;
+    use dunlin_types::{Consistency, Context, Durability, HostId, Key, RecordValue, TableId};
 
     /// Stub replica state with a fixed completeness flag.
     struct StubRange(bool);
@@ -258,17 +196,25 @@ mod tests {
     fn incomplete_replica_does_not_supersede_its_own_earlier_writes() {
         let actor = Actor { host: HostId::from_words(1, 2), generation: Generation(7) };
         for (complete, kept) in [(true, false), (false, true)] {
-            let nothing = Context::new();
+            let table = &TableDef::key_value(TableId(1), "ks", "t", ConflictMode::Siblings);
+            let request = CoordinateRequest {
+                table: table.id,
+                key: Key::new("k").expect("a key"),
+                value: Some("new".into()),
+                expires: None,
+                context: Some(Context::new()),
+                request_id: None,
+                consistency: Consistency::One,
+                durability: Durability::Synced,
+            };
             let mint = VersionAssignment {
                 actor,
                 dots: &AtomicU64::new(5),
-                table: TableId(1),
-                key: &Key::new("k".to_owned()).expect("a key"),
-                value: RecordValue { written: Hlc::default(), expires: None, data: Some("new".into()) },
-                is_row: false,
-                context: Some(&nothing),
-                request: None,
-                prior: &PriorState::Nothing,
+                table,
+                write: &SiblingWrite::from_single(request, table.value_kind),
+                now: Hlc::default(),
+                requests: &IdempotencyCache::new(1),
+                observed: &Observed::Rows([PriorState::Nothing].into()),
                 detach_threshold_bytes: usize::MAX,
                 large_siblings: &LargeSiblingSets::default(),
                 local: StubRange(complete),

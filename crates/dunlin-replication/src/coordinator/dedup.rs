@@ -17,10 +17,12 @@ use crate::message::{
 use crate::peer::PeerNode;
 use crate::quorum::Mask;
 use crate::store::StoreError;
+use bytes::Bytes;
 use dunlin_transport::Lane;
 use dunlin_types::error::WriteApplied;
+use dunlin_types::partition::Bundle;
 use dunlin_types::runtime::timeout;
-use dunlin_types::{ClusterError, ErrorCode, Key, MonoTime};
+use dunlin_types::{ClusterError, ErrorCode, Key, KeyRef, MonoTime, Record};
 use futures::FutureExt;
 use smallvec::SmallVec;
 use std::time::Duration;
@@ -48,7 +50,7 @@ impl LookupResponses {
                 // The write may have been repeated with a later timestamp that reached only some replicas, so
                 // keep the latest.
                 let both = self.found.take().into_iter().chain([recalled]);
-                self.found = both.max_by_key(|recalled| recalled.record.written_max());
+                self.found = both.max_by_key(|known| (known.record.written_max(), known.mark.time()));
             }
             ReplicaResponse::KnownWrite(None) => self.not_applied |= 1 << index,
             ReplicaResponse::Merged { .. } => {
@@ -69,7 +71,7 @@ impl LookupResponses {
 
 impl Coordinator {
     /// Looks up a request id on the replicas. Returns `None` if no responding replica knows the write, or if
-    /// it has yet to take effect.
+    /// it has yet to take effect. `rows` are the suffixes of a bundle in a `siblings` table.
     ///
     /// Fails with OVERLOADED if the nodes that know the id cannot read the record in time, because the write
     /// might otherwise be applied twice.
@@ -77,13 +79,14 @@ impl Coordinator {
         &self,
         target: &RequestTarget,
         key: &Key,
+        rows: &[Bytes],
         id: RequestId,
         deadline: MonoTime,
     ) -> Result<Option<KnownWrite>, Box<ClusterError>> {
         let core = &self.core;
         let request = RequestIdLookup { at: target.address(key.clone()), id };
         let mut lookup = LookupResponses::default();
-        if let Ok(response) = self.lookup_request_id(request.clone(), core.remaining(deadline)).await {
+        if let Ok(response) = self.lookup_request_id(request.clone(), rows, core.remaining(deadline)).await {
             // A node that is no longer a replica may still store the write.
             match (target.replicas.index_of(core.me()), response) {
                 (Some(index), response) => lookup.record(index, response),
@@ -94,6 +97,10 @@ impl Coordinator {
         }
         let is_elsewhere = lookup.found.is_none();
         if !lookup.is_conclusive() {
+            let request = match rows {
+                [] => ReplicaRequest::LookupRequestId(request),
+                _ => ReplicaRequest::LookupRows(request, rows.to_vec()),
+            };
             self.query_peers(target, request, &mut lookup, deadline).await;
         }
         if let (None, Some(mut error)) = (&lookup.found, lookup.unchecked) {
@@ -115,6 +122,7 @@ impl Coordinator {
     pub(crate) async fn lookup_request_id(
         &self,
         request: RequestIdLookup,
+        rows: &[Bytes],
         wait: Duration,
     ) -> Result<ReplicaResponse, StoreError> {
         let RequestIdLookup { at, id } = request;
@@ -126,7 +134,7 @@ impl Coordinator {
         };
         // A cached id counts only if the stored record covers the write. The read gets half of the time: without
         // a response, the caller would take this node for unreachable and apply the write again.
-        let read = self.core.local.store.get(at.borrowed());
+        let read = self.read_covering(at.borrowed(), rows, write.mark);
         let record = match timeout(&*self.core.runtime, wait / 2, read).await {
             None | Some(Err(StoreError::Overloaded)) => {
                 let message = "a replica is too busy to check whether this request was already applied: retry \
@@ -138,25 +146,42 @@ impl Coordinator {
             }
             Some(record) => record?,
         };
-        let seen = record.filter(|record| write.mark.is_in(record));
-        Ok(ReplicaResponse::KnownWrite(seen.map(|record| KnownWrite { mark: write.mark, record })))
+
+        Ok(ReplicaResponse::KnownWrite(record.map(|record| KnownWrite { mark: write.mark, record })))
+    }
+
+    /// Returns the record for a [`KnownWrite`], if the local replica has the write or what superseded it.
+    async fn read_covering(
+        &self,
+        at: KeyRef<'_>,
+        rows: &[Bytes],
+        mark: WriteMark,
+    ) -> Result<Option<Record>, StoreError> {
+        let (store, bundle) = (&self.core.local.store, |members| Record::Bundle(Bundle::new(members, None)));
+        let is_clustered =
+            self.core.views.peek().table(at.table).is_some_and(|table| table.def.is_clustered());
+        if let Some(written) = mark.time().filter(|_| is_clustered) {
+            return Ok(store.written_since(at, written).await?.map(|_| bundle(Vec::new())));
+        }
+        let mut members = Vec::new();
+        for suffix in rows {
+            let found = store.get(KeyRef { key: &[at.key, suffix].concat(), ..at }).await?;
+            members.extend(found.map(|record| (suffix.clone(), record)));
+        }
+        let record = if rows.is_empty() { store.get(at).await? } else { Some(bundle(members)) };
+        Ok(record.filter(|record| mark.is_in(record)))
     }
 
     async fn query_peers(
         &self,
         target: &RequestTarget,
-        request: RequestIdLookup,
+        request: ReplicaRequest,
         lookup: &mut LookupResponses,
         deadline: MonoTime,
     ) {
         let (core, RequestTarget { view, replicas, .. }) = (&self.core, target);
         let wait = (core.remaining(deadline) / 4).min(WAIT_MAX);
-        let body = Envelope {
-            from: core.me(),
-            fence: view.fence,
-            request: ReplicaRequest::LookupRequestId(request),
-        }
-        .encode();
+        let body = Envelope { from: core.me(), fence: view.fence, request }.encode();
         let live = replicas.hosts.iter().enumerate().filter(|(i, _)| replicas.alive & 1 << i != 0);
         let others = live.filter(|(_, host)| **host != core.me());
         let peers = others.filter_map(|(index, host)| Some((index, &**view.peers.get(host)?)));

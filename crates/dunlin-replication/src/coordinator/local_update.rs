@@ -4,18 +4,18 @@
 //! the token is waiting, the write first waits in [`super::update_queue`] and is then admitted again.
 
 use super::Coordinator;
-use super::assign_version::{PriorState, Version, VersionAssignment};
+use super::assign_version::{Observed, Version, VersionAssignment};
 use super::errors::{not_applied, not_started_error, rejection_of};
 use super::local_range::LocalRange;
 use super::target::RequestTarget;
 use crate::core::count;
-use crate::message::{CoordinateRequest, IdempotentWrite, ReplicaRejection};
+use crate::message::{IdempotentWrite, ReplicaRejection, SiblingWrite};
 use crate::store::{ClientWrite, RecordUpdate, StoreError, Updated};
+use bytes::Bytes;
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
-use dunlin_types::trim::ValueKind;
-use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, MonoTime, Record, RecordValue};
+use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, MonoTime, Record};
 use std::sync::Arc;
 
 /// If the siblings that a write does not supersede total at least this many bytes, the write is stored and
@@ -33,7 +33,7 @@ pub(crate) enum CoordinateError {
 
 /// A write that this replica coordinates.
 pub(super) struct CoordinatedWrite<'a> {
-    pub request: &'a CoordinateRequest,
+    pub request: &'a SiblingWrite,
     /// The node that forwarded the write, if any, and its ring layouts.
     pub sender: Option<&'a (HostId, Fence)>,
     pub deadline: MonoTime,
@@ -42,28 +42,31 @@ pub(super) struct CoordinatedWrite<'a> {
 /// One attempt to assign a version to a write, as the store calls it under the token's mutex.
 struct AssignmentAttempt<'a> {
     coordinator: &'a Coordinator,
-    request: &'a CoordinateRequest,
+    request: &'a SiblingWrite,
     target: &'a RequestTarget,
-    prior: &'a PriorState,
+    observed: &'a Observed,
+    members: Vec<Bytes>,
     version: Option<Version>,
 }
 
 impl RecordUpdate for AssignmentAttempt<'_> {
+    fn members(&self) -> &[Bytes] {
+        &self.members
+    }
+
     fn change(&mut self, present: Option<Record>) -> Result<Record, Box<ClusterError>> {
-        let AssignmentAttempt { coordinator, request, target, prior, .. } = *self;
+        let AssignmentAttempt { coordinator, request, target, observed, .. } = *self;
         let (core, table, token) = (&*coordinator.core, target.table_id(), target.token);
-        let written = core.clock.tick(core.runtime.wall());
+        let now = core.clock.tick(core.runtime.wall());
         let detaches = core.runtime.buggify("write_alone");
         let assignment = VersionAssignment {
             actor: core.actor,
             dots: &core.dots,
-            table,
-            key: &request.key,
-            value: RecordValue { written, expires: request.expires, data: request.value.clone() },
-            is_row: target.table.def.value_kind == ValueKind::Row,
-            context: request.context.as_ref(),
-            request: request.request_id.map(|id| (id, &*coordinator.requests)),
-            prior,
+            table: &target.table.def,
+            write: request,
+            now,
+            requests: &coordinator.requests,
+            observed,
             detach_threshold_bytes: if detaches { 0 } else { DETACH_THRESHOLD_BYTES },
             large_siblings: &core.large_siblings,
             local: LocalRange { core, observer: &coordinator.observer, table, token },
@@ -110,7 +113,8 @@ impl Coordinator {
         }
         // Check availability before writing locally, so that UNAVAILABLE can report `applied=no`.
         target.check_reachable(core, Some(WriteApplied::No)).map_err(CoordinateError::Failed)?;
-        let kind = if write.request.value.is_some() { ClientWrite::Value } else { ClientWrite::Deletion };
+        let has_value = write.request.rows.iter().any(|row| row.value.is_some());
+        let kind = if has_value { ClientWrite::Value } else { ClientWrite::Deletion };
         core.local.store.check_client_write(kind).map_err(|error| self.update_error(error, level))
     }
 
@@ -121,14 +125,14 @@ impl Coordinator {
         &self,
         write: &CoordinatedWrite<'_>,
         target: &mut Arc<RequestTarget>,
-        prior: PriorState,
+        observed: Observed,
     ) -> Result<(Updated, Version), CoordinateError> {
         let number = self.updates.begin();
         let is_first = !self.updates.is_waiting(target.token);
-        if is_first && let Some(applied) = self.try_update(write.request, target, &prior, number)? {
+        if is_first && let Some(applied) = self.try_update(write.request, target, &observed, number)? {
             return Ok(applied);
         }
-        boxed(self.update_in_turn(write, target, &prior, number, is_first)).await
+        boxed(self.update_in_turn(write, target, &observed, number, is_first)).await
     }
 
     /// Queues the update with this number and applies it when its turn has come and its record is in memory.
@@ -137,7 +141,7 @@ impl Coordinator {
         &self,
         write: &CoordinatedWrite<'_>,
         target: &mut Arc<RequestTarget>,
-        prior: &PriorState,
+        observed: &Observed,
         number: u64,
         mut has_missed: bool,
     ) -> Result<(Updated, Version), CoordinateError> {
@@ -150,11 +154,16 @@ impl Coordinator {
             place.reach_front().await;
             loop {
                 if has_missed {
-                    let pin = core.local.pin(target.address(request.key.as_bytes())).await;
-                    place.keep(pin.map_err(|error| self.update_error(error, level))?);
+                    let mut pins = Vec::with_capacity(request.rows.len());
+                    // One at a time: neighbouring rows share blocks, so few of them wait for the disk.
+                    for row in &request.rows {
+                        let pin = core.local.pin(target.address(row.key.as_bytes())).await;
+                        pins.push(pin.map_err(|error| self.update_error(error, level))?);
+                    }
+                    place.keep(Box::new(pins));
                 }
                 self.admit(write, target)?;
-                if let Some(applied) = self.try_update(request, target, prior, number)? {
+                if let Some(applied) = self.try_update(request, target, observed, number)? {
                     return Ok::<_, CoordinateError>(applied);
                 }
                 has_missed = true;
@@ -171,12 +180,19 @@ impl Coordinator {
     /// memory.
     fn try_update(
         &self,
-        request: &CoordinateRequest,
+        request: &SiblingWrite,
         target: &RequestTarget,
-        prior: &PriorState,
+        observed: &Observed,
         number: u64,
     ) -> Result<Option<(Updated, Version)>, CoordinateError> {
-        let mut attempt = AssignmentAttempt { coordinator: self, request, target, prior, version: None };
+        let mut attempt = AssignmentAttempt {
+            coordinator: self,
+            request,
+            target,
+            observed,
+            members: request.members(),
+            version: None,
+        };
         let at = target.address(request.key.as_bytes());
         // The ring layout may change from here on. The version is assigned by the one that holds under the mutex.
         self.core.runtime.preemption_point("local_update");

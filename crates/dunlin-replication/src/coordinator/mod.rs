@@ -18,13 +18,19 @@ mod inspect;
 mod liveness;
 mod local_range;
 mod local_update;
+mod mutation;
 mod put;
+mod put_latest;
+mod put_siblings;
+mod range_delete;
 mod read_before_write;
 mod read_call;
 mod read_repair;
 mod replicate;
 mod restore;
+mod row_update;
 pub mod scan;
+mod sibling_write;
 mod sloppy_quorum;
 mod stale_layout;
 mod stragglers;
@@ -39,6 +45,7 @@ mod write_call;
 
 pub(crate) use errors::rejection_of;
 pub(crate) use local_update::CoordinateError;
+pub use mutation::row_key;
 pub use update_queue::UpdateQueue;
 
 use crate::core::ReplicationCore;
@@ -46,10 +53,10 @@ use crate::hints::HintStore;
 use crate::message::RequestId;
 use crate::repair::observer::RepairObserver;
 use crate::view::{TableView, View};
-use bytes::Bytes;
+use dunlin_types::mutation::Mutation;
 use dunlin_types::partition::Slice;
 use dunlin_types::{
-    ClusterError, Consistency, Context, Durability, ErrorCode, Key, Micros, TableDef, Token, TokenRange,
+    ClusterError, Consistency, Context, Durability, ErrorCode, Hlc, Key, Micros, TableDef, Token, TokenRange,
 };
 use idempotency_cache::IdempotencyCache;
 use std::sync::Arc;
@@ -72,21 +79,13 @@ pub struct Coordinator {
     background_calls: Arc<BackgroundCalls>,
 }
 
-/// Client request to write or delete one key.
+/// Client request to change one partition.
 #[derive(Clone, Debug)]
 pub struct PutRequest {
     /// Table to write to.
     pub table: Arc<TableDef>,
-    /// Key to write.
-    pub key: Key,
-    /// Value to store; `None` deletes the key.
-    pub value: Option<Bytes>,
-    /// Time to live in seconds. 0 means no expiry; `None` uses the table's default.
-    pub ttl_s: Option<u32>,
-    /// Causal context that the client has read; `None` makes the write an upsert. Only for `siblings` tables.
-    pub context: Option<Context>,
-    /// Client-supplied write timestamp. Only for `last_write_wins` tables.
-    pub timestamp: Option<Micros>,
+    /// Partition and changes, which a replica applies atomically.
+    pub mutation: Mutation,
     /// Request id that makes a retry of this write idempotent.
     pub request_id: Option<RequestId>,
     /// Consistency level: the number of acknowledgements to wait for.
@@ -97,10 +96,20 @@ pub struct PutRequest {
     pub durability: Durability,
 }
 
+/// Time of a write, or of all writes of a batch.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteTime {
+    /// Time from which TTLs count.
+    wall: Micros,
+    /// Timestamp of the changes for which the client gave none.
+    written: Hlc,
+}
+
 /// Result of a write that met its consistency level.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PutOutcome {
-    /// Causal context covering the write and the versions it superseded; `None` for `last_write_wins` tables.
+    /// Causal context covering the write and the versions it superseded; `None` unless the request has a
+    /// [context key](PutRequest::context_key).
     pub context: Option<Context>,
 }
 

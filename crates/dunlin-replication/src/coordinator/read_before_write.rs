@@ -6,25 +6,30 @@
 //! needs the other cells. `docs/decisions/writes-without-context.md` explains why the read cannot overlap the write.
 
 use super::Coordinator;
-use super::assign_version::PriorState;
 use super::get::{ReadExecutor, ReadPurpose};
+use super::row_update::PriorState;
+use super::sibling_write::PerRow;
 use super::stale_layout::LayoutRetry;
 use super::target::RequestTarget;
-use crate::message::{CoordinateRequest, ReplicaReadKind};
+use crate::message::rows::RowWrite;
+use crate::message::{ReplicaReadKind, SiblingWrite};
 use crate::quorum::is_local;
 use crate::view::View;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::row::Row;
-use dunlin_types::trim::ValueKind;
+use dunlin_types::runtime::boxed;
 use dunlin_types::{ClusterError, Consistency, Context, ErrorCode, HostId, MonoTime, Record, RecordBytes};
+use futures::future::try_join_all;
 use std::sync::Arc;
 
 /// First protocol revision in which replicas understand [`ReplicaReadKind::Versions`].
 const VERSIONS_REVISION: u32 = 3;
 
+/// Maximum number of rows of one write that are read at a time.
+pub(super) const ROWS_IN_PARALLEL: usize = 64;
+
 /// Parameters of the read that must precede a write.
 #[derive(Clone, Copy)]
-pub(super) struct PriorRead<'a> {
+struct PriorRead<'a> {
     level: Consistency,
     needs_rows: bool,
     /// Context that the result must cover; further replicas are queried until it does.
@@ -33,19 +38,15 @@ pub(super) struct PriorRead<'a> {
 
 impl<'a> PriorRead<'a> {
     /// Returns the read that has to precede `write` at the replica `me`; `None` if the local copy is enough.
-    pub fn of(write: &'a CoordinateRequest, target: &RequestTarget, me: HostId) -> Option<PriorRead<'a>> {
-        let columns =
-            (target.table.def.value_kind == ValueKind::Row).then(|| target.table.def.regulars().len());
-        let needs_rows =
-            columns.zip(write.value.as_ref()).is_some_and(|(n, data)| !Row::is_complete(data, n));
+    fn of(write: &'a RowWrite, target: &RequestTarget, me: HostId) -> Option<PriorRead<'a>> {
+        let needs_rows = write.inherits(&target.table.def);
         let local = target.replicas.index_of(me).map_or(0, |index| 1 << index);
         match &write.context {
             // No remote read is needed if the local replica alone satisfies the level.
-            None if write.consistency == Consistency::Any || target.tally().possible_with(local) => None,
-            None => Some(PriorRead { level: write.consistency, needs_rows, covering: None }),
+            None if target.level == Consistency::Any || target.tally().possible_with(local) => None,
+            None => Some(PriorRead { level: target.level, needs_rows, covering: None }),
             Some(context) if needs_rows && !context.is_empty() => {
-                let level =
-                    if is_local(write.consistency) { Consistency::LocalOne } else { Consistency::One };
+                let level = if is_local(target.level) { Consistency::LocalOne } else { Consistency::One };
                 Some(PriorRead { level, needs_rows, covering: Some(context) })
             }
             Some(_) => None,
@@ -62,22 +63,44 @@ impl<'a> PriorRead<'a> {
 }
 
 impl Coordinator {
-    /// Performs `read` on behalf of `write`, and returns the state found on the other replicas.
+    /// Returns the state of each row of `write` on the other replicas, as far as the write depends on it.
     ///
     /// Stale replicas are not repaired, because the write that follows replaces their data. Failures are
     /// reported as write errors with `applied=no`.
     pub(super) async fn read_before_write(
         &self,
-        write: &CoordinateRequest,
-        read: PriorRead<'_>,
+        write: &SiblingWrite,
+        target: &RequestTarget,
+        deadline: MonoTime,
+    ) -> Result<PerRow<PriorState>, Box<ClusterError>> {
+        let read_row = |row| async move {
+            let Some(read) = PriorRead::of(row, target, self.core.me()) else {
+                return Ok(PriorState::Nothing);
+            };
+            boxed(self.read_prior_state(row, read, target, deadline)).await
+        };
+        if let [row] = &write.rows[..] {
+            return Ok([read_row(row).await?].into());
+        }
+        let mut priors = PerRow::new();
+        for rows in write.rows.chunks(ROWS_IN_PARALLEL) {
+            priors.extend(try_join_all(rows.iter().map(read_row)).await?);
+        }
+        Ok(priors)
+    }
+
+    async fn read_prior_state(
+        &self,
+        write: &RowWrite,
+        mut read: PriorRead<'_>,
         target: &RequestTarget,
         deadline: MonoTime,
     ) -> Result<PriorState, Box<ClusterError>> {
-        let core = &*self.core;
+        let (core, level) = (&*self.core, target.level);
         let mut layout_retry = LayoutRetry::new(core, deadline);
         let mut view = Arc::clone(&target.view);
         loop {
-            let table = self.table_view(&view, &target.table.def).map_err(|e| as_write_error(e, write))?;
+            let table = self.table_view(&view, &target.table.def).map_err(|e| as_write_error(e, level))?;
             let target =
                 RequestTarget::of_read_before_write(Arc::clone(&view), table, target.token, read.level);
             let purpose = ReadPurpose::BeforeWrite(read.wanted(&view));
@@ -91,12 +114,21 @@ impl Coordinator {
                 result => result,
             };
             let error = match result {
-                Ok(found) if !executor.target.is_layout_stale(core) => return Ok(observed(found, read)),
+                Ok(found) if !executor.target.is_layout_stale(core) => match observed(found, read) {
+                    // The write seemed complete only because this node has not heard of an added column.
+                    PriorState::Versions(set)
+                        if write.omits_added_cells(&set, &executor.target.table.def) =>
+                    {
+                        read.needs_rows = true;
+                        continue;
+                    }
+                    prior => return Ok(prior),
+                },
                 Ok(_) => executor.layout_changed(),
                 Err(error) => error,
             };
             let Some(next) = layout_retry.next(&view, &executor.retry_reasons).await else {
-                return Err(as_write_error(error, write));
+                return Err(as_write_error(error, level));
             };
             view = next;
         }
@@ -112,7 +144,7 @@ fn observed(found: Option<RecordBytes>, read: PriorRead<'_>) -> PriorState {
 }
 
 /// Converts the error of the read that precedes a write into a write error with `applied=no`.
-fn as_write_error(mut error: Box<ClusterError>, write: &CoordinateRequest) -> Box<ClusterError> {
+pub(super) fn as_write_error(mut error: Box<ClusterError>, level: Consistency) -> Box<ClusterError> {
     match error.code {
         ErrorCode::Stale => {
             error.message =
@@ -127,7 +159,7 @@ fn as_write_error(mut error: Box<ClusterError>, write: &CoordinateRequest) -> Bo
         }
         _ => {}
     }
-    error.consistency = Some(write.consistency);
+    error.consistency = Some(level);
     error.applied = Some(WriteApplied::No);
     error
 }

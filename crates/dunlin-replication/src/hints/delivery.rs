@@ -2,7 +2,7 @@
 
 use super::HintStore;
 use super::intake::{apply_locally, is_too_old};
-use super::pending::weight;
+use super::pending::{HintKey, hint_key, weight};
 use super::queue::{self, HintDeliveryProgress};
 use super::route::{HintRoute, route};
 use crate::core::{CallError, ReplicationCore};
@@ -12,7 +12,7 @@ use crate::message::hints::{
 use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::view::View;
 use dunlin_transport::Lane;
-use dunlin_types::{Backoff, Durability, HostId, KeyAddress, MonoTime};
+use dunlin_types::{Backoff, Durability, HostId, MonoTime};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,12 +78,12 @@ struct MergedHints {
 fn merge_by_key(
     core: &ReplicationCore,
     hints: Vec<Hint>,
-    after: Option<KeyAddress>,
-) -> BTreeMap<KeyAddress, MergedHints> {
+    after: Option<HintKey>,
+) -> BTreeMap<HintKey, MergedHints> {
     let view = core.views.load();
-    let mut all: BTreeMap<KeyAddress, MergedHints> = BTreeMap::new();
-    for hint in hints {
-        let address = hint.at.clone();
+    let mut all: BTreeMap<HintKey, MergedHints> = BTreeMap::new();
+    for (number, hint) in hints.into_iter().enumerate() {
+        let address = hint_key(&hint, number);
         if after.as_ref().is_some_and(|after| address <= *after) {
             continue;
         }
@@ -106,7 +106,7 @@ fn merge_by_key(
 }
 
 /// Drops the hints in a batch that expired while earlier batches were being sent.
-fn drop_old(core: &ReplicationCore, batch: &mut [(KeyAddress, MergedHints)]) {
+fn drop_old(core: &ReplicationCore, batch: &mut [(HintKey, MergedHints)]) {
     let view = core.views.load();
     for (_, merged) in batch {
         if merged.hint.take_if(|hint| is_too_old(core, &view, hint)).is_some() {
@@ -115,7 +115,7 @@ fn drop_old(core: &ReplicationCore, batch: &mut [(KeyAddress, MergedHints)]) {
     }
 }
 
-fn take_batch(merged: &mut BTreeMap<KeyAddress, MergedHints>) -> Vec<(KeyAddress, MergedHints)> {
+fn take_batch(merged: &mut BTreeMap<HintKey, MergedHints>) -> Vec<(HintKey, MergedHints)> {
     let mut batch = Vec::new();
     let mut bytes = 0;
     while let Some(entry) = merged.first_entry() {
@@ -192,7 +192,7 @@ impl HintStore {
         &self,
         core: &ReplicationCore,
         host: HostId,
-        batch: &[(KeyAddress, MergedHints)],
+        batch: &[(HintKey, MergedHints)],
     ) -> Option<SentHintBatch> {
         let view = core.views.load();
         let mut sent = SentHintBatch { moved: vec![false; batch.len()], bytes: 0, rate_bytes: None };

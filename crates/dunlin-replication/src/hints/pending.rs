@@ -6,10 +6,19 @@ use dunlin_types::{Key, KeyAddress, Micros, Record};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+/// Key by which hints are merged: the address and, for a bundle, a number of its own. Bundles are not merged,
+/// because the result would grow with the partition and expire with its oldest part.
+pub(super) type HintKey = (KeyAddress, usize);
+
+/// Returns the key of a hint, given a number that no other hint has.
+pub(super) fn hint_key(hint: &Hint, number: usize) -> HintKey {
+    (hint.at.clone(), if matches!(hint.record, Record::Bundle(_)) { number } else { 0 })
+}
+
 /// Hints not yet written to a segment, one per key. Sizes are estimates until the hints are encoded.
 #[derive(Default)]
 pub(super) struct PendingHints {
-    records: BTreeMap<KeyAddress, (Micros, Record)>,
+    records: BTreeMap<HintKey, (Micros, Record)>,
     bytes: u64,
     oldest: Option<Micros>,
 }
@@ -28,14 +37,14 @@ impl PendingHints {
     pub(super) fn add(&mut self, hint: Hint) -> bool {
         let weight = weight(&hint.at.key, &hint.record);
         self.oldest = Some(self.oldest.map_or(hint.created, |oldest| oldest.min(hint.created)));
-        match self.records.entry(hint.at) {
+        match self.records.entry(hint_key(&hint, self.records.len())) {
             Entry::Vacant(entry) => {
                 entry.insert((hint.created, hint.record));
                 self.bytes += weight;
                 true
             }
             Entry::Occupied(mut entry) => {
-                let key_weight = weight_of_key(&entry.key().key);
+                let key_weight = weight_of_key(&hint.at.key);
                 let (created, record) = entry.get_mut();
                 let before = key_weight + weight_of_record(record);
                 // Use the oldest creation time, because data older than `gc_grace` must not be delivered.
@@ -74,7 +83,7 @@ impl PendingHints {
         let oldest = taken.oldest.unwrap_or_default();
         let mut bytes = Vec::with_capacity(usize::try_from(taken.bytes).unwrap_or(0));
         let count = taken.len();
-        for (at, (created, record)) in &taken.records {
+        for ((at, _), (created, record)) in &taken.records {
             segment::put_hint(&mut bytes, *created, at.borrowed(), record);
         }
         EncodedHints { bytes, count, oldest, estimate: taken.bytes }

@@ -1,11 +1,11 @@
 //! Hint queue of one target host: its segment files, its write buffer and its counters.
 
-use super::pending::{EncodedHints, PendingHints};
+use super::pending::{EncodedHints, HintKey, PendingHints};
 use super::{HintsDropped, segment};
 use crate::message::hints::Hint;
 use bytes::Bytes;
 use dunlin_storage::fs::{self, Fs, FsFile, OpenMode};
-use dunlin_types::{Durability, HostId, KeyAddress, Micros};
+use dunlin_types::{Durability, HostId, Micros};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(super) struct HintSegment {
 #[derive(Clone, Debug, Default)]
 pub(super) struct HintDeliveryProgress {
     /// Last key address processed; all hints up to and including it are done.
-    pub done: Option<KeyAddress>,
+    pub done: Option<HintKey>,
     pub delivered: u64,
     pub moved: u64,
     pub gc_grace: u64,
@@ -309,7 +309,7 @@ mod tests {
     use super::*;
     use dunlin_testkit::fs::MemFs;
     use dunlin_types::record::SiblingSet;
-    use dunlin_types::{Key, Record, TableId, Token};
+    use dunlin_types::{Key, KeyAddress, Record, TableId, Token};
 
     #[test]
     fn delivered_segment_is_closed_and_the_next_still_awaits_fsync() {

@@ -102,7 +102,7 @@ pub(crate) async fn serve<F: Future<Output = ReplicaResponse>>(
 
 fn name_of(request: &ReplicaRequest) -> &'static str {
     match request {
-        ReplicaRequest::Coordinate(_) => "forwarded write",
+        ReplicaRequest::Coordinate(_) | ReplicaRequest::CoordinateRows(_) => "forwarded write",
         ReplicaRequest::Merge(merge) if merge.reason == MergeReason::Repair && merge.idempotent.is_none() => {
             "read repair"
         }
@@ -112,7 +112,7 @@ fn name_of(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::Slice(..) => "slice",
         ReplicaRequest::Scan(_) => "scan",
         ReplicaRequest::Hints(_) => "hint",
-        ReplicaRequest::LookupRequestId(_) => "request id lookup",
+        ReplicaRequest::LookupRequestId(_) | ReplicaRequest::LookupRows(..) => "request id lookup",
         ReplicaRequest::Ping => "ping",
         _ => "call",
     }

@@ -1,6 +1,6 @@
 //! Tests of requests whose record must first be read from disk.
 
-use crate::{RequestTestCluster, host, key, member, text_table};
+use crate::{EditWrite, RequestTestCluster, host, key, member, text_table};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::message::{
     Envelope, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse,
@@ -30,7 +30,9 @@ fn disk_reads(cluster: &RequestTestCluster, node: usize) -> u64 {
 
 fn latest_write(cluster: &RequestTestCluster, timestamp: Option<Micros>) -> PutRequest {
     let write = cluster.write(&key("k"), "v", Consistency::All);
-    PutRequest { table: Arc::clone(&cluster.latest), timestamp, ..write }
+    let mut write = PutRequest { table: Arc::clone(&cluster.latest), ..write };
+    write.change().timestamp = timestamp;
+    write
 }
 
 #[test]

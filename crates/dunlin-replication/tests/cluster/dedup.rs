@@ -2,7 +2,7 @@
 //! the retry.
 
 use crate::net::LinkState;
-use crate::{RequestTestCluster, context, key, text_table};
+use crate::{EditWrite, RequestTestCluster, context, insert, key, text_table};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::store::ReplicaStore;
 use dunlin_types::error::WriteApplied;
@@ -16,7 +16,7 @@ const ID: [u8; 16] = [9; 16];
 
 fn idempotent_write(cluster: &RequestTestCluster, value: &str) -> PutRequest {
     let mut write = cluster.write(&key("k"), value, Consistency::Quorum);
-    write.context = Some(Context::default());
+    write.change().context = Some(Context::default());
     write.request_id = Some(ID);
     write
 }
@@ -54,7 +54,7 @@ fn replica_that_missed_the_write_finds_it_on_other_replicas() {
         let seen =
             cluster.get(1, cluster.read(&key("k"), Consistency::All)).await.unwrap().unwrap().context();
         let mut over = cluster.write(&key("k"), "b", Consistency::All);
-        over.context = Some(seen);
+        over.change().context = Some(seen);
         cluster.put(2, over).await.unwrap();
         cluster.put(1, idempotent_write(&cluster, "a")).await.unwrap();
         assert_eq!(cluster.values(2, &key("k"), Consistency::All).await, ["b"]);
@@ -103,11 +103,11 @@ fn retry_does_not_overwrite_a_later_write() {
     cluster.sim.run(async {
         let mut first = idempotent_write(&cluster, "a");
         first.table = Arc::clone(&cluster.latest);
-        first.context = None;
+        first.change().context = None;
         cluster.put(0, first.clone()).await.unwrap();
         cluster.pause(20).await;
         let mut second = first.clone();
-        (second.request_id, second.value) = (None, Some("b".into()));
+        (second.request_id, second.change().kind) = (None, insert("b".into()));
         cluster.put(1, second).await.unwrap();
         for node in 0..3 {
             cluster.put(node, first.clone()).await.unwrap();
@@ -171,7 +171,7 @@ fn request_id_is_scoped_to_its_key() {
     cluster.sim.run(async {
         cluster.put(0, idempotent_write(&cluster, "a")).await.unwrap();
         let mut other = idempotent_write(&cluster, "b");
-        other.key = key("other");
+        other.mutation.partition = key("other");
         cluster.put(1, other).await.unwrap();
         assert_eq!(cluster.values(2, &key("other"), Consistency::All).await, ["b"]);
         assert_eq!(dots(&cluster), 2);
@@ -190,7 +190,7 @@ fn write_rejected_by_the_local_store_is_applied_on_retry() {
         cluster.link(2, LinkState::RequestLost);
         let mut write = idempotent_write(&cluster, "new");
         write.table = Arc::clone(&cluster.latest);
-        write.context = None;
+        write.change().context = None;
         let failed = cluster.put(0, write.clone()).await.unwrap_err();
         assert_eq!(failed.applied, Some(WriteApplied::Maybe));
         cluster.nodes[0].store.full.store(false, Ordering::SeqCst);
@@ -212,9 +212,10 @@ fn hint_only_write_is_deduplicated_on_the_node_storing_the_hints() {
         let before = cluster.nodes[0].hints.count();
         cluster.sim.run(async {
             let mut write = idempotent_write(&cluster, "a");
-            (write.key, write.table, write.consistency) = (key.clone(), Arc::clone(table), Consistency::Any);
+            (write.mutation.partition, write.table, write.consistency) =
+                (key.clone(), Arc::clone(table), Consistency::Any);
             if table.id == cluster.latest.id {
-                write.context = None;
+                write.change().context = None;
             }
             let first = cluster.put(0, write.clone()).await.unwrap();
             assert_eq!(cluster.put(0, write).await.unwrap(), first);

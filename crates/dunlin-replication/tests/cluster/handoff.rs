@@ -3,7 +3,7 @@
 
 use crate::hints::start_delivery;
 use crate::net::LinkState;
-use crate::{RequestTestCluster, host, key, member, text_table};
+use crate::{EditWrite, RequestTestCluster, host, insert, key, member, text_table};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
@@ -66,7 +66,7 @@ fn delivery_is_limited_to_the_rate_granted_by_the_target() {
         // 64 MiB in total; the target grants 16 MiB per second.
         for name in 0..64 {
             let mut write = cluster.write(&key(&format!("k{name}")), "", Consistency::Quorum);
-            write.value = Some(vec![1; 1 << 20].into());
+            write.change().kind = insert(vec![1; 1 << 20].into());
             cluster.put(0, write).await.unwrap();
         }
         cluster.mark_down(0, &[]);
@@ -132,7 +132,7 @@ fn hints_older_than_gc_grace_are_dropped_and_counted() {
 /// Returns a write with an empty context, which supersedes no sibling.
 fn concurrent_write(cluster: &RequestTestCluster, value: &str) -> PutRequest {
     let mut write = cluster.write(&key("k"), value, Consistency::Quorum);
-    write.context = Some(Default::default());
+    write.change().context = Some(Default::default());
     write
 }
 
@@ -159,7 +159,7 @@ fn hint_omits_siblings_that_would_soon_expire_it() {
         });
         let values = |hint: &Hint| match &hint.record {
             Record::Siblings(set) => set.values().len(),
-            Record::Latest(_) => 0,
+            _ => 0,
         };
         assert_eq!(hints.flatten().map(values).collect::<Vec<_>>(), [1]);
     });
@@ -187,7 +187,7 @@ fn hints_that_expire_during_delivery_are_dropped() {
     let cluster = RequestTestCluster::new(3, 3);
     cluster.sim.run(async {
         let mut write = cluster.write(&key("k"), "", Consistency::One);
-        write.value = Some(vec![1; 1 << 20].into());
+        write.change().kind = insert(vec![1; 1 << 20].into());
         cluster.put(0, write).await.unwrap();
         let large = cluster.nodes[0].store.peek(&key("k")).unwrap();
         let hints = &cluster.nodes[0].hints;

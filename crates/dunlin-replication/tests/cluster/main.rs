@@ -33,6 +33,7 @@ use dunlin_ring::{Layout, Member, VnodeCount};
 use dunlin_testkit::MemoryStore;
 use dunlin_testkit::fs::MemFs;
 use dunlin_transport::{Handler, Incoming, Transport};
+use dunlin_types::mutation::{Change, ChangeKind, Mutation};
 use dunlin_types::runtime::{BoxFuture, Clock, SharedRuntime};
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::schema::{ColumnKind, ColumnType, Columns, Replication, Schema};
@@ -340,11 +341,7 @@ impl RequestTestCluster {
     pub fn write(&self, key: &Key, value: &str, level: Consistency) -> PutRequest {
         PutRequest {
             table: Arc::clone(&self.siblings),
-            key: key.clone(),
-            value: Some(value.to_owned().into()),
-            ttl_s: None,
-            context: None,
-            timestamp: None,
+            mutation: Mutation::single(key.clone(), insert(value.to_owned().into()).into()),
             request_id: None,
             consistency: level,
             timeout: Duration::from_millis(500),
@@ -354,7 +351,7 @@ impl RequestTestCluster {
 
     /// Returns a write with an empty context, which is sent to the replicas without reading them first.
     pub fn blind_write(&self, key: &Key, value: &str, level: Consistency) -> PutRequest {
-        PutRequest { context: Some(Context::new()), ..self.write(key, value, level) }
+        self.write(key, value, level).with_context(Some(Context::new()))
     }
 
     pub fn read(&self, key: &Key, level: Consistency) -> GetRequest {
@@ -409,4 +406,25 @@ pub fn visible_values(record: Option<Record>) -> Vec<String> {
 /// Returns the causal context of a write's outcome.
 pub fn context(outcome: PutOutcome) -> Context {
     outcome.context.expect("a write of a siblings table returns a context")
+}
+
+/// Returns the insertion of a value into a table with one value column.
+pub fn insert(value: Bytes) -> ChangeKind {
+    ChangeKind::Write { row: Bytes::new(), cells: [(0, Some(Bytes::new())), (1, Some(value))].into() }
+}
+
+/// Access to the first change of a write.
+pub trait EditWrite: Sized {
+    fn change(&mut self) -> &mut Change;
+
+    fn with_context(mut self, context: Option<Context>) -> Self {
+        self.change().context = context;
+        self
+    }
+}
+
+impl EditWrite for PutRequest {
+    fn change(&mut self) -> &mut Change {
+        &mut self.mutation.changes[0]
+    }
 }

@@ -1,7 +1,7 @@
 //! Write tests: choice of coordinator, required acknowledgements, no duplicate forwarding, and error details.
 
 use crate::net::LinkState;
-use crate::{RequestTestCluster, context, key, text_table};
+use crate::{EditWrite, RequestTestCluster, context, insert, key, text_table};
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::ReplicaRequest;
 use dunlin_replication::repair::repaired_at::{ExchangeId, ExchangeRole};
@@ -9,6 +9,7 @@ use dunlin_replication::store::ReplicaStore;
 use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
+use dunlin_types::mutation::ChangeKind;
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::{
     Actor, Consistency, Context, Dot, Durability, ErrorCode, Generation, HostId, KeyRef, Micros,
@@ -188,11 +189,11 @@ fn an_upsert_supersedes_and_a_stale_context_does_not() {
         cluster.put(0, cluster.write(&key("k"), "b", Consistency::All)).await.unwrap();
         assert_eq!(cluster.values(1, &key("k"), Consistency::Quorum).await, ["b"]);
         let mut stale = cluster.write(&key("k"), "c", Consistency::All);
-        stale.context = Some(first);
+        stale.change().context = Some(first);
         let returned = context(cluster.put(1, stale).await.unwrap());
         assert_eq!(cluster.values(2, &key("k"), Consistency::Quorum).await, ["b", "c"]);
         let mut again = cluster.write(&key("k"), "d", Consistency::All);
-        again.context = Some(returned);
+        again.change().context = Some(returned);
         cluster.put(2, again).await.unwrap();
         assert_eq!(cluster.values(0, &key("k"), Consistency::Quorum).await, ["b", "d"]);
         cluster.put(0, cluster.write(&key("k"), "e", Consistency::All)).await.unwrap();
@@ -206,14 +207,14 @@ fn write_beyond_the_sibling_limit_is_rejected_with_the_merged_context() {
     cluster.sim.run(async {
         for i in 0..100 {
             let mut write = cluster.write(&key("k"), &format!("v{i:03}"), Consistency::Quorum);
-            write.context = Some(Default::default());
+            write.change().context = Some(Default::default());
             cluster.put(0, write).await.unwrap();
         }
         let mut write = cluster.write(&key("k"), "more", Consistency::Quorum);
-        write.context = Some(Default::default());
+        write.change().context = Some(Default::default());
         let error = cluster.put(0, write.clone()).await.unwrap_err();
         assert_eq!((error.code, error.applied), (ErrorCode::TooManySiblings, Some(WriteApplied::No)));
-        write.context = error.context;
+        write.change().context = error.context;
         cluster.put(0, write).await.unwrap();
         assert_eq!(cluster.values(0, &key("k"), Consistency::Quorum).await, ["more"]);
     });
@@ -229,7 +230,7 @@ fn surviving_siblings_are_not_resent() {
         for n in 0..40 {
             let value = format!("{n:02}{}", "x".repeat(100_000));
             let mut write = cluster.write(&key, &value, Consistency::All);
-            write.context = Some(Context::new());
+            write.change().context = Some(Context::new());
             cluster.put(0, write).await.unwrap();
             let mut copies = Vec::new();
             for node in &cluster.nodes {
@@ -262,7 +263,7 @@ fn a_repeated_request_id_is_applied_once() {
     let cluster = RequestTestCluster::new(3, 3);
     cluster.sim.run(async {
         let mut write = cluster.write(&key("k"), "a", Consistency::Quorum);
-        write.context = Some(Default::default());
+        write.change().context = Some(Default::default());
         write.request_id = Some([9; 16]);
         let first = cluster.put(0, write.clone()).await.unwrap();
         assert_eq!(cluster.put(0, write).await.unwrap(), first);
@@ -278,13 +279,13 @@ fn last_write_wins_keeps_the_later_timestamp_and_rejects_future_ones() {
         write.table = Arc::clone(&cluster.latest);
         assert_eq!(cluster.put(0, write.clone()).await.unwrap().context, None);
         let mut old = write.clone();
-        old.value = Some("old".into());
-        old.timestamp = Some(Micros(5));
+        old.change().kind = insert("old".into());
+        old.change().timestamp = Some(Micros(5));
         cluster.put(1, old).await.unwrap();
         let mut read = cluster.read(&key("k"), Consistency::Quorum);
         read.table = Arc::clone(&cluster.latest);
         assert_eq!(crate::visible_values(cluster.get(2, read).await.unwrap()), ["a"]);
-        write.timestamp = Some(Micros(cluster.wall().0 + 61_000_000));
+        write.change().timestamp = Some(Micros(cluster.wall().0 + 61_000_000));
         assert_eq!(cluster.put(0, write).await.unwrap_err().code, ErrorCode::Invalid);
     });
 }
@@ -414,8 +415,8 @@ fn oversized_sibling_set_is_rejected_with_the_merged_context() {
     let cluster = RequestTestCluster::new(1, 1);
     let large = |n: u8| {
         let mut write = cluster.write(&key("k"), "", Consistency::Quorum);
-        write.value = Some(vec![n; VALUE_BYTES_MAX].into());
-        write.context = Some(Default::default());
+        write.change().kind = insert(vec![n; VALUE_BYTES_MAX].into());
+        write.change().context = Some(Default::default());
         write
     };
     cluster.sim.run(async {
@@ -431,7 +432,7 @@ fn oversized_sibling_set_is_rejected_with_the_merged_context() {
         let error = error.unwrap();
         assert_eq!((error.code, error.applied), (ErrorCode::TooManySiblings, Some(WriteApplied::No)));
         let mut resolve = large(9);
-        resolve.context = error.context;
+        resolve.change().context = error.context;
         cluster.put(0, resolve).await.unwrap();
     });
 }
@@ -517,7 +518,8 @@ fn replica_with_a_full_disk_rejects_writes_but_accepts_repairs_and_deletes() {
             [(0, &cluster.latest), (2, &cluster.latest), (0, &cluster.siblings), (2, &cluster.siblings)]
         {
             let mut delete = cluster.write(&key("a"), "", Consistency::All);
-            (delete.table, delete.value) = (Arc::clone(table), None);
+            (delete.table, delete.change().kind) =
+                (Arc::clone(table), ChangeKind::DeleteRow { row: "".into() });
             cluster.put(node, delete).await.unwrap();
         }
         assert!(cluster.stored_values(2, &key("a")).is_empty());
@@ -535,7 +537,7 @@ fn writes_to_an_incomplete_range_get_standalone_dots() {
         let dot_of = |outcome| context(outcome).dots()[0].actor;
         let put = || {
             let mut write = cluster.write(&key, "v", Consistency::All);
-            write.context = Some(Default::default());
+            write.change().context = Some(Default::default());
             cluster.put(0, write)
         };
         assert_eq!(dot_of(put().await.unwrap()), node.core.actor);

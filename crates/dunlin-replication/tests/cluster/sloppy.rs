@@ -3,7 +3,7 @@
 
 use crate::hints::start_delivery;
 use crate::net::LinkState;
-use crate::{RequestTestCluster, host, text_table};
+use crate::{EditWrite, RequestTestCluster, host, text_table};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_testkit::fs::MemFs;
@@ -111,7 +111,7 @@ fn a_write_with_no_owner_up_returns_a_context_that_supersedes_it() {
         take_down(&cluster, &[0, 1, 2]);
         let first = cluster.put(3, cluster.write(&key, "a", Consistency::Quorum)).await.unwrap();
         let mut second = cluster.write(&key, "b", Consistency::Quorum);
-        second.context = first.context;
+        second.change().context = first.context;
         cluster.put(5, second).await.unwrap();
         hand_off(&cluster).await;
         (0..3).for_each(|node| assert_eq!(cluster.stored_values(node, &key), ["b"]));

@@ -2,13 +2,14 @@
 //! writes.
 
 use crate::net::LinkState;
-use crate::{RequestTestCluster, context, key};
+use crate::{EditWrite, RequestTestCluster, context, key};
 use bytes::Bytes;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::message::{ReplicaReadKind, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::Replica;
 use dunlin_types::Consistency::{All, One, Quorum};
 use dunlin_types::error::WriteApplied;
+use dunlin_types::mutation::ChangeKind;
 use dunlin_types::row::{Row, visible_siblings};
 use dunlin_types::{Consistency, Context, ErrorCode, HostId, Record};
 use std::sync::Arc;
@@ -28,13 +29,17 @@ impl RequestTestCluster {
     }
 
     fn delete(&self, level: Consistency) -> PutRequest {
-        PutRequest { value: None, ..self.write(&key("k"), "", level) }
+        let mut write = self.write(&key("k"), "", level);
+        write.change().kind = ChangeKind::DeleteRow { row: Bytes::new() };
+        write
     }
 
     /// Returns a write to the given cells of a two-column row; `None` deletes the cell.
     fn set(&self, cells: &[(u16, Option<&'static str>)], level: Consistency) -> PutRequest {
-        let value = Row::encode_write(cells.iter().map(|(column, data)| (*column, data.map(Bytes::from))));
-        PutRequest { table: Arc::clone(&self.rows), value: Some(value), ..self.delete(level) }
+        let cells = cells.iter().map(|(column, data)| (*column, data.map(Bytes::from))).collect();
+        let mut write = PutRequest { table: Arc::clone(&self.rows), ..self.delete(level) };
+        write.change().kind = ChangeKind::Write { row: Bytes::new(), cells };
+        write
     }
 
     /// Reads the row's siblings at ALL.
@@ -72,8 +77,7 @@ fn only_writes_that_depend_on_other_replicas_read_them() {
         [(One, false, 0), (Quorum, true, 0), (Quorum, false, 1), (All, false, 2)]
     {
         let cluster = RequestTestCluster::new(3, 3);
-        let write =
-            PutRequest { context: with_context.then(Context::new), ..cluster.write(&key("k"), "v", level) };
+        let write = cluster.write(&key("k"), "v", level).with_context(with_context.then(Context::new));
         cluster.sim.run(async {
             cluster.get(0, cluster.read(&key("k"), All)).await.unwrap();
             cluster.put(0, write).await.unwrap();
@@ -134,13 +138,12 @@ fn a_partial_update_restores_no_deleted_cell() {
             cluster.sim.run(async {
                 cluster.put(0, cluster.set(&[(1, Some("secret")), (2, Some("old"))], All)).await.unwrap();
                 let mut delete = cluster.set(&[(1, None)], Quorum);
-                delete.value.take_if(|_| whole_row);
+                if whole_row {
+                    delete.change().kind = ChangeKind::DeleteRow { row: Bytes::new() };
+                }
                 let seen = cluster.put_behind_stale(delete).await;
                 let update = cluster.set(&[(2, Some("new"))], level);
-                cluster
-                    .put(STALE, PutRequest { context: with_context.then_some(seen), ..update })
-                    .await
-                    .unwrap();
+                cluster.put(STALE, update.with_context(with_context.then_some(seen))).await.unwrap();
                 let rows = cluster.rows().await;
                 let case = format!("{level}, row: {whole_row}, context: {with_context}: {rows:?}");
                 assert!(rows.contains(&[None, Some("new".into())]), "{case}");
@@ -156,7 +159,7 @@ fn a_partial_update_with_a_context_needs_the_row_that_it_supersedes() {
     let cluster = RequestTestCluster::new(3, 3);
     cluster.sim.run(async {
         let seen = cluster.put_behind_stale(cluster.set(&[(1, Some("kept"))], Quorum)).await;
-        let update = PutRequest { context: Some(seen), ..cluster.set(&[(2, Some("new"))], One) };
+        let update = cluster.set(&[(2, Some("new"))], One).with_context(Some(seen));
         [0, 1].into_iter().for_each(|node| cluster.link(node, LinkState::Unreachable));
         let error = cluster.put(STALE, update.clone()).await.unwrap_err();
         assert_eq!((error.code, error.applied), (ErrorCode::Stale, Some(WriteApplied::No)));

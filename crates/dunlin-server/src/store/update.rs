@@ -5,7 +5,7 @@ use super::StoreCore;
 use super::commit_queue::CommitQueue;
 use super::error::store_error;
 use super::read_pool::ReadPriority;
-use dunlin_replication::store::{PinGuard, StoreError, UpdateFn, Updated};
+use dunlin_replication::store::{PinGuard, StoreError, UpdateFn, Updated, read_for_update};
 use dunlin_storage::{EngineError, ReadMode};
 use dunlin_types::runtime::MaybeReady;
 use dunlin_types::{Durability, Hlc, KeyRef, TokenRange};
@@ -20,7 +20,7 @@ impl StoreCore {
     ) -> Result<Updated, StoreError> {
         let admitted = queue.admit_write()?;
         let mut locked = self.engine.lock(at.token);
-        let present = locked.get(at.table, at.key);
+        let present = read_for_update(at.key, update, |key| locked.get(at.table, key));
         // A write without a context supersedes the local record, so the local replica must be complete. Checked
         // after the read, because a scrub marks a range as lost before it removes data.
         self.lost.check(at.table, TokenRange { first: at.token, last: at.token })?;

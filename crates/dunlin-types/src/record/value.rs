@@ -85,3 +85,12 @@ impl SiblingValue for RecordValue {
         self.data.as_ref().map_or(0, |data| data.len() + 1)
     }
 }
+
+/// Kind of value that a table stores. A siblings record does not encode this, so the caller must supply it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+pub enum ValueKind {
+    /// Each value is the bytes of the table's single value column.
+    Plain,
+    /// Each value is an encoded [`Row`](crate::row::Row) with one cell per column.
+    Row,
+}

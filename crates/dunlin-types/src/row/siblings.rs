@@ -6,7 +6,7 @@
 //! concurrent deletion.
 
 use super::{Row, RowCell, rank_of};
-use crate::record::{RecordValue, SiblingSet, VisibleValues, push_if_visible};
+use crate::record::{RecordValue, SiblingSet, ValueKind, VisibleValues, push_if_visible};
 use crate::time::{Hlc, Micros};
 use crate::version::Dot;
 
@@ -46,9 +46,15 @@ impl Row {
 }
 
 /// Returns the rows of `set` in the order of its values, without the inherited cells that another sibling has
-/// deleted. A corrupt row is returned as an empty one.
-pub fn sibling_rows(set: &SiblingSet, now: Micros) -> Vec<Row> {
-    let open = |(dot, value): &(Dot, RecordValue)| Row::decode(dot.actor.host, value).unwrap_or_default();
+/// deleted. A plain value is returned as the row that it stands for, and a corrupt row as an empty one.
+pub fn sibling_rows(set: &SiblingSet, kind: ValueKind, now: Micros) -> Vec<Row> {
+    let open = |(dot, value): &(Dot, RecordValue)| match kind == ValueKind::Row
+        || set.is_tagged(*dot)
+        || value.data.is_none()
+    {
+        true => Row::decode(dot.actor.host, value).unwrap_or_default(),
+        false => Row::from_plain(dot.actor.host, value),
+    };
     let stored: Vec<Row> = set.values().iter().map(open).collect();
     if stored.len() == 1 {
         return stored;
@@ -65,7 +71,7 @@ pub fn visible_siblings(set: &SiblingSet, now: Micros) -> VisibleValues {
     let mut shown = VisibleValues::new();
     match set.values() {
         [(_, only)] => push_if_visible(&mut shown, only.clone(), now),
-        _ => sibling_rows(set, now)
+        _ => sibling_rows(set, ValueKind::Row, now)
             .iter()
             .for_each(|row| push_if_visible(&mut shown, row.to_record().value, now)),
     }
@@ -104,7 +110,9 @@ mod tests {
     /// Returns the value that `write` stores when it supersedes `earlier`.
     fn over(earlier: &[&RecordValue], write: RecordValue) -> RecordValue {
         let mut before = Row::default();
-        sibling_rows(&siblings(earlier), NOW).into_iter().for_each(|row| before.combine(row, NOW));
+        sibling_rows(&siblings(earlier), ValueKind::Row, NOW)
+            .into_iter()
+            .for_each(|row| before.combine(row, NOW));
         let mut row = Row::decode(HOST, &write).unwrap();
         row.fill_from(before);
         row.to_record().value
@@ -114,6 +122,35 @@ mod tests {
     fn visible_columns(values: &[&RecordValue]) -> [bool; 2] {
         let row = Row::decode(HOST, &visible_siblings(&siblings(values), NOW)[0]).unwrap();
         [1, 2].map(|column| row.cell(column, NOW).is_some())
+    }
+
+    #[test]
+    fn tagged_rows_stay_rows_among_plain_values() {
+        use crate::{Record, RecordBytes, TableId, raw_record::only_sibling, trim::trim_expired};
+        // Both siblings have the same bytes, so only the tag tells them apart.
+        let short_lived = RecordValue { expires: Some(Micros(20)), ..set_cell(2, 4, Some("short")) };
+        let value = over(&[&short_lived], set_cell(3, 3, Some("long")));
+        let [plain, tagged] = [1, 2].map(|counter| {
+            let dot = Dot { actor: Actor { host: HOST, generation: Generation(1) }, counter };
+            let mut set = SiblingSet::detached(&Context::new(), dot, value.clone());
+            set.tag_row(Dot { counter: 2, ..dot });
+            RecordBytes::from_record(&Record::Siblings(set.restored_from(TableId(1))))
+        });
+        let is_row = |record: &RecordBytes| {
+            only_sibling(record.as_slice(), ValueKind::Plain).unwrap().map(|v| v.is_row)
+        };
+        let mut both = plain.clone();
+        both.join(&tagged).unwrap();
+        assert_eq!([&plain, &tagged, &both].map(is_row), [Some(false), Some(true), None]);
+        let columns = |record: &RecordBytes| -> Vec<Vec<u16>> {
+            let Ok(Record::Siblings(set)) = record.decode() else { panic!("{record:?}") };
+            let live = |row: &Row| (0..5).filter(|id| row.cell(*id, NOW).is_some()).collect();
+            sibling_rows(&set, ValueKind::Plain, NOW).iter().map(live).collect()
+        };
+        assert_eq!(columns(&both), [[0, 1], [3, 4]]);
+        let trimmed = trim_expired(both.as_slice(), ValueKind::Plain, Micros(21)).unwrap().record.unwrap();
+        both.join(&RecordBytes::new(trimmed)).unwrap();
+        assert_eq!(columns(&both), [vec![0, 1], vec![3]]);
     }
 
     #[test]

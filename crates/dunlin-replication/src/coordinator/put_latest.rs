@@ -1,0 +1,220 @@
+//! Writes to `last_write_wins` tables.
+
+use super::errors::{not_started_error, rejection_error, rejection_of};
+use super::mutation::{expiry, row_of};
+use super::range_delete::union;
+use super::replicate::WriteFanout;
+use super::target::RequestTarget;
+use super::{Coordinator, PutRequest, WriteTime};
+use crate::core::count;
+use crate::local::later_write;
+use crate::message::{IdempotentWrite, KnownWrite, MergeReason, PARTITIONS_REVISION, WriteMark};
+use dunlin_types::mutation::{Change, ChangeKind};
+use dunlin_types::partition::{Bundle, key};
+use dunlin_types::record::LwwRecord;
+use dunlin_types::row::Row;
+use dunlin_types::runtime::{MaybeReady, boxed, timeout};
+use dunlin_types::{ClusterError, Consistency, HostId, Key, Micros, MonoTime, Record, RecordValue};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A write whose timestamp or version is fixed, so that it can be applied any number of times.
+pub(super) struct VersionedWrite {
+    pub record: Record,
+    /// Timestamp or dot by which a retry is recognised.
+    pub mark: WriteMark,
+    pub reason: MergeReason,
+}
+
+/// A duplicate keeps its original version, so that it cannot overwrite writes made after the first attempt.
+impl From<KnownWrite> for VersionedWrite {
+    fn from(KnownWrite { mark, record }: KnownWrite) -> VersionedWrite {
+        VersionedWrite { record, mark, reason: MergeReason::Repair }
+    }
+}
+
+impl PutRequest {
+    /// Returns whether a change has no timestamp from the client. A client's timestamp is never adjusted.
+    pub(super) fn needs_timestamp(&self) -> bool {
+        self.mutation.changes.iter().any(|change| change.timestamp.is_none())
+    }
+}
+
+impl Coordinator {
+    /// Coordinates a `last_write_wins` write on this node, without reading the record first.
+    ///
+    /// A write that this node timestamps supersedes every earlier acknowledged write that shares a replica
+    /// with it, regardless of clock skew. The local replica's timestamp is checked first, and if another
+    /// replica reports a later one, the write is repeated with a timestamp after it. One repetition suffices:
+    /// any write that arrives in between had not been acknowledged when this one began.
+    pub(super) async fn put_latest(
+        &self,
+        request: &PutRequest,
+        mut time: WriteTime,
+        revision: u32,
+        deadline: MonoTime,
+    ) -> Result<(), Box<ClusterError>> {
+        let (core, level, key) = (&self.core, request.consistency, &request.key()?);
+        if core.remaining(deadline).is_zero() {
+            return Err(not_started_error(level));
+        }
+        if request.ranges().next().is_some() {
+            boxed(self.check_range_tombstones(request, key, time.written)).await?;
+        }
+        let target = self.target(core.views.load(), &request.table, key, level)?;
+        count(&core.stats.writes);
+        let mut known = match request.request_id {
+            // At level ANY the write may exist only as a hint, so the cached request id is trusted without
+            // checking a record.
+            Some(id)
+                if level == Consistency::Any && self.requests.get(id, request.table.id, key).is_some() =>
+            {
+                return Ok(());
+            }
+            Some(id) => boxed(self.find_duplicate(&target, key, &[], id, deadline)).await?,
+            None => None,
+        };
+        let adjusts = request.needs_timestamp() && known.is_none();
+        if adjusts
+            && let Some(later) = self.written_locally_since(&target, key, time.written, deadline).await?
+        {
+            time.written = core.clock.tick_after(later, time.wall);
+        }
+        for is_repeated in [false, true] {
+            let write = self.stamp(request, known.take(), time, revision);
+            let mut fanout = self.fanout_for(request, &target, key, &write, deadline);
+            drop(write);
+            // The first round succeeded, so a failure of the second must not report `applied=no`.
+            fanout.maybe_applied = is_repeated;
+            let result = fanout.run().await;
+            self.cache_request_id(&fanout, &target, result.is_ok());
+            let Some(later) = result?.filter(|later| adjusts && !is_repeated && *later >= time.written)
+            else {
+                break;
+            };
+            core.runtime.event("write_superseded", target.token.0, 0);
+            time.written = core.clock.tick_after(later, core.runtime.wall());
+        }
+        Ok(())
+    }
+
+    /// Prepares sending a write that no replica has applied first.
+    pub(super) fn fanout_for(
+        &self,
+        request: &PutRequest,
+        target: &Arc<RequestTarget>,
+        key: &Key,
+        write: &VersionedWrite,
+        deadline: MonoTime,
+    ) -> WriteFanout<'_> {
+        let mut fanout =
+            WriteFanout::new(self, Arc::clone(target), (key, &write.record), request.durability, deadline);
+        fanout.write.idempotent = request.request_id.map(|id| IdempotentWrite { id, mark: write.mark });
+        fanout.write.reason = write.reason.supported_at(target.view.revision);
+        fanout
+    }
+
+    /// Caches the request id of a write that was sent. A replica can verify a cached id against its record,
+    /// whatever the outcome. Other nodes cache only acknowledged writes.
+    pub(super) fn cache_request_id(
+        &self,
+        fanout: &WriteFanout<'_>,
+        target: &RequestTarget,
+        is_acknowledged: bool,
+    ) {
+        if let Some(write) = fanout.write.idempotent
+            && (is_acknowledged || target.replicas.index_of(self.core.me()).is_some())
+        {
+            self.requests.record(write, target.table_id(), &fanout.write.at.key);
+        }
+    }
+
+    /// Builds the record of a request at `time`, or that of its `known` first attempt.
+    pub(super) fn stamp(
+        &self,
+        request: &PutRequest,
+        known: Option<KnownWrite>,
+        time: WriteTime,
+        revision: u32,
+    ) -> VersionedWrite {
+        if let Some(mut known) = known {
+            if let (WriteMark::Time(written), Record::Bundle(_)) = (known.mark, &known.record) {
+                known.record = self.latest_record(request, WriteTime { written, ..time }, revision);
+            }
+            return known.into();
+        }
+        let record = self.latest_record(request, time, revision);
+        let (written, reason) = match request.needs_timestamp() {
+            true => (time.written, MergeReason::Write),
+            false => (record.written_max(), MergeReason::TimestampedWrite),
+        };
+        VersionedWrite { record, mark: WriteMark::Time(written), reason }
+    }
+
+    /// Merges the changes of a request into the record of their only row, or into a bundle.
+    fn latest_record(&self, request: &PutRequest, time: WriteTime, revision: u32) -> Record {
+        let changes = request.mutation.changes.iter();
+        let record_of = |change| Record::Latest(self.latest_row(request, change, time, revision));
+        let merge = |mut all: Record, next| {
+            all.merge(&next);
+            all
+        };
+        if let Some(record) = request.only_row().and_then(|_| changes.clone().map(record_of).reduce(merge)) {
+            return record;
+        }
+        let (mut members, mut by_period) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for change in changes {
+            members.extend(row_of(change).map(|row| (row.clone(), record_of(change))));
+            if let ChangeKind::DeleteRange(range) = &change.kind
+                && !range.is_empty()
+            {
+                let written = change.timestamp.unwrap_or(time.written);
+                let suffix = key::tombstones_suffix(written, self.core.config.tombstone_period_bits);
+                by_period.entry(suffix).or_default().push((range, written));
+            }
+        }
+        members.extend(
+            by_period.into_iter().map(|(suffix, ranges)| (suffix, Record::RangeTombstones(union(&ranges)))),
+        );
+        Record::Bundle(Bundle::new(members, None))
+    }
+
+    fn latest_row(&self, request: &PutRequest, change: &Change, time: WriteTime, revision: u32) -> LwwRecord {
+        let (written, expires) = (change.timestamp.unwrap_or(time.written), expiry(change, time.wall));
+        let is_from_client = change.timestamp.is_some() && revision >= PARTITIONS_REVISION;
+        let host = if is_from_client { HostId::NONE } else { self.core.me() };
+        match (request.plain_value(change, revision), &change.kind) {
+            (Some(data), _) => {
+                LwwRecord::new(host, RecordValue { written, expires: data.as_ref().and(expires), data })
+            }
+            (None, ChangeKind::Write { cells, .. }) => {
+                LwwRecord { is_row: true, ..Row::from_cells(host, written, expires, cells).to_record() }
+            }
+            (None, _) => LwwRecord::row(host, &RecordValue { written, expires: None, data: None }),
+        }
+    }
+
+    /// Returns the local replica's timestamp of a key, if this node is a replica and it is at or after `since`.
+    pub(super) async fn written_locally_since(
+        &self,
+        target: &RequestTarget,
+        key: &Key,
+        since: Micros,
+        deadline: MonoTime,
+    ) -> Result<Option<Micros>, Box<ClusterError>> {
+        let (core, level) = (&*self.core, target.level);
+        if target.replicas.index_of(core.me()).is_none() {
+            return Ok(None);
+        }
+        let found = match core.local.store.written_since(target.address(key.as_bytes()), since) {
+            MaybeReady::Ready(found) => found.into_inner(),
+            MaybeReady::Pending(read) => boxed(timeout(&*core.runtime, core.remaining(deadline), read))
+                .await
+                .ok_or_else(|| not_started_error(level))?,
+        };
+        later_write(found).map_err(|error| {
+            let retry_after_ms = self.retry_after_ms();
+            rejection_error(&rejection_of(error, retry_after_ms), level, retry_after_ms)
+        })
+    }
+}

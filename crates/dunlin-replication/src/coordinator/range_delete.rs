@@ -1,0 +1,211 @@
+//! Deletion of ranges of rows.
+//!
+//! A `last_write_wins` table stores a range tombstone. In a `siblings` table that would delete writes which
+//! nobody has seen, so the range is read, and exactly the versions that were read are superseded.
+
+use super::errors::not_applied;
+use super::read_before_write::as_write_error;
+use super::sibling_write::PerRow;
+use super::{Coordinator, GetRequest, PutRequest};
+use crate::message::SiblingWrite;
+use crate::message::rows::RowWrite;
+use crate::quorum::is_local;
+use dunlin_types::error::WriteApplied;
+use dunlin_types::limits::RANGE_TOMBSTONES_MAX;
+use dunlin_types::mutation::{Change, ChangeKind};
+use dunlin_types::partition::{BundleMember, KeyRange, RangeTombstones, Slice};
+use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, Key, MonoTime, Record};
+use std::sync::Arc;
+
+/// Merges deletions of ranges, in O(n log n).
+pub(super) fn union(ranges: &[(&KeyRange, Hlc)]) -> RangeTombstones {
+    match ranges {
+        [] => RangeTombstones::default(),
+        [(range, written)] => RangeTombstones::new((*range).clone(), *written),
+        _ => {
+            let (first, second) = ranges.split_at(ranges.len() / 2);
+            let mut all = union(first);
+            all.merge(&union(second));
+            all
+        }
+    }
+}
+
+impl PutRequest {
+    /// Returns a read at the level of this write, or at ONE if that is ANY.
+    pub(super) fn read_of(&self, key: &Key, slice: Option<Slice>) -> GetRequest {
+        let consistency =
+            if self.consistency == Consistency::Any { Consistency::One } else { self.consistency };
+        GetRequest {
+            table: Arc::clone(&self.table),
+            key: key.clone(),
+            slice,
+            consistency,
+            timeout: self.timeout,
+            after: None,
+        }
+    }
+
+    /// Returns the range tombstones of the request, with `written` where the client gave no timestamp.
+    fn tombstones(&self, written: Hlc) -> RangeTombstones {
+        let ranges = self.mutation.changes.iter().filter_map(|change: &Change| match &change.kind {
+            ChangeKind::DeleteRange(range) => Some((range, change.timestamp.unwrap_or(written))),
+            _ => None,
+        });
+        union(&ranges.collect::<Vec<_>>())
+    }
+}
+
+/// Reads the ranges that a request deletes in a `siblings` table, one page at a time.
+pub(super) struct RangeReader<'a> {
+    request: &'a PutRequest,
+    /// The write to the rows that the request names, which already accounts for its ranges.
+    named: &'a SiblingWrite,
+    /// What has not been read yet.
+    remaining: Vec<KeyRange>,
+}
+
+impl<'a> RangeReader<'a> {
+    pub fn new(request: &'a PutRequest, named: &'a SiblingWrite) -> RangeReader<'a> {
+        let ranges = request.tombstones(Hlc::default());
+        RangeReader {
+            request,
+            named,
+            remaining: ranges.intervals().iter().map(|(range, _)| range.clone()).collect(),
+        }
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.remaining.is_empty()
+    }
+
+    /// Returns the deletions of the next page: of at most [`Slice::ROWS_MAX`] rows from each replica.
+    pub async fn next_page(
+        &mut self,
+        coordinator: &Coordinator,
+        deadline: MonoTime,
+    ) -> Result<PerRow<RowWrite>, Box<ClusterError>> {
+        let (request, ranges) = (self.request, std::mem::take(&mut self.remaining));
+        let timeout = coordinator.core.remaining(deadline);
+        if timeout.is_zero() {
+            let message = "the deletion of the range timed out: repeat it, or delete smaller ranges";
+            return Err(not_applied(ErrorCode::WriteTimeout, message, request.consistency));
+        }
+        let slice =
+            Slice::new(ranges.iter().filter_map(|range| range.intersection(&KeyRange::rows())).collect());
+        let read = GetRequest { timeout, ..request.read_of(&self.named.key, Some(slice)) };
+        let mut deletions = PerRow::new();
+        let Some(Record::Bundle(page)) = coordinator.read_for(request, &read).await? else {
+            return Ok(deletions);
+        };
+        self.remaining.extend(page.cut().into_iter().flat_map(|cut| cut.remaining(&ranges)));
+        for (suffix, record) in page.members().iter().filter(|(_, record)| !record.is_tombstone()) {
+            let key = request.key_of(suffix)?;
+            let is_named = self.named.rows.binary_search_by(|row| row.key.cmp(&key)).is_ok();
+            // Every page has the static row, whether it was asked for or not.
+            if !is_named && ranges.iter().any(|range| range.contains(suffix)) {
+                let context = Some(record.context());
+                deletions.push(RowWrite {
+                    key,
+                    value: None,
+                    is_row: true,
+                    is_partial: false,
+                    expires: None,
+                    context,
+                });
+            }
+        }
+        coordinator.core.runtime.yield_now().await;
+        Ok(deletions)
+    }
+
+    /// Returns the write of the named rows together with these deletions.
+    pub fn finish(&self, deletions: PerRow<RowWrite>) -> SiblingWrite {
+        let mut write = self.named.clone();
+        write.rows.extend(deletions);
+        write.rows.sort_by(|a, b| a.key.cmp(&b.key));
+        write
+    }
+}
+
+impl Coordinator {
+    /// Performs a client read on behalf of a write, and reports its failure as that of the write.
+    pub(super) async fn read_for(
+        &self,
+        write: &PutRequest,
+        read: &GetRequest,
+    ) -> Result<Option<Record>, Box<ClusterError>> {
+        let found = self.get(read).await.map_err(|error| as_write_error(error, write.consistency))?;
+        found.map(|found| found.decode()).transpose().map_err(|error| {
+            not_applied(
+                ErrorCode::WriteFailure,
+                format!("the read before the write failed: {error}"),
+                write.consistency,
+            )
+        })
+    }
+
+    /// Applies a request that deletes ranges of a `siblings` table. Each page is one atomic write; the last one
+    /// includes the `named` rows and has the request id.
+    pub(super) async fn put_with_ranges(
+        &self,
+        request: &PutRequest,
+        named: &SiblingWrite,
+        deadline: MonoTime,
+    ) -> Result<(), Box<ClusterError>> {
+        let (mut reader, mut has_applied) = (RangeReader::new(request, named), false);
+        let pages = async {
+            loop {
+                let rows = reader.next_page(self, deadline).await?;
+                let write = match reader.is_done() {
+                    true => reader.finish(rows),
+                    false => SiblingWrite { rows, key: named.key.clone(), request_id: None, ..*named },
+                };
+                if !write.rows.is_empty() {
+                    self.put_siblings(&write, &request.table, deadline).await?;
+                    has_applied = true;
+                }
+                if reader.is_done() {
+                    return Ok(());
+                }
+            }
+        };
+        pages.await.map_err(|mut error: Box<ClusterError>| {
+            if has_applied {
+                error.applied = Some(WriteApplied::Maybe);
+            }
+            error
+        })
+    }
+
+    /// Fails with TOO_LARGE if a request would raise the number of range tombstones of a partition beyond the
+    /// limit. Only the nearest replica is asked, and if it does not respond soon, the request is accepted.
+    pub(super) async fn check_range_tombstones(
+        &self,
+        request: &PutRequest,
+        prefix: &Key,
+        written: Hlc,
+    ) -> Result<(), Box<ClusterError>> {
+        if request.ranges().all(|range| *range == KeyRange::partition()) {
+            return Ok(());
+        }
+        let slice = Slice { rows: 1, ..Slice::new([KeyRange::rows()].into()) };
+        let consistency =
+            if is_local(request.consistency) { Consistency::LocalOne } else { Consistency::One };
+        let read =
+            GetRequest { consistency, timeout: request.timeout / 4, ..request.read_of(prefix, Some(slice)) };
+        let Ok(Some(Record::Bundle(stored))) = self.read_for(request, &read).await else { return Ok(()) };
+        let mut all = RangeTombstones::default();
+        stored.records().filter_map(Record::range_tombstones).for_each(|period| all.merge(period));
+        let before = all.intervals().len();
+        all.merge(&request.tombstones(written));
+        if all.intervals().len() <= before.max(RANGE_TOMBSTONES_MAX) {
+            return Ok(());
+        }
+        let message = format!(
+            "the partition would have more than {RANGE_TOMBSTONES_MAX} deleted ranges: delete single rows, or \
+             one range that covers several earlier ones"
+        );
+        Err(not_applied(ErrorCode::TooLarge, message, request.consistency))
+    }
+}

@@ -1,0 +1,132 @@
+//! The effect of a write on the siblings of one row: what it supersedes, and which cells it inherits.
+
+use crate::large_siblings::{LargeSiblingSets, SiblingSetSize};
+use crate::message::SiblingWrite;
+use crate::message::rows::RowWrite;
+use dunlin_types::error::WriteApplied;
+use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
+use dunlin_types::record::{LwwRecord, SiblingSet};
+use dunlin_types::row::{MARKER, Row, sibling_rows};
+use dunlin_types::trim::ValueKind;
+use dunlin_types::{ClusterError, Context, Dot, ErrorCode, Hlc, RecordValue, TableDef};
+
+/// State of a row on other replicas, as read before a write.
+pub(super) enum PriorState {
+    /// The other replicas were not queried, or do not have the row.
+    Nothing,
+    /// Versions and write times of the siblings on the other replicas, without their values. A write without
+    /// a causal context supersedes these versions.
+    Versions(SiblingSet),
+    /// Full rows of the other replicas, from which the write inherits the cells that it does not set.
+    Rows(SiblingSet),
+}
+
+impl PriorState {
+    /// Merges the rows that were read into the local siblings. Returns the latest write time on any replica.
+    pub fn merge_into(&self, set: &mut SiblingSet) -> Hlc {
+        match self {
+            PriorState::Nothing => {}
+            PriorState::Versions(versions) => return set.written_max().max(versions.written_max()),
+            PriorState::Rows(rows) => set.merge(rows),
+        }
+        set.written_max()
+    }
+}
+
+/// A new version of a row.
+pub(super) struct RowUpdate {
+    /// Versions that it replaces.
+    pub supersedes: Context,
+    dot: Dot,
+    value: RecordValue,
+    /// Whether the value is a row in a table of plain values.
+    is_tagged: bool,
+}
+
+impl RowUpdate {
+    /// Returns the version that `write` adds to `set`. `written` must be later than every sibling: write times
+    /// distinguish a row's own cells from inherited ones, and order deletions after the cells they remove.
+    pub fn new(table: &TableDef, write: &RowWrite, set: &SiblingSet, dot: Dot, written: Hlc) -> RowUpdate {
+        let supersedes = write.context.as_ref().unwrap_or(set.seen()).clone();
+        let value = RecordValue { written, expires: write.expires, data: write.value.clone() };
+        let is_row = write.is_row || write.omits_columns(table) || write.omits_added_cells(set, table);
+        if !is_row || value.data.is_none() {
+            return RowUpdate { supersedes, dot, value, is_tagged: false };
+        }
+        let own = LwwRecord { host: dot.actor.host, value, is_row: write.is_row };
+        let value = own.to_row().map_or(own.value, |mut row| {
+            row.fill_from(inherited_cells(table, set, &supersedes, written));
+            row.to_record().value
+        });
+        RowUpdate { supersedes, dot, value, is_tagged: table.value_kind == ValueKind::Plain }
+    }
+
+    /// Returns the size of the siblings in `set` that survive the update of `row`, and reports the row's new
+    /// size to `large`. Fails with TOO_MANY_SIBLINGS if it would exceed the limit on count or total size.
+    pub fn check_limits(
+        &self,
+        write: &SiblingWrite,
+        row: &RowWrite,
+        set: &SiblingSet,
+        large: &LargeSiblingSets,
+    ) -> Result<SiblingSetSize, Box<ClusterError>> {
+        let size = |value: &RecordValue| value.data.as_ref().map_or(0, |data| data.len());
+        let surviving = set.values().iter().filter(|(dot, _)| !self.supersedes.covers(*dot));
+        let (siblings, bytes) = surviving.fold((0, 0), |(n, sum), (_, left)| (n + 1, sum + size(left)));
+        let all = SiblingSetSize { siblings: siblings + 1, bytes: bytes + size(&self.value) };
+        large.record(write.table, &row.key, all);
+        // Only surviving siblings count, so a write that supersedes them all is always accepted and can
+        // resolve a key that has reached the limits.
+        if siblings >= SIBLINGS_MAX || (siblings > 0 && all.bytes > SIBLINGS_BYTES_MAX) {
+            let mut error = too_many_siblings(set);
+            // Contexts in responses belong to the last row. That of another row would supersede unread versions.
+            error.context = write.rows.last().filter(|last| last.key == row.key).map(|_| set.seen().clone());
+            return Err(error);
+        }
+        Ok(SiblingSetSize { siblings, bytes })
+    }
+
+    /// Adds the version to the local siblings of the replica that is its actor; see [`SiblingSet::write`].
+    pub fn apply(self, set: &mut SiblingSet) {
+        set.write(&self.supersedes, self.dot.actor, self.dot.counter, self.value);
+        if self.is_tagged {
+            set.tag_row(self.dot);
+        }
+    }
+
+    /// Returns the version without its siblings; see [`SiblingSet::detached`].
+    pub fn detached(self) -> SiblingSet {
+        let mut set = SiblingSet::detached(&self.supersedes, self.dot, self.value);
+        if self.is_tagged {
+            set.tag_row(self.dot);
+        }
+        set
+    }
+}
+
+/// Returns the cells that complete a partial write: those of the siblings covered by `seen`, or of all current
+/// siblings if the covered ones have since been replaced.
+fn inherited_cells(table: &TableDef, set: &SiblingSet, seen: &Context, now: Hlc) -> Row {
+    let has_seen_sibling = set.values().iter().any(|(dot, _)| seen.covers(*dot));
+    let mut before = Row::default();
+    for ((dot, _), sibling) in set.values().iter().zip(sibling_rows(set, table.value_kind, now)) {
+        if !has_seen_sibling || seen.covers(*dot) {
+            before.combine(sibling, now);
+        }
+    }
+    // Dropped columns are left out. One beyond the newest that this node knows may have been added since.
+    let newest = table.columns().iter().map(|column| column.id).max();
+    before.retain_columns(|id| id == MARKER || Some(id) > newest || table.column_by_id(id).is_some());
+    before
+}
+
+fn too_many_siblings(set: &SiblingSet) -> Box<ClusterError> {
+    let message = format!(
+        "the key has {} siblings, too many or too large to add another; read the key, merge the siblings, \
+         and write the result with the returned context",
+        set.values().len()
+    );
+    let mut error = ClusterError::new(ErrorCode::TooManySiblings, message);
+    error.applied = Some(WriteApplied::No);
+    Box::new(error)
+}

@@ -1,0 +1,193 @@
+//! Conversion of a mutation of a `siblings` table into one write for each row.
+//!
+//! Timestamps do not order writes in such a table, so several changes of one row apply in statement order.
+
+use super::PutRequest;
+use super::mutation::{expiry, row_of};
+use crate::message::rows::{RowWrite, has_added_columns};
+use crate::message::{CoordinateRequest, SiblingWrite};
+use bytes::Bytes;
+use dunlin_types::limits::{MUTATION_CHANGES_MAX, MUTATION_SIBLING_ROWS_MAX};
+use dunlin_types::mutation::{Change, ChangeKind};
+use dunlin_types::partition::{Bundle, key};
+use dunlin_types::record::SiblingSet;
+use dunlin_types::row::{MARKER, Row};
+use dunlin_types::trim::ValueKind;
+use dunlin_types::{ClusterError, Context, HostId, Key, Micros, Record, TableDef};
+use smallvec::{SmallVec, smallvec};
+use std::collections::BTreeMap;
+
+/// One item for each row of a [`SiblingWrite`], in the same order.
+pub(super) type PerRow<T> = SmallVec<[T; 1]>;
+
+impl PutRequest {
+    /// Returns the write to the rows that the request names. Other rows in its ranges have yet to be read.
+    pub(super) fn sibling_write(
+        &self,
+        wall: Micros,
+        revision: u32,
+    ) -> Result<SiblingWrite, Box<ClusterError>> {
+        let key = self.key()?;
+        let rows = match (&self.mutation.changes[..], self.only_row()) {
+            ([change], Some(row)) => smallvec![self.row_write(key.clone(), row, &[change], wall, revision)],
+            _ => {
+                let mut rows = PerRow::new();
+                for (row, changes) in self.changes_by_row()? {
+                    rows.push(self.row_write(self.key_of(row)?, row, &changes, wall, revision));
+                }
+                rows
+            }
+        };
+        let PutRequest { request_id, consistency, durability, .. } = *self;
+        Ok(SiblingWrite { table: self.table.id, key, rows, request_id, consistency, durability })
+    }
+
+    /// Returns the changes of each named row, from the last deletion of a range around it.
+    fn changes_by_row(&self) -> Result<BTreeMap<&Bytes, Vec<&Change>>, Box<ClusterError>> {
+        let changes = &self.mutation.changes;
+        let mut by_row: BTreeMap<_, _> =
+            changes.iter().filter_map(row_of).map(|row| (row, Vec::new())).collect();
+        let what = "the write to one partition of a table with siblings";
+        self.check_size(what, by_row.len() + self.ranges().count(), MUTATION_SIBLING_ROWS_MAX, "rows")?;
+        for change in changes {
+            match &change.kind {
+                ChangeKind::Write { row, .. } | ChangeKind::DeleteRow { row } => {
+                    by_row.entry(row).or_default().push(change)
+                }
+                ChangeKind::DeleteRange(range) => {
+                    for (_, of_row) in by_row.iter_mut().filter(|(row, _)| range.contains(row)) {
+                        of_row.clear();
+                        of_row.push(change);
+                    }
+                }
+            }
+        }
+        Ok(by_row)
+    }
+
+    fn row_write(
+        &self,
+        key: Key,
+        suffix: &[u8],
+        changes: &[&Change],
+        wall: Micros,
+        revision: u32,
+    ) -> RowWrite {
+        // One upsert makes the combined write an upsert.
+        let context = changes.iter().try_fold(Context::new(), |mut all, change| {
+            all.join(change.context.as_ref()?);
+            Some(all)
+        });
+        let is_row = self.table.value_kind == ValueKind::Row;
+        let mut write = RowWrite { key, value: None, is_row, is_partial: false, expires: None, context };
+        let Some(last @ Change { kind: ChangeKind::Write { .. }, .. }) = changes.last() else { return write };
+        match self.plain_value(last, revision).filter(|_| changes.len() == 1 || self.is_plain_only(revision))
+        {
+            Some(value) => (write.expires, write.value) = (value.as_ref().and(expiry(last, wall)), value),
+            None => {
+                let row = combine(&self.table, suffix, changes, wall).to_record().value;
+                (write.value, write.expires, write.is_row) = (row.data, row.expires, true);
+            }
+        }
+        RowWrite { is_partial: write.omits_columns(&self.table), ..write }
+    }
+}
+
+/// Returns the cells that successive changes leave in a row. They all have one write time, which is therefore
+/// not encoded, and becomes that of the version.
+fn combine(table: &TableDef, suffix: &[u8], changes: &[&Change], wall: Micros) -> Row {
+    let mut row = Row::default();
+    for change in changes.iter().rev() {
+        let row_of = |cells| Row::from_cells(HostId::NONE, Micros(0), expiry(change, wall), cells);
+        let ChangeKind::Write { cells, .. } = &change.kind else {
+            let columns = if suffix == [key::STATICS] { table.statics() } else { table.regulars() };
+            let mut deleted: Vec<_> =
+                columns.iter().map(|column| (column.id, None)).chain([(MARKER, None)]).collect();
+            deleted.sort_unstable();
+            row.fill_from(row_of(&deleted));
+            break;
+        };
+        row.fill_from(row_of(cells));
+    }
+    row
+}
+
+impl SiblingWrite {
+    /// Converts a write of one key of a table with the given kind of values.
+    pub(crate) fn from_single(request: CoordinateRequest, kind: ValueKind) -> SiblingWrite {
+        let CoordinateRequest { table, key, value, expires, context, request_id, consistency, durability } =
+            request;
+        let is_row = kind == ValueKind::Row;
+        let rows =
+            smallvec![RowWrite { key: key.clone(), value, is_row, is_partial: false, expires, context }];
+        SiblingWrite { table, key, rows, request_id, consistency, durability }
+    }
+
+    /// Returns the message that every protocol revision understands, if it can express this write.
+    pub(super) fn to_single(&self, table: &TableDef) -> Option<CoordinateRequest> {
+        let [row] = &self.rows[..] else { return None };
+        if self.is_bundle() || row.is_row != (table.value_kind == ValueKind::Row) || has_added_columns(table)
+        {
+            return None;
+        }
+        let RowWrite { key, value, expires, context, .. } = row.clone();
+        let SiblingWrite { table, request_id, consistency, durability, .. } = *self;
+        Some(CoordinateRequest { table, key, value, expires, context, request_id, consistency, durability })
+    }
+
+    fn is_bundle(&self) -> bool {
+        !matches!(&self.rows[..], [row] if row.key == self.key)
+    }
+
+    /// Returns whether a write from another node names distinct rows of one partition.
+    pub(super) fn is_valid(&self, table: &TableDef) -> bool {
+        let prefix_of = |row| match key::split(row) {
+            Some((prefix, [key::STATICS] | [key::ROW, ..])) => Some(prefix),
+            _ => None,
+        };
+        if !self.is_bundle() {
+            return !table.is_clustered() || prefix_of(self.key.as_bytes()).is_some();
+        }
+        table.is_clustered()
+            && (1..=MUTATION_CHANGES_MAX).contains(&self.rows.len())
+            && self.rows.is_sorted_by(|a, b| a.key < b.key)
+            && self.rows.iter().all(|row| prefix_of(row.key.as_bytes()) == Some(self.key.as_bytes()))
+    }
+
+    /// Returns the suffixes of the rows if they are written as a bundle, and none otherwise.
+    pub(super) fn members(&self) -> Vec<Bytes> {
+        if self.is_bundle() { self.rows.iter().map(RowWrite::suffix).collect() } else { Vec::new() }
+    }
+
+    /// Returns the context that the client sent for the last row.
+    pub(super) fn last_context(&self) -> Option<&Context> {
+        self.rows.last()?.context.as_ref()
+    }
+
+    /// Returns the siblings of one of the rows in a record under this write's key.
+    pub(super) fn siblings_in<'a>(record: &'a Record, row: &RowWrite) -> Option<&'a SiblingSet> {
+        match record {
+            Record::Siblings(set) => Some(set),
+            Record::Bundle(bundle) => SiblingWrite::siblings_in(bundle.get(&row.suffix())?, row),
+            _ => None,
+        }
+    }
+
+    /// Splits a record under this write's key into the siblings of each row.
+    pub(super) fn split(&self, record: Option<Record>) -> PerRow<SiblingSet> {
+        if let Some(Record::Siblings(set)) = record {
+            return smallvec![set];
+        }
+        let of = |row| SiblingWrite::siblings_in(record.as_ref()?, row).cloned();
+        self.rows.iter().map(|row| of(row).unwrap_or_default()).collect()
+    }
+
+    /// Combines the siblings of each row into a record under this write's key.
+    pub(super) fn join(&self, mut sets: PerRow<SiblingSet>) -> Record {
+        if !self.is_bundle() {
+            return Record::Siblings(sets.pop().unwrap_or_default());
+        }
+        let members = self.rows.iter().map(RowWrite::suffix).zip(sets.into_iter().map(Record::Siblings));
+        Record::Bundle(Bundle::new(members.collect(), None))
+    }
+}

@@ -1,0 +1,87 @@
+//! Writes to rows of a `siblings` table, before their versions are assigned.
+
+use bytes::Bytes;
+use dunlin_types::partition::key::{self, STATICS};
+use dunlin_types::record::SiblingSet;
+use dunlin_types::row::{MARKER, PLAIN_COLUMN, RawRow, RawValue};
+use dunlin_types::schema::ColumnId;
+use dunlin_types::trim::ValueKind;
+use dunlin_types::{Context, Dot, HostId, Key, Micros, TableDef};
+use serde::{Deserialize, Serialize};
+
+/// A write to one row of a `siblings` table.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct RowWrite {
+    /// Storage key of the row.
+    pub key: Key,
+    /// Value to store; `None` writes a tombstone.
+    pub value: Option<Bytes>,
+    /// Whether the value is an encoded row rather than a plain value.
+    pub is_row: bool,
+    /// Whether the sender's schema has a column that the write does not set. The receiver's may lack it.
+    pub is_partial: bool,
+    /// Expiry time of the value, if it has a TTL.
+    pub expires: Option<Micros>,
+    /// Causal context that the client has read; `None` makes the write an upsert.
+    pub context: Option<Context>,
+}
+
+impl RowWrite {
+    /// Returns the columns that the write sets or deletes, in ascending order.
+    pub(crate) fn columns(&self) -> impl Iterator<Item = ColumnId> {
+        let plain = [MARKER, PLAIN_COLUMN].into_iter().filter(|_| !self.is_row);
+        plain.chain(columns_of(self.value.as_deref().filter(|_| self.is_row)))
+    }
+
+    /// Returns whether the write leaves a value column of the row as it is.
+    pub(crate) fn omits_columns(&self, table: &TableDef) -> bool {
+        let all = if self.is_static(table) { table.statics() } else { table.regulars() };
+        let is_value = |id: &ColumnId| table.column_by_id(*id).is_some_and(|column| !column.kind.is_key());
+        self.value.is_some() && (self.is_partial || self.columns().filter(is_value).count() < all.len())
+    }
+
+    /// Returns whether the write inherits cells, or the row marker, from the versions that it supersedes.
+    pub(crate) fn inherits(&self, table: &TableDef) -> bool {
+        let omits_marker = self.columns().next() != Some(MARKER) && !self.is_static(table);
+        self.value.is_some() && (omits_marker || self.omits_columns(table))
+    }
+
+    /// Returns whether a sibling has a cell of an added column that the write does not set, even if `table` is
+    /// from before that column was added.
+    pub(crate) fn omits_added_cells(&self, set: &SiblingSet, table: &TableDef) -> bool {
+        self.value.is_some() && added_cells(set, table).any(|(_, id)| !self.columns().any(|own| own == id))
+    }
+
+    /// Returns the key suffix of the row, which must be of a table with clustering columns.
+    pub(crate) fn suffix(&self) -> Bytes {
+        self.key.bytes().slice_ref(key::split(self.key.as_bytes()).unwrap_or_default().1)
+    }
+
+    fn is_static(&self, table: &TableDef) -> bool {
+        table.is_clustered() && matches!(key::split(self.key.as_bytes()), Some((_, [STATICS])))
+    }
+}
+
+/// Returns whether the table has a column that was added after its creation.
+pub(crate) fn has_added_columns(table: &TableDef) -> bool {
+    table.columns().iter().any(|column| is_added(table, column.id))
+}
+
+/// Returns the sibling and column of each cell whose column was added after the table's creation.
+pub(crate) fn added_cells(set: &SiblingSet, table: &TableDef) -> impl Iterator<Item = (Dot, ColumnId)> {
+    let rows =
+        set.values().iter().filter(|(dot, _)| table.value_kind == ValueKind::Row || set.is_tagged(*dot));
+    let cells = rows.flat_map(|(dot, value)| columns_of(value.data.as_deref()).map(|id| (*dot, id)));
+    cells.filter(|(_, id)| is_added(table, *id))
+}
+
+/// Key columns get the highest ids at creation and are never dropped, so every version of the schema agrees.
+fn is_added(table: &TableDef, id: ColumnId) -> bool {
+    table.primary_key().iter().all(|column| column.id < id)
+}
+
+/// Returns the columns of an encoded row, as far as it is well-formed.
+fn columns_of(data: Option<&[u8]>) -> impl Iterator<Item = ColumnId> {
+    let mut row = RawRow::open(RawValue { host: HostId::NONE, written: Micros(0), expires: None, data }).ok();
+    std::iter::from_fn(move || Some(row.as_mut()?.next_cell().ok()??.0))
+}
