@@ -7,7 +7,8 @@ use dunlin_cql::binds::BoundValue;
 use dunlin_cql::reply::{CqlReply, ReplyReader};
 use dunlin_cql::value::{value_bytes, value_literal_from_text, value_text};
 use dunlin_cql::{Literal, SessionState, Splitter};
-use dunlin_native::frame::{self, NativeFrameError};
+use dunlin_native::FrameCompression;
+use dunlin_native::frame::{self, FrameFormat, NativeFrameError};
 use dunlin_native::request::DecodedRequest;
 use dunlin_replication::hints::segment::{HEADER_BYTES, HintSegmentReader, header, put_hint};
 use dunlin_replication::message::{
@@ -289,11 +290,17 @@ const NATIVE_BYTES_MAX: usize = 1 << 20;
 
 /// Decodes input from a native protocol client into frames and requests.
 fn native_request(data: &[u8]) {
+    let mut format = FrameFormat::default();
     let mut input = BytesMut::from(data);
     loop {
         let before = input.len();
-        match frame::take(&mut input, NATIVE_BYTES_MAX) {
-            Ok(Some(frame)) => drop(DecodedRequest::read(frame, NATIVE_BYTES_MAX)),
+        match frame::take(&mut input, &mut format, NATIVE_BYTES_MAX) {
+            Ok(Some(frame)) => {
+                for algorithm in FrameCompression::ALL {
+                    format.compression = Some(algorithm);
+                    drop(DecodedRequest::read(frame.clone(), format, NATIVE_BYTES_MAX));
+                }
+            }
             Ok(None) => return,
             Err(NativeFrameError::TooLong { length, max, .. }) => {
                 assert!(length > max);
@@ -317,10 +324,11 @@ fn native_seeds() -> Vec<Vec<u8>> {
     let batch = b"\x01\0\x02\0\0\0\0\x01x\0\0\x01\0\x01\x05\0\x01\xff\xff\xff\xff\0\x04\0";
     // Encode a compressed response frame, then patch its version byte to make it a request.
     let mut packed = Vec::new();
-    frame::put(&mut packed, (1, 0x09, 0), true, |out| {
+    let format = FrameFormat { compression: Some(FrameCompression::Lz4), ..FrameFormat::default() };
+    frame::put(&mut packed, (1, 0x09, 0), format, |out| {
         out.extend_from_slice(&[&[0, 0, 4, 0][..], &[b' '; 1024]].concat())
     });
-    packed[0] = frame::VERSION;
+    packed[0] = format.version().number();
     vec![
         [request(0x05, 0, b""), request(0x01, 0, startup)].concat(),
         request(0x07, 0x02, query),

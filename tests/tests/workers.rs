@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real time, files and threads")]
 
-use dunlin_native::frame::{self, HEADER_BYTES};
+use dunlin_native::frame::{self, FrameFormat, HEADER_BYTES};
 use dunlin_native::request::opcode::{EXECUTE, PREPARE, QUERY, REGISTER, STARTUP};
 use dunlin_native::wire::{put_bytes, put_short, put_string_list};
 use dunlin_tests::cluster::{LocalCluster, RawTextConnection, TIMEOUT, scrape, statement, wait_until};
@@ -34,9 +34,9 @@ impl RawNativeConnection {
 
     fn send(&mut self, stream: i16, opcode: u8, body: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = Vec::new();
-        frame::put(&mut bytes, (stream, opcode, 0), false, body);
+        frame::put(&mut bytes, (stream, opcode, 0), FrameFormat::default(), body);
         // The first byte of a request is the version without the response bit.
-        bytes[0] = frame::VERSION;
+        bytes[0] = FrameFormat::default().version().number();
         self.0.write_all(&bytes).expect("the request is sent");
     }
 

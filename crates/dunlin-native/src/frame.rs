@@ -1,18 +1,15 @@
 //! Native protocol framing (section 2): message length, stream id and compression (section 5).
 
-use crate::wire::Malformed;
+use crate::compression::FrameCompression;
+use crate::version::ProtocolVersion;
 use bytes::{Buf, Bytes, BytesMut};
 
-/// The supported native protocol version.
-pub const VERSION: u8 = 4;
 /// Size of a frame header in bytes.
 pub const HEADER_BYTES: usize = 9;
 /// Highest bit of the version byte; set in response frames.
 const RESPONSE_BIT: u8 = 0x80;
 /// Minimum body size for compression; shorter bodies are sent uncompressed.
 const COMPRESSED_BYTES_MIN: usize = 512;
-/// Maximum LZ4 expansion: decompressed bytes per compressed byte.
-const LZ4_RATIO_MAX: usize = 255;
 
 /// Bits of a header's flags (section 2.2).
 pub mod flags {
@@ -24,6 +21,22 @@ pub mod flags {
     pub const PAYLOAD: u8 = 0x04;
     /// Warnings precede the message.
     pub const WARNING: u8 = 0x08;
+}
+
+/// The protocol version and compression of a connection's frames.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct FrameFormat {
+    /// Version of the client's first frame, or `None` before that frame.
+    pub negotiated: Option<ProtocolVersion>,
+    /// Compression that the client chose in `STARTUP`.
+    pub compression: Option<FrameCompression>,
+}
+
+impl FrameFormat {
+    /// Returns the negotiated version, or the latest if there is none yet.
+    pub fn version(self) -> ProtocolVersion {
+        self.negotiated.unwrap_or(ProtocolVersion::LATEST)
+    }
 }
 
 /// A request frame whose body is not yet decompressed or decoded.
@@ -44,12 +57,15 @@ pub struct NativeFrame {
 pub enum NativeFrameError {
     /// Unsupported protocol version. Drivers match this message text before they try a lower version.
     #[error(
-        "Invalid or unsupported protocol version ({version}); the lowest supported version is 4 and the greatest is 4"
+        "Invalid or unsupported protocol version ({version}); the lowest supported version is 3 and the greatest is 4"
     )]
     Version {
         /// The version byte received.
         version: u8,
     },
+    /// A frame has another version than the connection's first frame.
+    #[error("the protocol version must be the same in all frames of a connection")]
+    VersionChanged,
     /// The client sent a response frame.
     #[error("expected a request frame, but received a response frame")]
     NotRequest,
@@ -73,25 +89,33 @@ impl NativeFrameError {
     pub fn stream(self) -> i16 {
         match self {
             NativeFrameError::TooLong { stream, .. } => stream,
-            NativeFrameError::Version { .. } | NativeFrameError::NotRequest => 0,
+            NativeFrameError::Version { .. }
+            | NativeFrameError::VersionChanged
+            | NativeFrameError::NotRequest => 0,
         }
     }
 }
 
 /// Removes the next frame from `input`, or returns `None` if it is incomplete. Allocates nothing for the
-/// length that a header declares.
+/// length that a header declares. The first frame sets the version in `format`.
 ///
 /// # Errors
 ///
-/// Fails if the frame is a response, has an unsupported version, or declares a body longer than `bytes_max`.
-pub fn take(input: &mut BytesMut, bytes_max: usize) -> Result<Option<NativeFrame>, NativeFrameError> {
+/// Fails if the frame is a response, has an unsupported or changed version, or declares a body longer than
+/// `bytes_max`.
+pub fn take(
+    input: &mut BytesMut,
+    format: &mut FrameFormat,
+    bytes_max: usize,
+) -> Result<Option<NativeFrame>, NativeFrameError> {
     let Some(&first) = input.first() else { return Ok(None) };
     // Check the version before waiting for a full header: versions 1 and 2 have a shorter one.
     if first & RESPONSE_BIT != 0 {
         return Err(NativeFrameError::NotRequest);
     }
-    if first != VERSION {
-        return Err(NativeFrameError::Version { version: first });
+    let version = ProtocolVersion::from_number(first).ok_or(NativeFrameError::Version { version: first })?;
+    if *format.negotiated.get_or_insert(version) != version {
+        return Err(NativeFrameError::VersionChanged);
     }
     let Some(header) = input.get(..HEADER_BYTES) else { return Ok(None) };
     let [_, flags, high, low, opcode, length @ ..] = header else { return Ok(None) };
@@ -108,51 +132,33 @@ pub fn take(input: &mut BytesMut, bytes_max: usize) -> Result<Option<NativeFrame
     Ok(Some(NativeFrame { flags, stream, opcode, body: input.split_to(length).freeze() }))
 }
 
-/// Decompresses the LZ4 body of a frame.
-///
-/// # Errors
-///
-/// Fails if the body is malformed or its decompressed size exceeds `bytes_max`.
-pub fn decompress(body: &Bytes, bytes_max: usize) -> Result<Bytes, Malformed> {
-    let malformed = Malformed("compressed body");
-    let mut block = &body[..];
-    let length = block.try_get_u32().map_err(|_| malformed.clone())? as usize;
-    // Validate the declared length before allocating for it.
-    if length > bytes_max || length > block.len().saturating_mul(LZ4_RATIO_MAX) {
-        return Err(malformed);
-    }
-    if length == 0 {
-        return Ok(Bytes::new());
-    }
-    match lz4_flex::block::decompress(block, length) {
-        Ok(body) if body.len() == length => Ok(body.into()),
-        _ => Err(malformed),
-    }
-}
-
 /// Appends a response frame to `out`; `write` appends its body.
 pub fn put(
     out: &mut Vec<u8>,
     (stream, opcode, mut flags): (i16, u8, u8),
-    compress: bool,
+    format: FrameFormat,
     write: impl FnOnce(&mut Vec<u8>),
 ) {
     let start = out.len();
     // Reserve the header now and fill it in once the body length is known.
     out.resize(start + HEADER_BYTES, 0);
     write(out);
-    let mut length = out.len() - start - HEADER_BYTES;
-    if compress && length >= COMPRESSED_BYTES_MIN {
-        let body = out.split_off(start + HEADER_BYTES);
-        out.extend_from_slice(
-            &u32::try_from(length).expect("the response length fits in a u32").to_be_bytes(),
-        );
-        out.extend_from_slice(&lz4_flex::block::compress(&body));
-        length = out.len() - start - HEADER_BYTES;
+    let body = start + HEADER_BYTES;
+    let compression = format.compression.filter(|_| out.len() - body >= COMPRESSED_BYTES_MIN);
+    if let Some(compressed) = compression.and_then(|algorithm| algorithm.compress(&out[body..])) {
+        out.truncate(body);
+        out.extend_from_slice(&compressed);
         flags |= flags::COMPRESSED;
     }
+    let length = out.len() - body;
     let [high, low] = stream.to_be_bytes();
-    out[start..start + 5].copy_from_slice(&[VERSION | RESPONSE_BIT, flags, high, low, opcode]);
+    out[start..start + 5].copy_from_slice(&[
+        format.version().number() | RESPONSE_BIT,
+        flags,
+        high,
+        low,
+        opcode,
+    ]);
     let length = u32::try_from(length).expect("the response length fits in a u32");
     out[start + 5..start + HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
 }
@@ -161,6 +167,20 @@ pub fn put(
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    fn take(input: &mut BytesMut, bytes_max: usize) -> Result<Option<NativeFrame>, NativeFrameError> {
+        super::take(input, &mut FrameFormat::default(), bytes_max)
+    }
+
+    #[test]
+    fn first_frame_sets_the_version_of_requests_and_responses() {
+        let (mut format, mut out) = (FrameFormat::default(), Vec::new());
+        let mut input = BytesMut::from(&[3, 0, 0, 1, 5, 0, 0, 0, 0, 4][..]);
+        assert!(super::take(&mut input, &mut format, 100).unwrap().is_some());
+        assert_eq!(super::take(&mut input, &mut format, 100), Err(NativeFrameError::VersionChanged));
+        put(&mut out, (1, 2, 0), format, |_| {});
+        assert_eq!(out, [0x83, 0, 0, 1, 2, 0, 0, 0, 0]);
+    }
 
     #[test]
     fn frame_is_returned_only_when_complete() {
@@ -191,15 +211,15 @@ mod tests {
         let claims = [4, 0, 0, 1, 7, 0x10, 0, 0, 0];
         let error = take(&mut BytesMut::from(&claims[..]), 1 << 20).unwrap_err();
         assert_eq!(error, NativeFrameError::TooLong { length: 1 << 28, max: 1 << 20, stream: 1 });
-        let bomb = Bytes::from_static(&[0, 0xff, 0xff, 0xff, 1, 2, 3]);
-        assert_eq!(decompress(&bomb, usize::MAX), Err(Malformed("compressed body")));
     }
 
     proptest! {
         #[test]
-        fn compression_round_trips(body in prop::collection::vec(0u8..4, 0..3000), stream: i16) {
+        fn compression_round_trips(body in prop::collection::vec(0u8..4, 0..3000), stream: i16, choice in 0..2usize) {
+            let algorithm = FrameCompression::ALL[choice];
+            let format = FrameFormat { compression: Some(algorithm), ..FrameFormat::default() };
             let mut out = vec![1, 2, 3];
-            put(&mut out, (stream, 8, 0), true, |out| out.extend_from_slice(&body));
+            put(&mut out, (stream, 8, 0), format, |out| out.extend_from_slice(&body));
             prop_assert_eq!(&out[..3], [1, 2, 3]);
             let mut frame = BytesMut::from(&out[3..]);
             prop_assert_eq!(frame[0], 0x84);
@@ -207,7 +227,7 @@ mod tests {
             let frame = take(&mut frame, 4000).unwrap().unwrap();
             let shown = match frame.flags & flags::COMPRESSED {
                 0 => frame.body,
-                _ => decompress(&frame.body, 4000).unwrap(),
+                _ => algorithm.decompress(&frame.body, 4000).unwrap(),
             };
             prop_assert_eq!(&shown[..], &body[..]);
         }
@@ -215,7 +235,6 @@ mod tests {
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>) {
             let _ = take(&mut BytesMut::from(&bytes[..]), 1000);
-            let _ = decompress(&bytes.into(), 1000);
         }
     }
 }

@@ -1,16 +1,20 @@
-//! Server-side codec for Cassandra's native protocol, version 4: decodes requests and encodes responses.
+//! Server-side codec for Cassandra's native protocol, versions 3 and 4.
 //!
 //! The crate is pure: no I/O, no schema, no execution. It follows `native_protocol_v4.spec` of Apache
 //! Cassandra; the comments cite its sections. Start with [`frame`] (framing), then [`request`] and
 //! [`response`].
 
 pub mod column;
+pub mod compression;
 pub mod frame;
 pub mod request;
 pub mod response;
+pub mod version;
 pub mod wire;
 
 pub use column::{Column, ColumnSpecs, ColumnType};
-pub use frame::{NativeFrame, NativeFrameError};
+pub use compression::FrameCompression;
+pub use frame::{FrameFormat, NativeFrame, NativeFrameError};
 pub use request::{NativeRequest, RequestError};
 pub use response::NativeResponse;
+pub use version::ProtocolVersion;

@@ -1,6 +1,7 @@
 //! Native protocol requests (section 4.1).
 
-use crate::frame::{self, NativeFrame, flags};
+use crate::frame::{FrameFormat, NativeFrame, flags};
+use crate::version::ProtocolVersion;
 use crate::wire::{BodyReader, Malformed, WireValue};
 use bytes::Bytes;
 use dunlin_types::Consistency;
@@ -135,10 +136,14 @@ impl DecodedRequest {
     ///
     /// Fails if the body is malformed, decompresses to more than `bytes_max` bytes, or uses an unsupported
     /// feature.
-    pub fn read(frame: NativeFrame, bytes_max: usize) -> RequestResult<DecodedRequest> {
-        let body = match frame.flags & flags::COMPRESSED {
-            0 => frame.body,
-            _ => frame::decompress(&frame.body, bytes_max)?,
+    pub fn read(frame: NativeFrame, format: FrameFormat, bytes_max: usize) -> RequestResult<DecodedRequest> {
+        let body = match (frame.flags & flags::COMPRESSED, format.compression) {
+            (0, _) => frame.body,
+            (_, Some(algorithm)) => algorithm.decompress(&frame.body, bytes_max)?,
+            (_, None) => {
+                let message = "the frame is compressed, but STARTUP chose no compression";
+                return Err(RequestError::Protocol(message.to_owned()));
+            }
         };
         let bytes = body.len();
         let mut reader = BodyReader::new(body);
@@ -151,11 +156,32 @@ impl DecodedRequest {
         {
             parameters.payload = payload;
         }
+        if format.version() == ProtocolVersion::V3 {
+            request.unset_to_null();
+        }
         Ok(DecodedRequest { request, tracing: frame.flags & flags::TRACING != 0, bytes })
     }
 }
 
 impl NativeRequest {
+    /// Replaces unset values with nulls: in version 3, every negative length means null.
+    fn unset_to_null(&mut self) {
+        let replace = |values: &mut [WireValue]| {
+            for value in values.iter_mut().filter(|value| **value == WireValue::Unset) {
+                *value = WireValue::Null;
+            }
+        };
+        match self {
+            NativeRequest::Query { parameters, .. } | NativeRequest::Execute { parameters, .. } => {
+                replace(&mut parameters.values);
+            }
+            NativeRequest::Batch { statements, .. } => {
+                statements.iter_mut().for_each(|statement| replace(&mut statement.values));
+            }
+            _ => {}
+        }
+    }
+
     fn read(code: u8, reader: &mut BodyReader) -> RequestResult<NativeRequest> {
         Ok(match code {
             opcode::STARTUP => NativeRequest::Startup(reader.string_map("options")?),
@@ -289,11 +315,15 @@ pub fn consistency_code(level: Consistency) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::compression::FrameCompression;
+    use crate::frame;
     use proptest::prelude::*;
+
+    const LZ4: FrameFormat = FrameFormat { negotiated: None, compression: Some(FrameCompression::Lz4) };
 
     fn read(code: u8, body: &[u8]) -> RequestResult<NativeRequest> {
         let frame = NativeFrame { flags: 0, stream: 1, opcode: code, body: Bytes::copy_from_slice(body) };
-        DecodedRequest::read(frame, 1 << 20).map(|decoded| decoded.request)
+        DecodedRequest::read(frame, LZ4, 1 << 20).map(|decoded| decoded.request)
     }
 
     #[test]
@@ -337,11 +367,11 @@ mod tests {
         for (statements, is_accepted) in [(4, true), (5, false)] {
             let body = [&[1, 0, statements][..], &nulls.repeat(statements.into()), &[0, 4, 0]].concat();
             let mut out = Vec::new();
-            frame::put(&mut out, (1, opcode::BATCH, 0), true, |out| out.extend_from_slice(&body));
+            frame::put(&mut out, (1, opcode::BATCH, 0), LZ4, |out| out.extend_from_slice(&body));
             assert!(out.len() < body.len() / 100);
             let body = Bytes::from(out.split_off(frame::HEADER_BYTES));
             let frame = NativeFrame { flags: flags::COMPRESSED, stream: 1, opcode: opcode::BATCH, body };
-            assert_eq!(DecodedRequest::read(frame, 32 << 20).is_ok(), is_accepted);
+            assert_eq!(DecodedRequest::read(frame, LZ4, 32 << 20).is_ok(), is_accepted);
         }
     }
 
@@ -359,18 +389,31 @@ mod tests {
         let mut body = 2000i32.to_be_bytes().to_vec();
         body.resize(2004, b'x');
         let mut out = Vec::new();
-        frame::put(&mut out, (1, opcode::PREPARE, 0), true, |out| out.extend_from_slice(&body));
+        frame::put(&mut out, (1, opcode::PREPARE, 0), LZ4, |out| out.extend_from_slice(&body));
         assert!(out.len() < 200);
         let body = Bytes::from(out.split_off(frame::HEADER_BYTES));
         let frame = NativeFrame { flags: flags::COMPRESSED, stream: 1, opcode: opcode::PREPARE, body };
-        let decoded = DecodedRequest::read(frame, 1 << 20).unwrap();
+        let decoded = DecodedRequest::read(frame, LZ4, 1 << 20).unwrap();
         assert_eq!((decoded.request, decoded.bytes), (NativeRequest::Prepare("x".repeat(2000)), 2004));
+    }
+
+    #[test]
+    fn unset_is_null_in_version_3() {
+        let body = Bytes::from_static(b"\0\0\0\x01x\0\x01\x01\0\x01\xff\xff\xff\xfe");
+        for (version, value) in ProtocolVersion::ALL.into_iter().zip([WireValue::Null, WireValue::Unset]) {
+            let frame = NativeFrame { flags: 0, stream: 1, opcode: opcode::QUERY, body: body.clone() };
+            let format = FrameFormat { negotiated: Some(version), compression: None };
+            let request = DecodedRequest::read(frame, format, 100).unwrap().request;
+            assert!(
+                matches!(request, NativeRequest::Query { parameters, .. } if parameters.values == [value])
+            );
+        }
     }
 
     proptest! {
         #[test]
         fn arbitrary_body_does_not_panic(code in 0u8..20, flags: u8, body: Vec<u8>) {
-            let _ = DecodedRequest::read(NativeFrame { flags, stream: 0, opcode: code, body: body.into() }, 1000);
+            let _ = DecodedRequest::read(NativeFrame { flags, stream: 0, opcode: code, body: body.into() }, LZ4, 1000);
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Native protocol responses (section 4.2), errors (section 9) and events.
 
 use crate::column::ColumnSpecs;
-use crate::frame::{self, flags};
+use crate::frame::{self, FrameFormat, flags};
 use crate::request::consistency_code;
+use crate::version::ProtocolVersion;
 use crate::wire::{put_bytes, put_inet, put_int, put_short, put_short_bytes, put_string, put_string_list};
 use bytes::Bytes;
 use dunlin_types::Consistency;
@@ -211,6 +212,19 @@ impl NativeErrorKind {
         }
     }
 
+    /// Returns the closest error that `version` defines. Drivers retry neither a failure nor these timeouts.
+    fn for_version(&self, version: ProtocolVersion) -> NativeErrorKind {
+        match (version, self) {
+            (ProtocolVersion::V3, NativeErrorKind::ReadFailure(counts)) => {
+                NativeErrorKind::ReadTimeout(*counts)
+            }
+            (ProtocolVersion::V3, NativeErrorKind::WriteFailure(counts)) => {
+                NativeErrorKind::WriteTimeout(*counts)
+            }
+            _ => self.clone(),
+        }
+    }
+
     fn put_details(&self, out: &mut Vec<u8>) {
         match self {
             NativeErrorKind::Unavailable { consistency, required, alive } => {
@@ -328,38 +342,35 @@ impl NativeResponse {
         }
     }
 
-    /// Appends this response to `out` as a frame on the given stream.
-    pub fn put(&self, out: &mut Vec<u8>, stream: i16, extras: &ResponseExtras, compress: bool) {
-        let warning_flag = if extras.warnings.is_empty() { 0 } else { flags::WARNING };
+    /// Appends this response to `out` as a frame on the given stream. Version 3 omits warnings and the
+    /// custom payload.
+    pub fn put(&self, out: &mut Vec<u8>, stream: i16, extras: &ResponseExtras, format: FrameFormat) {
+        let is_v3 = format.version() == ProtocolVersion::V3;
+        let warning_flag = if is_v3 || extras.warnings.is_empty() { 0 } else { flags::WARNING };
         let tracing_flag = if extras.trace.is_none() { 0 } else { flags::TRACING };
-        let payload_flag = if extras.payload.is_empty() { 0 } else { flags::PAYLOAD };
-        frame::put(
-            out,
-            (stream, self.opcode(), warning_flag | tracing_flag | payload_flag),
-            compress,
-            |out| {
-                // The protocol fixes this order: trace id, warnings, custom payload, body.
-                out.extend(extras.trace.iter().flatten());
-                if !extras.warnings.is_empty() {
-                    put_string_list(out, &extras.warnings);
+        let payload_flag = if is_v3 || extras.payload.is_empty() { 0 } else { flags::PAYLOAD };
+        frame::put(out, (stream, self.opcode(), warning_flag | tracing_flag | payload_flag), format, |out| {
+            // The protocol fixes this order: trace id, warnings, custom payload, body.
+            out.extend(extras.trace.iter().flatten());
+            if warning_flag != 0 {
+                put_string_list(out, &extras.warnings);
+            }
+            if payload_flag != 0 {
+                put_short(
+                    out,
+                    u16::try_from(extras.payload.len())
+                        .expect("a custom payload has fewer than 65,536 entries"),
+                );
+                for (name, value) in &extras.payload {
+                    put_string(out, name);
+                    put_bytes(out, Some(value));
                 }
-                if !extras.payload.is_empty() {
-                    put_short(
-                        out,
-                        u16::try_from(extras.payload.len())
-                            .expect("a custom payload has fewer than 65,536 entries"),
-                    );
-                    for (name, value) in &extras.payload {
-                        put_string(out, name);
-                        put_bytes(out, Some(value));
-                    }
-                }
-                self.put_body(out);
-            },
-        );
+            }
+            self.put_body(out, format.version());
+        });
     }
 
-    fn put_body(&self, out: &mut Vec<u8>) {
+    fn put_body(&self, out: &mut Vec<u8>, version: ProtocolVersion) {
         match self {
             NativeResponse::Ready => {}
             NativeResponse::Authenticate(class) => put_string(out, class),
@@ -375,6 +386,7 @@ impl NativeResponse {
                 }
             }
             NativeResponse::Error(NativeError { kind, message }) => {
+                let kind = kind.for_version(version);
                 put_int(out, kind.code());
                 put_string(out, message);
                 kind.put_details(out);
@@ -386,16 +398,16 @@ impl NativeResponse {
             }
             NativeResponse::Rows(rows) => {
                 put_int(out, result::ROWS);
-                rows.columns.put(out, rows.page.as_deref());
+                rows.columns.put(out, rows.page.as_deref(), version);
                 put_int(out, i32::try_from(rows.count).expect("the row count of a page fits in an i32"));
                 out.extend_from_slice(&rows.cells);
             }
             NativeResponse::Prepared(prepared) => {
                 put_int(out, result::PREPARED);
                 put_short_bytes(out, &prepared.id);
-                prepared.markers.put_bound(out, &prepared.keys);
+                prepared.markers.put_bound(out, &prepared.keys, version);
                 match &prepared.result {
-                    Some(columns) => columns.put(out, None),
+                    Some(columns) => columns.put(out, None, version),
                     None => ColumnSpecs::put_none(out),
                 }
             }
@@ -423,7 +435,7 @@ mod tests {
     fn body(response: &NativeResponse, warnings: &[String]) -> Vec<u8> {
         let mut out = Vec::new();
         let extras = ResponseExtras { warnings: warnings.to_vec(), ..ResponseExtras::default() };
-        response.put(&mut out, 7, &extras, false);
+        response.put(&mut out, 7, &extras, FrameFormat::default());
         assert_eq!(out[..4], [0x84, if warnings.is_empty() { 0 } else { 8 }, 0, 7]);
         out.split_off(frame::HEADER_BYTES)
     }
@@ -459,6 +471,28 @@ mod tests {
         let id = Bytes::from_static(&[1, 2]);
         let unprepared = body(&failure(NativeErrorKind::Unprepared(id)), &["w".to_owned()]);
         assert_eq!(unprepared, [0, 1, 0, 1, b'w', 0, 0, 0x25, 0, 0, 1, b'm', 0, 2, 1, 2]);
+    }
+
+    #[test]
+    fn version_3_omits_what_version_4_added() {
+        let body = |response: NativeResponse| {
+            let extras = ResponseExtras { warnings: vec!["w".to_owned()], ..ResponseExtras::default() };
+            let mut out = Vec::new();
+            response.put(
+                &mut out,
+                7,
+                &extras,
+                FrameFormat { negotiated: Some(ProtocolVersion::V3), compression: None },
+            );
+            assert_eq!(out[..2], [0x83, 0]);
+            out.split_off(frame::HEADER_BYTES)
+        };
+        let markers =
+            ColumnSpecs { columns: vec![Column::new("a", ColumnType::Time)], ..ColumnSpecs::default() };
+        let prepared = PreparedResult { id: Bytes::new(), markers, keys: vec![0], result: None };
+        let expected =
+            b"\0\0\0\x01\0\0\0\x01\0\0\0\0\0\x01a\0\0\0\x28org.apache.cassandra.db.marshal.TimeType";
+        assert!(body(NativeResponse::Prepared(prepared))[6..].starts_with(expected));
     }
 
     #[test]

@@ -115,7 +115,8 @@ impl Codec for NativeCodec {
     }
 
     async fn start_request(&mut self, state: &mut ConnectionState) -> RequestStart {
-        match self.input.take(self.session.max_request_bytes()) {
+        let bytes_max = self.session.max_request_bytes();
+        match self.input.take(&mut self.session.format, bytes_max) {
             Ok(Some(NativeInputItem::Frame(frame))) => self.handle_frame(state, frame),
             Ok(Some(NativeInputItem::OutOfMemory(stream))) => {
                 self.reject(state, stream, RECEIVE_BUDGET_EXHAUSTED)
@@ -244,8 +245,7 @@ impl NativeCodec {
         {
             return self.reject(state, stream, UNSENT_BUDGET_EXHAUSTED);
         }
-        let compresses = self.session.compresses();
-        state.output.put(|out| response.message.put(out, stream, &response.extras, compresses));
+        state.output.put(|out| response.message.put(out, stream, &response.extras, self.session.format));
     }
 
     fn put_event(&self, state: &mut ConnectionState, event: NativeEvent) {

@@ -4,7 +4,7 @@
 use crate::receive_budget::{ReceiveBudget, ReceiveShare};
 use bytes::{Buf, BytesMut};
 use dunlin_native::frame::{self, HEADER_BYTES};
-use dunlin_native::{NativeFrame, NativeFrameError};
+use dunlin_native::{FrameFormat, NativeFrame, NativeFrameError};
 use std::sync::Arc;
 use std::task::Context;
 
@@ -78,11 +78,15 @@ impl NativeInput {
     /// # Errors
     ///
     /// Fails if the frame header is invalid or declares a body longer than `bytes_max`.
-    pub fn take(&mut self, bytes_max: usize) -> Result<Option<NativeInputItem>, NativeFrameError> {
+    pub fn take(
+        &mut self,
+        format: &mut FrameFormat,
+        bytes_max: usize,
+    ) -> Result<Option<NativeInputItem>, NativeFrameError> {
         let skipped = self.skipping.min(self.buffer.len());
         self.buffer.advance(skipped);
         self.skipping -= skipped;
-        if let Some(frame) = frame::take(&mut self.buffer, bytes_max)? {
+        if let Some(frame) = frame::take(&mut self.buffer, format, bytes_max)? {
             if self.share.take().is_some() {
                 // Copy the remaining bytes, so that they do not keep the large frame's allocation alive.
                 self.buffer = BytesMut::from(&self.buffer[..]);

@@ -1,4 +1,4 @@
-//! Front end for Cassandra drivers: native protocol version 4, from the socket to the execution layer shared
+//! Front end for Cassandra drivers: the native protocol, from the socket to the execution layer shared
 //! with the text protocol.
 //!
 //! A [`connection`] splits bytes into frames and runs many requests concurrently. Its [`session`] plans each
@@ -9,6 +9,7 @@
 pub mod connection;
 mod describe;
 mod events;
+mod handshake;
 mod in_flight;
 mod input;
 mod job;
@@ -25,6 +26,7 @@ mod tests;
 mod token;
 mod traces;
 
+use dunlin_native::FrameFormat;
 use dunlin_native::response::NativeErrorKind;
 use dunlin_query::ClientServices;
 use dunlin_query::budget::Budget;
@@ -70,6 +72,6 @@ impl NativeServices {
 pub(crate) fn overloaded(message: &str) -> Vec<u8> {
     let mut out = Vec::new();
     let response = reply::failure(NativeErrorKind::Overloaded, message);
-    response.message.put(&mut out, 0, &response.extras, false);
+    response.message.put(&mut out, 0, &response.extras, FrameFormat::default());
     out
 }

@@ -1,5 +1,6 @@
 //! A native protocol session: handles one connection's requests, independently of its socket.
 
+use super::handshake::{AUTHENTICATOR, credentials, supported};
 use super::job::{JobStatement, PlanningJob, StatementSource, listed, values};
 use super::order::Access;
 use super::plan::{self, NativePlan};
@@ -8,14 +9,16 @@ use super::reply::{ResponseEnvelope, ResponseFormat, error_response, failure};
 use super::statement_id::{StatementAliases, id_of};
 use super::tables::VirtualTableSource;
 use super::traces::NativeTrace;
-use super::{CQL_VERSION, NativeServices, describe};
+use super::{NativeServices, describe};
 use bytes::Bytes;
 use dunlin_cql::authorization::AuthRequirement;
 use dunlin_cql::limits::PAGE_ROWS_MAX;
 use dunlin_cql::{ClientProtocol, FunctionSources, Operation, SessionState};
 use dunlin_native::request::{BatchQuery, BatchStatement, DecodedRequest, Parameters};
 use dunlin_native::response::{NativeErrorKind, NativeEvent, PreparedResult as Ready};
-use dunlin_native::{ColumnSpecs, NativeFrame, NativeRequest, NativeResponse, RequestError};
+use dunlin_native::{
+    ColumnSpecs, FrameCompression, FrameFormat, NativeFrame, NativeRequest, NativeResponse, RequestError,
+};
 use dunlin_query::PlannedStatement;
 use dunlin_query::QueryError;
 use dunlin_query::budget::BudgetReservation;
@@ -24,7 +27,6 @@ use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::{ClientServices, execute};
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, blocking};
-use dunlin_types::schema::role::Secret;
 use dunlin_types::{Micros, MonoTime};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -41,9 +43,6 @@ const PREPARED_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum request size in bytes before the client has logged in.
 const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
-
-/// Authenticator class name that tells drivers to send a user name and password.
-const AUTHENTICATOR: &str = "org.apache.cassandra.auth.PasswordAuthenticator";
 
 /// Internode protocol revision of the older Dunlin builds whose prepared statement ids hash only the text,
 /// not the column types. A lower revision means that a member has not reported one yet, so it does not count
@@ -69,7 +68,8 @@ pub struct NativeSession {
     awaits_credentials: bool,
     /// `STARTUP` was received.
     is_started: bool,
-    compresses: bool,
+    /// Protocol version and compression of the connection.
+    pub(super) format: FrameFormat,
     /// The [`EVENTS`] that the client registered for.
     registered: BTreeSet<&'static str>,
 }
@@ -135,7 +135,7 @@ impl NativeSession {
             aliases: Arc::default(),
             awaits_credentials: false,
             is_started: false,
-            compresses: false,
+            format: FrameFormat::default(),
             registered: BTreeSet::new(),
         }
     }
@@ -143,11 +143,6 @@ impl NativeSession {
     /// Returns the identity and statistics of the session's client.
     pub fn client(&self) -> &Arc<ConnectedClient> {
         &self.client
-    }
-
-    /// Returns whether responses may be compressed.
-    pub fn compresses(&self) -> bool {
-        self.compresses
     }
 
     /// Returns whether the client registered for this event's type.
@@ -181,7 +176,7 @@ impl NativeSession {
     /// Decodes a request frame and either responds to it or returns the work to run.
     pub fn handle_frame(&mut self, frame: NativeFrame) -> RequestOutcome {
         let DecodedRequest { request, tracing, bytes } =
-            match DecodedRequest::read(frame, self.max_request_bytes()) {
+            match DecodedRequest::read(frame, self.format, self.max_request_bytes()) {
                 Ok(decoded) => decoded,
                 Err(RequestError::Protocol(message)) => {
                     return failure(NativeErrorKind::Protocol, message).into();
@@ -252,13 +247,12 @@ impl NativeSession {
             option("DRIVER_NAME").unwrap_or_default(),
             option("DRIVER_VERSION").unwrap_or_default(),
         );
-        match option("COMPRESSION") {
-            None | Some("") => {}
-            Some(name) if name.eq_ignore_ascii_case("lz4") => self.compresses = true,
-            Some(name) => {
-                let message = format!("unsupported compression {name}: only lz4 is supported");
+        if let Some(name) = option("COMPRESSION").filter(|name| !name.is_empty()) {
+            let Some(algorithm) = FrameCompression::from_name(name) else {
+                let message = format!("unsupported compression {name}: use lz4 or snappy");
                 return failure(NativeErrorKind::Protocol, message);
-            }
+            };
+            self.format.compression = Some(algorithm);
         }
         self.awaits_credentials = !self.is_started && self.services.requires_login();
         self.is_started = true;
@@ -545,21 +539,4 @@ impl NativeExecution {
         }
         response
     }
-}
-
-/// Parses a SASL PLAIN message (RFC 4616) into user name and password. The format is authorisation identity,
-/// zero byte, name, zero byte, password. Drivers leave the authorisation identity empty, and it is ignored.
-fn credentials(token: &[u8]) -> Option<(String, Secret)> {
-    let mut parts = token.splitn(3, |byte| *byte == 0).skip(1);
-    let mut text = || String::from_utf8(parts.next()?.to_vec()).ok();
-    Some((text()?, Secret(text()?)))
-}
-
-fn supported() -> NativeResponse {
-    let one = |name: &str, choice: &str| (name.to_owned(), vec![choice.to_owned()]);
-    NativeResponse::Supported(vec![
-        one("CQL_VERSION", CQL_VERSION),
-        one("COMPRESSION", "lz4"),
-        one("PROTOCOL_VERSIONS", "4/v4"),
-    ])
 }

@@ -8,7 +8,8 @@ use dunlin_cql::reply::ReplyReader;
 use dunlin_frontend::native::NativeServices;
 use dunlin_frontend::receive_budget::ReceiveBudget;
 use dunlin_frontend::{native, text};
-use dunlin_native::frame::{self, HEADER_BYTES};
+use dunlin_native::FrameCompression;
+use dunlin_native::frame::{self, FrameFormat, HEADER_BYTES};
 use dunlin_native::request::opcode;
 use dunlin_native::wire::{put_bytes, put_string};
 use dunlin_query::ClientServices;
@@ -154,8 +155,10 @@ async fn multiplex(pipe: DuplexStream, mut receiver: mpsc::Receiver<DriverCall>,
                 (0..).find(|stream| !streams.lock().contains_key(stream)).expect("a stream id must be free");
             streams.lock().insert(stream, response);
             let mut out = Vec::new();
-            frame::put(&mut out, (stream, opcode, flags), compresses, |out| out.extend(body));
-            out[0] = frame::VERSION;
+            let compression = compresses.then_some(FrameCompression::Lz4);
+            let format = FrameFormat { compression, ..FrameFormat::default() };
+            frame::put(&mut out, (stream, opcode, flags), format, |out| out.extend(body));
+            out[0] = format.version().number();
             writer.write_all(&out).await.expect("the node must keep the connection open");
         }
         _ = writer.shutdown().await;

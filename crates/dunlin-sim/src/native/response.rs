@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 use dunlin_cql::{CqlReply, ReplyCell};
-use dunlin_native::frame::{self, flags};
+use dunlin_native::FrameCompression;
+use dunlin_native::frame::flags;
 use dunlin_native::wire::{BodyReader, Malformed};
 use dunlin_types::ErrorCode;
 
@@ -26,7 +27,7 @@ impl DriverResponse {
     pub fn decode(bits: u8, opcode: u8, body: Bytes) -> DriverDecodeResult {
         let has = |bit: u8| bits & bit != 0;
         let reader = &mut BodyReader::new(if has(flags::COMPRESSED) {
-            frame::decompress(&body, usize::MAX)?
+            FrameCompression::Lz4.decompress(&body, usize::MAX)?
         } else {
             body
         });

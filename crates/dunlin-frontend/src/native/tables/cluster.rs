@@ -104,7 +104,7 @@ fn local(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
         Some(me.host.0.to_vec()),
         inet(me.internode.ip()),
         port(me.internode),
-        text(dunlin_native::frame::VERSION.to_string()),
+        text(dunlin_native::ProtocolVersion::LATEST.number().to_string()),
         text(PARTITIONER),
         text(&me.rack),
         text(RELEASE_VERSION),
