@@ -354,8 +354,8 @@ fn tree_checkpoint(data: &[u8]) {
     fuzzing::checkpoint_file(data, table, &trees);
     assert!(trees.leaves() <= 64);
     for range in trees.ranges(table) {
-        trees.written(table, range.first);
-        trees.written(table, range.last);
+        trees.invalidate_leaf(table, range.first);
+        trees.invalidate_leaf(table, range.last);
     }
     let mut parts = Vec::new();
     trees.save(table, true, &mut |part| parts.push(part.to_vec()));

@@ -196,13 +196,14 @@ impl MemoryStore {
         let oldest_deletion = record.oldest_deletion();
         let observer = self.observer.get();
         observer.inspect(|observer| observer.before_write(at.table, at.token, oldest_deletion));
+        let encoded = record.to_bytes();
         let deletes_range = record.range_tombstones().is_some();
         records.entry(owned(at)).and_modify(|old| old.merge(&record)).or_insert(record);
         if let Some((prefix, _)) = key::split(at.key) {
             let prefix = KeyRef { key: prefix, ..at };
             remove_covered(records, prefix, if deletes_range { prefix } else { at });
         }
-        self.table_observer.get().inspect(|observer| observer.written(at.table, at.token));
+        self.table_observer.get().inspect(|observer| observer.written(at, &encoded));
         observer.inspect(|observer| observer.after_write(at.table, at.token, oldest_deletion));
     }
 

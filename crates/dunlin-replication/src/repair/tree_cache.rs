@@ -15,7 +15,7 @@ use super::leaf::LeafRead;
 use super::tree::LEAF_RECORDS;
 use dunlin_storage::{ObserverState, TableObserver};
 use dunlin_types::codec::{ByteReader, DecodeError};
-use dunlin_types::{Micros, TableId, Token, TokenRange};
+use dunlin_types::{KeyRef, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -172,6 +172,14 @@ impl TreeCache {
         }
     }
 
+    /// Invalidates the leaf that contains `token`, if one is cached.
+    pub fn invalidate_leaf(&self, table: TableId, token: Token) {
+        let stripe = self.stripes[stripe_of(token)].0.lock();
+        if let Some((_, tree)) = stripe.range((table, Token(0))..=(table, token)).next_back() {
+            tree.lock().invalidate(token);
+        }
+    }
+
     /// Returns a tree's number of leaves, and the time up to which its rolling verification has advanced.
     pub(super) fn verification(&self, table: TableId, range: TokenRange) -> Option<(usize, Micros)> {
         let index = self.index.lock();
@@ -268,11 +276,8 @@ fn stripe_of(token: Token) -> usize {
 }
 
 impl TableObserver for TreeCache {
-    fn written(&self, table: TableId, token: Token) {
-        let stripe = self.stripes[stripe_of(token)].0.lock();
-        if let Some((_, tree)) = stripe.range((table, Token(0))..=(table, token)).next_back() {
-            tree.lock().invalidate(token);
-        }
+    fn written(&self, at: KeyRef<'_>, _: &[u8]) {
+        self.invalidate_leaf(at.table, at.token);
     }
 
     fn removed(&self, table: TableId, range: TokenRange) {

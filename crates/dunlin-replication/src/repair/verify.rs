@@ -12,7 +12,6 @@ use super::read::LeafScan;
 use super::tree::{RecordHasher, slice};
 use super::tree_cache::TreeReadPlan;
 use crate::store::StoreError;
-use dunlin_storage::TableObserver;
 use dunlin_types::{Micros, TableId, TokenRange};
 use std::ops::Range;
 use std::sync::Arc;
@@ -106,8 +105,9 @@ impl Repairer {
             Ok(_) => &self.stats.leaves_verified,
             // The store reports the corrupt file. Repair must not vouch for records that cannot be read.
             Err(StoreError::Corrupt(_)) => {
-                run.clone()
-                    .for_each(|leaf| self.trees().written(table, slice(range, leaves_log2, leaf).first));
+                run.clone().for_each(|leaf| {
+                    self.trees().invalidate_leaf(table, slice(range, leaves_log2, leaf).first)
+                });
                 &self.stats.leaves_unreadable
             }
             Err(error) => return Err(error),

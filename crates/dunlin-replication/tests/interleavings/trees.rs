@@ -32,7 +32,7 @@ fn leaf_that_is_read_during_a_write_and_a_folding_is_current_or_invalid() {
         let (writing, written, folding) = (trees.clone(), records.clone(), trees.clone());
         let writer = spawn(move || {
             written.store(1, Ordering::Relaxed);
-            writing.written(TABLE, FIRST.first);
+            writing.invalidate_leaf(TABLE, FIRST.first);
         });
         let opener = spawn(move || drop(folding.open(TABLE, SECOND, HORIZON, 0)));
         let plan = trees.open(TABLE, FIRST, HORIZON, 1);
@@ -60,7 +60,7 @@ fn checkpoint_has_no_outdated_leaf_of_a_tree_that_is_being_evicted() {
         // The write ends after the checkpoint has listed the second tree, and before it copies that tree.
         trees.save(TABLE, true, &mut |part| {
             parts.push(part.to_vec());
-            trees.written(TABLE, SECOND.first);
+            trees.invalidate_leaf(TABLE, SECOND.first);
         });
         evictor.join().unwrap();
         let restored = TreeCache::new(2);

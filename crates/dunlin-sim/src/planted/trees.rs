@@ -5,7 +5,7 @@ use dunlin_replication::repair::tree_cache::TreeCache;
 use dunlin_storage::{Engine, EngineOptions, ObserverState, OpenError, TableObserver};
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::codec::DecodeError;
-use dunlin_types::{TableId, Token, TokenRange};
+use dunlin_types::{KeyRef, TableId, TokenRange};
 use std::sync::Arc;
 
 /// Before a node starts, writes checkpoints of `trees`, the trees of its previous process, as if they matched
@@ -38,7 +38,7 @@ pub fn save_stale(bug: Option<Bug>, fs: &MemFs, trees: Option<Arc<TreeCache>>) -
 struct FrozenTrees(Arc<TreeCache>);
 
 impl TableObserver for FrozenTrees {
-    fn written(&self, _: TableId, _: Token) {}
+    fn written(&self, _: KeyRef<'_>, _: &[u8]) {}
 
     fn removed(&self, _: TableId, _: TokenRange) {}
 

@@ -13,7 +13,7 @@ use crate::log::CommitLog;
 use crate::log::frame::LogRecordRef;
 use crate::observer::TableObserver;
 use crate::snapshot::RESTORED;
-use dunlin_types::{TableId, TokenRange};
+use dunlin_types::{KeyRef, TableId, TokenRange};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -48,7 +48,8 @@ impl<'a> CheckpointRecovery<'a> {
     /// Reports a replayed write to the observer, unless its checkpoint already accounts for it.
     pub(super) fn replayed(&self, logged: &LogRecordRef<'_>) {
         if self.restored.get(&logged.table).is_some_and(|stamp| logged.position > stamp.observed.0) {
-            self.observer.written(logged.table, logged.token);
+            let LogRecordRef { table, token, key, record, .. } = *logged;
+            self.observer.written(KeyRef { table, token, key }, record);
         }
     }
 

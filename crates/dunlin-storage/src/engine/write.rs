@@ -130,7 +130,7 @@ impl Engine {
             })?;
             // Inside `write`, so that a checkpoint can wait until the observer knows of every logged write.
             if let Some(observer) = &self.options.observer {
-                observer.written(table.id, token);
+                observer.written(KeyRef { table: table.id, token, key }, record);
             }
             if grown > 0 {
                 self.memtable_bytes.fetch_add(grown, Ordering::Relaxed);

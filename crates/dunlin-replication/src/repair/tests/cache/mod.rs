@@ -42,10 +42,10 @@ fn only_leaves_that_were_written_to_are_read_again() {
     assert_eq!(stale(&trees, r, 0).len(), 8);
     fill(&trees, r);
     assert_eq!(stale(&trees, r, 0), []);
-    trees.written(TABLE, Token(0));
-    trees.written(TABLE, Token(799));
-    trees.written(TABLE, Token(800));
-    trees.written(TableId(2), Token(300));
+    trees.invalidate_leaf(TABLE, Token(0));
+    trees.invalidate_leaf(TABLE, Token(799));
+    trees.invalidate_leaf(TABLE, Token(800));
+    trees.invalidate_leaf(TableId(2), Token(300));
     assert_eq!(stale(&trees, r, 0), [0, 7]);
 }
 
@@ -55,7 +55,7 @@ fn write_during_a_read_leaves_the_leaf_invalid() {
     let r = range(0, 99);
     trees.open(TABLE, r, Micros(0), 1);
     let plan = trees.plan(TABLE, r, Micros(0)).expect("a tree");
-    trees.written(TABLE, Token(3));
+    trees.invalidate_leaf(TABLE, Token(3));
     // A second reader that starts after the write must not validate the first reader's outdated result.
     let second = trees.plan(TABLE, r, Micros(0)).expect("a tree");
     trees.store_leaf(&plan, 0, read(1));
@@ -89,7 +89,7 @@ fn full_cache_folds_trees_and_then_evicts_them() {
     let (a, b) = (range(0, 99), range(100, 199));
     trees.open(TABLE, a, Micros(0), 2);
     fill(&trees, a);
-    trees.written(TABLE, Token(0));
+    trees.invalidate_leaf(TABLE, Token(0));
     trees.open(TABLE, b, Micros(0), 3);
     // Even fully folded, the first tree does not fit alongside the second.
     assert_eq!(trees.plan(TABLE, a, Micros(0)).map(|p| p.cached().count()), None);
@@ -99,7 +99,7 @@ fn full_cache_folds_trees_and_then_evicts_them() {
     assert_eq!(trees.plan(TABLE, b, Micros(0)).map(|p| p.leaves_log2), Some(2));
     assert!(trees.leaf_records() > LEAF_RECORDS);
     fill(&trees, a);
-    trees.written(TABLE, Token(0));
+    trees.invalidate_leaf(TABLE, Token(0));
     trees.open(TABLE, range(200, 299), Micros(0), 0);
     let folded = trees.plan(TABLE, a, Micros(0)).expect("a tree");
     assert_eq!(folded.cached().collect::<Vec<_>>(), [None, Some(read(5))]);
@@ -123,8 +123,8 @@ fn writes_find_a_tree_in_every_stripe_that_it_overlaps() {
     let trees = TreeCache::new(1 << 10);
     trees.open(TABLE, TokenRange::ALL, Micros(0), 2);
     fill(&trees, TokenRange::ALL);
-    trees.written(TABLE, Token(u64::MAX / 2));
-    trees.written(TABLE, Token(u64::MAX));
+    trees.invalidate_leaf(TABLE, Token(u64::MAX / 2));
+    trees.invalidate_leaf(TABLE, Token(u64::MAX));
     assert_eq!(stale(&trees, TokenRange::ALL, 0), [1, 3]);
     trees.removed(TABLE, range(5, 5));
     assert!(trees.are_stripes_empty());
@@ -151,7 +151,7 @@ fn only_changes_that_replay_cannot_reproduce_need_a_checkpoint() {
     fill(&trees, r);
     assert_eq!(trees.state(TABLE), ObserverState::Unsaved);
     assert!(save(&trees, true)[0].len() > 1024 * 16);
-    trees.written(TABLE, Token(5000));
+    trees.invalidate_leaf(TABLE, Token(5000));
     assert_eq!(trees.state(TABLE), ObserverState::Saved);
     fill(&trees, r);
     assert_eq!(trees.state(TABLE), ObserverState::Unsaved);
@@ -180,7 +180,7 @@ proptest! {
                     let leaf = LeafRead { sum, records: n.into(), from: Micros((n % 60).into()), upto };
                     trees.store_leaf(&plan, usize::from(n) % plan.cached().count(), leaf);
                 }
-                (4, _) => trees.written(TABLE, Token(r.first.0 + u64::from(n))),
+                (4, _) => trees.invalidate_leaf(TABLE, Token(r.first.0 + u64::from(n))),
                 (5, _) if n < 64 => trees.removed(TABLE, r),
                 (5, _) => trees.set_verified(TABLE, r, Micros(n.into())),
                 _ => {
