@@ -3,10 +3,9 @@
 
 use bytes::{Bytes, BytesMut};
 use dunlin_cluster::message::MembershipMessage;
-use dunlin_cql::binds::BoundValue;
 use dunlin_cql::reply::{CqlReply, ReplyReader};
 use dunlin_cql::value::{value_bytes, value_literal_from_text, value_text};
-use dunlin_cql::{Literal, SessionState, Splitter};
+use dunlin_cql::{SessionState, Splitter};
 use dunlin_native::FrameCompression;
 use dunlin_native::frame::{self, FrameFormat, NativeFrameError};
 use dunlin_native::request::DecodedRequest;
@@ -341,8 +340,7 @@ fn native_seeds() -> Vec<Vec<u8>> {
 fn bound_value(data: &[u8]) {
     let Some((first, value)) = data.split_first() else { return };
     let value_type = &ColumnType::SCALARS[usize::from(*first) % ColumnType::SCALARS.len()];
-    let came = Literal::Bound(BoundValue::Value(Bytes::copy_from_slice(value)));
-    let Ok(stored) = value_bytes(value_type, came) else { return };
+    let Ok(stored) = dunlin_cql::value::validate(value_type, &Bytes::copy_from_slice(value)) else { return };
     let shown = value_text(value_type, &stored);
     let again =
         value_literal_from_text(value_type, &shown).and_then(|literal| value_bytes(value_type, literal));

@@ -5,7 +5,8 @@
 
 mod scripted;
 
-use dunlin_cql::statement::WriteStatement;
+use dunlin_cql::statement::{Bindable, WriteAction, WriteStatement};
+use dunlin_cql::term::Term;
 use dunlin_cql::{Literal, Statement};
 use scripted::{dunlin, dunlin_reading, internal_query_response, node, outcome, table};
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,13 +45,17 @@ impl ScriptedTableState {
             return other;
         }
         for write in writes {
-            let WriteStatement::Insert { values, using, .. } = write else { panic!("{text}") };
-            let [Literal::Text(key), Literal::Text(value)] = &values[..] else { panic!("{text}") };
-            if self.requests.insert(using.request.unwrap().to_string()) {
+            let WriteStatement { action: WriteAction::Insert { values, .. }, using, .. } = write else {
+                panic!("{text}")
+            };
+            let [Term::Literal(Literal::Text(key)), Term::Literal(Literal::Text(value))] = &values[..] else {
+                panic!("{text}")
+            };
+            if self.requests.insert(given(using.request.unwrap()).to_string()) {
                 self.writes.entry(key.clone()).or_default().push(RecordedWrite {
                     value: value.clone(),
-                    context: using.context,
-                    ttl: using.ttl_s,
+                    context: using.context.map(given),
+                    ttl: using.ttl_s.map(given),
                 });
             }
         }
@@ -433,4 +438,9 @@ fn verify_reads_files_as_copy_does() {
         ),
         "{out}"
     );
+}
+
+fn given<T>(option: Bindable<T>) -> T {
+    let Bindable::Given(value) = option else { panic!("the text protocol has no bind markers") };
+    value
 }

@@ -80,7 +80,8 @@ fn paged() -> (String, ReceivedStatements) {
         let Ok(dunlin_cql::Statement::Select(select)) = dunlin_cql::parse(statement) else {
             return Some("OK\n".to_owned());
         };
-        let first: u32 = select.using.page.map_or(0, |page| page.parse().unwrap());
+        let first: u32 =
+            select.using.page.map_or(0, |page| page.to_string().trim_matches('\'').parse().unwrap());
         let last = 25.min(first + 10);
         let rows: String = (first..last).map(|i| format!("ROW\tk{i}\n")).collect();
         let page = if last < 25 { format!("\tpage={last}") } else { String::new() };

@@ -179,11 +179,12 @@ fn paged(fails: Option<u32>) -> (String, ReceivedStatements) {
         let Ok(dunlin_cql::Statement::Select(select)) = dunlin_cql::parse(statement) else {
             return Some("ERROR\tINVALID\tno\n".to_owned());
         };
-        let first: u32 = select.using.page.map_or(0, |page| page.parse().unwrap());
+        let first: u32 =
+            select.using.page.map_or(0, |page| page.to_string().trim_matches('\'').parse().unwrap());
         if fails == Some(first) {
             return Some("ERROR\tREAD_TIMEOUT\ttoo few replicas\trequired=2\treceived=1\n".to_owned());
         }
-        let end = select.limit.map_or(25, |limit| u32::try_from(limit).unwrap().min(25));
+        let end = select.limit.map_or(25, |limit| limit.to_string().parse::<u32>().unwrap().min(25));
         let last = end.min(first + 10);
         let rows: String = (first..last).map(|i| format!("ROW\tk{i}\tv\n")).collect();
         let page = if last < end { format!("\tpage={last}") } else { String::new() };

@@ -22,15 +22,14 @@ pub enum AuthRequirement {
 pub fn requirements(operation: &Operation) -> Vec<AuthRequirement> {
     match operation {
         Operation::Write(write) => vec![modify(write)],
-        Operation::Batch(writes) => {
+        Operation::Batch(batch) => {
             let mut required: Vec<AuthRequirement> =
-                writes.chunk_by(|a, b| a.table.id == b.table.id).map(|of| modify(&of[0])).collect();
+                batch.writes.chunk_by(|a, b| a.table.id == b.table.id).map(|of| modify(&of[0])).collect();
             // Even an empty batch requires a login.
             required.push(AuthRequirement::Login);
             required
         }
-        Operation::Read(read) => vec![select(&read.table)],
-        Operation::Scan(scan) => vec![select(&scan.table)],
+        Operation::Select(read) => vec![select(&read.table)],
         Operation::Explain { table, .. } => vec![select(table)],
         Operation::Schema(change) | Operation::SchemaIfNeeded(change) => schema_change_requirements(change),
         // A role may change its own password; every other role change requires a superuser.

@@ -355,7 +355,16 @@ mod tests {
     #[test]
     fn errors_report_line_and_column() {
         let check = |text: &str, line, column, message: &str| {
-            assert_eq!(kinds(text), Err(SyntaxError { message: message.into(), line, column }), "{text}");
+            assert_eq!(
+                kinds(text),
+                Err(SyntaxError {
+                    code: dunlin_types::ErrorCode::Syntax,
+                    message: message.into(),
+                    line,
+                    column
+                }),
+                "{text}"
+            );
         };
         check("a\n 'b", 2, 2, "expected ' to end the string that starts here");
         check("'é' \"b", 1, 5, "expected \" to end the name that starts here");

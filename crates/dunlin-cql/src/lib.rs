@@ -8,7 +8,8 @@
 //!
 //! `planner` (enabled by default) adds what only a server needs. Its function `plan` validates a statement
 //! against the schema and the session and returns a typed `Operation`. Functions such as `now()` use the node's
-//! clock through `FunctionSources`. Clients disable this feature.
+//! clock through `FunctionSources`. A `PreparedStatement` does the validation once, for many executions with
+//! different bound values. Clients disable this feature.
 
 #[cfg(feature = "planner")]
 pub mod authorization;
@@ -21,7 +22,6 @@ pub mod duration;
 mod error;
 #[cfg(feature = "planner")]
 pub mod expression;
-pub mod function;
 pub mod help;
 #[cfg(feature = "planner")]
 pub mod key;
@@ -43,18 +43,19 @@ pub mod splitter;
 pub mod statement;
 pub mod syntax;
 pub mod system;
-mod template;
 pub mod term;
 pub mod value;
 
 pub use literal::Literal;
 #[cfg(feature = "planner")]
 pub use operation::Operation;
-pub use parser::{parse, parse_markers, parse_with};
+pub use parser::{parse, parse_with_markers};
 #[cfg(feature = "planner")]
-pub use plan::{ClientProtocol, FunctionSources, PlanError, SessionState, evaluate, plan};
+pub use plan::{
+    BatchBuilder, ClientProtocol, FunctionSources, InMemoryQuery, InMemorySelect, PlanError,
+    PreparedStatement, SessionState, plan,
+};
 pub use reply::{Body, CqlReply, ReplyCell};
 pub use splitter::Splitter;
 pub use statement::Statement;
 pub use syntax::SyntaxError;
-pub use template::Template;

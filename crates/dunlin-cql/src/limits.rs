@@ -10,8 +10,6 @@ pub const COLUMNS_MAX: usize = 64;
 pub const SELECT_ITEMS_MAX: usize = 64;
 /// Maximum nesting depth of `<...>` in a column type.
 pub const TYPE_NESTING_MAX: usize = 8;
-/// Maximum nesting depth of function calls.
-pub const CALL_NESTING_MAX: usize = 8;
 /// Maximum height of an expression's syntax tree.
 pub const TERM_NESTING_MAX: usize = 32;
 /// Maximum number of arguments of a function, or of fields of a tuple.

@@ -1,7 +1,5 @@
 //! Literals (constants) as written in statements.
 
-use crate::binds::BoundValue;
-use crate::function::Function;
 use data_encoding::HEXLOWER;
 use std::fmt;
 use uuid::Uuid;
@@ -28,24 +26,12 @@ pub enum Literal {
     MalformedBlob(String),
     /// `null`.
     Null,
-    /// Value supplied for a bind marker.
-    Bound(BoundValue),
-    /// Function call such as `now()`; allowed only where a column value is expected.
-    Call(Box<FunctionCall>),
 }
 
 impl Literal {
     /// Creates a numeric literal from its text: `Integer` if it parses as an `i128`, otherwise `Number`.
     pub(crate) fn number(text: String) -> Literal {
         text.parse().map_or(Literal::Number(text), Literal::Integer)
-    }
-
-    /// Creates the literal that replaces a bind marker with this value.
-    pub(crate) fn bound(value: BoundValue) -> Literal {
-        match value {
-            BoundValue::Null => Literal::Null,
-            value => Literal::Bound(value),
-        }
     }
 
     /// Returns the kind of literal for error messages, such as "a string".
@@ -65,9 +51,6 @@ impl Literal {
             Literal::Duration(_) => "a duration",
             Literal::MalformedBlob(_) => "an odd number of hex digits",
             Literal::Null => "null",
-            Literal::Bound(BoundValue::Unset) => "no value",
-            Literal::Bound(_) => "a bound value",
-            Literal::Call(_) => "the function",
         }
     }
 }
@@ -118,39 +101,6 @@ impl fmt::Display for Literal {
             Literal::Boolean(b) => write!(f, "{b}"),
             Literal::Uuid(id) => write!(f, "{id}"),
             Literal::Null => f.write_str("null"),
-            Literal::Bound(_) => f.write_str("?"),
-            Literal::Call(call) => call.fmt(f),
-        }
-    }
-}
-
-/// Call of a CQL function with its argument.
-#[derive(Debug, Clone, PartialEq)]
-pub struct FunctionCall {
-    /// Function being called.
-    pub function: Function,
-    /// Argument; present exactly if the function takes one.
-    pub argument: Option<Literal>,
-}
-
-#[cfg(feature = "planner")]
-impl FunctionCall {
-    /// Returns whether the call yields the same value every time it is evaluated.
-    pub(crate) fn is_deterministic(&self) -> bool {
-        match &self.argument {
-            Some(Literal::Call(inner)) => inner.is_deterministic(),
-            Some(_) => true,
-            // Every function without an argument reads the clock or the random number generator.
-            None => false,
-        }
-    }
-}
-
-impl fmt::Display for FunctionCall {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.argument {
-            Some(argument) => write!(f, "{}({argument})", self.function),
-            None => write!(f, "{}()", self.function),
         }
     }
 }

@@ -1,29 +1,29 @@
 //! Planned operations: statements validated against the schema and the session, typed, with all defaults
 //! filled in.
 
-use crate::function::Function;
+mod read;
+mod write;
+
 use crate::reply::ReplyCell;
-use crate::statement::Comparison;
 use crate::system::SystemTable;
-use bytes::Bytes;
 use dunlin_types::schema::KeyspaceDef;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef, Secret};
-use dunlin_types::{Consistency, Durability, Key, Micros, TableDef, Token, TokenRange};
+use dunlin_types::{Consistency, Key, TableDef};
 use std::sync::Arc;
-use std::time::Duration;
-use uuid::Uuid;
+
+pub(crate) use read::narrow;
+pub use read::{PartitionKeys, Partitions, SelectOperation, SiblingRows, TokenBounds};
+pub use write::{BatchOperation, WriteOperation, WriteOrigin};
 
 /// Validated statement, ready for execution.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Operation {
-    /// Write one key.
+    /// Write to one partition.
     Write(WriteOperation),
-    /// Write several keys, each independently.
-    Batch(Vec<WriteOperation>),
-    /// Read the listed keys.
-    Read(ReadOperation),
-    /// Read a token range in pages.
-    Scan(ScanOperation),
+    /// Write to any number of partitions.
+    Batch(BatchOperation),
+    /// Read from a user table.
+    Select(SelectOperation),
     /// Read rows of a system table.
     System(SystemSelect),
     /// Change the schema.
@@ -84,7 +84,7 @@ pub enum Operation {
     Explain {
         /// Table that would be read.
         table: Arc<TableDef>,
-        /// Key whose replicas are shown.
+        /// Serialised partition key whose replicas are shown.
         key: Key,
         /// Consistency level that the read would use.
         consistency: Consistency,
@@ -96,13 +96,15 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Returns the data that the operation accesses, if that is at most one key and no other state. Such
-    /// operations on one connection may run concurrently when their keys differ. `None` means that the
-    /// operation must run alone.
+    /// Returns the data that the operation accesses, if that is at most one partition and no other state.
+    /// Such operations on one connection may run concurrently when their partitions differ. `None` means
+    /// that the operation must run alone.
     pub fn footprint(&self) -> Option<Footprint<'_>> {
         match self {
-            Operation::Write(write) => Some(Footprint::Key(&write.table, &write.key)),
-            Operation::Read(read) if read.keys.len() == 1 => Some(Footprint::Key(&read.table, &read.keys[0])),
+            Operation::Write(write) => Some(Footprint::Key(&write.table, &write.mutation.partition)),
+            Operation::Select(select) => {
+                select.single_partition().map(|key| Footprint::Key(&select.table, key))
+            }
             Operation::Help(_) | Operation::ShowVersion | Operation::Nothing => Some(Footprint::Nothing),
             _ => None,
         }
@@ -114,153 +116,8 @@ impl Operation {
 pub enum Footprint<'a> {
     /// The operation accesses no data and no session state.
     Nothing,
-    /// One key of one table.
+    /// One partition of one table.
     Key(&'a TableDef, &'a Key),
-}
-
-/// Planned write of one key.
-#[derive(Debug, Clone, PartialEq)]
-pub struct WriteOperation {
-    /// Target table.
-    pub table: Arc<TableDef>,
-    /// Key to write.
-    pub key: Key,
-    /// Value to write, or the encoded cell updates for a multi-column table; `None` deletes the key.
-    pub value: Option<Bytes>,
-    /// Time to live in seconds, with the table default applied; `None` means no expiry.
-    pub ttl_s: Option<u32>,
-    /// Causal context token from `USING CONTEXT`, not yet decoded: the versions that this write supersedes.
-    pub context: Option<String>,
-    /// Client-supplied write timestamp from `USING TIMESTAMP`.
-    pub timestamp: Option<Micros>,
-    /// Id from `USING REQUEST`, by which retries of this write are deduplicated.
-    pub request: Option<Uuid>,
-    /// Consistency level from the statement, the enclosing batch or the session, in that order.
-    pub consistency: Consistency,
-    /// Timeout from `USING TIMEOUT`; `None` means the node's default.
-    pub timeout: Option<Duration>,
-    /// Durability from the statement, or else from the keyspace's `durable_writes` option.
-    pub durability: Durability,
-}
-
-/// Selector that produces one column of a read result.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Selector {
-    /// The key.
-    Key,
-    /// Value column with this column number.
-    Value(u16),
-    /// Function applied to the key.
-    KeyAs(Function),
-    /// Function applied to the value column with this number.
-    ValueAs(u16, Function),
-    /// The key's causal context, as an opaque token.
-    Context,
-    /// Remaining time to live of a value column in seconds; null if it does not expire.
-    Ttl(u16),
-    /// Write timestamp of a value column; column number 0 means the row as a whole.
-    WriteTime(u16),
-    /// The key's token.
-    Token,
-}
-
-/// Shape of a read result: selected columns, or a row count.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Projection {
-    /// Rows with these selectors and column headings.
-    Rows(Vec<(Selector, String)>),
-    /// Single row containing the row count, under this heading.
-    Count(String),
-}
-
-impl Projection {
-    /// Returns whether the result includes the causal context token.
-    pub fn shows_context(&self) -> bool {
-        matches!(self, Projection::Rows(items) if items.iter().any(|(show, _)| *show == Selector::Context))
-    }
-}
-
-/// Policy for returning a key that has several siblings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SiblingRows {
-    /// One row for each sibling.
-    All,
-    /// One row for each sibling of a single key, and the key's causal context beside the rows. The rows are
-    /// ordered newest first, unless the context is also selected as a column.
-    AllWithContext,
-    /// One row, with the latest value of each column.
-    Latest,
-}
-
-/// Planned read of explicitly listed keys.
-#[derive(Debug, Clone, PartialEq)]
-pub struct ReadOperation {
-    /// Table to read.
-    pub table: Arc<TableDef>,
-    /// Keys to read: at least one, without duplicates, in statement order.
-    pub keys: Vec<Key>,
-    /// Columns to return.
-    pub projection: Projection,
-    /// Policy for returning and counting siblings.
-    pub siblings: SiblingRows,
-    /// Maximum number of existing keys to return; the siblings of a key are never split.
-    pub limit: Option<u64>,
-    /// Consistency level from the statement, or else from the session.
-    pub consistency: Consistency,
-    /// Timeout from `USING TIMEOUT`; `None` means the node's default.
-    pub timeout: Option<Duration>,
-    /// Causal context token from `USING AFTER`, not yet decoded: the read must reflect the writes that it
-    /// covers. Allowed only for single-key reads.
-    pub after: Option<String>,
-}
-
-/// Planned scan of a token range.
-#[derive(Debug, Clone, PartialEq)]
-pub struct ScanOperation {
-    /// Table to scan.
-    pub table: Arc<TableDef>,
-    /// Token range to scan; `None` if the bounds exclude every token.
-    pub range: Option<TokenRange>,
-    /// Additional bounds given as `TOKEN(key)`, applied by [`ScanOperation::tokens`].
-    pub key_bounds: Vec<(Comparison, Key)>,
-    /// Columns to return.
-    pub projection: Projection,
-    /// Policy for returning and counting siblings.
-    pub siblings: SiblingRows,
-    /// Maximum number of keys across all pages; the siblings of a key are never split.
-    pub limit: Option<u64>,
-    /// Maximum number of keys per page; `None` with `PAGING OFF`.
-    pub page_rows: Option<u32>,
-    /// Token from `USING PAGE` that says where the scan resumes, not yet decoded.
-    pub page: Option<String>,
-    /// Consistency level from the statement, or else from the session.
-    pub consistency: Consistency,
-    /// Timeout from `USING TIMEOUT`; `None` means the node's default.
-    pub timeout: Option<Duration>,
-}
-
-impl ScanOperation {
-    /// Returns the token range that satisfies all bounds, using `token_of` as the partitioner; `None` if the
-    /// range is empty.
-    pub fn tokens(&self, token_of: impl Fn(&Key) -> Token) -> Option<TokenRange> {
-        self.key_bounds.iter().try_fold(self.range?, |range, (comparison, key)| {
-            narrow(range, *comparison, token_of(key).0.into())
-        })
-    }
-}
-
-/// Restricts a token range to the tokens that satisfy a bound; `None` if the result is empty.
-pub(crate) fn narrow(range: TokenRange, comparison: Comparison, bound: i128) -> Option<TokenRange> {
-    let (mut first, mut last) = (i128::from(range.first.0), i128::from(range.last.0));
-    // Integer literals span the whole `i128` range, so adding or subtracting one could overflow.
-    match comparison {
-        Comparison::Less => last = last.min(bound.saturating_sub(1)),
-        Comparison::LessOrEqual => last = last.min(bound),
-        Comparison::Greater => first = first.max(bound.saturating_add(1)),
-        Comparison::GreaterOrEqual => first = first.max(bound),
-    }
-    let token = |n: i128| u64::try_from(n).ok().map(Token);
-    (first <= last).then_some(TokenRange { first: token(first)?, last: token(last)? })
 }
 
 /// Planned read of a system table. The server supplies the rows, and [`SystemSelect::apply`] filters and

@@ -5,10 +5,10 @@
 //! candidates. Most statements are valid, so a statement is first parsed without recording, and parsed again
 //! with recording only if that fails.
 
-mod bound;
 mod data;
 mod hints;
 mod options;
+mod relation;
 mod role;
 mod schema;
 mod select;
@@ -18,14 +18,12 @@ mod term;
 #[cfg(test)]
 mod tests;
 
-use crate::binds::{Binding, BoundValues, Marker};
-use crate::function::Function;
 use crate::lexer::{LexToken, Lexer, TokenKind, shorten};
-use crate::limits::CALL_NESTING_MAX;
-use crate::literal::{FunctionCall, Literal};
+use crate::literal::Literal;
 use crate::name::{TableName, is_reserved};
-use crate::statement::Statement;
+use crate::statement::{Bindable, Statement};
 use crate::syntax::{ExpectedSyntax, SyntaxError, join};
+use dunlin_types::ErrorCode;
 
 type ParseResult<T> = Result<T, SyntaxError>;
 
@@ -35,42 +33,25 @@ type ParseResult<T> = Result<T, SyntaxError>;
 ///
 /// Fails if the text is not exactly one valid statement, or if it contains bind markers.
 pub fn parse(text: &str) -> Result<Statement, SyntaxError> {
-    parse_statement(text, || None).map(|(statement, _)| statement)
+    parse_statement(text, false)
 }
 
-/// Parses one statement, substituting `values` for its bind markers.
-///
-/// # Errors
-///
-/// Fails if the text is not exactly one valid statement, or if the values do not match the markers.
-pub fn parse_with(text: &str, values: &BoundValues) -> Result<Statement, SyntaxError> {
-    parse_statement(text, || Some(Binding::Substitute(values, 0))).map(|(statement, _)| statement)
-}
-
-/// Parses one statement without bound values, and returns it with its bind markers.
+/// Parses one statement that may contain bind markers.
 ///
 /// # Errors
 ///
 /// Fails if the text is not exactly one valid statement.
-pub fn parse_markers(text: &str) -> Result<(Statement, Vec<Marker>), SyntaxError> {
-    let (statement, binding) = parse_statement(text, || Some(Binding::Collect(Vec::new())))?;
-    match binding {
-        Some(Binding::Collect(markers)) => Ok((statement, markers)),
-        _ => Ok((statement, Vec::new())),
-    }
+pub fn parse_with_markers(text: &str) -> Result<Statement, SyntaxError> {
+    parse_statement(text, true)
 }
 
-type BindingParseResult<'a> = Result<(Statement, Option<Binding<'a>>), SyntaxError>;
-
-fn parse_statement<'a>(text: &'a str, binding: impl Fn() -> Option<Binding<'a>>) -> BindingParseResult<'a> {
-    let attempt = |recording| -> BindingParseResult<'a> {
-        let mut parser = StatementParser { recording, binding: binding(), ..StatementParser::new(text)? };
+fn parse_statement(text: &str, allows_markers: bool) -> ParseResult<Statement> {
+    let attempt = |recording| -> ParseResult<Statement> {
+        let markers = allows_markers.then_some(0);
+        let mut parser = StatementParser { recording, markers, ..StatementParser::new(text)? };
         let statement = parser.statement()?;
         parser.statement_end()?;
-        match parser.binding.as_ref().and_then(Binding::unused_values_error) {
-            Some(message) => Err(parser.error(message)),
-            None => Ok((statement, parser.binding)),
-        }
+        Ok(statement)
     };
     // Fast path first; on failure, parse again with recording to build the full error message.
     attempt(false).or_else(|_| attempt(true))
@@ -113,8 +94,6 @@ pub(crate) struct StatementParser<'a> {
     recording: bool,
     /// Whether shell-only commands are parsed too, for tab completion.
     completing: bool,
-    /// Bind marker mode; `None` if bind markers are not allowed.
-    binding: Option<Binding<'a>>,
     /// Number of bind markers so far; `None` if bind markers are not allowed.
     markers: Option<usize>,
 }
@@ -130,7 +109,6 @@ impl<'a> StatementParser<'a> {
             tried: Vec::new(),
             recording: true,
             completing: false,
-            binding: None,
             markers: None,
         })
     }
@@ -180,7 +158,7 @@ impl<'a> StatementParser<'a> {
             TokenKind::End => "the end".into(),
             _ => shorten(&self.text[self.current.start..self.current.end]),
         };
-        let hint = hints::for_unexpected_token(self.text, &self.current, &self.tried, self.binding.is_some());
+        let hint = hints::for_unexpected_token(self.text, &self.current, &self.tried, self.markers.is_some());
         Err(self.error(format!("expected {}, found {found}{hint}", join(&self.tried))))
     }
 
@@ -193,6 +171,22 @@ impl<'a> StatementParser<'a> {
     /// Creates a syntax error located at the current token.
     fn error(&self, message: impl Into<String>) -> SyntaxError {
         SyntaxError::at(self.text, self.current.start, message)
+    }
+
+    /// Creates the error for valid CQL that Dunlin does not support. `features` is a plural noun.
+    fn unsupported(&self, features: &str) -> SyntaxError {
+        SyntaxError { code: ErrorCode::Invalid, ..self.error(format!("{features} are not supported")) }
+    }
+
+    /// Fails if the current token is `keyword`, which introduces unsupported `features`.
+    fn reject_keyword(&self, keyword: &str, features: &str) -> ParseResult<()> {
+        if self.is_unlisted_keyword(keyword) { Err(self.unsupported(features)) } else { Ok(()) }
+    }
+
+    /// Returns the token after the current one. A malformed token counts as the end; it is reported when the
+    /// parser reaches it.
+    fn peek(&self) -> TokenKind<'a> {
+        self.lexer.clone().next_token().map_or(TokenKind::End, |token| token.kind)
     }
 
     fn record_expected(&mut self, expected: ExpectedSyntax) {
@@ -210,6 +204,14 @@ impl<'a> StatementParser<'a> {
     /// rarely needed syntax.
     fn is_unlisted_keyword(&self, keyword: &str) -> bool {
         matches!(self.current.kind, TokenKind::Word(word) if word.eq_ignore_ascii_case(keyword))
+    }
+
+    fn accept_unlisted_keyword(&mut self, keyword: &str) -> ParseResult<bool> {
+        let found = self.is_unlisted_keyword(keyword);
+        if found {
+            self.advance()?;
+        }
+        Ok(found)
     }
 
     fn accept_keyword(&mut self, keyword: &'static str) -> ParseResult<bool> {
@@ -322,44 +324,28 @@ impl<'a> StatementParser<'a> {
         Ok(literal)
     }
 
-    /// Parses the argument of a function.
-    fn argument(&mut self, depth: usize) -> ParseResult<Literal> {
-        if self.binding.is_some() && matches!(self.current.kind, TokenKind::Symbol("?" | ":")) {
-            return Err(
-                self.error("bind markers inside functions are not supported: bind the result instead")
-            );
+    /// Parses a bind marker, or else a value.
+    fn bindable<T>(&mut self, value: impl FnOnce(&mut Self) -> ParseResult<T>) -> ParseResult<Bindable<T>> {
+        match self.bind_marker()? {
+            Some(marker) => Ok(Bindable::Marker(marker)),
+            None => value(self).map(Bindable::Given),
         }
-        self.literal_or_call(depth)
-    }
-
-    /// Parses a literal or a function call.
-    fn literal_or_call(&mut self, depth: usize) -> ParseResult<Literal> {
-        let TokenKind::Word(name) = self.current.kind else { return self.literal() };
-        // One token of lookahead: a name starts a function call only if `(` follows.
-        let next = self.lexer.clone().next_token();
-        if next.is_ok_and(|token| token.kind != TokenKind::Symbol("(")) {
-            return self.literal();
-        }
-        if depth > CALL_NESTING_MAX {
-            return Err(self.error("function calls are nested too deeply"));
-        }
-        let Some(function) = Function::from_name(name) else {
-            let message = format!(
-                "unknown function {}: expected uuid, now, currentTimestamp, currentDate, currentTime, \
-                 toTimestamp, toDate, toUnixTimestamp or a blob conversion such as textAsBlob or blobAsText",
-                shorten(name)
-            );
-            return Err(self.error(message));
-        };
-        self.advance()?;
-        self.expect_symbol("(")?;
-        let argument = if function.takes_argument() { Some(self.argument(depth + 1)?) } else { None };
-        self.expect_symbol(")")?;
-        Ok(Literal::Call(Box::new(FunctionCall { function, argument })))
     }
 
     /// Parses `item (, item)*` and the closing parenthesis. The caller has consumed the opening one.
     fn list<T>(
+        &mut self,
+        max: usize,
+        what: &str,
+        item: impl FnMut(&mut Self) -> ParseResult<T>,
+    ) -> ParseResult<Vec<T>> {
+        let items = self.separated(max, what, item)?;
+        self.expect_symbol(")")?;
+        Ok(items)
+    }
+
+    /// Parses `item (, item)*`.
+    fn separated<T>(
         &mut self,
         max: usize,
         what: &str,
@@ -372,7 +358,6 @@ impl<'a> StatementParser<'a> {
             }
             items.push(item(self)?);
             if !self.accept_symbol(",")? {
-                self.expect_symbol(")")?;
                 return Ok(items);
             }
         }

@@ -1,44 +1,40 @@
 //! Planner: turns statements into operations and performs every check that does not need stored data.
 
-mod call;
+mod batch;
+mod changes;
+mod in_memory;
+mod keys;
 mod lookup;
+mod operand;
+mod prepared;
+mod restrictions;
 mod role;
-mod row;
 mod schema;
 mod select;
 mod session;
 mod system;
+mod token;
+mod using;
 mod write;
 
 #[cfg(test)]
 mod tests;
 
 use crate::error;
-use crate::literal::FunctionCall;
 use crate::operation::{Describe, Operation};
-use crate::statement::{DescribeStatement, Statement};
+use crate::statement::{DescribeStatement, SelectStatement, Statement};
 use crate::{help, system as system_tables};
-use bytes::Bytes;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::Secret;
 use error::{PlanResult, invalid};
 use lookup::Planner;
-use std::cell::OnceCell;
 
 pub use crate::expression::FunctionSources;
+pub use batch::BatchBuilder;
 pub use error::PlanError;
+pub use in_memory::{InMemoryQuery, InMemorySelect};
+pub use prepared::PreparedStatement;
 pub use session::{ClientProtocol, SessionState};
-
-/// Evaluates a function call with constant arguments and returns the result in its stored encoding.
-///
-/// # Errors
-///
-/// Fails if an argument has the wrong type, or if the function needs a clock or random numbers and the
-/// session has none.
-pub fn evaluate(call: &FunctionCall, session: &SessionState) -> Result<Bytes, PlanError> {
-    let lookup = Planner { schema: &Schema::default(), session, now: OnceCell::new() };
-    lookup.evaluate_call(call).map_err(|error| invalid(error.to_string()))
-}
 
 /// Validates a statement against the schema and the session, and fills in its defaults.
 ///
@@ -47,14 +43,14 @@ pub fn evaluate(call: &FunctionCall, session: &SessionState) -> Result<Bytes, Pl
 /// Fails if the statement refers to an unknown object, creates one that already exists, has an invalid value
 /// or option, or exceeds a size limit.
 pub fn plan(statement: Statement, schema: &Schema, session: &SessionState) -> Result<Operation, PlanError> {
-    let lookup = Planner { schema, session, now: OnceCell::new() };
+    let lookup = Planner { schema, session };
     match statement {
-        Statement::Write(statement) => {
-            let keyspace_writes = lookup.write(statement, &Default::default())?;
-            Ok(Operation::Write(keyspace_writes))
+        Statement::Select(select) if lookup.keyspace_of(&select.table) == system_tables::KEYSPACE => {
+            system::select(&select).map(Operation::System)
         }
-        Statement::Batch { using, writes } => lookup.batch(&using, writes),
-        Statement::Select(statement) => lookup.select(statement),
+        Statement::Select(_) | Statement::Write(_) | Statement::Batch { .. } => {
+            PreparedStatement::new(statement, schema, session)?.bind(&[], schema, session)
+        }
         Statement::Explain(statement) => lookup.explain(statement),
         Statement::CreateKeyspace { if_not_exists, name, options } => {
             lookup.create_keyspace(if_not_exists, name, options)
@@ -96,6 +92,18 @@ pub fn plan(statement: Statement, schema: &Schema, session: &SessionState) -> Re
 }
 
 impl Planner<'_> {
+    fn explain(&self, statement: SelectStatement) -> PlanResult<Operation> {
+        let mut markers = Vec::new();
+        let select = self.select(statement, &mut markers)?;
+        if !markers.is_empty() {
+            return Err(invalid("bind markers are not supported in EXPLAIN"));
+        }
+        let select = select.bind(&[], self.session)?;
+        let key = select.single_partition().cloned();
+        let key = key.ok_or_else(|| invalid("EXPLAIN requires a single-key read: WHERE k = key"))?;
+        Ok(Operation::Explain { table: select.table, key, consistency: select.consistency })
+    }
+
     fn describe(&self, what: DescribeStatement) -> PlanResult<Describe> {
         Ok(match what {
             DescribeStatement::Keyspaces => Describe::Keyspaces,

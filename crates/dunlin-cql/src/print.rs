@@ -1,15 +1,12 @@
 //! Formats statements as text that parses back to the same statement.
 
+mod data;
 mod role;
 
 use crate::literal::write_string;
 use crate::name::Quoted;
-use crate::statement::{
-    Condition, DescribeStatement, OptionValue, SelectItem, SelectStatement, Statement, TokenBound,
-    UsingOptions, WithOption, WriteStatement,
-};
+use crate::statement::{DescribeStatement, OptionValue, Statement, WithOption};
 use std::fmt::{Display, Formatter, Result};
-use std::time::Duration;
 
 impl Display for Statement {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -55,8 +52,8 @@ impl Display for Statement {
             Statement::Use { keyspace } => write!(f, "USE {}", Quoted(keyspace)),
             Statement::Write(write) => write.fmt(f),
             Statement::Select(select) => select.fmt(f),
-            Statement::Batch { using, writes } => {
-                write!(f, "BEGIN BATCH{using}")?;
+            Statement::Batch { logged, using, writes } => {
+                write!(f, "BEGIN {}BATCH{using}", if *logged { "" } else { "UNLOGGED " })?;
                 for write in writes {
                     write!(f, " {write};")?;
                 }
@@ -127,152 +124,11 @@ impl Display for OptionValue {
     }
 }
 
-impl Display for WriteStatement {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        match self {
-            WriteStatement::Insert { table, columns, values, using } => {
-                write!(f, "INSERT INTO {table} (")?;
-                write_names(f, columns)?;
-                f.write_str(") VALUES (")?;
-                write_list(f, values)?;
-                write!(f, "){using}")
-            }
-            WriteStatement::Update { table, using, cells, key_column, key } => {
-                write!(f, "UPDATE {table}{using} SET ")?;
-                for (i, (column, value)) in cells.iter().enumerate() {
-                    write!(f, "{}{} = {value}", if i > 0 { ", " } else { "" }, Quoted(column))?;
-                }
-                write!(f, " WHERE {} = {key}", Quoted(key_column))
-            }
-            WriteStatement::Delete { columns, table, using, key_column, key } => {
-                f.write_str("DELETE ")?;
-                write_names(f, columns)?;
-                let blank = if columns.is_empty() { "" } else { " " };
-                write!(f, "{blank}FROM {table}{using} WHERE {} = {key}", Quoted(key_column))
-            }
-        }
-    }
-}
-
-impl Display for SelectStatement {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        f.write_str("SELECT ")?;
-        if self.items.is_empty() {
-            f.write_str("*")?;
-        }
-        write_list(f, &self.items)?;
-        write!(f, " FROM {}{}", self.table, self.condition)?;
-        if let Some(limit) = self.limit {
-            write!(f, " LIMIT {limit}")?;
-        }
-        self.using.fmt(f)
-    }
-}
-
-impl Display for SelectItem {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        match self {
-            SelectItem::Column(name) => Quoted(name).fmt(f),
-            SelectItem::Context(name) => write!(f, "CONTEXT({})", Quoted(name)),
-            SelectItem::Ttl(name) => write!(f, "TTL({})", Quoted(name)),
-            SelectItem::WriteTime(name) => write!(f, "WRITETIME({})", Quoted(name)),
-            SelectItem::Token(name) => write!(f, "TOKEN({})", Quoted(name)),
-            SelectItem::Count => f.write_str("COUNT(*)"),
-            SelectItem::Json(name) => write!(f, "TOJSON({})", Quoted(name)),
-            SelectItem::Converted(function, name) => write!(f, "{function}({})", Quoted(name)),
-            SelectItem::Constant(call) => call.fmt(f),
-            SelectItem::Named { item, name } => write!(f, "{item} AS {}", Quoted(name)),
-        }
-    }
-}
-
-impl Display for Condition {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        match self {
-            Condition::All => Ok(()),
-            Condition::Equals { column, key } => write!(f, " WHERE {} = {key}", Quoted(column)),
-            Condition::In { column, keys } => {
-                write!(f, " WHERE {} IN (", Quoted(column))?;
-                write_list(f, keys)?;
-                f.write_str(")")
-            }
-            Condition::Conjunction(all) => {
-                for (i, (column, value)) in all.iter().enumerate() {
-                    write!(f, " {} {} = {value}", if i > 0 { "AND" } else { "WHERE" }, Quoted(column))?;
-                }
-                Ok(())
-            }
-            Condition::Tokens { column, bounds } => {
-                for (i, (comparison, token)) in bounds.iter().enumerate() {
-                    let keyword = if i > 0 { "AND" } else { "WHERE" };
-                    write!(f, " {keyword} TOKEN({}) {} {token}", Quoted(column), comparison.symbol())?;
-                }
-                Ok(())
-            }
-        }
-    }
-}
-
-impl Display for TokenBound {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        match self {
-            TokenBound::Token(token) => token.fmt(f),
-            TokenBound::OfKey(key) => write!(f, "TOKEN({key})"),
-        }
-    }
-}
-
-impl Display for UsingOptions {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let mut separator = " USING ";
-        let mut option = |f: &mut Formatter<'_>, name: &str, value: &dyn Display| {
-            write!(f, "{}{name} {value}", std::mem::replace(&mut separator, " AND "))
-        };
-        if let Some(level) = self.consistency {
-            option(f, "CONSISTENCY", &level)?;
-        }
-        if let Some(seconds) = self.ttl_s {
-            option(f, "TTL", &seconds)?;
-        }
-        if let Some(token) = &self.context {
-            option(f, "CONTEXT", &StringLiteral(token))?;
-        }
-        if let Some(token) = &self.after {
-            option(f, "AFTER", &StringLiteral(token))?;
-        }
-        if let Some(micros) = self.timestamp_us {
-            option(f, "TIMESTAMP", &micros)?;
-        }
-        if let Some(timeout) = self.timeout {
-            option(f, "TIMEOUT", &Timeout(timeout))?;
-        }
-        if let Some(durability) = self.durability {
-            option(f, "DURABILITY", &durability.name())?;
-        }
-        if let Some(id) = self.request {
-            option(f, "REQUEST", &StringLiteral(&id.to_string()))?;
-        }
-        if let Some(token) = &self.page {
-            option(f, "PAGE", &StringLiteral(token))?;
-        }
-        Ok(())
-    }
-}
-
 struct StringLiteral<'a>(&'a str);
 
 impl Display for StringLiteral<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         write_string(f, self.0)
-    }
-}
-
-struct Timeout(Duration);
-
-impl Display for Timeout {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let micros = self.0.as_micros();
-        if micros.is_multiple_of(1000) { write!(f, "{}ms", micros / 1000) } else { write!(f, "{micros}us") }
     }
 }
 

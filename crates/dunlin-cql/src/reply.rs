@@ -53,7 +53,7 @@ impl ReplyCell {
     }
 
     /// Returns the approximate size of the cell in bytes.
-    fn approximate_size(&self) -> usize {
+    pub fn approximate_size(&self) -> usize {
         match self {
             ReplyCell::Text(text) => text.as_bytes().len(),
             ReplyCell::Value(_, bytes) => bytes.len(),

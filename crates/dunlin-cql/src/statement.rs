@@ -2,16 +2,16 @@
 //!
 //! The [`std::fmt::Display`] output of a [`Statement`] parses back to the same statement.
 
+mod data;
 mod option;
 mod role;
 
-use crate::function::Function;
-use crate::literal::{FunctionCall, Literal};
 use crate::name::TableName;
-use dunlin_types::{Consistency, Durability};
-use std::time::Duration;
-use uuid::Uuid;
+use dunlin_types::Consistency;
 
+pub use data::{
+    Bindable, Comparison, Predicate, Relation, SelectStatement, UsingOptions, WriteAction, WriteStatement,
+};
 pub use option::{OptionValue, WithOption};
 pub use role::{RoleStatement, Scope};
 
@@ -86,9 +86,11 @@ pub enum Statement {
     Select(SelectStatement),
     /// `BEGIN BATCH ... APPLY BATCH`.
     Batch {
+        /// `false` for `BEGIN UNLOGGED BATCH`.
+        logged: bool,
         /// Default options for the statements of the batch.
         using: UsingOptions,
-        /// Statements of the batch, each applied independently.
+        /// Statements of the batch.
         writes: Vec<WriteStatement>,
     },
     /// `CONSISTENCY`: shows or sets the session's consistency level.
@@ -131,181 +133,6 @@ pub struct ColumnSpec {
     pub type_name: String,
     /// Whether the definition has an inline `PRIMARY KEY`.
     pub primary_key: bool,
-}
-
-/// Parsed `INSERT`, `UPDATE` or `DELETE` statement.
-#[derive(Debug, Clone, PartialEq)]
-pub enum WriteStatement {
-    /// `INSERT INTO t (k, v) VALUES (key, value) [USING ...]`.
-    Insert {
-        /// Target table.
-        table: TableName,
-        /// Column names, in statement order.
-        columns: Vec<String>,
-        /// Values, one per column.
-        values: Vec<Literal>,
-        /// `USING` options.
-        using: UsingOptions,
-    },
-    /// `UPDATE t [USING ...] SET v = value, ... WHERE k = key`.
-    Update {
-        /// Target table.
-        table: TableName,
-        /// `USING` options.
-        using: UsingOptions,
-        /// Columns to set, with their new values.
-        cells: Vec<(String, Literal)>,
-        /// Column named in the `WHERE` clause.
-        key_column: String,
-        /// Key of the row to update.
-        key: Literal,
-    },
-    /// `DELETE [v, ...] FROM t [USING ...] WHERE k = key`.
-    Delete {
-        /// Columns to delete; empty means the whole row.
-        columns: Vec<String>,
-        /// Target table.
-        table: TableName,
-        /// `USING` options.
-        using: UsingOptions,
-        /// Column named in the `WHERE` clause.
-        key_column: String,
-        /// Key of the row to delete.
-        key: Literal,
-    },
-}
-
-/// Parsed `SELECT` statement.
-#[derive(Debug, Clone, PartialEq)]
-pub struct SelectStatement {
-    /// Selected items; empty means `*`.
-    pub items: Vec<SelectItem>,
-    /// Table to read.
-    pub table: TableName,
-    /// `WHERE` clause.
-    pub condition: Condition,
-    /// `LIMIT`: maximum number of keys.
-    pub limit: Option<u64>,
-    /// `USING` options.
-    pub using: UsingOptions,
-}
-
-/// One item of a `SELECT`.
-#[derive(Debug, Clone, PartialEq)]
-pub enum SelectItem {
-    /// A column.
-    Column(String),
-    /// `CONTEXT(v)`: the key's causal context token; holds the column name.
-    Context(String),
-    /// `TTL(v)`.
-    Ttl(String),
-    /// `WRITETIME(v)`.
-    WriteTime(String),
-    /// `TOKEN(k)`.
-    Token(String),
-    /// `COUNT(*)`.
-    Count,
-    /// `toJson(c)`; supported only on system tables.
-    Json(String),
-    /// Function applied to a column, such as `blobAsText(c)`.
-    Converted(Function, String),
-    /// Function without a column argument, such as `now()`; supported only on the system tables that drivers
-    /// read.
-    Constant(Box<FunctionCall>),
-    /// `item AS name`.
-    Named {
-        /// Item being aliased.
-        item: Box<SelectItem>,
-        /// Alias, used as the column heading.
-        name: String,
-    },
-}
-
-/// `WHERE` clause of a `SELECT`.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Condition {
-    /// No `WHERE` clause.
-    All,
-    /// `k = key`.
-    Equals {
-        /// Column being compared.
-        column: String,
-        /// Value that the column must equal.
-        key: Literal,
-    },
-    /// `k IN (key, ...)`.
-    In {
-        /// Column being compared.
-        column: String,
-        /// Values, one of which the column must equal.
-        keys: Vec<Literal>,
-    },
-    /// Two or more equality conditions, `a = x AND b = y ...`; supported only on system tables.
-    Conjunction(Vec<(String, Literal)>),
-    /// `TOKEN(k) > n AND ...`.
-    Tokens {
-        /// Column inside `TOKEN(...)`, the same in every bound.
-        column: String,
-        /// One or two bounds.
-        bounds: Vec<(Comparison, TokenBound)>,
-    },
-}
-
-/// Right-hand side of a `TOKEN(k)` comparison.
-#[derive(Debug, Clone, PartialEq)]
-pub enum TokenBound {
-    /// Numeric token.
-    Token(i128),
-    /// `TOKEN(key)`.
-    OfKey(Literal),
-}
-
-/// Comparison operator of a token bound.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Comparison {
-    /// `<`
-    Less,
-    /// `<=`
-    LessOrEqual,
-    /// `>`
-    Greater,
-    /// `>=`
-    GreaterOrEqual,
-}
-
-impl Comparison {
-    /// Returns the operator as written in CQL.
-    pub fn symbol(self) -> &'static str {
-        match self {
-            Comparison::Less => "<",
-            Comparison::LessOrEqual => "<=",
-            Comparison::Greater => ">",
-            Comparison::GreaterOrEqual => ">=",
-        }
-    }
-}
-
-/// Options of a `USING ... AND ...` clause.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct UsingOptions {
-    /// `CONSISTENCY level`.
-    pub consistency: Option<Consistency>,
-    /// `TTL seconds`: the written value's time to live.
-    pub ttl_s: Option<i128>,
-    /// `CONTEXT 'token'`: the causal context whose versions a write supersedes.
-    pub context: Option<String>,
-    /// `AFTER 'token'`: a causal context whose writes a read must reflect.
-    pub after: Option<String>,
-    /// `TIMESTAMP micros`.
-    pub timestamp_us: Option<i128>,
-    /// `TIMEOUT 500ms`.
-    pub timeout: Option<Duration>,
-    /// `DURABILITY synced|buffered`: whether a write is acknowledged only after an fsync.
-    pub durability: Option<Durability>,
-    /// `REQUEST 'uuid'`: the id by which retries of a write are deduplicated.
-    pub request: Option<Uuid>,
-    /// `PAGE 'token'`: the position at which a scan resumes.
-    pub page: Option<String>,
 }
 
 /// Parsed `DESCRIBE` statement.

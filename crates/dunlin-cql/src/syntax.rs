@@ -1,12 +1,15 @@
 //! Syntax errors, and the syntax elements that they list as expected.
 
 use crate::splitter::ConstructKind;
+use dunlin_types::ErrorCode;
 use std::fmt;
 
 /// Error for text that is not a valid statement, with its position and the expected syntax.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message} (line {line}, column {column})")]
 pub struct SyntaxError {
+    /// `SYNTAX`, or `INVALID` for valid CQL that needs a feature which Dunlin lacks.
+    pub code: ErrorCode,
     /// Human-readable description of what was expected and what was found.
     pub message: String,
     /// Line number, starting at 1.
@@ -22,6 +25,7 @@ impl SyntaxError {
         let line_start = before.rfind('\n').map_or(0, |i| i + 1);
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         SyntaxError {
+            code: ErrorCode::Syntax,
             message: message.into(),
             line: count(before.matches('\n').count() + 1),
             column: count(before[line_start..].chars().count() + 1),

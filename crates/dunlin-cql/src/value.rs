@@ -32,7 +32,6 @@ mod tests;
 pub(crate) mod time;
 pub(crate) mod validate;
 
-use crate::binds::BoundValue;
 use crate::duration::CqlDuration;
 use crate::literal::Literal;
 use crate::reply::SharedText;
@@ -77,8 +76,6 @@ pub(crate) fn single_key(key_type: &ColumnType, bytes: Bytes) -> Bytes {
 pub fn value_bytes(value_type: &ColumnType, literal: Literal) -> Result<Bytes, TypeError> {
     use ColumnType as Type;
     Ok(match (value_type, literal) {
-        (_, Literal::Bound(BoundValue::Value(bytes))) => return validate(value_type, &bytes),
-        (_, Literal::Bound(BoundValue::Unknown)) => placeholder_value(value_type),
         (Type::Text, Literal::Text(text)) => text.into_bytes().into(),
         (Type::Ascii, Literal::Text(text)) if text.is_ascii() => text.into_bytes().into(),
         (Type::Ascii, Literal::Text(text)) => return Err(invalid_text(value_type, &text)),
@@ -107,22 +104,6 @@ pub fn value_bytes(value_type: &ColumnType, literal: Literal) -> Result<Bytes, T
             number::from_literal(value_type, &literal)?
         }
         (_, literal) => return Err(mismatch(value_type, &literal)),
-    })
-}
-
-/// Returns a valid placeholder of the type, for planning a statement whose bound values are not yet known.
-fn placeholder_value(value_type: &ColumnType) -> Bytes {
-    Bytes::from_static(match value_type {
-        ColumnType::Text | ColumnType::Ascii | ColumnType::Blob | ColumnType::Boolean => &[0],
-        ColumnType::Tinyint | ColumnType::Varint => &[0],
-        ColumnType::Smallint => &[0; 2],
-        ColumnType::Int | ColumnType::Float | ColumnType::Inet => &[0; 4],
-        ColumnType::Date => &[0x80, 0, 0, 0],
-        ColumnType::Decimal => &[0; 5],
-        ColumnType::Bigint | ColumnType::Double | ColumnType::Timestamp | ColumnType::Time => &[0; 8],
-        ColumnType::Uuid => &[0; 16],
-        ColumnType::Timeuuid => &[0, 0, 0, 0, 0, 0, 0x10, 0, 0x80, 0, 0, 0, 0, 0, 0, 0],
-        _ => &[],
     })
 }
 

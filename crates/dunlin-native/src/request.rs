@@ -38,10 +38,12 @@ pub enum NativeRequest {
         /// Consistency level, bound values and paging options.
         parameters: Parameters,
     },
-    /// `BATCH`: executes several writes independently, not atomically.
+    /// `BATCH`: executes several writes.
     Batch {
         /// The write statements.
         statements: BatchStatements,
+        /// Whether all writes must eventually be applied if any is.
+        logged: bool,
         /// Consistency level and timestamp for all statements.
         parameters: Parameters,
     },
@@ -254,6 +256,8 @@ impl Parameters {
 }
 
 fn read_batch(reader: &mut BodyReader) -> RequestResult<NativeRequest> {
+    const LOGGED: u8 = 0;
+    const UNLOGGED: u8 = 1;
     const COUNTER: u8 = 2;
     let kind = reader.byte("batch type")?;
     let (mut statements, mut all_values) = (BatchStatements::new(), 0);
@@ -280,7 +284,8 @@ fn read_batch(reader: &mut BodyReader) -> RequestResult<NativeRequest> {
     parameters.consistency = consistency(level)?;
     match kind {
         COUNTER => Err(RequestError::Invalid("counters are not supported".to_owned())),
-        _ => Ok(NativeRequest::Batch { statements, parameters }),
+        LOGGED | UNLOGGED => Ok(NativeRequest::Batch { statements, logged: kind == LOGGED, parameters }),
+        _ => Err(Malformed("batch type").into()),
     }
 }
 
@@ -350,7 +355,7 @@ mod tests {
     #[test]
     fn batch_mixes_text_and_prepared_statements() {
         let body = [1, 0, 2, 0, 0, 0, 0, 1, b'x', 0, 0, 1, 0, 1, 5, 0, 1, 0xff, 0xff, 0xff, 0xff, 0, 4, 0];
-        let Ok(NativeRequest::Batch { statements, parameters }) = read(13, &body) else {
+        let Ok(NativeRequest::Batch { statements, logged: false, parameters }) = read(13, &body) else {
             panic!("expected a batch request")
         };
         assert_eq!(statements[0].query, BatchQuery::Text("x".to_owned()));

@@ -39,9 +39,6 @@ pub enum ErrorDetail {
         /// Table name; empty if the object is a keyspace.
         table: String,
     },
-    /// Token of the next page, if the rows of the current page could not be converted; it lets the client
-    /// skip that page.
-    NextPage(String),
     /// Outcome of a request that the coordinator could not complete.
     Replicas(ReplicaFailure),
 }
@@ -167,8 +164,8 @@ impl ReplicaFailure {
 }
 
 impl From<SyntaxError> for QueryError {
-    fn from(SyntaxError { message, line, column }: SyntaxError) -> QueryError {
-        QueryError::new(ErrorCode::Syntax, message).with_detail(ErrorDetail::Position { line, column })
+    fn from(SyntaxError { code, message, line, column }: SyntaxError) -> QueryError {
+        QueryError::new(code, message).with_detail(ErrorDetail::Position { line, column })
     }
 }
 

@@ -7,10 +7,12 @@ use crate::logins::AuthenticatedUser;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
-use crate::{ddl, describe, explain, read, roles, scan, spans, system, write};
+use crate::{ddl, describe, explain, roles, select, spans, system, write};
 use dunlin_cql::authorization::requirements;
+use dunlin_cql::operation::Partitions;
 use dunlin_cql::{Operation, ReplyCell};
 use dunlin_replication::trace::within;
+use dunlin_types::mutation::ChangeKind;
 use dunlin_types::runtime::boxed;
 use dunlin_types::{Consistency, ErrorCode};
 use std::sync::Arc;
@@ -45,11 +47,20 @@ pub async fn run(
 /// Returns the operation's name and consistency level, for metrics.
 fn name_of(operation: &Operation) -> (&'static str, Option<Consistency>) {
     match operation {
-        Operation::Write(write) if write.value.is_some() => ("put", Some(write.consistency)),
-        Operation::Write(write) => ("delete", Some(write.consistency)),
-        Operation::Read(read) if read.keys.len() == 1 => ("get", Some(read.consistency)),
-        Operation::Read(read) => ("get_many", Some(read.consistency)),
-        Operation::Scan(scan) => ("scan", Some(scan.consistency)),
+        Operation::Write(write) => {
+            let deletes =
+                write.mutation.changes.iter().any(|change| !matches!(change.kind, ChangeKind::Write { .. }));
+            (if deletes { "delete" } else { "put" }, Some(write.consistency))
+        }
+        Operation::Select(select) => {
+            let name = match &select.partitions {
+                _ if select.is_single_row => "get",
+                Partitions::Keys(keys) if keys.len() == 1 => "slice",
+                Partitions::Keys(_) => "get_many",
+                Partitions::Tokens(_) => "scan",
+            };
+            (name, Some(select.consistency))
+        }
         Operation::Batch(_) => ("batch", None),
         Operation::Schema(_) | Operation::SchemaIfNeeded(_) | Operation::SetRole { .. } => ("schema", None),
         _ => ("other", None),
@@ -82,13 +93,17 @@ async fn dispatch(
     let started = services.runtime().mono();
     let outcome = match operation {
         Operation::Write(write) => write::put(services, write, diagnostics).await,
-        Operation::Read(request) if request.keys.len() == 1 => {
-            read::read(services, request, diagnostics).await.map(QueryResult::Rows)
+        Operation::Select(request) if request.single_partition().is_some() => {
+            let outcome = select::select(services, request, diagnostics).await.map(QueryResult::Rows);
+            if !request.is_single_row {
+                return outcome;
+            }
+            outcome
         }
         other => {
             let operation = std::mem::replace(other, Operation::Nothing);
             // Boxed to keep the future of single-key statements small. No latency is recorded, because the
-            // duration of a scan, batch or schema change depends on its size rather than on load.
+            // duration of a slice, scan, batch or schema change depends on its size rather than on load.
             return boxed(execute_other(services, operation, login, diagnostics)).await;
         }
     };
@@ -128,18 +143,17 @@ fn timeout_of<'a>(services: &ClientServices, operation: &'a mut Operation) -> Op
     let settings = &services.settings;
     match operation {
         Operation::Write(write) => Some(write.timeout.get_or_insert(settings.write_timeout.get())),
-        Operation::Read(read) => {
-            if read.keys.len() == 1 {
+        Operation::Select(read) => {
+            if read.is_single_row {
                 read.timeout.get_or_insert(settings.read_timeout.get());
             }
             read.timeout.as_mut()
         }
-        Operation::Scan(scan) => scan.timeout.as_mut(),
         _ => None,
     }
 }
 
-/// Executes any operation other than a single-key read or write.
+/// Executes any operation other than a read or write of one partition.
 async fn execute_other(
     services: &Arc<ClientServices>,
     operation: Operation,
@@ -147,7 +161,7 @@ async fn execute_other(
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryResult, QueryError> {
     let rows = match operation {
-        Operation::Batch(writes) => return write::batch(services, writes).await,
+        Operation::Batch(batch) => return write::batch(services, batch).await,
         Operation::Schema(change) => {
             return ddl::change_schema(services, login, change, false, diagnostics).await;
         }
@@ -159,8 +173,7 @@ async fn execute_other(
             return ddl::change_schema(services, login, change, if_needed, diagnostics).await;
         }
         Operation::Nothing => return Ok(QueryResult::Done),
-        Operation::Read(request) => read::read_many(services, request, diagnostics).await?,
-        Operation::Scan(request) => scan::scan(services, request, diagnostics).await?,
+        Operation::Select(request) => select::select(services, &request, diagnostics).await?,
         Operation::System(select) => {
             let (columns, rows) = select.apply(system::rows(services, select.table));
             QueryRows::new(columns, rows)

@@ -23,8 +23,7 @@ pub(crate) fn begin(
     }
     let table = match operation {
         Operation::Write(write) => Some(write.table.clone()),
-        Operation::Read(read) => Some(read.table.clone()),
-        Operation::Scan(scan) => Some(scan.table.clone()),
+        Operation::Select(read) => Some(read.table.clone()),
         _ => None,
     };
     let trace = RequestTrace::begin(runtime.clone(), services.coordinator.core().me(), name, started);

@@ -26,12 +26,12 @@ pub struct PlannedStatement {
 }
 
 impl PlannedStatement {
-    /// Returns whether the statement may run concurrently with others, because it touches at most one key.
+    /// Returns whether the statement may run concurrently with others, because it touches at most one partition.
     pub fn is_concurrent(&self) -> bool {
         self.operation.footprint().is_some()
     }
 
-    /// Returns a hash of the one table and key that the statement touches. Statements with equal hashes run
+    /// Returns a hash of the one partition that the statement touches. Statements with equal hashes run
     /// sequentially.
     pub fn touched(&self) -> Option<u64> {
         let Footprint::Key(table, key) = self.operation.footprint()? else { return None };
@@ -39,7 +39,8 @@ impl PlannedStatement {
     }
 }
 
-/// Hashes a table and a key, for ordering the statements of a connection. A collision only delays a statement.
+/// Hashes a table and a partition key, for ordering the statements of a connection. A collision only delays a
+/// statement.
 pub fn key_hash(table: &TableDef, key: &Key) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write_u64(table.id.0);

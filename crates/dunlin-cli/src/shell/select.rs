@@ -11,7 +11,8 @@ use super::state::{PausedSelect, ShellState};
 use crate::args::RowFormat;
 use crate::output::CellType;
 use dunlin_cql::Statement;
-use dunlin_cql::statement::{SelectItem, SelectStatement};
+use dunlin_cql::statement::{Bindable, SelectStatement};
+use dunlin_cql::term::Term;
 use dunlin_terminal::errln;
 use std::time::Instant;
 
@@ -55,6 +56,7 @@ impl ShellState {
                 self.print_elapsed(ctx.origin, started)?;
                 return Ok(ExecutionStatus::Done);
             }
+            let next = next.map(Bindable::Given);
             if next == select.using.page {
                 let message = "paging does not advance: the node returned the same page token again";
                 return Ok(body_ctx.report_error(&ShellError::new(message)));
@@ -69,7 +71,7 @@ impl ShellState {
         let Some(PausedSelect { mut select, page, rows }) = self.paused_select.take() else {
             return Ok(ctx.report_error(&ShellError::new("there is no paused SELECT to continue")));
         };
-        select.using.page = Some(page.clone());
+        select.using.page = Some(Bindable::Given(page.clone()));
         let text = format!("{select};");
         let class = StatementClass::default();
         let started = Instant::now();
@@ -119,20 +121,13 @@ impl ShellState {
         if select.items.is_empty() {
             return Ok(columns.iter().map(|column| CellType::of(&column.type_name)).collect());
         }
-        let items = select.items.iter().map(|item| match without_alias(item) {
-            SelectItem::Column(name) => of(name),
-            SelectItem::Ttl(_) | SelectItem::Count => CellType::Integer,
+        let items = select.items.iter().map(|item| match &item.term {
+            Term::Column(name) => of(name),
+            Term::Call { name, .. } if name == "ttl" || name == "count" => CellType::Integer,
+            Term::CountRows => CellType::Integer,
             // Tokens are too large for a JSON number.
             _ => CellType::Text,
         });
         Ok(items.collect())
-    }
-}
-
-/// Returns a select item without its `AS name` alias.
-fn without_alias(item: &SelectItem) -> &SelectItem {
-    match item {
-        SelectItem::Named { item, .. } => without_alias(item),
-        item => item,
     }
 }

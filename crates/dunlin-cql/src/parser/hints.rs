@@ -52,14 +52,10 @@ pub(super) fn for_unexpected_token(
     }
     match found.kind {
         TokenKind::Word(word)
-            if tried == [ExpectedSyntax::Keyword("BATCH")] && is_unsupported_batch_type(word) =>
+            if wants(&[ExpectedSyntax::Keyword("UNLOGGED")]) && word.eq_ignore_ascii_case("LOGGED") =>
         {
-            "; use BEGIN BATCH: the statements of a batch are applied independently".to_owned()
+            "; use BEGIN BATCH: batches are logged by default".to_owned()
         }
         _ => String::new(),
     }
-}
-
-fn is_unsupported_batch_type(word: &str) -> bool {
-    ["LOGGED", "COUNTER"].iter().any(|kind| kind.eq_ignore_ascii_case(word))
 }

@@ -1,11 +1,9 @@
 //! Parsing of `WITH name = value AND ...` and `USING name value AND ...` clauses.
 
 use super::{KEYWORD_BYTES_MAX, ParseResult, StatementParser, upper};
-use crate::binds::MarkerKind;
 use crate::duration::CqlDuration;
 use crate::lexer::TokenKind;
 use crate::limits;
-use crate::literal::Literal;
 use crate::statement::{OptionValue, UsingOptions, WithOption};
 use crate::syntax::ExpectedSyntax;
 use dunlin_types::{Consistency, Durability};
@@ -84,19 +82,19 @@ impl StatementParser<'_> {
             }
             "TTL" => {
                 self.advance()?;
-                replace(&mut using.ttl_s, self.integer_or_marker("ttl", MarkerKind::Int)?)
+                using.ttl_s.replace(self.bindable(Self::integer)?).is_some()
             }
             "CONTEXT" => {
                 self.advance()?;
-                replace(&mut using.context, self.text_or_marker("context")?)
+                using.context.replace(self.bindable(Self::text)?).is_some()
             }
             "AFTER" => {
                 self.advance()?;
-                replace(&mut using.after, self.text_or_marker("after")?)
+                using.after.replace(self.bindable(Self::text)?).is_some()
             }
             "TIMESTAMP" => {
                 self.advance()?;
-                replace(&mut using.timestamp_us, self.integer_or_marker("timestamp", MarkerKind::Bigint)?)
+                using.timestamp_us.replace(self.bindable(Self::integer)?).is_some()
             }
             "TIMEOUT" => {
                 self.advance()?;
@@ -108,11 +106,11 @@ impl StatementParser<'_> {
             }
             "REQUEST" => {
                 self.advance()?;
-                replace(&mut using.request, self.uuid_or_marker("request")?)
+                using.request.replace(self.bindable(Self::uuid)?).is_some()
             }
             "PAGE" => {
                 self.advance()?;
-                replace(&mut using.page, self.text_or_marker("page")?)
+                using.page.replace(self.bindable(Self::text)?).is_some()
             }
             _ => return self.fail_only(ExpectedSyntax::UsingOption),
         };
@@ -189,21 +187,5 @@ impl StatementParser<'_> {
             self.expect_keyword("EXISTS")?;
         }
         Ok(found)
-    }
-
-    /// Parses `column = value` and returns the column name and the value.
-    pub(super) fn equals(&mut self) -> ParseResult<(String, Literal)> {
-        let column = self.name(ExpectedSyntax::Column)?;
-        self.expect_symbol("=")?;
-        let value = self.value_of(&column)?;
-        Ok((column, value))
-    }
-}
-
-/// Sets `option` if `given` has a value. Returns whether the option was already set.
-fn replace<T>(option: &mut Option<T>, given: Option<T>) -> bool {
-    match given {
-        Some(given) => option.replace(given).is_some(),
-        None => option.is_some(),
     }
 }

@@ -1,183 +1,61 @@
 //! Parsing of `SELECT`.
 
 use super::{ParseResult, StatementParser};
-use crate::binds::MarkerKind;
-use crate::function::Function;
 use crate::lexer::TokenKind;
 use crate::limits::{COLUMNS_MAX, SELECT_ITEMS_MAX};
-use crate::literal::FunctionCall;
-use crate::statement::{Comparison, Condition, SelectItem, SelectStatement, TokenBound};
+use crate::statement::SelectStatement;
 use crate::syntax::ExpectedSyntax;
-use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
-
-const COMPARISONS: [(&str, Comparison); 4] = [
-    ("<", Comparison::Less),
-    ("<=", Comparison::LessOrEqual),
-    (">", Comparison::Greater),
-    (">=", Comparison::GreaterOrEqual),
-];
+use dunlin_types::schema::SortOrder;
 
 impl StatementParser<'_> {
     /// Parses the rest of a statement after an already consumed `SELECT`.
     pub(super) fn select(&mut self) -> ParseResult<SelectStatement> {
-        let mut items = Vec::new();
-        if !self.accept_symbol("*")? {
-            loop {
-                if items.len() == SELECT_ITEMS_MAX {
-                    return Err(self.error(format!("more than {SELECT_ITEMS_MAX} items")));
-                }
-                items.push(self.select_item()?);
-                if !self.accept_symbol(",")? {
-                    break;
-                }
-            }
-        }
+        let (json, distinct) = (self.accept_modifier("JSON")?, self.accept_modifier("DISTINCT")?);
+        let items = match self.accept_symbol("*")? {
+            true => Vec::new(),
+            false => self.separated(SELECT_ITEMS_MAX, "items", Self::selector)?,
+        };
         self.expect_keyword("FROM")?;
-        let table = self.table()?;
-        let condition = if self.accept_keyword("WHERE")? { self.condition()? } else { Condition::All };
-        let limit = if self.accept_keyword("LIMIT")? { self.limit()? } else { None };
-        let using = self.using()?;
-        Ok(SelectStatement { items, table, condition, limit, using })
-    }
-
-    fn limit(&mut self) -> ParseResult<Option<u64>> {
-        let start = self.current.start;
-        let Some(n) = self.integer_or_marker("limit", MarkerKind::Int)? else { return Ok(None) };
-        match u64::try_from(n) {
-            Ok(n) if n > 0 => Ok(Some(n)),
-            _ => Err(crate::SyntaxError::at(self.text, start, "LIMIT must be at least 1")),
+        let mut select = SelectStatement { json, distinct, ..SelectStatement::new(self.table()?, items) };
+        if self.accept_keyword("WHERE")? {
+            select.relations = self.relations()?;
         }
-    }
-
-    fn select_item(&mut self) -> ParseResult<SelectItem> {
-        let item = self.unnamed_item()?;
-        if !self.is_unlisted_keyword("AS") {
-            return Ok(item);
+        self.reject_keyword("GROUP", "GROUP BY clauses")?;
+        if self.accept_keyword("ORDER")? {
+            self.expect_keyword("BY")?;
+            select.order = self.separated(COLUMNS_MAX, "columns", Self::ordering)?;
         }
-        self.advance()?;
-        Ok(SelectItem::Named { item: Box::new(item), name: self.name(ExpectedSyntax::Column)? })
-    }
-
-    fn unnamed_item(&mut self) -> ParseResult<SelectItem> {
-        let quoted = matches!(self.current.kind, TokenKind::QuotedName(_));
-        let start = self.current.start;
-        let name = self.name(ExpectedSyntax::Column)?;
-        if quoted || self.current.kind != TokenKind::Symbol("(") {
-            return Ok(SelectItem::Column(name));
+        if self.accept_keyword("PER")? {
+            self.expect_keyword("PARTITION")?;
+            self.expect_keyword("LIMIT")?;
+            select.per_partition_limit = Some(self.bindable(Self::integer)?);
         }
-        if let Some(function) = Function::from_name(&name) {
-            return self.function_item(function);
+        if self.accept_keyword("LIMIT")? {
+            select.limit = Some(self.bindable(Self::integer)?);
         }
-        let wrap: fn(String) -> SelectItem = match name.as_str() {
-            "context" => SelectItem::Context,
-            "ttl" => SelectItem::Ttl,
-            "writetime" => SelectItem::WriteTime,
-            "token" => SelectItem::Token,
-            "tojson" => SelectItem::Json,
-            "count" => |_| SelectItem::Count,
-            _ => {
-                let message = format!(
-                    "unknown function {name}: expected CONTEXT, TTL, WRITETIME, TOKEN, COUNT or a \
-                     conversion such as blobAsText"
-                );
-                return Err(crate::SyntaxError::at(self.text, start, message));
-            }
-        };
-        self.advance()?;
-        let inner = if name == "count" {
-            self.expect_symbol("*")?;
-            String::new()
-        } else {
-            self.name(ExpectedSyntax::Column)?
-        };
-        self.expect_symbol(")")?;
-        Ok(wrap(inner))
+        if self.accept_unlisted_keyword("ALLOW")? {
+            self.expect_keyword("FILTERING")?;
+            select.allow_filtering = true;
+        }
+        select.using = self.using()?;
+        Ok(select)
     }
 
-    /// Parses the parenthesised argument of a selected function whose name has been consumed.
-    fn function_item(&mut self, function: Function) -> ParseResult<SelectItem> {
-        self.expect_symbol("(")?;
-        let is_name = matches!(self.current.kind, TokenKind::Word(_) | TokenKind::QuotedName(_));
-        let is_call = self.lexer.clone().next_token().is_ok_and(|next| next.kind == TokenKind::Symbol("("));
-        let constant = |argument| SelectItem::Constant(Box::new(FunctionCall { function, argument }));
-        let item = match function.takes_argument() {
-            true if is_name && !is_call => {
-                SelectItem::Converted(function, self.name(ExpectedSyntax::Column)?)
-            }
-            true => constant(Some(self.argument(1)?)),
-            false => constant(None),
-        };
-        self.expect_symbol(")")?;
-        Ok(item)
+    /// Consumes `JSON` or `DISTINCT`, unless the following token shows that it is a column name.
+    fn accept_modifier(&mut self, keyword: &str) -> ParseResult<bool> {
+        let is_modifier = self.is_unlisted_keyword(keyword)
+            && match self.peek() {
+                TokenKind::Word(next) => !["FROM", "AS"].iter().any(|word| next.eq_ignore_ascii_case(word)),
+                TokenKind::Symbol(symbol) => !matches!(symbol, "," | "+" | "/" | "%"),
+                _ => true,
+            };
+        Ok(is_modifier && self.accept_unlisted_keyword(keyword)?)
     }
 
-    fn condition(&mut self) -> ParseResult<Condition> {
-        let quoted = matches!(self.current.kind, TokenKind::QuotedName(_));
+    fn ordering(&mut self) -> ParseResult<(String, SortOrder)> {
         let column = self.name(ExpectedSyntax::Column)?;
-        if !quoted && column == "token" && self.current.kind == TokenKind::Symbol("(") {
-            return self.token_bounds();
-        }
-        if self.accept_symbol("=")? {
-            let key = self.value_of(&column)?;
-            if !self.is_unlisted_keyword("AND") {
-                return Ok(Condition::Equals { column, key });
-            }
-            let mut all = vec![(column, key)];
-            while self.accept_keyword("AND")? {
-                if all.len() == COLUMNS_MAX {
-                    return Err(self.error(format!("more than {COLUMNS_MAX} conditions")));
-                }
-                all.push(self.equals()?);
-            }
-            return Ok(Condition::Conjunction(all));
-        }
-        if self.accept_keyword("IN")? {
-            if let Some(keys) = self.list_marker(&column)? {
-                return Ok(Condition::In { column, keys });
-            }
-            self.expect_symbol("(")?;
-            let keys = self.list(KEYS_PER_STATEMENT_MAX, "keys", |parser| parser.value_of(&column))?;
-            return Ok(Condition::In { column, keys });
-        }
-        self.fail(ExpectedSyntax::Keyword("IN"))
-    }
-
-    /// Parses `(k) > n [AND TOKEN(k) <= m]` after an already consumed `TOKEN`.
-    fn token_bounds(&mut self) -> ParseResult<Condition> {
-        let (column, bound) = self.token_bound()?;
-        let mut bounds = vec![bound];
-        if self.accept_keyword("AND")? {
-            self.expect_keyword("TOKEN")?;
-            let start = self.current.start;
-            let (second, bound) = self.token_bound()?;
-            if second != column {
-                let message = format!("expected TOKEN({column}) again, found TOKEN({second})");
-                return Err(crate::SyntaxError::at(self.text, start, message));
-            }
-            bounds.push(bound);
-        }
-        Ok(Condition::Tokens { column, bounds })
-    }
-
-    fn token_bound(&mut self) -> ParseResult<(String, (Comparison, TokenBound))> {
-        self.expect_symbol("(")?;
-        let column = self.name(ExpectedSyntax::Column)?;
-        self.expect_symbol(")")?;
-        for (symbol, comparison) in COMPARISONS {
-            if self.accept_symbol(symbol)? {
-                if self.is_unlisted_keyword("TOKEN") {
-                    self.advance()?;
-                    self.expect_symbol("(")?;
-                    let key = self.value_of(&column)?;
-                    self.expect_symbol(")")?;
-                    return Ok((column, (comparison, TokenBound::OfKey(key))));
-                }
-                let Some(token) = self.integer_or_marker("token", MarkerKind::Token)? else {
-                    return Err(self.error("the value bound to the token must not be null or unset"));
-                };
-                return Ok((column, (comparison, TokenBound::Token(token))));
-            }
-        }
-        self.fail(ExpectedSyntax::Symbol(">="))
+        self.reject_keyword("ANN", "vector searches (ANN OF)")?;
+        let is_descending = !self.accept_keyword("ASC")? && self.accept_keyword("DESC")?;
+        Ok((column, if is_descending { SortOrder::Descending } else { SortOrder::Ascending }))
     }
 }

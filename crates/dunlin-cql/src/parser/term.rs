@@ -19,7 +19,7 @@ struct TermPosition {
     depth: usize,
 }
 
-impl<'a> StatementParser<'a> {
+impl StatementParser<'_> {
     /// Parses an expression that does not refer to columns.
     pub(super) fn term(&mut self) -> ParseResult<Term> {
         self.arithmetic(0, TermPosition { allows_columns: false, depth: 0 })
@@ -98,11 +98,6 @@ impl<'a> StatementParser<'a> {
         Ok(())
     }
 
-    /// Returns the token after the current one; [`TokenKind::End`] if it is malformed.
-    fn following_token(&self) -> TokenKind<'a> {
-        self.lexer.clone().next_token().map_or(TokenKind::End, |token| token.kind)
-    }
-
     fn operand(&mut self, position: TermPosition) -> ParseResult<Term> {
         let position = TermPosition { depth: position.depth + 1, ..position };
         self.check_nesting(position.depth)?;
@@ -114,8 +109,7 @@ impl<'a> StatementParser<'a> {
             TokenKind::Symbol("(") => self.parenthesized(position),
             TokenKind::Symbol("[" | "{") => self.collection_text(self.current.start),
             TokenKind::Symbol("-") => {
-                if matches!(self.following_token(), TokenKind::Word(word) if is_one_of(word, &["infinity", "nan"]))
-                {
+                if matches!(self.peek(), TokenKind::Word(word) if is_one_of(word, &["infinity", "nan"])) {
                     return self.literal().map(Term::Literal);
                 }
                 self.advance()?;
@@ -125,8 +119,7 @@ impl<'a> StatementParser<'a> {
                 self.literal().map(Term::Literal)
             }
             TokenKind::Word(_) | TokenKind::QuotedName(_)
-                if position.allows_columns
-                    || matches!(self.following_token(), TokenKind::Symbol("(" | ".")) =>
+                if position.allows_columns || matches!(self.peek(), TokenKind::Symbol("(" | ".")) =>
             {
                 self.column_or_call(position)
             }
@@ -142,14 +135,14 @@ impl<'a> StatementParser<'a> {
         self.advance()?;
         if let TokenKind::Word(word) = self.current.kind
             && let Some(ty) = ColumnType::from_name(&word.to_ascii_lowercase())
-            && self.following_token() == TokenKind::Symbol(")")
+            && self.peek() == TokenKind::Symbol(")")
         {
             self.advance()?;
             self.advance()?;
             return Ok(Term::Hint(ty, Box::new(self.operand(position)?)));
         }
-        if self.following_token() == TokenKind::Symbol("<") {
-            return Err(self.error("collection and tuple types are not supported in type hints"));
+        if self.peek() == TokenKind::Symbol("<") {
+            return Err(self.unsupported("collection and tuple types"));
         }
         self.list(ARGUMENTS_MAX, "values", |parser| parser.arithmetic(0, position)).map(Term::Tuple)
     }
@@ -179,7 +172,7 @@ impl<'a> StatementParser<'a> {
     }
 
     fn column_or_function_name(&mut self) -> ParseResult<String> {
-        if self.is_unlisted_keyword("TOKEN") && self.following_token() == TokenKind::Symbol("(") {
+        if self.is_unlisted_keyword("TOKEN") && self.peek() == TokenKind::Symbol("(") {
             self.advance()?;
             return Ok("token".to_owned());
         }

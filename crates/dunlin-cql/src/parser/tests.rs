@@ -1,6 +1,8 @@
 use super::*;
 use crate::name::TableName;
 use crate::statement::*;
+use crate::term::{Selector, Term};
+use dunlin_types::schema::SortOrder;
 use dunlin_types::schema::role::Permission;
 use dunlin_types::{Consistency, Durability};
 use proptest::prelude::*;
@@ -8,7 +10,11 @@ use std::time::Duration;
 use uuid::Uuid;
 
 fn check_error(text: &str, line: u32, column: u32, message: &str) {
-    assert_eq!(parse(text), Err(SyntaxError { message: message.into(), line, column }), "{text}");
+    assert_eq!(
+        parse(text),
+        Err(SyntaxError { code: ErrorCode::Syntax, message: message.into(), line, column }),
+        "{text}"
+    );
 }
 
 #[test]
@@ -21,28 +27,15 @@ fn errors_report_expected_syntax_and_position() {
         "SELECT *\n  FROM kv\n  WERE key = 'a'",
         3,
         3,
-        "expected WHERE, LIMIT, USING or the end of the statement, found WERE",
+        "expected WHERE, ORDER, PER, LIMIT, USING or the end of the statement, found WERE",
     );
-    check_error("SELECT * FROM kv WHERE key > 5", 1, 28, "expected = or IN, found >");
-    check_error("SELECT * FROM kv WHERE TOKEN(key) = 5", 1, 35, "expected <, <=, > or >=, found =");
-    check_error(
-        "SELECT MAX(key) FROM kv",
-        1,
-        8,
-        "unknown function max: expected CONTEXT, TTL, WRITETIME, TOKEN, COUNT or a conversion such as \
-         blobAsText",
-    );
-    check_error("SELECT * FROM kv LIMIT 0", 1, 24, "LIMIT must be at least 1");
+    check_error("SELECT * FROM kv WHERE key 5", 1, 28, "expected =, <, <=, >, >= or IN, found 5");
+    check_error("SELECT * FROM kv WHERE TOKEN(key) IN (5)", 1, 35, "expected =, <, <=, > or >=, found IN");
+    check_error("SELECT * FROM kv WHERE (a) = 5", 1, 30, "expected (, found 5");
+    check_error("UPDATE t SET v = 1, v = 2 WHERE k = 1", 1, 14, "column v is specified more than once");
+    check_error("DELETE FROM t USING TTL 5", 1, 15, "TTL applies only to INSERT and UPDATE, not to DELETE");
     check_error("SELECT * FROM kv; SELECT", 1, 19, "expected the end of the statement, found SELECT");
     check_error("INSERT INTO kv (key value) VALUES ('a')", 1, 21, "expected , or ), found value");
-    check_error("INSERT INTO kv (key, value) VALUES ('a', now(1))", 1, 46, "expected ), found 1");
-    check_error(
-        "SELECT * FROM kv WHERE key = tomorrow()",
-        1,
-        30,
-        "unknown function tomorrow: expected uuid, now, currentTimestamp, currentDate, currentTime, \
-         toTimestamp, toDate, toUnixTimestamp or a blob conversion such as textAsBlob or blobAsText",
-    );
     check_error("CREATE INDEX", 1, 8, "expected KEYSPACE, ROLE or TABLE, found INDEX");
     check_error(
         "GRANT ann TO bob",
@@ -146,9 +139,9 @@ fn errors_suggest_likely_fixes() {
     check("SELECT \u{200b}* FROM kv", 8, "remove this invisible character");
     check("SELECT\0*", 7, "the input may be UTF-16, but must be UTF-8");
     check("# all\nSELECT 1", 1, "; comments start with -- or //");
-    for kind in ["logged", "COUNTER"] {
+    for kind in ["logged", "LOGGED"] {
         let text = format!("BEGIN {kind} BATCH APPLY BATCH");
-        check(&text, 7, "; use BEGIN BATCH: the statements of a batch are applied independently");
+        check(&text, 7, "; use BEGIN BATCH: batches are logged by default");
     }
     for command in ["COPY kv FROM 'x'", "SOURCE 'x'", "expand on", "MORE"] {
         check(command, 1, "is a shell command (dunlin shell) and cannot be sent to the server");
@@ -161,12 +154,29 @@ fn errors_suggest_likely_fixes() {
     assert!(open.message.ends_with(backslash), "{}", open.message);
 }
 
+#[test]
+fn unsupported_features_are_rejected_by_name() {
+    for (text, feature) in [
+        ("INSERT INTO t (k) VALUES (1) IF NOT EXISTS USING TTL 1", "lightweight transactions"),
+        ("UPDATE t SET c = c + 1 WHERE k = 1", "counters"),
+        ("UPDATE t SET l = [1] + l WHERE k = 1", "collections"),
+        ("UPDATE t SET u.f = 1 WHERE k = 1", "user-defined types"),
+        ("DELETE m['a'] FROM t WHERE k = 1", "collections"),
+        ("SELECT * FROM t WHERE s CONTAINS 1", "collections"),
+        ("SELECT * FROM t GROUP BY k", "GROUP BY"),
+        ("BEGIN COUNTER BATCH APPLY BATCH", "counters"),
+    ] {
+        let error = parse(text).unwrap_err();
+        assert!(error.code == ErrorCode::Invalid && error.message.contains(feature), "{text}: {error}");
+    }
+}
+
 fn name() -> BoxedStrategy<String> {
     prop_oneof![
         "[a-z_][a-z0-9_]{0,6}",
         "[a-zA-Z0-9 .\"é;]{1,6}",
         Just("table".to_owned()),
-        Just("count".to_owned())
+        "count|json|distinct|as|per|token"
     ]
     .boxed()
 }
@@ -195,21 +205,10 @@ fn literal() -> BoxedStrategy<Literal> {
 }
 
 /// Generates a column value: a literal or a function call.
-fn value() -> BoxedStrategy<Literal> {
-    let function = prop::sample::select(&["uuid", "now", "currentDate"][..]);
-    let call = move |name: &str, argument| {
-        let function = Function::from_name(name).unwrap();
-        Literal::Call(Box::new(FunctionCall { function, argument }))
-    };
-    let wrapping = prop::sample::select(&["toDate", "toUnixTimestamp", "varintAsBlob", "blobAsText"][..]);
-    prop_oneof![
-        4 => literal(),
-        1 => function.prop_map(move |name| call(name, None)),
-        1 => (wrapping, literal()).prop_map(move |(name, argument)| {
-            call(name, Some(call("toTimestamp", Some(argument))))
-        }),
-    ]
-    .boxed()
+fn value() -> BoxedStrategy<Term> {
+    let arguments = prop::collection::vec(literal().prop_map(Term::Literal), 0..3);
+    let call = ("now|todate|token", arguments).prop_map(|(name, arguments)| Term::Call { name, arguments });
+    prop_oneof![4 => literal().prop_map(Term::Literal), 1 => call].boxed()
 }
 
 fn using() -> BoxedStrategy<UsingOptions> {
@@ -228,81 +227,81 @@ fn using() -> BoxedStrategy<UsingOptions> {
         .prop_map(|(consistency, ttl_s, context, after, timestamp_us, timeout, synced, request, page)| {
             UsingOptions {
                 consistency,
-                ttl_s,
-                context,
-                after,
-                timestamp_us,
+                ttl_s: ttl_s.map(Bindable::Given),
+                context: context.map(Bindable::Given),
+                after: after.map(Bindable::Given),
+                timestamp_us: timestamp_us.map(Bindable::Given),
                 timeout,
                 durability: synced
                     .map(|synced| if synced { Durability::Synced } else { Durability::Buffered }),
-                request,
-                page,
+                request: request.map(Bindable::Given),
+                page: page.map(Bindable::Given),
             }
         })
         .boxed()
 }
 
+fn relations(min: usize) -> BoxedStrategy<Vec<Relation>> {
+    let comparison = || prop::sample::select(&Comparison::ALL[..]);
+    let predicate = |value: BoxedStrategy<Term>| {
+        prop_oneof![
+            (comparison(), value.clone()).prop_map(|(operator, value)| Predicate::Compare(operator, value)),
+            prop::collection::vec(value, 0..3).prop_map(|values| Predicate::In(Bindable::Given(values))),
+        ]
+    };
+    let names = || prop::collection::vec(name(), 1..3);
+    let tuple = prop::collection::vec(value(), 1..3).prop_map(Term::Tuple).boxed();
+    let relation = prop_oneof![
+        (name(), predicate(value())).prop_map(|(name, predicate)| Relation::Column(name, predicate)),
+        (names(), predicate(tuple)).prop_map(|(names, predicate)| Relation::Columns(names, predicate)),
+        (names(), comparison(), value()).prop_map(|(key, operator, to)| Relation::Token(key, operator, to)),
+    ];
+    prop::collection::vec(relation, min..3).boxed()
+}
+
 fn write() -> BoxedStrategy<WriteStatement> {
-    let cells = prop::collection::vec((name(), value()), 1..4);
-    prop_oneof![
-        (table(), cells, using()).prop_map(|(table, cells, using)| {
+    let cells = || prop::collection::btree_map(name(), value(), 1..4).prop_map(Vec::from_iter);
+    let action = prop_oneof![
+        cells().prop_map(|cells| {
             let (columns, values) = cells.into_iter().unzip();
-            WriteStatement::Insert { table, columns, values, using }
+            WriteAction::Insert { columns, values }
         }),
-        (table(), using(), prop::collection::vec((name(), value()), 1..4), name(), value()).prop_map(
-            |(table, using, cells, key_column, key)| WriteStatement::Update {
-                table,
-                using,
-                cells,
-                key_column,
-                key
-            }
-        ),
-        (prop::collection::vec(name(), 0..3), table(), using(), name(), value()).prop_map(
-            |(columns, table, using, key_column, key)| WriteStatement::Delete {
-                columns,
-                table,
-                using,
-                key_column,
-                key
-            }
-        ),
-    ]
-    .boxed()
+        (text().prop_map(Bindable::Given), any::<bool>())
+            .prop_map(|(document, default_unset)| WriteAction::InsertJson { document, default_unset }),
+        (cells(), relations(1))
+            .prop_map(|(assignments, relations)| WriteAction::Update { assignments, relations }),
+        (prop::collection::vec(name(), 0..3), relations(1))
+            .prop_map(|(columns, relations)| WriteAction::Delete { columns, relations }),
+    ];
+    (table(), action, using())
+        .prop_map(|(table, action, mut using)| {
+            using.ttl_s.take_if(|_| matches!(action, WriteAction::Delete { .. }));
+            WriteStatement { table, action, using }
+        })
+        .boxed()
 }
 
 fn select() -> BoxedStrategy<SelectStatement> {
-    let item = prop_oneof![
-        name().prop_map(SelectItem::Column),
-        name().prop_map(SelectItem::Context),
-        name().prop_map(SelectItem::Ttl),
-        name().prop_map(SelectItem::WriteTime),
-        name().prop_map(SelectItem::Token),
-        name().prop_map(|name| SelectItem::Converted(Function::ToDate, name)),
-        Just(SelectItem::Count),
-    ];
-    let comparison = prop::sample::select(
-        &[Comparison::Less, Comparison::LessOrEqual, Comparison::Greater, Comparison::GreaterOrEqual][..],
-    );
-    let bound = prop_oneof![
-        any::<i64>().prop_map(|n| TokenBound::Token(n.into())),
-        value().prop_map(TokenBound::OfKey)
-    ];
-    let bounds = prop::collection::vec((comparison, bound), 1..3);
-    let condition = prop_oneof![
-        Just(Condition::All),
-        (name(), value()).prop_map(|(column, key)| Condition::Equals { column, key }),
-        (name(), prop::collection::vec(value(), 1..4))
-            .prop_map(|(column, keys)| Condition::In { column, keys }),
-        (name(), bounds).prop_map(|(column, bounds)| Condition::Tokens { column, bounds }),
-    ];
-    (prop::collection::vec(item, 0..4), table(), condition, prop::option::of(1u64..), using())
-        .prop_map(|(items, table, condition, limit, using)| SelectStatement {
-            items,
-            table,
-            condition,
-            limit,
-            using,
+    let term = prop_oneof![name().prop_map(Term::Column), value(), Just(Term::CountRows)];
+    let item = (term, prop::option::of(name())).prop_map(|(term, alias)| Selector { term, alias });
+    let direction = prop::sample::select(&[SortOrder::Ascending, SortOrder::Descending][..]);
+    let order = prop::collection::vec((name(), direction), 0..3);
+    let limits = any::<[Option<i128>; 2]>().prop_map(|limits| limits.map(|limit| limit.map(Bindable::Given)));
+    (prop::collection::vec(item, 0..4), table(), relations(0), order, limits, any::<[bool; 3]>(), using())
+        .prop_map(|(items, table, relations, order, [per_partition_limit, limit], flags, using)| {
+            let [json, distinct, allow_filtering] = flags;
+            SelectStatement {
+                json,
+                distinct,
+                items,
+                table,
+                relations,
+                order,
+                per_partition_limit,
+                limit,
+                allow_filtering,
+                using,
+            }
         })
         .boxed()
 }
@@ -406,13 +405,13 @@ fn session() -> BoxedStrategy<Statement> {
 }
 
 fn statement() -> BoxedStrategy<Statement> {
-    let batch = (using(), prop::collection::vec(write(), 0..3));
+    let batch = (any::<bool>(), using(), prop::collection::vec(write(), 0..3));
     prop_oneof![
         3 => definition(),
         1 => role(),
         2 => write().prop_map(Statement::Write),
         2 => select().prop_map(Statement::Select),
-        1 => batch.prop_map(|(using, writes)| Statement::Batch { using, writes }),
+        1 => batch.prop_map(|(logged, using, writes)| Statement::Batch { logged, using, writes }),
         3 => session(),
     ]
     .boxed()

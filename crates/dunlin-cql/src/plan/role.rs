@@ -1,8 +1,9 @@
 //! Planning of role and permission statements: `CREATE ROLE`, `GRANT`, `LIST` and related ones.
 
 use super::error::{PlanResult, invalid};
-use super::lookup::{Planner, hint};
+use super::lookup::Planner;
 use super::schema::{already_exists, boolean, change, check_options, text};
+use crate::error::hint;
 use crate::limits::{NAME_BYTES_MAX, PASSWORD_BYTES_MAX};
 use crate::name::Quoted;
 use crate::operation::{Operation, RoleChange, SchemaChange, SetRole};

@@ -1,8 +1,9 @@
 //! Planning of `CREATE`, `ALTER`, `DROP` and `TRUNCATE`.
 
 use super::error::{PlanError, PlanResult, invalid};
-use super::lookup::{Planner, nearest};
+use super::lookup::Planner;
 use super::session::ClientProtocol;
+use crate::error::nearest;
 use crate::limits::{COMMENT_BYTES_MAX, NAME_BYTES_MAX, TTL_S_MAX};
 use crate::literal::Literal;
 use crate::name::{Quoted, TableName};

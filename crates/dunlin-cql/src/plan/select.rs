@@ -1,236 +1,198 @@
-//! Planning of `SELECT` and `EXPLAIN SELECT`.
+//! Planning of `SELECT` from user tables.
 
-use super::error::{PlanResult, invalid};
-use super::lookup::{Planner, check_key_column, unknown_column, value_column};
-use super::session::ClientProtocol;
-use super::write::{check_context_allowed, check_token, timeout};
-use crate::function::Function;
+use super::lookup::{Planner, column, column_names};
+use super::restrictions::{Restrictions, has_in};
+use super::session::{ClientProtocol, SessionState};
+use super::token::token_bounds;
+use super::using::{declare, limit, token};
+use crate::binds::BoundValue;
+use crate::error::{PlanResult, invalid};
+use crate::expression::{ColumnSpec, Environment, Typer};
 use crate::name::Quoted;
-use crate::operation::{Operation, Projection, ReadOperation, ScanOperation, Selector, SiblingRows, narrow};
-use crate::statement::{Comparison, Condition, SelectItem, SelectStatement, TokenBound, UsingOptions};
-use crate::system;
-use dunlin_types::{ConflictMode, Consistency, Key, TableDef, TokenRange};
-use std::collections::BTreeSet;
+use crate::operation::{Partitions, SelectOperation, SiblingRows};
+use crate::projection::Projection;
+use crate::statement::{Bindable, SelectStatement, UsingOptions};
+use dunlin_types::partition::KeyRanges;
+use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, SortOrder};
+use dunlin_types::{Consistency, TableDef};
+use std::sync::Arc;
+
+/// A validated `SELECT` that lacks only its bound values.
+#[derive(Debug)]
+pub(super) struct PreparedSelect {
+    pub table: Arc<TableDef>,
+    pub restrictions: Restrictions,
+    pub projection: Projection,
+    distinct: bool,
+    reversed: bool,
+    /// Whether the statement has both `ORDER BY` and `IN` on the partition key.
+    sorts_partitions: bool,
+    limit: Option<Bindable<i128>>,
+    per_partition_limit: Option<Bindable<i128>>,
+    using: UsingOptions,
+}
 
 impl Planner<'_> {
-    pub fn select(&self, statement: SelectStatement) -> PlanResult<Operation> {
-        let SelectStatement { items, table: name, condition, limit, using } = statement;
-        check_read_options(&using)?;
-        if self.keyspace_of(&name) == system::KEYSPACE {
-            return self.system_select(&name.table, &items, condition, limit, &using);
-        }
-        let table = self.table(&name)?;
-        let consistency = self.read_consistency(&using)?;
-        let projection = projection(table, items, self.session.protocol)?;
-        let timeout = timeout(using.timeout)?;
-        let single = matches!(condition, Condition::Equals { .. });
-        if using.after.is_some() && !single {
-            return Err(invalid("AFTER requires a single-key read: WHERE k = key"));
-        }
-        let keys = match condition {
-            Condition::All => return self.scan(table, Vec::new(), projection, limit, using),
-            Condition::Tokens { column, bounds } => {
-                check_key_column(table, &column)?;
-                return self.scan(table, bounds, projection, limit, using);
-            }
-            Condition::Equals { column, key: literal } => {
-                check_key_column(table, &column)?;
-                vec![self.key(table, literal)?]
-            }
-            Condition::Conjunction(all) => {
-                all.iter().try_for_each(|(column, _)| check_key_column(table, column))?;
-                return Err(invalid(format!(
-                    "WHERE accepts only one condition on the key: {} = ...",
-                    Quoted(&table.partition_key()[0].name)
-                )));
-            }
-            Condition::In { column, keys } => {
-                check_key_column(table, &column)?;
-                let mut seen: BTreeSet<Key> = BTreeSet::new();
-                let mut distinct = Vec::with_capacity(keys.len());
-                for literal in keys {
-                    let key = self.key(table, literal)?;
-                    if seen.insert(key.clone()) {
-                        distinct.push(key);
-                    }
-                }
-                distinct
-            }
+    /// Validates a `SELECT`, and adds its bind markers to `markers`.
+    pub fn select(
+        &self,
+        statement: SelectStatement,
+        markers: &mut Vec<(usize, ColumnSpec)>,
+    ) -> PlanResult<PreparedSelect> {
+        let SelectStatement { distinct, order, limit, per_partition_limit, using, .. } = statement;
+        using.check_for_read()?;
+        let table = self.table(&statement.table)?;
+        using.check_conflict_mode(table)?;
+        let mut typer = Typer::new(table);
+        let projection = typer.projection(&statement.items, statement.json)?;
+        let restrictions = Restrictions::new(table, &mut typer, &statement.relations, self.session.protocol)?;
+        declare(&mut typer, per_partition_limit.as_ref(), "[per_partition_limit]", &ColumnType::Int)?;
+        declare(&mut typer, limit.as_ref(), "[limit]", &ColumnType::Int)?;
+        using.prepare(&mut typer)?;
+        markers.extend(typer.into_markers());
+        let select = PreparedSelect {
+            table: Arc::clone(table),
+            reversed: is_reversed(table, &restrictions, &order)?,
+            sorts_partitions: !order.is_empty() && has_in(&restrictions.partition),
+            restrictions,
+            projection,
+            distinct,
+            limit,
+            per_partition_limit,
+            using,
         };
-        if using.page.is_some() {
+        select.check_selection()?;
+        Ok(select)
+    }
+}
+
+impl PreparedSelect {
+    /// Checks that the selected columns fit the other clauses.
+    fn check_selection(&self) -> PlanResult<()> {
+        if self.per_partition_limit.is_some() && (self.distinct || self.projection.is_aggregate()) {
+            return Err(invalid("PER PARTITION LIMIT cannot be combined with DISTINCT or COUNT"));
+        }
+        let selected = self.projection.selected();
+        let of_row = selected
+            .iter()
+            .find(|column| !matches!(column.kind, ColumnKind::PartitionKey | ColumnKind::Static));
+        let only_statics =
+            of_row.is_none() && selected.iter().any(|column| column.kind == ColumnKind::Static);
+        if self.restrictions.restricts_rows() && (self.distinct || only_statics) {
             return Err(invalid(
-                "PAGE applies only to token range or full table scans; reads by key return a single page",
+                "clustering columns cannot be restricted with DISTINCT, or when only static columns are selected",
             ));
         }
-        let after = check_token(check_context_allowed(table, using.after)?)?;
-        Ok(Operation::Read(ReadOperation {
-            table: table.clone(),
-            keys,
-            siblings: self.sibling_rows(&projection),
-            projection,
-            limit,
-            consistency,
-            timeout,
-            after,
-        }))
-    }
-
-    fn scan(
-        &self,
-        table: &std::sync::Arc<TableDef>,
-        bounds: Vec<(Comparison, TokenBound)>,
-        projection: Projection,
-        limit: Option<u64>,
-        using: UsingOptions,
-    ) -> PlanResult<Operation> {
-        // Native protocol tokens are signed; the offset maps them onto the unsigned ring.
-        let offset = if self.session.protocol == ClientProtocol::Native { 1i128 << 63 } else { 0 };
-        let (mut range, mut key_bounds) = (Some(TokenRange::ALL), Vec::new());
-        for (comparison, bound) in bounds {
-            match bound {
-                // The ring wraps at the minimum token: as in Cassandra, a range that ends there runs to the ring's end.
-                TokenBound::Token(token)
-                    if token == -offset
-                        && matches!(comparison, Comparison::Less | Comparison::LessOrEqual) => {}
-                TokenBound::Token(token) => {
-                    range = range.and_then(|range| narrow(range, comparison, token.saturating_add(offset)))
-                }
-                TokenBound::OfKey(key) => key_bounds.push((comparison, self.key(table, key)?)),
-            }
+        if !self.distinct {
+            return Ok(());
         }
-        Ok(Operation::Scan(ScanOperation {
-            table: table.clone(),
-            range,
-            key_bounds,
-            siblings: self.sibling_rows(&projection),
-            projection,
-            limit,
-            page_rows: self.session.page_rows,
-            page: check_token(using.page)?,
-            consistency: using.consistency.unwrap_or(self.session.consistency),
-            timeout: using.timeout,
-        }))
-    }
-
-    pub fn explain(&self, statement: SelectStatement) -> PlanResult<Operation> {
-        match self.select(statement)? {
-            Operation::Read(ReadOperation { table, mut keys, consistency, .. }) if keys.len() == 1 => {
-                Ok(Operation::Explain { table, key: keys.remove(0), consistency })
-            }
-            _ => Err(invalid("EXPLAIN requires a single-key read: WHERE k = key")),
-        }
-    }
-
-    /// Chooses how a read returns siblings: native protocol (Cassandra) clients get only the latest value
-    /// unless they select the causal context; all others get every sibling.
-    fn sibling_rows(&self, projection: &Projection) -> SiblingRows {
-        match self.session.protocol {
-            ClientProtocol::Native if !projection.shows_context() => SiblingRows::Latest,
-            _ => SiblingRows::All,
-        }
-    }
-
-    fn read_consistency(&self, using: &UsingOptions) -> PlanResult<Consistency> {
-        match using.consistency.unwrap_or(self.session.consistency) {
-            Consistency::Any => Err(invalid(
-                "consistency level ANY applies only to writes; the lowest level for reads is ONE",
-            )),
-            level => Ok(level),
-        }
-    }
-}
-
-/// Rejects `USING` options that apply only to writes.
-fn check_read_options(using: &UsingOptions) -> PlanResult<()> {
-    let wrong = if using.ttl_s.is_some() {
-        "TTL"
-    } else if using.context.is_some() {
-        return Err(invalid("CONTEXT applies only to writes; use AFTER with SELECT"));
-    } else if using.timestamp_us.is_some() {
-        "TIMESTAMP"
-    } else if using.durability.is_some() {
-        "DURABILITY"
-    } else if using.request.is_some() {
-        "REQUEST"
-    } else {
-        return Ok(());
-    };
-    Err(invalid(format!("{wrong} applies only to writes, not to SELECT")))
-}
-
-fn projection(table: &TableDef, items: Vec<SelectItem>, protocol: ClientProtocol) -> PlanResult<Projection> {
-    match &items[..] {
-        [SelectItem::Count] => return Ok(Projection::Count("count".to_owned())),
-        [SelectItem::Named { item, name }] if **item == SelectItem::Count => {
-            return Ok(Projection::Count(name.clone()));
-        }
-        _ => {}
-    }
-    if items.is_empty() {
-        let mut values: Vec<_> =
-            table.value_columns().map(|column| (Selector::Value(column.id), column.name.clone())).collect();
-        // Use Cassandra's column order, because some clients read columns by position.
-        if protocol == ClientProtocol::Native {
-            values.sort_by(|(_, a), (_, b)| a.cmp(b));
-        }
-        return Ok(Projection::Rows(
-            [(Selector::Key, table.partition_key()[0].name.clone())].into_iter().chain(values).collect(),
-        ));
-    }
-    let selectors = items.into_iter().map(|item| resolve_selector(table, item)).collect::<PlanResult<_>>()?;
-    Ok(Projection::Rows(selectors))
-}
-
-/// Resolves a `SELECT` item to its selector and column heading.
-fn resolve_selector(table: &TableDef, item: SelectItem) -> PlanResult<(Selector, String)> {
-    Ok(match item {
-        SelectItem::Column(name) if name == table.partition_key()[0].name => (Selector::Key, name),
-        SelectItem::Column(name) => match super::lookup::find_value_column(table, &name) {
-            Some((number, _)) => (Selector::Value(number), name),
-            None => return Err(unknown_column(table, &name)),
-        },
-        SelectItem::Context(name) => {
-            value_column(table, &name)?;
-            if table.conflicts != ConflictMode::Siblings {
-                return Err(invalid(format!(
-                    "CONTEXT requires a siblings table, but {} uses last_write_wins",
-                    Quoted(&table.name)
-                )));
-            }
-            (Selector::Context, format!("context({name})"))
-        }
-        SelectItem::Ttl(name) => (Selector::Ttl(value_column(table, &name)?.0), format!("ttl({name})")),
-        SelectItem::WriteTime(name) => {
-            (Selector::WriteTime(value_column(table, &name)?.0), format!("writetime({name})"))
-        }
-        SelectItem::Token(name) => {
-            check_key_column(table, &name)?;
-            (Selector::Token, format!("token({name})"))
-        }
-        SelectItem::Converted(function, name) => {
-            let (selector, of) = match super::lookup::find_value_column(table, &name) {
-                Some((number, of)) => (Selector::ValueAs(number, function), of),
-                None if name == table.partition_key()[0].name => {
-                    (Selector::KeyAs(function), &table.partition_key()[0].ty)
-                }
-                None => return Err(unknown_column(table, &name)),
-            };
-            if Function::conversion(of, function.result_type()) != Some(function) {
-                return Err(invalid(format!(
-                    "column {} has type {}, which {function} does not accept",
-                    Quoted(&name),
-                    of.name()
-                )));
-            }
-            (selector, format!("{}({name})", function.to_string().to_lowercase()))
-        }
-        SelectItem::Constant(call) => {
+        if let Some(column) = of_row {
+            let name = Quoted(&column.name);
             return Err(invalid(format!(
-                "cannot select {call} from this table: the function argument must be a column"
+                "DISTINCT accepts only partition key and static columns, not {name}"
             )));
         }
-        SelectItem::Count => return Err(invalid("COUNT(*) cannot be combined with other select items")),
-        SelectItem::Json(_) => return Err(invalid("TOJSON is supported only on system tables")),
-        SelectItem::Named { item, name } => (resolve_selector(table, *item)?.0, name),
-    })
+        let key = self.table.partition_key();
+        if self.restrictions.partition.is_empty() && !key.iter().all(|column| selected.contains(column)) {
+            return Err(invalid(format!(
+                "a scan with DISTINCT must select the partition key ({})",
+                column_names(key)
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns the operation for one execution.
+    pub fn bind(&self, values: &[BoundValue], session: &SessionState) -> PlanResult<SelectOperation> {
+        let PreparedSelect { table, restrictions, using, .. } = self;
+        let environment = &Environment::new(values, session.sources.as_ref());
+        let partitions = match restrictions.partition.is_empty() {
+            true => Partitions::Tokens(token_bounds(table, &restrictions.tokens, environment)?),
+            false => Partitions::Keys(restrictions.partition_keys(table, environment)?),
+        };
+        let rows = if table.is_clustered() {
+            restrictions.row_ranges(table, environment)?
+        } else {
+            KeyRanges::new()
+        };
+        let is_single_row = partitions.keys().len() == 1
+            && restrictions.prefix_length() == table.clustering().len()
+            && rows.len() == usize::from(table.is_clustered());
+        let is_native = session.protocol == ClientProtocol::Native;
+        let sorts_partitions = self.sorts_partitions && !partitions.keys().is_empty();
+        if sorts_partitions && (is_native && session.page_rows.is_some() || using.page.is_some()) {
+            return Err(invalid(
+                "ORDER BY with IN on the partition key cannot be paged: turn paging off, or sort in the client",
+            ));
+        }
+        if using.after.is_some() && !is_single_row {
+            return Err(invalid(
+                "AFTER requires a single-key read: restrict every primary key column with =",
+            ));
+        }
+        // Clients of the text protocol expect a single reply to a list of complete keys.
+        let is_paged =
+            !sorts_partitions && (is_native || table.is_clustered() || restrictions.partition.is_empty());
+        let consistency = using.consistency.unwrap_or(session.consistency);
+        if consistency == Consistency::Any {
+            return Err(invalid(
+                "consistency level ANY applies only to writes; the lowest level for reads is ONE",
+            ));
+        }
+        Ok(SelectOperation {
+            table: Arc::clone(table),
+            partitions,
+            rows,
+            restricts_rows: restrictions.restricts_rows(),
+            reversed: self.reversed,
+            sorts_partitions,
+            distinct: self.distinct,
+            projection: self.projection.bind(environment)?,
+            // Cassandra's clients expect one row per key, unless they ask for the causal context.
+            siblings: if is_native && !self.projection.shows_context() {
+                SiblingRows::Latest
+            } else {
+                SiblingRows::All
+            },
+            limit: limit(self.limit.as_ref(), "LIMIT", values)?,
+            per_partition_limit: limit(self.per_partition_limit.as_ref(), "PER PARTITION LIMIT", values)?,
+            page_rows: session.page_rows.filter(|_| is_paged),
+            page: token(using.page.as_ref(), "PAGE", values)?,
+            consistency,
+            timeout: using.timeout,
+            after: token(using.after.as_ref(), "AFTER", values)?,
+            is_single_row,
+        })
+    }
+}
+
+/// Validates `ORDER BY`, and returns whether it asks for the reverse of the clustering order.
+fn is_reversed(
+    table: &TableDef,
+    restrictions: &Restrictions,
+    order: &[(String, SortOrder)],
+) -> PlanResult<bool> {
+    if !order.is_empty() && restrictions.partition.is_empty() {
+        return Err(invalid("ORDER BY requires the partition key to be restricted with = or IN"));
+    }
+    let mut remaining = table.clustering().iter().enumerate();
+    let mut reversed = None;
+    for (name, direction) in order {
+        let wanted = column(table, name)?;
+        let is_wanted = |column: &ColumnDef| column.id == wanted.id;
+        let next = remaining.find(|(at, column)| is_wanted(column) || !restrictions.is_fixed(*at));
+        if !next.is_some_and(|(_, column)| is_wanted(column)) {
+            return Err(invalid(format!(
+                "cannot order by {}: ORDER BY must follow the clustering key ({}), and may skip only columns \
+                 that are restricted with =",
+                Quoted(name),
+                column_names(table.clustering())
+            )));
+        }
+        let differs = wanted.kind != ColumnKind::Clustering(*direction);
+        if *reversed.get_or_insert(differs) != differs {
+            return Err(invalid("ORDER BY must be the table's clustering order or its exact reverse"));
+        }
+    }
+    Ok(reversed.unwrap_or(false))
 }

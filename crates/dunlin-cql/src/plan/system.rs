@@ -1,55 +1,45 @@
 //! Planning of `SELECT` on tables of the `system` keyspace.
 
-use super::error::{PlanResult, invalid};
-use super::lookup::{Planner, hint};
+use super::in_memory::check_keyless;
+use super::using::limit;
+use crate::error::{PlanResult, hint, invalid};
 use crate::literal::Literal;
 use crate::name::Quoted;
-use crate::operation::{Operation, SystemSelect};
-use crate::statement::{Condition, SelectItem, UsingOptions};
+use crate::operation::SystemSelect;
+use crate::statement::{Bindable, Comparison, Predicate, Relation, SelectStatement};
 use crate::system::SystemTable;
+use crate::term::{Selector, Term};
 
-impl Planner<'_> {
-    pub fn system_select(
-        &self,
-        name: &str,
-        items: &[SelectItem],
-        condition: Condition,
-        limit: Option<u64>,
-        using: &UsingOptions,
-    ) -> PlanResult<Operation> {
-        let table = SystemTable::from_name(name).ok_or_else(|| {
-            let names = SystemTable::ALL.into_iter().map(SystemTable::name);
-            invalid(format!("table {} does not exist in keyspace system{}", Quoted(name), hint(name, names)))
-        })?;
-        if using.after.is_some() || using.page.is_some() {
-            return Err(invalid("AFTER and PAGE are not supported on system tables"));
+pub(super) fn select(statement: &SelectStatement) -> PlanResult<SystemSelect> {
+    let name = &statement.table.table;
+    let table = SystemTable::from_name(name).ok_or_else(|| {
+        let names = SystemTable::ALL.into_iter().map(SystemTable::name);
+        invalid(format!("table {} does not exist in keyspace system{}", Quoted(name), hint(name, names)))
+    })?;
+    check_keyless(statement)?;
+    let columns = match &statement.items[..] {
+        _ if statement.json => return Err(invalid("SELECT JSON is not supported on system tables")),
+        [] => Some((0..table.columns().len()).collect()),
+        [Selector { term: Term::CountRows, alias: None }] => None,
+        items => Some(items.iter().map(|item| item_column(table, item)).collect::<PlanResult<_>>()?),
+    };
+    let filter = match &statement.relations[..] {
+        [] => None,
+        [Relation::Column(column, Predicate::Compare(Comparison::Equal, value))] => {
+            Some((column_index(table, column)?, vec![text(value)?]))
         }
-        let columns = match items {
-            [] => Some((0..table.columns().len()).collect()),
-            [SelectItem::Count] => None,
-            _ => Some(items.iter().map(|item| item_column(table, item)).collect::<PlanResult<_>>()?),
-        };
-        let filter = match condition {
-            Condition::All => None,
-            Condition::Equals { column, key } => Some((column_index(table, &column)?, vec![text(key)])),
-            Condition::In { column, keys } => {
-                Some((column_index(table, &column)?, keys.into_iter().map(text).collect()))
-            }
-            Condition::Conjunction(_) => {
-                return Err(invalid("this system table supports only one WHERE condition"));
-            }
-            Condition::Tokens { .. } => {
-                return Err(invalid("TOKEN conditions are not supported on system tables"));
-            }
-        };
-        Ok(Operation::System(SystemSelect { table, columns, filter, limit }))
-    }
+        [Relation::Column(column, Predicate::In(Bindable::Given(values)))] => {
+            Some((column_index(table, column)?, values.iter().map(text).collect::<PlanResult<_>>()?))
+        }
+        _ => return Err(invalid("this system table supports only one WHERE condition: = or IN on a column")),
+    };
+    Ok(SystemSelect { table, columns, filter, limit: limit(statement.limit.as_ref(), "LIMIT", &[])? })
 }
 
-fn item_column(table: SystemTable, item: &SelectItem) -> PlanResult<usize> {
-    match item {
-        SelectItem::Column(name) => column_index(table, name),
-        SelectItem::Count => Err(invalid("COUNT(*) cannot be combined with other select items")),
+fn item_column(table: SystemTable, item: &Selector) -> PlanResult<usize> {
+    match (&item.term, &item.alias) {
+        (Term::Column(name), None) => column_index(table, name),
+        (Term::CountRows, None) => Err(invalid("COUNT(*) cannot be combined with other select items")),
         _ => Err(invalid("only columns and COUNT(*) can be selected from system tables")),
     }
 }
@@ -65,9 +55,10 @@ fn column_index(table: SystemTable, name: &str) -> PlanResult<usize> {
     })
 }
 
-fn text(literal: Literal) -> String {
-    match literal {
-        Literal::Text(text) => text,
-        other => other.to_string(),
+fn text(value: &Term) -> PlanResult<String> {
+    match value {
+        Term::Literal(Literal::Text(text)) => Ok(text.clone()),
+        Term::Literal(other) => Ok(other.to_string()),
+        _ => Err(invalid("columns of system tables can be compared only with constants")),
     }
 }

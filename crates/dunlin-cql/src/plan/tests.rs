@@ -1,15 +1,14 @@
 mod bound;
 mod described;
-mod functions;
+mod partitions;
 mod roles;
 
 use super::*;
-use crate::operation::{
-    Projection, ReadOperation, ScanOperation, SchemaChange, Selector, SystemSelect, WriteOperation,
-};
+use crate::operation::{Partitions, SchemaChange, SelectOperation, SystemSelect, WriteOperation};
 use crate::system::SystemTable;
 use crate::{describe, parse};
 use bytes::Bytes;
+use dunlin_types::mutation::{Change, ChangeKind, Mutation};
 use dunlin_types::schema::{Compaction, TableDef, TableId};
 use dunlin_types::{Consistency, Durability, ErrorCode, HostId, Key, Micros, Token, TokenRange};
 use std::sync::Arc;
@@ -83,13 +82,13 @@ fn key(text: &str) -> Key {
 
 #[test]
 fn writes_take_their_defaults_from_session_table_and_keyspace() {
+    let mutation = |kind: ChangeKind, ttl_s| Mutation::single(key("alice"), Change { ttl_s, ..kind.into() });
+    let cells = [(0, Some(Bytes::new())), (1, Some(Bytes::from_static(b"3 apples")))];
+    let write = |cells: &[_]| ChangeKind::Write { row: Bytes::new(), cells: cells.into() };
     let expected = WriteOperation {
         table: kv(),
-        key: key("alice"),
-        value: Some(Bytes::from_static(b"3 apples")),
-        ttl_s: None,
-        context: None,
-        timestamp: None,
+        mutation: mutation(write(&cells), 0),
+        contexts: Vec::new(),
         request: None,
         consistency: Consistency::Quorum,
         timeout: None,
@@ -98,15 +97,19 @@ fn writes_take_their_defaults_from_session_table_and_keyspace() {
     for statement in [
         "INSERT INTO kv (key, value) VALUES ('alice', '3 apples')",
         "INSERT INTO dunlin.kv (value, key) VALUES ($$3 apples$$, 'alice');",
-        "update KV set VALUE = '3 apples' where Key = 'alice'",
     ] {
         assert_eq!(planned(statement), Ok(Operation::Write(expected.clone())), "{statement}");
     }
-    let delete = WriteOperation { value: None, ..expected.clone() };
+    let update = WriteOperation { mutation: mutation(write(&cells[1..]), 0), ..expected.clone() };
+    assert_eq!(planned("update KV set VALUE = '3 apples' where Key = 'alice'"), Ok(Operation::Write(update)));
+    let delete = WriteOperation {
+        mutation: mutation(ChangeKind::DeleteRow { row: Bytes::new() }, 0),
+        ..expected.clone()
+    };
     assert_eq!(planned("DELETE FROM kv WHERE key = 'alice'"), Ok(Operation::Write(delete)));
     let full = WriteOperation {
-        ttl_s: Some(9),
-        context: Some("AQ".into()),
+        mutation: mutation(write(&cells), 9),
+        contexts: vec![(0, "AQ".into())],
         request: Some(uuid::Uuid::from_u128(1)),
         consistency: Consistency::All,
         timeout: Some(Duration::from_millis(500)),
@@ -122,11 +125,11 @@ fn writes_take_their_defaults_from_session_table_and_keyspace() {
     else {
         panic!()
     };
-    assert_eq!((write.ttl_s, write.timestamp), (Some(60), Some(Micros(5))));
+    assert_eq!((write.mutation.changes[0].ttl_s, write.mutation.changes[0].timestamp), (60, Some(Micros(5))));
     let Ok(Operation::Write(write)) = planned("INSERT INTO lww (k, v) VALUES (1, 2) USING TTL 0") else {
         panic!()
     };
-    assert_eq!(write.ttl_s, None);
+    assert_eq!(write.mutation.changes[0].ttl_s, 0);
     let id = "550e8400-e29b-41d4-a716-446655440000";
     let statement = format!("INSERT INTO fast.\"Blobs\" (k, v) VALUES ({id}, 0x00)");
     let Ok(Operation::Write(write)) = planned(&statement) else { panic!() };
@@ -135,35 +138,16 @@ fn writes_take_their_defaults_from_session_table_and_keyspace() {
 
 #[test]
 fn reads_by_key_are_planned() {
-    let rows = Projection::Rows(vec![(Selector::Key, "key".into()), (Selector::Value(0), "value".into())]);
-    let expected = ReadOperation {
-        siblings: crate::operation::SiblingRows::All,
-        table: kv(),
-        keys: vec![key("a")],
-        projection: rows,
-        limit: None,
-        consistency: Consistency::Quorum,
-        timeout: None,
-        after: None,
+    let select = |statement| match planned(statement) {
+        Ok(Operation::Select(select)) => select,
+        other => panic!("{statement}: {other:?}"),
     };
-    assert_eq!(planned("SELECT * FROM kv WHERE key = 'a'"), Ok(Operation::Read(expected.clone())));
-    let many = ReadOperation { keys: vec![key("b"), key("a")], limit: Some(1), ..expected.clone() };
-    assert_eq!(planned("SELECT * FROM kv WHERE key IN ('b', 'a', 'b') LIMIT 1"), Ok(Operation::Read(many)));
-    let projection = Projection::Rows(vec![
-        (Selector::Context, "context(value)".into()),
-        (Selector::Ttl(0), "ttl(value)".into()),
-        (Selector::WriteTime(0), "writetime(value)".into()),
-        (Selector::Token, "token(key)".into()),
-    ]);
-    let shown = ReadOperation {
-        projection,
-        after: Some("x".into()),
-        consistency: Consistency::One,
-        ..expected.clone()
-    };
-    let statement = "SELECT CONTEXT(value), TTL(value), WRITETIME(value), TOKEN(key) FROM kv WHERE key = 'a' \
-                     USING CONSISTENCY ONE AND AFTER 'x'";
-    assert_eq!(planned(statement), Ok(Operation::Read(shown)));
+    let one = select("SELECT * FROM kv WHERE key = 'a' USING CONSISTENCY ONE AND AFTER 'x'");
+    assert_eq!((one.single_partition(), one.is_single_row), (Some(&key("a")), true));
+    assert_eq!((one.consistency, one.after.as_deref()), (Consistency::One, Some("x")));
+    let many = select("SELECT * FROM kv WHERE key IN ('b', 'a', 'b') LIMIT 1 ALLOW FILTERING");
+    assert_eq!(many.partitions.keys(), [key("a"), key("b")]);
+    assert_eq!((many.limit, many.is_single_row, many.consistency), (Some(1), false, Consistency::Quorum));
     let explain = Operation::Explain { table: kv(), key: key("a"), consistency: Consistency::Quorum };
     assert_eq!(planned("EXPLAIN SELECT * FROM kv WHERE key = 'a'"), Ok(explain));
 }
@@ -172,8 +156,8 @@ fn reads_by_key_are_planned() {
 fn token_conditions_become_token_ranges() {
     let check = |condition: &str, expected: Option<(u64, u64)>| {
         let statement = format!("SELECT COUNT(*) FROM kv {condition} USING PAGE 'p'");
-        let Ok(Operation::Scan(ScanOperation {
-            range,
+        let Ok(Operation::Select(SelectOperation {
+            partitions: Partitions::Tokens(bounds),
             page_rows: Some(1000),
             page: Some(_),
             projection,
@@ -183,8 +167,9 @@ fn token_conditions_become_token_ranges() {
             panic!("{statement}")
         };
         let expected = expected.map(|(first, last)| TokenRange { first: Token(first), last: Token(last) });
-        assert_eq!((range, projection), (expected, Projection::Count("count".to_owned())), "{statement}");
+        assert_eq!((bounds.range, projection.is_aggregate()), (expected, true), "{statement}");
     };
+    check("WHERE TOKEN(key) = 5", Some((5, 5)));
     check("", Some((0, u64::MAX)));
     check("WHERE TOKEN(key) > 5", Some((6, u64::MAX)));
     check("WHERE TOKEN(key) > 5 AND TOKEN(key) <= 9", Some((6, 9)));
@@ -217,27 +202,21 @@ fn invalid_statements_get_descriptive_errors() {
         "table blobs does not exist in keyspace fast; did you mean \"Blobs\"?",
     );
     check_invalid("USE nowhere_near", "keyspace nowhere_near does not exist; available: dunlin, fast");
-    check_invalid(
-        "SELECT val FROM kv",
-        "table kv has no column val; its columns are key (key) and value (value)",
-    );
+    check_invalid("SELECT val FROM kv", "table kv has no column val; available: key, value");
     check_invalid(
         "DELETE FROM kv WHERE value = 'x'",
-        "value is the value column; rows can only be looked up by the key column key",
+        "value is not part of the primary key (key); filtering (ALLOW FILTERING) is not supported",
     );
     check_invalid(
         "UPDATE kv SET key = 'x' WHERE key = 'y'",
-        "key is the key column; the value column is value",
+        "key is part of the primary key, so it cannot be set or deleted",
     );
-    check_invalid(
-        "INSERT INTO kv (key) VALUES ('x')",
-        "INSERT must include both columns of the table: key and value",
-    );
+    check_invalid("INSERT INTO kv (value) VALUES ('x')", "INSERT must include the key column key");
     check_invalid("INSERT INTO kv (key, value) VALUES ('x')", "INSERT lists 2 columns but 1 values");
     check_invalid("INSERT INTO kv (key, key) VALUES ('x', 'y')", "column key is specified more than once");
     check_invalid(
-        "INSERT INTO kv (key, value) VALUES ('x', null)",
-        "a value cannot be null; use DELETE to remove a key",
+        "INSERT INTO kv (key, value) VALUES (null, 'x')",
+        "key column key needs a value: it cannot be null or unset",
     );
     check_invalid(
         "INSERT INTO kv (key, value) VALUES ('x', 5)",
@@ -264,15 +243,14 @@ fn invalid_statements_get_descriptive_errors() {
         "consistency level ANY applies only to writes; the lowest level for reads is ONE",
     );
     check_invalid("SELECT * FROM kv USING TTL 5", "TTL applies only to writes, not to SELECT");
-    check_invalid("SELECT * FROM kv USING AFTER 'x'", "AFTER requires a single-key read: WHERE k = key");
-    check_invalid("SELECT COUNT(*), key FROM kv", "COUNT(*) cannot be combined with other select items");
+    check_invalid(
+        "SELECT * FROM kv USING AFTER 'x'",
+        "AFTER requires a single-key read: restrict every primary key column with =",
+    );
+    check_invalid("SELECT * FROM kv LIMIT 0", "LIMIT must be at least 1 and at most 2147483647");
     check_invalid(
         "SELECT * FROM kv WHERE key = 'a' USING TIMEOUT 0ms",
         "TIMEOUT must be greater than 0 and at most 120 s",
-    );
-    check_invalid(
-        "DELETE FROM kv USING TTL 5 WHERE key = 'x'",
-        "TTL applies only to INSERT and UPDATE, not to DELETE",
     );
     check_invalid("EXPLAIN SELECT * FROM kv", "EXPLAIN requires a single-key read: WHERE k = key");
     let types = "supported types: text, blob, bigint, double, boolean, uuid, int, smallint, tinyint, float, timestamp, date, time, \
@@ -305,7 +283,7 @@ fn invalid_statements_get_descriptive_errors() {
     check_invalid("TRUNCATE system.local", "tables in the system keyspace are read-only");
     check_invalid(
         "BEGIN BATCH DELETE FROM kv WHERE key = 'a'; DELETE FROM kv WHERE k = 'b'; APPLY BATCH",
-        "statement 2 of the batch: table kv has no column k; its columns are key (key) and value (value)",
+        "statement 2 of the batch: table kv has no column k; available: key, value",
     );
     check_invalid(
         "CREATE KEYSPACE k WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 0}",
@@ -467,9 +445,10 @@ fn compaction_can_be_set_and_altered() {
 fn batch_options_are_defaults_for_its_statements() {
     let statement = "BEGIN BATCH USING CONSISTENCY ONE AND TTL 5; INSERT INTO kv (key, value) VALUES ('a', 'b') USING TTL 6; \
                      UPDATE kv SET value = 'c' WHERE key = 'b'; DELETE FROM kv WHERE key = 'c' APPLY BATCH;";
-    let Ok(Operation::Batch(writes)) = planned(statement) else { panic!() };
-    let ttls: Vec<_> = writes.iter().map(|write| (write.ttl_s, write.consistency)).collect();
-    assert_eq!(ttls, [(Some(6), Consistency::One), (Some(5), Consistency::One), (None, Consistency::One)]);
+    let Ok(Operation::Batch(batch)) = planned(statement) else { panic!() };
+    let ttls: Vec<_> =
+        batch.writes.iter().map(|write| (write.mutation.changes[0].ttl_s, write.consistency)).collect();
+    assert_eq!(ttls, [(6, Consistency::One), (5, Consistency::One), (0, Consistency::One)]);
 }
 
 #[test]
@@ -501,7 +480,11 @@ fn signed_tokens_cover_the_same_ring() {
     let session = SessionState { protocol: ClientProtocol::Native, ..SessionState::default() };
     let check = |bounds: &str, first: u64, last: u64| {
         let statement = parse(&format!("SELECT * FROM kv WHERE {bounds}")).unwrap();
-        let Ok(Operation::Scan(scan)) = plan(statement, &schema(), &session) else { panic!("{bounds}") };
+        let Ok(Operation::Select(SelectOperation { partitions: Partitions::Tokens(scan), .. })) =
+            plan(statement, &schema(), &session)
+        else {
+            panic!("{bounds}")
+        };
         assert_eq!(scan.range, Some(TokenRange { first: Token(first), last: Token(last) }), "{bounds}");
     };
     check("TOKEN(key) <= -1", 0, (1 << 63) - 1);

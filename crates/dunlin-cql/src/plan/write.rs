@@ -1,252 +1,192 @@
-//! Planning of `INSERT`, `UPDATE`, `DELETE` and batches.
+//! Validation of `INSERT`, `UPDATE` and `DELETE`.
 
-use super::error::{PlanResult, invalid};
-use super::lookup::{Planner, check_key_column, unknown_column, value_column};
-use super::row;
-use crate::limits::{TIMEOUT_MAX, TOKEN_TEXT_BYTES_MAX, TTL_S_MAX};
+use super::lookup::{Planner, column};
+use super::restrictions::Restrictions;
+use super::using::declare;
+use crate::error::{PlanResult, invalid};
+use crate::expression::{ColumnSpec, Expression, Typer};
 use crate::literal::Literal;
 use crate::name::Quoted;
-use crate::operation::{Operation, WriteOperation};
-use crate::statement::{UsingOptions, WriteStatement};
-use bytes::Bytes;
-use dunlin_types::limits::{KEYS_PER_STATEMENT_MAX, VALUE_BYTES_MAX};
-use dunlin_types::trim::ValueKind;
-use dunlin_types::{ConflictMode, Durability, Key, Micros, TableDef};
-use std::time::Duration;
+use crate::statement::{Bindable, Comparison, Predicate, UsingOptions, WriteAction, WriteStatement};
+use crate::term::Term;
+use dunlin_types::TableDef;
+use dunlin_types::schema::{ColumnDef, ColumnId, ColumnKind, ColumnType};
+use std::sync::Arc;
+
+/// A validated write that lacks only its bound values.
+#[derive(Debug)]
+pub(super) struct PreparedWrite {
+    pub table: Arc<TableDef>,
+    /// Keys to write; empty for `INSERT JSON`, whose keys are in the document.
+    pub restrictions: Restrictions,
+    pub effect: WriteEffect,
+    pub using: UsingOptions,
+}
+
+/// What a write does to the rows that it names.
+#[derive(Debug)]
+pub(super) enum WriteEffect {
+    /// Writes the row marker and cells.
+    Insert(Vec<Assignment>),
+    InsertJson {
+        document: Bindable<String>,
+        default_unset: bool,
+    },
+    /// Writes or deletes cells.
+    Update(Vec<Assignment>),
+    /// Deletes rows, ranges of rows or partitions.
+    Delete,
+}
+
+/// New value of a static or regular column.
+#[derive(Debug)]
+pub(super) struct Assignment {
+    pub column: ColumnId,
+    pub is_static: bool,
+    pub value: Expression,
+}
 
 impl Planner<'_> {
-    /// Plans one write. `defaults` holds the options of the enclosing batch.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the table or a column is unknown, a key or value is invalid or too large, or a `USING` option
-    /// is invalid for this write.
-    pub fn write(&self, statement: WriteStatement, defaults: &UsingOptions) -> PlanResult<WriteOperation> {
-        let (name, using) = match &statement {
-            WriteStatement::Insert { table, using, .. }
-            | WriteStatement::Update { table, using, .. }
-            | WriteStatement::Delete { table, using, .. } => (table, using),
+    /// Validates a write, and adds its bind markers to `markers`.
+    pub fn write(
+        &self,
+        statement: WriteStatement,
+        markers: &mut Vec<(usize, ColumnSpec)>,
+    ) -> PlanResult<PreparedWrite> {
+        let WriteStatement { table, action, using } = statement;
+        let (table, protocol) = (self.table(&table)?, self.session.protocol);
+        let mut typer = Typer::new(table);
+        let (effect, restrictions) = match action {
+            WriteAction::Insert { columns, values } => insert(table, &mut typer, &columns, values)?,
+            WriteAction::InsertJson { document, default_unset } => {
+                declare(&mut typer, Some(&document), "[json]", &ColumnType::Text)?;
+                (WriteEffect::InsertJson { document, default_unset }, Restrictions::default())
+            }
+            WriteAction::Update { assignments, relations } => (
+                update(table, &mut typer, assignments)?,
+                Restrictions::new(table, &mut typer, &relations, protocol)?,
+            ),
+            WriteAction::Delete { columns, relations } => (
+                delete(table, &mut typer, columns)?,
+                Restrictions::new(table, &mut typer, &relations, protocol)?,
+            ),
         };
-        let table = self.table(name)?;
-        let using = with_defaults(using.clone(), defaults);
-        let mut deletes = false;
-        let (key, value) = match statement {
-            WriteStatement::Insert { columns, values, .. } => {
-                let cells = pairs(columns, values)?;
-                if table.value_kind == ValueKind::Row {
-                    let (k, cells) = row::key_and_cells(table, cells.collect())?;
-                    (self.written_key(table, k, &using)?, Some(self.row(table, cells, true)?))
-                } else {
-                    let (k, v) = key_and_value(table, cells)?;
-                    (self.written_key(table, k, &using)?, Some(self.value(table, v)?))
-                }
-            }
-            WriteStatement::Update { cells, key_column, key: k, .. } => {
-                cells.iter().try_for_each(|(column, _)| value_column(table, column).map(drop))?;
-                check_key_column(table, &key_column)?;
-                let key = self.written_key(table, k, &using)?;
-                (key, Some(self.encode_update(table, cells)?))
-            }
-            WriteStatement::Delete { columns, key_column, key: k, .. } => {
-                check_key_column(table, &key_column)?;
-                columns.iter().try_for_each(|column| value_column(table, column).map(drop))?;
-                if using.ttl_s.is_some() {
-                    return Err(invalid("TTL applies only to INSERT and UPDATE, not to DELETE"));
-                }
-                deletes = true;
-                let nulls = columns.into_iter().map(|column| (column, Literal::Null)).collect::<Vec<_>>();
-                let cells = match nulls.is_empty() || table.value_kind == ValueKind::Plain {
-                    // Deleting the only value column deletes the whole key.
-                    true => None,
-                    false => Some(self.row(table, nulls, false)?),
-                };
-                (self.written_key(table, k, &using)?, cells)
-            }
-        };
-        if using.after.is_some() {
-            return Err(invalid("AFTER applies only to SELECT; use CONTEXT with writes"));
-        }
-        if using.page.is_some() {
-            return Err(invalid("PAGE applies only to SELECT, not to writes"));
-        }
-        let durable = self.schema.keyspace(&table.keyspace).is_none_or(|def| def.durable_writes);
-        Ok(WriteOperation {
-            ttl_s: if deletes { None } else { ttl(table, using.ttl_s)? },
-            context: check_token(check_context_allowed(table, using.context)?)?,
-            timestamp: timestamp(table, using.timestamp_us)?,
-            request: using.request,
-            consistency: using.consistency.unwrap_or(self.session.consistency),
-            timeout: timeout(using.timeout)?,
-            durability: using.durability.unwrap_or(if durable {
-                Durability::Synced
-            } else {
-                Durability::Buffered
-            }),
-            table: table.clone(),
-            key,
-            value,
-        })
+        using.check_for_write()?;
+        using.check_conflict_mode(table)?;
+        using.prepare(&mut typer)?;
+        markers.extend(typer.into_markers());
+        let write = PreparedWrite { table: Arc::clone(table), restrictions, effect, using };
+        write.check_keys()?;
+        Ok(write)
     }
+}
 
-    /// Returns the key of a write. Retries are deduplicated per key, so `USING REQUEST` requires a
-    /// deterministic key.
-    fn written_key(&self, table: &TableDef, key: Literal, using: &UsingOptions) -> PlanResult<Key> {
-        match &key {
-            Literal::Call(call) if using.request.is_some() && !call.is_deterministic() => {
-                Err(invalid(format!(
-                    "REQUEST deduplicates retries only if the key is the same, but {call} returns a different \
-                 key each time: use a literal key"
-                )))
-            }
-            _ => self.key(table, key),
+fn insert(
+    table: &TableDef,
+    typer: &mut Typer<'_>,
+    names: &[String],
+    values: Vec<Term>,
+) -> PlanResult<(WriteEffect, Restrictions)> {
+    if names.len() != values.len() {
+        return Err(invalid(format!("INSERT lists {} columns but {} values", names.len(), values.len())));
+    }
+    let (mut restrictions, mut assignments) = (Restrictions::default(), Vec::new());
+    for (name, value) in names.iter().zip(values) {
+        let column = column(table, name)?;
+        match column.kind {
+            ColumnKind::Static | ColumnKind::Regular => assignments.push(assignment(typer, column, &value)?),
+            _ => restrictions.add(table, typer, column, &Predicate::Compare(Comparison::Equal, value))?,
         }
     }
-
-    /// Encodes the value that an `UPDATE` of these columns stores.
-    fn encode_update(&self, table: &TableDef, cells: Vec<(String, Literal)>) -> PlanResult<Bytes> {
-        if table.value_kind == ValueKind::Row {
-            return self.row(table, cells, false);
-        }
-        match <[_; 1]>::try_from(cells) {
-            Ok([(_, value)]) => self.value(table, value),
-            Err(_) => Err(invalid(format!(
-                "column {} is specified more than once",
-                Quoted(&table.regulars()[0].name)
-            ))),
-        }
+    let names_row = restrictions.restricts_rows() || !only_statics(&assignments);
+    let mut key = table.partition_key().iter().chain(table.clustering().iter().filter(|_| names_row));
+    if let Some(missing) = key.find(|column| !names.contains(&column.name)) {
+        return Err(invalid(format!("INSERT must include the key column {}", Quoted(&missing.name))));
     }
+    Ok((WriteEffect::Insert(sorted(table, assignments)?), restrictions.finish(table)?))
+}
 
-    pub fn batch(&self, using: &UsingOptions, statements: Vec<WriteStatement>) -> PlanResult<Operation> {
-        if statements.len() > KEYS_PER_STATEMENT_MAX {
-            return Err(invalid(format!("a batch can contain at most {KEYS_PER_STATEMENT_MAX} statements")));
+fn update(
+    table: &TableDef,
+    typer: &mut Typer<'_>,
+    values: impl IntoIterator<Item = (String, Term)>,
+) -> PlanResult<WriteEffect> {
+    let assignments =
+        values.into_iter().map(|(name, value)| assignment(typer, column(table, &name)?, &value));
+    sorted(table, assignments.collect::<PlanResult<_>>()?).map(WriteEffect::Update)
+}
+
+fn delete(table: &TableDef, typer: &mut Typer<'_>, mut columns: Vec<String>) -> PlanResult<WriteEffect> {
+    if columns.is_empty() {
+        return Ok(WriteEffect::Delete);
+    }
+    columns.sort_unstable();
+    columns.dedup();
+    update(table, typer, columns.into_iter().map(|column| (column, Literal::Null.into())))
+}
+
+fn assignment(typer: &mut Typer<'_>, column: &ColumnDef, value: &Term) -> PlanResult<Assignment> {
+    if !matches!(column.kind, ColumnKind::Static | ColumnKind::Regular) {
+        return Err(invalid(format!(
+            "{} is part of the primary key, so it cannot be set or deleted",
+            Quoted(&column.name)
+        )));
+    }
+    let value = typer.value(value, &column.name, &column.ty)?;
+    Ok(Assignment { column: column.id, is_static: column.kind == ColumnKind::Static, value })
+}
+
+/// Sorts assignments by column id, and rejects a repeated column.
+fn sorted(table: &TableDef, mut assignments: Vec<Assignment>) -> PlanResult<Vec<Assignment>> {
+    assignments.sort_unstable_by_key(|assignment| assignment.column);
+    let repeated = assignments.windows(2).find(|pair| pair[0].column == pair[1].column);
+    match repeated.and_then(|pair| table.column_by_id(pair[0].column)) {
+        Some(column) => Err(invalid(format!("column {} is specified more than once", Quoted(&column.name)))),
+        None => Ok(assignments),
+    }
+}
+
+fn only_statics(assignments: &[Assignment]) -> bool {
+    !assignments.is_empty() && assignments.iter().all(|assignment| assignment.is_static)
+}
+
+impl PreparedWrite {
+    /// Checks that the statement names the keys that its effect and options need.
+    fn check_keys(&self) -> PlanResult<()> {
+        let PreparedWrite { table, restrictions, effect, using } = self;
+        if matches!(effect, WriteEffect::InsertJson { .. }) {
+            return Ok(());
         }
-        if using.context.is_some() || using.request.is_some() {
+        if restrictions.partition.is_empty() {
             return Err(invalid(
-                "CONTEXT and REQUEST apply to a single key: specify them on the individual statements of \
-                 the batch",
+                "UPDATE and DELETE must restrict the partition key with = or IN, not with TOKEN()",
             ));
         }
-        if using.after.is_some() || using.page.is_some() {
-            return Err(invalid("AFTER and PAGE apply only to SELECT, not to a batch"));
-        }
-        let mut writes = Vec::with_capacity(statements.len());
-        for (i, statement) in statements.into_iter().enumerate() {
-            let mut defaults = using.clone();
-            // DELETE rejects a TTL, so it must not inherit the one of the batch.
-            if matches!(statement, WriteStatement::Delete { .. }) {
-                defaults.ttl_s = None;
+        let unrestricted = table.clustering().get(restrictions.prefix_length());
+        if let WriteEffect::Update(assignments) = effect {
+            if only_statics(assignments) && restrictions.restricts_rows() {
+                return Err(invalid(
+                    "clustering columns cannot be restricted when only static columns are written",
+                ));
             }
-            let write = self.write(statement, &defaults).map_err(|mut error| {
-                error.message = format!("statement {} of the batch: {}", i + 1, error.message);
-                error
-            })?;
-            writes.push(write);
+            if let Some(column) = unrestricted.filter(|_| !only_statics(assignments)) {
+                return Err(invalid(format!(
+                    "clustering column {} must be restricted with = or IN: only whole rows can be deleted by \
+                     range, and none updated",
+                    Quoted(&column.name)
+                )));
+            }
         }
-        Ok(Operation::Batch(writes))
-    }
-}
-
-fn with_defaults(using: UsingOptions, defaults: &UsingOptions) -> UsingOptions {
-    UsingOptions {
-        consistency: using.consistency.or(defaults.consistency),
-        ttl_s: using.ttl_s.or(defaults.ttl_s),
-        timestamp_us: using.timestamp_us.or(defaults.timestamp_us),
-        timeout: using.timeout.or(defaults.timeout),
-        durability: using.durability.or(defaults.durability),
-        ..using
-    }
-}
-
-/// Pairs each column of an `INSERT` with its value.
-fn pairs(columns: Vec<String>, values: Vec<Literal>) -> PlanResult<impl Iterator<Item = (String, Literal)>> {
-    if columns.len() != values.len() {
-        return Err(invalid(format!("INSERT lists {} columns but {} values", columns.len(), values.len())));
-    }
-    Ok(columns.into_iter().zip(values))
-}
-
-/// Extracts the key and the value from the columns of an `INSERT`, which may be in any order.
-fn key_and_value(
-    table: &TableDef,
-    cells: impl Iterator<Item = (String, Literal)>,
-) -> PlanResult<(Literal, Literal)> {
-    let (mut k, mut v) = (None, None);
-    for (column, literal) in cells {
-        let slot = if column == table.partition_key()[0].name {
-            &mut k
-        } else if column == table.regulars()[0].name {
-            &mut v
-        } else {
-            return Err(unknown_column(table, &column));
-        };
-        if slot.replace(literal).is_some() {
-            return Err(invalid(format!("column {} is specified more than once", Quoted(&column))));
+        let deletes_range = matches!(effect, WriteEffect::Delete) && unrestricted.is_some();
+        if using.context.is_some() && (restrictions.has_in() || deletes_range) {
+            return Err(invalid("CONTEXT applies to a single row: restrict every primary key column with ="));
         }
-    }
-    match (k, v) {
-        (Some(k), Some(v)) => Ok((k, v)),
-        _ => Err(invalid(format!(
-            "INSERT must include both columns of the table: {} and {}",
-            Quoted(&table.partition_key()[0].name),
-            Quoted(&table.regulars()[0].name)
-        ))),
-    }
-}
-
-fn ttl(table: &TableDef, given: Option<i128>) -> PlanResult<Option<u32>> {
-    let seconds = match given {
-        None => table.default_time_to_live_s,
-        Some(n) => u32::try_from(n).ok().filter(|n| *n <= TTL_S_MAX).ok_or_else(|| {
-            invalid(format!("TTL must be between 0 (no expiry) and {TTL_S_MAX} seconds, found {n}"))
-        })?,
-    };
-    Ok((seconds > 0).then_some(seconds))
-}
-
-fn timestamp(table: &TableDef, given: Option<i128>) -> PlanResult<Option<Micros>> {
-    let Some(micros) = given else { return Ok(None) };
-    if table.conflicts != ConflictMode::LastWriteWins {
-        return Err(invalid(format!(
-            "TIMESTAMP requires a last_write_wins table, but {} keeps siblings: use CONTEXT",
-            Quoted(&table.name)
-        )));
-    }
-    let micros = u64::try_from(micros)
-        .map_err(|_| invalid("TIMESTAMP must be a non-negative number of microseconds since 1970"))?;
-    Ok(Some(Micros(micros)))
-}
-
-/// Checks that the causal context token of `USING CONTEXT` or `USING AFTER` is used only with a table that
-/// keeps siblings.
-pub(super) fn check_context_allowed(table: &TableDef, token: Option<String>) -> PlanResult<Option<String>> {
-    if token.is_some() && table.conflicts != ConflictMode::Siblings {
-        return Err(invalid(format!(
-            "CONTEXT and AFTER require a siblings table, but {} uses last_write_wins",
-            Quoted(&table.name)
-        )));
-    }
-    Ok(token)
-}
-
-/// Checks the length of a context or page token. The component that issued the token decodes it later.
-pub(super) fn check_token(token: Option<String>) -> PlanResult<Option<String>> {
-    match &token {
-        Some(text) if text.len() > TOKEN_TEXT_BYTES_MAX => {
-            Err(invalid("invalid context or page token: it is longer than any token that a server issues"))
+        if using.request.is_some() && !restrictions.is_deterministic() {
+            return Err(invalid(
+                "REQUEST deduplicates retries only if the key is the same, but a function returns a different \
+                 key each time: use a literal key",
+            ));
         }
-        _ => Ok(token),
+        Ok(())
     }
 }
-
-pub(super) fn timeout(given: Option<Duration>) -> PlanResult<Option<Duration>> {
-    match given {
-        Some(timeout) if timeout.is_zero() || timeout > TIMEOUT_MAX => {
-            Err(invalid(format!("TIMEOUT must be greater than 0 and at most {} s", TIMEOUT_MAX.as_secs())))
-        }
-        _ => Ok(given),
-    }
-}
-
-// A statement with the longest key and value, fully escaped, must fit within the statement size limit for the
-// checks above to be reached. A longer statement is rejected with TOO_LARGE before planning.
-const _: () = assert!(VALUE_BYTES_MAX < dunlin_types::limits::STATEMENT_BYTES_MAX);

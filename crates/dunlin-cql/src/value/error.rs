@@ -39,9 +39,7 @@ fn sample(value_type: &ColumnType) -> &'static str {
 pub(super) fn mismatch(value_type: &ColumnType, literal: &Literal) -> TypeError {
     let found = match literal {
         Literal::Null => "null".to_owned(),
-        Literal::Text(_) | Literal::Blob(_) | Literal::MalformedBlob(_) | Literal::Bound(_) => {
-            literal.kind().to_owned()
-        }
+        Literal::Text(_) | Literal::Blob(_) | Literal::MalformedBlob(_) => literal.kind().to_owned(),
         Literal::Number(text) | Literal::Duration(text) => format!("{} {}", literal.kind(), shorten(text)),
         _ => format!("{} {literal}", literal.kind()),
     };

@@ -1,22 +1,25 @@
 //! The statements and bound values of one request, packaged for parsing and planning on any thread.
 
+use super::compiled::CompiledStatement;
 use super::payload;
 use super::plan::{self, NativePlan};
-use super::prepared::{CachedStatement, TABLE_REPLACED};
-use super::reply::ResponseFormat;
-use dunlin_cql::binds::{BoundValue, BoundValues, MarkerKind};
-use dunlin_cql::{Operation, SessionState, parse_markers};
+use super::prepared::CachedStatement;
+use dunlin_cql::binds::BoundValue;
+use dunlin_cql::expression::ColumnSpec;
+use dunlin_cql::{BatchBuilder, Operation, SessionState};
 use dunlin_native::request::Parameters;
 use dunlin_native::wire::WireValue;
 use dunlin_query::QueryError;
 use dunlin_types::ErrorCode;
 use dunlin_types::schema::Schema;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A statement with its bound values.
 pub(super) struct JobStatement {
     pub text: StatementSource,
-    pub values: BoundValues,
+    pub values: Vec<BoundValue>,
 }
 
 pub(super) enum StatementSource {
@@ -25,22 +28,20 @@ pub(super) enum StatementSource {
 }
 
 impl JobStatement {
+    pub fn new(text: StatementSource, values: Vec<WireValue>) -> JobStatement {
+        let bound = |value| match value {
+            WireValue::Null => BoundValue::Null,
+            WireValue::Unset => BoundValue::Unset,
+            WireValue::Bytes(bytes) => BoundValue::Value(bytes),
+        };
+        JobStatement { text, values: values.into_iter().map(bound).collect() }
+    }
+
     /// Returns the prepared statement, or `None` if the statement was sent as text.
     pub fn prepared(&self) -> Option<&CachedStatement> {
         match &self.text {
             StatementSource::Text(_) => None,
             StatementSource::Prepared(statement) => Some(statement),
-        }
-    }
-
-    /// Returns whether the statement is a write with `USING CONTEXT ?`, whatever value is bound. `CONTEXT` is
-    /// the only write option of type text.
-    fn has_context_marker(&self) -> bool {
-        match &self.text {
-            StatementSource::Prepared(statement) => statement.returns_context,
-            StatementSource::Text(_) if self.values == BoundValues::None => false,
-            StatementSource::Text(text) => parse_markers(text)
-                .is_ok_and(|(_, all)| all.iter().any(|marker| marker.kind == MarkerKind::Text)),
         }
     }
 
@@ -52,10 +53,24 @@ impl JobStatement {
     }
 }
 
+/// The statements of a request.
+pub(super) enum JobStatements {
+    Single(JobStatement),
+    Batch { statements: Vec<JobStatement>, logged: bool },
+}
+
+impl JobStatements {
+    pub fn all(&self) -> &[JobStatement] {
+        match self {
+            JobStatements::Single(statement) => std::slice::from_ref(statement),
+            JobStatements::Batch { statements, .. } => statements,
+        }
+    }
+}
+
 /// Everything needed to parse and plan a request, so that this can run on any thread.
 pub(super) struct PlanningJob {
-    pub statements: Vec<JobStatement>,
-    pub is_batch: bool,
+    pub statements: JobStatements,
     pub parameters: Parameters,
     pub state: SessionState,
 }
@@ -67,92 +82,84 @@ impl PlanningJob {
     ///
     /// Returns an error if a statement or the custom payload is invalid.
     pub fn work(&self, schema: &Schema) -> Result<NativePlan, QueryError> {
-        let mut work = self.plan(schema)?;
+        let mut work = match &self.statements {
+            JobStatements::Single(statement) => {
+                self.with_compiled(statement, schema, |compiled, values| {
+                    plan::bind(compiled, values, &self.parameters, &self.state, schema)
+                })?
+            }
+            JobStatements::Batch { statements, logged } => self.plan_batch(statements, *logged, schema)?,
+        };
         if let NativePlan::Run(operation, shape) = &mut work {
             if let Some(micros) = self.parameters.timestamp {
                 plan::apply_timestamp(operation, micros);
             }
-            payload::apply(&self.parameters.payload, operation, shape)
-                .map_err(|message| QueryError::new(ErrorCode::Invalid, message))?;
+            payload::apply(&self.parameters.payload, operation, shape).map_err(invalid)?;
         }
         Ok(work)
     }
 
-    fn plan(&self, schema: &Schema) -> Result<NativePlan, QueryError> {
-        let work = |piece: &JobStatement| match &piece.text {
-            // The table may have changed: a large request is planned some time after its ids are looked up.
-            StatementSource::Prepared(statement) if !statement.is_current(schema) => {
-                Err(QueryError::new(ErrorCode::Invalid, TABLE_REPLACED))
-            }
-            StatementSource::Prepared(statement) if statement.keyspace != self.state.keyspace => {
-                let state = SessionState { keyspace: statement.keyspace.clone(), ..self.state.clone() };
-                plan::plan_statement(
-                    piece.text(),
-                    piece.prepared(),
-                    &piece.values,
-                    &self.parameters,
-                    &state,
-                    schema,
-                )
-            }
-            _ => plan::plan_statement(
-                piece.text(),
-                piece.prepared(),
-                &piece.values,
-                &self.parameters,
-                &self.state,
-                schema,
-            ),
-        };
-        if !self.is_batch {
-            let mut work = work(&self.statements[0])?;
-            if let NativePlan::Run(Operation::Write(_), shape) = &mut work {
-                // Even if null was bound to the context marker, the client expects a row.
-                shape.returns_context |= self.statements[0].has_context_marker();
-            }
-            return Ok(work);
+    fn plan_batch(
+        &self,
+        statements: &[JobStatement],
+        logged: bool,
+        schema: &Schema,
+    ) -> Result<NativePlan, QueryError> {
+        let mut batch = BatchBuilder::default();
+        for (position, statement) in (1..).zip(statements) {
+            let added = self.with_compiled(statement, schema, |compiled, values| {
+                let write = compiled
+                    .data()
+                    .ok_or_else(|| invalid("only INSERT, UPDATE and DELETE are allowed in a batch"))?;
+                Ok(write.bind_into(&mut batch, position, values, schema, &self.state)?)
+            });
+            added.map_err(|error| error.in_batch(position))?;
         }
-        let mut writes = Vec::with_capacity(self.statements.len());
-        for (i, piece) in (1..).zip(&self.statements) {
-            match work(piece) {
-                Ok(NativePlan::Run(Operation::Write(write), _)) => writes.push(write),
-                Ok(_) => {
-                    let message = "only INSERT, UPDATE and DELETE are allowed in a batch";
-                    return Err(QueryError::new(ErrorCode::Invalid, message).in_batch(i));
-                }
-                Err(error) => return Err(error.in_batch(i)),
-            }
-        }
-        let shape = ResponseFormat {
-            consistency: self.parameters.consistency,
-            writes: true,
-            is_batch: true,
-            ..ResponseFormat::default()
+        Ok(plan::run(Operation::Batch(batch.finish(logged)), &self.parameters, None))
+    }
+
+    /// Calls `bind` with the compiled statement and one value for each of its markers.
+    fn with_compiled<T>(
+        &self,
+        statement: &JobStatement,
+        schema: &Schema,
+        bind: impl FnOnce(&CompiledStatement, &[BoundValue]) -> Result<T, QueryError>,
+    ) -> Result<T, QueryError> {
+        let compiled = match &statement.text {
+            StatementSource::Text(text) => &CompiledStatement::new(text, &self.state, schema)?,
+            StatementSource::Prepared(cached) => &cached.compiled,
         };
-        Ok(NativePlan::Run(Operation::Batch(writes), shape))
+        bind(compiled, &in_marker_order(compiled.markers(), &self.parameters.names, &statement.values)?)
     }
 }
 
-fn bound(value: WireValue) -> BoundValue {
-    match value {
-        WireValue::Null => BoundValue::Null,
-        WireValue::Unset => BoundValue::Unset,
-        WireValue::Bytes(bytes) => BoundValue::Value(bytes),
+/// Returns the value of each marker. `names` is empty, or has the marker name of each value.
+fn in_marker_order<'a>(
+    markers: &[ColumnSpec],
+    names: &[String],
+    values: &'a [BoundValue],
+) -> Result<Cow<'a, [BoundValue]>, QueryError> {
+    if !names.is_empty() {
+        let named: BTreeMap<_, _> = names.iter().zip(values).collect();
+        let value = |ColumnSpec { name, .. }: &ColumnSpec| {
+            named
+                .get(name)
+                .copied()
+                .cloned()
+                .ok_or_else(|| invalid(format!("no value supplied for bind marker {name}")))
+        };
+        return markers.iter().map(value).collect();
     }
+    if values.len() != markers.len() {
+        return Err(invalid(format!(
+            "{} values were supplied for {} bind markers",
+            values.len(),
+            markers.len()
+        )));
+    }
+    Ok(Cow::Borrowed(values))
 }
 
-pub(super) fn listed(values: Vec<WireValue>) -> BoundValues {
-    match values.is_empty() {
-        true => BoundValues::None,
-        false => BoundValues::Positional(values.into_iter().map(bound).collect()),
-    }
-}
-
-/// Takes the bound values out of `parameters`, keyed by name if they have names.
-pub(super) fn values(parameters: &mut Parameters) -> BoundValues {
-    let (names, values) = (std::mem::take(&mut parameters.names), std::mem::take(&mut parameters.values));
-    match names.is_empty() {
-        true => listed(values),
-        false => BoundValues::Named(names.into_iter().zip(values.into_iter().map(bound)).collect()),
-    }
+fn invalid(message: impl Into<String>) -> QueryError {
+    QueryError::new(ErrorCode::Invalid, message)
 }

@@ -6,6 +6,7 @@
 //! that drivers read when they connect, and [`events`] the notifications that they receive later.
 //! `docs/native.md` documents the behaviour for clients.
 
+mod compiled;
 pub mod connection;
 mod describe;
 mod events;

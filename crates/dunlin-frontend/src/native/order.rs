@@ -1,7 +1,8 @@
-//! Per-key ordering of the statements in flight on one connection.
+//! Per-partition ordering of the statements in flight on one connection.
 //!
 //! The native protocol allows responses in any order, so statements run concurrently. Statements that share a
-//! key start in arrival order, each after the earlier ones have finished, unless their order cannot matter.
+//! partition key start in arrival order, each after the earlier ones have finished, unless their order cannot
+//! matter.
 
 use dunlin_cql::Operation;
 use dunlin_query::statement::key_hash;
@@ -38,20 +39,18 @@ impl Access {
     /// rows.
     pub(super) fn of(operation: &Operation) -> Option<Access> {
         let writes = match operation {
-            Operation::Scan(_) => return Some(Access::new(AccessMode::Read, [])),
-            Operation::Read(read) => {
-                return Some(Access::new(
-                    AccessMode::Read,
-                    read.keys.iter().map(|key| key_hash(&read.table, key)),
-                ));
+            Operation::Select(select) => {
+                let keys = select.partitions.keys().iter().map(|key| key_hash(&select.table, key));
+                return Some(Access::new(AccessMode::Read, keys));
             }
             Operation::Write(write) => std::slice::from_ref(write),
-            Operation::Batch(writes) => writes,
+            Operation::Batch(batch) => &batch.writes,
             _ => return None,
         };
-        let timestamped = writes.iter().all(|write| write.timestamp.is_some());
+        let timestamped =
+            writes.iter().flat_map(|write| &write.mutation.changes).all(|change| change.timestamp.is_some());
         let mode = if timestamped { AccessMode::TimestampedWrite } else { AccessMode::Write };
-        Some(Access::new(mode, writes.iter().map(|write| key_hash(&write.table, &write.key))))
+        Some(Access::new(mode, writes.iter().map(|write| key_hash(&write.table, &write.mutation.partition))))
     }
 
     fn new(mode: AccessMode, keys: impl IntoIterator<Item = u64>) -> Access {

@@ -4,8 +4,9 @@ use super::reply::{CONTEXT_KEY, ResponseFormat};
 use bytes::Bytes;
 use dunlin_cql::Operation;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
-use dunlin_cql::operation::{Projection, ReadOperation, SiblingRows};
+use dunlin_cql::operation::{SelectOperation, SiblingRows};
 use dunlin_types::ConflictMode;
+use dunlin_types::mutation::ChangeKind;
 use uuid::Uuid;
 
 const REQUEST_KEY: &str = "dunlin.request";
@@ -22,17 +23,20 @@ pub(super) fn apply(
         match (key.as_str(), value.as_deref().unwrap_or_default(), &mut *operation) {
             (_, [], _) => {}
             (CONTEXT_KEY, value, Operation::Write(write)) => {
-                if write.table.conflicts != ConflictMode::Siblings || write.context.is_some() {
+                if write.table.conflicts != ConflictMode::Siblings || !write.contexts.is_empty() {
                     return Err(format!(
                         "custom payload {key} is valid only for a write to a siblings table without USING \
                          CONTEXT"
                     ));
                 }
                 let text = str::from_utf8(value).ok().filter(|text| text.len() <= TOKEN_TEXT_BYTES_MAX);
-                write.context = Some(
-                    text.ok_or_else(|| format!("custom payload {key} is not a valid context token"))?
-                        .to_owned(),
-                );
+                let text =
+                    text.ok_or_else(|| format!("custom payload {key} is not a valid context token"))?;
+                let changes = &write.mutation.changes;
+                if changes.iter().any(|change| matches!(change.kind, ChangeKind::DeleteRange(_))) {
+                    return Err(format!("custom payload {key} applies to a single row, not to a range"));
+                }
+                write.contexts.extend(changes.len().checked_sub(1).map(|row| (row, text.to_owned())));
             }
             (REQUEST_KEY, value, Operation::Write(write)) => {
                 write.request = Some(
@@ -52,19 +56,17 @@ pub(super) fn apply(
             }
         }
     }
-    match operation {
-        Operation::Read(read) if shape.context_in_payload => read.siblings = sibling_rows(read),
-        Operation::Scan(scan) if shape.context_in_payload => scan.siblings = SiblingRows::All,
-        _ => {}
+    if let (Operation::Select(select), true) = (operation, shape.context_in_payload) {
+        select.siblings = sibling_rows(select);
     }
     Ok(())
 }
 
 /// Returns how a read with a custom payload reports siblings: one row each, plus the causal context if it
 /// selects columns of a single key in a siblings table.
-fn sibling_rows(read: &ReadOperation) -> SiblingRows {
-    let has_context = read.keys.len() == 1
+fn sibling_rows(read: &SelectOperation) -> SiblingRows {
+    let has_context = read.is_single_row
         && read.table.conflicts == ConflictMode::Siblings
-        && matches!(read.projection, Projection::Rows(_));
+        && !read.projection.is_aggregate();
     if has_context { SiblingRows::AllWithContext } else { SiblingRows::All }
 }

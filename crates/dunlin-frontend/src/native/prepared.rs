@@ -1,8 +1,8 @@
 //! Cache of prepared statements, keyed by ids that are identical on every node.
 
+use super::compiled::CompiledStatement;
 use bytes::Bytes;
-use dunlin_cql::Template;
-use dunlin_native::ColumnSpecs;
+use dunlin_cql::{ClientProtocol, SessionState};
 use dunlin_types::TableDef;
 use dunlin_types::schema::Schema;
 use dunlin_types::striped::Striped;
@@ -17,27 +17,22 @@ const BYTES_MAX: usize = 32 << 20;
 const WORKER_BYTES_MAX: usize = 4 << 20;
 /// Approximate memory overhead of a cached statement, excluding its text.
 const STATEMENT_BYTES: usize = 1024;
-/// Approximate size of a statement's template in bytes, for each byte of its text.
-const TEMPLATE_FACTOR: usize = 8;
-/// Maximum length in bytes of a statement that gets a template.
-pub(super) const TEMPLATE_TEXT_BYTES_MAX: usize = 2048;
+/// Approximate size in bytes of a compiled term or result column.
+const TERM_BYTES: usize = 160;
+/// Maximum length in bytes of a statement that a worker compiles for itself, on its event loop. Workers share
+/// longer statements, and clients prepare them again after any change to their tables.
+const COPIED_TEXT_BYTES_MAX: usize = 16 << 10;
 
 /// Error message for a prepared statement whose table was dropped or replaced.
-pub(super) const TABLE_REPLACED: &str = "the table was dropped or re-created with other columns since this statement was prepared: prepare it again";
+pub(super) const TABLE_REPLACED: &str =
+    "the table was dropped, or its columns have changed, since this statement was prepared: prepare it again";
 
 /// A cached prepared statement.
 pub(super) struct CachedStatement {
     pub text: String,
-    /// Syntax tree that saves parsing the text at each execution, if the statement can have one.
-    pub template: Option<Template>,
     /// Keyspace for the statement's unqualified names.
     pub keyspace: String,
-    /// Result columns, if the statement returns rows.
-    pub columns: Option<Arc<ColumnSpecs>>,
-    /// Whether the statement is a write that returns its causal context as a result row.
-    pub returns_context: bool,
-    /// The table definition at the time the statement was prepared.
-    pub table: Option<Arc<TableDef>>,
+    pub compiled: CompiledStatement,
 }
 
 /// A node's cache of prepared statements. A worker executes its own copy of a statement, so that executions on
@@ -65,41 +60,28 @@ struct PreparedCacheState {
 }
 
 impl CachedStatement {
-    /// Returns the cached result columns if `table` is the very definition that the statement was prepared
-    /// for.
-    pub fn columns_of(&self, table: &Arc<TableDef>) -> Option<Arc<ColumnSpecs>> {
-        self.table.as_ref().filter(|then| Arc::ptr_eq(then, table)).and_then(|_| self.columns.clone())
-    }
-
-    /// Returns a copy for the worker that has this schema.
-    fn copy(&self, schema: &Schema) -> CachedStatement {
-        let own = |then: &Arc<TableDef>| {
-            let now = schema.shared_table(&then.keyspace, &then.name).filter(|now| ***now == **then);
-            now.cloned().unwrap_or_else(|| Arc::new(TableDef::clone(then)))
-        };
-        CachedStatement {
-            text: self.text.clone(),
-            template: self.template.clone(),
-            keyspace: self.keyspace.clone(),
-            columns: self.columns.as_deref().cloned().map(Arc::new),
-            returns_context: self.returns_context,
-            table: self.table.as_ref().map(own),
-        }
+    /// Compiles the statement again for a worker's current schema. Returns `None` unless the bind markers and
+    /// result columns are still those that clients were told: drivers encode and decode values by them.
+    fn copy(&self, schema: &Schema) -> Option<CachedStatement> {
+        let (keyspace, protocol) = (self.keyspace.clone(), ClientProtocol::Native);
+        let state = SessionState { keyspace, protocol, ..SessionState::default() };
+        let compiled = CompiledStatement::new(&self.text, &state, schema).ok()?;
+        let is_same =
+            compiled.markers() == self.compiled.markers() && compiled.columns == self.compiled.columns;
+        is_same.then(|| CachedStatement { text: self.text.clone(), keyspace: state.keyspace, compiled })
     }
 
     fn bytes(&self) -> usize {
-        let template = if self.template.is_some() { TEMPLATE_FACTOR * self.text.len() } else { 0 };
-        STATEMENT_BYTES + self.text.len() + template
+        let terms = self.text.bytes().filter(|byte| b",=(+*/%".contains(byte)).count();
+        let columns = self.compiled.columns.as_ref().map_or(0, |result| result.columns.len());
+        STATEMENT_BYTES + 2 * self.text.len() + (terms + columns) * TERM_BYTES
     }
 
-    /// Returns whether the table still has the columns reported to clients. Some drivers would misread the
-    /// rows of a different table.
-    pub fn is_current(&self, schema: &Schema) -> bool {
-        let Some(then) = &self.table else { return true };
-        let shape = |def: &TableDef| (def.columns.clone(), def.value_kind, def.conflicts);
-        schema
-            .shared_table(&then.keyspace, &then.name)
-            .is_some_and(|now| Arc::ptr_eq(now, then) || shape(now) == shape(then))
+    /// Returns whether `schema` has the statement's table definitions, as `is_same` compares them.
+    fn is_current(&self, schema: &Schema, is_same: fn(&Arc<TableDef>, &Arc<TableDef>) -> bool) -> bool {
+        self.compiled
+            .tables()
+            .all(|then| schema.shared_table(&then.keyspace, &then.name).is_some_and(|now| is_same(now, then)))
     }
 }
 
@@ -109,15 +91,21 @@ impl PreparedCache {
         self.node.add(id, Arc::new(statement));
     }
 
-    /// Returns a worker's copy of the statement with this id, unless its table has changed.
+    /// Returns a worker's copy of the statement with this id, unless its bind markers or result columns have
+    /// changed.
     pub fn get(&self, worker: usize, id: &Bytes, schema: &Schema) -> Option<Arc<CachedStatement>> {
         let copies = self.workers.get(worker);
-        copies.get(id, schema).or_else(|| {
-            let copy = Arc::new(self.node.get(id, schema)?.copy(schema));
-            // Copy the id: it may be a slice that keeps a large request's buffer alive.
-            copies.add(Bytes::copy_from_slice(id), Arc::clone(&copy));
-            Some(copy)
-        })
+        if let Some(copy) = copies.get(id).filter(|copy| copy.is_current(schema, Arc::ptr_eq)) {
+            return Some(copy);
+        }
+        let shared = self.node.get(id)?;
+        if shared.text.len() > COPIED_TEXT_BYTES_MAX || shared.compiled.data().is_none() {
+            return shared.is_current(schema, Arc::eq).then_some(shared);
+        }
+        let copy = Arc::new(shared.copy(schema)?);
+        // Copy the id: it may be a slice that keeps a large request's buffer alive.
+        copies.add(Bytes::copy_from_slice(id), Arc::clone(&copy));
+        Some(copy)
     }
 }
 
@@ -140,16 +128,10 @@ impl<const BYTES: usize> Lru<BYTES> {
         }
     }
 
-    /// Returns the statement with this id. If its table has changed, evicts it instead, so that clients
-    /// prepare it again.
-    fn get(&self, id: &Bytes, schema: &Schema) -> Option<Arc<CachedStatement>> {
+    fn get(&self, id: &Bytes) -> Option<Arc<CachedStatement>> {
         let mut inner = self.0.lock();
         let inner = &mut *inner;
         let (used, statement) = inner.by_id.get_mut(id)?;
-        if !statement.is_current(schema) {
-            inner.remove(id);
-            return None;
-        }
         // Only additions evict, so it is enough to record one use between two additions.
         if *used > inner.added {
             return Some(Arc::clone(statement));
@@ -175,42 +157,35 @@ impl PreparedCacheState {
 mod tests {
     use super::*;
 
+    const BATCH: &str = "BEGIN BATCH APPLY BATCH";
+
     fn statement(text: String) -> CachedStatement {
-        CachedStatement {
-            text,
-            template: None,
-            keyspace: "ks".to_owned(),
-            columns: None,
-            returns_context: false,
-            table: None,
-        }
+        let compiled = CompiledStatement::new(BATCH, &SessionState::default(), &Schema::default()).unwrap();
+        CachedStatement { text, keyspace: "ks".to_owned(), compiled }
     }
 
     #[test]
     fn statement_prepared_on_one_worker_is_copied_once_by_each() {
         let (cache, schema, id) = (PreparedCache::default(), Schema::default(), Bytes::from("id"));
         assert!(cache.get(1, &id, &schema).is_none());
-        cache.add(0, id.clone(), statement("text".to_owned()));
+        cache.add(0, id.clone(), statement(BATCH.to_owned()));
         let [first, second, again] = [0, 1, 1].map(|worker| cache.get(worker, &id, &schema).unwrap());
-        assert_eq!(second.text, "text");
+        assert_eq!(second.text, BATCH);
         assert!(Arc::ptr_eq(&second, &again) && !Arc::ptr_eq(&first, &second));
     }
 
     #[test]
     fn least_recently_used_statements_are_evicted() {
-        let (statements, schema) = (Lru::<BYTES_MAX>::default(), Schema::default());
-        let long = "x".repeat(1 << 20);
+        let statements = Lru::<{ BYTES_MAX >> 10 }>::default();
+        let long = "x".repeat(1 << 10);
         let id = |n: u32| Bytes::from(n.to_string());
         for n in 0..100 {
             statements.add(id(n), Arc::new(statement(long.clone())));
-            assert!(
-                statements.get(&id(0), &schema).is_some(),
-                "evicted after {n} other statements were added"
-            );
+            assert!(statements.get(&id(0)).is_some(), "evicted after {n} other statements were added");
         }
-        assert!(statements.0.lock().bytes <= BYTES_MAX);
-        assert!(statements.get(&id(1), &schema).is_none());
-        assert!(statements.get(&id(99), &schema).is_some());
+        assert!(statements.0.lock().bytes <= BYTES_MAX >> 10);
+        assert!(statements.get(&id(1)).is_none());
+        assert!(statements.get(&id(99)).is_some());
         let inner = statements.0.lock();
         assert_eq!(inner.by_id.len(), inner.by_use.len());
     }

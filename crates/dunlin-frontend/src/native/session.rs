@@ -1,7 +1,7 @@
 //! A native protocol session: handles one connection's requests, independently of its socket.
 
 use super::handshake::{AUTHENTICATOR, credentials, supported};
-use super::job::{JobStatement, PlanningJob, StatementSource, listed, values};
+use super::job::{JobStatement, JobStatements, PlanningJob, StatementSource};
 use super::order::Access;
 use super::plan::{self, NativePlan};
 use super::prepared::{CachedStatement, TABLE_REPLACED};
@@ -217,25 +217,22 @@ impl NativeSession {
             }
             NativeRequest::Prepare(text) => self.prepare(text, bytes),
             NativeRequest::Query { text, mut parameters } => {
-                let values = values(&mut parameters);
-                self.run(
-                    vec![JobStatement { text: StatementSource::Text(text), values }],
-                    false,
-                    parameters,
-                    tracing,
-                    bytes,
-                )
+                let statement =
+                    JobStatement::new(StatementSource::Text(text), std::mem::take(&mut parameters.values));
+                self.run(JobStatements::Single(statement), parameters, tracing, bytes)
             }
             NativeRequest::Execute { id, mut parameters } => match self.lookup_prepared(&id) {
-                Ok(statement) => {
-                    let values = values(&mut parameters);
-                    let piece = JobStatement { text: StatementSource::Prepared(statement), values };
-                    self.run(vec![piece], false, parameters, tracing, bytes)
+                Ok(cached) => {
+                    let values = std::mem::take(&mut parameters.values);
+                    let statement = JobStatement::new(StatementSource::Prepared(cached), values);
+                    self.run(JobStatements::Single(statement), parameters, tracing, bytes)
                 }
                 Err(unknown) => (*unknown).into(),
             },
-            NativeRequest::Batch { statements, parameters } => match self.resolve_batch(statements) {
-                Ok(pieces) => self.run(pieces, true, parameters, tracing, bytes),
+            NativeRequest::Batch { statements, logged, parameters } => match self.resolve_batch(statements) {
+                Ok(statements) => {
+                    self.run(JobStatements::Batch { statements, logged }, parameters, tracing, bytes)
+                }
                 Err(wrong) => (*wrong).into(),
             },
         }
@@ -314,7 +311,7 @@ impl NativeSession {
                 BatchQuery::Text(text) => StatementSource::Text(text),
                 BatchQuery::Prepared(id) => StatementSource::Prepared(self.lookup_prepared(&id)?),
             };
-            Ok(JobStatement { text, values: listed(values) })
+            Ok(JobStatement::new(text, values))
         };
         statements.into_iter().map(piece).collect()
     }
@@ -366,7 +363,7 @@ impl NativeSession {
         match prepared {
             Ok((statement, markers, keys)) => {
                 let id = id_of(&statement, &markers);
-                let result = statement.columns.clone();
+                let result = statement.compiled.columns.clone();
                 self.native.statements.add(self.services.worker, id.clone(), statement);
                 let revision = self.services.coordinator.core().views.peek().revision;
                 let id = self.aliases.on_prepared(&id, revision == TEXT_ONLY_IDS_REVISION);
@@ -385,8 +382,7 @@ impl NativeSession {
 
     fn run(
         &mut self,
-        pieces: Vec<JobStatement>,
-        is_batch: bool,
+        statements: JobStatements,
         parameters: Parameters,
         tracing: bool,
         bytes: usize,
@@ -395,9 +391,14 @@ impl NativeSession {
         let started = services.runtime().mono();
         services.stats.statements.fetch_add(1, Ordering::Relaxed);
         self.client.count_statement();
-        // A prepared statement's id is short, but its full text may be parsed again, so count the text.
+        // A prepared statement's id is short, but binding it takes time in proportion to its text.
         let bytes = bytes
-            + pieces.iter().filter_map(JobStatement::prepared).map(|known| known.text.len()).sum::<usize>();
+            + statements
+                .all()
+                .iter()
+                .filter_map(JobStatement::prepared)
+                .map(|known| known.text.len())
+                .sum::<usize>();
         let max = services.settings.statement_bytes;
         if bytes > max {
             let message = format!(
@@ -407,7 +408,7 @@ impl NativeSession {
             return failure(NativeErrorKind::Invalid, message).into();
         }
         let state = self.state(&parameters);
-        let job = PlanningJob { statements: pieces, is_batch, parameters, state };
+        let job = PlanningJob { statements, parameters, state };
         let run = NativeExecution {
             started,
             session: self.number,
@@ -458,7 +459,7 @@ impl NativeSession {
             NativePlan::Virtual(selected) => {
                 let (services, native) = (&self.services, &self.native);
                 let source = VirtualTableSource { services, native, view: view(), user: run.user.as_deref() };
-                NativeResponse::Rows(selected.rows(&source)).into()
+                selected.rows(&source).unwrap_or_else(|error| self.rejection_response(error)).into()
             }
             NativePlan::Describe(what) => NativeResponse::Rows(describe::rows(&view(), &what)).into(),
             NativePlan::Run(operation, shape) => {
@@ -467,15 +468,24 @@ impl NativeSession {
                     Operation::SetRole { .. } => {
                         "(role statement redacted: it may contain a password)".to_owned()
                     }
-                    _ => job.statements[0].text().to_owned(),
+                    _ => job.statements.all().first().map_or("", JobStatement::text).to_owned(),
                 };
                 // All workers share the reference count of `native`, so only a traced request takes one.
                 let (services, native) =
                     (Arc::clone(&self.services), run.tracing.then(|| Arc::clone(&self.native)));
                 let access = Access::of(&operation);
                 let bytes = match &operation {
-                    Operation::Read(read) => {
-                        read.keys.iter().map(|key| size_of_val(key) + key.as_bytes().len()).sum()
+                    Operation::Select(select) => {
+                        let keys = select
+                            .partitions
+                            .keys()
+                            .iter()
+                            .map(|key| size_of_val(key) + key.as_bytes().len());
+                        let rows = select
+                            .rows
+                            .iter()
+                            .map(|rows| size_of_val(rows) + rows.start.len() + rows.end.len());
+                        keys.chain(rows).sum::<usize>().max(run.bytes)
                     }
                     _ => run.bytes,
                 };

@@ -32,7 +32,7 @@ pub(super) fn id_of(statement: &CachedStatement, markers: &ColumnSpecs) -> Bytes
     // Until revision 3 every session began in the default keyspace.
     let text = [if keyspace.is_empty() { DEFAULT_KEYSPACE } else { keyspace }, &statement.text];
     let marker_types = markers.columns.iter().map(|column| column.column_type.to_string());
-    let result = statement.columns.iter().flat_map(|result| &result.columns);
+    let result = statement.compiled.columns.iter().flat_map(|result| &result.columns);
     let result = result.flat_map(|column| [column.name.clone(), column.column_type.to_string()]);
     let parts = [
         &hash(text)[..TEXT_BYTES],
@@ -123,6 +123,7 @@ impl StatementAliases {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::native::compiled::CompiledStatement;
 
     fn id(markers: u8) -> Bytes {
         [&[7; TEXT_BYTES][..], &[markers; 2 * TYPES_BYTES]].concat().into()
@@ -146,14 +147,8 @@ mod tests {
     #[test]
     fn id_starts_with_legacy_id() {
         let (keyspace, text) = (String::new(), "USE a".to_owned());
-        let statement = CachedStatement {
-            text,
-            template: None,
-            keyspace,
-            columns: None,
-            returns_context: false,
-            table: None,
-        };
+        let compiled = CompiledStatement::new(&text, &Default::default(), &Default::default()).unwrap();
+        let statement = CachedStatement { text, keyspace, compiled };
         let older = blake3::hash(b"dunlin\0USE a");
         assert!(id_of(&statement, &ColumnSpecs::default()).starts_with(&older.as_bytes()[..TEXT_BYTES]));
     }

@@ -58,7 +58,6 @@ fn error_body(error: QueryError) -> Body {
             field("line", Some(line.to_string()));
             field("column", Some(column.to_string()));
         }
-        Some(ErrorDetail::NextPage(page)) => field("page", Some(page)),
         Some(ErrorDetail::Replicas(replicas)) => field("context", replicas.context),
         Some(ErrorDetail::Object { .. }) | None => {}
     }

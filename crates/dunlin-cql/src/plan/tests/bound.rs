@@ -1,78 +1,98 @@
-//! Tests for planning with bound values.
+//! Tests for prepared statements and bound values.
 
+use super::partitions::{MIXED, clustered};
 use super::*;
-use crate::binds::{BoundValue, BoundValues};
-use crate::{parse_markers, parse_with};
+use crate::binds::BoundValue::{self, Null, Unset};
+use crate::parse_with_markers;
+
+fn session() -> SessionState {
+    SessionState { protocol: ClientProtocol::Native, ..SessionState::default() }
+}
+
+fn prepared(text: &str) -> PreparedStatement {
+    PreparedStatement::new(parse_with_markers(text).unwrap(), &clustered(MIXED), &session()).expect(text)
+}
+
+fn bound(text: &str, values: &[BoundValue]) -> Result<Operation, PlanError> {
+    prepared(text).bind(values, &clustered(MIXED), &session())
+}
+
+/// Concatenates 32-bit integers, from which lists and tuples of `int` can be built too.
+fn ints(numbers: &[i32]) -> BoundValue {
+    BoundValue::Value(numbers.iter().flat_map(|n| n.to_be_bytes()).collect())
+}
 
 #[test]
 fn bound_values_plan_like_literals() {
-    let value = |bytes: &[u8]| BoundValue::Value(Bytes::copy_from_slice(bytes));
-    let check = |bound: &str, values: Vec<BoundValue>, written: &str| {
-        let statement = parse_with(bound, &BoundValues::Positional(values)).unwrap();
-        let operation = plan(statement, &schema(), &SessionState::default());
-        assert_eq!(operation, planned(written), "{bound}");
-    };
-    let (minus_five, half) = (value(&(-5i64).to_be_bytes()), value(&0.5f64.to_be_bytes()));
-    let written = "INSERT INTO lww (k, v) VALUES (-5, 0.5) USING TTL 9";
-    let ttl = value(&9i32.to_be_bytes());
-    check("INSERT INTO lww (k, v) VALUES (?, ?) USING TTL ?", vec![minus_five.clone(), half, ttl], written);
-    check("SELECT * FROM lww WHERE k = ?", vec![minus_five], "SELECT * FROM lww WHERE k = -5");
-    check("DELETE FROM kv WHERE key = ?", vec![value(b"a")], "DELETE FROM kv WHERE key = 'a'");
-}
-
-#[test]
-fn bound_values_of_the_wrong_type_are_rejected() {
-    let check = |values: Vec<BoundValue>, message: &str| {
-        let statement =
-            parse_with("UPDATE lww SET v = ? WHERE k = ?", &BoundValues::Positional(values)).unwrap();
-        let error = plan(statement, &schema(), &SessionState::default()).unwrap_err();
-        assert_eq!(error.message, message);
-    };
-    let eight = || BoundValue::Value(Bytes::from_static(&[0; 8]));
-    let four = || BoundValue::Value(Bytes::from_static(&[0; 4]));
-    let hint = "bind a value of the type reported by PREPARE";
-    check(
-        vec![eight(), four()],
-        &format!(
-            "invalid value for key column k of type bigint: the 4-byte bound value is not a valid bigint: \
-             {hint}"
-        ),
-    );
-    check(
-        vec![four(), eight()],
-        &format!(
-            "invalid value for column v of type double: the 4-byte bound value is not a valid double: {hint}"
-        ),
-    );
-    let unset =
-        "invalid value for key column k of type bigint: expected an integer such as 42, found no value";
-    check(vec![eight(), BoundValue::Unset], unset);
-}
-
-#[test]
-fn empty_bound_value_is_null_unless_the_type_allows_empty() {
-    let mut schema = schema();
-    define(&mut schema, "CREATE TABLE visits (k text PRIMARY KEY, at timestamp, note text)");
-    let planned = |values: Vec<BoundValue>| {
-        let text = "INSERT INTO visits (k, at, note) VALUES ('a', ?, ?)";
-        plan(parse_with(text, &BoundValues::Positional(values)).unwrap(), &schema, &SessionState::default())
-            .unwrap()
-    };
-    let empty = || BoundValue::Value(Bytes::new());
-    assert_eq!(planned(vec![empty(), empty()]), planned(vec![BoundValue::Null, empty()]));
-    assert_ne!(planned(vec![empty(), empty()]), planned(vec![empty(), BoundValue::Null]));
-}
-
-#[test]
-fn statement_with_markers_can_be_planned_without_values() {
-    for text in [
-        "INSERT INTO kv (key, value) VALUES (?, ?) USING CONTEXT ?",
-        "INSERT INTO fast.\"Blobs\" (k, v) VALUES (?, ?)",
-        "UPDATE lww USING TIMESTAMP ? AND TTL ? SET v = ? WHERE k = ?",
-        "SELECT value FROM kv WHERE key IN ? LIMIT ?",
-        "SELECT * FROM lww WHERE TOKEN(k) > ? AND TOKEN(k) <= ?",
+    let rows = "SELECT v FROM t WHERE k = 1 AND j = 1 AND";
+    for (text, value, literal) in [
+        ("INSERT INTO lww (k, v) VALUES (?, 0.5)", ints(&[-1, -5]), "-5"),
+        ("UPDATE lww SET v = ? WHERE k = 1", Null, "null"),
+        ("UPDATE lww SET v = ? WHERE k = 1", ints(&[]), "blobAsDouble(0x)"),
+        ("UPDATE lww USING TTL ? SET v = 1 WHERE k = 1", ints(&[9]), "9"),
+        ("UPDATE lww USING TTL ? SET v = 1 WHERE k = 1", Null, "0"),
+        ("UPDATE lww USING TTL ? SET v = 1 WHERE k = 1", Unset, "60"),
+        ("BEGIN BATCH USING TIMESTAMP ? DELETE FROM lww WHERE k = 1 APPLY BATCH", ints(&[0, 7]), "7"),
+        ("SELECT v FROM t WHERE k = 1 AND j IN ?", ints(&[2, 4, 9, 4, -1]), "(-1, 9)"),
+        (&format!("{rows} (a, b) > ?"), ints(&[4, 1, 4, 2]), "(1, 2)"),
+        (&format!("{rows} (a, b) IN ?"), ints(&[1, 16, 4, 1, 4, 2]), "((1, 2))"),
     ] {
-        let (statement, _) = parse_markers(text).unwrap();
-        plan(statement, &schema(), &SessionState::default()).unwrap_or_else(|e| panic!("{text}: {e}"));
+        assert_eq!(
+            bound(text, &[value]).expect(text),
+            bound(&text.replace('?', literal), &[]).unwrap(),
+            "{text}"
+        );
     }
+    let insert = bound("INSERT INTO lww (k, v) VALUES (1, ?)", &[Unset]).unwrap();
+    assert_eq!(Ok(insert), bound("INSERT INTO lww (k) VALUES (1)", &[]));
+}
+
+#[test]
+fn invalid_bound_values_are_rejected() {
+    let long = [&[10_001][..], &[4, 1].repeat(10_001)].concat();
+    for (text, value, message) in [
+        ("UPDATE lww SET v = 1 WHERE k = ?", ints(&[1]), "bigint"),
+        ("UPDATE lww SET v = ? WHERE k = 1", ints(&[1]), "double"),
+        ("UPDATE lww SET v = 1 WHERE k = ?", Unset, "k needs a value"),
+        ("UPDATE lww USING TIMESTAMP ? SET v = 1 WHERE k = 1", Null, "TIMESTAMP must be"),
+        ("SELECT v FROM t LIMIT ?", Null, "LIMIT must be at least 1"),
+        ("SELECT v FROM t WHERE k = 1 AND j IN ?", ints(&[2, 4, 1]), "list"),
+        ("SELECT v FROM t WHERE k = 1 AND j IN ?", ints(&long), "10000"),
+        ("DELETE FROM t WHERE k = 1 AND j = 1 AND (a, b) = ?", ints(&[4, 1]), "b needs a value"),
+    ] {
+        let error = bound(text, &[value]).expect_err(text);
+        assert!(error.code == ErrorCode::Invalid && error.message.contains(message), "{text}: {error}");
+    }
+}
+
+#[test]
+fn markers_have_cassandras_names_types_and_partition_key_indexes() {
+    let check = |text: &str, markers: &str, partition: &[usize]| {
+        let prepared = prepared(text);
+        let found: Vec<_> =
+            prepared.markers().iter().map(|marker| format!("{} {}", marker.name, marker.ty.name())).collect();
+        assert_eq!(
+            (found.join(", ").as_str(), &prepared.partition_markers()[..]),
+            (markers, partition),
+            "{text}"
+        );
+    };
+    check("INSERT INTO t (s, j, k) VALUES (:x, ?, ?) USING TTL ?", "x int, j int, k int, [ttl] int", &[2, 1]);
+    check(
+        "UPDATE kv USING CONTEXT ? SET value = ? WHERE key = ?",
+        "[context] text, value text, key text",
+        &[2],
+    );
+    check("INSERT INTO t JSON ? USING TIMESTAMP ?", "[json] text, [timestamp] bigint", &[]);
+    check("SELECT * FROM t WHERE k = ? AND j IN ? AND (a, b) > ?", "k int, in(j) list, (a,b) tuple", &[]);
+    check(
+        "SELECT * FROM t WHERE TOKEN(k, j) > ? PER PARTITION LIMIT ? LIMIT ?",
+        "partition key token bigint, [per_partition_limit] int, [limit] int",
+        &[],
+    );
+    check(
+        "BEGIN BATCH DELETE FROM kv WHERE key = ? DELETE FROM lww WHERE k = ? APPLY BATCH",
+        "key text, k bigint",
+        &[],
+    );
 }

@@ -10,10 +10,9 @@ mod schema;
 mod select;
 mod traces;
 
-use definition::VirtualTable;
 use std::sync::LazyLock;
 
-pub(super) use definition::VirtualTableSource;
+pub(super) use definition::{VirtualTable, VirtualTableSource};
 pub(super) use select::{VirtualSelect, table_of};
 
 /// Keyspaces that contain only virtual tables.

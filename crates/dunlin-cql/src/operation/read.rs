@@ -1,0 +1,130 @@
+//! Planned `SELECT` from a user table.
+
+use crate::projection::Projection;
+use crate::statement::Comparison;
+use dunlin_types::partition::KeyRanges;
+use dunlin_types::{Consistency, Key, TableDef, Token, TokenRange};
+use smallvec::SmallVec;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Planned `SELECT` from a user table.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SelectOperation {
+    /// Table to read.
+    pub table: Arc<TableDef>,
+    /// Partitions to read.
+    pub partitions: Partitions,
+    /// Rows to read in each partition: ascending, disjoint and non-empty ranges of key suffixes. Empty if no
+    /// row can match, and for a table without clustering columns.
+    pub rows: KeyRanges,
+    /// Whether a clustering column is restricted. A partition that has only static cells then yields no row.
+    pub restricts_rows: bool,
+    /// Whether rows are returned in the reverse of the table's clustering order.
+    pub reversed: bool,
+    /// Whether the rows of several partitions are merged by clustering order (`ORDER BY` with `IN`). The
+    /// result is then a single page.
+    pub sorts_partitions: bool,
+    /// `DISTINCT`: one row for each partition.
+    pub distinct: bool,
+    /// Columns to return.
+    pub projection: Projection,
+    /// Policy for returning and counting siblings.
+    pub siblings: SiblingRows,
+    /// Maximum number of rows across all pages; the siblings of a row count as one.
+    pub limit: Option<u64>,
+    /// Maximum number of rows from each partition.
+    pub per_partition_limit: Option<u64>,
+    /// Maximum number of rows per page; `None` without paging.
+    pub page_rows: Option<u32>,
+    /// Token that says where the read resumes, not yet decoded.
+    pub page: Option<String>,
+    /// Consistency level from the statement, or else from the session.
+    pub consistency: Consistency,
+    /// Timeout from `USING TIMEOUT`; `None` means the node's default.
+    pub timeout: Option<Duration>,
+    /// Causal context token from `USING AFTER`, not yet decoded: the read must reflect the writes that it
+    /// covers. Set only together with `is_single_row`.
+    pub after: Option<String>,
+    /// Whether the statement names exactly one primary key. With clustering columns, the row's key suffix is
+    /// the start of the only range in `rows`.
+    pub is_single_row: bool,
+}
+
+impl SelectOperation {
+    /// Returns the partition key if the statement names exactly one partition.
+    pub fn single_partition(&self) -> Option<&Key> {
+        match self.partitions.keys() {
+            [key] => Some(key),
+            _ => None,
+        }
+    }
+}
+
+/// Serialised partition keys, without duplicates, in the order of their values.
+pub type PartitionKeys = SmallVec<[Key; 1]>;
+
+/// Partitions that a `SELECT` reads.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Partitions {
+    /// The listed partitions; none for `IN ()`.
+    Keys(PartitionKeys),
+    /// All partitions in a token range.
+    Tokens(TokenBounds),
+}
+
+impl Partitions {
+    /// Returns the listed partition keys; none for a token range.
+    pub fn keys(&self) -> &[Key] {
+        match self {
+            Partitions::Keys(keys) => keys,
+            Partitions::Tokens(_) => &[],
+        }
+    }
+}
+
+/// Token range of a scan.
+#[derive(Debug, Clone, PartialEq)]
+pub struct TokenBounds {
+    /// Range that the numeric bounds allow; `None` if they exclude every token.
+    pub range: Option<TokenRange>,
+    /// Bounds given as `TOKEN(values)`, with their serialised partition keys.
+    pub key_bounds: Vec<(Comparison, Key)>,
+}
+
+impl TokenBounds {
+    /// Returns the token range that satisfies all bounds, using `token_of` as the partitioner; `None` if the
+    /// range is empty.
+    pub fn tokens(&self, token_of: impl Fn(&Key) -> Token) -> Option<TokenRange> {
+        self.key_bounds.iter().try_fold(self.range?, |range, (comparison, key)| {
+            narrow(range, *comparison, token_of(key).0.into())
+        })
+    }
+}
+
+/// Restricts a token range to the tokens that satisfy a bound; `None` if the result is empty.
+pub(crate) fn narrow(range: TokenRange, comparison: Comparison, bound: i128) -> Option<TokenRange> {
+    let (mut first, mut last) = (i128::from(range.first.0), i128::from(range.last.0));
+    // Integer literals span the whole `i128` range, so adding or subtracting one could overflow.
+    match comparison {
+        Comparison::Equal => (first, last) = (first.max(bound), last.min(bound)),
+        Comparison::Less => last = last.min(bound.saturating_sub(1)),
+        Comparison::LessOrEqual => last = last.min(bound),
+        Comparison::Greater => first = first.max(bound.saturating_add(1)),
+        Comparison::GreaterOrEqual => first = first.max(bound),
+    }
+    let token = |n: i128| u64::try_from(n).ok().map(Token);
+    (first <= last).then_some(TokenRange { first: token(first)?, last: token(last)? })
+}
+
+/// Policy for returning a row that has several siblings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SiblingRows {
+    /// One result row for each sibling.
+    All,
+    /// One result row for each sibling of a single row, and its causal context beside the result. The rows are
+    /// ordered newest first, unless the context is also selected as a column.
+    AllWithContext,
+    /// One result row, with the latest value of each column.
+    Latest,
+}

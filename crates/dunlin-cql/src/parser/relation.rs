@@ -1,0 +1,103 @@
+//! Parsing of `WHERE` clauses.
+
+use super::{ParseResult, StatementParser};
+use crate::lexer::TokenKind;
+use crate::limits::COLUMNS_MAX;
+use crate::statement::{Comparison, Predicate, Relation};
+use crate::syntax::ExpectedSyntax;
+use crate::term::Term;
+use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
+
+impl StatementParser<'_> {
+    /// Parses the relations after an already consumed `WHERE`.
+    pub(super) fn relations(&mut self) -> ParseResult<Vec<Relation>> {
+        let mut relations = vec![self.relation()?];
+        while self.accept_keyword("AND")? {
+            if relations.len() == COLUMNS_MAX {
+                return Err(self.error(format!("more than {COLUMNS_MAX} conditions")));
+            }
+            relations.push(self.relation()?);
+        }
+        Ok(relations)
+    }
+
+    /// Parses one relation, which may be in parentheses.
+    fn relation(&mut self) -> ParseResult<Relation> {
+        let mut open = 0usize;
+        while self.current.kind == TokenKind::Symbol("(") {
+            self.advance()?;
+            open += 1;
+        }
+        let relation = if self.accept_unlisted_keyword("TOKEN")? {
+            self.expect_symbol("(")?;
+            let columns = self.column_list()?;
+            let Some(comparison) = self.comparison()? else { return self.fail(ExpectedSyntax::Symbol("=")) };
+            Relation::Token(columns, comparison, self.term()?)
+        } else if open > 0 && matches!(self.peek(), TokenKind::Symbol("," | ")")) {
+            // The innermost parenthesis opened a tuple of columns.
+            open -= 1;
+            Relation::Columns(self.column_list()?, self.predicate(Self::tuple_or_marker)?)
+        } else {
+            Relation::Column(self.whole_column()?, self.predicate(Self::term)?)
+        };
+        (0..open).try_for_each(|_| self.expect_symbol(")"))?;
+        Ok(relation)
+    }
+
+    fn predicate(&mut self, value: fn(&mut Self) -> ParseResult<Term>) -> ParseResult<Predicate> {
+        if let Some(comparison) = self.comparison()? {
+            return Ok(Predicate::Compare(comparison, value(self)?));
+        }
+        for (keyword, feature) in [
+            ("CONTAINS", "collections (CONTAINS)"),
+            ("LIKE", "indexes (LIKE)"),
+            ("IS", "IS NOT NULL conditions"),
+        ] {
+            self.reject_keyword(keyword, feature)?;
+        }
+        self.expect_keyword("IN")?;
+        let values = self.bindable(|parser| {
+            parser.expect_symbol("(")?;
+            if parser.current.kind == TokenKind::Symbol(")") {
+                return parser.advance().map(|_| Vec::new());
+            }
+            parser.list(KEYS_PER_STATEMENT_MAX, "keys", value)
+        });
+        values.map(Predicate::In)
+    }
+
+    fn comparison(&mut self) -> ParseResult<Option<Comparison>> {
+        for comparison in Comparison::ALL {
+            if self.accept_symbol(comparison.symbol())? {
+                return Ok(Some(comparison));
+            }
+        }
+        match self.current.kind {
+            TokenKind::Symbol("!=") => Err(self.unsupported("conditions with !=")),
+            _ => Ok(None),
+        }
+    }
+
+    fn tuple_or_marker(&mut self) -> ParseResult<Term> {
+        if let Some(marker) = self.bind_marker()? {
+            return Ok(Term::Marker(marker));
+        }
+        self.expect_symbol("(")?;
+        self.list(COLUMNS_MAX, "values", Self::term).map(Term::Tuple)
+    }
+
+    /// Parses column names and the closing parenthesis. The caller has consumed the opening one.
+    pub(super) fn column_list(&mut self) -> ParseResult<Vec<String>> {
+        self.list(COLUMNS_MAX, "columns", |parser| parser.name(ExpectedSyntax::Column))
+    }
+
+    /// Parses a column name, and rejects a reference to one of its elements or fields.
+    pub(super) fn whole_column(&mut self) -> ParseResult<String> {
+        let name = self.name(ExpectedSyntax::Column)?;
+        match self.current.kind {
+            TokenKind::Symbol("[") => Err(self.unsupported("collections")),
+            TokenKind::Symbol(".") => Err(self.unsupported("user-defined types")),
+            _ => Ok(name),
+        }
+    }
+}

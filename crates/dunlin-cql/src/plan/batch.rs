@@ -1,0 +1,136 @@
+//! Planning of batches: validates their statements and groups the writes by partition.
+
+use super::keys::check_expansion;
+use super::lookup::Planner;
+use super::write::PreparedWrite;
+use crate::error::{PlanError, PlanResult, invalid};
+use crate::expression::{ColumnSpec, Typer};
+use crate::operation::{BatchOperation, WriteOperation, WriteOrigin};
+use crate::statement::{UsingOptions, WriteStatement};
+use dunlin_types::mutation::{Change, ChangeKind};
+use dunlin_types::partition::key::STATICS;
+use dunlin_types::{Durability, Key, TableId};
+use std::collections::BTreeMap;
+use uuid::Uuid;
+
+impl Planner<'_> {
+    /// Validates the statements of a batch, and adds their bind markers to `markers`.
+    pub fn batch(
+        &self,
+        using: &UsingOptions,
+        statements: Vec<WriteStatement>,
+        markers: &mut Vec<(usize, ColumnSpec)>,
+    ) -> PlanResult<Vec<PreparedWrite>> {
+        if using.context.is_some() || using.request.is_some() {
+            return Err(invalid(
+                "CONTEXT and REQUEST apply to a single key: specify them on the individual statements of \
+                 the batch",
+            ));
+        }
+        using.check_for_write()?;
+        let mut typer = Typer::for_columns(&[]);
+        using.prepare(&mut typer)?;
+        markers.extend(typer.into_markers());
+        let mut prepare = |statement| inherit(self.write(statement, markers)?, using);
+        (1..)
+            .zip(statements)
+            .map(|(at, statement)| prepare(statement).map_err(|error| in_batch(error, at)))
+            .collect()
+    }
+}
+
+/// Applies the options of a batch to one of its statements.
+fn inherit(mut write: PreparedWrite, batch: &UsingOptions) -> PlanResult<PreparedWrite> {
+    batch.check_conflict_mode(&write.table)?;
+    let own = write.using;
+    if own.timestamp_us.is_some() && batch.timestamp_us.is_some() {
+        return Err(invalid("TIMESTAMP can be given for the batch or for its statements, not for both"));
+    }
+    write.using = UsingOptions {
+        consistency: own.consistency.or(batch.consistency),
+        ttl_s: own.ttl_s.or_else(|| batch.ttl_s.clone()),
+        timestamp_us: own.timestamp_us.or_else(|| batch.timestamp_us.clone()),
+        timeout: own.timeout.or(batch.timeout),
+        durability: own.durability.or(batch.durability),
+        ..own
+    };
+    Ok(write)
+}
+
+pub(super) fn in_batch(error: PlanError, position: usize) -> PlanError {
+    PlanError { message: format!("statement {position} of the batch: {}", error.message), ..error }
+}
+
+/// Combines the writes of a batch's statements into one write for each partition.
+#[derive(Debug, Default)]
+pub struct BatchBuilder {
+    writes: Vec<WriteOperation>,
+    origins: Vec<WriteOrigin>,
+    /// Index in `writes` of each partition.
+    partitions: BTreeMap<(TableId, Key), usize>,
+    rows: usize,
+    bytes: usize,
+}
+
+impl BatchBuilder {
+    /// Adds a write of the statement at `position`, starting at 1.
+    pub(super) fn add(&mut self, position: usize, write: WriteOperation) -> PlanResult<()> {
+        let (partition, changes) = (&write.mutation.partition, &write.mutation.changes);
+        let is_static =
+            |change: &Change| matches!(&change.kind, ChangeKind::Write { row, .. } if row[..] == [STATICS]);
+        self.rows += changes.iter().filter(|change| !is_static(change)).count().max(1);
+        self.bytes += partition.as_bytes().len() + changes.iter().map(size).sum::<usize>();
+        check_expansion(self.rows, self.bytes)?;
+        let index = *self.partitions.entry((write.table.id, partition.clone())).or_insert(self.writes.len());
+        if let Some(earlier) = self.writes.get_mut(index) {
+            self.origins[index].statements += 1;
+            return combine(earlier, write);
+        }
+        self.writes.push(write);
+        self.origins.push(WriteOrigin { position, statements: 1 });
+        Ok(())
+    }
+
+    /// Returns the batch.
+    pub fn finish(self, logged: bool) -> BatchOperation {
+        BatchOperation { writes: self.writes, origins: self.origins, logged }
+    }
+}
+
+/// Returns the approximate size of a change in bytes.
+fn size(change: &Change) -> usize {
+    match &change.kind {
+        ChangeKind::Write { row, cells } => {
+            let values = cells.iter().filter_map(|(_, value)| value.as_ref()).map(|value| value.len());
+            row.len() + size_of_val(&cells[..]) + values.sum::<usize>()
+        }
+        ChangeKind::DeleteRow { row } => row.len(),
+        ChangeKind::DeleteRange(range) => range.start.len() + range.end.len(),
+    }
+}
+
+/// Appends `next` to an earlier write to the same partition.
+fn combine(write: &mut WriteOperation, next: WriteOperation) -> PlanResult<()> {
+    if write.consistency != next.consistency || write.request.is_some() != next.request.is_some() {
+        return Err(invalid(
+            "statements on one partition form one write: they must have the same CONSISTENCY, and either all \
+             or none a REQUEST",
+        ));
+    }
+    // Only a repetition of all the statements is a retry of the combined write.
+    let mix = |(a, b): (Uuid, Uuid)| {
+        Uuid::from_u128(a.as_u128().wrapping_mul(REQUEST_MULTIPLIER).wrapping_add(b.as_u128()))
+    };
+    write.request = write.request.zip(next.request).map(mix);
+    write.timeout = write.timeout.max(next.timeout);
+    if next.durability == Durability::Synced {
+        write.durability = Durability::Synced;
+    }
+    let offset = write.mutation.changes.len();
+    write.contexts.extend(next.contexts.into_iter().map(|(index, token)| (offset + index, token)));
+    write.mutation.changes.extend(next.mutation.changes);
+    Ok(())
+}
+
+/// Odd multiplier of the polynomial hash that combines request ids: 2^128 divided by the golden ratio.
+const REQUEST_MULTIPLIER: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;

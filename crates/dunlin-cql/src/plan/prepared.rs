@@ -1,0 +1,159 @@
+//! Reads and writes that are validated once and then executed with different values.
+
+use super::batch::{BatchBuilder, in_batch};
+use super::lookup::Planner;
+use super::select::PreparedSelect;
+use super::session::SessionState;
+use super::write::PreparedWrite;
+use crate::binds::BoundValue;
+use crate::error::{PlanError, invalid};
+use crate::expression::{ColumnSpec, Environment};
+use crate::operation::Operation;
+use crate::statement::Statement;
+use dunlin_types::TableDef;
+use dunlin_types::schema::Schema;
+use std::sync::Arc;
+
+/// A `SELECT` from a user table, a write or a batch, with all names resolved and all terms typed. It is valid
+/// for as long as the definitions of its [tables](PreparedStatement::tables) do not change.
+#[derive(Debug)]
+pub struct PreparedStatement {
+    kind: PreparedKind,
+    markers: Vec<ColumnSpec>,
+}
+
+#[derive(Debug)]
+enum PreparedKind {
+    Select(PreparedSelect),
+    Write(PreparedWrite),
+    Batch { writes: Vec<PreparedWrite>, logged: bool },
+}
+
+/// Sorts bind markers into the order in which they appear in the statement.
+pub(super) fn in_order(mut markers: Vec<(usize, ColumnSpec)>) -> Vec<ColumnSpec> {
+    markers.sort_unstable_by_key(|(index, _)| *index);
+    markers.into_iter().map(|(_, marker)| marker).collect()
+}
+
+impl PreparedStatement {
+    /// Performs every check that does not depend on bound values.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement is of another kind, names an unknown table or column, has a value of the wrong
+    /// type, or has clauses that do not fit the table's primary key.
+    pub fn new(
+        statement: Statement,
+        schema: &Schema,
+        session: &SessionState,
+    ) -> Result<PreparedStatement, PlanError> {
+        let (planner, mut markers) = (Planner { schema, session }, Vec::new());
+        let kind = match statement {
+            Statement::Select(select) => PreparedKind::Select(planner.select(select, &mut markers)?),
+            Statement::Write(write) => PreparedKind::Write(planner.write(write, &mut markers)?),
+            Statement::Batch { logged, using, writes } => {
+                PreparedKind::Batch { writes: planner.batch(&using, writes, &mut markers)?, logged }
+            }
+            _ => return Err(invalid("expected SELECT, INSERT, UPDATE, DELETE or a batch")),
+        };
+        Ok(PreparedStatement { kind, markers: in_order(markers) })
+    }
+
+    /// Returns the name and type of each bind marker, in statement order.
+    pub fn markers(&self) -> &[ColumnSpec] {
+        &self.markers
+    }
+
+    /// Returns the indexes of the bind markers that form the partition key, in key order, by which drivers
+    /// route the statement. Empty for a batch, and if a part of the key is not a bind marker.
+    pub fn partition_markers(&self) -> Vec<usize> {
+        match &self.kind {
+            PreparedKind::Select(select) => select.restrictions.partition_markers(),
+            PreparedKind::Write(write) => write.restrictions.partition_markers(),
+            PreparedKind::Batch { .. } => Vec::new(),
+        }
+    }
+
+    /// Returns the result columns of a `SELECT`.
+    pub fn columns(&self) -> Option<&[ColumnSpec]> {
+        match &self.kind {
+            PreparedKind::Select(select) => Some(select.projection.columns()),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the statement is a single write with `USING CONTEXT`.
+    pub fn has_context(&self) -> bool {
+        matches!(&self.kind, PreparedKind::Write(write) if write.using.context.is_some())
+    }
+
+    /// Returns the table definitions that the statement was validated against; one per statement of a batch.
+    pub fn tables(&self) -> impl Iterator<Item = &Arc<TableDef>> {
+        let (single, batch) = match &self.kind {
+            PreparedKind::Select(select) => (Some(&select.table), &[][..]),
+            PreparedKind::Write(write) => (Some(&write.table), &[][..]),
+            PreparedKind::Batch { writes, .. } => (None, &writes[..]),
+        };
+        single.into_iter().chain(batch.iter().map(|write| &write.table))
+    }
+
+    /// Returns the operation for one execution. `values` has one value for each bind marker.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a value is invalid in its position or too large, a function fails, or the statement expands
+    /// to too many keys.
+    pub fn bind(
+        &self,
+        values: &[BoundValue],
+        schema: &Schema,
+        session: &SessionState,
+    ) -> Result<Operation, PlanError> {
+        let planner = &Planner { schema, session };
+        let environment = &Environment::new(values, session.sources.as_ref());
+        match &self.kind {
+            PreparedKind::Select(select) => select.bind(values, session).map(Operation::Select),
+            PreparedKind::Write(write) if !write.restrictions.has_in() => {
+                let mut operation = Operation::Nothing;
+                write.bind(planner, values, environment, |write| {
+                    operation = Operation::Write(write);
+                    Ok(())
+                })?;
+                Ok(operation)
+            }
+            PreparedKind::Write(_) => {
+                let mut batch = BatchBuilder::default();
+                self.bind_into(&mut batch, 1, values, schema, session)?;
+                Ok(Operation::Batch(batch.finish(false)))
+            }
+            PreparedKind::Batch { writes, logged } => {
+                let mut batch = BatchBuilder::default();
+                for (position, write) in (1..).zip(writes) {
+                    let added = write.bind(planner, values, environment, |write| batch.add(position, write));
+                    added.map_err(|error| in_batch(error, position))?;
+                }
+                Ok(Operation::Batch(batch.finish(*logged)))
+            }
+        }
+    }
+
+    /// Adds one execution of a write to `batch`, as the statement at `position`, starting at 1.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`PreparedStatement::bind`] does, and if the statement is not a single write.
+    pub fn bind_into(
+        &self,
+        batch: &mut BatchBuilder,
+        position: usize,
+        values: &[BoundValue],
+        schema: &Schema,
+        session: &SessionState,
+    ) -> Result<(), PlanError> {
+        let PreparedKind::Write(write) = &self.kind else {
+            return Err(invalid("only INSERT, UPDATE and DELETE are allowed in a batch"));
+        };
+        let environment = Environment::new(values, session.sources.as_ref());
+        write.bind(&Planner { schema, session }, values, &environment, |write| batch.add(position, write))
+    }
+}

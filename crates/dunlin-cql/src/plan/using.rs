@@ -1,0 +1,196 @@
+//! Validation and binding of `USING` options and limits.
+
+use crate::binds::BoundValue;
+use crate::error::{PlanResult, invalid};
+use crate::expression::Typer;
+use crate::limits::{TIMEOUT_MAX, TOKEN_TEXT_BYTES_MAX, TTL_S_MAX};
+use crate::name::Quoted;
+use crate::statement::{Bindable, UsingOptions};
+use crate::term::Term;
+use dunlin_types::schema::ColumnType;
+use dunlin_types::{ConflictMode, Micros, TableDef};
+use uuid::Uuid;
+
+/// Records the name and type of an option's bind marker, if it has one.
+pub(super) fn declare<T>(
+    typer: &mut Typer<'_>,
+    option: Option<&Bindable<T>>,
+    name: &str,
+    ty: &ColumnType,
+) -> PlanResult<()> {
+    match option {
+        Some(Bindable::Marker(marker)) => typer.value(&Term::Marker(marker.clone()), name, ty).map(drop),
+        _ => Ok(()),
+    }
+}
+
+/// Value of an option in one execution.
+enum Setting<T> {
+    /// Not given, or bound to the unset value.
+    Absent,
+    Null,
+    Value(T),
+}
+
+impl<T: Clone> Setting<T> {
+    fn of(
+        option: Option<&Bindable<T>>,
+        name: &str,
+        values: &[BoundValue],
+        decode: fn(&[u8]) -> Option<T>,
+    ) -> PlanResult<Setting<T>> {
+        match option {
+            None => Ok(Setting::Absent),
+            Some(Bindable::Given(value)) => Ok(Setting::Value(value.clone())),
+            Some(Bindable::Marker(marker)) => match values.get(marker.index) {
+                None | Some(BoundValue::Unset) => Ok(Setting::Absent),
+                Some(BoundValue::Null) => Ok(Setting::Null),
+                Some(BoundValue::Value(bytes)) => match decode(bytes) {
+                    Some(value) => Ok(Setting::Value(value)),
+                    None if bytes.is_empty() => Ok(Setting::Null),
+                    None => {
+                        Err(invalid(format!("the value bound to {name} does not have the marker's type")))
+                    }
+                },
+            },
+        }
+    }
+
+    /// Returns the value, treating null as absent.
+    fn value(self) -> Option<T> {
+        match self {
+            Setting::Value(value) => Some(value),
+            Setting::Absent | Setting::Null => None,
+        }
+    }
+}
+
+/// Decodes an `int` or a `bigint`. Drivers guess the width for statements that are not prepared.
+fn integer(bytes: &[u8]) -> Option<i128> {
+    let int = bytes.try_into().map(|int| i32::from_be_bytes(int).into());
+    int.or_else(|_| bytes.try_into().map(|bigint| i64::from_be_bytes(bigint).into())).ok()
+}
+
+/// Returns the value of a text option; `None` if it is absent, unset or null.
+pub(super) fn text(
+    option: Option<&Bindable<String>>,
+    name: &str,
+    values: &[BoundValue],
+) -> PlanResult<Option<String>> {
+    Setting::of(option, name, values, |bytes| str::from_utf8(bytes).ok().map(str::to_owned))
+        .map(Setting::value)
+}
+
+/// Returns a context or page token. The component that issued the token decodes it later.
+pub(super) fn token(
+    option: Option<&Bindable<String>>,
+    name: &str,
+    values: &[BoundValue],
+) -> PlanResult<Option<String>> {
+    match text(option, name, values)? {
+        Some(text) if text.len() > TOKEN_TEXT_BYTES_MAX => {
+            Err(invalid("invalid context or page token: it is longer than any token that a server issues"))
+        }
+        token => Ok(token),
+    }
+}
+
+/// Returns the value of `LIMIT` or `PER PARTITION LIMIT`.
+pub(super) fn limit(
+    option: Option<&Bindable<i128>>,
+    name: &str,
+    values: &[BoundValue],
+) -> PlanResult<Option<u64>> {
+    match Setting::of(option, name, values, integer)? {
+        Setting::Absent => Ok(None),
+        Setting::Value(rows) if (1..=i32::MAX.into()).contains(&rows) => Ok(u64::try_from(rows).ok()),
+        _ => Err(invalid(format!("{name} must be at least 1 and at most {}", i32::MAX))),
+    }
+}
+
+impl UsingOptions {
+    /// Records the names and types of the options' bind markers, and checks the timeout.
+    pub(super) fn prepare(&self, typer: &mut Typer<'_>) -> PlanResult<()> {
+        if self.timeout.is_some_and(|timeout| timeout.is_zero() || timeout > TIMEOUT_MAX) {
+            return Err(invalid(format!(
+                "TIMEOUT must be greater than 0 and at most {} s",
+                TIMEOUT_MAX.as_secs()
+            )));
+        }
+        declare(typer, self.ttl_s.as_ref(), "[ttl]", &ColumnType::Int)?;
+        declare(typer, self.timestamp_us.as_ref(), "[timestamp]", &ColumnType::Bigint)?;
+        declare(typer, self.context.as_ref(), "[context]", &ColumnType::Text)?;
+        declare(typer, self.after.as_ref(), "[after]", &ColumnType::Text)?;
+        declare(typer, self.page.as_ref(), "[page]", &ColumnType::Text)?;
+        declare(typer, self.request.as_ref(), "[request]", &ColumnType::Uuid)
+    }
+
+    /// Rejects options that belong to the conflict mode that the table does not use.
+    pub(super) fn check_conflict_mode(&self, table: &TableDef) -> PlanResult<()> {
+        let name = Quoted(&table.name);
+        match table.conflicts {
+            ConflictMode::Siblings if self.timestamp_us.is_some() => Err(invalid(format!(
+                "TIMESTAMP requires a last_write_wins table, but {name} keeps siblings: use CONTEXT"
+            ))),
+            ConflictMode::LastWriteWins if self.context.is_some() || self.after.is_some() => Err(invalid(
+                format!("CONTEXT and AFTER require a siblings table, but {name} uses last_write_wins"),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Rejects options that apply only to writes.
+    pub(super) fn check_for_read(&self) -> PlanResult<()> {
+        let wrong = if self.ttl_s.is_some() {
+            "TTL"
+        } else if self.context.is_some() {
+            return Err(invalid("CONTEXT applies only to writes; use AFTER with SELECT"));
+        } else if self.timestamp_us.is_some() {
+            "TIMESTAMP"
+        } else if self.durability.is_some() {
+            "DURABILITY"
+        } else if self.request.is_some() {
+            "REQUEST"
+        } else {
+            return Ok(());
+        };
+        Err(invalid(format!("{wrong} applies only to writes, not to SELECT")))
+    }
+
+    /// Rejects options that apply only to reads.
+    pub(super) fn check_for_write(&self) -> PlanResult<()> {
+        if self.after.is_some() {
+            return Err(invalid("AFTER applies only to SELECT; use CONTEXT with writes"));
+        }
+        if self.page.is_some() {
+            return Err(invalid("PAGE applies only to SELECT, not to writes"));
+        }
+        Ok(())
+    }
+
+    /// Returns the time to live in seconds, or 0 for no expiry.
+    pub(super) fn bind_ttl(&self, table: &TableDef, values: &[BoundValue]) -> PlanResult<u32> {
+        match Setting::of(self.ttl_s.as_ref(), "TTL", values, integer)? {
+            Setting::Absent => Ok(table.default_time_to_live_s),
+            Setting::Null => Ok(0),
+            Setting::Value(n) => u32::try_from(n).ok().filter(|n| *n <= TTL_S_MAX).ok_or_else(|| {
+                invalid(format!("TTL must be between 0 (no expiry) and {TTL_S_MAX} seconds, found {n}"))
+            }),
+        }
+    }
+
+    pub(super) fn bind_timestamp(&self, values: &[BoundValue]) -> PlanResult<Option<Micros>> {
+        match Setting::of(self.timestamp_us.as_ref(), "TIMESTAMP", values, integer)? {
+            Setting::Absent => Ok(None),
+            Setting::Value(n) if (0..=i64::MAX.into()).contains(&n) => Ok(u64::try_from(n).ok().map(Micros)),
+            _ => Err(invalid(
+                "TIMESTAMP must be a non-negative number of microseconds since 1970, less than 2^63",
+            )),
+        }
+    }
+
+    pub(super) fn bind_request(&self, values: &[BoundValue]) -> PlanResult<Option<Uuid>> {
+        Setting::of(self.request.as_ref(), "REQUEST", values, |bytes| Uuid::from_slice(bytes).ok())
+            .map(Setting::value)
+    }
+}

@@ -1,0 +1,185 @@
+//! Formats `SELECT`, `INSERT`, `UPDATE` and `DELETE`.
+
+use super::{StringLiteral, write_list, write_names};
+use crate::name::Quoted;
+use crate::statement::{
+    Bindable, Predicate, Relation, SelectStatement, UsingOptions, WriteAction, WriteStatement,
+};
+use dunlin_types::schema::SortOrder;
+use std::fmt::{Display, Formatter, Result};
+use std::time::Duration;
+use uuid::Uuid;
+
+impl Display for WriteStatement {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let WriteStatement { table, action, using } = self;
+        match action {
+            WriteAction::Insert { columns, values } => {
+                write!(f, "INSERT INTO {table} (")?;
+                write_names(f, columns)?;
+                f.write_str(") VALUES (")?;
+                write_list(f, values)?;
+                write!(f, "){using}")
+            }
+            WriteAction::InsertJson { document, default_unset } => {
+                let default = if *default_unset { " DEFAULT UNSET" } else { "" };
+                write!(f, "INSERT INTO {table} JSON {document}{default}{using}")
+            }
+            WriteAction::Update { assignments, relations } => {
+                write!(f, "UPDATE {table}{using} SET ")?;
+                for (i, (column, value)) in assignments.iter().enumerate() {
+                    write!(f, "{}{} = {value}", if i > 0 { ", " } else { "" }, Quoted(column))?;
+                }
+                write_where(f, relations)
+            }
+            WriteAction::Delete { columns, relations } => {
+                f.write_str("DELETE ")?;
+                write_names(f, columns)?;
+                write!(f, "{}FROM {table}{using}", if columns.is_empty() { "" } else { " " })?;
+                write_where(f, relations)
+            }
+        }
+    }
+}
+
+impl Display for SelectStatement {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        f.write_str(if self.json { "SELECT JSON " } else { "SELECT " })?;
+        if self.distinct {
+            f.write_str("DISTINCT ")?;
+        }
+        if self.items.is_empty() {
+            f.write_str("*")?;
+        }
+        for (i, item) in self.items.iter().enumerate() {
+            match i {
+                0 => write_first_item(f, &item.to_string())?,
+                _ => write!(f, ", {item}")?,
+            }
+        }
+        write!(f, " FROM {}", self.table)?;
+        write_where(f, &self.relations)?;
+        for (i, (column, order)) in self.order.iter().enumerate() {
+            let order = if *order == SortOrder::Descending { "DESC" } else { "ASC" };
+            write!(f, "{} {} {order}", if i > 0 { "," } else { " ORDER BY" }, Quoted(column))?;
+        }
+        if let Some(limit) = &self.per_partition_limit {
+            write!(f, " PER PARTITION LIMIT {limit}")?;
+        }
+        if let Some(limit) = &self.limit {
+            write!(f, " LIMIT {limit}")?;
+        }
+        if self.allow_filtering {
+            f.write_str(" ALLOW FILTERING")?;
+        }
+        self.using.fmt(f)
+    }
+}
+
+/// Writes the first item of a `SELECT`, quoting a leading name that would be read as a keyword there.
+fn write_first_item(f: &mut Formatter<'_>, item: &str) -> Result {
+    match item.split_at(item.find([' ', '(']).unwrap_or(item.len())) {
+        (name @ ("json" | "distinct" | "as"), rest) => write!(f, "\"{name}\"{rest}"),
+        _ => f.write_str(item),
+    }
+}
+
+fn write_where(f: &mut Formatter<'_>, relations: &[Relation]) -> Result {
+    for (i, relation) in relations.iter().enumerate() {
+        write!(f, " {} {relation}", if i > 0 { "AND" } else { "WHERE" })?;
+    }
+    Ok(())
+}
+
+impl Display for Relation {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            Relation::Column(column, predicate) => write!(f, "{} {predicate}", Quoted(column)),
+            Relation::Columns(columns, predicate) => {
+                f.write_str("(")?;
+                write_names(f, columns)?;
+                write!(f, ") {predicate}")
+            }
+            Relation::Token(columns, comparison, value) => {
+                f.write_str("TOKEN(")?;
+                write_names(f, columns)?;
+                write!(f, ") {} {value}", comparison.symbol())
+            }
+        }
+    }
+}
+
+impl Display for Predicate {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            Predicate::Compare(comparison, value) => write!(f, "{} {value}", comparison.symbol()),
+            Predicate::In(Bindable::Marker(marker)) => write!(f, "IN {marker}"),
+            Predicate::In(Bindable::Given(values)) => {
+                f.write_str("IN (")?;
+                write_list(f, values)?;
+                f.write_str(")")
+            }
+        }
+    }
+}
+
+impl Display for Bindable<i128> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            Bindable::Given(number) => number.fmt(f),
+            Bindable::Marker(marker) => marker.fmt(f),
+        }
+    }
+}
+
+impl Display for Bindable<String> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            Bindable::Given(text) => StringLiteral(text).fmt(f),
+            Bindable::Marker(marker) => marker.fmt(f),
+        }
+    }
+}
+
+impl Display for Bindable<Uuid> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            Bindable::Given(id) => write!(f, "'{id}'"),
+            Bindable::Marker(marker) => marker.fmt(f),
+        }
+    }
+}
+
+impl Display for UsingOptions {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        fn shown<T: Display>(value: Option<&T>) -> Option<&dyn Display> {
+            value.map(|value| value as &dyn Display)
+        }
+        let (timeout, durability) = (self.timeout.map(Timeout), self.durability.map(|mode| mode.name()));
+        let options = [
+            ("CONSISTENCY", shown(self.consistency.as_ref())),
+            ("TTL", shown(self.ttl_s.as_ref())),
+            ("CONTEXT", shown(self.context.as_ref())),
+            ("AFTER", shown(self.after.as_ref())),
+            ("TIMESTAMP", shown(self.timestamp_us.as_ref())),
+            ("TIMEOUT", shown(timeout.as_ref())),
+            ("DURABILITY", shown(durability.as_ref())),
+            ("REQUEST", shown(self.request.as_ref())),
+            ("PAGE", shown(self.page.as_ref())),
+        ];
+        let given = options.into_iter().filter_map(|(name, value)| Some((name, value?)));
+        for (i, (name, value)) in given.enumerate() {
+            write!(f, " {} {name} {value}", if i > 0 { "AND" } else { "USING" })?;
+        }
+        Ok(())
+    }
+}
+
+struct Timeout(Duration);
+
+impl Display for Timeout {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let micros = self.0.as_micros();
+        if micros.is_multiple_of(1000) { write!(f, "{}ms", micros / 1000) } else { write!(f, "{micros}us") }
+    }
+}

@@ -1,0 +1,90 @@
+//! Statements that are parsed and validated, but not yet bound to values.
+
+use super::reply::context_column;
+use super::tables::{VirtualTable, table_of};
+use dunlin_cql::expression::ColumnSpec;
+use dunlin_cql::{InMemorySelect, PreparedStatement, SessionState, Statement, parse_with_markers};
+use dunlin_native::column::{Column, ColumnSpecs};
+use dunlin_query::QueryError;
+use dunlin_types::schema::Schema;
+use dunlin_types::{ErrorCode, TableDef};
+use std::sync::Arc;
+
+/// A statement without its bound values.
+pub(super) struct CompiledStatement {
+    pub kind: CompiledKind,
+    /// Result columns, if the statement is known to return rows.
+    pub columns: Option<Arc<ColumnSpecs>>,
+}
+
+pub(super) enum CompiledKind {
+    /// A read or write of user tables.
+    Data(PreparedStatement),
+    /// A `SELECT` from a virtual table.
+    Virtual(&'static VirtualTable, InMemorySelect),
+    /// A statement without bind markers, which is planned at each execution, with the keyspace for its
+    /// unqualified names.
+    Other(Statement, String),
+}
+
+impl CompiledStatement {
+    /// Parses a statement, and validates it if it reads or writes rows.
+    pub fn new(text: &str, state: &SessionState, schema: &Schema) -> Result<CompiledStatement, QueryError> {
+        let statement = parse_with_markers(text)?;
+        if let Statement::Select(select) = &statement
+            && let Some(table) = table_of(&select.table, &state.keyspace)
+        {
+            let table = table.map_err(|message| QueryError::new(ErrorCode::Invalid, message))?;
+            let select = table.select(select)?;
+            let columns = Some(Arc::new(specs(table.keyspace, table.name, select.columns())));
+            return Ok(CompiledStatement { kind: CompiledKind::Virtual(table, select), columns });
+        }
+        if !matches!(statement, Statement::Select(_) | Statement::Write(_) | Statement::Batch { .. }) {
+            return Ok(CompiledStatement {
+                kind: CompiledKind::Other(statement, state.keyspace.clone()),
+                columns: None,
+            });
+        }
+        let prepared = PreparedStatement::new(statement, schema, state)?;
+        let columns = match prepared.tables().next().zip(prepared.columns()) {
+            Some((table, columns)) => Some(Arc::new(specs(&table.keyspace, &table.name, columns))),
+            None => prepared.has_context().then(context_column),
+        };
+        Ok(CompiledStatement { kind: CompiledKind::Data(prepared), columns })
+    }
+
+    /// Returns the statement if it reads or writes user tables.
+    pub fn data(&self) -> Option<&PreparedStatement> {
+        match &self.kind {
+            CompiledKind::Data(prepared) => Some(prepared),
+            CompiledKind::Virtual(..) | CompiledKind::Other(..) => None,
+        }
+    }
+
+    /// Returns the user tables that the statement was validated against.
+    pub fn tables(&self) -> impl Iterator<Item = &Arc<TableDef>> {
+        self.data().into_iter().flat_map(PreparedStatement::tables)
+    }
+
+    pub fn markers(&self) -> &[ColumnSpec] {
+        match &self.kind {
+            CompiledKind::Data(prepared) => prepared.markers(),
+            CompiledKind::Virtual(_, select) => select.markers(),
+            CompiledKind::Other(..) => &[],
+        }
+    }
+
+    /// Returns the metadata of the bind markers. Those of a batch are all attributed to its first table.
+    pub fn marker_specs(&self) -> ColumnSpecs {
+        match (&self.kind, self.tables().next()) {
+            (CompiledKind::Virtual(table, _), _) => specs(table.keyspace, table.name, self.markers()),
+            (_, Some(table)) => specs(&table.keyspace, &table.name, self.markers()),
+            (_, None) => specs("", "", self.markers()),
+        }
+    }
+}
+
+fn specs(keyspace: &str, table: &str, columns: &[ColumnSpec]) -> ColumnSpecs {
+    let columns = columns.iter().map(|column| Column::new(&column.name, column.ty.clone())).collect();
+    ColumnSpecs { keyspace: keyspace.to_owned(), table: table.to_owned(), columns }
+}

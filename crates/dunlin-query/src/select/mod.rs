@@ -1,0 +1,47 @@
+//! Execution of `SELECT` on user tables.
+//!
+//! [`keys`] reads named partitions and [`scan`] a token range. Both pass each partition to [`partition`], which
+//! reads it in slices until the [`page`] is full. [`row`] decodes records, and [`cursor`] encodes the position
+//! at which the next page begins.
+
+mod cursor;
+mod keys;
+mod page;
+mod partition;
+mod row;
+mod scan;
+mod source;
+
+pub use cursor::fuzz_page;
+
+use crate::diagnostics::StatementDiagnostics;
+use crate::error::QueryError;
+use crate::result::QueryRows;
+use crate::services::ClientServices;
+use cursor::{PageCursor, invalid_page_token};
+use dunlin_cql::operation::{Partitions, SelectOperation};
+use dunlin_types::runtime::boxed;
+use page::ResultPage;
+use partition::PartitionReader;
+
+/// Reads one page of a `SELECT`.
+pub(crate) async fn select(
+    services: &ClientServices,
+    request: &SelectOperation,
+    diagnostics: &mut StatementDiagnostics,
+) -> Result<QueryRows, QueryError> {
+    let open = |text: &String| PageCursor::open(request.table.id, text).ok_or_else(invalid_page_token);
+    let cursor = request.page.as_ref().map(open).transpose()?;
+    let mut page = ResultPage::new(services, request, cursor.as_ref().and_then(|cursor| cursor.left));
+    // The rarer cases are boxed to keep the future of a single-partition read small.
+    let next = match (&request.partitions, cursor.map(|cursor| cursor.position)) {
+        (Partitions::Keys(keys), None) if keys.len() == 1 => {
+            let mut reader = PartitionReader::of_key(request, &keys[0])?;
+            reader.fill(&mut page).await?;
+            (!reader.is_done()).then(|| reader.position())
+        }
+        (Partitions::Keys(keys), from) => boxed(keys::read(&mut page, keys, from)).await?,
+        (Partitions::Tokens(bounds), from) => boxed(scan::read(&mut page, bounds, from)).await?,
+    };
+    page.finish(next, diagnostics)
+}

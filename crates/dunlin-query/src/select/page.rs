@@ -1,0 +1,310 @@
+//! The page of results that a `SELECT` is filling, and its limits in rows, bytes and time.
+
+use super::cursor::{PageCursor, ReadPosition};
+use super::row::{DecodedRow, RowDecoder};
+use super::source::{PartitionSource, VersionSource};
+use crate::diagnostics::StatementDiagnostics;
+use crate::error::QueryError;
+use crate::result::QueryRows;
+use crate::services::ClientServices;
+use bytes::Bytes;
+use dunlin_cql::operation::{Partitions, SelectOperation, SiblingRows};
+use dunlin_cql::projection::Aggregation;
+use dunlin_cql::{PlanError, ReplyCell};
+use dunlin_types::{ErrorCode, MonoTime};
+use std::time::Duration;
+
+/// Number of deleted or expired rows for each live one from which a read warns.
+const DEAD_ROWS_WARNING: u64 = 1000;
+
+type ResultRow = Vec<ReplyCell>;
+
+enum PageRows {
+    InReadOrder(Vec<ResultRow>),
+    /// Key suffixes with the result rows of their siblings, to be sorted at the end.
+    Unsorted(Vec<(Vec<u8>, Vec<ResultRow>)>),
+    Aggregated(Box<Aggregation>),
+}
+
+/// One page of results. All counts of rows take the siblings of a row as one.
+pub(super) struct ResultPage<'a> {
+    pub services: &'a ClientServices,
+    pub request: &'a SelectOperation,
+    pub decoder: RowDecoder<'a>,
+    pub clock: ReadClock,
+    /// Causal context token to return beside the rows.
+    pub context: Option<String>,
+    /// Number of deleted or expired rows that were skipped.
+    pub dead: u64,
+    /// Whether the read has advanced, so that ending the page now would not repeat it.
+    pub has_advanced: bool,
+    rows: PageRows,
+    live: u64,
+    bytes: usize,
+    /// Maximum number of rows in this page; `None` if the result is not paged.
+    page_rows: Option<u64>,
+    /// Number of rows that remained under the `LIMIT` when the page began.
+    limit: Option<u64>,
+    /// Number of rows whose siblings were reduced to one, and of those siblings.
+    conflicts: (usize, usize),
+}
+
+/// Time limit of a read. Each request to the replicas has its own, unless the statement sets one for all.
+#[derive(Clone, Copy)]
+pub(super) struct ReadClock {
+    started: MonoTime,
+    limit: Duration,
+    is_total: bool,
+}
+
+impl ReadClock {
+    /// Returns the timeout of the next request to the replicas.
+    pub fn remaining(self, services: &ClientServices) -> Duration {
+        if self.is_total { self.limit.saturating_sub(self.elapsed(services)) } else { self.limit }
+    }
+
+    fn elapsed(self, services: &ClientServices) -> Duration {
+        services.runtime().mono().since(self.started)
+    }
+}
+
+impl<'a> ResultPage<'a> {
+    /// Creates an empty page. `left` is what earlier pages have left of the `LIMIT`.
+    pub fn new(
+        services: &'a ClientServices,
+        request: &'a SelectOperation,
+        left: Option<u64>,
+    ) -> ResultPage<'a> {
+        let SelectOperation { projection, siblings, timeout, .. } = request;
+        // An aggregate or a sort needs all rows, whatever the page size and the `LIMIT`.
+        let (rows, page_rows, limit) = if projection.is_aggregate() {
+            (PageRows::Aggregated(Box::new(projection.aggregation())), None, None)
+        } else if request.sorts_partitions {
+            (PageRows::Unsorted(Vec::new()), None, None)
+        } else {
+            let limit = left.into_iter().chain(request.limit).min();
+            (PageRows::InReadOrder(Vec::new()), request.page_rows.map(u64::from), limit)
+        };
+        let default_timeout = || match request.partitions {
+            Partitions::Keys(_) => services.settings.read_timeout.get(),
+            Partitions::Tokens(_) => services.settings.scan_timeout,
+        };
+        let runtime = services.runtime();
+        ResultPage {
+            services,
+            request,
+            decoder: RowDecoder {
+                table: &request.table,
+                now: runtime.wall(),
+                needs_context: projection.shows_context() || *siblings == SiblingRows::AllWithContext,
+                reduces: *siblings == SiblingRows::Latest,
+            },
+            clock: ReadClock {
+                started: runtime.mono(),
+                limit: timeout.unwrap_or_else(default_timeout),
+                is_total: timeout.is_some(),
+            },
+            context: None,
+            dead: 0,
+            has_advanced: false,
+            rows,
+            live: 0,
+            bytes: 0,
+            page_rows,
+            limit,
+            conflicts: (0, 0),
+        }
+    }
+
+    /// Returns the number of rows that the page can still take.
+    pub fn wanted(&self) -> u64 {
+        let settings = &self.services.settings;
+        if self.bytes >= self.page_rows.map_or(settings.unpaged_bytes, |_| settings.page_bytes) {
+            return 0;
+        }
+        self.page_rows.unwrap_or(u64::MAX).min(self.limit.unwrap_or(u64::MAX)) - self.live
+    }
+
+    /// Returns the timeout of the next request to the replicas, or `None` if the page should end: because it
+    /// is full, or because half of its time has passed, so that a read over many tombstones still responds.
+    pub fn next_timeout(&self) -> Result<Option<Duration>, QueryError> {
+        if !self.has_advanced && !self.clock.limit.is_zero() {
+            return Ok(Some(self.clock.limit));
+        }
+        if self.wanted() == 0
+            || self.may_end_early() && self.clock.elapsed(self.services) > self.clock.limit / 2
+        {
+            return Ok(None);
+        }
+        match self.clock.remaining(self.services) {
+            Duration::ZERO => Err(self.timed_out()),
+            timeout => Ok(Some(timeout)),
+        }
+    }
+
+    /// Returns the result of a request to the replicas, or `None` if it timed out and the page can end instead.
+    pub fn unless_timed_out<T>(&self, result: Result<T, QueryError>) -> Result<Option<T>, QueryError> {
+        match result {
+            Err(error) if error.code == ErrorCode::ReadTimeout && self.may_end_early() => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// An empty page is allowed only if the `LIMIT` spans several pages: otherwise clients expect just one.
+    fn may_end_early(&self) -> bool {
+        self.has_advanced
+            && self.page_rows.is_some_and(|rows| self.live > 0 || self.limit.is_none_or(|limit| limit > rows))
+    }
+
+    fn timed_out(&self) -> QueryError {
+        let message = format!(
+            "read timed out after {} ms: found {} live rows and {} deleted or expired rows; raise the limit \
+             with USING TIMEOUT",
+            self.clock.limit.as_millis(),
+            self.live,
+            self.dead
+        );
+        QueryError::not_applied(ErrorCode::ReadTimeout, message)
+    }
+
+    /// Adds one result row for each version of a live row. The page must not be full.
+    pub fn add(
+        &mut self,
+        partition: &PartitionSource<'_>,
+        suffix: &[u8],
+        clustering: &[Bytes],
+        row: &DecodedRow,
+    ) -> Result<(), QueryError> {
+        self.live += 1;
+        self.count_conflict(row);
+        let mut sources =
+            row.versions.iter().map(|cells| VersionSource { partition, suffix, clustering, row, cells });
+        let rows = match &mut self.rows {
+            PageRows::Aggregated(total) => {
+                return sources.try_for_each(|source| total.add(&source)).map_err(selector_failed);
+            }
+            PageRows::InReadOrder(rows) => rows,
+            PageRows::Unsorted(groups) => &mut groups.push_mut((suffix.to_vec(), Vec::new())).1,
+        };
+        for source in sources {
+            let cells = self.request.projection.row(&source).map_err(selector_failed)?;
+            self.bytes +=
+                size_of_val(&cells[..]) + cells.iter().map(ReplyCell::approximate_size).sum::<usize>();
+            rows.push(cells);
+        }
+        Ok(())
+    }
+
+    /// Returns a mark for [`ResultPage::release`].
+    pub fn mark(&self) -> (usize, usize) {
+        match &self.rows {
+            PageRows::InReadOrder(rows) => (rows.len(), self.bytes),
+            PageRows::Unsorted(groups) => (groups.len(), self.bytes),
+            PageRows::Aggregated(_) => (0, 0),
+        }
+    }
+
+    /// Copies the values added since the mark if they are a small part of the `buffer` that they refer to.
+    /// The page would otherwise hold memory that its size limit does not count.
+    pub fn release(&mut self, (first, bytes): (usize, usize), buffer: &Bytes) {
+        let copy = |cell: &mut ReplyCell| {
+            if let ReplyCell::Value(_, value) = cell {
+                *value = Bytes::copy_from_slice(value);
+            }
+        };
+        match &mut self.rows {
+            _ if buffer.len() <= 4 * (self.bytes - bytes) => {}
+            PageRows::InReadOrder(rows) => rows[first..].iter_mut().flatten().for_each(copy),
+            PageRows::Unsorted(groups) => {
+                groups[first..].iter_mut().flat_map(|group| &mut group.1).flatten().for_each(copy)
+            }
+            PageRows::Aggregated(_) => {}
+        }
+    }
+
+    /// Records for the client's warning that the siblings of `row` were reduced to one, if they were.
+    pub fn count_conflict(&mut self, row: &DecodedRow) {
+        self.conflicts = (self.conflicts.0 + usize::from(row.reduced > 0), self.conflicts.1 + row.reduced);
+    }
+
+    /// Builds the response. `next` is where the read stopped, unless it reached the end.
+    pub fn finish(
+        self,
+        next: Option<ReadPosition>,
+        diagnostics: &mut StatementDiagnostics,
+    ) -> Result<QueryRows, QueryError> {
+        let (request, left) = (self.request, self.limit.map(|limit| limit - self.live));
+        diagnostics.trace(self.services, || format!("read at {}: {} rows", request.consistency, self.live));
+        self.warn(&mut diagnostics.warnings);
+        let page = next
+            .filter(|_| left != Some(0))
+            .map(|position| PageCursor { position, left }.seal(request.table.id));
+        if page.is_some() && self.page_rows.is_none() {
+            if let Partitions::Keys(_) = request.partitions {
+                let message = format!(
+                    "result too large: the values exceed {} bytes; select fewer keys per statement, or use paging",
+                    self.services.settings.unpaged_bytes
+                );
+                return Err(QueryError::not_applied(ErrorCode::TooLarge, message));
+            }
+            diagnostics
+                .warnings
+                .push("result too large for one response: continue with USING PAGE".to_owned());
+        }
+        let rows = match self.rows {
+            PageRows::InReadOrder(rows) => rows,
+            PageRows::Aggregated(total) => vec![total.finish().map_err(selector_failed)?],
+            PageRows::Unsorted(mut groups) => {
+                groups.sort_by(|(a, _), (b, _)| if request.reversed { b.cmp(a) } else { a.cmp(b) });
+                let limit = request.limit.map_or(usize::MAX, |limit| limit as usize);
+                groups.into_iter().take(limit).flat_map(|(_, rows)| rows).collect()
+            }
+        };
+        let columns = request.projection.columns().iter().map(|column| column.name.clone()).collect();
+        Ok(QueryRows { page, context: self.context, ..QueryRows::new(columns, rows) })
+    }
+
+    fn warn(&self, warnings: &mut Vec<String>) {
+        let (request, (keys, values)) = (self.request, self.conflicts);
+        if keys > 0 {
+            let keys = match keys {
+                1 if request.is_single_row => "this key".to_owned(),
+                1 => "one key".to_owned(),
+                keys => format!("{keys} keys"),
+            };
+            warnings.push(format!(
+                "{values} values of {keys} were written concurrently: the latest is returned; CONTEXT(column) \
+                 returns them all, and USING CONTEXT replaces them"
+            ));
+        }
+        if let PageRows::InReadOrder(rows) = &self.rows
+            && rows.len() > 1
+            && self.is_newest_first()
+        {
+            warnings.push(format!(
+                "{} values of this key were written concurrently: each is returned as a row, the latest first; \
+                 CONTEXT(column) and USING CONTEXT replace them all",
+                rows.len()
+            ));
+        }
+        if request.table.is_clustered() && self.dead >= DEAD_ROWS_WARNING * self.live.max(1) {
+            warnings.push(format!(
+                "the read skipped {} deleted or expired rows to find {} live rows: restrict the clustering \
+                 columns, delete by range, or lower gc_grace_seconds",
+                self.dead, self.live
+            ));
+        }
+    }
+
+    /// Returns whether siblings are ordered by write time rather than by version.
+    pub fn is_newest_first(&self) -> bool {
+        let request = self.request;
+        request.is_single_row
+            && request.siblings == SiblingRows::AllWithContext
+            && !request.projection.shows_context()
+    }
+}
+
+fn selector_failed(error: PlanError) -> QueryError {
+    QueryError::not_applied(error.code, error.message)
+}

@@ -1,0 +1,268 @@
+//! Reading the rows of one partition into a page. Without clustering columns, a partition is a single row.
+
+use super::cursor::ReadPosition;
+use super::page::ResultPage;
+use super::row::{DecodedRow, RowDecoder, corrupt_record};
+use super::source::{PartitionSource, address_of};
+use crate::error::QueryError;
+use crate::services::ClientServices;
+use bytes::Bytes;
+use dunlin_cql::key::{KeyValues, clustering_values, partition_values};
+use dunlin_cql::operation::{SelectOperation, SiblingRows};
+use dunlin_replication::coordinator::GetRequest;
+use dunlin_types::partition::key::STATICS;
+use dunlin_types::partition::{Cut, KeyRange, KeyRanges, RawBundle, Slice};
+use dunlin_types::schema::ColumnKind;
+use dunlin_types::{Context, ErrorCode, Key, RecordBytes, Token};
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+enum PartitionProgress {
+    NotStarted,
+    UpTo(Cut),
+    Done,
+}
+
+/// State of a statement's read of one partition.
+pub(super) struct PartitionReader<'a> {
+    request: &'a SelectOperation,
+    token: Token,
+    /// Key of the partition or, with clustering columns, its prefix.
+    key: Key,
+    progress: PartitionProgress,
+    /// Number of rows returned from the partition, on all pages.
+    returned: u64,
+}
+
+impl<'a> PartitionReader<'a> {
+    pub fn new(request: &'a SelectOperation, token: Token, key: Key) -> PartitionReader<'a> {
+        PartitionReader { request, token, key, progress: PartitionProgress::NotStarted, returned: 0 }
+    }
+
+    /// Creates the reader of a partition that the statement names.
+    pub fn of_key(request: &'a SelectOperation, partition: &Key) -> Result<PartitionReader<'a>, QueryError> {
+        Ok(PartitionReader::new(request, Token(0), address_of(&request.table, partition)?))
+    }
+
+    /// Creates the reader of the partition in which the previous page ended.
+    pub fn resume(
+        request: &'a SelectOperation,
+        ReadPosition { token, key, within }: ReadPosition,
+    ) -> PartitionReader<'a> {
+        let cut = if request.reversed { Cut::From } else { Cut::Before };
+        let (progress, returned) = within
+            .map_or((PartitionProgress::Done, 0), |(at, rows)| (PartitionProgress::UpTo(cut(at)), rows));
+        PartitionReader { request, token, key, progress, returned }
+    }
+
+    pub fn is_done(&self) -> bool {
+        matches!(self.progress, PartitionProgress::Done) || self.wanted() == 0
+    }
+
+    /// Returns the position from which [`PartitionReader::resume`] continues.
+    pub fn position(&self) -> ReadPosition {
+        let within = match &self.progress {
+            PartitionProgress::UpTo(Cut::Before(at) | Cut::From(at)) => Some(at.clone()),
+            PartitionProgress::NotStarted if self.request.reversed => Some(KeyRange::rows().end),
+            PartitionProgress::NotStarted => Some(KeyRange::rows().start),
+            PartitionProgress::Done => None,
+        };
+        ReadPosition {
+            token: self.token,
+            key: self.key.clone(),
+            within: within.map(|at| (at, self.returned)),
+        }
+    }
+
+    /// Returns the number of rows that the partition may still contribute.
+    fn wanted(&self) -> u64 {
+        let request = self.request;
+        let sorted_limit =
+            request.limit.filter(|_| request.sorts_partitions && !request.projection.is_aggregate());
+        let limits = [request.per_partition_limit, request.distinct.then_some(1), sorted_limit];
+        limits.into_iter().flatten().min().unwrap_or(u64::MAX).saturating_sub(self.returned)
+    }
+
+    /// Reads until the partition or the page ends.
+    pub async fn fill(&mut self, page: &mut ResultPage<'_>) -> Result<(), QueryError> {
+        let mut rows: u64 = 0;
+        while !self.is_done() {
+            let Some(timeout) = page.next_timeout()? else { break };
+            if rows > 0 {
+                // The local replica may respond without waiting.
+                page.services.runtime().yield_now().await;
+            }
+            // Dead rows count against a slice's limit, so it grows quickly when there are many.
+            rows = page.wanted().min(self.wanted()).max(rows.saturating_mul(8));
+            let fetched = self.fetch(page.services, rows, timeout).await;
+            let Some(record) = page.unless_timed_out(fetched)? else { break };
+            self.add(page, record.as_ref())?;
+        }
+        Ok(())
+    }
+
+    /// Reads the start of the partition for a page that takes `rows` rows, to be passed to [`Self::add`].
+    pub async fn prefetch(
+        &self,
+        services: &ClientServices,
+        rows: u64,
+        timeout: Duration,
+    ) -> Result<Option<RecordBytes>, QueryError> {
+        self.fetch(services, rows.min(self.wanted()), timeout).await
+    }
+
+    async fn fetch(
+        &self,
+        services: &ClientServices,
+        rows: u64,
+        timeout: Duration,
+    ) -> Result<Option<RecordBytes>, QueryError> {
+        let SelectOperation { table, reversed, consistency, after, .. } = self.request;
+        let rows = rows.clamp(1, Slice::ROWS_MAX.into()) as u32;
+        let get = GetRequest {
+            table: Arc::clone(table),
+            key: self.key.clone(),
+            slice: table.is_clustered().then(|| Slice {
+                reversed: *reversed,
+                rows,
+                ..Slice::new(self.ranges())
+            }),
+            consistency: *consistency,
+            timeout,
+            after: after.as_ref().map(|token| self.open_context(services, token)).transpose()?,
+        };
+        services.coordinator.get(&get).await.map_err(|error| QueryError::from_cluster(*error, |_| None))
+    }
+
+    fn ranges(&self) -> KeyRanges {
+        match &self.progress {
+            PartitionProgress::UpTo(cut) => cut.remaining(&self.request.rows),
+            _ => self.request.rows.iter().cloned().collect(),
+        }
+    }
+
+    /// Returns the key suffix of the row that a single-row statement names.
+    fn single_row(&self) -> &[u8] {
+        self.request.rows.first().map_or(&[], |range| &range.start)
+    }
+
+    fn open_context(&self, services: &ClientServices, token: &str) -> Result<Context, QueryError> {
+        let key = Key::new([self.key.as_bytes(), self.single_row()].concat());
+        let key = key.map_err(|error| QueryError::not_applied(ErrorCode::TooLarge, error.to_string()))?;
+        services.open_context(&self.request.table, &key, token)
+    }
+
+    /// Adds the rows of the next slice, or the only row of a table without clustering columns, as far as the
+    /// limits allow. The page must not be full.
+    pub fn add(&mut self, page: &mut ResultPage<'_>, record: Option<&RecordBytes>) -> Result<(), QueryError> {
+        let (request, empty, mark) = (self.request, Bytes::new(), page.mark());
+        let (table, buffer) = (&*request.table, record.map_or(&empty, RecordBytes::bytes));
+        let (only_row, bundle);
+        let (rows, static_record, cut): (&[(&[u8], &[u8])], _, _) = match record {
+            None => (&[], None, None),
+            Some(_) if table.is_clustered() => {
+                bundle = RawBundle::parse(buffer).map_err(corrupt_record)?;
+                (bundle.rows(), bundle.get(&[STATICS]), bundle.cut.clone())
+            }
+            Some(record) => {
+                only_row = [(&[][..], record.as_slice())];
+                (&only_row, None, None)
+            }
+        };
+        let decode_statics = |decoder: RowDecoder<'_>| {
+            static_record.map_or_else(
+                || Ok(DecodedRow::default()),
+                |record| decoder.decode(buffer, record).map_err(corrupt_record),
+            )
+        };
+        let (statics, values) =
+            (decode_statics(RowDecoder { reduces: true, ..page.decoder })?, self.key_values()?);
+        let source = PartitionSource {
+            services: page.services,
+            table,
+            now: page.decoder.now,
+            key: &self.key,
+            values: &values,
+            statics: &statics,
+        };
+        let has_statics = !statics.versions.is_empty() && !request.restricts_rows;
+        let (mut added, cut) = match request.distinct && has_statics {
+            true => (0, None),
+            false => self.add_rows(page, &source, buffer, rows).map(|(added, stop)| (added, stop.or(cut)))?,
+        };
+        let cut = cut.filter(|cut| !cut.remaining(&request.rows).is_empty());
+        if self.returned == 0 && added == 0 && cut.is_none() && has_statics {
+            // On their own, static cells are a row like any other, with all its siblings.
+            page.add(&source, &[STATICS], &[], &decode_statics(page.decoder)?)?;
+            added = 1;
+        } else if added > 0 && statics.reduced > 0 && self.selects(|kind| kind == ColumnKind::Static) {
+            page.count_conflict(&statics);
+        }
+        page.release(mark, buffer);
+        page.has_advanced = true;
+        self.returned += added;
+        self.progress = cut.map_or(PartitionProgress::Done, PartitionProgress::UpTo);
+        Ok(())
+    }
+
+    /// Adds the live ones of `rows`. Returns their number, and the cut if a limit was reached before the last.
+    fn add_rows(
+        &self,
+        page: &mut ResultPage<'_>,
+        source: &PartitionSource<'_>,
+        buffer: &Bytes,
+        rows: &[(&[u8], &[u8])],
+    ) -> Result<(u64, Option<Cut>), QueryError> {
+        let (request, wanted, mut added) = (self.request, self.wanted(), 0);
+        let needs_clustering = self.selects(|kind| matches!(kind, ColumnKind::Clustering(_)));
+        if rows.is_empty() {
+            self.report_context(page, source, &DecodedRow::default());
+        }
+        for count in 1..=rows.len() {
+            let (suffix, record) = rows[if request.reversed { rows.len() - count } else { count - 1 }];
+            let mut row = page.decoder.decode(buffer, record).map_err(corrupt_record)?;
+            self.report_context(page, source, &row);
+            if row.versions.is_empty() {
+                page.dead += 1;
+                continue;
+            }
+            if request.distinct {
+                row.versions.truncate(1);
+                row.reduced = 0;
+            } else if page.is_newest_first() {
+                row.versions.sort_by_key(|cells| Reverse(cells.written_max()));
+            }
+            let clustering = match needs_clustering {
+                true => clustering_values(source.table, &buffer.slice_ref(suffix)).map_err(corrupt_record)?,
+                false => KeyValues::new(),
+            };
+            page.add(source, suffix, &clustering, &row)?;
+            added += 1;
+            if count < rows.len() && (added == wanted || page.wanted() == 0) {
+                return Ok((added, Some(Cut::after_row(suffix, request.reversed))));
+            }
+        }
+        Ok((added, None))
+    }
+
+    /// Returns the causal context of a single-row read beside the result, if no result row can carry it.
+    fn report_context(&self, page: &mut ResultPage<'_>, source: &PartitionSource<'_>, row: &DecodedRow) {
+        let is_beside = self.request.siblings == SiblingRows::AllWithContext || row.versions.is_empty();
+        if page.decoder.needs_context && self.request.is_single_row && is_beside {
+            page.context = source.context_token(self.single_row(), row);
+        }
+    }
+
+    fn key_values(&self) -> Result<KeyValues, QueryError> {
+        if !self.selects(|kind| kind == ColumnKind::PartitionKey) {
+            return Ok(KeyValues::new());
+        }
+        let (table, key) = (&self.request.table, self.key.bytes());
+        partition_values(table, &key.slice_ref(table.partition_of(key))).map_err(corrupt_record)
+    }
+
+    fn selects(&self, is_kind: impl Fn(ColumnKind) -> bool) -> bool {
+        self.request.projection.selected().iter().any(|column| is_kind(column.kind))
+    }
+}

@@ -1,0 +1,94 @@
+//! A row with its key and static cells, as the input of a projection.
+
+use super::row::{DecodedRow, LiveCells};
+use crate::error::QueryError;
+use crate::services::ClientServices;
+use bytes::Bytes;
+use dunlin_cql::projection::RowSource;
+use dunlin_types::partition::key::{self, STATICS};
+use dunlin_types::schema::{ColumnDef, ColumnKind};
+use dunlin_types::{Context, ErrorCode, Key, Micros, RecordValue, TableDef, Token};
+
+/// What all result rows of one partition share.
+pub(super) struct PartitionSource<'a> {
+    pub services: &'a ClientServices,
+    pub table: &'a TableDef,
+    pub now: Micros,
+    /// Key of the partition or, with clustering columns, its prefix.
+    pub key: &'a Key,
+    /// Values of the partition key; empty if none is selected.
+    pub values: &'a [Bytes],
+    pub statics: &'a DecodedRow,
+}
+
+impl PartitionSource<'_> {
+    /// Returns the causal context token of a row, which need not exist.
+    pub fn context_token(&self, suffix: &[u8], row: &DecodedRow) -> Option<String> {
+        let key = Key::new([self.key.as_bytes(), suffix].concat()).ok()?;
+        self.services.seal_context(self.table, &key, row.context.as_deref().unwrap_or(&Context::new()))
+    }
+}
+
+/// One sibling of one row.
+pub(super) struct VersionSource<'a> {
+    pub partition: &'a PartitionSource<'a>,
+    pub suffix: &'a [u8],
+    /// Clustering values; empty if none is selected, and for the static row.
+    pub clustering: &'a [Bytes],
+    pub row: &'a DecodedRow,
+    pub cells: &'a LiveCells,
+}
+
+impl VersionSource<'_> {
+    fn cell(&self, column: &ColumnDef) -> Option<&RecordValue> {
+        match column.kind {
+            ColumnKind::Static if key::is_row(self.suffix) => {
+                self.partition.statics.versions.first()?.get(column.id)
+            }
+            _ => self.cells.get(column.id),
+        }
+    }
+}
+
+impl RowSource for VersionSource<'_> {
+    fn partition_value(&self, position: usize) -> Option<Bytes> {
+        self.partition.values.get(position).cloned()
+    }
+
+    fn clustering_value(&self, position: usize) -> Option<Bytes> {
+        self.clustering.get(position).cloned()
+    }
+
+    fn value(&self, column: &ColumnDef) -> Option<Bytes> {
+        self.cell(column)?.data.clone()
+    }
+
+    fn write_time(&self, column: &ColumnDef) -> Option<Micros> {
+        self.cell(column).map(|cell| cell.written)
+    }
+
+    fn ttl_s(&self, column: &ColumnDef) -> Option<u64> {
+        Some(self.cell(column)?.expires?.0.saturating_sub(self.partition.now.0).div_ceil(1_000_000))
+    }
+
+    fn token(&self, partition: &Key) -> Option<Token> {
+        let PartitionSource { services, table, .. } = self.partition;
+        Some(services.view().read_layout()?.token(table, &address_of(table, partition).ok()?))
+    }
+
+    fn context(&self, column: &ColumnDef) -> Option<String> {
+        match column.kind {
+            ColumnKind::Static => self.partition.context_token(&[STATICS], self.partition.statics),
+            _ => self.partition.context_token(self.suffix, self.row),
+        }
+    }
+}
+
+/// Returns the key under which a partition is read: the partition key or, with clustering columns, its prefix.
+pub(super) fn address_of(table: &TableDef, partition: &Key) -> Result<Key, QueryError> {
+    if !table.is_clustered() {
+        return Ok(partition.clone());
+    }
+    key::prefix(partition.as_bytes())
+        .map_err(|error| QueryError::not_applied(ErrorCode::TooLarge, error.to_string()))
+}
