@@ -134,6 +134,7 @@ impl MessageHandler {
             MembershipMessage::SynAck(..)
             | MembershipMessage::Voted(_)
             | MembershipMessage::Done
+            | MembershipMessage::Json(_)
             | MembershipMessage::Rejected(_) => Err("received a response message as a request".to_owned()),
         }
     }

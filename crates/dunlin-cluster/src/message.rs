@@ -42,6 +42,10 @@ pub enum MembershipMessage {
     /// rollback of the sender's data directory. The response is another `Progress`. Since protocol revision
     /// 3.
     Progress(HostId, RunProgress),
+    /// A `Schema`, `Vote` or `Voted` message as JSON, because it holds a table that the binary form cannot
+    /// express. Only [`MembershipMessage::encode`] and [`MembershipMessage::decode`] use it. Since protocol
+    /// revision 5.
+    Json(String),
 }
 
 /// Payload of [`MembershipMessage::History`], the handshake that detects a data directory replaced by an
@@ -126,7 +130,22 @@ impl MembershipMessage {
 
     /// Encodes the message for the transport.
     pub fn encode(&self) -> bytes::Bytes {
-        codec::encode(self)
+        if self.delta().is_none_or(Schema::has_legacy_form) {
+            return codec::encode(self);
+        }
+        let json =
+            serde_json::to_string(self).expect("a schema serialises to JSON: all its map keys are strings");
+        codec::encode(&MembershipMessage::Json(json))
+    }
+
+    /// Returns the schema delta that the message carries, if any.
+    fn delta(&self) -> Option<&Schema> {
+        match self {
+            MembershipMessage::Schema(SchemaMessage { delta, .. })
+            | MembershipMessage::Voted(Vote::Promised { delta, .. }) => Some(delta),
+            MembershipMessage::Vote(request) => request.proposal.as_ref().map(|proposal| &proposal.delta),
+            _ => None,
+        }
     }
 
     /// Decodes a message received from the transport.
@@ -135,7 +154,14 @@ impl MembershipMessage {
     ///
     /// Fails if the bytes are not a valid membership message.
     pub fn decode(bytes: &bytes::Bytes) -> Result<MembershipMessage, codec::CodecError> {
-        codec::decode(bytes)
+        match codec::decode(bytes)? {
+            MembershipMessage::Json(json) => match serde_json::from_str::<MembershipMessage>(&json) {
+                Ok(message) if message.delta().is_some() => Ok(message),
+                Ok(_) => Err(codec::CodecError::Malformed("a JSON message holds no schema".to_owned())),
+                Err(error) => Err(codec::CodecError::Malformed(error.to_string())),
+            },
+            message => Ok(message),
+        }
     }
 }
 

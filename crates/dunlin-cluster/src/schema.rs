@@ -13,6 +13,7 @@ pub use outcome::SchemaOutcome;
 use dunlin_cql::describe;
 use dunlin_cql::operation::SchemaChange;
 use dunlin_ring::Layout;
+use dunlin_types::limits::REPLICATION_FACTORS_SUM_MAX;
 use dunlin_types::schema::{Replication, Schema, SchemaStamp};
 use dunlin_types::{ConflictMode, ErrorCode, KeyspaceDef, TableDef, TableId};
 use std::collections::BTreeSet;
@@ -107,6 +108,41 @@ pub fn check_data_centers(
     ))
 }
 
+/// Expands the `replication_factor` of a `NetworkTopologyStrategy` keyspace to every data center of `layout`
+/// that the statement does not name. As in Cassandra, an `ALTER` keeps the counts that the keyspace has.
+///
+/// # Errors
+///
+/// A message if that gives no replicas or too many.
+pub fn expand_replication(change: &mut SchemaChange, layout: &Layout) -> Result<(), String> {
+    let (def, before) = match change {
+        SchemaChange::CreateKeyspace(def) => (def, None),
+        SchemaChange::AlterKeyspace { from, to, .. } => (to, Some(&from.replication)),
+        _ => return Ok(()),
+    };
+    let Replication::NetworkTopology(factors) = &mut def.replication else { return Ok(()) };
+    let Some(default) = factors.remove("replication_factor") else { return Ok(()) };
+    for center in layout.members.iter().map(|member| &member.data_center) {
+        let present = match before {
+            Some(Replication::NetworkTopology(before)) => before.get(center).copied(),
+            _ => None,
+        };
+        factors.entry(center.clone()).or_insert(present.unwrap_or(default));
+    }
+    factors.retain(|_, count| *count > 0);
+    match factors.values().sum() {
+        1..=REPLICATION_FACTORS_SUM_MAX => Ok(()),
+        _ => Err(format!("a key needs 1 to {REPLICATION_FACTORS_SUM_MAX} replicas across all data centers")),
+    }
+}
+
+/// Returns whether `schema` shows the effect of a change to columns. A proposer that retries needs this,
+/// because a concurrent change to the same table overwrites the stamp of its earlier attempt.
+pub(crate) fn has_column_change(schema: &Schema, change: &SchemaChange) -> bool {
+    let SchemaChange::AlterColumns { table, change, .. } = change else { return false };
+    schema.table(&table.keyspace, &table.name).is_some_and(|present| change.is_applied(table, present))
+}
+
 /// Applies a change that was planned against an earlier schema, rechecking whatever may have changed since.
 /// With `if_needed` (`IF [NOT] EXISTS`), a change that has nothing to do succeeds. `id` is a random id for a
 /// new table or keyspace.
@@ -167,6 +203,25 @@ pub fn apply(
                 return no_longer_exists(format!("table {}.{}", to.keyspace, to.name), if_needed);
             };
             next.set_table(&to.keyspace, &to.name, stamp, Some(present.with_changes(&from, &to)));
+        }
+        SchemaChange::AlterColumns { table, change, if_needed: skips } => {
+            let what = format!("table {}.{}", table.keyspace, table.name);
+            let Some(present) = schema.table(&table.keyspace, &table.name).filter(|t| t.id == table.id)
+            else {
+                return no_longer_exists(what, if_needed);
+            };
+            let columns = change
+                .apply(present, skips)
+                .map_err(|error| (ErrorCode::Invalid, format!("cannot alter {what}: {error}")))?;
+            if columns == present.columns {
+                return Ok(SchemaOutcome::Unchanged(None));
+            }
+            next.set_table(
+                &table.keyspace,
+                &table.name,
+                stamp,
+                Some(TableDef { columns, ..present.clone() }),
+            );
         }
         SchemaChange::DropTable(def) => {
             if schema.table(&def.keyspace, &def.name).is_none_or(|t| t.id != def.id) {

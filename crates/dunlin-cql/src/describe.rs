@@ -1,9 +1,17 @@
 //! Formats schema definitions as the statements that recreate them, for `DESCRIBE`.
 
+pub(crate) mod options;
+
 use crate::literal::write_string;
 use crate::name::{Quoted, TableName};
-use dunlin_types::schema::{ConflictMode, KeyspaceDef, Replication, Schema, TableDef};
+use crate::statement::{ColumnSpec, PrimaryKey};
+use dunlin_types::schema::{
+    ColumnDef, ColumnKind, Columns, ConflictMode, KeptOption, KeyspaceDef, Replication, Schema, TableDef,
+};
+use dunlin_types::trim::ValueKind;
 use std::fmt::Write;
+
+pub use options::cassandra_options;
 
 /// Keyspace and table created at cluster bootstrap. They already exist when `DESCRIBE` output is replayed.
 const DEFAULT_TABLE: (&str, &str) = ("dunlin", "kv");
@@ -40,58 +48,134 @@ pub fn replication(replication: &Replication) -> String {
     out
 }
 
-/// Returns the `CREATE TABLE` statement for a table, with a keyspace-qualified name.
+/// Returns the `CREATE TABLE` statement for a table, on one line and with a keyspace-qualified name.
 pub fn table(def: &TableDef) -> String {
-    create_table("CREATE TABLE", def)
+    create_table("CREATE TABLE", def, None)
 }
 
-fn create_table(create: &str, def: &TableDef) -> String {
+/// Returns the `CREATE TABLE` statement to store with a table's data. Cells are stored under column ids, so
+/// if `ALTER TABLE` has left other ids than a new table would get, the option `storage_layout` lists them.
+pub fn stored_table(def: &TableDef) -> String {
+    let fresh = Columns::new(declared(def).map(|column| (&column.name, column.ty.clone(), column.kind)));
+    let layout = (fresh.as_ref() != Ok(&def.columns)).then(|| {
+        let ids: Vec<_> = def.columns().iter().map(|column| column.id.to_string()).collect();
+        format!(
+            "storage_layout = {{'column_ids': '{}', 'last_column_id': {}, 'values': '{}'}}",
+            ids.join(" "),
+            def.columns.last_id(),
+            if def.value_kind == ValueKind::Plain { "plain" } else { "rows" }
+        )
+    });
+    create_table("CREATE TABLE", def, layout)
+}
+
+/// Returns the `CREATE TABLE` statement for a table in Cassandra's layout, with all of Cassandra's options.
+pub fn cassandra_table(def: &TableDef) -> String {
+    let options = cassandra_options(def).into_iter().map(|(name, value)| option(name, &value));
     format!(
-        "{create} {} ({} {} PRIMARY KEY{}) WITH conflicts = '{}' AND {};",
+        "CREATE TABLE {} (\n    {}\n) WITH {};",
         name_of(def),
-        Quoted(&def.partition_key()[0].name),
-        def.partition_key()[0].ty.name(),
-        value_columns(def),
-        def.conflicts.name(),
-        table_options(def)
+        column_list(def, def.columns().iter()).join(",\n    "),
+        fixed_options(def).chain(options).collect::<Vec<_>>().join("\n    AND ")
     )
 }
 
-/// Formats the value column definitions, each preceded by a comma.
-fn value_columns(def: &TableDef) -> String {
-    def.value_columns()
-        .map(|dunlin_types::schema::ColumnDef { name, ty: of, .. }| {
-            format!(", {} {}", Quoted(name), of.name())
-        })
-        .collect()
+fn create_table(create: &str, def: &TableDef, layout: Option<String>) -> String {
+    let options: Vec<_> = fixed_options(def).chain([table_options(def)]).chain(layout).collect();
+    format!(
+        "{create} {} ({}) WITH {};",
+        name_of(def),
+        column_list(def, declared(def)).join(", "),
+        options.join(" AND ")
+    )
+}
+
+/// Returns the primary key columns, and then the others in the order in which they were declared.
+fn declared(def: &TableDef) -> impl Iterator<Item = &ColumnDef> {
+    def.primary_key().iter().chain(def.value_columns())
+}
+
+fn column(column: &ColumnDef) -> String {
+    let is_static = column.kind == ColumnKind::Static;
+    ColumnSpec { name: column.name.clone(), type_name: column.ty.to_string(), is_static }.to_string()
+}
+
+/// Formats the definitions of `columns`, which start with the primary key, and the `PRIMARY KEY` itself.
+fn column_list<'a>(def: &TableDef, columns: impl Iterator<Item = &'a ColumnDef>) -> Vec<String> {
+    let mut items: Vec<String> = columns.map(column).collect();
+    let names = |columns: &[ColumnDef]| columns.iter().map(|column| column.name.clone()).collect();
+    match def.primary_key() {
+        [_] => items[0].push_str(" PRIMARY KEY"),
+        _ => items.push(
+            PrimaryKey { partition: names(def.partition_key()), clustering: names(def.clustering()) }
+                .to_string(),
+        ),
+    }
+    items
 }
 
 fn name_of(def: &TableDef) -> TableName {
     TableName { keyspace: Some(def.keyspace.clone()), table: def.name.clone() }
 }
 
+fn clustering_order(def: &TableDef) -> String {
+    let columns = def.clustering().iter().filter_map(|column| match column.kind {
+        ColumnKind::Clustering(order) => Some(format!("{} {}", Quoted(&column.name), order.name())),
+        _ => None,
+    });
+    format!("({})", columns.collect::<Vec<_>>().join(", "))
+}
+
+/// Formats the table options that `ALTER TABLE` cannot change.
+fn fixed_options(def: &TableDef) -> impl Iterator<Item = String> {
+    let order = def.is_clustered().then(|| format!("CLUSTERING ORDER BY {}", clustering_order(def)));
+    order.into_iter().chain([format!("conflicts = '{}'", def.conflicts.name())])
+}
+
 /// Formats the table options that `ALTER TABLE` can change.
 fn table_options(def: &TableDef) -> String {
-    format!(
-        "default_time_to_live = {} AND gc_grace_seconds = {} AND compaction = '{}' AND compression = '{}' \
-         AND speculative_retry = {} AND comment = {}",
-        def.default_time_to_live_s,
-        def.gc_grace_s,
-        def.compaction.name(),
-        def.compression.name(),
-        quote_string(&def.speculative_retry),
-        quote_string(&def.comment)
-    )
+    let own = [
+        ("default_time_to_live", def.default_time_to_live_s.to_string()),
+        ("gc_grace_seconds", def.gc_grace_s.to_string()),
+        ("compaction", def.compaction.name().to_owned()),
+        ("compression", def.compression.name().to_owned()),
+        ("speculative_retry", def.speculative_retry.clone()),
+        ("comment", def.comment.clone()),
+    ];
+    let own = own.into_iter().filter(|(name, _)| !def.kept_options.contains_key(*name));
+    let own = own.map(|(name, text)| option(name, &KeptOption::Scalar(text)));
+    let kept = def.kept_options.iter().map(|(name, value)| option(name, value));
+    own.chain(kept).collect::<Vec<_>>().join(" AND ")
+}
+
+/// Formats `name = value`.
+fn option(name: &str, value: &KeptOption) -> String {
+    let is_free_text = matches!(name, "comment" | "memtable");
+    match value {
+        KeptOption::Scalar(text)
+            if !is_free_text && (text.parse::<f64>().is_ok() || text.parse::<bool>().is_ok()) =>
+        {
+            format!("{name} = {text}")
+        }
+        KeptOption::Scalar(text) => format!("{name} = {}", quote_string(text)),
+        KeptOption::Map(entries) => {
+            let entries =
+                entries.iter().map(|(key, text)| format!("{}: {}", quote_string(key), quote_string(text)));
+            format!("{name} = {{{}}}", entries.collect::<Vec<_>>().join(", "))
+        }
+    }
 }
 
 /// Lists the differences between an existing table and a requested one, each as `OPTION is EXISTING, not
 /// REQUESTED`.
 pub fn table_differences(existing: &TableDef, requested: &TableDef) -> Vec<String> {
-    let column = |name: &str, kind: &str| format!("{} {kind}", Quoted(name));
+    let list =
+        |columns: &[ColumnDef]| format!("({})", columns.iter().map(column).collect::<Vec<_>>().join(", "));
     let of = |def: &TableDef| {
         [
-            ("its key column", column(&def.partition_key()[0].name, def.partition_key()[0].ty.name())),
-            ("its value column list", value_columns(def).trim_start_matches(", ").to_owned()),
+            ("its primary key", list(def.primary_key())),
+            ("its clustering order", clustering_order(def)),
+            ("its value column list", list(&def.columns()[def.primary_key().len()..])),
             ("conflicts", def.conflicts.name().to_owned()),
             ("default_time_to_live", def.default_time_to_live_s.to_string()),
             ("gc_grace_seconds", def.gc_grace_s.to_string()),
@@ -139,7 +223,7 @@ pub fn keyspace_and_tables(schema: &Schema, name: &str) -> Vec<String> {
     }
     for def in schema.tables().filter(|def| def.keyspace == name) {
         if is_default_table(def) {
-            statements.push(create_table("CREATE TABLE IF NOT EXISTS", def));
+            statements.push(create_table("CREATE TABLE IF NOT EXISTS", def, None));
             statements.push(format!("ALTER TABLE {} WITH {};", name_of(def), table_options(def)));
         } else {
             statements.push(table(def));

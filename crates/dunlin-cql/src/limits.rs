@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Maximum number of options in one `WITH` clause, or of entries in one map literal.
 pub const OPTIONS_MAX: usize = 64;
 /// Maximum number of columns in a `CREATE TABLE` or `INSERT`, including the key.
-pub const COLUMNS_MAX: usize = 64;
+pub const COLUMNS_MAX: usize = dunlin_types::schema::COLUMNS_MAX;
 /// Maximum number of items in one `SELECT`.
 pub const SELECT_ITEMS_MAX: usize = 64;
 /// Maximum nesting depth of `<...>` in a column type.
@@ -18,8 +18,10 @@ pub const ARGUMENTS_MAX: usize = 256;
 pub const MARKERS_MAX: usize = 65_535;
 /// Maximum total size of the values that functions or `SELECT JSON` compute for one row, in bytes.
 pub const COMPUTED_ROW_BYTES_MAX: usize = 64 << 20;
-/// Maximum length of a keyspace, table or column name, in bytes.
+/// Maximum length of a keyspace or table name, in bytes.
 pub const NAME_BYTES_MAX: usize = 48;
+/// Maximum length of a column name, in bytes.
+pub const COLUMN_NAME_BYTES_MAX: usize = 255;
 /// Maximum length of a password, in bytes.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 /// Maximum length of a table comment, in bytes.

@@ -2,17 +2,18 @@
 //! filled in.
 
 mod read;
+mod schema;
 mod write;
 
 use crate::reply::ReplyCell;
 use crate::system::SystemTable;
-use dunlin_types::schema::KeyspaceDef;
-use dunlin_types::schema::role::{Permission, Resource, RoleDef, Secret};
+use dunlin_types::schema::role::{Permission, Resource, Secret};
 use dunlin_types::{Consistency, Key, TableDef};
 use std::sync::Arc;
 
 pub(crate) use read::narrow;
 pub use read::{PartitionKeys, Partitions, SelectOperation, SiblingRows, TokenBounds};
+pub use schema::{ColumnChange, RoleChange, SchemaChange, SetRole};
 pub use write::{BatchOperation, WriteOperation, WriteOrigin};
 
 /// Validated statement, ready for execution.
@@ -132,94 +133,6 @@ pub struct SystemSelect {
     pub filter: Option<(usize, Vec<String>)>,
     /// Maximum number of rows.
     pub limit: Option<u64>,
-}
-
-/// Planned change to a keyspace, table or role.
-#[derive(Debug, Clone, PartialEq)]
-pub enum SchemaChange {
-    /// Creates a keyspace.
-    CreateKeyspace(KeyspaceDef),
-    /// Alters a keyspace.
-    AlterKeyspace {
-        /// Keyspace definition at planning time.
-        from: KeyspaceDef,
-        /// Requested keyspace definition.
-        to: KeyspaceDef,
-        /// Whether the statement sets `replication`. Setting it to the previous value cancels a replication
-        /// change in progress.
-        sets_replication: bool,
-    },
-    /// Drops a keyspace and its tables.
-    DropKeyspace(String),
-    /// Creates a table. Its id is 0; the code that applies the change generates the real id.
-    CreateTable(TableDef),
-    /// Alters a table, keeping its current id.
-    AlterTable {
-        /// Table definition at planning time.
-        from: Arc<TableDef>,
-        /// Requested table definition.
-        to: TableDef,
-    },
-    /// Drops a table.
-    DropTable(Arc<TableDef>),
-    /// Truncates a table by giving the same definition a new id.
-    Truncate(Arc<TableDef>),
-    /// Changes a role.
-    Role(RoleChange),
-    /// Creation of a keyspace or table by the named role, which receives all permissions on it.
-    CreatedBy(String, Box<SchemaChange>),
-}
-
-impl SchemaChange {
-    /// Returns the underlying change, without the creating role.
-    pub fn inner(&self) -> &SchemaChange {
-        match self {
-            SchemaChange::CreatedBy(_, change) => change.inner(),
-            change => change,
-        }
-    }
-}
-
-/// Planned change to a role or its permissions.
-#[derive(Debug, Clone, PartialEq)]
-pub enum RoleChange {
-    /// Creates or alters a role.
-    Set(SetRole),
-    /// Drops a role.
-    Drop(String),
-    /// Restores a role from a backup, with its password hash and all grants, in one step. The role gets a new
-    /// id.
-    Restore(RoleDef),
-    /// Grants or revokes permissions.
-    Grant {
-        /// `true` for `GRANT`, `false` for `REVOKE`.
-        is_grant: bool,
-        /// Permissions to grant or revoke.
-        permissions: Vec<Permission>,
-        /// Resource that the permissions apply to.
-        on: Resource,
-        /// Role that gains or loses the permissions.
-        role: String,
-    },
-}
-
-/// Role attributes set by `CREATE ROLE` or `ALTER ROLE`. Omitted attributes stay unchanged, or are off for a
-/// new role.
-#[derive(Debug, Clone, PartialEq, Default)]
-pub struct SetRole {
-    /// Role name.
-    pub name: String,
-    /// `true` to create the role, `false` to alter it.
-    pub is_new: bool,
-    /// Hash of the role's new password.
-    pub password: Option<Secret>,
-    /// Whether the role may log in.
-    pub login: Option<bool>,
-    /// Whether the role has all permissions.
-    pub superuser: Option<bool>,
-    /// Name and password hash of the role making the change. The change fails if that role's password has
-    /// changed since.
-    pub requested_by: Option<(String, Secret)>,
 }
 
 /// Resolved target of a `DESCRIBE` statement.

@@ -52,17 +52,7 @@ pub fn plan(statement: Statement, schema: &Schema, session: &SessionState) -> Re
             PreparedStatement::new(statement, schema, session)?.bind(&[], schema, session)
         }
         Statement::Explain(statement) => lookup.explain(statement),
-        Statement::CreateKeyspace { if_not_exists, name, options } => {
-            lookup.create_keyspace(if_not_exists, name, options)
-        }
-        Statement::AlterKeyspace { name, options } => lookup.alter_keyspace(&name, options),
-        Statement::DropKeyspace { if_exists, name } => lookup.drop_keyspace(if_exists, name),
-        Statement::CreateTable { if_not_exists, table, columns, primary_key, options } => {
-            lookup.create_table(if_not_exists, table, columns, primary_key, options)
-        }
-        Statement::AlterTable { table, options } => lookup.alter_table(&table, options),
-        Statement::DropTable { if_exists, table } => lookup.drop_table(if_exists, &table),
-        Statement::Truncate { table } => lookup.truncate(&table),
+        Statement::Schema(statement) => lookup.schema_statement(statement),
         Statement::Use { keyspace } => {
             if keyspace != system_tables::KEYSPACE {
                 lookup.keyspace(&keyspace)?;

@@ -2,6 +2,7 @@
 
 mod data;
 mod role;
+mod schema;
 
 use crate::literal::write_string;
 use crate::name::Quoted;
@@ -11,43 +12,7 @@ use std::fmt::{Display, Formatter, Result};
 impl Display for Statement {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            Statement::CreateKeyspace { if_not_exists, name, options } => {
-                write!(f, "CREATE KEYSPACE {}{}", not_exists(*if_not_exists), Quoted(name))?;
-                write_with(f, options)
-            }
-            Statement::AlterKeyspace { name, options } => {
-                write!(f, "ALTER KEYSPACE {}", Quoted(name))?;
-                write_with(f, options)
-            }
-            Statement::DropKeyspace { if_exists, name } => {
-                write!(f, "DROP KEYSPACE {}{}", exists(*if_exists), Quoted(name))
-            }
-            Statement::CreateTable { if_not_exists, table, columns, primary_key, options } => {
-                write!(f, "CREATE TABLE {}{table} (", not_exists(*if_not_exists))?;
-                let mut separator = "";
-                for column in columns {
-                    write!(f, "{separator}{} {}", Quoted(&column.name), column.type_name)?;
-                    if column.primary_key {
-                        f.write_str(" PRIMARY KEY")?;
-                    }
-                    separator = ", ";
-                }
-                if !primary_key.is_empty() {
-                    write!(f, "{separator}PRIMARY KEY (")?;
-                    write_names(f, primary_key)?;
-                    f.write_str(")")?;
-                }
-                f.write_str(")")?;
-                write_with(f, options)
-            }
-            Statement::AlterTable { table, options } => {
-                write!(f, "ALTER TABLE {table}")?;
-                write_with(f, options)
-            }
-            Statement::DropTable { if_exists, table } => {
-                write!(f, "DROP TABLE {}{table}", exists(*if_exists))
-            }
-            Statement::Truncate { table } => write!(f, "TRUNCATE {table}"),
+            Statement::Schema(statement) => statement.fmt(f),
             Statement::Role(role) => role.fmt(f),
             Statement::Use { keyspace } => write!(f, "USE {}", Quoted(keyspace)),
             Statement::Write(write) => write.fmt(f),

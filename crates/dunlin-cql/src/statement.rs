@@ -5,6 +5,7 @@
 mod data;
 mod option;
 mod role;
+mod schema;
 
 use crate::name::TableName;
 use dunlin_types::Consistency;
@@ -14,65 +15,13 @@ pub use data::{
 };
 pub use option::{OptionValue, WithOption};
 pub use role::{RoleStatement, Scope};
+pub use schema::{ColumnSpec, CreateTable, PrimaryKey, SchemaStatement, TableAlteration};
 
 /// Parsed CQL statement, not yet validated against the schema.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Statement {
-    /// `CREATE KEYSPACE`.
-    CreateKeyspace {
-        /// `IF NOT EXISTS`: do nothing if the keyspace exists.
-        if_not_exists: bool,
-        /// Keyspace name.
-        name: String,
-        /// `WITH ...`.
-        options: Vec<WithOption>,
-    },
-    /// `ALTER KEYSPACE`.
-    AlterKeyspace {
-        /// Keyspace name.
-        name: String,
-        /// `WITH ...`.
-        options: Vec<WithOption>,
-    },
-    /// `DROP KEYSPACE`.
-    DropKeyspace {
-        /// `IF EXISTS`: do nothing if the keyspace does not exist.
-        if_exists: bool,
-        /// Keyspace name.
-        name: String,
-    },
-    /// `CREATE TABLE`.
-    CreateTable {
-        /// `IF NOT EXISTS`: do nothing if the table exists.
-        if_not_exists: bool,
-        /// Table name.
-        table: TableName,
-        /// Column definitions, in statement order.
-        columns: Vec<ColumnSpec>,
-        /// Columns of a separate `PRIMARY KEY (...)` clause, flattened; empty if there is no such clause.
-        primary_key: Vec<String>,
-        /// `WITH ...`.
-        options: Vec<WithOption>,
-    },
-    /// `ALTER TABLE`.
-    AlterTable {
-        /// Table name.
-        table: TableName,
-        /// `WITH ...`.
-        options: Vec<WithOption>,
-    },
-    /// `DROP TABLE`.
-    DropTable {
-        /// `IF EXISTS`: do nothing if the table does not exist.
-        if_exists: bool,
-        /// Table name.
-        table: TableName,
-    },
-    /// `TRUNCATE`.
-    Truncate {
-        /// Table name.
-        table: TableName,
-    },
+    /// Statement that changes a keyspace or table.
+    Schema(SchemaStatement),
     /// Role or permission statement.
     Role(RoleStatement),
     /// `USE`.
@@ -122,17 +71,6 @@ pub enum Statement {
     Help(Option<String>),
     /// `QUIT` or `EXIT`.
     Quit,
-}
-
-/// Column definition in `CREATE TABLE`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ColumnSpec {
-    /// Column name.
-    pub name: String,
-    /// Type as written, in lower case and without whitespace.
-    pub type_name: String,
-    /// Whether the definition has an inline `PRIMARY KEY`.
-    pub primary_key: bool,
 }
 
 /// Parsed `DESCRIBE` statement.

@@ -161,6 +161,8 @@ pub enum NativeErrorKind {
     Unauthorized,
     /// The statement is syntactically correct but invalid.
     Invalid,
+    /// An option of a keyspace or table has an invalid value.
+    Config,
     /// The keyspace or table already exists.
     AlreadyExists {
         /// Name of the keyspace.
@@ -207,6 +209,7 @@ impl NativeErrorKind {
             NativeErrorKind::Syntax => 0x2000,
             NativeErrorKind::Unauthorized => 0x2100,
             NativeErrorKind::Invalid => 0x2200,
+            NativeErrorKind::Config => 0x2300,
             NativeErrorKind::AlreadyExists { .. } => 0x2400,
             NativeErrorKind::Unprepared(_) => 0x2500,
         }

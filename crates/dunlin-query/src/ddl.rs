@@ -5,7 +5,7 @@ use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
 use crate::result::QueryResult;
 use crate::services::ClientServices;
-use dunlin_cluster::schema::too_few_nodes;
+use dunlin_cluster::schema::{expand_replication, too_few_nodes};
 use dunlin_cql::operation::{RoleChange, SchemaChange, SetRole};
 use dunlin_types::ErrorCode;
 use dunlin_types::schema::role::Secret;
@@ -47,10 +47,14 @@ fn with_creator(login: Option<&AuthenticatedUser>, change: SchemaChange) -> Sche
 pub(crate) async fn change_schema(
     services: &ClientServices,
     login: Option<&AuthenticatedUser>,
-    change: SchemaChange,
+    mut change: SchemaChange,
     if_needed: bool,
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryResult, QueryError> {
+    if let Some(layout) = services.view().newest_layout() {
+        expand_replication(&mut change, layout)
+            .map_err(|message| QueryError::not_applied(ErrorCode::Config, message))?;
+    }
     let change = with_creator(login, change);
     let replication_warnings = match change.inner() {
         SchemaChange::CreateKeyspace(def) | SchemaChange::AlterKeyspace { to: def, .. } => {

@@ -66,6 +66,8 @@ codes! {
     TooLarge = "TOO_LARGE",
     /// Internal server error, caused by a bug.
     Internal = "INTERNAL",
+    /// An option of a keyspace or table has an invalid value.
+    Config = "CONFIG",
     /// A function or operator failed on its arguments, as in a division by zero; nothing was applied.
     FunctionFailure = "FUNCTION_FAILURE",
 }

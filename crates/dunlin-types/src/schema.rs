@@ -234,6 +234,12 @@ impl Schema {
             .flat_map(|(keyspace, tables)| tables.keys().map(move |name| (keyspace.as_str(), name.as_str())))
     }
 
+    /// Returns whether [`TableDef::has_legacy_form`] holds for all tables of this schema or delta.
+    pub fn has_legacy_form(&self) -> bool {
+        let registers = self.tables.values().flat_map(BTreeMap::values);
+        registers.filter_map(|register| register.value.as_deref()).all(TableDef::has_legacy_form)
+    }
+
     /// Returns a schema delta with only the definitions that were set or dropped after `version`.
     pub fn since(&self, version: SchemaStamp) -> Schema {
         let mut delta = Schema {

@@ -34,21 +34,12 @@ impl StatementClass {
             Statement::Login { .. } => Some("LOGIN"),
             _ => None,
         };
-        let changes_schema = matches!(
-            statement,
-            Statement::CreateKeyspace { .. }
-                | Statement::AlterKeyspace { .. }
-                | Statement::DropKeyspace { .. }
-                | Statement::CreateTable { .. }
-                | Statement::AlterTable { .. }
-                | Statement::DropTable { .. }
-        );
+        let changes_schema = matches!(statement, Statement::Schema(_));
         let changes = changes_schema
             || matches!(
                 statement,
                 Statement::Write(_)
                     | Statement::Batch { .. }
-                    | Statement::Truncate { .. }
                     | Statement::Role(
                         RoleStatement::Create { .. }
                             | RoleStatement::Alter { .. }

@@ -13,6 +13,7 @@ use crate::copy::{self, CopyDirection, CopyProgress, CopyStatement, Source};
 use anyhow::{Context, bail};
 use dunlin_client::{ErrorReply, TableName, TableSchema};
 use dunlin_cql::Statement;
+use dunlin_cql::statement::{CreateTable, SchemaStatement};
 use dunlin_terminal::{ProgressReporter, StdoutError, errln, explain, outln, printable};
 use serde_json::json;
 use std::io::IsTerminal;
@@ -154,7 +155,9 @@ async fn schema(
 ) -> anyhow::Result<TableSchema> {
     let described = query_with_retry(session, &format!("DESCRIBE TABLE {table}"), copy_progress).await?;
     let text: Vec<&str> = described.rows.iter().filter_map(|row| row.last()?.as_deref()).collect();
-    let Ok(Statement::CreateTable { table: qualified, .. }) = dunlin_cql::parse(&text.join("\n")) else {
+    let Ok(Statement::Schema(SchemaStatement::CreateTable(CreateTable { table: qualified, .. }))) =
+        dunlin_cql::parse(&text.join("\n"))
+    else {
         bail!("cannot parse the definition of {table} returned by the node");
     };
     let listed = query_with_retry(session, &TableSchema::query(&qualified), copy_progress).await?;

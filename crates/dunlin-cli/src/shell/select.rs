@@ -12,6 +12,7 @@ use crate::args::RowFormat;
 use crate::output::CellType;
 use dunlin_cql::Statement;
 use dunlin_cql::statement::{Bindable, SelectStatement};
+use dunlin_cql::statement::{CreateTable, SchemaStatement};
 use dunlin_cql::term::Term;
 use dunlin_terminal::errln;
 use std::time::Instant;
@@ -111,7 +112,9 @@ impl ShellState {
             Err(outcome) => return Err(outcome),
         };
         let text = reply.rows.first().and_then(|row| row.first()?.as_deref()).unwrap_or_default();
-        let Ok(Statement::CreateTable { columns, .. }) = dunlin_cql::parse(text) else {
+        let Ok(Statement::Schema(SchemaStatement::CreateTable(CreateTable { columns, .. }))) =
+            dunlin_cql::parse(text)
+        else {
             return Ok(Vec::new());
         };
         let of = |name: &str| {

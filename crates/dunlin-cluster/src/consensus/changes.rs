@@ -62,7 +62,7 @@ impl SchemaChanges {
     ) -> Result<Vec<String>, Box<ClusterError>> {
         let view = self.core.views.load();
         schema::check_data_centers(&view.schema, &change, &view.layouts)
-            .map_err(|message| schema_error(ErrorCode::Invalid, message))?;
+            .map_err(|message| schema_error(ErrorCode::Config, message))?;
         match change {
             SchemaChange::AlterKeyspace { from, to, sets_replication: true }
                 if from.replication != to.replication || self.is_altering(&from) =>

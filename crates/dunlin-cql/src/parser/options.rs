@@ -19,11 +19,6 @@ impl StatementParser<'_> {
                 return Err(self.error(format!("more than {} options", limits::OPTIONS_MAX)));
             }
             let name = self.name(ExpectedSyntax::Option)?;
-            if name == "clustering" && self.is_unlisted_keyword("ORDER") {
-                return Err(
-                    self.error("CLUSTERING ORDER is not supported: tables have no clustering columns")
-                );
-            }
             self.expect_symbol("=")?;
             let value = self.option_value()?;
             options.push(WithOption { name, value });
@@ -33,7 +28,7 @@ impl StatementParser<'_> {
         }
     }
 
-    fn option_value(&mut self) -> ParseResult<OptionValue> {
+    pub(super) fn option_value(&mut self) -> ParseResult<OptionValue> {
         if !self.accept_symbol("{")? {
             return self.literal().map(OptionValue::Literal);
         }

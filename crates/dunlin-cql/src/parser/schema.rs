@@ -1,55 +1,184 @@
 //! Parsing of `CREATE`, `ALTER`, `DROP` and `TRUNCATE`.
 
 use super::{ParseResult, StatementParser};
-use crate::limits;
-use crate::name::TableName;
-use crate::statement::{ColumnSpec, Statement};
+use crate::lexer::TokenKind;
+use crate::limits::{self, COLUMNS_MAX, OPTIONS_MAX};
+use crate::statement::{
+    ColumnSpec, CreateTable, PrimaryKey, SchemaStatement, Statement, TableAlteration, WithOption,
+};
 use crate::syntax::ExpectedSyntax;
+use dunlin_types::schema::SortOrder;
+
+/// Keywords after `CREATE`, `ALTER` or `DROP` that start an unsupported statement, with the missing feature.
+const UNSUPPORTED_OBJECTS: [(&str, &str); 9] = [
+    ("INDEX", "secondary indexes"),
+    ("CUSTOM", "secondary indexes"),
+    ("TYPE", "user-defined types"),
+    ("MATERIALIZED", "materialized views"),
+    ("FUNCTION", "user-defined functions"),
+    ("AGGREGATE", "user-defined aggregates"),
+    ("OR", "user-defined functions and aggregates"),
+    ("TRIGGER", "triggers"),
+    ("USER", "USER statements (use ROLE)"),
+];
+
+/// Kind of object that a `CREATE`, `ALTER` or `DROP` names.
+enum ObjectKind {
+    Keyspace,
+    Role,
+    Table,
+}
 
 impl StatementParser<'_> {
     pub(super) fn create(&mut self) -> ParseResult<Statement> {
+        Ok(Statement::Schema(match self.object_kind()? {
+            ObjectKind::Role => return self.create_role(),
+            ObjectKind::Table => SchemaStatement::CreateTable(self.create_table()?),
+            ObjectKind::Keyspace => {
+                let (if_not_exists, name) = (self.if_not_exists()?, self.name(ExpectedSyntax::Keyspace)?);
+                self.expect_keyword("WITH")?;
+                SchemaStatement::CreateKeyspace { if_not_exists, name, options: self.with_options()? }
+            }
+        }))
+    }
+
+    pub(super) fn alter(&mut self) -> ParseResult<Statement> {
+        Ok(Statement::Schema(match self.object_kind()? {
+            ObjectKind::Role => return self.alter_role(),
+            ObjectKind::Table => {
+                let (if_exists, table) = (self.if_exists()?, self.table()?);
+                SchemaStatement::AlterTable { if_exists, table, alteration: self.alteration()? }
+            }
+            ObjectKind::Keyspace => {
+                let (if_exists, name) = (self.if_exists()?, self.name(ExpectedSyntax::Keyspace)?);
+                self.expect_keyword("WITH")?;
+                SchemaStatement::AlterKeyspace { if_exists, name, options: self.with_options()? }
+            }
+        }))
+    }
+
+    pub(super) fn drop(&mut self) -> ParseResult<Statement> {
+        Ok(Statement::Schema(match self.object_kind()? {
+            ObjectKind::Role => return self.drop_role(),
+            ObjectKind::Table => {
+                SchemaStatement::DropTable { if_exists: self.if_exists()?, table: self.table()? }
+            }
+            ObjectKind::Keyspace => SchemaStatement::DropKeyspace {
+                if_exists: self.if_exists()?,
+                name: self.name(ExpectedSyntax::Keyspace)?,
+            },
+        }))
+    }
+
+    pub(super) fn truncate(&mut self) -> ParseResult<Statement> {
         self.advance()?;
-        if self.accept_keyword("KEYSPACE")? {
-            let if_not_exists = self.if_not_exists()?;
-            let name = self.name(ExpectedSyntax::Keyspace)?;
-            self.expect_keyword("WITH")?;
-            let options = self.with_options()?;
-            return Ok(Statement::CreateKeyspace { if_not_exists, name, options });
+        self.accept_either("TABLE", "COLUMNFAMILY")?;
+        Ok(Statement::Schema(SchemaStatement::Truncate { table: self.table()? }))
+    }
+
+    /// Consumes the statement's first keyword and the kind of object after it.
+    fn object_kind(&mut self) -> ParseResult<ObjectKind> {
+        self.advance()?;
+        if self.accept_either("KEYSPACE", "SCHEMA")? {
+            return Ok(ObjectKind::Keyspace);
         }
         if self.accept_keyword("ROLE")? {
-            return self.create_role();
+            return Ok(ObjectKind::Role);
         }
-        self.expect_keyword("TABLE")?;
-        let if_not_exists = self.if_not_exists()?;
-        let table = self.table()?;
-        self.create_table(if_not_exists, table)
+        if self.accept_either("TABLE", "COLUMNFAMILY")? {
+            return Ok(ObjectKind::Table);
+        }
+        match UNSUPPORTED_OBJECTS.iter().find(|(keyword, _)| self.is_unlisted_keyword(keyword)) {
+            Some((_, features)) => Err(self.unsupported(features)),
+            None => self.fail(ExpectedSyntax::Keyword("TABLE")),
+        }
     }
 
-    fn create_table(&mut self, if_not_exists: bool, table: TableName) -> ParseResult<Statement> {
+    /// Accepts `keyword` or its old `synonym`, which errors and completions do not list.
+    pub(super) fn accept_either(
+        &mut self,
+        keyword: &'static str,
+        synonym: &'static str,
+    ) -> ParseResult<bool> {
+        self.accept_keyword(if self.is_unlisted_keyword(synonym) { synonym } else { keyword })
+    }
+
+    fn create_table(&mut self) -> ParseResult<CreateTable> {
+        let mut create = CreateTable {
+            if_not_exists: self.if_not_exists()?,
+            table: self.table()?,
+            columns: Vec::new(),
+            primary_keys: Vec::new(),
+            clustering_order: Vec::new(),
+            options: Vec::new(),
+        };
         self.expect_symbol("(")?;
-        let mut primary_key = Vec::new();
-        let items = self.list(limits::COLUMNS_MAX, "columns", |parser| {
-            if parser.accept_keyword("PRIMARY")? {
-                parser.expect_keyword("KEY")?;
-                primary_key.append(&mut parser.primary_key()?);
-                return Ok(None);
-            }
-            parser.column().map(Some)
-        })?;
-        let columns = items.into_iter().flatten().collect();
-        let options = if self.accept_keyword("WITH")? { self.with_options()? } else { Vec::new() };
-        Ok(Statement::CreateTable { if_not_exists, table, columns, primary_key, options })
+        // One more item than columns, for the PRIMARY KEY clause.
+        self.list(COLUMNS_MAX + 1, "column and key definitions", |parser| parser.table_item(&mut create))?;
+        let mut keyword = "WITH";
+        while self.accept_keyword(keyword)? {
+            self.table_option(&mut create)?;
+            keyword = "AND";
+        }
+        Ok(create)
     }
 
-    fn column(&mut self) -> ParseResult<ColumnSpec> {
+    /// Parses a column definition, a `PRIMARY KEY` clause, or the empty item after a stray comma.
+    fn table_item(&mut self, create: &mut CreateTable) -> ParseResult<()> {
+        if self.accept_keyword("PRIMARY")? {
+            self.expect_keyword("KEY")?;
+            create.primary_keys.push(self.primary_key()?);
+        } else if create.columns.is_empty() || !matches!(self.current.kind, TokenKind::Symbol("," | ")")) {
+            let column = self.column_definition()?;
+            if self.accept_keyword("PRIMARY")? {
+                self.expect_keyword("KEY")?;
+                create
+                    .primary_keys
+                    .push(PrimaryKey { partition: vec![column.name.clone()], clustering: Vec::new() });
+            }
+            create.columns.push(column);
+        }
+        Ok(())
+    }
+
+    fn table_option(&mut self, create: &mut CreateTable) -> ParseResult<()> {
+        if create.options.len() == OPTIONS_MAX {
+            return Err(self.error(format!("more than {OPTIONS_MAX} options")));
+        }
+        if self.is_unlisted_keyword("COMPACT") {
+            return Err(self.unsupported("COMPACT STORAGE tables"));
+        }
+        if create.clustering_order.is_empty() && self.accept_keyword("CLUSTERING")? {
+            self.expect_keyword("ORDER")?;
+            self.expect_keyword("BY")?;
+            self.expect_symbol("(")?;
+            create.clustering_order = self.list(COLUMNS_MAX, "columns", Self::clustering_order)?;
+            return Ok(());
+        }
+        let name = self.name(ExpectedSyntax::Option)?;
+        self.expect_symbol("=")?;
+        create.options.push(WithOption { name, value: self.option_value()? });
+        Ok(())
+    }
+
+    fn clustering_order(&mut self) -> ParseResult<(String, SortOrder)> {
+        let name = self.name(ExpectedSyntax::Column)?;
+        if self.accept_keyword("ASC")? {
+            return Ok((name, SortOrder::Ascending));
+        }
+        self.expect_keyword("DESC")?;
+        Ok((name, SortOrder::Descending))
+    }
+
+    fn column_definition(&mut self) -> ParseResult<ColumnSpec> {
         let name = self.name(ExpectedSyntax::Column)?;
         let mut type_name = String::new();
         self.column_type(&mut type_name, 0)?;
-        let primary_key = self.accept_keyword("PRIMARY")?;
-        if primary_key {
-            self.expect_keyword("KEY")?;
+        let is_static = self.accept_keyword("STATIC")?;
+        if self.is_unlisted_keyword("MASKED") {
+            return Err(self.unsupported("masked columns"));
         }
-        Ok(ColumnSpec { name, type_name, primary_key })
+        Ok(ColumnSpec { name, type_name, is_static })
     }
 
     /// Parses `name` or `name<type, ...>`. Parameterised types are parsed in full so that the planner can
@@ -62,10 +191,15 @@ impl StatementParser<'_> {
         if self.is_unlisted_keyword("SET") {
             self.advance()?;
             out.push_str("set");
+        } else if depth > 0 && matches!(self.current.kind, TokenKind::Integer(_)) {
+            out.push_str(&self.integer()?.to_string());
         } else {
             out.push_str(&self.name(ExpectedSyntax::Type)?);
+            if self.current.kind == TokenKind::Symbol(".") {
+                return Err(self.unsupported("user-defined types"));
+            }
         }
-        if self.current.kind != crate::lexer::TokenKind::Symbol("<") {
+        if self.current.kind != TokenKind::Symbol("<") {
             return Ok(());
         }
         self.advance()?;
@@ -82,52 +216,63 @@ impl StatementParser<'_> {
         }
     }
 
-    /// Parses `(a, b)` or `((a, b), c)` into a flat list of column names.
-    fn primary_key(&mut self) -> ParseResult<Vec<String>> {
+    /// Parses `(a, b)` or `((a, b), c)`.
+    fn primary_key(&mut self) -> ParseResult<PrimaryKey> {
+        let name = |parser: &mut Self| parser.name(ExpectedSyntax::Column);
         self.expect_symbol("(")?;
-        let names = self.list(limits::COLUMNS_MAX, "columns", |parser| {
-            if parser.accept_symbol("(")? {
-                return parser
-                    .list(limits::COLUMNS_MAX, "columns", |parser| parser.name(ExpectedSyntax::Column));
-            }
-            Ok(vec![parser.name(ExpectedSyntax::Column)?])
-        })?;
-        Ok(names.concat())
+        let partition = self.one_or_list(name)?;
+        if self.accept_symbol(",")? {
+            return Ok(PrimaryKey { partition, clustering: self.list(COLUMNS_MAX, "columns", name)? });
+        }
+        self.expect_symbol(")")?;
+        Ok(PrimaryKey { partition, clustering: Vec::new() })
     }
 
-    pub(super) fn alter(&mut self) -> ParseResult<Statement> {
-        self.advance()?;
-        if self.accept_keyword("KEYSPACE")? {
-            let name = self.name(ExpectedSyntax::Keyspace)?;
-            self.expect_keyword("WITH")?;
-            return Ok(Statement::AlterKeyspace { name, options: self.with_options()? });
+    /// Parses `column` or `(column, ...)`.
+    fn one_or_list<T>(&mut self, column: fn(&mut Self) -> ParseResult<T>) -> ParseResult<Vec<T>> {
+        if self.accept_symbol("(")? {
+            self.list(COLUMNS_MAX, "columns", column)
+        } else {
+            Ok(vec![column(self)?])
         }
-        if self.accept_keyword("ROLE")? {
-            return self.alter_role();
-        }
-        self.expect_keyword("TABLE")?;
-        let table = self.table()?;
-        self.expect_keyword("WITH")?;
-        Ok(Statement::AlterTable { table, options: self.with_options()? })
     }
 
-    pub(super) fn drop(&mut self) -> ParseResult<Statement> {
-        self.advance()?;
-        if self.accept_keyword("KEYSPACE")? {
+    fn alteration(&mut self) -> ParseResult<TableAlteration> {
+        if self.accept_keyword("ADD")? {
+            let if_not_exists = self.if_not_exists()?;
+            return Ok(TableAlteration::Add {
+                if_not_exists,
+                columns: self.one_or_list(Self::column_definition)?,
+            });
+        }
+        if self.accept_keyword("DROP")? {
             let if_exists = self.if_exists()?;
-            return Ok(Statement::DropKeyspace { if_exists, name: self.name(ExpectedSyntax::Keyspace)? });
+            let columns = self.one_or_list(|parser| parser.name(ExpectedSyntax::Column))?;
+            if self.is_unlisted_keyword("USING") {
+                return Err(self.unsupported("column drops with USING TIMESTAMP"));
+            }
+            return Ok(TableAlteration::Drop { if_exists, columns });
         }
-        if self.accept_keyword("ROLE")? {
-            return self.drop_role();
+        if self.accept_keyword("RENAME")? {
+            return Ok(TableAlteration::Rename { if_exists: self.if_exists()?, columns: self.renames()? });
         }
-        self.expect_keyword("TABLE")?;
-        let if_exists = self.if_exists()?;
-        Ok(Statement::DropTable { if_exists, table: self.table()? })
+        if self.is_unlisted_keyword("ALTER") {
+            return Err(self.unsupported("changes to the type or mask of a column"));
+        }
+        self.expect_keyword("WITH")?;
+        self.with_options().map(TableAlteration::Options)
     }
 
-    pub(super) fn truncate(&mut self) -> ParseResult<Statement> {
-        self.advance()?;
-        self.accept_keyword("TABLE")?;
-        Ok(Statement::Truncate { table: self.table()? })
+    fn renames(&mut self) -> ParseResult<Vec<(String, String)>> {
+        let mut renames = Vec::new();
+        while renames.len() < OPTIONS_MAX {
+            let from = self.name(ExpectedSyntax::Column)?;
+            self.expect_keyword("TO")?;
+            renames.push((from, self.name(ExpectedSyntax::Column)?));
+            if !self.accept_keyword("AND")? {
+                return Ok(renames);
+            }
+        }
+        Err(self.error(format!("more than {OPTIONS_MAX} columns to rename")))
     }
 }

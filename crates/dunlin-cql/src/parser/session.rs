@@ -96,7 +96,7 @@ impl StatementParser<'_> {
     fn describe(&mut self) -> ParseResult<Statement> {
         let what = if self.accept_keyword("KEYSPACES")? {
             DescribeStatement::Keyspaces
-        } else if self.accept_keyword("TABLES")? {
+        } else if self.accept_either("TABLES", "COLUMNFAMILIES")? {
             DescribeStatement::Tables
         } else if self.accept_keyword("CLUSTER")? {
             DescribeStatement::Cluster
@@ -111,7 +111,7 @@ impl StatementParser<'_> {
                 true => DescribeStatement::CurrentKeyspace,
                 false => DescribeStatement::Keyspace(self.name(ExpectedSyntax::Keyspace)?),
             }
-        } else if self.accept_keyword("TABLE")? {
+        } else if self.accept_either("TABLE", "COLUMNFAMILY")? {
             DescribeStatement::Table(self.table()?)
         } else {
             DescribeStatement::Named(self.table()?)

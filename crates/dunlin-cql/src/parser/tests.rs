@@ -316,35 +316,66 @@ fn options(min: usize) -> BoxedStrategy<Vec<WithOption>> {
 fn column() -> BoxedStrategy<ColumnSpec> {
     let type_name = prop::sample::select(&["text", "uuid", "map<text,list<int>>"][..]);
     (name(), type_name, any::<bool>())
-        .prop_map(|(name, type_name, primary_key)| ColumnSpec {
-            name,
-            type_name: type_name.into(),
-            primary_key,
+        .prop_map(|(name, type_name, is_static)| ColumnSpec { name, type_name: type_name.into(), is_static })
+        .boxed()
+}
+
+fn create_table() -> BoxedStrategy<CreateTable> {
+    use dunlin_types::schema::SortOrder;
+    use prop::collection::vec;
+    let key = (vec(name(), 1..3), vec(name(), 0..3))
+        .prop_map(|(partition, clustering)| PrimaryKey { partition, clustering });
+    let order = (name(), prop_oneof![Just(SortOrder::Ascending), Just(SortOrder::Descending)]);
+    (any::<bool>(), table(), vec(column(), 1..4), vec(key, 0..3), vec(order, 0..3), options(0))
+        .prop_map(|(if_not_exists, table, columns, primary_keys, clustering_order, options)| CreateTable {
+            if_not_exists,
+            table,
+            columns,
+            primary_keys,
+            clustering_order,
+            options,
         })
         .boxed()
 }
 
-fn definition() -> BoxedStrategy<Statement> {
-    let create_table = (
-        any::<bool>(),
-        table(),
-        prop::collection::vec(column(), 1..4),
-        prop::collection::vec(name(), 0..3),
-        options(0),
-    );
+fn alteration() -> BoxedStrategy<TableAlteration> {
+    use prop::collection::vec;
     prop_oneof![
-        (any::<bool>(), name(), options(1)).prop_map(|(if_not_exists, name, options)| {
-            Statement::CreateKeyspace { if_not_exists, name, options }
-        }),
-        (name(), options(1)).prop_map(|(name, options)| Statement::AlterKeyspace { name, options }),
-        (any::<bool>(), name()).prop_map(|(if_exists, name)| Statement::DropKeyspace { if_exists, name }),
-        create_table.prop_map(|(if_not_exists, table, columns, primary_key, options)| {
-            Statement::CreateTable { if_not_exists, table, columns, primary_key, options }
-        }),
-        (table(), options(1)).prop_map(|(table, options)| Statement::AlterTable { table, options }),
-        (any::<bool>(), table()).prop_map(|(if_exists, table)| Statement::DropTable { if_exists, table }),
-        table().prop_map(|table| Statement::Truncate { table }),
+        options(1).prop_map(TableAlteration::Options),
+        (any::<bool>(), vec(column(), 1..3))
+            .prop_map(|(if_not_exists, columns)| TableAlteration::Add { if_not_exists, columns }),
+        (any::<bool>(), vec(name(), 1..3))
+            .prop_map(|(if_exists, columns)| TableAlteration::Drop { if_exists, columns }),
+        (any::<bool>(), vec((name(), name()), 1..3))
+            .prop_map(|(if_exists, columns)| TableAlteration::Rename { if_exists, columns }),
     ]
+    .boxed()
+}
+
+fn definition() -> BoxedStrategy<Statement> {
+    use SchemaStatement as Ddl;
+    prop_oneof![
+        (any::<bool>(), name(), options(1)).prop_map(|(if_not_exists, name, options)| Ddl::CreateKeyspace {
+            if_not_exists,
+            name,
+            options
+        }),
+        (any::<bool>(), name(), options(1)).prop_map(|(if_exists, name, options)| Ddl::AlterKeyspace {
+            if_exists,
+            name,
+            options
+        }),
+        (any::<bool>(), name()).prop_map(|(if_exists, name)| Ddl::DropKeyspace { if_exists, name }),
+        create_table().prop_map(Ddl::CreateTable),
+        (any::<bool>(), table(), alteration()).prop_map(|(if_exists, table, alteration)| Ddl::AlterTable {
+            if_exists,
+            table,
+            alteration
+        }),
+        (any::<bool>(), table()).prop_map(|(if_exists, table)| Ddl::DropTable { if_exists, table }),
+        table().prop_map(|table| Ddl::Truncate { table }),
+    ]
+    .prop_map(Statement::Schema)
     .boxed()
 }
 

@@ -2,12 +2,14 @@
 
 use super::error::{PlanResult, invalid};
 use super::lookup::Planner;
-use super::schema::{already_exists, boolean, change, check_options, text};
+use super::schema::with::check_options;
+use super::schema::{already_exists, change};
 use crate::error::hint;
 use crate::limits::{NAME_BYTES_MAX, PASSWORD_BYTES_MAX};
+use crate::literal::Literal;
 use crate::name::Quoted;
 use crate::operation::{Operation, RoleChange, SchemaChange, SetRole};
-use crate::statement::{RoleStatement, Scope, WithOption};
+use crate::statement::{OptionValue, RoleStatement, Scope, WithOption};
 use dunlin_types::schema::role::{Resource, SUPERUSER, Secret};
 
 const ROLE_OPTIONS: [&str; 3] = ["password", "login", "superuser"];
@@ -115,4 +117,18 @@ fn set_role(name: String, is_new: bool, options: Vec<WithOption>, if_needed: boo
         }
     }
     Ok(Operation::SetRole { role, password, if_needed })
+}
+
+fn boolean(name: &str, value: OptionValue) -> PlanResult<bool> {
+    match value {
+        OptionValue::Literal(Literal::Boolean(b)) => Ok(b),
+        _ => Err(invalid(format!("{name} must be true or false"))),
+    }
+}
+
+fn text(name: &str, value: OptionValue) -> PlanResult<String> {
+    match value {
+        OptionValue::Literal(Literal::Text(text)) => Ok(text),
+        _ => Err(invalid(format!("{name} must be a string in single quotes"))),
+    }
 }

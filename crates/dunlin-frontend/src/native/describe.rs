@@ -58,5 +58,5 @@ fn keyspace(view: &View, name: &str) -> Vec<Vec<String>> {
 }
 
 fn table(def: &dunlin_types::TableDef) -> Vec<String> {
-    vec![def.keyspace.clone(), "table".to_owned(), def.name.clone(), describe::table(def)]
+    vec![def.keyspace.clone(), "table".to_owned(), def.name.clone(), describe::cassandra_table(def)]
 }

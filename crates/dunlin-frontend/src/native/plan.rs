@@ -7,6 +7,7 @@ use super::tables::{VirtualSelect, is_virtual};
 use dunlin_cql::binds::BoundValue;
 use dunlin_cql::operation::{Describe, SchemaChange, WriteOperation};
 use dunlin_cql::statement::Statement as Parsed;
+use dunlin_cql::statement::{CreateTable, SchemaStatement};
 use dunlin_cql::{Operation, PreparedStatement, SessionState, plan};
 use dunlin_native::column::{Column, ColumnSpecs};
 use dunlin_native::request::Parameters;
@@ -98,8 +99,8 @@ fn plan_other(
 /// error.
 fn created_object(statement: &Parsed, keyspace: &str) -> Option<(String, String)> {
     match statement {
-        Parsed::CreateKeyspace { name, .. } => Some((name.clone(), String::new())),
-        Parsed::CreateTable { table, .. } => {
+        Parsed::Schema(SchemaStatement::CreateKeyspace { name, .. }) => Some((name.clone(), String::new())),
+        Parsed::Schema(SchemaStatement::CreateTable(CreateTable { table, .. })) => {
             Some((table.keyspace.as_deref().unwrap_or(keyspace).to_owned(), table.table.clone()))
         }
         _ => None,
@@ -210,6 +211,9 @@ fn schema_change_notice(change: &SchemaChange) -> Option<response::SchemaChangeN
         SchemaChange::DropKeyspace(name) => (SchemaChangeType::Dropped, name, None),
         SchemaChange::CreateTable(def) => (SchemaChangeType::Created, &def.keyspace, Some(&def.name)),
         SchemaChange::AlterTable { to, .. } => (SchemaChangeType::Updated, &to.keyspace, Some(&to.name)),
+        SchemaChange::AlterColumns { table, .. } => {
+            (SchemaChangeType::Updated, &table.keyspace, Some(&table.name))
+        }
         SchemaChange::DropTable(def) => (SchemaChangeType::Dropped, &def.keyspace, Some(&def.name)),
         SchemaChange::Truncate(_) | SchemaChange::Role(_) | SchemaChange::CreatedBy(..) => return None,
     };

@@ -134,6 +134,7 @@ impl ResponseFormat {
         let replies = self.replies(counts);
         let kind = match error.code {
             ErrorCode::Syntax => NativeErrorKind::Syntax,
+            ErrorCode::Config => NativeErrorKind::Config,
             ErrorCode::Invalid | ErrorCode::BadContext | ErrorCode::TooLarge | ErrorCode::TooManySiblings => {
                 NativeErrorKind::Invalid
             }

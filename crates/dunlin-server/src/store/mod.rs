@@ -412,7 +412,7 @@ pub fn table_options(def: &TableDef) -> TableOptions {
             Compaction::Leveled => Strategy::Leveled,
             Compaction::Tiered => Strategy::Tiered,
         },
-        definition: dunlin_cql::describe::table(def),
+        definition: dunlin_cql::describe::stored_table(def),
     }
 }
 

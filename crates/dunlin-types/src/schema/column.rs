@@ -19,6 +19,16 @@ pub enum SortOrder {
     Descending,
 }
 
+impl SortOrder {
+    /// Returns `ASC` or `DESC`.
+    pub fn name(self) -> &'static str {
+        match self {
+            SortOrder::Ascending => "ASC",
+            SortOrder::Descending => "DESC",
+        }
+    }
+}
+
 /// Role of a column in its table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ColumnKind {
@@ -91,16 +101,19 @@ pub enum ColumnError {
     /// All column ids have been used.
     #[error("the table has had {} columns, including dropped ones; create a new table", ColumnId::MAX)]
     IdsExhausted,
+    /// Explicit column ids are missing, repeated or out of range.
+    #[error("each column needs an id of its own, from 1 to the last id")]
+    InvalidIds,
 }
 
 /// The columns of a table. There is at least one partition key column, and names are unique.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(try_from = "ColumnLists")]
+#[serde(try_from = "ColumnList")]
 pub struct Columns {
     /// Current columns in `SELECT *` order.
     live: Vec<ColumnDef>,
-    /// The most recently dropped column of each name.
-    dropped: Vec<ColumnDef>,
+    /// Highest id that the table has ever used.
+    last_id: ColumnId,
     /// Index in `live` at which each kind of column starts.
     #[serde(skip)]
     starts: [usize; 4],
@@ -111,15 +124,15 @@ pub struct Columns {
 
 /// Serialised form of [`Columns`].
 #[derive(Deserialize)]
-struct ColumnLists {
+struct ColumnList {
     live: Vec<ColumnDef>,
-    dropped: Vec<ColumnDef>,
+    last_id: ColumnId,
 }
 
-impl TryFrom<ColumnLists> for Columns {
+impl TryFrom<ColumnList> for Columns {
     type Error = ColumnError;
 
-    fn try_from(ColumnLists { mut live, dropped }: ColumnLists) -> Result<Columns, ColumnError> {
+    fn try_from(ColumnList { mut live, last_id }: ColumnList) -> Result<Columns, ColumnError> {
         if live.len() > COLUMNS_MAX {
             return Err(ColumnError::TooMany);
         }
@@ -131,7 +144,10 @@ impl TryFrom<ColumnLists> for Columns {
         let starts = [0, 1, 2, 3].map(|rank| live.partition_point(|column| column.kind.rank() < rank));
         let mut by_id: Vec<_> = live.iter().map(|column| column.id).zip(0..).collect();
         by_id.sort_unstable();
-        let columns = Columns { live, dropped, starts, by_id };
+        if !by_id.is_sorted_by(|a, b| a.0 < b.0) || by_id.iter().any(|(id, _)| !(1..=last_id).contains(id)) {
+            return Err(ColumnError::InvalidIds);
+        }
+        let columns = Columns { live, last_id, starts, by_id };
         match (columns.partition_key(), columns.clustering(), columns.statics()) {
             ([], ..) => Err(ColumnError::NoPartitionKey),
             (_, [], [first, ..]) => Err(ColumnError::StaticWithoutClustering(first.name.clone())),
@@ -159,7 +175,8 @@ impl Columns {
         let (keys, values): (Vec<_>, Vec<_>) = columns.into_iter().partition(|(.., kind)| kind.is_key());
         let numbered = (1..=ColumnId::MAX).zip(values.into_iter().chain(keys));
         let live = numbered.map(|(id, (name, ty, kind))| ColumnDef { id, name: name.into(), ty, kind });
-        ColumnLists { live: live.collect(), dropped: Vec::new() }.try_into()
+        let live: Vec<_> = live.collect();
+        ColumnList { last_id: live.last().map_or(0, |column| column.id), live }.try_into()
     }
 
     /// Returns these columns and the given static or regular ones, which get unused ids.
@@ -171,16 +188,15 @@ impl Columns {
         &self,
         columns: impl IntoIterator<Item = (String, ColumnType, ColumnKind)>,
     ) -> Result<Columns, ColumnError> {
-        let mut lists = self.lists();
-        let mut id = self.live.iter().chain(&self.dropped).map(|column| column.id).max().unwrap_or(0);
+        let mut list = self.list();
         for (name, ty, kind) in columns {
             if kind.is_key() {
                 return Err(ColumnError::PrimaryKey(name));
             }
-            id = id.checked_add(1).ok_or(ColumnError::IdsExhausted)?;
-            lists.live.push(ColumnDef { id, name, ty, kind });
+            list.last_id = list.last_id.checked_add(1).ok_or(ColumnError::IdsExhausted)?;
+            list.live.push(ColumnDef { id: list.last_id, name, ty, kind });
         }
-        lists.try_into()
+        list.try_into()
     }
 
     /// Returns these columns without the named ones.
@@ -189,18 +205,15 @@ impl Columns {
     ///
     /// Fails if a column does not exist or is part of the primary key.
     pub fn with_dropped<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Result<Columns, ColumnError> {
-        let mut lists = self.lists();
+        let mut list = self.list();
         for name in names {
             let column = self.by_name(name).ok_or_else(|| ColumnError::Unknown(name.to_owned()))?;
             if column.kind.is_key() {
                 return Err(ColumnError::PrimaryKey(name.to_owned()));
             }
-            lists.live.retain(|other| other.id != column.id);
-            // An earlier column of this name has a lower id, so the highest id ever used stays recorded.
-            lists.dropped.retain(|other| other.name != name);
-            lists.dropped.push(column.clone());
+            list.live.retain(|other| other.id != column.id);
         }
-        lists.try_into()
+        list.try_into()
     }
 
     /// Returns these columns with the primary key column `from` renamed.
@@ -209,22 +222,46 @@ impl Columns {
     ///
     /// Fails if there is no primary key column named `from`, or a column is named `to`.
     pub fn with_renamed(&self, from: &str, to: &str) -> Result<Columns, ColumnError> {
-        let mut lists = self.lists();
-        let column = lists.live.iter_mut().find(|column| column.kind.is_key() && column.name == from);
+        let mut list = self.list();
+        let column = list.live.iter_mut().find(|column| column.kind.is_key() && column.name == from);
         to.clone_into(&mut column.ok_or_else(|| ColumnError::Unknown(from.to_owned()))?.name);
         if from == to {
             return Err(ColumnError::Duplicate(to.to_owned()));
         }
-        lists.try_into()
+        list.try_into()
     }
 
-    /// Returns the most recently dropped column of each name, including names that are in use again.
-    pub fn dropped(&self) -> &[ColumnDef] {
-        &self.dropped
+    /// Returns these columns with the given ids, in `SELECT *` order, so that they match existing data.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless there is one distinct id from 1 to `last_id` for each column.
+    pub fn with_ids(&self, ids: &[ColumnId], last_id: ColumnId) -> Result<Columns, ColumnError> {
+        if ids.len() != self.live.len() {
+            return Err(ColumnError::InvalidIds);
+        }
+        let live = self.live.iter().zip(ids).map(|(column, id)| ColumnDef { id: *id, ..column.clone() });
+        ColumnList { live: live.collect(), last_id }.try_into()
     }
 
-    fn lists(&self) -> ColumnLists {
-        ColumnLists { live: self.live.clone(), dropped: self.dropped.clone() }
+    /// Returns the highest id that the table has ever used.
+    pub fn last_id(&self) -> ColumnId {
+        self.last_id
+    }
+
+    /// Returns whether any column has been dropped.
+    pub fn has_dropped(&self) -> bool {
+        usize::from(self.last_id) > self.live.len()
+    }
+
+    /// Returns whether `id` belongs to a dropped column. An id above [`Columns::last_id`] does not: it belongs
+    /// to a column that a later schema adds.
+    pub fn is_dropped(&self, id: ColumnId) -> bool {
+        (1..=self.last_id).contains(&id) && self.by_id(id).is_none()
+    }
+
+    fn list(&self) -> ColumnList {
+        ColumnList { live: self.live.clone(), last_id: self.last_id }
     }
 
     pub(super) fn all(&self) -> &[ColumnDef] {

@@ -67,7 +67,7 @@ impl Compaction {
     }
 }
 
-/// Value of a Cassandra table option that is stored only to be shown again.
+/// Value of a table option in Cassandra's spelling.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum KeptOption {
     /// A number, boolean or string, as text without quotes.

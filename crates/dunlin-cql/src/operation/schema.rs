@@ -1,0 +1,153 @@
+//! Planned changes to keyspaces, tables and roles.
+
+use dunlin_types::schema::role::{Permission, Resource, RoleDef, Secret};
+use dunlin_types::schema::{ColumnError, ColumnKind, ColumnType, Columns, KeyspaceDef, TableDef};
+use std::sync::Arc;
+
+/// Planned change to a keyspace, table or role.
+#[derive(Debug, Clone, PartialEq)]
+pub enum SchemaChange {
+    /// Creates a keyspace.
+    CreateKeyspace(KeyspaceDef),
+    /// Alters a keyspace.
+    AlterKeyspace {
+        /// Keyspace definition at planning time.
+        from: KeyspaceDef,
+        /// Requested keyspace definition.
+        to: KeyspaceDef,
+        /// Whether the statement sets `replication`. Setting it to the previous value cancels a replication
+        /// change in progress.
+        sets_replication: bool,
+    },
+    /// Drops a keyspace and its tables.
+    DropKeyspace(String),
+    /// Creates a table. Its id is 0; the code that applies the change generates the real id.
+    CreateTable(TableDef),
+    /// Changes a table's options.
+    AlterTable {
+        /// Table definition at planning time.
+        from: Arc<TableDef>,
+        /// Requested table definition.
+        to: TableDef,
+    },
+    /// Adds, drops or renames columns. The change is applied to the definition that the schema vote starts
+    /// from, so concurrent changes never give two columns the same id.
+    AlterColumns {
+        /// Table definition at planning time.
+        table: Arc<TableDef>,
+        /// Change to the columns.
+        change: ColumnChange,
+        /// `IF [NOT] EXISTS`: skip columns to add that exist, and columns to drop or rename that do not.
+        if_needed: bool,
+    },
+    /// Drops a table.
+    DropTable(Arc<TableDef>),
+    /// Truncates a table by giving the same definition a new id.
+    Truncate(Arc<TableDef>),
+    /// Changes a role.
+    Role(RoleChange),
+    /// Creation of a keyspace or table by the named role, which receives all permissions on it.
+    CreatedBy(String, Box<SchemaChange>),
+}
+
+impl SchemaChange {
+    /// Returns the underlying change, without the creating role.
+    pub fn inner(&self) -> &SchemaChange {
+        match self {
+            SchemaChange::CreatedBy(_, change) => change.inner(),
+            change => change,
+        }
+    }
+}
+
+/// Planned change to the columns of a table.
+#[derive(Debug, Clone, PartialEq)]
+pub enum ColumnChange {
+    /// Adds static or regular columns with these names, types and kinds.
+    Add(Vec<(String, ColumnType, ColumnKind)>),
+    /// Drops the named columns.
+    Drop(Vec<String>),
+    /// Renames primary key columns, one after the other; each pair holds the old and the new name.
+    Rename(Vec<(String, String)>),
+}
+
+impl ColumnChange {
+    /// Returns the columns of `table` after this change. `if_needed` is as in [`SchemaChange::AlterColumns`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the change does not fit the table's columns.
+    pub fn apply(&self, table: &TableDef, if_needed: bool) -> Result<Columns, ColumnError> {
+        let exists = |name: &str| table.column(name).is_some();
+        match self {
+            ColumnChange::Add(columns) => table
+                .columns
+                .with_added(columns.iter().filter(|(name, ..)| !if_needed || !exists(name)).cloned()),
+            ColumnChange::Drop(names) => table
+                .columns
+                .with_dropped(names.iter().map(String::as_str).filter(|name| !if_needed || exists(name))),
+            ColumnChange::Rename(pairs) => pairs
+                .iter()
+                .filter(|(from, _)| !if_needed || exists(from))
+                .try_fold(table.columns.clone(), |columns, (from, to)| columns.with_renamed(from, to)),
+        }
+    }
+
+    /// Returns whether `present`, a later definition of the table `planned`, already shows this change.
+    pub fn is_applied(&self, planned: &TableDef, present: &TableDef) -> bool {
+        let id = |table: &TableDef, name: &str| table.column(name).map(|column| column.id);
+        match self {
+            ColumnChange::Add(columns) => columns.iter().all(|(name, ty, kind)| {
+                present.column(name).is_some_and(|column| column.ty == *ty && column.kind == *kind)
+            }),
+            ColumnChange::Drop(names) => {
+                names.iter().all(|name| id(planned, name).is_some_and(|id| present.columns.is_dropped(id)))
+            }
+            ColumnChange::Rename(pairs) => pairs
+                .iter()
+                .all(|(from, to)| id(planned, from).is_some_and(|old| id(present, to) == Some(old))),
+        }
+    }
+}
+
+/// Planned change to a role or its permissions.
+#[derive(Debug, Clone, PartialEq)]
+pub enum RoleChange {
+    /// Creates or alters a role.
+    Set(SetRole),
+    /// Drops a role.
+    Drop(String),
+    /// Restores a role from a backup, with its password hash and all grants, in one step. The role gets a new
+    /// id.
+    Restore(RoleDef),
+    /// Grants or revokes permissions.
+    Grant {
+        /// `true` for `GRANT`, `false` for `REVOKE`.
+        is_grant: bool,
+        /// Permissions to grant or revoke.
+        permissions: Vec<Permission>,
+        /// Resource that the permissions apply to.
+        on: Resource,
+        /// Role that gains or loses the permissions.
+        role: String,
+    },
+}
+
+/// Role attributes set by `CREATE ROLE` or `ALTER ROLE`. Omitted attributes stay unchanged, or are off for a
+/// new role.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct SetRole {
+    /// Role name.
+    pub name: String,
+    /// `true` to create the role, `false` to alter it.
+    pub is_new: bool,
+    /// Hash of the role's new password.
+    pub password: Option<Secret>,
+    /// Whether the role may log in.
+    pub login: Option<bool>,
+    /// Whether the role has all permissions.
+    pub superuser: Option<bool>,
+    /// Name and password hash of the role making the change. The change fails if that role's password has
+    /// changed since.
+    pub requested_by: Option<(String, Secret)>,
+}

@@ -1,0 +1,123 @@
+//! Syntax tree of the statements that change keyspaces and tables.
+
+use super::option::WithOption;
+use crate::name::TableName;
+use dunlin_types::schema::SortOrder;
+
+/// Parsed `CREATE`, `ALTER`, `DROP` or `TRUNCATE` of a keyspace or table.
+#[derive(Debug, Clone, PartialEq)]
+pub enum SchemaStatement {
+    /// `CREATE KEYSPACE`.
+    CreateKeyspace {
+        /// `IF NOT EXISTS`: do nothing if the keyspace exists.
+        if_not_exists: bool,
+        /// Keyspace name.
+        name: String,
+        /// `WITH ...`.
+        options: Vec<WithOption>,
+    },
+    /// `ALTER KEYSPACE`.
+    AlterKeyspace {
+        /// `IF EXISTS`: do nothing if the keyspace does not exist.
+        if_exists: bool,
+        /// Keyspace name.
+        name: String,
+        /// `WITH ...`.
+        options: Vec<WithOption>,
+    },
+    /// `DROP KEYSPACE`.
+    DropKeyspace {
+        /// `IF EXISTS`: do nothing if the keyspace does not exist.
+        if_exists: bool,
+        /// Keyspace name.
+        name: String,
+    },
+    /// `CREATE TABLE`.
+    CreateTable(CreateTable),
+    /// `ALTER TABLE`.
+    AlterTable {
+        /// `IF EXISTS`: do nothing if the table does not exist.
+        if_exists: bool,
+        /// Table name.
+        table: TableName,
+        /// What to change.
+        alteration: TableAlteration,
+    },
+    /// `DROP TABLE`.
+    DropTable {
+        /// `IF EXISTS`: do nothing if the table does not exist.
+        if_exists: bool,
+        /// Table name.
+        table: TableName,
+    },
+    /// `TRUNCATE`.
+    Truncate {
+        /// Table name.
+        table: TableName,
+    },
+}
+
+/// Parsed `CREATE TABLE` statement.
+#[derive(Debug, Clone, PartialEq)]
+pub struct CreateTable {
+    /// `IF NOT EXISTS`: do nothing if the table exists.
+    pub if_not_exists: bool,
+    /// Table name.
+    pub table: TableName,
+    /// Column definitions, in statement order.
+    pub columns: Vec<ColumnSpec>,
+    /// Each `PRIMARY KEY`, inline or as a clause. A valid statement has exactly one.
+    pub primary_keys: Vec<PrimaryKey>,
+    /// `CLUSTERING ORDER BY (...)`.
+    pub clustering_order: Vec<(String, SortOrder)>,
+    /// The other options after `WITH`.
+    pub options: Vec<WithOption>,
+}
+
+/// Column definition in `CREATE TABLE` or `ALTER TABLE ... ADD`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ColumnSpec {
+    /// Column name.
+    pub name: String,
+    /// Type as written, in lower case and without whitespace.
+    pub type_name: String,
+    /// Whether the column is `STATIC`.
+    pub is_static: bool,
+}
+
+/// `PRIMARY KEY ((a, b), c, d)`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PrimaryKey {
+    /// Names of the partition key columns; at least one.
+    pub partition: Vec<String>,
+    /// Names of the clustering columns.
+    pub clustering: Vec<String>,
+}
+
+/// The part of an `ALTER TABLE` statement after the table name.
+#[derive(Debug, Clone, PartialEq)]
+pub enum TableAlteration {
+    /// `WITH ...`.
+    Options(Vec<WithOption>),
+    /// `ADD`.
+    Add {
+        /// `IF NOT EXISTS`: skip columns that exist.
+        if_not_exists: bool,
+        /// Columns to add.
+        columns: Vec<ColumnSpec>,
+    },
+    /// `DROP`.
+    Drop {
+        /// `IF EXISTS`: skip columns that do not exist.
+        if_exists: bool,
+        /// Names of the columns to drop.
+        columns: Vec<String>,
+    },
+    /// `RENAME a TO b AND ...`.
+    Rename {
+        /// `IF EXISTS`: skip columns that do not exist.
+        if_exists: bool,
+        /// Old and new name of each column.
+        columns: Vec<(String, String)>,
+    },
+}
