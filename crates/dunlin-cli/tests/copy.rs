@@ -1,9 +1,10 @@
-//! End-to-end tests of COPY and `dunlin verify` against scripted nodes.
+//! End-to-end tests of COPY and `dunlin verify`, mostly against scripted nodes.
 
 // These tests use real processes, sockets, threads and files.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, missing_docs)]
 
 mod scripted;
+mod served;
 
 use dunlin_cql::statement::{Bindable, WriteAction, WriteStatement};
 use dunlin_cql::term::Term;
@@ -443,4 +444,37 @@ fn verify_reads_files_as_copy_does() {
 fn given<T>(option: Bindable<T>) -> T {
     let Bindable::Given(value) = option else { panic!("the text protocol has no bind markers") };
     value
+}
+
+/// Uses a real node. The export of a partition of several pages must equal the file that it was loaded from.
+#[test]
+fn partitions_round_trip_with_nulls_and_static_values() {
+    let server = served::ServerProcess::plain();
+    let file = server.dir.path().join("chat.csv");
+    let (host, file) = (server.host.as_str(), file.to_str().unwrap());
+    let rows = (0..1200).rev().map(|seq| format!("a,1,{seq},tea,{}\n", ["hi,1h", ",", "\"\",-2d"][seq % 3]));
+    let (wide, only_statics) = (String::from_iter(rows), "b,2,,quiet,,\n");
+    std::fs::write(file, wide.clone() + only_statics).unwrap();
+    for table in ["siblings", "last_write_wins"] {
+        let script = format!(
+            "CREATE TABLE {table} (room text, day int, seq int, topic text STATIC, took duration, body text, \
+             PRIMARY KEY ((room, day), seq)) WITH CLUSTERING ORDER BY (seq DESC) AND conflicts = '{table}'; \
+             COPY {table} FROM '{file}'"
+        );
+        scripted::check(&["shell", host, "-e", &script], 0, "1201 rows loaded", "");
+        let (_, exported, err) = copy(host, &format!("COPY {table} TO STDOUT"));
+        assert!(exported.contains(only_statics) && exported.replace(only_statics, "") == wide, "{err}");
+        let (_, paged, _) =
+            copy(host, &format!("PAGING 100; SELECT topic FROM {table} WHERE room = 'a' AND day = 1"));
+        assert_eq!(paged.matches("tea").count(), 1200);
+
+        let check = |arguments: &[&str], status, out| {
+            scripted::check(&[arguments, &["--host", host, "--table", table]].concat(), status, out, "");
+        };
+        check(&["get", "a:1:3"], 0, "tea\thi\t1h\n");
+        check(&["delete", "a:1"], 1, "");
+        check(&["delete", "a:1:0"], 0, "");
+        check(&["scan", "--partition", "a:1", "--reverse", "--limit", "1"], 0, "a\t1\t1\ttea\t\\N\t\\N\n");
+        check(&["verify", file], 1, "line 1200: 'a', 1, 0 is missing\nchecked: 1202, mismatches: 1 ");
+    }
 }

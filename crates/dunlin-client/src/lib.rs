@@ -50,6 +50,7 @@ pub use call::{GetResult, RowStream, ScanRow, WriteReceipt};
 pub use client::Client;
 pub use connection::Connection;
 pub use connector::Connector;
+pub use dunlin_cql::duration::CqlDuration;
 pub use dunlin_cql::name::TableName;
 pub use dunlin_cql::reply::{SharedText, TraceLine};
 pub use dunlin_cql::value::TypeError;

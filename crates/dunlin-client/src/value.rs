@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use dunlin_cql::Literal;
+use dunlin_cql::duration::CqlDuration;
 use dunlin_cql::reply::SharedText;
 use dunlin_cql::value::{TypeError, value_bytes, value_literal_from_text, value_text};
 use dunlin_types::schema::{ColumnType, DATE_EPOCH_DAYS};
@@ -56,6 +57,8 @@ pub enum CqlValue {
     Time(Duration),
     /// An `inet` value.
     Inet(IpAddr),
+    /// A `duration` value.
+    Duration(CqlDuration),
 }
 
 impl CqlValue {
@@ -156,6 +159,8 @@ impl CqlValue {
                 CqlValue::Text(SharedText::from_utf8(bytes.clone()).ok()?)
             }
             ColumnType::Blob => CqlValue::Blob(bytes.clone()),
+            // The empty value that Cassandra allows for most types.
+            _ if stored.is_empty() => CqlValue::Blob(Bytes::new()),
             ColumnType::Bigint => CqlValue::Bigint(i64::from_be_bytes(stored.try_into().ok()?)),
             ColumnType::Int => CqlValue::Bigint(i32::from_be_bytes(stored.try_into().ok()?).into()),
             ColumnType::Smallint => CqlValue::Bigint(i16::from_be_bytes(stored.try_into().ok()?).into()),
@@ -174,11 +179,10 @@ impl CqlValue {
                 let nanos = i64::from_be_bytes(stored.try_into().ok()?);
                 CqlValue::Time(Duration::from_nanos(nanos.try_into().ok()?))
             }
-            ColumnType::Duration
-            | ColumnType::List(_)
-            | ColumnType::Set(_)
-            | ColumnType::Map(_)
-            | ColumnType::Tuple(_) => return None,
+            ColumnType::Duration => CqlValue::Duration(CqlDuration::from_bytes(stored)?),
+            ColumnType::List(_) | ColumnType::Set(_) | ColumnType::Map(_) | ColumnType::Tuple(_) => {
+                return None;
+            }
             ColumnType::Inet => CqlValue::Inet(match <[u8; 4]>::try_from(stored) {
                 Ok(address) => address.into(),
                 Err(_) => <[u8; 16]>::try_from(stored).ok()?.into(),
@@ -192,6 +196,7 @@ impl CqlValue {
             CqlValue::Timestamp(_) => Some(ColumnType::Timestamp),
             CqlValue::Date(_) => Some(ColumnType::Date),
             CqlValue::Time(_) => Some(ColumnType::Time),
+            CqlValue::Duration(_) => Some(ColumnType::Duration),
             CqlValue::Inet(_) => Some(ColumnType::Inet),
             _ => None,
         }
@@ -233,6 +238,7 @@ impl CqlValue {
             (_, CqlValue::Float(x)) => x.into(),
             (_, CqlValue::Number(text)) => value_literal_from_text(&ColumnType::Decimal, &text)?,
             (_, CqlValue::Boolean(b)) => Literal::Boolean(b),
+            (_, CqlValue::Duration(duration)) => Literal::Duration(duration.to_string()),
             (_, CqlValue::Uuid(id)) => Literal::Uuid(id),
             (
                 _,
@@ -264,6 +270,7 @@ impl fmt::Display for CqlValue {
                 stored(&ColumnType::Time, &nanos.to_be_bytes()).fmt(f)
             }
             CqlValue::Inet(address) => address.fmt(f),
+            CqlValue::Duration(duration) => duration.fmt(f),
         }
     }
 }
@@ -303,6 +310,7 @@ from! {
     bool => Boolean,
     Uuid => Uuid,
     IpAddr => Inet,
+    CqlDuration => Duration,
 }
 
 impl From<SystemTime> for CqlValue {
@@ -382,6 +390,7 @@ mod tests {
                 "'1969-12-31T23:59:59.999Z'",
             ),
             (ColumnType::Timestamp, CqlValue::from("2026-12-24"), "'2026-12-24'"),
+            (ColumnType::Duration, CqlDuration { months: 0, days: -2, nanos: -1 }.into(), "-2d1ns"),
             (ColumnType::Date, CqlValue::Date(-1), "'1969-12-31'"),
             (ColumnType::Time, CqlValue::Time(Duration::from_secs(3600)), "'01:00:00'"),
             (ColumnType::Inet, CqlValue::from(IpAddr::from([127, 0, 0, 1])), "'127.0.0.1'"),
@@ -422,6 +431,8 @@ mod tests {
             (ColumnType::Float, "0.1", CqlValue::from(0.1_f32)),
             (ColumnType::Decimal, "1.50", CqlValue::Number("1.50".into())),
             (ColumnType::Timestamp, "1970-01-01T00:00:01.000Z", CqlValue::Timestamp(1000)),
+            (ColumnType::Duration, "1mo2d", CqlDuration { months: 1, days: 2, nanos: 0 }.into()),
+            (ColumnType::Boolean, "0x", CqlValue::from(b"")),
             (ColumnType::Date, "1970-01-02", CqlValue::Date(1)),
             (ColumnType::Time, "00:00:01.5", CqlValue::Time(Duration::from_millis(1500))),
             (ColumnType::Inet, "::1", CqlValue::Inet("::1".parse().unwrap())),
