@@ -371,7 +371,8 @@ pub struct KeyArgs {
     pub keyspace: String,
     /// Table name
     pub table: String,
-    /// Key as written in a CQL statement, without quotes
+    /// Partition key, without quotes. Colons separate the values of several columns, and \: is a colon within a
+    /// value. For explain, clustering values may follow
     pub key: String,
 }
 

@@ -10,6 +10,11 @@ pub struct ExplainResponse {
     pub table: String,
     /// The key, written as in a CQL statement.
     pub key: String,
+    /// Whether the table has clustering columns, so that the replicas' contents are summed over the selected rows
+    /// and the partition's static values.
+    pub is_slice: bool,
+    /// Whether only the first of the selected rows were read.
+    pub is_truncated: bool,
     /// Token of the key.
     pub token: String,
     /// Index of the vnode that contains the key.

@@ -10,9 +10,14 @@ const COLUMNS: [&str; 9] = ["replica", "rack", "up", "why", "holds", "size", "wr
 /// Renders the complete `explain` report.
 pub fn text(key: &ExplainResponse) -> String {
     let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(COLUMNS).add_rows(key.replicas.iter().map(row));
+    table
+        .load_style(presets::NOTHING)
+        .set_header(COLUMNS)
+        .add_rows(key.replicas.iter().map(|replica| row(replica, key.is_slice)));
+    let truncated =
+        if key.is_truncated { ", first rows only; add clustering values to see others" } else { "" };
     format!(
-        "{} {}\ntoken {} in vnode {} of {} (tokens {} to {}), layout {}\n\n{}\n\
+        "{} {}{truncated}\ntoken {} in vnode {} of {} (tokens {} to {}), layout {}\n\n{}\n\
          hints: pending on {node}, for any key; repaired: when the range last matched between the replica and {node}\n",
         key.table,
         key.key,
@@ -27,7 +32,7 @@ pub fn text(key: &ExplainResponse) -> String {
     )
 }
 
-fn row(replica: &KeyReplica) -> [String; 9] {
+fn row(replica: &KeyReplica, is_slice: bool) -> [String; 9] {
     let down_to = match replica.down_to.as_slice() {
         [] => String::new(),
         names => format!(" (down to {})", printable(&names.join(", "))),
@@ -38,7 +43,7 @@ fn row(replica: &KeyReplica) -> [String; 9] {
         printable(&format!("{}/{}", replica.data_center, replica.rack)),
         if replica.up { "yes" } else { "no" }.to_owned() + &down_to,
         printable(&replica.why) + waits,
-        contents(replica),
+        contents(replica, is_slice),
         if replica.bytes == 0 { "-".to_owned() } else { size(replica.bytes as u64) },
         replica.written.as_deref().map_or("-".to_owned(), printable),
         replica.hints.to_string(),
@@ -47,13 +52,14 @@ fn row(replica: &KeyReplica) -> [String; 9] {
 }
 
 /// Summarises the values and tombstones that a replica stores for the key.
-fn contents(replica: &KeyReplica) -> String {
+fn contents(replica: &KeyReplica, is_slice: bool) -> String {
     if let Some(error) = &replica.error {
         return format!("? ({})", printable(error));
     }
     let KeyReplica { values, tombstones, expired, .. } = replica;
+    let several = if is_slice { "values" } else { "siblings" };
     let parts = [
-        (*values, if *values == 1 { "value" } else { "siblings" }),
+        (*values, if *values == 1 { "value" } else { several }),
         (*tombstones, if *tombstones == 1 { "tombstone" } else { "tombstones" }),
         (*expired, "expired"),
     ];

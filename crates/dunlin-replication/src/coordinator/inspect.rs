@@ -4,23 +4,25 @@ use super::Coordinator;
 use crate::message::{Envelope, ReadRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
 use crate::view::View;
 use dunlin_transport::Lane;
+use dunlin_types::partition::Slice;
 use dunlin_types::{HostId, KeyAddress, Record, ReplicaOutcome};
 use futures::future::join_all;
 use std::time::Duration;
 
 impl Coordinator {
-    /// Reads a key from each of `hosts` concurrently, skipping hosts that are marked down. Returns each
+    /// Reads a key or a slice from each of `hosts` concurrently, skipping those marked down. Returns each
     /// host's record or an error message, in the order of `hosts`. Cancel-safe.
     pub async fn read_each_replica(
         &self,
         view: &View,
         at: &KeyAddress,
+        slice: Option<&Slice>,
         hosts: &[HostId],
         timeout: Duration,
     ) -> Vec<Result<Option<Record>, String>> {
         let read_one = |host: &HostId| {
             let request = ReadRequest { at: at.clone(), wanted: ReplicaReadKind::Record };
-            self.read_replica(view, *host, request, timeout)
+            self.read_replica(view, *host, request, slice, timeout)
         };
         join_all(hosts.iter().map(read_one)).await
     }
@@ -30,16 +32,20 @@ impl Coordinator {
         view: &View,
         host: HostId,
         request: ReadRequest,
+        slice: Option<&Slice>,
         timeout: Duration,
     ) -> Result<Option<Record>, String> {
         let core = &self.core;
         let record = if host == core.me() {
-            let read = core.local.read(request.at.borrowed(), None);
+            let read = core.local.read(request.at.borrowed(), slice);
             read.await.map_err(|error| error.to_string())?
         } else {
             let peer = view.peers.get(&host).filter(|_| view.is_alive(host));
             let peer = peer.ok_or(ReplicaOutcome::Down.name())?;
-            let request = ReplicaRequest::Read(request);
+            let request = match slice {
+                Some(slice) => ReplicaRequest::Slice(request, slice.clone()),
+                None => ReplicaRequest::Read(request),
+            };
             let body = Envelope { from: core.me(), fence: view.fence, request }.encode();
             match core.call(peer, Lane::Request, body, timeout).await {
                 Ok(ReplicaResponse::Record(record)) => record,

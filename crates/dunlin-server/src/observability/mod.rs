@@ -1,5 +1,6 @@
 //! Metrics, log output and the monitoring of large sibling sets.
 
+pub(crate) mod keys;
 pub(crate) mod log;
 pub mod metrics;
 pub(crate) mod process_metrics;

@@ -1,7 +1,7 @@
 //! Monitors keys with many or large siblings and reports them to operators until they are resolved.
 
+use super::keys::storage_key_literals;
 use crate::store::{LocalStore, ReadPriority};
-use dunlin_cql::value::key_literal;
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::large_siblings::SiblingSetSize;
 use dunlin_replication::view::View;
@@ -72,8 +72,7 @@ async fn measure(
 /// Formats a key for messages as `keyspace.table 'key'`, truncating long keys.
 pub(crate) fn name(view: &View, table: TableId, key: &Key) -> String {
     let Some(def) = view.schema.table_by_id(table) else { return format!("{table} {key:?}") };
-    let literal = key_literal(&def.partition_key()[0].ty, key.as_bytes());
-    let text = literal.map_or_else(|| format!("{key:?}"), |literal| literal.to_string());
+    let text = storage_key_literals(def, key).unwrap_or_else(|| format!("{key:?}"));
     let printable = |c: char| if c.is_control() { ' ' } else { c };
     let mut shown: String = text.chars().take(KEY_CHARS_MAX).map(printable).collect();
     if shown.len() < text.len() {

@@ -4,8 +4,8 @@
 
 use crate::support::{Hub, address, config, is_converged, ok, run, start, until};
 use dunlin_admin::{
-    ExplainResponse, PlanResponse, ProxyHistograms, StagedResponse, StatusResponse, TableHistograms,
-    TopPartitions,
+    EndpointsResponse, ExplainResponse, PlanResponse, ProxyHistograms, StagedResponse, StatusResponse,
+    TableHistograms, TopPartitions,
 };
 use dunlin_server::admin::{AdminBackend, AdminError, Params};
 use dunlin_server::config::Config;
@@ -221,6 +221,29 @@ fn explain_reports_each_replica_of_a_key() {
                 there.replicas.iter().filter(|r| r.is_behind).map(|r| r.name.as_str()).collect();
             assert_eq!(behind, ["n3"], "{there:?}");
         }
+        join_all(nodes.iter().map(|node| node.stop())).await;
+    });
+}
+
+#[test]
+fn composite_and_clustered_keys_are_parsed_and_shown() {
+    run(async {
+        let (_, nodes) = cluster(3).await;
+        ok(&nodes[0], "CREATE TABLE dunlin.chat (a text, b bigint, c int, PRIMARY KEY ((a, b), c))").await;
+        let rows = (0..600).map(|c| format!("INSERT INTO dunlin.chat (a, b, c) VALUES ('x:y', -1, {c});"));
+        ok(&nodes[0], &format!("BEGIN BATCH USING CONSISTENCY ALL {} APPLY BATCH", String::from_iter(rows)))
+            .await;
+        ok(&nodes[0], "SELECT * FROM dunlin.chat WHERE a = 'x:y' AND b = -1 LIMIT 1").await;
+        let top: TopPartitions = show(&nodes[0], "toppartitions", &[]);
+        assert_eq!([&top.reads[0].key, &top.writes[0].key], [r"x\:y:-1"; 2]);
+
+        let named = |key| [("keyspace", "dunlin"), ("table", "chat"), ("key", key)];
+        let row: ExplainResponse = query(&nodes[0], "explain", &named(r"x\:y:-1:599")).await;
+        assert_eq!((row.key.as_str(), row.is_truncated), ("('x:y', -1, 599)", false));
+        assert!(row.replicas.iter().all(|replica| replica.values == 1), "{row:?}");
+        let all: ExplainResponse = query(&nodes[0], "explain", &named(r"x\:y:-1")).await;
+        assert!(all.is_truncated && all.replicas.iter().all(|r| r.values > 1 && !r.is_behind), "{all:?}");
+        assert_eq!(show::<EndpointsResponse>(&nodes[0], "getendpoints", &named(r"x\:y:-1")).token, row.token);
         join_all(nodes.iter().map(|node| node.stop())).await;
     });
 }

@@ -4,12 +4,13 @@
 use super::status::named_key;
 use crate::admin::{AdminError, Params};
 use crate::node::Node;
+use crate::observability::keys::KeyArgument;
 use dunlin_admin::{ExplainResponse, KeyReplica, PeerReachability};
 use dunlin_cql::ReplyCell;
-use dunlin_cql::value::key_literal;
 use dunlin_query::routing::{KeyRoute, RouteReplica};
 use dunlin_replication::view::View;
-use dunlin_types::{HostId, KeyAddress, Micros, Record, RecordValue, TableId};
+use dunlin_types::partition::Bundle;
+use dunlin_types::{HostId, KeyAddress, Micros, Record, RecordValue, TableDef, TableId};
 use std::time::Duration;
 
 /// Timeout for reading the replicas; shorter than the timeout of `nodetool`.
@@ -18,7 +19,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// Handles `nodetool explain`: returns the replicas of the key named in `params`, why each was chosen, and
 /// what each stores for the key.
 pub(super) async fn explain(node: &Node, params: &Params) -> Result<ExplainResponse, AdminError> {
-    let (def, key, token) = named_key(node, params)?;
+    let (def, KeyArgument { key, slice, literals }, token) = named_key(node, params, TableDef::primary_key)?;
     let view = node.view();
     let found = view.table(def.id).and_then(|table| KeyRoute::for_key(&view, table, &key));
     let route = found
@@ -42,6 +43,7 @@ pub(super) async fn explain(node: &Node, params: &Params) -> Result<ExplainRespo
         .read_each_replica(
             &view,
             &KeyAddress { table: def.id, token, key: key.clone() },
+            slice.as_ref(),
             &hosts,
             READ_TIMEOUT,
         )
@@ -50,13 +52,19 @@ pub(super) async fn explain(node: &Node, params: &Params) -> Result<ExplainRespo
         all.merge(&copy);
         all
     });
+    let cut = if let Some(Record::Bundle(bundle)) = &merged { bundle.cut() } else { None };
+    // Replicas may stop at different rows, and can be compared only as far as all of them have read.
+    let comparable = |copy| match copy {
+        Record::Bundle(bundle) => Record::Bundle(Bundle::new(bundle.into_members(), cut.cloned())),
+        record => record,
+    };
     let reports = super::reachability::failure_detector(node).nodes;
     for (replica, copy) in replicas.iter_mut().zip(copies) {
         let is_down = |link: &PeerReachability| link.host_id == replica.host_id && link.through == "down";
         replica.down_to =
             reports.iter().filter(|by| by.hears.iter().any(is_down)).map(|by| by.name.clone()).collect();
         replica.down_to.sort_unstable();
-        match copy {
+        match copy.map(|copy| copy.map(comparable)) {
             Ok(copy) => {
                 replica.is_behind = copy != merged;
                 copy.iter().for_each(|copy| describe(replica, copy, node.runtime.wall()));
@@ -64,10 +72,11 @@ pub(super) async fn explain(node: &Node, params: &Params) -> Result<ExplainRespo
             Err(error) => replica.error = Some(error),
         }
     }
-    let literal = key_literal(&def.partition_key()[0].ty, key.as_bytes());
     Ok(ExplainResponse {
         table: format!("{}.{}", def.keyspace, def.name),
-        key: literal.map_or_else(|| format!("{key:?}"), |literal| literal.to_string()),
+        key: literals,
+        is_slice: slice.is_some(),
+        is_truncated: cut.is_some(),
         token: token.0.to_string(),
         vnode: route.vnode.0,
         vnodes: route.vnodes,

@@ -3,6 +3,7 @@
 use super::work::required_param;
 use crate::admin::{AdminError, Params};
 use crate::node::{Node, load_bytes};
+use crate::observability::keys::KeyArgument;
 use crate::settings::VERSION;
 use dunlin_admin::{
     EndpointsResponse, InfoResponse, LayoutSummary, NodeStatusEntry, ReplicaEndpoint, RingResponse,
@@ -12,8 +13,8 @@ use dunlin_cluster::ObservedNode;
 use dunlin_cql::describe;
 use dunlin_gossip::key;
 use dunlin_ring::{Layout, Placement, moves_between};
-use dunlin_types::schema::Replication;
-use dunlin_types::{HostId, Key, TableDef, Token};
+use dunlin_types::schema::{ColumnDef, Replication};
+use dunlin_types::{HostId, TableDef, Token};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -258,21 +259,26 @@ pub(super) fn named_table(node: &Node, params: &Params) -> Result<TableDef, Admi
     found.ok_or_else(|| AdminError::BadRequest(format!("unknown table {keyspace}.{table}")))
 }
 
-/// Returns the table, key and token named by the `keyspace`, `table` and `key` parameters.
-pub(super) fn named_key(node: &Node, params: &Params) -> Result<(TableDef, Key, Token), AdminError> {
+/// Returns the table, key and token named by the `keyspace`, `table` and `key` parameters. `columns` selects
+/// the columns whose values the key may give.
+pub(super) fn named_key(
+    node: &Node,
+    params: &Params,
+    columns: fn(&TableDef) -> &[ColumnDef],
+) -> Result<(TableDef, KeyArgument, Token), AdminError> {
     let (def, text) = (named_table(node, params)?, required_param(params, "key")?);
     let view = node.view();
     let layout = view
         .read_layout()
         .ok_or_else(|| AdminError::Conflict("this node is not part of a cluster yet".to_owned()))?;
-    let key = parse_key(&def.partition_key()[0].ty, text)?;
-    let token = layout.token(&def, &key);
+    let key = KeyArgument::parse(&def, columns(&def), text).map_err(AdminError::BadRequest)?;
+    let token = layout.token(&def, &key.key);
     Ok((def, key, token))
 }
 
 /// Handles `getsstables`: the local SSTables whose token range contains the key.
 pub(super) fn sstables_of(node: &Node, params: &Params) -> Result<SstablesResponse, AdminError> {
-    let (def, _, token) = named_key(node, params)?;
+    let (def, _, token) = named_key(node, params, TableDef::partition_key)?;
     let files = node
         .store
         .engine()
@@ -285,7 +291,7 @@ pub(super) fn sstables_of(node: &Node, params: &Params) -> Result<SstablesRespon
 
 /// Handles `getendpoints`: the replicas of a key, in preference order.
 pub(super) fn endpoints(node: &Node, params: &Params) -> Result<EndpointsResponse, AdminError> {
-    let (def, _, token) = named_key(node, params)?;
+    let (def, _, token) = named_key(node, params, TableDef::partition_key)?;
     let view = node.view();
     let layout = view
         .read_layout()
@@ -305,13 +311,6 @@ pub(super) fn endpoints(node: &Node, params: &Params) -> Result<EndpointsRespons
         }
     });
     Ok(EndpointsResponse { token: token.0.to_string(), vnode: vnode.0, endpoints: endpoints.collect() })
-}
-
-fn parse_key(kind: &dunlin_types::schema::ColumnType, text: &str) -> Result<Key, AdminError> {
-    let wrong = |e: dunlin_cql::value::TypeError| AdminError::BadRequest(e.to_string());
-    let literal = dunlin_cql::value::key_literal_from_text(kind, text).map_err(wrong)?;
-    let bytes = dunlin_cql::value::key_bytes(kind, literal).map_err(wrong)?;
-    Key::new(bytes).map_err(|e| AdminError::BadRequest(e.to_string()))
 }
 
 fn hex(bytes: &[u8]) -> String {

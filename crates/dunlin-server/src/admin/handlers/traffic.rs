@@ -5,11 +5,11 @@ use super::status::named_table;
 use super::work;
 use crate::admin::{AdminError, Params};
 use crate::node::Node;
+use crate::observability::keys::partition_text;
 use dunlin_admin::{
     ClientGroup, ClientStatsResponse, PartitionCount, Percentiles, ProxyHistograms, TableHistograms,
     TopPartitions,
 };
-use dunlin_cql::reply::key_cell;
 use dunlin_replication::hot_keys::{Frequency, KeyAccess, RequestSampler, SampledKey};
 use dunlin_replication::latencies::LatencyBuckets;
 use dunlin_storage::{Engine, EngineError, ReadMode};
@@ -59,9 +59,13 @@ pub(super) fn top_partitions(node: &Node, params: &Params) -> Result<TopPartitio
         Some(top) => top.parse().map_err(|_| AdminError::BadRequest(format!("top={top} is not a number")))?,
     };
     let view = node.view();
-    let partition = |((table, key), found): (SampledKey, Frequency)| {
+    let partition = |access, ((table, key), found): (SampledKey, Frequency)| {
         let def = view.schema.table_by_id(table)?;
-        let key = key_cell(&def.partition_key()[0].ty, key.bytes()).to_text()?.to_string();
+        let key = match access {
+            // A read names its partition by the prefix of its storage keys.
+            KeyAccess::Read => partition_text(def, def.partition_of(key.as_bytes()))?,
+            KeyAccess::Write => partition_text(def, key.as_bytes())?,
+        };
         let table = format!("{}.{}", def.keyspace, def.name);
         Some(PartitionCount { table, key, count: found.count, error: found.error })
     };
@@ -70,7 +74,10 @@ pub(super) fn top_partitions(node: &Node, params: &Params) -> Result<TopPartitio
     let of = |access: KeyAccess| {
         let (keys, over) = RequestSampler::keys(&samplers, access, now);
         let wanted = keys.into_iter().filter(|((table, _), _)| tables.contains(table));
-        (wanted.filter_map(partition).take(top).collect(), over.min(node.uptime()).as_secs())
+        (
+            wanted.filter_map(|key| partition(access, key)).take(top).collect(),
+            over.min(node.uptime()).as_secs(),
+        )
     };
     let ((reads, over_s), (writes, _)) = (of(KeyAccess::Read), of(KeyAccess::Write));
     Ok(TopPartitions { over_s, reads, writes })
