@@ -8,7 +8,7 @@ use crate::local::LocalReplica;
 use crate::message::ReplicaResponse;
 use crate::peer::PeerNode;
 use crate::store::ReplicaStore;
-use crate::trace::TracingTransport;
+use crate::trace::{TraceSessions, TracingTransport};
 use crate::views::Views;
 use bytes::Bytes;
 use dunlin_transport::{Lane, Transport, TransportError};
@@ -87,6 +87,8 @@ pub struct ReplicationCore {
     pub incomplete_ranges: Arc<IncompleteRanges>,
     /// Keys with many or large siblings.
     pub large_siblings: Arc<LargeSiblingSets>,
+    /// Recent traces that native protocol clients requested from this node.
+    pub traces: Arc<TraceSessions>,
 }
 
 impl ReplicationCore {
@@ -107,6 +109,7 @@ impl ReplicationCore {
             foreground: Arc::default(),
             incomplete_ranges: Arc::default(),
             large_siblings: Arc::default(),
+            traces: Arc::default(),
         })
     }
 
@@ -132,6 +135,7 @@ impl ReplicationCore {
             foreground: Arc::new(self.foreground.for_worker()),
             incomplete_ranges: self.incomplete_ranges.clone(),
             large_siblings: self.large_siblings.clone(),
+            traces: self.traces.clone(),
         })
     }
 

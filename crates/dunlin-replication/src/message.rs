@@ -25,7 +25,7 @@ use repair::{RepairRequest, RepairResponse};
 use rows::RowWrite;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 /// Revision of the internode protocol, including membership messages. Existing messages never change. A new
 /// variant increments the revision, and is sent only once [`crate::view::View::revision`] has reached it.
@@ -75,6 +75,8 @@ pub enum ReplicaRequest {
     /// Like `LookupRequestId`, for a write to the rows with these suffixes in a `siblings` table. Since protocol
     /// revision 5.
     LookupRows(RequestIdLookup, Vec<Bytes>),
+    /// Fetches a trace from the node that recorded it. Since protocol revision 5.
+    TraceSession(trace::TraceId),
 }
 
 /// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
@@ -293,6 +295,8 @@ pub enum ReplicaResponse {
     /// Response to `Scan`: a page that ends at the given position, among rows that a range tombstone covers.
     /// Since protocol revision 5.
     EntriesUpTo(Vec<ScannedRecord>, (Token, Key)),
+    /// Response to `TraceSession`; `None` if the trace is no longer stored.
+    TraceSession(Option<Arc<trace::TraceSession>>),
 }
 
 /// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the

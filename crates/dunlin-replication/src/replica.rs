@@ -215,6 +215,7 @@ impl Replica {
                 serving()?;
                 self.coordinate(*write, (from, fence), timeout).await
             }
+            ReplicaRequest::TraceSession(id) => Ok(ReplicaResponse::TraceSession(self.core.traces.get(id))),
             ReplicaRequest::Ping => serving().map(|()| ReplicaResponse::Pong),
             ReplicaRequest::Scan(request) => self.scan(from, fence, request, timeout).await,
             ReplicaRequest::LookupRequestId(request) => lookup(request, Vec::new()).await,
@@ -456,6 +457,7 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         | ReplicaRequest::LookupRows(..)
         | ReplicaRequest::Repair(_)
         | ReplicaRequest::Ping
+        | ReplicaRequest::TraceSession(_)
         | ReplicaRequest::Snapshot(_)
         | ReplicaRequest::Traced(_) => (None, None),
     };

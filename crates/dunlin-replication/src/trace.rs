@@ -7,9 +7,11 @@
 //! centred within the call's span, so clocks need not be synchronised.
 
 mod calls;
+mod sessions;
 
 pub use crate::message::trace::{Span, SpanKind};
 pub(crate) use calls::{TracingTransport, serve};
+pub use sessions::TraceSessions;
 
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::{HostId, MonoTime};

@@ -96,6 +96,7 @@ impl InMemorySelect {
             let mut values: Vec<Bytes> = alternatives.into_iter().flat_map(KeyValues::into_iter).collect();
             let ty = self.table[position].ty.clone();
             values.sort_by(|a, b| compare(&ty, a, b));
+            values.dedup();
             Ok(ColumnFilter { position, ty, comparison: constraint.comparison(), values })
         };
         let limit = limit(self.limit.as_ref(), "LIMIT", values)?;
@@ -120,6 +121,13 @@ pub(super) fn check_keyless(select: &SelectStatement) -> PlanResult<()> {
 }
 
 impl InMemoryQuery {
+    /// Returns the distinct values to which `=` or `IN` restricts the column at `position`, if either does.
+    pub fn allowed_values(&self, position: usize) -> Option<&[Bytes]> {
+        let restricts =
+            |filter: &&ColumnFilter| (filter.position, filter.comparison) == (position, Comparison::Equal);
+        self.filters.iter().find(restricts).map(|filter| &filter.values[..])
+    }
+
     /// Filters and projects the table's rows, each of which has one cell per column.
     ///
     /// # Errors

@@ -46,7 +46,6 @@ const WAITING_BYTES: usize = 256 << 20;
 /// State shared by all native protocol sessions of a node.
 pub struct NativeServices {
     statements: prepared::PreparedCache,
-    traces: traces::NativeTraceStore,
     listeners: events::EventListeners,
     waiting: Arc<Budget>,
 }
@@ -55,7 +54,6 @@ impl Default for NativeServices {
     fn default() -> NativeServices {
         NativeServices {
             statements: prepared::PreparedCache::default(),
-            traces: traces::NativeTraceStore::default(),
             listeners: events::EventListeners::default(),
             waiting: Arc::new(Budget::new(WAITING_BYTES)),
         }

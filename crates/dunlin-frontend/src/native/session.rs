@@ -8,8 +8,7 @@ use super::prepared::{CachedStatement, TABLE_REPLACED};
 use super::reply::{ResponseEnvelope, ResponseFormat, error_response, failure};
 use super::statement_id::{StatementAliases, id_of};
 use super::tables::VirtualTableSource;
-use super::traces::NativeTrace;
-use super::{NativeServices, describe};
+use super::{NativeServices, describe, traces};
 use bytes::Bytes;
 use dunlin_cql::authorization::AuthRequirement;
 use dunlin_cql::limits::PAGE_ROWS_MAX;
@@ -25,13 +24,12 @@ use dunlin_query::budget::BudgetReservation;
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::{ClientServices, execute};
+use dunlin_types::MonoTime;
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, blocking};
-use dunlin_types::{Micros, MonoTime};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
-use uuid::Uuid;
 
 /// Size from which a request is charged to the memory budget for large statements and planned off the node's
 /// event-loop thread.
@@ -456,9 +454,23 @@ impl NativeSession {
                 format!("USE statement too large: it must be shorter than {LONG_BYTES} bytes"),
             )
             .into(),
+            NativePlan::Virtual(selected) if selected.reads_traces() => {
+                let services = Arc::clone(&self.services);
+                RequestOutcome::Running(Box::pin(async move {
+                    let NativeExecution { user, held: _held, .. } = run;
+                    let traces = &traces::fetch(&services, selected.query.allowed_values(0)).await;
+                    let source = VirtualTableSource {
+                        services: &services,
+                        traces,
+                        view: services.view(),
+                        user: user.as_deref(),
+                    };
+                    selected.rows(&source).unwrap_or_else(error_response)
+                }))
+            }
             NativePlan::Virtual(selected) => {
-                let (services, native) = (&self.services, &self.native);
-                let source = VirtualTableSource { services, native, view: view(), user: run.user.as_deref() };
+                let (services, user) = (&self.services, run.user.as_deref());
+                let source = VirtualTableSource { services, traces: &[], view: view(), user };
                 selected.rows(&source).unwrap_or_else(|error| self.rejection_response(error)).into()
             }
             NativePlan::Describe(what) => NativeResponse::Rows(describe::rows(&view(), &what)).into(),
@@ -470,9 +482,6 @@ impl NativeSession {
                     }
                     _ => job.statements.all().first().map_or("", JobStatement::text).to_owned(),
                 };
-                // All workers share the reference count of `native`, so only a traced request takes one.
-                let (services, native) =
-                    (Arc::clone(&self.services), run.tracing.then(|| Arc::clone(&self.native)));
                 let access = Access::of(&operation);
                 let bytes = match &operation {
                     Operation::Select(select) => {
@@ -489,7 +498,7 @@ impl NativeSession {
                     }
                     _ => run.bytes,
                 };
-                let response = Box::pin(run.run(services, native, operation, shape, text));
+                let response = Box::pin(run.run(Arc::clone(&self.services), operation, shape, text));
                 match access {
                     Some(access) => {
                         RequestOutcome::Data { bytes: bytes + size_of_val(&*response), access, response }
@@ -521,7 +530,6 @@ impl NativeExecution {
     async fn run(
         self,
         services: Arc<ClientServices>,
-        native: Option<Arc<NativeServices>>,
         operation: Operation,
         shape: ResponseFormat,
         text: String,
@@ -537,16 +545,7 @@ impl NativeExecution {
         let mut executed = execute::run(&services, &mut prepared, tracing).await;
         let lines = std::mem::take(&mut executed.trace);
         let mut response = shape.to_response(executed);
-        if let Some(native) = native {
-            let runtime = services.runtime();
-            let random = [runtime.random(), runtime.random()].map(u64::to_le_bytes).concat();
-            let id = Uuid::from_slice(&random).expect("two u64 values are 16 bytes").into_bytes();
-            let id = uuid::Builder::from_random_bytes(id).into_uuid();
-            let took = runtime.mono().since(started).as_micros();
-            let begun = runtime.wall().0.saturating_sub(u64::try_from(took).unwrap_or(0));
-            native.traces.insert(NativeTrace { id, user: name, started: Micros(begun), text, lines });
-            response.extras.trace = Some(id.into_bytes());
-        }
+        response.extras.trace = tracing.then(|| traces::store(&services, started, name, &text, lines));
         response
     }
 }

@@ -1,58 +1,63 @@
-//! Recent traces requested by native protocol clients, stored for them to fetch.
+//! Stores the traces that native protocol clients request, and fetches them from any node.
 
+use bytes::Bytes;
 use dunlin_cql::reply::TraceLine;
-use dunlin_types::Micros;
-use parking_lot::Mutex;
-use std::collections::VecDeque;
-use uuid::Uuid;
+use dunlin_query::ClientServices;
+use dunlin_replication::message::trace::{TraceId, TraceSession, TraceSessionEvent};
+use dunlin_types::{HostId, Micros, MonoTime};
+use std::sync::Arc;
 use uuid::timestamp::UUID_TICKS_BETWEEN_EPOCHS;
 
-/// Maximum number of traces stored per node; the oldest is evicted first.
-const TRACES_MAX: usize = 64;
 /// Maximum stored length of a traced statement's text in bytes.
 const TEXT_BYTES_MAX: usize = 1000;
+/// Maximum number of stored events of one trace.
+const EVENTS_MAX: usize = 1024;
 
-/// The stored trace of one statement.
-pub(super) struct NativeTrace {
-    pub id: Uuid,
-    /// Name of the user who requested the trace, if authentication is enabled.
-    pub user: Option<String>,
-    pub started: Micros,
-    /// Statement text, truncated when stored.
-    pub text: String,
-    pub lines: Vec<TraceLine>,
+/// Stores the trace of a statement that has just finished, and returns its id.
+pub(super) fn store(
+    services: &ClientServices,
+    started: MonoTime,
+    user: Option<String>,
+    text: &str,
+    lines: Vec<TraceLine>,
+) -> TraceId {
+    let (core, runtime) = (services.coordinator.core(), services.runtime());
+    let duration_us = u64::try_from(runtime.mono().since(started).as_micros()).unwrap_or(0);
+    let started = Micros(runtime.wall().0.saturating_sub(duration_us));
+    let id = time_uuid(started, runtime.random() as u16, core.me());
+    let event = |TraceLine { micros, node, text }| TraceSessionEvent { micros, node, text };
+    core.traces.insert(TraceSession {
+        id,
+        coordinator: core.me(),
+        user,
+        started,
+        duration_us,
+        text: text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned(),
+        events: lines.into_iter().take(EVENTS_MAX).map(event).collect(),
+    });
+    id
 }
 
-#[derive(Default)]
-pub(super) struct NativeTraceStore(Mutex<VecDeque<NativeTrace>>);
-
-impl NativeTraceStore {
-    /// Stores a trace, evicting the oldest if the store is full.
-    pub fn insert(&self, traced: NativeTrace) {
-        let text = traced.text[..traced.text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
-        let mut kept = self.0.lock();
-        if kept.len() == TRACES_MAX {
-            kept.pop_front();
+/// Fetches the traces with these ids, one at a time and within the read timeout. Those that are unavailable are
+/// left out. Without ids, returns this node's traces.
+pub(super) async fn fetch(services: &ClientServices, ids: Option<&[Bytes]>) -> Vec<Arc<TraceSession>> {
+    let core = services.coordinator.core();
+    let Some(ids) = ids else { return core.traces.all() };
+    let deadline = core.runtime.mono().after(services.settings.read_timeout.get());
+    let mut found = Vec::new();
+    for id in ids.iter().filter_map(|id| TraceId::try_from(&id[..]).ok()) {
+        let timeout = core.remaining(deadline);
+        if timeout.is_zero() {
+            break;
         }
-        kept.push_back(NativeTrace { text, ..traced });
+        found.extend(services.coordinator.read_trace(id, timeout).await);
     }
-
-    /// Maps each stored trace for which `is_shown` returns true.
-    pub fn map_visible<T>(
-        &self,
-        is_shown: impl Fn(&NativeTrace) -> bool,
-        of: impl FnMut(&NativeTrace) -> T,
-    ) -> Vec<T> {
-        self.0.lock().iter().filter(|traced| is_shown(traced)).map(of).collect()
-    }
+    found
 }
 
-impl NativeTrace {
-    /// Returns the id of the event `micros` microseconds after the start: a version 1 UUID, whose timestamp
-    /// clients sort by.
-    pub fn event_id(&self, micros: u64) -> Uuid {
-        let ticks = (self.started.0 + micros) * 10 + UUID_TICKS_BETWEEN_EPOCHS;
-        let [.., a, b, c, d, e, f] = *self.id.as_bytes();
-        uuid::Builder::from_gregorian_timestamp(ticks, 0, &[a, b, c, d, e, f]).into_uuid()
-    }
+/// Builds a version 1 UUID, by whose time clients sort traces and events.
+pub(super) fn time_uuid(at: Micros, sequence: u16, host: HostId) -> [u8; 16] {
+    let ticks = at.0.wrapping_mul(10).wrapping_add(UUID_TICKS_BETWEEN_EPOCHS);
+    let [a, b, c, d, e, f, ..] = host.0;
+    uuid::Builder::from_gregorian_timestamp(ticks, sequence, &[a, b, c, d, e, f]).into_uuid().into_bytes()
 }

@@ -1,12 +1,17 @@
-//! Per-replica inspection of a key for operators, without merging or read repair.
+//! Reads from chosen nodes for diagnosis, without merging or read repair: each replica's copy of a key, and
+//! stored traces.
 
 use super::Coordinator;
-use crate::message::{Envelope, ReadRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
+use crate::message::trace::{TraceId, TraceSession};
+use crate::message::{
+    Envelope, PARTITIONS_REVISION, ReadRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse,
+};
 use crate::view::View;
 use dunlin_transport::Lane;
 use dunlin_types::partition::Slice;
 use dunlin_types::{HostId, KeyAddress, Record, ReplicaOutcome};
 use futures::future::join_all;
+use std::sync::Arc;
 use std::time::Duration;
 
 impl Coordinator {
@@ -25,6 +30,23 @@ impl Coordinator {
             self.read_replica(view, *host, request, slice, timeout)
         };
         join_all(hosts.iter().map(read_one)).await
+    }
+
+    /// Fetches a trace from the node that recorded it, which may be this one. Returns `None` if that node no
+    /// longer has it or does not respond within `timeout`.
+    pub async fn read_trace(&self, id: TraceId, timeout: Duration) -> Option<Arc<TraceSession>> {
+        let (core, view) = (&self.core, self.core.views.load());
+        let recorded_it = |host: HostId| id.ends_with(&host.0[..6]);
+        if recorded_it(core.me()) || view.revision < PARTITIONS_REVISION {
+            return core.traces.get(id);
+        }
+        let peer = view.peers.values().find(|peer| recorded_it(peer.host) && view.is_alive(peer.host))?;
+        let body = Envelope { from: core.me(), fence: view.fence, request: ReplicaRequest::TraceSession(id) }
+            .encode();
+        match core.call(peer, Lane::Request, body, timeout).await {
+            Ok(ReplicaResponse::TraceSession(session)) => session,
+            _ => None,
+        }
     }
 
     async fn read_replica(

@@ -1,6 +1,6 @@
 //! Trace spans that a node reports for a traced request.
 
-use dunlin_types::HostId;
+use dunlin_types::{HostId, Micros};
 use serde::{Deserialize, Serialize};
 
 /// One timed operation in a trace. The first span of a list is the root and encloses all others.
@@ -32,4 +32,37 @@ pub enum SpanKind {
     Server,
     /// A call to the given host, measured on the calling node.
     Client(HostId),
+}
+
+/// Id of a [`TraceSession`]: a time-based UUID whose node field is the start of the coordinator's host id.
+pub type TraceId = [u8; 16];
+
+/// The finished trace of a statement, which a native protocol client reads from `system_traces`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TraceSession {
+    /// Id that the client received with its response.
+    pub id: TraceId,
+    /// Node that executed the statement.
+    pub coordinator: HostId,
+    /// Name of the user who requested the trace, if authentication is enabled.
+    pub user: Option<String>,
+    /// Time at which the statement was received.
+    pub started: Micros,
+    /// Execution time in microseconds.
+    pub duration_us: u64,
+    /// Statement text, possibly truncated.
+    pub text: String,
+    /// The steps of the statement, in order of time.
+    pub events: Vec<TraceSessionEvent>,
+}
+
+/// One step of a [`TraceSession`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TraceSessionEvent {
+    /// Microseconds since the statement was received.
+    pub micros: u64,
+    /// Name of the node on which the step ran.
+    pub node: String,
+    /// Description of the step.
+    pub text: String,
 }

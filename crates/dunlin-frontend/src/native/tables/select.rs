@@ -44,6 +44,11 @@ pub(in crate::native) struct VirtualSelect {
 }
 
 impl VirtualSelect {
+    /// Returns whether the table is in `system_traces`. Its first column is then the id of a trace.
+    pub fn reads_traces(&self) -> bool {
+        self.table.keyspace == "system_traces"
+    }
+
     /// Executes the query against the node's current state.
     pub fn rows(self, source: &VirtualTableSource<'_>) -> Result<ResponseEnvelope, QueryError> {
         let all = (self.table.rows)(source).into_iter();

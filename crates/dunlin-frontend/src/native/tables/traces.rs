@@ -2,9 +2,11 @@
 
 use super::cells::{INET, INT, TEXT, UUID, VirtualCell, inet, int, text, text_map, text_map_type};
 use super::definition::{VirtualTable, VirtualTableSource};
-use crate::native::traces::NativeTrace;
+use crate::native::traces::time_uuid;
 use dunlin_cql::authorization::AuthRequirement;
 use dunlin_native::column::ColumnType;
+use dunlin_replication::message::trace::{TraceSession, TraceSessionEvent};
+use dunlin_types::Micros;
 
 pub(super) fn definitions() -> Vec<VirtualTable> {
     vec![
@@ -56,22 +58,28 @@ fn address_and_port(
 
 /// Maps each trace that the requesting user may see. Statements contain data values, so superusers see all
 /// traces and other users only their own.
-fn traces<T>(source: &VirtualTableSource<'_>, of: impl FnMut(&NativeTrace) -> T) -> Vec<T> {
+fn traces<T>(source: &VirtualTableSource<'_>, of: impl FnMut(&TraceSession) -> T) -> Vec<T> {
     let sees_all = source.services.authorize(source.user, || vec![AuthRequirement::Superuser]).is_ok();
     let name = source.user.map(|user| user.name.as_str());
-    source.native.traces.map_visible(|traced| sees_all || traced.user.as_deref() == name, of)
+    source
+        .traces
+        .iter()
+        .map(AsRef::as_ref)
+        .filter(|traced| sees_all || traced.user.as_deref() == name)
+        .map(of)
+        .collect()
 }
 
 fn sessions(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
-    let (address, port) = address_and_port(source, source.view.me);
-    let row = |traced: &NativeTrace| {
+    let row = |traced: &TraceSession| {
+        let (address, port) = address_and_port(source, traced.coordinator);
         vec![
-            Some(traced.id.as_bytes().to_vec()),
+            Some(traced.id.to_vec()),
             None,
             text("QUERY"),
-            address.clone(),
-            port.clone(),
-            micros(traced.lines.last().map_or(0, |line| line.micros)),
+            address,
+            port,
+            micros(traced.duration_us),
             text_map(&[("query", &traced.text)]),
             text("Execute CQL3 query"),
             Some((traced.started.0 / 1000).to_be_bytes().to_vec()),
@@ -81,13 +89,14 @@ fn sessions(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
 }
 
 fn events(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
-    let rows = |traced: &NativeTrace| -> Vec<Vec<VirtualCell>> {
-        let row = |line: &dunlin_cql::reply::TraceLine| {
+    let rows = |traced: &TraceSession| -> Vec<Vec<VirtualCell>> {
+        let row = |(sequence, line): (u16, &TraceSessionEvent)| {
+            let at = Micros(traced.started.0.saturating_add(line.micros));
             let node = source.view.peers.values().find(|peer| peer.name == line.node);
             let (address, port) = address_and_port(source, node.map_or(source.view.me, |peer| peer.host));
             vec![
-                Some(traced.id.as_bytes().to_vec()),
-                Some(traced.event_id(line.micros).as_bytes().to_vec()),
+                Some(traced.id.to_vec()),
+                Some(time_uuid(at, sequence, traced.coordinator).to_vec()),
                 text(&line.text),
                 address,
                 port,
@@ -95,7 +104,7 @@ fn events(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
                 text(&line.node),
             ]
         };
-        traced.lines.iter().map(row).collect()
+        (0..=u16::MAX).zip(&traced.events).map(row).collect()
     };
     traces(source, rows).into_iter().flatten().collect()
 }
