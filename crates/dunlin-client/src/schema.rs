@@ -110,11 +110,11 @@ impl TableSchema {
         }
     }
 
-    /// Returns a column by which to select a row's causal context, if the table has contexts. All regular
+    /// Returns a column by which to select a row's causal context, if the table has contexts. All but the static
     /// columns of a row share one context.
     pub fn context_column(&self) -> Option<&ColumnSchema> {
         let regular = self.columns.iter().find(|column| column.kind == ColumnKind::Regular);
-        regular.filter(|_| self.conflicts == ConflictMode::Siblings)
+        regular.or(self.columns.first()).filter(|_| self.conflicts == ConflictMode::Siblings)
     }
 
     /// Returns the static or regular column with this name.

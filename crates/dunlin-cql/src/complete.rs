@@ -42,8 +42,7 @@ pub const STATEMENTS: [&str; 28] = [
 ];
 const USING_OPTIONS: [&str; 9] =
     ["AFTER", "CONSISTENCY", "CONTEXT", "DURABILITY", "PAGE", "REQUEST", "TIMEOUT", "TIMESTAMP", "TTL"];
-const COPY_OPTIONS: [&str; 8] =
-    ["context", "delimiter", "encoding", "escape", "header", "null", "quote", "rejects"];
+const COPY_OPTIONS: [&str; 6] = ["delimiter", "encoding", "escape", "header", "quote", "rejects"];
 const WITH_OPTIONS: [&str; 10] = [
     "comment",
     "compaction",
@@ -210,6 +209,19 @@ mod tests {
         check("DESC T", &["TABLE", "TABLES"]);
         check("TRACING ", &["OFF", "ON"]);
         check("PAGING o", &["OFF"]);
+    }
+
+    #[test]
+    fn clauses_of_partitions_are_completed() {
+        check("CREATE TABLE t (k int, s int ST", &["STATIC"]);
+        check("CREATE TABLE t (k int PRIMARY KEY) WITH CL", &["CLUSTERING"]);
+        check("ALTER TABLE kv ", &["ADD", "DROP", "RENAME", "WITH"]);
+        check("ALTER TABLE kv DROP v", &["value"]);
+        check("SELECT DIS", &["DISTINCT"]);
+        check("SELECT v", &["value"]);
+        check("SELECT * FROM kv WHERE key = 1 AND v", &["value"]);
+        check("SELECT * FROM kv ORDER BY key D", &["DESC"]);
+        check("SELECT * FROM kv PER ", &["PARTITION"]);
     }
 
     #[test]

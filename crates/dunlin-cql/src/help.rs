@@ -13,13 +13,13 @@ pub fn topics() -> impl Iterator<Item = &'static str> {
 }
 
 const OVERVIEW: &str = "\
-Dunlin stores tables of keys and values. Statements end with ;
+Dunlin stores tables of rows. Statements end with ;
 
   data       INSERT  UPDATE  DELETE  SELECT  BATCH
   schema     CREATE KEYSPACE | TABLE  ALTER  DROP  TRUNCATE  DESCRIBE
   roles      CREATE ROLE  ALTER  DROP  GRANT  REVOKE  LIST
   session    USE  CONSISTENCY  PAGING  TRACING  LOGIN  SHOW  EXPLAIN  QUIT
-  reading    OPTIONS  CONFLICTS  TYPES  FUNCTIONS  SYSTEM  REPLIES
+  reading    PARTITIONS  OPTIONS  CONFLICTS  TYPES  FUNCTIONS  SYSTEM  REPLIES
 
 Type HELP topic for details. To get started, use the default keyspace and table:
   INSERT INTO kv (key, value) VALUES ('alice', '3 apples');
@@ -29,40 +29,56 @@ const TOPICS: &[(&[&str], &str)] = &[
     (
         &["insert"],
         "\
-INSERT INTO t (k, v) VALUES (key, value) [USING option AND ...]
-  Writes a value under a key, whether or not the key exists. Name both columns, in any order.
+INSERT INTO t (column, ...) VALUES (value, ...) [USING option AND ...]
+INSERT INTO t JSON 'object' [DEFAULT NULL | UNSET] [USING option AND ...]
+  Writes a row, whether or not it exists. Name the whole primary key; for static columns the partition key is enough.
+  null deletes a value. VALUES leaves other columns unchanged, and JSON deletes them unless DEFAULT UNSET is given.
   INSERT INTO kv (key, value) VALUES ('alice', '3 apples') USING TTL 3600;",
     ),
     (
         &["update"],
         "\
-UPDATE t [USING option AND ...] SET v = value [, ...] WHERE k = key
-  The same as INSERT.
+UPDATE t [USING option AND ...] SET v = value [, ...] WHERE k = key [AND ...]
+  Like INSERT, but a row that was only updated disappears with its last value. Give each key column with = or IN.
   UPDATE kv USING CONSISTENCY ALL SET value = '4 apples' WHERE key = 'alice';",
     ),
     (
         &["delete"],
         "\
-DELETE [v, ...] FROM t [USING option AND ...] WHERE k = key
-  Removes a key. With USING CONTEXT, removes only the values that the context covers.
+DELETE [v, ...] FROM t [USING option AND ...] WHERE k = key [AND ...]
+  Removes values, a row, a range of rows (AND c < value), or a whole partition with its static values.
+  With USING CONTEXT, removes only the values that the context covers.
   DELETE FROM kv WHERE key = 'alice';",
     ),
     (
         &["select"],
         "\
-SELECT * | item, ... FROM t [WHERE condition] [LIMIT n] [USING option AND ...]
-  items        k, v, CONTEXT(v), TTL(v), WRITETIME(v), TOKEN(k), COUNT(*); AS name renames
-  conditions   k = key | k IN (key, ...) | TOKEN(k) > n [AND TOKEN(k) <= m] | none: the whole table
-  Ranges and whole tables are returned in token order and in pages: while END has page=..., repeat the
-  statement with USING PAGE '...' for the next page. LIMIT counts keys; the siblings of a key stay together.
+SELECT [JSON] [DISTINCT] * | item, ... FROM t [WHERE condition AND ...] [ORDER BY c ASC | DESC, ...]
+    [PER PARTITION LIMIT n] [LIMIT n] [USING option AND ...]
+  items        columns, functions, CONTEXT(v), TTL(v), WRITETIME(v), TOKEN(k), COUNT(*); AS name renames
+  partitions   k = key | k IN (key, ...) | TOKEN(k) > n [AND TOKEN(k) <= m] | none: the whole table
+  rows         = or IN on the first clustering columns, then a range: c >= value, or (c, d) < (value, value)
+  Results come in pages: while END has page=..., repeat the statement with USING PAGE '...' for the next page.
+  Limits count rows; the siblings of a row count as one and stay together.
   SELECT value, CONTEXT(value) FROM kv WHERE key = 'alice';",
     ),
     (
         &["batch", "begin", "apply", "begin batch", "apply batch"],
         "\
-BEGIN BATCH [USING option AND ...] statement; ... APPLY BATCH
-  INSERT, UPDATE and DELETE, each applied independently: a batch saves round trips, it is not a transaction.
-  One reply: OK applied=N, or the first error with applied=N.",
+BEGIN [UNLOGGED] BATCH [USING option AND ...] statement; ... APPLY BATCH
+  INSERT, UPDATE and DELETE. The statements on one partition are applied together. A batch over several partitions
+  is eventually applied in full or not at all, but readers may see a part of it. UNLOGGED is faster, and applies
+  each partition independently.",
+    ),
+    (
+        &["partitions", "partition", "clustering", "static"],
+        "\
+PRIMARY KEY ((k, ...), c, ...)
+  The partition key (k, ...) decides which nodes store a row. The clustering columns c, ... sort the rows of a
+  partition. A STATIC column has one value for the whole partition.
+  CREATE TABLE chat (room text, seq int, topic text STATIC, body text, PRIMARY KEY (room, seq));
+  SELECT * FROM chat WHERE room = 'lobby' AND seq > 100 ORDER BY seq DESC LIMIT 20;
+  DELETE FROM chat WHERE room = 'lobby' AND seq <= 100;",
     ),
     (
         &["options", "using"],
@@ -86,8 +102,8 @@ Nodes accept concurrent writes to the same key without coordinating with each ot
     same CONTEXT(v). Write the resolved value USING CONTEXT 'that token' to replace them.
     Every write also returns a context, which the same client can use for its next write.
   conflicts = 'last_write_wins' keeps the value with the latest timestamp.
-  Chosen with CREATE TABLE ... WITH conflicts = '...'. Default: siblings, or last_write_wins for tables created
-  through Cassandra's native protocol.",
+  Chosen with CREATE TABLE ... WITH conflicts = '...'. Default: siblings, or last_write_wins for tables that have
+  clustering columns or are created through Cassandra's native protocol.",
     ),
     (
         &["consistency"],
@@ -110,7 +126,9 @@ ALTER KEYSPACE ks WITH option = value [AND ...]
     (
         &["create table", "alter table", "table", "tables"],
         "\
-CREATE TABLE [IF NOT EXISTS] [ks.]t (k TYPE PRIMARY KEY, v TYPE) [WITH option = value [AND ...]]
+CREATE TABLE [IF NOT EXISTS] [ks.]t (k TYPE PRIMARY KEY, v TYPE, ...) [WITH option = value [AND ...]]
+CREATE TABLE t (column TYPE [STATIC], ..., PRIMARY KEY ((k, ...), c, ...)) [WITH CLUSTERING ORDER BY (c DESC, ...)]
+ALTER TABLE t ADD column TYPE [STATIC] | DROP column | RENAME key_column TO name
 ALTER TABLE t WITH option = value [AND ...]
   conflicts              'siblings' or 'last_write_wins' (cannot be altered)
   default_time_to_live   seconds; 0 means no expiry
@@ -119,7 +137,7 @@ ALTER TABLE t WITH option = value [AND ...]
   compression            'lz4' (faster), 'zstd' (smaller) or 'none'
   speculative_retry      '99p', '50ms' or 'none'
   comment                a string
-  A table has one key column, and any number of value columns. HELP TYPES lists the types.",
+  HELP PARTITIONS explains primary keys, and HELP TYPES lists the types.",
     ),
     (
         &["create role", "alter role", "drop role", "role", "roles"],
@@ -157,6 +175,7 @@ Key and value types, with example literals
   boolean                              true  false
   timestamp                            '2026-12-24 10:00:00.123+0100'   or milliseconds since 1970; default zone UTC
   date  time                           '2026-12-24'   '10:00:00.123'
+  duration                             1y2mo3d   1h30m   -500ms      not in a primary key
   inet                                 '127.0.0.1'   '::1'
   uuid  timeuuid                       550e8400-e29b-41d4-a716-446655440000
   blob                                 0xCAFE
@@ -165,12 +184,16 @@ HELP FUNCTIONS lists the functions that can replace a literal.",
     (
         &["functions", "now", "uuid"],
         "\
-Functions that can be used as a key or value
+Functions that can be used as a value or in the items of a SELECT
   uuid()                               a random uuid
   now()                                a timeuuid
   currentTimestamp()  currentDate()  currentTime()
   toTimestamp(x)  toDate(x)  toUnixTimestamp(x)      x: a timeuuid, a timestamp or a date, such as now()
   textAsBlob('a')  blobAsText(0x61)                  likewise for every type
+  minTimeuuid(t)  maxTimeuuid(t)       bounds for a range of timeuuids
+  toJson(column)  fromJson('text')
+  CAST(column AS type)                 in the items of a SELECT
+  + - * / %                            numbers; also a timestamp or date plus or minus a duration
 All calls in a statement see the same time: the node's clock, in UTC.
   INSERT INTO visits (id, at) VALUES (now(), currentTimestamp());",
     ),
@@ -204,7 +227,7 @@ USE ks
         &["paging"],
         "\
 PAGING [n | OFF]
-  Sets the maximum number of keys per page of a scan; OFF sends everything at once, up to the server's limit.
+  Sets the maximum number of rows per page of a SELECT; OFF sends everything at once, up to the server's limit.
   Without an argument, shows the current setting.",
     ),
     (
@@ -251,17 +274,16 @@ Inside a field \\t \\n \\r \\\\ are escaped, null is \\N.",
     (
         &["copy", "copy from", "copy to"],
         "\
-COPY [ks.]t [(k, v[, context])] FROM 'file.csv' | STDIN  [WITH option = value AND ...]
-COPY [ks.]t [(k, v[, context])] TO 'file.csv' | STDOUT   [WITH option = value AND ...]
+COPY [ks.]t [(column, ...)] FROM 'file.csv' | STDIN  [WITH option = value AND ...]
+COPY [ks.]t [(column, ...)] TO 'file.csv' | STDOUT   [WITH option = value AND ...]
   Shell command (dunlin shell): imports a CSV file into a table, or exports a table to one.
   header      true: the first line contains the column names
   delimiter   field separator: ','
   quote       quote character: '\"'
   escape      character that escapes a quote in a field; by default quotes are doubled
-  null        text that represents null
   encoding    only 'utf-8' is supported
   rejects     file that receives rejected lines, with line number and reason
-  context     true: adds a context column, so that siblings survive export and import
+  An empty cell is null. The columns CONTEXT(v) and TTL(v) preserve siblings and expiry.
   COPY kv (key, value) FROM 'prices.csv' WITH header = true;",
     ),
     (

@@ -101,7 +101,7 @@ impl ShellState {
 
     /// Returns the JSON types of a SELECT's columns, where known; empty unless the output format is JSON.
     async fn types(&mut self, select: &SelectStatement) -> Result<Vec<CellType>, StatementOutcome> {
-        if self.style.format != RowFormat::Json {
+        if self.style.format != RowFormat::Json || select.json {
             return Ok(Vec::new());
         }
         let describe = format!("DESCRIBE TABLE {};", select.table);
@@ -127,6 +127,7 @@ impl ShellState {
         let items = select.items.iter().map(|item| match &item.term {
             Term::Column(name) => of(name),
             Term::Call { name, .. } if name == "ttl" || name == "count" => CellType::Integer,
+            Term::Cast(_, ty) => CellType::of(ty.name()),
             Term::CountRows => CellType::Integer,
             // Tokens are too large for a JSON number.
             _ => CellType::Text,

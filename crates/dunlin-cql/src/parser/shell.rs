@@ -54,7 +54,7 @@ impl StatementParser<'_> {
             self.expect_symbol("=")?;
             match name.as_str() {
                 "rejects" => self.file()?,
-                "header" | "context" => {
+                "header" => {
                     let _ = self.accept_keyword("TRUE")?
                         || self.accept_keyword("FALSE")?
                         || self.literal().is_ok();
