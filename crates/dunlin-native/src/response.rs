@@ -187,8 +187,21 @@ pub struct ReplicaCounts {
     pub required: u32,
     /// Number of replicas that failed.
     pub failures: u32,
-    /// Whether the failed request was a batch.
-    pub batch: bool,
+    /// Kind of the failed write; not sent for a read.
+    pub write_type: WriteType,
+}
+
+/// The `writeType` field of an error, by which drivers decide whether to retry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WriteType {
+    /// A single statement.
+    Simple,
+    /// A batch that may be applied in part.
+    UnloggedBatch,
+    /// A batch that was logged, and will be applied.
+    Batch,
+    /// A batch that could not be logged. Drivers retry it.
+    BatchLog,
 }
 
 impl NativeErrorKind {
@@ -277,9 +290,14 @@ impl ReplicaCounts {
         put_count(out, self.required);
     }
 
-    /// Returns the `writeType` field. Any other value makes drivers retry the write or close the connection.
+    /// Returns the `writeType` field.
     fn write_type(&self) -> &'static str {
-        if self.batch { "UNLOGGED_BATCH" } else { "SIMPLE" }
+        match self.write_type {
+            WriteType::Simple => "SIMPLE",
+            WriteType::UnloggedBatch => "UNLOGGED_BATCH",
+            WriteType::Batch => "BATCH",
+            WriteType::BatchLog => "BATCH_LOG",
+        }
     }
 }
 
@@ -465,7 +483,7 @@ mod tests {
             received: 1,
             required: 2,
             failures: 1,
-            batch: false,
+            write_type: WriteType::Simple,
         };
         let failure = |kind| NativeResponse::Error(NativeError { kind, message: "m".to_owned() });
         let timeout = body(&failure(NativeErrorKind::WriteTimeout(replies)), &[]);

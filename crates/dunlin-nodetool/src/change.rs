@@ -88,6 +88,8 @@ async fn leave(
     }
     let mut done = format!("{name} has left the cluster");
     if client::read::<InfoResponse>(&admin.poll("/api/v1/info").await?)?.host_id == host_id {
+        // First, because a replay stores hints.
+        crate::hints::wait_for_batches(admin, progress).await.context(done.clone())?;
         crate::hints::run(admin, &HintsCommand::Wait { target: None }, progress)
             .await
             .context(done.clone())?;

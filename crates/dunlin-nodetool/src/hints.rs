@@ -65,3 +65,21 @@ async fn wait(
         now = client::read(&admin.poll("/api/v1/hints").await?)?;
     }
 }
+
+/// Waits until a node that has left has replayed its logged batches, or passed them to another node.
+pub(crate) async fn wait_for_batches(
+    admin: &mut AdminClient,
+    progress: &mut ProgressReporter,
+) -> anyhow::Result<()> {
+    loop {
+        let HintStatusResponse { batches, .. } = client::read(&admin.poll("/api/v1/hints").await?)?;
+        if batches == 0 {
+            return Ok(());
+        }
+        progress.show(&format!("{batches} logged batches are still pending"), None);
+        poll::sleep().await;
+        if admin.is_past_deadline() {
+            bail!("{batches} logged batches are still pending; keep the node running until another is up");
+        }
+    }
+}

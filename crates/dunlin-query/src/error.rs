@@ -75,6 +75,19 @@ pub struct BatchProgress {
     pub applied: u64,
     /// Position of the earliest failed statement, starting at 1.
     pub failed: usize,
+    /// What the batch log guarantees.
+    pub log: BatchLogState,
+}
+
+/// What the batch log guarantees for a batch that failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BatchLogState {
+    /// The batch is not known to be logged, and a retry may apply it twice.
+    Unlogged,
+    /// The batch is not known to be logged, and can be sent again.
+    SafeToRetry,
+    /// The batch is logged, and will be applied in full.
+    Logged,
 }
 
 impl QueryError {

@@ -1,15 +1,16 @@
 //! Execution of `INSERT`, `UPDATE`, `DELETE` and batches.
 
 use crate::diagnostics::StatementDiagnostics;
-use crate::error::{BatchProgress, QueryError};
+use crate::error::{BatchLogState, BatchProgress, QueryError};
 use crate::result::QueryResult;
 use crate::services::ClientServices;
 use crate::yield_budget::KeyYieldBudget;
 use dunlin_cql::operation::{BatchOperation, WriteOperation, WriteOrigin};
-use dunlin_replication::coordinator::{PutRequest, row_key};
-use dunlin_types::MonoTime;
+use dunlin_replication::coordinator::{BatchError, PutRequest, row_key};
+use dunlin_types::ClusterError;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::mutation::Mutation;
+use dunlin_types::schema::ConflictMode;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::sync::Arc;
 
@@ -20,41 +21,97 @@ pub(crate) async fn put(
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryResult, QueryError> {
     let tokens = services.tokens().ok_or_else(QueryError::no_cluster)?;
+    let request = to_request(services, write)?;
+    let outcome = services.coordinator.put(&request).await;
+    let outcome = outcome.map_err(|error| write_error(services, &request, *error))?;
+    diagnostics.trace(services, || format!("acknowledged at {}", write.consistency));
+    let context = outcome
+        .context
+        .and_then(|context| Some(tokens.seal(write.table.id, &request.context_key()?, &context)));
+    Ok(QueryResult::Written { context })
+}
+
+/// Moves the changes of a write into a request, with their decoded contexts.
+fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<PutRequest, QueryError> {
     let (mut changes, partition) = (std::mem::take(&mut write.mutation.changes), &write.mutation.partition);
     for (index, token) in &write.contexts {
         let key = row_key(&write.table, partition, &changes[*index]);
         changes[*index].context =
             key.map(|key| services.open_context(&write.table, &key, token)).transpose()?;
     }
-    let request = PutRequest {
+    Ok(PutRequest {
         table: Arc::clone(&write.table),
         mutation: Mutation { partition: partition.clone(), changes },
         request_id: write.request.map(|id| id.into_bytes()),
         consistency: write.consistency,
         timeout: write.timeout.unwrap_or(services.settings.write_timeout.get()),
         durability: write.durability,
-    };
-    let outcome = services.coordinator.put(&request).await;
-    let key = request.context_key();
-    let key = key.as_ref().unwrap_or(partition);
-    let outcome = outcome.map_err(|error| services.key_error(*error, &write.table, key))?;
-    diagnostics.trace(services, || format!("acknowledged at {}", write.consistency));
-    let context = outcome.context.map(|context| tokens.seal(write.table.id, key, &context));
-    Ok(QueryResult::Written { context })
+    })
 }
 
-/// Executes a batch, writing its partitions concurrently. After an error no more writes are started, and the
-/// error of the earliest failed statement is reported.
+fn write_error(services: &ClientServices, request: &PutRequest, error: ClusterError) -> QueryError {
+    match request.context_key() {
+        Some(key) => services.key_error(error, &request.table, &key),
+        None => services.key_error(
+            ClusterError { context: None, ..error },
+            &request.table,
+            &request.mutation.partition,
+        ),
+    }
+}
+
+/// Executes a batch. A write to one partition is atomic without the batch log.
 pub(crate) async fn batch(
-    services: &Arc<ClientServices>,
+    services: &ClientServices,
     batch: BatchOperation,
 ) -> Result<QueryResult, QueryError> {
-    let yield_budget = &KeyYieldBudget::default();
-    let run = |(mut write, origin): (WriteOperation, WriteOrigin)| async move {
+    match batch.logged && batch.writes.len() > 1 {
+        true => logged_batch(services, batch).await,
+        false => unlogged_batch(services, batch).await,
+    }
+}
+
+async fn logged_batch(services: &ClientServices, batch: BatchOperation) -> Result<QueryResult, QueryError> {
+    let (yield_budget, mut requests) = (KeyYieldBudget::default(), Vec::with_capacity(batch.writes.len()));
+    for (mut write, origin) in batch.writes.into_iter().zip(&batch.origins) {
         yield_budget.consume(&**services.runtime()).await;
-        let mut diagnostics = StatementDiagnostics::new(MonoTime(0), false);
-        (origin, put(services, &mut write, &mut diagnostics).await)
+        requests.push(
+            to_request(services, &mut write)
+                .map_err(|error| batch_error(error, origin.position - 1, 0, false))?,
+        );
+    }
+    let Err(BatchError { index, is_logged, error }) = services.coordinator.put_logged(&requests).await else {
+        return Ok(QueryResult::Batch {
+            applied: batch.origins.iter().map(|origin| origin.statements).sum(),
+        });
     };
+    let error = write_error(services, &requests[index.unwrap_or(0)], *error);
+    let has_siblings = requests.iter().any(|request| request.table.conflicts == ConflictMode::Siblings);
+    let log = match is_logged {
+        true => BatchLogState::Logged,
+        // A replay and a retry would have different versions.
+        false if has_siblings && error.may_have_applied() => BatchLogState::Unlogged,
+        false => BatchLogState::SafeToRetry,
+    };
+    let failed = batch.origins[index.unwrap_or(0)].position;
+    let error = if index.is_some() { error.in_batch(failed) } else { error };
+    Err(QueryError { batch: Some(BatchProgress { applied: 0, failed, log }), ..error })
+}
+
+/// Writes the partitions of a batch concurrently. After an error no more writes are started, and the error of
+/// the earliest failed statement is reported.
+async fn unlogged_batch(services: &ClientServices, batch: BatchOperation) -> Result<QueryResult, QueryError> {
+    let (yield_budget, time) = (&KeyYieldBudget::default(), services.coordinator.write_time());
+    let put = |mut write: WriteOperation| async move {
+        yield_budget.consume(&**services.runtime()).await;
+        let request = to_request(services, &mut write)?;
+        services
+            .coordinator
+            .put_at(&request, Some(time))
+            .await
+            .map_err(|error| write_error(services, &request, *error))
+    };
+    let run = |(write, origin): (WriteOperation, WriteOrigin)| async move { (origin, put(write).await) };
     let mut waiting = batch.writes.into_iter().zip(batch.origins);
     let mut running: FuturesUnordered<_> =
         waiting.by_ref().take(services.settings.keys_in_parallel).map(run).collect();
@@ -89,7 +146,7 @@ pub(crate) async fn batch(
 fn batch_error(error: QueryError, index: usize, applied: u64, unknown: bool) -> QueryError {
     QueryError {
         applied: if applied > 0 || unknown { Some(WriteApplied::Maybe) } else { error.applied },
-        batch: Some(BatchProgress { applied, failed: index + 1 }),
+        batch: Some(BatchProgress { applied, failed: index + 1, log: BatchLogState::Unlogged }),
         ..error.in_batch(index + 1)
     }
 }

@@ -13,6 +13,7 @@
 #[cfg(test)]
 extern crate self as dunlin_replication;
 
+pub mod batch_log;
 pub mod config;
 pub mod context_token;
 pub mod coordinator;

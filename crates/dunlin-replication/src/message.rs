@@ -3,6 +3,7 @@
 //! Every request is wrapped in an [`Envelope`] that names the sender's layouts, so that a replica with newer
 //! information can reject it. The deadline is carried by the transport call.
 
+pub mod batch;
 pub mod hints;
 mod rejection;
 pub mod repair;
@@ -77,6 +78,8 @@ pub enum ReplicaRequest {
     LookupRows(RequestIdLookup, Vec<Bytes>),
     /// Fetches a trace from the node that recorded it. Since protocol revision 5.
     TraceSession(trace::TraceId),
+    /// Changes the batch log. Since protocol revision 5.
+    BatchLog(batch::BatchLogRequest),
 }
 
 /// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
@@ -297,6 +300,8 @@ pub enum ReplicaResponse {
     EntriesUpTo(Vec<ScannedRecord>, (Token, Key)),
     /// Response to `TraceSession`; `None` if the trace is no longer stored.
     TraceSession(Option<Arc<trace::TraceSession>>),
+    /// Response to `BatchLog`: the batch is stored durably, or removed.
+    BatchLogged,
 }
 
 /// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the

@@ -3,6 +3,7 @@
 use crate::coordinator::{CoordinateError, Coordinator, rejection_of};
 use crate::core::{ReplicationCore, count};
 use crate::local::later_write;
+use crate::message::batch::BatchLogRequest;
 use crate::message::rows::added_cells;
 use crate::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection,
@@ -224,6 +225,9 @@ impl Replica {
                 boxed(self.coordinator.hints.receive(&self.core, from, fence, request))
                     .await
                     .map(ReplicaResponse::Hints)
+            }
+            ReplicaRequest::BatchLog(request) => {
+                self.coordinator.hints.batches.receive(&self.core, request).await
             }
             ReplicaRequest::Repair(request) => {
                 Ok(ReplicaResponse::Repair(boxed(self.repair.handle(from, request)).await))
@@ -453,8 +457,10 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         | ReplicaRequest::Slice(ReadRequest { at, .. }, _) => (Some(at.table), None),
         ReplicaRequest::Scan(request) => (Some(request.table), None),
         ReplicaRequest::Hints(request) => (None, Some(&request.hints)),
+        ReplicaRequest::BatchLog(BatchLogRequest::Store(batch)) => (None, Some(&batch.writes)),
         ReplicaRequest::LookupRequestId(_)
         | ReplicaRequest::LookupRows(..)
+        | ReplicaRequest::BatchLog(BatchLogRequest::Remove(_))
         | ReplicaRequest::Repair(_)
         | ReplicaRequest::Ping
         | ReplicaRequest::TraceSession(_)

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 pub struct HintStatusResponse {
     /// Total number of pending hints.
     pub total: u64,
+    /// Number of batches in the node's batch log.
+    pub batches: u64,
     /// Whether hint delivery is paused until an operator resumes it.
     pub paused: bool,
     /// Nodes for which hints are or were stored.

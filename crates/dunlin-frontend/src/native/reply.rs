@@ -9,9 +9,9 @@ use dunlin_cql::ReplyCell;
 use dunlin_native::NativeResponse;
 use dunlin_native::column::{Column, ColumnSpecs, ColumnType};
 use dunlin_native::response::{
-    self, NativeError, NativeErrorKind, ReplicaCounts, ResponseExtras, RowsResult,
+    self, NativeError, NativeErrorKind, ReplicaCounts, ResponseExtras, RowsResult, WriteType,
 };
-use dunlin_query::error::{ErrorDetail, QuorumCounts};
+use dunlin_query::error::{BatchLogState, ErrorDetail, QuorumCounts};
 use dunlin_query::{QueryError, QueryResponse, QueryResult, QueryRows};
 use dunlin_types::{Consistency, ErrorCode};
 use std::sync::Arc;
@@ -131,7 +131,7 @@ impl ResponseFormat {
     fn failure(&self, error: QueryError) -> NativeError {
         let not_applied = !error.may_have_applied();
         let counts = error.replicas().and_then(|replicas| replicas.counts).unwrap_or_default();
-        let replies = self.replies(counts);
+        let replies = self.replies(counts, error.batch.map(|batch| batch.log));
         let kind = match error.code {
             ErrorCode::Syntax => NativeErrorKind::Syntax,
             ErrorCode::Config => NativeErrorKind::Config,
@@ -166,13 +166,22 @@ impl ResponseFormat {
         NativeError { kind, message: full_message(error) }
     }
 
-    fn replies(&self, QuorumCounts { required, received, .. }: QuorumCounts) -> ReplicaCounts {
+    fn replies(
+        &self,
+        QuorumCounts { required, received, .. }: QuorumCounts,
+        log: Option<BatchLogState>,
+    ) -> ReplicaCounts {
         ReplicaCounts {
             consistency: self.consistency,
             received,
             required,
             failures: required.saturating_sub(received),
-            batch: self.is_batch,
+            write_type: match log {
+                Some(BatchLogState::Logged) => WriteType::Batch,
+                Some(BatchLogState::SafeToRetry) => WriteType::BatchLog,
+                _ if self.is_batch => WriteType::UnloggedBatch,
+                _ => WriteType::Simple,
+            },
         }
     }
 }

@@ -62,7 +62,7 @@ fn error_body(error: QueryError) -> Body {
         Some(ErrorDetail::Object { .. }) | None => {}
     }
     field("applied", error.applied.filter(|_| is_partial_batch).map(applied));
-    if let Some(BatchProgress { applied, failed }) = error.batch {
+    if let Some(BatchProgress { applied, failed, .. }) = error.batch {
         field("batch_applied", Some(applied.to_string()));
         field("batch_failed", Some(failed.to_string()));
     }
@@ -91,7 +91,8 @@ mod tests {
         let start = "ERROR OVERLOADED x consistency=QUORUM required=2 received=1 alive=3";
         let middle = "replicas=n1:ok,n2:timeout retry_after_ms=5 context=c";
         assert_eq!(text(error.clone()), format!("{start} applied=no {middle}\n"));
-        let batch = Some(BatchProgress { applied: 1, failed: 2 });
+        let batch =
+            Some(BatchProgress { applied: 1, failed: 2, log: dunlin_query::error::BatchLogState::Unlogged });
         assert_eq!(
             text(QueryError { applied: Some(WriteApplied::Maybe), batch, ..error }),
             format!("{start} {middle} applied=maybe batch_applied=1 batch_failed=2\n")

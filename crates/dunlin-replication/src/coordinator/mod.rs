@@ -5,6 +5,8 @@
 //! defines the requirements of each consistency level.
 
 mod assign_version;
+mod batch;
+mod batch_part;
 mod calls;
 mod coordinate;
 mod dedup;
@@ -43,6 +45,7 @@ mod tracker_tests;
 mod update_queue;
 mod write_call;
 
+pub use batch::BatchError;
 pub(crate) use errors::rejection_of;
 pub(crate) use local_update::CoordinateError;
 pub use mutation::row_key;

@@ -16,6 +16,7 @@ use crate::message::{ReplicaReadKind, SiblingWrite};
 use crate::quorum::is_local;
 use crate::view::View;
 use dunlin_types::error::WriteApplied;
+use dunlin_types::record::SiblingSet;
 use dunlin_types::runtime::boxed;
 use dunlin_types::{ClusterError, Consistency, Context, ErrorCode, HostId, MonoTime, Record, RecordBytes};
 use futures::future::try_join_all;
@@ -87,6 +88,26 @@ impl Coordinator {
             priors.extend(try_join_all(rows.iter().map(read_row)).await?);
         }
         Ok(priors)
+    }
+
+    /// Returns the siblings of a row for a write that gets its version outside the replicas. The local replica is
+    /// read like any other.
+    pub(super) async fn read_siblings(
+        &self,
+        row: &RowWrite,
+        target: &RequestTarget,
+        deadline: MonoTime,
+    ) -> Result<SiblingSet, Box<ClusterError>> {
+        // Only level ANY and sloppy quorums get this far without a replica.
+        if target.replicas.alive == 0 && (row.context.is_none() || !row.inherits(&target.table.def)) {
+            return Ok(SiblingSet::default());
+        }
+        let level = if target.level == Consistency::Any { Consistency::One } else { target.level };
+        let covering = row.context.clone().filter(|_| row.inherits(&target.table.def)).unwrap_or_default();
+        let (read, mut set) =
+            (PriorRead { level, needs_rows: true, covering: Some(&covering) }, SiblingSet::default());
+        self.read_prior_state(row, read, target, deadline).await?.merge_into(&mut set);
+        Ok(set)
     }
 
     async fn read_prior_state(

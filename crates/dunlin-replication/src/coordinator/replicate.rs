@@ -9,6 +9,7 @@ use super::target::RequestTarget;
 use super::tracker::{QuorumProgress, QuorumTally};
 use super::write_call::{LocalWriteFuture, ReplicaWriteResult, WriteCall, WriteResponseSummary};
 use super::{Coordinator, sloppy_quorum};
+use crate::batch_log::peers::has_enough_copies;
 use crate::core::{ReplicationCore, count};
 use crate::hints::{HintDurability, HintStore};
 use crate::hot_keys::KeyAccess;
@@ -27,6 +28,7 @@ use dunlin_types::{
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// Replication of one record to its replicas.
 pub(super) struct WriteFanout<'a> {
@@ -43,6 +45,9 @@ pub(super) struct WriteFanout<'a> {
     pub durable: Option<LocalWriteFuture>,
     /// Whether an earlier attempt or round may have applied the write somewhere.
     pub maybe_applied: bool,
+    /// Signalled once the record no longer needs the batch log, which may be after the level was met. Dropped if
+    /// too few replicas store it.
+    pub copied: Option<oneshot::Sender<()>>,
 }
 
 /// State of one attempt to send a write to all its replicas. A write may take several such rounds, for
@@ -81,6 +86,7 @@ impl<'a> WriteFanout<'a> {
             detached_write: None,
             durable: None,
             maybe_applied: false,
+            copied: None,
         }
     }
 
@@ -122,6 +128,8 @@ impl<'a> WriteFanout<'a> {
             {
                 if let Some(view) = boxed(layout_retry.next(&self.target.view, &round.retry_reasons)).await {
                     // Acknowledgements carry over by host id, because replica indexes differ between views.
+                    // They include those of fallback replicas, which are no copies.
+                    self.copied = None;
                     acked.extend(hosts(&self.target.replicas, round.tally.done()));
                     // Outstanding calls finish in the background; the next round resends to their replicas.
                     self.coordinator.finish_in_background(round.calls);
@@ -236,13 +244,19 @@ impl<'a> WriteFanout<'a> {
 
     /// Stores hints for replicas that have failed, and in the background for those that fail later. The
     /// transport's timeouts bound that wait.
-    fn finish(&self, round: WriteRound) {
+    fn finish(&mut self, round: WriteRound) {
         let Coordinator { core, hints, background_calls, .. } = self.coordinator;
         for (index, outcome) in round.outcomes.iter().enumerate() {
             if outcome.is_some_and(|outcome| !is_acknowledged(outcome)) {
                 self.hint_source().store(core, hints, index);
             }
         }
+        let mut copies = CopyCounter {
+            stored: 0,
+            alive: self.target.replicas.alive.count_ones(),
+            signal: self.copied.take(),
+        };
+        round.outcomes.iter().flatten().for_each(|outcome| copies.add(*outcome));
         let mut calls = round.calls;
         if calls.is_empty() {
             return;
@@ -254,7 +268,9 @@ impl<'a> WriteFanout<'a> {
                 core.runtime.sleep(Duration::from_micros(core.runtime.below(20_000))).await;
             }
             while let Some((index, response)) = calls.next().await {
-                if !is_acknowledged(response.summarize().outcome) {
+                let outcome = response.summarize().outcome;
+                copies.add(outcome);
+                if !is_acknowledged(outcome) {
                     source.store(core, hints, index);
                 }
             }
@@ -287,8 +303,28 @@ impl<'a> WriteFanout<'a> {
             count(&self.coordinator.core.stats.timeouts);
         }
         // The write failed but may be partly applied; hints make the replicas converge.
+        self.copied = None;
         self.finish(round);
         Err(error)
+    }
+}
+
+/// Counts the replicas that have stored a write, for [`WriteFanout::copied`].
+struct CopyCounter {
+    stored: u32,
+    alive: u32,
+    signal: Option<oneshot::Sender<()>>,
+}
+
+impl CopyCounter {
+    fn add(&mut self, outcome: ReplicaOutcome) {
+        self.stored += u32::from(outcome == ReplicaOutcome::Ok);
+        if let Some(signal) =
+            self.signal.take_if(|_| has_enough_copies(self.stored as usize, self.alive as usize))
+        {
+            // The receiver is gone if another part of the batch has failed.
+            let _ = signal.send(());
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use crate::message::rows::RowWrite;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use dunlin_types::record::{LwwRecord, SiblingSet};
-use dunlin_types::row::{MARKER, Row, sibling_rows};
+use dunlin_types::row::{Row, sibling_rows};
 use dunlin_types::trim::ValueKind;
 use dunlin_types::{ClusterError, Context, Dot, ErrorCode, Hlc, RecordValue, TableDef};
 
@@ -114,9 +114,8 @@ fn inherited_cells(table: &TableDef, set: &SiblingSet, seen: &Context, now: Hlc)
             before.combine(sibling, now);
         }
     }
-    // Dropped columns are left out. One beyond the newest that this node knows may have been added since.
-    let newest = table.columns().iter().map(|column| column.id).max();
-    before.retain_columns(|id| id == MARKER || Some(id) > newest || table.column_by_id(id).is_some());
+    // A column that this node does not know is kept: it was added more recently.
+    before.retain_columns(|id| !table.columns.is_dropped(id));
     before
 }
 

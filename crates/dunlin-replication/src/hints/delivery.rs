@@ -23,9 +23,14 @@ use std::time::Duration;
 /// large hint could always time out and block the hints behind it.
 const BYTES_PER_TIMEOUT: usize = 8 << 20;
 
-/// Runs the hint service: writes pending hints to files and delivers those whose targets are up. Never
-/// returns; drop the future to stop it. Undelivered hints remain for the next run.
+/// Runs the hint service: writes pending hints to files, delivers those whose targets are up, and replays logged
+/// batches. Never returns; drop the future to stop it. Undelivered hints and batches remain for the next run.
 pub async fn run(core: Arc<ReplicationCore>, hints: Arc<HintStore>) {
+    futures::future::join(deliver_hints(Arc::clone(&core), Arc::clone(&hints)), hints.replay_batches(&core))
+        .await;
+}
+
+async fn deliver_hints(core: Arc<ReplicationCore>, hints: Arc<HintStore>) {
     let mut active = FuturesUnordered::new();
     let backoff = Backoff { initial: hints.config.tick * 2, max: hints.config.backoff_max };
     // For each target whose last delivery failed: the end of its backoff and the number of retries so far.
@@ -138,7 +143,7 @@ struct SentHintBatch {
 }
 
 /// Returns whether this node is leaving the cluster or has left it.
-fn is_leaving(view: &View) -> bool {
+pub(super) fn is_leaving(view: &View) -> bool {
     view.newest_layout().is_some_and(|newest| !newest.contains(view.me))
 }
 
@@ -280,7 +285,7 @@ impl HintStore {
     }
 
     /// Sends one batch of hints to `host`. Hints for this node are applied directly.
-    async fn call(
+    pub(super) async fn call(
         &self,
         core: &ReplicationCore,
         view: &View,

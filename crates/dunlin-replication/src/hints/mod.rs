@@ -10,6 +10,7 @@
 //! ANY, sloppy quorum), and concurrent hints share one fsync. The write buffers are bounded: while the disk
 //! cannot keep up with them, new hints are dropped.
 
+mod batch_replay;
 pub mod delivery;
 mod intake;
 mod pending;
@@ -21,6 +22,7 @@ mod stats;
 
 pub use stats::{HintStats, HintsDropped};
 
+use crate::batch_log::BatchLog;
 use crate::message::hints::Hint;
 use crate::reloadable::Reloadable;
 use dunlin_storage::fs::Fs;
@@ -102,6 +104,8 @@ pub struct HintStore {
     runtime: SharedRuntime,
     /// Hinted handoff settings.
     pub config: HintConfig,
+    /// Logged batches. They are stored beside the hints, and replayed as hints.
+    pub batches: Arc<BatchLog>,
     total_bytes_max: u64,
     /// Never held during disk I/O, because workers take it.
     targets: Mutex<BTreeMap<HostId, HintQueue>>,
@@ -139,6 +143,7 @@ impl HintStore {
         let total_bytes_max =
             if tenth == 0 { config.total_bytes_max } else { config.total_bytes_max.min(tenth) };
         let hints = HintStore {
+            batches: BatchLog::open(Arc::clone(&fs), runtime.clone())?,
             fs,
             runtime,
             config,
@@ -306,6 +311,7 @@ impl HintStore {
     pub fn close(&self) {
         self.flush(Durability::Synced);
         *self.is_open.lock() = false;
+        self.batches.close();
     }
 
     /// Writes a target's pending hints to its segment, fsyncing if requested. On an I/O error, drops them and

@@ -113,6 +113,7 @@ fn name_of(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::Scan(_) => "scan",
         ReplicaRequest::Hints(_) => "hint",
         ReplicaRequest::LookupRequestId(_) | ReplicaRequest::LookupRows(..) => "request id lookup",
+        ReplicaRequest::BatchLog(_) => "batch log",
         ReplicaRequest::Ping => "ping",
         _ => "call",
     }

@@ -2,12 +2,15 @@
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "test code needs no API docs and may unwrap")]
 
+mod alter;
+mod batch_log;
 mod cold_records;
 mod dedup;
 mod get;
 mod handoff;
 mod hints;
 mod layouts;
+mod mutations;
 mod net;
 mod overload;
 mod preemption;
@@ -16,6 +19,7 @@ mod scan;
 mod serving;
 mod sim;
 mod sloppy;
+mod wide_table;
 mod without_context;
 
 use bytes::Bytes;

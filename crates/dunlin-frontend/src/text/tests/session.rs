@@ -206,15 +206,16 @@ fn batches() {
                      UPDATE kv SET value = '2' WHERE key = 'a'; APPLY BATCH;";
         shell.check(batch, "OK·applied=3\n").await;
         shell.check("SELECT value FROM kv WHERE key = 'a'", "COLUMNS·value\nROW·2\nEND·rows=1\n").await;
-        let reply = shell
-            .reply(
-                "BEGIN BATCH INSERT INTO kv (key, value) VALUES ('b', '1'); DELETE FROM kv USING CONTEXT 'x' WHERE key = 'c'; \
-                 APPLY BATCH",
-            )
-            .await;
-        assert_eq!(reply.field("batch_applied"), Some("1"));
-        assert_eq!(reply.field("batch_failed"), Some("2"));
-        assert_eq!(reply.field("applied"), Some("maybe"));
+        for (kind, count, applied) in [("", "0", "no"), ("UNLOGGED", "1", "maybe")] {
+            let batch = format!(
+                "BEGIN {kind} BATCH INSERT INTO kv (key, value) VALUES ('b', '1'); \
+                 DELETE FROM kv USING CONTEXT 'x' WHERE key = 'c'; APPLY BATCH"
+            );
+            let reply = shell.reply(&batch).await;
+            assert_eq!(reply.field("batch_applied"), Some(count));
+            assert_eq!(reply.field("batch_failed"), Some("2"));
+            assert_eq!(reply.field("applied").unwrap_or("no"), applied);
+        }
         shell.check("BEGIN BATCH APPLY BATCH", "OK·applied=0\n").await;
     });
 }

@@ -7,11 +7,17 @@ use dunlin_admin::{HintStatusResponse, HintTarget};
 use dunlin_replication::hints::{HintStats, HintsDropped};
 use dunlin_types::HostId;
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 /// Returns the hint statistics of each target node.
 pub(super) fn show(node: &Node) -> HintStatusResponse {
     let targets = node.hints.stats().iter().map(|h| target(node, h)).collect();
-    HintStatusResponse { total: node.hints.count(), paused: node.hints.is_paused(), targets }
+    HintStatusResponse {
+        total: node.hints.count(),
+        batches: node.hints.batches.count(),
+        paused: node.hints.is_paused(),
+        targets,
+    }
 }
 
 fn target(node: &Node, h: &HintStats) -> HintTarget {
@@ -88,10 +94,36 @@ pub(super) fn samples(node: &Node) -> Vec<MetricSample> {
             of(|h| h.moved),
         ));
     }
+    all.extend(batch_log_samples(node));
     for (index, (rule, _)) in HintsDropped::default().by_rule().into_iter().enumerate() {
         let help = "Hints not stored or not delivered, over all targets, by the rule that dropped them";
         let count: u64 = stats.iter().map(|h| h.dropped.by_rule()[index].1).sum();
         all.push(MetricSample::counter("hints_dropped", help, count).with("rule", rule));
     }
     all
+}
+
+fn batch_log_samples(node: &Node) -> [MetricSample; 5] {
+    let log = &node.hints.batches;
+    let [coordinated, replayed, expired] = [&log.stats.coordinated, &log.stats.replayed, &log.stats.expired]
+        .map(|counter| counter.load(Ordering::Relaxed));
+    [
+        MetricSample::gauge(
+            "batchlog_batches",
+            "Logged batches that may not have reached their replicas",
+            log.count(),
+        ),
+        MetricSample::gauge("batchlog_bytes", "Size of the logged batches", log.bytes()),
+        MetricSample::counter(
+            "batchlog_coordinated",
+            "Batches that this node logged as their coordinator",
+            coordinated,
+        ),
+        MetricSample::counter(
+            "batchlog_expired",
+            "Logged batches that were too old to be replayed in full",
+            expired,
+        ),
+        MetricSample::counter("batchlog_replayed", "Logged batches that this node replayed", replayed),
+    ]
 }

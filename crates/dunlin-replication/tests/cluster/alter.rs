@@ -1,0 +1,55 @@
+//! Writes to a table of plain values while nodes differ in their schema or protocol revision.
+
+use crate::wide_table::set_in;
+use crate::{RequestTestCluster, insert, key};
+use bytes::Bytes;
+use dunlin_replication::message::PARTITIONS_REVISION;
+use dunlin_replication::view::View;
+use dunlin_types::schema::{ColumnKind, ColumnType};
+use dunlin_types::{Consistency, Record, TableDef};
+
+#[test]
+fn replica_that_has_not_heard_of_an_added_column_keeps_its_cells() {
+    // A long record is read without its values first.
+    for (added, has_missed_it) in [("x".to_owned(), false), ("x".to_owned(), true), ("x".repeat(300), true)] {
+        let mut cluster = RequestTestCluster::new(3, 3);
+        let columns = cluster
+            .siblings
+            .columns
+            .with_added([("w".to_owned(), ColumnType::Text, ColumnKind::Regular)])
+            .unwrap();
+        cluster.publish_rows_table(TableDef { columns, ..TableDef::clone(&cluster.siblings) }, 1..3);
+        cluster.sim.run(async {
+            let stored = |node: usize| cluster.stored_texts(node);
+            cluster.put(0, cluster.write(&key("k"), "a", Consistency::All)).await.unwrap();
+            cluster.mark_down(1, if has_missed_it { &[0] } else { &[] });
+            cluster.put(1, cluster.mutate("k", [set_in(Bytes::new(), 3, &added)])).await.unwrap();
+            assert_eq!(stored(1), [format!("a{added}")]);
+            cluster.put(0, cluster.write(&key("k"), "b", Consistency::All)).await.unwrap();
+            assert_eq!(stored(2), [format!("b{added}")]);
+        });
+    }
+}
+
+#[test]
+fn updates_are_plain_values_until_all_members_can_merge_rows() {
+    for (revision, has_siblings) in
+        [PARTITIONS_REVISION - 1, PARTITIONS_REVISION].into_iter().flat_map(|r| [(r, false), (r, true)])
+    {
+        let mut cluster = RequestTestCluster::new(1, 1);
+        cluster.rows = if has_siblings { cluster.siblings.clone() } else { cluster.latest.clone() };
+        let mut view = View::build(cluster.parts(0, &[]), None);
+        view.revision = revision;
+        cluster.nodes[0].views.set(view);
+        let is_row_after = |change| {
+            cluster.sim.run(cluster.put(0, cluster.mutate("k", [change]))).unwrap();
+            match cluster.nodes[0].store.peek(&key("k")).unwrap() {
+                Record::Siblings(set) => set.is_tagged(set.values()[0].0),
+                other => matches!(other, Record::Latest(latest) if latest.is_row),
+            }
+        };
+        assert!(!is_row_after(insert("a".into()).into()));
+        assert_eq!(is_row_after(set_in(Bytes::new(), 1, "b")), revision == PARTITIONS_REVISION);
+        assert_eq!(cluster.stored_texts(0), ["b"]);
+    }
+}
