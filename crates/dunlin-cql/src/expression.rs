@@ -11,6 +11,8 @@ mod function;
 pub(crate) mod json;
 pub(crate) mod row;
 mod selection;
+#[cfg(test)]
+mod tests;
 pub(crate) mod tree;
 mod typer;
 mod types;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// this crate stays pure.
 #[derive(Clone)]
 pub struct FunctionSources {
-    pub(crate) clock: Arc<dyn Clock>,
+    clock: Arc<dyn Clock>,
     rng: Arc<dyn Rng>,
 }
 
@@ -26,7 +26,7 @@ impl FunctionSources {
         FunctionSources { clock, rng }
     }
 
-    pub(crate) fn random(&self) -> [u8; 16] {
+    fn random(&self) -> [u8; 16] {
         let halves = [self.rng.random(), self.rng.random()];
         (u128::from(halves[0]) << 64 | u128::from(halves[1])).to_be_bytes()
     }

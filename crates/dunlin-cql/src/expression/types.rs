@@ -56,7 +56,7 @@ pub(super) fn default_type(literal: &Literal) -> Option<Type> {
         Literal::Boolean(_) => Type::Boolean,
         Literal::Uuid(_) => Type::Uuid,
         Literal::Duration(_) => Type::Duration,
-        _ => return None,
+        Literal::Null => return None,
     })
 }
 

@@ -51,10 +51,10 @@ pub(super) fn now(ty: &ColumnType, environment: &Environment<'_>) -> PlanResult<
     if *ty != ColumnType::Timeuuid {
         return encode(ty, (environment.now()?.0 / 1000).cast_signed());
     }
+    let ticks = environment.next_tick()?.saturating_add(UUID_TICKS_BETWEEN_EPOCHS);
     // The node id and clock sequence are random, as RFC 9562, section 6.10, allows. The multicast bit keeps the
     // node id from colliding with a MAC address.
     let [a, b, c, d, e, f, high, low, ..] = environment.random()?;
-    let ticks = environment.next_tick()?.saturating_add(UUID_TICKS_BETWEEN_EPOCHS);
     let id =
         Builder::from_gregorian_timestamp(ticks, u16::from_be_bytes([high, low]), &[a | 1, b, c, d, e, f]);
     Ok(Bytes::copy_from_slice(id.as_uuid().as_bytes()))
