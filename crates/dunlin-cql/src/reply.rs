@@ -7,7 +7,7 @@ mod encode;
 mod reader;
 mod text;
 
-use crate::value::{flip_sign_bit, value_text};
+use crate::value::value_text;
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;
 use dunlin_types::{ErrorCode, Micros, Token};
@@ -59,15 +59,6 @@ impl ReplyCell {
             ReplyCell::Value(_, bytes) => bytes.len(),
             ReplyCell::Null | ReplyCell::Token(_) | ReplyCell::WriteTime(_) | ReplyCell::Seconds(_) => 1,
         }
-    }
-}
-
-/// Returns the result cell for a stored key. Bytes that are invalid for the type are shown as a blob.
-pub fn key_cell(key_type: &ColumnType, bytes: &Bytes) -> ReplyCell {
-    match key_type {
-        ColumnType::Bigint if bytes.len() == 8 => ReplyCell::Value(ColumnType::Bigint, flip_sign_bit(bytes)),
-        ColumnType::Bigint => ReplyCell::Value(ColumnType::Blob, bytes.clone()),
-        _ => ReplyCell::Value(key_type.clone(), bytes.clone()),
     }
 }
 

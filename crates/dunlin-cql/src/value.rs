@@ -17,10 +17,6 @@
 //!
 //! Most types also have an empty value, which has no bytes and differs from null. Its literal is `0x`,
 //! except for text.
-//!
-//! A partition key of one column uses the same encoding, except that a `bigint` has its sign bit flipped. In a
-//! table without clustering columns, numerically equal values are the same key: `1.50` and `1.5`, `0.0` and
-//! `-0.0`.
 
 pub(crate) mod calendar;
 pub(crate) mod decimal;
@@ -45,28 +41,6 @@ use uuid::{Uuid, Version};
 pub use error::TypeError;
 pub use nested::elements;
 pub use validate::validate;
-
-const SIGN: u64 = 1 << 63;
-
-/// Encodes a literal as a key. The length is not checked.
-///
-/// # Errors
-///
-/// Fails if the literal is not a valid value of the key type.
-pub fn key_bytes(key_type: &ColumnType, literal: Literal) -> Result<Bytes, TypeError> {
-    Ok(single_key(key_type, value_bytes(key_type, literal)?))
-}
-
-/// Converts a value to the key of a table whose primary key is one column.
-pub(crate) fn single_key(key_type: &ColumnType, bytes: Bytes) -> Bytes {
-    match key_type {
-        ColumnType::Bigint => flip_sign_bit(&bytes),
-        ColumnType::Decimal => number::canonical_decimal(&bytes).unwrap_or(bytes),
-        ColumnType::Float if bytes.as_ref() == (-0.0_f32).to_be_bytes() => Bytes::from_static(&[0; 4]),
-        ColumnType::Double if bytes.as_ref() == (-0.0_f64).to_be_bytes() => Bytes::from_static(&[0; 8]),
-        _ => bytes,
-    }
-}
 
 /// Encodes a literal as a stored value. The length is not checked.
 ///
@@ -112,14 +86,6 @@ fn has_empty_literal(ty: &ColumnType) -> bool {
     !matches!(ty, ColumnType::Text | ColumnType::Ascii) && validate(ty, &Bytes::new()).is_ok()
 }
 
-/// Flips the sign bit, converting a `bigint` between its value encoding and its key encoding.
-pub(crate) fn flip_sign_bit(bytes: &Bytes) -> Bytes {
-    match <[u8; 8]>::try_from(bytes.as_ref()) {
-        Ok(n) => Bytes::copy_from_slice(&(u64::from_be_bytes(n) ^ SIGN).to_be_bytes()),
-        Err(_) => bytes.clone(),
-    }
-}
-
 /// Formats a stored value as text. Bytes that are invalid for the type are shown as a blob.
 pub fn value_text(value_type: &ColumnType, bytes: &Bytes) -> SharedText {
     let text = match value_type {
@@ -152,17 +118,6 @@ fn nested_text(ty: &ColumnType, bytes: &Bytes) -> Option<String> {
         ColumnType::Tuple(_) => format!("({out})"),
         _ => format!("{{{out}}}"),
     })
-}
-
-/// Decodes a stored key to a literal; `None` if the bytes are invalid for the type.
-pub fn key_literal(key_type: &ColumnType, bytes: &[u8]) -> Option<Literal> {
-    match key_type {
-        ColumnType::Bigint => {
-            let n = (u64::from_be_bytes(bytes.try_into().ok()?) ^ SIGN) as i64;
-            Some(Literal::Integer(n.into()))
-        }
-        _ => value_literal(key_type, bytes),
-    }
 }
 
 /// Decodes a stored value to a literal; `None` if the bytes are invalid for the type.
@@ -201,21 +156,6 @@ pub fn value_literal(value_type: &ColumnType, bytes: &[u8]) -> Option<Literal> {
             Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_string(),
         }),
     })
-}
-
-/// Parses the text of a key cell into a literal; the inverse of [`crate::reply::key_cell`]. Different spellings of one key
-/// give the same literal.
-///
-/// # Errors
-///
-/// Fails if the text is not a valid value of the key type.
-pub fn key_literal_from_text(key_type: &ColumnType, text: &str) -> Result<Literal, TypeError> {
-    let literal = value_literal_from_text(key_type, text)?;
-    if !matches!(key_type, ColumnType::Decimal | ColumnType::Double | ColumnType::Float) {
-        return Ok(literal);
-    }
-    let key = key_bytes(key_type, literal)?;
-    key_literal(key_type, &key).ok_or_else(|| invalid_text(key_type, text))
 }
 
 /// Parses the text of a value cell into a literal; the inverse of [`value_text`]. Different spellings of one

@@ -2,7 +2,7 @@
 
 use crate::error::{PlanError, invalid, too_large};
 use crate::name::Quoted;
-use crate::value::{flip_sign_bit, single_key};
+use crate::value::decimal::Decimal;
 use bytes::{Buf, Bytes};
 use dunlin_types::limits::KEY_BYTES_MAX;
 use dunlin_types::schema::{ColumnDef, ColumnType};
@@ -13,7 +13,10 @@ use smallvec::{SmallVec, smallvec};
 pub type KeyValues = SmallVec<[Bytes; 4]>;
 
 /// Serialises one value for each partition key column. A composite key has the form that drivers hash: a
-/// 2-byte length, the value and a zero byte for each column. For a key of one column, see [`crate::value`].
+/// 2-byte length, the value and a zero byte for each column.
+///
+/// A key of one column is its value, except that a `bigint` has its sign bit flipped. If it is the whole primary
+/// key, numerically equal values are the same key: `1.50` and `1.5`, `0.0` and `-0.0`.
 ///
 /// # Errors
 ///
@@ -29,8 +32,9 @@ pub(crate) fn serialize_partition_key(
     values: &[Bytes],
 ) -> Result<Key, PlanError> {
     let bytes = match (columns, values) {
-        ([column], [value]) if !is_clustered || column.ty == ColumnType::Bigint => {
-            single_key(&column.ty, value.clone())
+        ([column], [value]) if column.ty == ColumnType::Bigint => flip_sign_bit(value),
+        ([column], [value]) if !is_clustered => {
+            normalized(&column.ty, value).unwrap_or_else(|| value.clone())
         }
         ([_], [value]) => value.clone(),
         _ if columns.len() == values.len() => composite(values)?,
@@ -46,6 +50,24 @@ pub(crate) fn serialize_partition_key(
         0 => invalid(error.to_string()),
         _ => too_large(error.to_string()),
     })
+}
+
+/// Converts a `bigint` between its value encoding and its key encoding.
+fn flip_sign_bit(bytes: &Bytes) -> Bytes {
+    match <[u8; 8]>::try_from(bytes.as_ref()) {
+        Ok(n) => Bytes::copy_from_slice(&(i64::from_be_bytes(n) ^ i64::MIN).to_be_bytes()),
+        Err(_) => bytes.clone(),
+    }
+}
+
+/// Returns the encoding that all numerically equal values share, if there can be several.
+fn normalized(ty: &ColumnType, value: &[u8]) -> Option<Bytes> {
+    match ty {
+        ColumnType::Decimal => Some(Decimal::from_bytes(value)?.normalize().to_bytes()),
+        ColumnType::Float if value == (-0.0_f32).to_be_bytes() => Some(Bytes::from_static(&[0; 4])),
+        ColumnType::Double if value == (-0.0_f64).to_be_bytes() => Some(Bytes::from_static(&[0; 8])),
+        _ => None,
+    }
 }
 
 fn composite(values: &[Bytes]) -> Result<Bytes, PlanError> {

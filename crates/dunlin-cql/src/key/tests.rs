@@ -1,6 +1,7 @@
 use super::*;
+use crate::Literal;
 use crate::value::decimal::Decimal;
-use crate::value::validate;
+use crate::value::{validate, value_bytes};
 use bytes::Bytes;
 use dunlin_types::partition::key::ROW;
 use dunlin_types::schema::{ColumnKind, ColumnType, Columns, SortOrder, TableId};
@@ -80,14 +81,44 @@ fn edge_bytes() -> impl Strategy<Value = Vec<u8>> {
     vec(prop_oneof![4 => select(&[0, 0, 1, 10, 0x10, 100, 0x7f, 0x80, 0xff][..]), 1 => any::<u8>()], 16)
 }
 
+/// Returns the key of a number in a table without clustering columns.
+fn number_key(ty: ColumnType, text: String) -> Bytes {
+    let value = value_bytes(&ty, Literal::number(text)).unwrap();
+    partition_key(&table(&[ty], &[]), &[value]).unwrap().bytes().clone()
+}
+
+#[test]
+fn both_zeros_are_the_same_primary_key() {
+    for ty in [ColumnType::Float, ColumnType::Double] {
+        assert_eq!(number_key(ty.clone(), "-0.0".into()), number_key(ty, "0.0".into()));
+    }
+}
+
+/// With its trailing zeros expanded, this key would exceed the maximum number size.
+#[test]
+fn longest_decimal_with_positive_exponent_is_a_valid_key() {
+    let key = number_key(ColumnType::Decimal, format!("{}e20", "7".repeat(1234)));
+    assert_eq!(validate(&ColumnType::Decimal, &key), Ok(key));
+}
+
 proptest! {
     #[test]
-    fn keys_sort_like_their_values_and_decode_to_them(a in edge_bytes(), mut b in edge_bytes(), common in 0..16_usize, descending: bool) {
-        b[..common / 2 * (common % 3)].copy_from_slice(&a[..common / 2 * (common % 3)]);
+    fn equal_decimals_are_the_same_primary_key(digits in "-?[1-9][0-9]{0,30}", scale in -60..60, zeros in 0..45_u8) {
+        let longer = format!("{digits}{}e{}", "0".repeat(zeros.into()), scale - i32::from(zeros));
+        let key = |text| number_key(ColumnType::Decimal, text);
+        prop_assert_eq!(key(longer), key(format!("{digits}e{scale}")));
+    }
+
+    #[test]
+    fn keys_sort_like_their_values_and_decode_to_them(
+        a in edge_bytes(), mut b in edge_bytes(), common in select(&[0, 0, 1, 3, 7, 9][..]), descending: bool
+    ) {
+        b[..common].copy_from_slice(&a[..common]);
         let order = if descending { SortOrder::Descending } else { SortOrder::Ascending };
         for ty in key_types() {
             let table = table(&[ColumnType::Int], &[(ty.clone(), order), (ColumnType::Blob, SortOrder::Ascending)]);
-            let rows = [&a, &b].map(|bytes| values_from(&ty, bytes).into_iter().map(|value| [value, bytes[14..].to_vec().into()]));
+            let rows = [&a, &b]
+                .map(|bytes| values_from(&ty, bytes).into_iter().map(|value| [value, bytes[14..].to_vec().into()]));
             let rows: Vec<_> = rows.into_iter().flatten().map(|row| (suffix(&table, &row), row)).collect();
             for (key, row) in &rows {
                 let decoded = clustering_values(&table, key).unwrap();

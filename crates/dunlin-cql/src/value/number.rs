@@ -126,11 +126,6 @@ pub(super) fn decimal_text(bytes: &[u8]) -> Option<String> {
     Decimal::from_bytes(bytes).map(|decimal| decimal.to_string())
 }
 
-/// Returns the canonical encoding shared by all numerically equal decimals; `None` if the bytes are invalid.
-pub(super) fn canonical_decimal(bytes: &[u8]) -> Option<Bytes> {
-    Decimal::from_bytes(bytes).map(|decimal| decimal.normalize().to_bytes())
-}
-
 /// Splits a decimal literal into its signed integer digits, fraction digits and exponent.
 fn parts(text: &str) -> Option<(&str, &str, i64)> {
     let (number, exponent) = match text.split_once(['e', 'E']) {

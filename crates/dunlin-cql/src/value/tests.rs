@@ -1,5 +1,4 @@
 use super::*;
-use crate::reply::key_cell;
 use proptest::prelude::*;
 
 fn long_number() -> impl Strategy<Value = String> {
@@ -63,47 +62,19 @@ proptest! {
         let text = value_text(&value_type, &bytes);
         let back = value_literal_from_text(&value_type, &text).unwrap();
         prop_assert_eq!(&back, &shown, "{}", text);
-        let bound_value = Literal::Bound(BoundValue::Value(bytes.clone()));
-        prop_assert_eq!(value_bytes(&value_type, bound_value).unwrap(), bytes);
-        let statement = crate::parse(&format!("SELECT * FROM t WHERE k = {shown}")).unwrap();
+        prop_assert_eq!(validate(&value_type, &bytes).unwrap(), bytes);
+        let statement = crate::parse(&format!("SELECT {shown} FROM t")).unwrap();
         let crate::Statement::Select(select) = statement else { panic!() };
-        let key = crate::statement::Condition::Equals { column: "k".into(), key: shown };
-        prop_assert_eq!(select.condition, key);
-    }
-
-    #[test]
-    fn keys_round_trip_through_bytes_and_text((value_type, literal) in written()) {
-        let key_type = &value_type;
-        let bytes = key_bytes(key_type, literal).unwrap();
-        let shown = key_literal(key_type, &bytes).unwrap();
-        prop_assert_eq!(key_bytes(key_type, shown.clone()).unwrap(), bytes.clone());
-        let text = key_cell(key_type, &bytes).to_text().unwrap();
-        prop_assert_eq!(key_literal_from_text(key_type, &text).unwrap(), shown, "{}", text);
-    }
-
-    #[test]
-    fn equal_decimals_encode_to_the_same_key(digits in "-?[1-9][0-9]{0,30}", scale in -60i64..60, zeros in 0usize..45) {
-        let key = |text: String| key_bytes(&ColumnType::Decimal, Literal::number(text)).unwrap();
-        let first = key(format!("{digits}e{scale}"));
-        let longer = format!("{digits}{}", "0".repeat(zeros));
-        prop_assert_eq!(&key(format!("{longer}e{}", scale - zeros as i64)), &first);
-        let shown = key_literal_from_text(&ColumnType::Decimal, &format!("{longer}e{}", scale - zeros as i64));
-        prop_assert_eq!(shown.ok(), key_literal(&ColumnType::Decimal, &first));
+        prop_assert_eq!(&select.items[0].term, &shown.into());
     }
 
     #[test]
     fn bound_varint_is_stored_in_canonical_form(n: i64, longer in 0usize..20) {
         let fill = if n < 0 { 0xff } else { 0 };
         let bound_bytes = [vec![fill; longer], n.to_be_bytes().to_vec()].concat();
-        let stored = value_bytes(&ColumnType::Varint, Literal::Bound(BoundValue::Value(bound_bytes.into()))).unwrap();
+        let stored = validate(&ColumnType::Varint, &bound_bytes.into()).unwrap();
         prop_assert_eq!(&stored, &value_bytes(&ColumnType::Varint, Literal::Integer(n.into())).unwrap());
         prop_assert!(stored.len() <= 8);
-    }
-
-    #[test]
-    fn bigint_keys_sort_as_numbers(a: i64, b: i64) {
-        let bytes = |n: i64| key_bytes(&ColumnType::Bigint, Literal::Integer(n.into())).unwrap();
-        prop_assert_eq!(a.cmp(&b), bytes(a).cmp(&bytes(b)));
     }
 
     #[test]
@@ -112,9 +83,7 @@ proptest! {
         for value_type in ColumnType::SCALARS.iter().take(18) {
             let text = value_text(value_type, &bytes);
             prop_assert!(bytes.is_empty() || !text.is_empty());
-            prop_assert!(key_cell(&value_type, &bytes).to_text().is_some());
-            let bound_value = Literal::Bound(BoundValue::Value(bytes.clone()));
-            if let Ok(stored) = value_bytes(value_type, bound_value) {
+            if let Ok(stored) = validate(&value_type, &bytes) {
                 // Every accepted value must round-trip through its text form.
                 let literal = value_literal_from_text(value_type, &value_text(value_type, &stored)).unwrap();
                 prop_assert_eq!(value_bytes(value_type, literal).unwrap(), stored);
@@ -183,15 +152,6 @@ fn encodings_match_the_native_protocol() {
     }
 }
 
-/// With its trailing zeros expanded, this key would exceed the maximum number size.
-#[test]
-fn longest_decimal_with_positive_exponent_is_a_valid_key() {
-    let literal = Literal::number(format!("{}e20", "7".repeat(1234)));
-    let key = key_bytes(&ColumnType::Decimal, literal).unwrap();
-    let shown = key_literal(&ColumnType::Decimal, &key).unwrap();
-    assert_eq!(key_bytes(&ColumnType::Decimal, shown), Ok(key));
-}
-
 #[test]
 fn type_errors_state_the_expected_type() {
     let check = |value_type, literal, message: &str| {
@@ -249,8 +209,7 @@ fn type_errors_state_the_expected_type() {
 #[test]
 fn invalid_bound_values_are_rejected() {
     let check = |value_type, bytes: &[u8], message: &str| {
-        let bound_value = Literal::Bound(BoundValue::Value(Bytes::copy_from_slice(bytes)));
-        assert_eq!(value_bytes(value_type, bound_value), Err(TypeError(message.into())));
+        assert_eq!(validate(value_type, &Bytes::copy_from_slice(bytes)), Err(TypeError(message.into())));
     };
     check(
         &ColumnType::Time,
