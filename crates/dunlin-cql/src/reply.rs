@@ -216,7 +216,7 @@ impl CqlReply {
 
 impl From<crate::SyntaxError> for CqlReply {
     fn from(error: crate::SyntaxError) -> CqlReply {
-        CqlReply::error(ErrorCode::Syntax, error.message)
+        CqlReply::error(error.code, error.message)
             .with("line", error.line.to_string())
             .with("column", error.column.to_string())
     }

@@ -220,11 +220,11 @@ fn invalid_statements_get_descriptive_errors() {
     );
     check_invalid(
         "INSERT INTO kv (key, value) VALUES ('x', 5)",
-        "invalid value for column value of type text: expected a string such as 'abc', found an integer 5",
+        "invalid value for value of type text: expected a string such as 'abc', found an integer 5",
     );
     check_invalid(
         "SELECT * FROM lww WHERE k = 'x'",
-        "invalid value for key column k of type bigint: expected an integer such as 42, found a string",
+        "invalid value for k of type bigint: expected an integer such as 42, found a string",
     );
     check_invalid("SELECT * FROM kv WHERE key = ''", "key length must be 1 to 65535 bytes, got 0");
     check_invalid(
@@ -265,7 +265,7 @@ fn invalid_statements_get_descriptive_errors() {
     );
     check_invalid(
         "INSERT INTO lww (k, v) VALUES (1, 1e999)",
-        "invalid value for column v of type double: 1e999 is too large for a double",
+        "invalid value for v of type double: 1e999 is too large for a double",
     );
     check_invalid(
         "CREATE TABLE t (k text PRIMARY KEY, v text) WITH conflict = 'x'",

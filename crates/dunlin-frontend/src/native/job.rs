@@ -163,3 +163,21 @@ fn in_marker_order<'a>(
 fn invalid(message: impl Into<String>) -> QueryError {
     QueryError::new(ErrorCode::Invalid, message)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use BoundValue::{Null, Unset};
+    use dunlin_types::schema::ColumnType;
+
+    #[test]
+    fn values_are_matched_with_markers_by_name_or_position() {
+        let markers = ["a", "b", "a"].map(|name| ColumnSpec { name: name.to_owned(), ty: ColumnType::Int });
+        let matched = |names: &[String]| {
+            in_marker_order(&markers, names, &[Null, Unset]).map(Cow::into_owned).map_err(|error| error.message)
+        };
+        assert_eq!(matched(&["b".into(), "a".into()]), Ok(vec![Unset, Null, Unset]));
+        assert_eq!(matched(&["c".into(), "a".into()]).unwrap_err(), "no value supplied for bind marker b");
+        assert_eq!(matched(&[]).unwrap_err(), "2 values were supplied for 3 bind markers");
+    }
+}

@@ -226,7 +226,7 @@ fn prepared_statement_keeps_its_keyspace_and_marker_count() {
         let (_, message) = failure(
             client.execute(&id, TestParameters { values: &values, ..TestParameters::default() }).await,
         );
-        assert!(message.starts_with("too many values: 65535 supplied for 1 bind markers"), "{message}");
+        assert!(message.starts_with("65535 values were supplied for 1 bind markers"), "{message}");
         let read =
             client.execute(&id, TestParameters { values: &values[..1], ..TestParameters::default() }).await;
         assert!(

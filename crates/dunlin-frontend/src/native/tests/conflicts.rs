@@ -66,12 +66,12 @@ fn every_kind_of_read_returns_one_row_per_key_unless_contexts_are_requested() {
             write_concurrently(&node, client, key, &writes).await;
         }
 
-        for (rest, keys, warning) in [
-            ("WHERE k = '1'", 1, "2 values of this key"),
-            ("WHERE k IN ('1', '2', '9')", 2, "4 values of 2 keys"),
-            ("WHERE k IN ('1', '2') LIMIT 1", 1, "2 values of one key"),
-            ("LIMIT 2", 2, "4 values of 2 keys"),
-            ("", 3, "6 values of 3 keys"),
+        for (rest, keys, counted, warning) in [
+            ("WHERE k = '1'", 1, 1, "2 values of this key"),
+            ("WHERE k IN ('1', '2', '9')", 2, 2, "4 values of 2 keys"),
+            ("WHERE k IN ('1', '2') LIMIT 1", 1, 2, "2 values of one key"),
+            ("LIMIT 2", 2, 3, "4 values of 2 keys"),
+            ("", 3, 3, "6 values of 3 keys"),
         ] {
             let select = format!("SELECT a FROM t {rest}");
             let plain = client.query(&select, TestParameters::default()).await;
@@ -79,7 +79,7 @@ fn every_kind_of_read_returns_one_row_per_key_unless_contexts_are_requested() {
             assert!(plain.extras.warnings[0].starts_with(warning), "{plain:?}");
             let count =
                 client.rows(&format!("SELECT COUNT(*) FROM t {rest}"), TestParameters::default()).await;
-            assert_eq!(cells(&count)[0].as_deref(), Some(&(keys as u64).to_be_bytes()[..]), "{rest}");
+            assert_eq!(cells(&count)[0].as_deref(), Some(&u64::to_be_bytes(counted)[..]), "{rest}");
             let all =
                 client.rows(&format!("SELECT a, CONTEXT(a) FROM t {rest}"), TestParameters::default()).await;
             assert_eq!(all.count, 2 * keys, "{rest}");

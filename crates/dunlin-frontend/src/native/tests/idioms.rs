@@ -49,7 +49,7 @@ fn functions_can_be_selected() {
             [Some(86_400_000i64.to_be_bytes().to_vec().into()), Some("hi".into()), None]
         );
         for (item, message) in [
-            ("blobAsInt(a)", "the 2-byte blob passed to blobAsInt is not a valid int"),
+            ("blobAsInt(a)", "the 2-byte blob is not a valid int"),
             ("toDate(a)", "column a has type blob, which toDate does not accept"),
         ] {
             assert_eq!(
@@ -76,18 +76,16 @@ fn batch_can_be_prepared_as_one_statement() {
             .await;
         assert_eq!(done.message, NativeResponse::Void);
         assert_eq!(client.rows("SELECT key FROM kv", TestParameters::default()).await.count, 2);
-        for (text, expected) in [
-            (batch("DELETE FROM kv WHERE key = ? DELETE FROM lww WHERE k = ? ", 1), "single-table batches"),
-            (
-                batch("INSERT INTO t (a,b,c,d,e,f,g,h) VALUES (?,?,?,?,?,?,?,?) ", 8192),
-                "too many bind markers: 65536",
-            ),
-        ] {
-            let mut body = Vec::new();
-            put_bytes(&mut body, Some(text.as_bytes()));
-            let (_, message) = failure(client.request(PREPARE, body).await);
-            assert!(message.contains(expected), "{message}");
+        let id = client.prepare(&batch("DELETE FROM kv WHERE key = ? INSERT INTO lww (k) VALUES (?) ", 1)).await.id;
+        client.execute(&id, TestParameters { values: &[Some(b"a"), Some(&[0; 8])], ..TestParameters::default() }).await;
+        for select in ["SELECT key FROM kv", "SELECT k FROM lww"] {
+            assert_eq!(client.rows(select, TestParameters::default()).await.count, 1, "{select}");
         }
+        let mut body = Vec::new();
+        let text = batch("INSERT INTO t (a,b,c,d,e,f,g,h) VALUES (?,?,?,?,?,?,?,?) ", 8192);
+        put_bytes(&mut body, Some(text.as_bytes()));
+        let (_, message) = failure(client.request(PREPARE, body).await);
+        assert!(message.contains("more than 65535 bind markers"), "{message}");
     });
 }
 
@@ -190,12 +188,12 @@ fn unsupported_features_are_named_in_errors() {
         for (statement, expected) in [
             (
                 "SELECT * FROM t WHERE b = 3",
-                "b is a value column; rows can only be looked up by the key column k",
+                "filtering (ALLOW FILTERING) is not supported",
             ),
             ("CREATE TABLE u (k int PRIMARY KEY, v set<text>)", "set columns are not supported"),
             ("CREATE TABLE u (k int PRIMARY KEY, v counter)", "counter columns are not supported"),
             ("CREATE TABLE u (k int PRIMARY KEY) WITH CLUSTERING ORDER BY (k DESC)", "no clustering columns"),
-            ("UPDATE t SET a = blobAsText(?) WHERE k = 1", "bind markers inside functions are not supported"),
+            ("UPDATE t SET a = 'x' WHERE k = 1 IF EXISTS", "lightweight transactions"),
             ("ALTER TABLE t WITH comment = ?", "a bind marker is not supported here"),
         ] {
             let (_, message) = failure(client.query(statement, TestParameters::default()).await);

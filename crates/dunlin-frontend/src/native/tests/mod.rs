@@ -354,7 +354,7 @@ fn system_schema_tables_match_cassandra() {
         let json = "SELECT keyspace_name, toJson(replication) AS replication FROM system_schema.keyspaces";
         let rows = client.rows(json, TestParameters::default()).await;
         assert_eq!(rows.columns.columns[1].name, "replication");
-        assert!(text(&cells(&rows)[1]).contains("\"replication_factor\":\"1\""));
+        assert!(text(&cells(&rows)[1]).contains("\"replication_factor\": \"1\""));
         let local =
             client.rows("SELECT * FROM system.local WHERE key='local'", TestParameters::default()).await;
         let tokens = local.columns.columns.iter().position(|column| column.name == "tokens").unwrap();
@@ -382,12 +382,12 @@ fn errors_are_descriptive_and_keep_session_usable() {
         let (kind, _) = failure(client.execute(&unknown, TestParameters::default()).await);
         assert_eq!(kind, NativeErrorKind::Unprepared(unknown));
         let insert = "INSERT INTO lww (k, v) VALUES (?, ?)";
-        let with = TestParameters { values: &[Some(b"abc"), Some(b"abc")], ..TestParameters::default() };
+        let with = TestParameters { values: &[Some(b"abc"), None], ..TestParameters::default() };
         let (kind, message) = failure(client.query(insert, with).await);
         assert_eq!(kind, NativeErrorKind::Invalid);
         assert!(
             message.starts_with(
-                "invalid value for key column k of type bigint: the 3-byte bound value is not a valid bigint"
+                "invalid value for k of type bigint: the 3-byte bound value is not a valid bigint"
             ),
             "{message}"
         );

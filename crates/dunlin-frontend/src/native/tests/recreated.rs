@@ -1,6 +1,6 @@
 //! Tests of prepared statements that outlive their table.
 
-use super::{BATCH, EXECUTE, NativeTestClient, TestParameters, failure};
+use super::{BATCH, EXECUTE, NativeTestClient, TestParameters, cells, failure};
 use crate::native::NativeServices;
 use crate::text::tests::{TestNode, run};
 use dunlin_native::response::NativeErrorKind;
@@ -95,5 +95,30 @@ fn every_connection_learns_new_result_columns_and_keeps_its_id() {
                 NativeResponse::Rows(_)
             ));
         }
+    });
+}
+
+#[test]
+fn prepared_statements_follow_altered_columns() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = NativeTestClient::new(&node, &Arc::default()).await;
+        recreate(&mut client, "bigint").await;
+        let (insert, all) = (client.prepare(INSERT).await.id, client.prepare("SELECT * FROM t").await.id);
+        let with = TestParameters { values: VALUE, ..TestParameters::default() };
+        client.execute(&insert, with.clone()).await;
+        client.execute(&all, TestParameters::default()).await;
+        // Column `v` gets a new id, but the markers of the INSERT stay the same.
+        for change in ["ADD a text", "DROP v", "ADD v bigint"] {
+            let altered = client.query(&format!("ALTER TABLE t {change}"), TestParameters::default()).await;
+            assert!(matches!(altered.message, NativeResponse::SchemaChange(_)), "{altered:?}");
+        }
+        assert_eq!(client.execute(&insert, with).await.message, NativeResponse::Void);
+        let (kind, _) = failure(client.execute(&all, TestParameters::default()).await);
+        assert_eq!(kind, NativeErrorKind::Unprepared(all.clone()));
+        client.prepare("SELECT * FROM t").await;
+        let read = client.execute(&all, TestParameters::default()).await;
+        let NativeResponse::Rows(rows) = read.message else { panic!("{read:?}") };
+        assert_eq!(cells(&rows)[1..], [None, VALUE[0].map(Into::into)]);
     });
 }

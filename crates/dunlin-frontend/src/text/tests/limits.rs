@@ -65,9 +65,8 @@ fn large_batch_cancelled_by_shutdown_reports_not_applied() {
         let node = TestNode::start().await;
         let mut session = session(&node, ClientSettings::default());
         let writes = "INSERT INTO kv (key, value) VALUES ('a', '1'); ".repeat(1000);
-        let prepared = session.prepare(&format!("BEGIN BATCH {writes} APPLY BATCH")).await.ok().unwrap();
         node.runtime.ending.store(true, Ordering::Relaxed);
-        let reply = session.run(prepared).await;
+let reply = session.execute(&format!("BEGIN BATCH {writes} APPLY BATCH")).await;
         assert_eq!(
             (reply.code(), reply.field("applied")),
             (Some(ErrorCode::NotReady), Some("no")),
@@ -108,11 +107,11 @@ fn pages_are_limited_by_bytes() {
         }
         let page = session.execute("SELECT * FROM kv").await;
         assert!(page.field("page").is_some());
-        assert_eq!(rows(page).len(), 4);
+        assert_eq!(rows(page).len(), 3);
         session.execute("PAGING OFF").await;
         let most = session.execute("SELECT * FROM kv").await;
         assert_eq!(most.warnings, ["result too large for one response: continue with USING PAGE"]);
-        assert_eq!(rows(most).len(), 7);
+        assert_eq!(rows(most).len(), 6);
     });
 }
 

@@ -41,7 +41,7 @@ fn cells_are_written_and_deleted_individually() {
                     ("UPDATE users SET age = 41, photo = 0xCAFE WHERE id = 1", "OK"),
                     (
                         "SELECT * FROM users WHERE id = 1",
-                        "COLUMNS·id·name·age·photo\nROW·1·Ann·41·0xcafe\nEND·rows=1",
+                        "COLUMNS·id·age·name·photo\nROW·1·41·Ann·0xcafe\nEND·rows=1",
                     ),
                     ("DELETE photo, name FROM users WHERE id = 1", "OK"),
                     ("SELECT age, name FROM users WHERE id = 1", "COLUMNS·age·name\nROW·41·\\N\nEND·rows=1"),
@@ -106,7 +106,7 @@ fn write_with_context_keeps_cells_it_has_seen() {
         let seen = rows[0][0].to_text().unwrap();
         let update = format!("UPDATE users USING CONTEXT '{seen}' SET photo = 0x02 WHERE id = 1");
         assert_eq!(shell.execute(&update).await, "OK");
-        let one = "COLUMNS·id·name·age·photo\nROW·1·Anna·41·0x02\nEND·rows=1";
+        let one = "COLUMNS·id·age·name·photo\nROW·1·41·Anna·0x02\nEND·rows=1";
         assert_eq!(shell.execute("SELECT * FROM users WHERE id = 1").await, one);
     });
 }

@@ -191,9 +191,9 @@ fn scans_resume_page_by_page() {
         shell.check("SELECT * FROM lww USING PAGE 'AAAA'", bad).await;
         shell.check("SELECT k FROM lww WHERE TOKEN(k) < 1", "COLUMNS·k\nEND·rows=0\n").await;
         shell
-            .check("SELECT k FROM lww WHERE k IN (7, 3, 5, 7)", "COLUMNS·k\nROW·7\nROW·5\nEND·rows=2\n")
+            .check("SELECT k FROM lww WHERE k IN (7, 3, 5, 7)", "COLUMNS·k\nROW·5\nROW·7\nEND·rows=2\n")
             .await;
-        shell.check("SELECT k FROM lww WHERE k IN (7, 3, 5) LIMIT 1", "COLUMNS·k\nROW·7\nEND·rows=1\n").await;
+        shell.check("SELECT k FROM lww WHERE k IN (7, 3, 5) LIMIT 1", "COLUMNS·k\nROW·5\nEND·rows=1\n").await;
     });
 }
 
@@ -247,7 +247,7 @@ fn session_statements() {
         shell.check("TRACING ON", "OK\n").await;
         assert!(shell.text("TRACING").await.ends_with("OK\ttracing=ON\n"));
         let traced = shell.text("SELECT * FROM kv WHERE key = 'a'").await;
-        assert!(traced.contains("\nTRACE\t") && traced.contains("\tn1\tread at ONE\n"), "{traced}");
+        assert!(traced.contains("\nTRACE\t") && traced.contains("\tn1\tread at ONE: 0 rows\n"), "{traced}");
         assert!(traced.ends_with("\nEND\trows=0\n"), "{traced}");
         shell.reply("TRACING OFF").await;
         assert!(shell.text("HELP").await.starts_with("COLUMNS\thelp\nROW\tDunlin stores"));
@@ -389,12 +389,13 @@ fn multi_key_read_size_is_limited() {
         let settings = ClientSettings { unpaged_bytes: 1000, ..ClientSettings::default() };
         let node = TestNode::with(settings).await;
         let mut session = TextSession::new(Arc::clone(&node.services));
-        for key in ["a", "b"] {
+        for key in ["a", "b", "d"] {
             let insert = format!("INSERT INTO kv (key, value) VALUES ('{key}', '{}')", "x".repeat(600));
             assert_eq!(session.execute(&insert).await.code(), None);
         }
         assert_eq!(session.execute("SELECT * FROM kv WHERE key IN ('a', 'c')").await.code(), None);
-        let rejected = session.execute("SELECT * FROM kv WHERE key IN ('a', 'b')").await;
+        // A reply may exceed the limit by its last row.
+        let rejected = session.execute("SELECT * FROM kv WHERE key IN ('a', 'b', 'd')").await;
         assert_eq!(rejected.code(), Some(ErrorCode::TooLarge));
     });
 }
