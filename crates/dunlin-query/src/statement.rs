@@ -4,6 +4,7 @@ use crate::budget::BudgetReservation;
 use crate::logins::AuthenticatedUser;
 use dunlin_cql::Operation;
 use dunlin_cql::operation::Footprint;
+use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::{Key, MonoTime, TableDef};
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
@@ -31,12 +32,46 @@ impl PlannedStatement {
         self.operation.footprint().is_some()
     }
 
-    /// Returns a hash of the one partition that the statement touches. Statements with equal hashes run
-    /// sequentially.
-    pub fn touched(&self) -> Option<u64> {
+    /// Returns the one partition that the statement touches, and the row if it writes just one.
+    pub fn touched(&self) -> Option<TouchedKey> {
         let Footprint::Key(table, key) = self.operation.footprint()? else { return None };
-        Some(key_hash(table, key))
+        let partition = key_hash(table, key);
+        let row = match &self.operation {
+            Operation::Write(write) if write.mutation.changes.len() == 1 => {
+                row_hash(partition, &write.mutation.changes[0])
+            }
+            _ => None,
+        };
+        Some(TouchedKey { partition, row })
     }
+}
+
+/// Hashes of the data that a statement touches.
+#[derive(Clone, Copy, Debug)]
+pub struct TouchedKey {
+    /// Hash of the table and the partition key.
+    pub partition: u64,
+    /// Hash of the row; `None` for the whole partition.
+    pub row: Option<u64>,
+}
+
+impl TouchedKey {
+    /// Returns whether two statements of a connection must run one after the other.
+    pub fn overlaps(self, other: TouchedKey) -> bool {
+        self.partition == other.partition && self.row.zip(other.row).is_none_or(|(a, b)| a == b)
+    }
+}
+
+/// Hashes the row that a change names within the partition with this hash. Returns `None` for a range, and
+/// for a table without clustering columns.
+pub fn row_hash(partition: u64, change: &Change) -> Option<u64> {
+    let (ChangeKind::Write { row, .. } | ChangeKind::DeleteRow { row }) = &change.kind else { return None };
+    (!row.is_empty()).then(|| {
+        let mut hasher = DefaultHasher::new();
+        hasher.write_u64(partition);
+        hasher.write(row);
+        hasher.finish()
+    })
 }
 
 /// Hashes a table and a partition key, for ordering the statements of a connection. A collision only delays a

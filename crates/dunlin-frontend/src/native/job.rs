@@ -174,7 +174,9 @@ mod tests {
     fn values_are_matched_with_markers_by_name_or_position() {
         let markers = ["a", "b", "a"].map(|name| ColumnSpec { name: name.to_owned(), ty: ColumnType::Int });
         let matched = |names: &[String]| {
-            in_marker_order(&markers, names, &[Null, Unset]).map(Cow::into_owned).map_err(|error| error.message)
+            in_marker_order(&markers, names, &[Null, Unset])
+                .map(Cow::into_owned)
+                .map_err(|error| error.message)
         };
         assert_eq!(matched(&["b".into(), "a".into()]), Ok(vec![Unset, Null, Unset]));
         assert_eq!(matched(&["c".into(), "a".into()]).unwrap_err(), "no value supplied for bind marker b");

@@ -5,18 +5,19 @@
 //! matter.
 
 use dunlin_cql::Operation;
-use dunlin_query::statement::key_hash;
+use dunlin_query::statement::{key_hash, row_hash};
 use smallvec::SmallVec;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The way a statement uses its keys.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum AccessMode {
     Read,
     /// A `last_write_wins` write with a client timestamp, which determines its order among other such writes.
     TimestampedWrite,
-    #[default]
+    /// A write to some rows of a partition. It also holds the key of each of those rows.
+    RowWrite,
     Write,
 }
 
@@ -26,13 +27,15 @@ impl AccessMode {
     }
 }
 
-/// The hashes of the keys that a statement names, and its access mode. Scans and schema changes name no keys.
+/// The hashes of the keys that a statement names. Scans and schema changes name no keys.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    mode: AccessMode,
-    /// Key hashes, without duplicates.
-    keys: SmallVec<[u64; 1]>,
+    is_read: bool,
+    /// Hashes of partitions and rows, without duplicates, each with its access mode.
+    keys: AccessKeys,
 }
+
+type AccessKeys = SmallVec<[(u64, AccessMode); 2]>;
 
 impl Access {
     /// Returns the keys that a statement reads or writes and how it uses them, or `None` if it accesses no
@@ -41,7 +44,7 @@ impl Access {
         let writes = match operation {
             Operation::Select(select) => {
                 let keys = select.partitions.keys().iter().map(|key| key_hash(&select.table, key));
-                return Some(Access::new(AccessMode::Read, keys));
+                return Some(Access::new(true, keys.map(|key| (key, AccessMode::Read)).collect()));
             }
             Operation::Write(write) => std::slice::from_ref(write),
             Operation::Batch(batch) => &batch.writes,
@@ -49,19 +52,30 @@ impl Access {
         };
         let timestamped =
             writes.iter().flat_map(|write| &write.mutation.changes).all(|change| change.timestamp.is_some());
-        let mode = if timestamped { AccessMode::TimestampedWrite } else { AccessMode::Write };
-        Some(Access::new(mode, writes.iter().map(|write| key_hash(&write.table, &write.mutation.partition))))
+        let mut keys = AccessKeys::new();
+        for write in writes {
+            let partition = key_hash(&write.table, &write.mutation.partition);
+            let mut mode = if timestamped { AccessMode::TimestampedWrite } else { AccessMode::RowWrite };
+            for change in write.mutation.changes.iter().filter(|_| !timestamped) {
+                match row_hash(partition, change) {
+                    Some(row) => keys.push((row, AccessMode::Write)),
+                    None => mode = AccessMode::Write,
+                }
+            }
+            keys.push((partition, mode));
+        }
+        Some(Access::new(false, keys))
     }
 
-    fn new(mode: AccessMode, keys: impl IntoIterator<Item = u64>) -> Access {
-        let mut keys: SmallVec<[u64; 1]> = keys.into_iter().collect();
-        keys.sort_unstable();
-        keys.dedup();
-        Access { mode, keys }
+    fn new(is_read: bool, mut keys: AccessKeys) -> Access {
+        // If hashes collide, the exclusive mode stays.
+        keys.sort_unstable_by_key(|&(key, mode)| (key, mode != AccessMode::Write));
+        keys.dedup_by_key(|(key, _)| *key);
+        Access { is_read, keys }
     }
 
     pub(super) fn is_read(&self) -> bool {
-        self.mode == AccessMode::Read
+        self.is_read
     }
 }
 
@@ -101,7 +115,7 @@ impl<T> KeyOrder<T> {
 
     /// Returns whether a statement that arrives now has to wait.
     pub fn blocks(&self, access: &Access) -> bool {
-        access.keys.iter().any(|key| self.keys.get(key).is_some_and(|queue| !queue.admits(access.mode)))
+        access.keys.iter().any(|&(key, mode)| self.keys.get(&key).is_some_and(|queue| !queue.admits(mode)))
     }
 
     /// Registers a statement, and returns it if it may start now. [`KeyOrder::finish`] must follow when it ends.
@@ -119,14 +133,14 @@ impl<T> KeyOrder<T> {
     pub fn acquire(&mut self, access: &Access) -> usize {
         self.arrivals += 1;
         let mut waits_on = 0;
-        for key in &access.keys {
-            match self.keys.entry(*key) {
+        for &(key, mode) in &access.keys {
+            match self.keys.entry(key) {
                 Entry::Vacant(free) => {
-                    free.insert(KeyQueue { mode: access.mode, holders: 1, waiting: VecDeque::new() });
+                    free.insert(KeyQueue { mode, holders: 1, waiting: VecDeque::new() });
                 }
-                Entry::Occupied(queue) if queue.get().admits(access.mode) => queue.into_mut().holders += 1,
+                Entry::Occupied(queue) if queue.get().admits(mode) => queue.into_mut().holders += 1,
                 Entry::Occupied(queue) => {
-                    queue.into_mut().waiting.push_back((self.arrivals, access.mode));
+                    queue.into_mut().waiting.push_back((self.arrivals, mode));
                     waits_on += 1;
                 }
             }
@@ -137,7 +151,7 @@ impl<T> KeyOrder<T> {
     /// Releases the keys of a statement that has ended, and returns the statements that may start now.
     pub fn finish(&mut self, access: &Access) -> Vec<T> {
         let mut released = Vec::new();
-        for key in &access.keys {
+        for (key, _) in &access.keys {
             let Entry::Occupied(mut entry) = self.keys.entry(*key) else { continue };
             let queue = entry.get_mut();
             queue.holders -= 1;
@@ -166,16 +180,41 @@ impl<T> KeyOrder<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::text::TextSession;
+    use crate::text::tests::{TestNode, run};
     use proptest::prelude::*;
 
     fn access() -> impl Strategy<Value = Access> {
-        let mode =
-            prop::sample::select(vec![AccessMode::Read, AccessMode::TimestampedWrite, AccessMode::Write]);
-        (mode, prop::collection::vec(0u64..4, 0..4)).prop_map(|(mode, keys)| Access::new(mode, keys))
+        use AccessMode::*;
+        let mode = prop::sample::select(vec![Read, TimestampedWrite, RowWrite, Write]);
+        prop::collection::vec((0u64..4, mode), 0..4).prop_map(|keys| Access::new(false, keys.into()))
     }
 
     fn conflict(a: &Access, b: &Access) -> bool {
-        !a.mode.commutes_with(b.mode) && a.keys.iter().any(|key| b.keys.contains(key))
+        a.keys.iter().any(|a| b.keys.iter().any(|b| a.0 == b.0 && !a.1.commutes_with(b.1)))
+    }
+
+    #[test]
+    fn only_writes_to_different_rows_of_a_partition_overlap_in_time() {
+        run(async {
+            let node = TestNode::start().await;
+            let mut session = TextSession::new(node.services.clone());
+            session.execute("CREATE TABLE t (k int, c int, PRIMARY KEY (k, c))").await;
+            let first = session.prepare("INSERT INTO t (k, c) VALUES (1, 1)").await.unwrap();
+            let mut order = KeyOrder::<()>::new();
+            order.acquire(&Access::of(&first.operation).unwrap());
+            for (text, waits) in [
+                ("INSERT INTO t (k, c) VALUES (1, 2)", false),
+                ("DELETE FROM t WHERE k = 2", false),
+                ("DELETE FROM t WHERE k = 1 AND c = 1", true),
+                ("DELETE FROM t WHERE k = 1 AND c > 0", true),
+                ("SELECT * FROM t WHERE k = 1", true),
+            ] {
+                let next = session.prepare(text).await.unwrap();
+                assert_eq!(order.blocks(&Access::of(&next.operation).unwrap()), waits, "{text}");
+                assert_eq!(next.touched().unwrap().overlaps(first.touched().unwrap()), waits, "{text}");
+            }
+        });
     }
 
     proptest! {

@@ -2,6 +2,7 @@
 //! order.
 
 use dunlin_cql::CqlReply;
+use dunlin_query::statement::TouchedKey;
 use dunlin_types::runtime::{BoxFuture, Tagged};
 use futures::stream::{FuturesUnordered, Stream};
 use std::collections::VecDeque;
@@ -18,7 +19,7 @@ pub(super) struct Pipeline {
     running: FuturesUnordered<Tagged<u64, CqlReply>>,
     /// Key hash and sequence number of each running statement that touches a key. Short enough for a linear
     /// search.
-    keys: Vec<(u64, u64)>,
+    keys: Vec<(TouchedKey, u64)>,
     /// Total size of the replies that wait for earlier statements.
     held_bytes: usize,
 }
@@ -44,9 +45,9 @@ impl Pipeline {
         self.running.len()
     }
 
-    /// Returns whether a running statement touches the key with this hash.
-    pub fn conflicts(&self, touched: Option<u64>) -> bool {
-        touched.is_some_and(|touched| self.keys.iter().any(|(key, _)| *key == touched))
+    /// Returns whether a running statement touches any of the same data.
+    pub fn conflicts(&self, touched: Option<TouchedKey>) -> bool {
+        touched.is_some_and(|touched| self.keys.iter().any(|(key, _)| key.overlaps(touched)))
     }
 
     /// Appends a statement whose reply is already known.
@@ -56,7 +57,7 @@ impl Pipeline {
     }
 
     /// Appends a statement that runs concurrently with the others.
-    pub fn push_running(&mut self, touched: Option<u64>, reply: BoxFuture<'static, CqlReply>) {
+    pub fn push_running(&mut self, touched: Option<TouchedKey>, reply: BoxFuture<'static, CqlReply>) {
         let number = self.first + self.slots.len() as u64;
         self.slots.push_back(None);
         self.keys.extend(touched.map(|key| (key, number)));
@@ -111,6 +112,18 @@ mod tests {
         CqlReply::ok_with("n", n.to_string())
     }
 
+    fn key(partition: u64, row: Option<u64>) -> Option<TouchedKey> {
+        Some(TouchedKey { partition, row })
+    }
+
+    #[test]
+    fn write_of_a_row_conflicts_with_that_row_and_its_whole_partition() {
+        let mut pipeline = Pipeline::default();
+        pipeline.push_running(key(1, Some(7)), Box::pin(std::future::pending()));
+        let others = [key(1, Some(7)), key(1, None), key(1, Some(8)), key(2, None)];
+        assert_eq!(others.map(|other| pipeline.conflicts(other)), [true, true, false, false]);
+    }
+
     #[test]
     fn replies_keep_request_order_regardless_of_completion_order() {
         let mut pipeline = Pipeline::default();
@@ -119,7 +132,7 @@ mod tests {
             let (sender, receiver) = oneshot::channel::<()>();
             senders.push(sender);
             pipeline.push_running(
-                Some(n as u64),
+                key(n as u64, None),
                 Box::pin(async move {
                     receiver.await.unwrap();
                     reply(n)
@@ -129,11 +142,11 @@ mod tests {
         pipeline.push_done(reply(3));
         let mut context = Context::from_waker(Waker::noop());
         assert!(pipeline.poll(&mut context, |reply, _| reply).is_pending());
-        assert!(pipeline.conflicts(Some(2)));
+        assert!(pipeline.conflicts(key(2, None)));
         senders.pop().unwrap().send(()).unwrap();
         assert!(pipeline.poll(&mut context, |reply, _| reply).is_ready());
-        assert!(!pipeline.conflicts(Some(2)));
-        assert!(pipeline.conflicts(Some(0)));
+        assert!(!pipeline.conflicts(key(2, None)));
+        assert!(pipeline.conflicts(key(0, None)));
         assert_eq!(pipeline.take_reply(), None);
         assert!(pipeline.held_bytes() > 0, "two replies are buffered");
         for sender in senders {

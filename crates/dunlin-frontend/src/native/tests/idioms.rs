@@ -76,8 +76,16 @@ fn batch_can_be_prepared_as_one_statement() {
             .await;
         assert_eq!(done.message, NativeResponse::Void);
         assert_eq!(client.rows("SELECT key FROM kv", TestParameters::default()).await.count, 2);
-        let id = client.prepare(&batch("DELETE FROM kv WHERE key = ? INSERT INTO lww (k) VALUES (?) ", 1)).await.id;
-        client.execute(&id, TestParameters { values: &[Some(b"a"), Some(&[0; 8])], ..TestParameters::default() }).await;
+        let id = client
+            .prepare(&batch("DELETE FROM kv WHERE key = ? INSERT INTO lww (k) VALUES (?) ", 1))
+            .await
+            .id;
+        client
+            .execute(
+                &id,
+                TestParameters { values: &[Some(b"a"), Some(&[0; 8])], ..TestParameters::default() },
+            )
+            .await;
         for select in ["SELECT key FROM kv", "SELECT k FROM lww"] {
             assert_eq!(client.rows(select, TestParameters::default()).await.count, 1, "{select}");
         }
@@ -186,10 +194,7 @@ fn unsupported_features_are_named_in_errors() {
         let mut client = NativeTestClient::new(&node, &Arc::default()).await;
         client.query("CREATE TABLE t (k int PRIMARY KEY, a text, b int)", TestParameters::default()).await;
         for (statement, expected) in [
-            (
-                "SELECT * FROM t WHERE b = 3",
-                "filtering (ALLOW FILTERING) is not supported",
-            ),
+            ("SELECT * FROM t WHERE b = 3", "filtering (ALLOW FILTERING) is not supported"),
             ("CREATE TABLE u (k int PRIMARY KEY, v set<text>)", "set columns are not supported"),
             ("CREATE TABLE u (k int PRIMARY KEY, v counter)", "counter columns are not supported"),
             ("CREATE TABLE u (k int PRIMARY KEY) WITH CLUSTERING ORDER BY (k DESC)", "no clustering columns"),

@@ -66,7 +66,7 @@ fn large_batch_cancelled_by_shutdown_reports_not_applied() {
         let mut session = session(&node, ClientSettings::default());
         let writes = "INSERT INTO kv (key, value) VALUES ('a', '1'); ".repeat(1000);
         node.runtime.ending.store(true, Ordering::Relaxed);
-let reply = session.execute(&format!("BEGIN BATCH {writes} APPLY BATCH")).await;
+        let reply = session.execute(&format!("BEGIN BATCH {writes} APPLY BATCH")).await;
         assert_eq!(
             (reply.code(), reply.field("applied")),
             (Some(ErrorCode::NotReady), Some("no")),

@@ -311,10 +311,17 @@ fn every_statement_gets_reply_regardless_of_surrounding_text() {
         check("-- only a comment\n/* another */", &[]).await;
         check("", &[]).await;
         check("(SELECT * FROM kv);CONSISTENCY;", &[&not("(", 1, 1), quorum]).await;
-        check("  1INSERT;?;'x';=;\"x\";", &[
-            "ERROR SYNTAX expected a number or a duration such as 1h30m, found 1INSERT line=1 column=1",
-            &not("?", 1, 1), &not("'x'", 1, 1), &not("=", 1, 1), &not("\"x\"", 1, 1),
-        ]).await;
+        check(
+            "  1INSERT;?;'x';=;\"x\";",
+            &[
+                "ERROR SYNTAX expected a number or a duration such as 1h30m, found 1INSERT line=1 column=1",
+                &not("?", 1, 1),
+                &not("'x'", 1, 1),
+                &not("=", 1, 1),
+                &not("\"x\"", 1, 1),
+            ],
+        )
+        .await;
         // Positions count from the first token, or from the comment before it.
         check("CONSISTENCY;\n\n  \u{feff} SELEC 1;", &[quorum, &not("SELEC", 1, 1)]).await;
         check("CONSISTENCY; -- x\n  SELEC 1;", &[quorum, &not("SELEC", 2, 3)]).await;
@@ -357,9 +364,9 @@ fn malformed_batch_applies_none_of_its_writes() {
             let found = all_replies(&node, &text).await;
             assert_eq!(found.len(), 2, "{text:?}: {found:?}");
             assert_eq!(found[1], "OK consistency=QUORUM");
-let error = if begin.contains("COUNTER") { "ERROR INVALID" } else { "ERROR SYNTAX" };
-let is_expected = if good { found[0] == "OK applied=2" } else { found[0].starts_with(error) };
-assert!(is_expected, "{text:?}: {found:?}");
+            let error = if begin.contains("COUNTER") { "ERROR INVALID" } else { "ERROR SYNTAX" };
+            let is_expected = if good { found[0] == "OK applied=2" } else { found[0].starts_with(error) };
+            assert!(is_expected, "{text:?}: {found:?}");
             let count = format!("SELECT COUNT(*) FROM kv WHERE key IN ('{a}', '{b}');");
             let expected = format!("COLUMNS countROW {}END rows=1", if good { 2 } else { 0 });
             assert_eq!(all_replies(&node, &count).await, [expected], "{text:?}");
