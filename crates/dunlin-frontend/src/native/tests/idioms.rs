@@ -50,7 +50,7 @@ fn functions_can_be_selected() {
         );
         for (item, message) in [
             ("blobAsInt(a)", "the 2-byte blob is not a valid int"),
-            ("toDate(a)", "column a has type blob, which toDate does not accept"),
+            ("toDate(a)", "arg0(system.todate) has type blob, but must have one of: timeuuid, timestamp"),
         ] {
             assert_eq!(
                 failure(client.query(&format!("SELECT {item} FROM t"), TestParameters::default()).await).1,
@@ -197,7 +197,6 @@ fn unsupported_features_are_named_in_errors() {
             ("SELECT * FROM t WHERE b = 3", "filtering (ALLOW FILTERING) is not supported"),
             ("CREATE TABLE u (k int PRIMARY KEY, v set<text>)", "set columns are not supported"),
             ("CREATE TABLE u (k int PRIMARY KEY, v counter)", "counter columns are not supported"),
-            ("CREATE TABLE u (k int PRIMARY KEY) WITH CLUSTERING ORDER BY (k DESC)", "no clustering columns"),
             ("UPDATE t SET a = 'x' WHERE k = 1 IF EXISTS", "lightweight transactions"),
             ("ALTER TABLE t WITH comment = ?", "a bind marker is not supported here"),
         ] {

@@ -363,7 +363,7 @@ fn system_schema_tables_match_cassandra() {
             client.prepare("SELECT table_name FROM system_schema.tables WHERE keyspace_name IN ?").await;
         assert!(matches!(prepared.markers.columns[0].column_type, ColumnType::List(_)));
         for unknown in
-            ["SELECT * FROM system_schema.scylla_tables", "SELECT toJson(tokens) FROM system.local"]
+            ["SELECT * FROM system_schema.scylla_tables", "SELECT toJson(missing) FROM system.local"]
         {
             assert_eq!(
                 failure(client.query(unknown, TestParameters::default()).await).0,

@@ -291,7 +291,7 @@ fn described_schema_can_be_replayed() {
             )
             .await;
         shell.check("CREATE TABLE IF NOT EXISTS kv (key text PRIMARY KEY, value text)", "OK\n").await;
-        let differs = "WARNING\ttable dunlin.kv already exists, and its value column list is value text, not value blob\nOK\n";
+        let differs = "WARNING\ttable dunlin.kv already exists, and its value column list is (value text), not (value blob)\nOK\n";
         shell.check("CREATE TABLE IF NOT EXISTS kv (key text PRIMARY KEY, value blob)", differs).await;
         shell.check("USE system", "OK\n").await;
         let local = shell.reply("SELECT name, cluster_name, status, generation FROM local").await;
