@@ -46,6 +46,9 @@ pub enum MembershipMessage {
     /// express. Only [`MembershipMessage::encode`] and [`MembershipMessage::decode`] use it. Since protocol
     /// revision 5.
     Json(String),
+    /// A `Chain` request of a node without a cluster, repeated with the node's protocol revision because the
+    /// receiver admits no older builds. Since protocol revision 5.
+    Discover(u32, ChainMessage),
 }
 
 /// Payload of [`MembershipMessage::History`], the handshake that detects a data directory replaced by an

@@ -9,6 +9,7 @@ use crate::contacts::Contacts;
 use crate::data_directory::save_chain;
 use crate::identity::Identity;
 use crate::parts::{MembershipParts, MembershipSettings};
+use crate::revision;
 use crate::schema::acceptor::{Ballot, SchemaAcceptor};
 use crate::schema::sink::SchemaSink;
 use crate::seeds::Seeds;
@@ -92,6 +93,8 @@ pub(crate) struct MembershipCore {
     pub(crate) broadcast_now: Notify,
     /// Signalled when the ring layouts or staged topology changes were modified and must be saved.
     pub(crate) save_now: Notify,
+    /// Signalled when the cluster has become upgraded.
+    upgraded: Notify,
     /// Held while this node stores the cluster that it has created or discovered; see
     /// [`MembershipCore::enter_cluster`].
     entering: Arc<tokio::sync::Mutex<()>>,
@@ -132,6 +135,9 @@ impl MembershipCore {
             syncing: None,
             down_peers: BTreeMap::new(),
             stopping: false,
+            is_upgraded: chain
+                .as_ref()
+                .is_some_and(|chain| revision::load_upgraded(&*parts.fs, chain.cluster())),
             readiness: readiness.clone(),
             not_ready: None,
             startup_sync: StartupSync::new(acceptor.undecided_vote().is_some()),
@@ -162,6 +168,7 @@ impl MembershipCore {
             gossip_now: Notify::new(),
             broadcast_now: Notify::new(),
             save_now: Notify::new(),
+            upgraded: Notify::new(),
             entering: Arc::default(),
             streamer: OnceLock::new(),
             view_observer: OnceLock::new(),
@@ -210,6 +217,9 @@ impl MembershipCore {
         if let Some(known) = effects.superseded {
             self.exit_rolled_back(known, "peers have seen a newer state of this node");
         }
+        if effects.upgraded {
+            self.upgraded.notify_one();
+        }
         if effects.save_chain {
             self.save_now.notify_one();
         }
@@ -220,6 +230,16 @@ impl MembershipCore {
             self.gossip_now.notify_one();
         }
         result
+    }
+
+    /// Waits until the cluster becomes upgraded, and records that on disk.
+    pub(crate) async fn record_upgrade(self: Arc<Self>) {
+        self.upgraded.notified().await;
+        let (fs, Some(cluster)) = (self.fs.clone(), self.cluster()) else { return };
+        let save = move || revision::save_upgraded(&*fs, cluster).map_err(|e| e.to_string());
+        if let Err(error) = self.run_blocking(save).await {
+            tracing::debug!(error, "cannot write system/revision; the next start tries again");
+        }
     }
 
     /// Returns this node's host id.

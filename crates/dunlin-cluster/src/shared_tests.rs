@@ -1,4 +1,5 @@
-//! Tests of the order in which a change of the membership state becomes visible to other workers.
+//! Tests of the order in which a change of the membership state becomes visible to other workers, and
+//! of the end of an upgrade.
 
 use crate::clocks::ClusterClock;
 use crate::identity::Identity;
@@ -6,6 +7,7 @@ use crate::schema::acceptor::SchemaAcceptor;
 use crate::shared::MembershipCore;
 use crate::{JoinMode, LostRanges, MembershipParts, MembershipSettings, NoNameResolver, RunLog, SchemaSink};
 use bytes::Bytes;
+use dunlin_replication::message::PARTITIONS_REVISION;
 use dunlin_replication::view::View;
 use dunlin_ring::{Layout, LayoutChain, Member, Partitioner, VnodeCount};
 use dunlin_storage::fs::{Fs, create_dirs};
@@ -14,8 +16,8 @@ use dunlin_testkit::InstantRuntime;
 use dunlin_testkit::fs::MemFs;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
-use dunlin_types::schema::Schema;
-use dunlin_types::{ClusterId, HostId, NotReadyReason, PartitionerKey, TableDef, TableId};
+use dunlin_types::schema::{ConflictMode, Schema};
+use dunlin_types::{ClusterId, HostId, Micros, NotReadyReason, PartitionerKey, TableDef, TableId};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -160,4 +162,35 @@ fn node_is_not_ready_between_joining_and_starting() {
     let (core, other) = (new_node(), member(HostId([0xff; 16]), 2));
     assert_eq!(observe_join(&core, &[other], reasons), [NotReadyReason::Joining, NotReadyReason::Starting]);
     assert_eq!(reasons(&core), [NotReadyReason::Starting]);
+}
+
+fn schema_with_dropped_column() -> Schema {
+    let mut table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::Siblings);
+    table.columns = table.columns.with_dropped(["value"]).unwrap();
+    let mut schema = Schema::default();
+    schema.set_table("ks", "t", (Micros(1), HostId([1; 16])), Some(table));
+    schema
+}
+
+#[test]
+fn new_definitions_wait_for_members_of_unknown_revision() {
+    let core = new_node();
+    observe_join(&core, &[member(HostId([0xff; 16]), 2)], |_| ());
+    let error = core.state.lock().check_representable(&schema_with_dropped_column()).unwrap_err();
+    assert!(error.ends_with("upgrade or start n2 first"), "{error}");
+    assert_eq!(core.state.lock().admit_revision(4), Ok(()));
+    assert_eq!(core.views.load().revision, 1);
+
+    core.update_state(|state| state.set_schema(Arc::new(schema_with_dropped_column()), state.schema_ballot));
+    assert_eq!(core.views.load().revision, PARTITIONS_REVISION);
+}
+
+#[test]
+fn upgraded_cluster_rejects_older_builds() {
+    let core = new_node();
+    observe_join(&core, &[], |_| ());
+    let state = core.state.lock();
+    assert_eq!(state.check_representable(&schema_with_dropped_column()), Ok(()));
+    assert!(state.admit_revision(PARTITIONS_REVISION - 1).is_err());
+    assert_eq!(state.admit_revision(PARTITIONS_REVISION), Ok(()));
 }

@@ -16,6 +16,7 @@ mod reconcile;
 mod resync;
 pub(crate) mod rollback;
 pub(crate) mod startup_sync;
+mod upgrade;
 mod verification;
 
 use crate::contacts::Contacts;
@@ -26,6 +27,7 @@ use crate::seeds::Seeds;
 use bytes::Bytes;
 use down_log::DownPeer;
 use dunlin_gossip::{Gossip, PeerView, key};
+use dunlin_replication::message::PARTITIONS_REVISION;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{Layout, LayoutChain, LayoutDigest, Member};
@@ -67,6 +69,8 @@ pub(crate) struct MembershipState {
     /// Peers that went down since startup.
     pub(crate) down_peers: BTreeMap<HostId, DownPeer>,
     pub(crate) stopping: bool,
+    /// Whether all members have announced [`PARTITIONS_REVISION`] at some time. Never reset.
+    pub(crate) is_upgraded: bool,
     /// Readiness state of this node.
     pub(crate) readiness: Arc<Readiness>,
     /// Whether this node is not ready because it is starting, is joining or has left.
@@ -195,7 +199,8 @@ impl MembershipState {
         };
         let mut view = View::build(parts, Some(previous));
         let announced = view.peers.keys().chain([&me]).map(|host| self.gossip.text(*host, key::REVISION));
-        view.revision = revision::common(announced);
+        view.revision =
+            revision::common(announced).max(if self.is_upgraded { PARTITIONS_REVISION } else { 1 });
         view
     }
 

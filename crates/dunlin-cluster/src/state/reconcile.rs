@@ -27,6 +27,8 @@ pub(crate) struct Effects {
     /// Change to the task that streams data for a topology change: `Some(Some(layout))` starts it for that
     /// ring layout, and `Some(None)` stops it.
     pub(crate) sync: Option<Option<Arc<Layout>>>,
+    /// Whether the cluster has just become upgraded, which must be saved.
+    pub(crate) upgraded: bool,
     /// Peers that went down or came up, to be logged.
     pub(crate) liveness_changes: Vec<LivenessChange>,
     /// Set if peers have seen a newer state of this node than it has itself, to that state's generation. The
@@ -80,6 +82,7 @@ impl MembershipState {
                 let status = self.status(self.me());
                 effects.gossip_now |= self.gossip.set(key::STATUS, status);
             }
+            effects.upgraded = self.notice_upgrade();
             effects.view = Some(self.view(previous));
         }
         effects.gossip_now |= self.announce_resync(effects.view.as_ref().unwrap_or(previous));

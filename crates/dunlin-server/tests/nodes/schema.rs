@@ -214,3 +214,48 @@ fn schema_survives_a_full_cluster_restart() {
         join_all(nodes.iter().map(|node| node.stop())).await;
     });
 }
+
+#[test]
+fn concurrently_added_columns_keep_their_own_cells() {
+    run(async {
+        let nodes = three(&Arc::default()).await;
+        ok(&nodes[0], "CREATE TABLE t (k int PRIMARY KEY, v int) WITH conflicts = 'last_write_wins'").await;
+        let add = async |(node, n): (&Arc<Node>, usize)| {
+            ok(node, &format!("ALTER TABLE t ADD c{n} int")).await;
+            ok(node, &format!("UPDATE t SET c{n} = {n} WHERE k = 0")).await;
+        };
+        join_all(nodes.iter().cycle().zip(0..9).map(add)).await;
+        until("the nodes have one schema", || agree(&nodes)).await;
+        let rows = ok(&nodes[1], "SELECT c0, c1, c2, c3, c4, c5, c6, c7, c8 FROM t WHERE k = 0").await;
+        assert!(rows.contains("ROW\t0\t1\t2\t3\t4\t5\t6\t7\t8\n"), "{rows}");
+        join_all(nodes.iter().map(|node| node.stop())).await;
+    });
+}
+
+/// After the restart no running node has heard the third one's protocol revision.
+#[test]
+fn columns_change_while_a_node_stays_down_after_a_full_restart() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), [(); 3].map(|()| MemFs::new()));
+        let start_node = |i: u16| start(&hub, &disks[usize::from(i) - 1], config(i, 3), i);
+        let are_ready =
+            |nodes: &[Arc<Node>]| nodes.iter().all(|node| node.readiness.not_ready_reason().is_none());
+        let nodes = [1, 2, 3].map(start_node);
+        until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+        ok(&nodes[0], "CREATE TABLE t (k int PRIMARY KEY, v text)").await;
+        ok(&nodes[0], "INSERT INTO t (k, v) VALUES (1, 'old') USING CONSISTENCY ALL").await;
+        join_all(nodes.iter().map(|node| node.stop())).await;
+        drop(nodes);
+        wait_until_unlocked(&disks).await;
+        let mut nodes = vec![start_node(1), start_node(2)];
+        until("two nodes are ready", || are_ready(&nodes) && nodes[0].view().alive.len() == 2).await;
+        for change in ["DROP v", "ADD v text", "RENAME k TO id"] {
+            ok(&nodes[0], &format!("ALTER TABLE t {change}")).await;
+        }
+        nodes.push(start_node(3));
+        until("the third node has caught up", || are_ready(&nodes) && agree(&nodes)).await;
+        let rows = ok(&nodes[2], "SELECT id, v FROM t WHERE id = 1 USING CONSISTENCY ONE").await;
+        assert!(rows.contains("ROW\t1\t") && !rows.contains("old"), "{rows}");
+        join_all(nodes.iter().map(|node| node.stop())).await;
+    });
+}
