@@ -22,6 +22,7 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
         VirtualTable {
             keyspace: "system",
             name: "local",
+            key_columns: 1,
             columns: vec![
                 ("key", TEXT),
                 ("bootstrapped", TEXT),
@@ -49,6 +50,7 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
         VirtualTable {
             keyspace: "system",
             name: "peers",
+            key_columns: 1,
             columns: vec![
                 ("peer", INET),
                 ("data_center", TEXT),
@@ -65,6 +67,7 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
         VirtualTable {
             keyspace: "system",
             name: "peers_v2",
+            key_columns: 2,
             columns: vec![
                 ("peer", INET),
                 ("peer_port", INT),

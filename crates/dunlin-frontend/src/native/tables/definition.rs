@@ -6,6 +6,7 @@ use dunlin_query::ClientServices;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_replication::message::trace::TraceSession;
 use dunlin_replication::view::View;
+use dunlin_types::schema::{ColumnKind, Columns, ConflictMode, SortOrder, TableDef, TableId};
 use std::sync::Arc;
 
 /// Node state from which the rows of virtual tables are generated.
@@ -22,7 +23,23 @@ pub(in crate::native) struct VirtualTableSource<'a> {
 pub(in crate::native) struct VirtualTable {
     pub keyspace: &'static str,
     pub name: &'static str,
+    /// Number of leading columns that form the primary key. The first is the partition key.
+    pub(super) key_columns: usize,
     pub(super) columns: Vec<(&'static str, ColumnType)>,
     /// Generates all rows, each with one cell per column.
     pub(super) rows: fn(&VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>>,
+}
+
+impl VirtualTable {
+    /// Returns the definition under which `system_schema` lists this table.
+    pub(super) fn to_table_def(&self, id: TableId) -> TableDef {
+        let kind = |at| match at {
+            0 => ColumnKind::PartitionKey,
+            _ if at < self.key_columns => ColumnKind::Clustering(SortOrder::Ascending),
+            _ => ColumnKind::Regular,
+        };
+        let columns = self.columns.iter().enumerate().map(|(at, (name, ty))| (*name, ty.clone(), kind(at)));
+        let columns = Columns::new(columns).expect("the columns of a virtual table have distinct names");
+        TableDef::new(id, self.keyspace, self.name, columns, ConflictMode::LastWriteWins)
+    }
 }

@@ -4,36 +4,38 @@ use super::cells::{
     BOOLEAN, DOUBLE, INT, TEXT, UUID, VirtualCell, boolean, double, int, text, text_map, text_map_type, texts,
 };
 use super::definition::{VirtualTable, VirtualTableSource};
+use dunlin_cql::describe::cassandra_options;
 use dunlin_native::column::ColumnType;
 use dunlin_types::TableDef;
-use dunlin_types::schema::{Compaction, Compression, Replication, Schema};
+use dunlin_types::schema::{ColumnKind, KeptOption, Replication, Schema, TableId};
+use std::sync::LazyLock;
 
-/// Appends the option columns that drivers read for tables and views to the given columns.
-macro_rules! with_options {
-    ($($column:expr,)*) => {
-        vec![
-            $($column,)*
-            ("additional_write_policy", TEXT),
-            ("bloom_filter_fp_chance", DOUBLE),
-            ("caching", text_map_type()),
-            ("cdc", BOOLEAN),
-            ("comment", TEXT),
-            ("compaction", text_map_type()),
-            ("compression", text_map_type()),
-            ("crc_check_chance", DOUBLE),
-            ("dclocal_read_repair_chance", DOUBLE),
-            ("default_time_to_live", INT),
-            ("extensions", ColumnType::map(ColumnType::Text, ColumnType::Blob)),
-            ("gc_grace_seconds", INT),
-            ("id", UUID),
-            ("max_index_interval", INT),
-            ("memtable_flush_period_in_ms", INT),
-            ("min_index_interval", INT),
-            ("read_repair", TEXT),
-            ("read_repair_chance", DOUBLE),
-            ("speculative_retry", TEXT),
-        ]
-    };
+/// System keyspaces that `system_schema` describes, as in Cassandra.
+const LISTED_KEYSPACES: [&str; 3] = ["system", "system_schema", "system_traces"];
+
+/// Returns the columns that hold the options of tables and views.
+fn option_columns() -> Vec<(&'static str, ColumnType)> {
+    vec![
+        ("additional_write_policy", TEXT),
+        ("bloom_filter_fp_chance", DOUBLE),
+        ("caching", text_map_type()),
+        ("cdc", BOOLEAN),
+        ("comment", TEXT),
+        ("compaction", text_map_type()),
+        ("compression", text_map_type()),
+        ("crc_check_chance", DOUBLE),
+        ("dclocal_read_repair_chance", DOUBLE),
+        ("default_time_to_live", INT),
+        ("extensions", ColumnType::map(ColumnType::Text, ColumnType::Blob)),
+        ("gc_grace_seconds", INT),
+        ("id", UUID),
+        ("max_index_interval", INT),
+        ("memtable_flush_period_in_ms", INT),
+        ("min_index_interval", INT),
+        ("read_repair", TEXT),
+        ("read_repair_chance", DOUBLE),
+        ("speculative_retry", TEXT),
+    ]
 }
 
 const COLUMNS: &[(&str, ColumnType)] = &[
@@ -51,9 +53,10 @@ const COLUMNS: &[(&str, ColumnType)] = &[
 fn empty(
     keyspace: &'static str,
     name: &'static str,
+    key_columns: usize,
     columns: Vec<(&'static str, ColumnType)>,
 ) -> VirtualTable {
-    VirtualTable { keyspace, name, columns, rows: |_| Vec::new() }
+    VirtualTable { keyspace, name, key_columns, columns, rows: |_| Vec::new() }
 }
 
 pub(super) fn definitions() -> Vec<VirtualTable> {
@@ -61,6 +64,7 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
         VirtualTable {
             keyspace: "system_schema",
             name: "keyspaces",
+            key_columns: 1,
             columns: vec![
                 ("keyspace_name", TEXT),
                 ("durable_writes", BOOLEAN),
@@ -71,29 +75,42 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
         VirtualTable {
             keyspace: "system_schema",
             name: "tables",
-            columns: with_options![
-                ("keyspace_name", TEXT),
-                ("table_name", TEXT),
-                ("flags", ColumnType::set(TEXT)),
-            ],
+            key_columns: 2,
+            columns: [
+                vec![("keyspace_name", TEXT), ("table_name", TEXT), ("flags", ColumnType::set(TEXT))],
+                option_columns(),
+            ]
+            .concat(),
             rows: tables,
         },
-        VirtualTable { keyspace: "system_schema", name: "columns", columns: COLUMNS.to_vec(), rows: columns },
+        VirtualTable {
+            keyspace: "system_schema",
+            name: "columns",
+            key_columns: 3,
+            columns: COLUMNS.to_vec(),
+            rows: columns,
+        },
         empty(
             "system_schema",
             "views",
-            with_options![
-                ("keyspace_name", TEXT),
-                ("view_name", TEXT),
-                ("base_table_id", UUID),
-                ("base_table_name", TEXT),
-                ("include_all_columns", BOOLEAN),
-                ("where_clause", TEXT),
-            ],
+            2,
+            [
+                vec![
+                    ("keyspace_name", TEXT),
+                    ("view_name", TEXT),
+                    ("base_table_id", UUID),
+                    ("base_table_name", TEXT),
+                    ("include_all_columns", BOOLEAN),
+                    ("where_clause", TEXT),
+                ],
+                option_columns(),
+            ]
+            .concat(),
         ),
         empty(
             "system_schema",
             "types",
+            2,
             vec![
                 ("keyspace_name", TEXT),
                 ("type_name", TEXT),
@@ -104,6 +121,7 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
         empty(
             "system_schema",
             "indexes",
+            3,
             vec![
                 ("keyspace_name", TEXT),
                 ("table_name", TEXT),
@@ -115,6 +133,7 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
         empty(
             "system_schema",
             "triggers",
+            3,
             vec![
                 ("keyspace_name", TEXT),
                 ("table_name", TEXT),
@@ -125,6 +144,7 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
         empty(
             "system_schema",
             "functions",
+            2,
             vec![
                 ("keyspace_name", TEXT),
                 ("function_name", TEXT),
@@ -139,6 +159,7 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
         empty(
             "system_schema",
             "aggregates",
+            2,
             vec![
                 ("keyspace_name", TEXT),
                 ("aggregate_name", TEXT),
@@ -150,13 +171,14 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
                 ("state_type", TEXT),
             ],
         ),
-        empty("system_virtual_schema", "keyspaces", vec![("keyspace_name", TEXT)]),
+        empty("system_virtual_schema", "keyspaces", 1, vec![("keyspace_name", TEXT)]),
         empty(
             "system_virtual_schema",
             "tables",
+            2,
             vec![("keyspace_name", TEXT), ("table_name", TEXT), ("comment", TEXT)],
         ),
-        empty("system_virtual_schema", "columns", COLUMNS.to_vec()),
+        empty("system_virtual_schema", "columns", 3, COLUMNS.to_vec()),
     ]
 }
 
@@ -189,81 +211,74 @@ fn keyspaces(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
         vec![text(&def.name), boolean(def.durable_writes), replication]
     };
     // cqlsh lists no roles or permissions unless `system_auth` exists.
-    let of_roles = source.services.requires_login().then(|| {
-        let replication = text_map(&[("class", "org.apache.cassandra.locator.LocalStrategy")]);
-        vec![text("system_auth"), boolean(true), replication]
+    let of_roles = source.services.requires_login().then_some("system_auth");
+    let local = LISTED_KEYSPACES.into_iter().chain(of_roles).map(|name| {
+        vec![text(name), boolean(true), text_map(&[("class", "org.apache.cassandra.locator.LocalStrategy")])]
     });
-    source.view.schema.keyspaces().map(row).chain(of_roles).collect()
+    source.view.schema.keyspaces().map(row).chain(local).collect()
+}
+
+/// Returns the user's tables and then the system tables.
+fn all_tables(schema: &Schema) -> impl Iterator<Item = &TableDef> {
+    static SYSTEM: LazyLock<Vec<TableDef>> = LazyLock::new(|| {
+        let listed = VirtualTable::all().filter(|table| LISTED_KEYSPACES.contains(&table.keyspace));
+        let mut tables: Vec<_> = listed.zip(1..).map(|(table, id)| table.to_table_def(TableId(id))).collect();
+        tables.sort_by(|a, b| (&a.keyspace, &a.name).cmp(&(&b.keyspace, &b.name)));
+        tables
+    });
+    schema.tables().chain(SYSTEM.iter())
 }
 
 fn tables(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
-    source.view.schema.tables().map(table).collect()
+    let columns = option_columns();
+    let row = |def: &TableDef| {
+        let options = cassandra_options(def);
+        let id = uuid::Builder::from_custom_bytes(u128::from(def.id.0).to_be_bytes()).into_uuid();
+        let cells = columns.iter().map(|(name, ty)| match *name {
+            "id" => Some(id.as_bytes().to_vec()),
+            "dclocal_read_repair_chance" | "read_repair_chance" => double(0.0),
+            "cdc" => None,
+            _ => option_cell(options.get(name)?, ty),
+        });
+        let flags = texts(std::iter::once("compound".to_owned()));
+        [text(&def.keyspace), text(&def.name), flags].into_iter().chain(cells).collect()
+    };
+    all_tables(&source.view.schema).map(row).collect()
 }
 
-fn table(def: &TableDef) -> Vec<VirtualCell> {
-    let seconds = |s: u32| int(i32::try_from(s).unwrap_or(i32::MAX));
-    let compaction = match def.compaction {
-        Compaction::Leveled => "org.apache.cassandra.db.compaction.LeveledCompactionStrategy",
-        Compaction::Tiered => "org.apache.cassandra.db.compaction.SizeTieredCompactionStrategy",
-    };
-    let compression = match def.compression {
-        Compression::Lz4 => text_map(&[("class", "org.apache.cassandra.io.compress.LZ4Compressor")]),
-        Compression::Zstd => text_map(&[("class", "org.apache.cassandra.io.compress.ZstdCompressor")]),
-        Compression::None => text_map(&[("enabled", "false")]),
-    };
-    let id = u128::from(def.id.0).to_be_bytes();
-    vec![
-        text(&def.keyspace),
-        text(&def.name),
-        texts(std::iter::once("compound".to_owned())),
-        text("99p"),
-        double(0.01),
-        text_map(&[("keys", "ALL"), ("rows_per_partition", "NONE")]),
-        None,
-        text(&def.comment),
-        text_map(&[("class", compaction)]),
-        compression,
-        double(1.0),
-        double(0.0),
-        seconds(def.default_time_to_live_s),
-        text_map(&[]),
-        seconds(def.gc_grace_s),
-        Some(uuid::Builder::from_custom_bytes(id).into_uuid().into_bytes().to_vec()),
-        int(2048),
-        int(0),
-        int(128),
-        text("BLOCKING"),
-        double(0.0),
-        text(&def.speculative_retry),
-    ]
+fn option_cell(value: &KeptOption, ty: &ColumnType) -> VirtualCell {
+    match (value, ty) {
+        (KeptOption::Scalar(value), ColumnType::Int) => int(value.parse().ok()?),
+        (KeptOption::Scalar(value), ColumnType::Double) => double(value.parse().ok()?),
+        (KeptOption::Scalar(value), _) => text(value),
+        (KeptOption::Map(entries), _) => {
+            text_map(&entries.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect::<Vec<_>>())
+        }
+    }
 }
 
 fn columns(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
-    let column = |def: &TableDef, name: &str, kind: &str, position: i32, column_type: &str| {
+    all_tables(&source.view.schema).flat_map(columns_of).collect()
+}
+
+fn columns_of(def: &TableDef) -> impl Iterator<Item = Vec<VirtualCell>> {
+    let keys = def.partition_key().iter().zip(0..).chain(def.clustering().iter().zip(0..));
+    let mut columns: Vec<_> = keys.chain(def.value_columns().map(|column| (column, -1))).collect();
+    columns.sort_by_key(|(column, _)| &column.name);
+    columns.into_iter().map(|(column, position)| {
+        let order = match column.kind {
+            ColumnKind::Clustering(order) => order.name().to_lowercase(),
+            _ => "none".to_owned(),
+        };
         vec![
             text(&def.keyspace),
             text(&def.name),
-            text(name),
-            text("none"),
-            text(name),
-            text(kind),
+            text(&column.name),
+            text(order),
+            text(&column.name),
+            text(column.kind.name()),
             int(position),
-            text(column_type),
+            text(column.ty.to_string()),
         ]
-    };
-    let of_table = |def: &TableDef| {
-        let mut columns = vec![column(
-            def,
-            &def.partition_key()[0].name,
-            "partition_key",
-            0,
-            def.partition_key()[0].ty.name(),
-        )];
-        let values = def.value_columns().map(|dunlin_types::schema::ColumnDef { name, ty: of, .. }| {
-            column(def, name, "regular", -1, of.name())
-        });
-        columns.extend(values);
-        columns
-    };
-    source.view.schema.tables().flat_map(of_table).collect()
+    })
 }

@@ -13,6 +13,7 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
         VirtualTable {
             keyspace: "system_traces",
             name: "sessions",
+            key_columns: 1,
             columns: vec![
                 ("session_id", UUID),
                 ("client", INET),
@@ -29,6 +30,7 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
         VirtualTable {
             keyspace: "system_traces",
             name: "events",
+            key_columns: 2,
             columns: vec![
                 ("session_id", UUID),
                 ("event_id", ColumnType::Timeuuid),
