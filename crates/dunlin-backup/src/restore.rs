@@ -309,8 +309,12 @@ async fn define(
     has_rows: bool,
     out: &dyn BackupOutput,
 ) -> anyhow::Result<DefineResponse> {
-    let path = format!("/api/v1/define?for_rows={has_rows}&statement={}", escape(statement));
-    post(connection, &path, Bytes::new(), out).await
+    let (path, escaped) = (format!("/api/v1/define?for_rows={has_rows}"), escape(statement));
+    // A URL has at most 64 KiB. Earlier builds ignore the body, but they have no such wide tables either.
+    match escaped.len() < 48 << 10 {
+        true => post(connection, &format!("{path}&statement={escaped}"), Bytes::new(), out).await,
+        false => post(connection, &path, statement.to_owned().into(), out).await,
+    }
 }
 
 /// Posts a schema or role definition to the node and reports any warning it returns.

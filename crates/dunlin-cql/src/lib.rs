@@ -49,7 +49,7 @@ pub mod value;
 pub use literal::Literal;
 #[cfg(feature = "planner")]
 pub use operation::Operation;
-pub use parser::{parse, parse_with_markers};
+pub use parser::{parse, parse_definition, parse_with_markers};
 #[cfg(feature = "planner")]
 pub use plan::{
     BatchBuilder, ClientProtocol, FunctionSources, InMemoryQuery, InMemorySelect, PlanError,

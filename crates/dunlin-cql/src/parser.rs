@@ -57,6 +57,18 @@ fn parse_statement(text: &str, allows_markers: bool) -> ParseResult<Statement> {
     attempt(false).or_else(|_| attempt(true))
 }
 
+/// Parses a `CREATE` statement that was stored with a snapshot or backup. Earlier builds reserved fewer
+/// keywords and did not quote the others, so these are accepted as names.
+///
+/// # Errors
+///
+/// Fails if the text is not exactly one valid statement.
+pub fn parse_definition(text: &str) -> Result<Statement, SyntaxError> {
+    let mut parser = StatementParser { allows_reserved_names: true, ..StatementParser::new(text)? };
+    let statement = parser.statement()?;
+    parser.statement_end().map(|()| statement)
+}
+
 /// Returns the syntax elements that may follow incomplete input; empty if there is a syntax error before the
 /// end.
 pub(crate) fn expected_at_end(text: &str) -> Vec<ExpectedSyntax> {
@@ -94,6 +106,8 @@ pub(crate) struct StatementParser<'a> {
     recording: bool,
     /// Whether shell-only commands are parsed too, for tab completion.
     completing: bool,
+    /// Whether reserved keywords are accepted as names without quotes.
+    allows_reserved_names: bool,
     /// Number of bind markers so far; `None` if bind markers are not allowed.
     markers: Option<usize>,
 }
@@ -109,6 +123,7 @@ impl<'a> StatementParser<'a> {
             tried: Vec::new(),
             recording: true,
             completing: false,
+            allows_reserved_names: false,
             markers: None,
         })
     }
@@ -245,7 +260,7 @@ impl<'a> StatementParser<'a> {
             TokenKind::Word(word) => {
                 let word: &'a str = word;
                 let lower = word.to_ascii_lowercase();
-                if is_reserved(&lower) {
+                if is_reserved(&lower) && !self.allows_reserved_names {
                     self.record_expected(expected);
                     let message = format!(
                         "expected {}, found reserved keyword {word}: double-quote it to use it as a name",

@@ -9,6 +9,7 @@ use dunlin_cluster::schema::{check_data_centers, too_few_nodes};
 use dunlin_cql::operation::{RoleChange, SchemaChange};
 use dunlin_cql::{Operation, SessionState, describe};
 use dunlin_replication::coordinator::ScanRequest;
+use dunlin_types::trim::ValueKind;
 use dunlin_types::{Consistency, KeyspaceDef, TableDef, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,8 +68,8 @@ fn plan_definition(node: &Node, definition: &str) -> Result<SchemaChange, AdminE
         definition.strip_prefix(create).map(|rest| format!("{create} IF NOT EXISTS{rest}"))
     });
     let text = if_needed.ok_or_else(|| not_a_definition(definition))?;
-    let statement =
-        dunlin_cql::parse(&text).map_err(|e| AdminError::BadRequest(format!("{definition}: {e}")))?;
+    let statement = dunlin_cql::parse_definition(&text)
+        .map_err(|e| AdminError::BadRequest(format!("{definition}: {e}")))?;
     match dunlin_cql::plan(statement, &node.view().schema, &SessionState::default()) {
         Ok(Operation::SchemaIfNeeded(change)) => Ok(change),
         Ok(_) => Err(not_a_definition(definition)),
@@ -125,9 +126,11 @@ async fn create_table(
     let present = view.schema.shared_table(&requested.keyspace, &requested.name);
     let present = present
         .ok_or_else(|| AdminError::Conflict("the table was dropped right after it was created".to_owned()))?;
-    let shape = |def: &TableDef| (def.columns.clone(), def.value_kind, def.conflicts);
-    if shape(present) != shape(&requested) {
-        let differs = describe::table_differences(present, &requested).join("; ");
+    if !can_hold(present, &requested) {
+        let mut differs = describe::table_differences(present, &requested).join("; ");
+        if differs.is_empty() {
+            differs.push_str("its columns were declared, added or dropped in another order");
+        }
         return Err(AdminError::Conflict(format!(
             "table {}.{} exists with an incompatible definition ({differs}): drop it or restore elsewhere, \
              then restore again",
@@ -135,6 +138,25 @@ async fn create_table(
         )));
     }
     Ok((present.clone(), warning))
+}
+
+/// Returns whether records that were written under the definition `source` mean the same in `table`. Since
+/// then, `table` may have gained columns, and its key columns may have been renamed.
+fn can_hold(table: &TableDef, source: &TableDef) -> bool {
+    // The name of the only value column of a key-value table does not matter either.
+    let ignores_names = table.value_kind == ValueKind::Plain && table.columns.last_id() == 2;
+    let shape = |def: &TableDef| {
+        let columns = def
+            .columns()
+            .iter()
+            .filter(|column| column.kind.is_key() || column.id <= source.columns.last_id());
+        let columns = columns.map(|column| {
+            let name = (!ignores_names && !column.kind.is_key()).then(|| column.name.clone());
+            (column.id, column.kind, column.ty.clone(), name)
+        });
+        (columns.collect::<Vec<_>>(), def.value_kind, def.conflicts)
+    };
+    table.columns.last_id() >= source.columns.last_id() && shape(table) == shape(source)
 }
 
 async fn holds_rows(node: &Node, table: Arc<TableDef>) -> Result<bool, AdminError> {

@@ -61,7 +61,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 const QUERIES_MAX: usize = 4;
 /// Maximum body size of an ordinary admin request.
 const BODY_BYTES_MAX: usize = 64 << 10;
-/// Maximum body size of `load` and `loadrole` requests.
+/// Maximum body size of `define`, `load` and `loadrole` requests.
 const RECORDS_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 
 /// Query-string parameters of an admin request.
@@ -190,6 +190,7 @@ pub async fn serve(
         .route("/", get(page::page))
         .route("/metrics", get(metrics))
         .route("/api/v1/load", post(load).layer(DefaultBodyLimit::max(RECORDS_BYTES_MAX)))
+        .route("/api/v1/define", post(define).layer(DefaultBodyLimit::max(RECORDS_BYTES_MAX)))
         .route("/api/v1/loadrole", post(load_role).layer(DefaultBodyLimit::max(RECORDS_BYTES_MAX)))
         // A layer wraps only the routes added before it, and the last layer runs first: the guard rejects a
         // request before it takes a permit.
@@ -304,6 +305,18 @@ async fn execute(
     Query(params): Query<Params>,
 ) -> Response {
     json_response(admin.backend.execute(endpoint, params).await)
+}
+
+/// Runs `define`, whose statement is in the body if it is too long for the query string.
+async fn define(
+    State(admin): State<Arc<AdminServer>>,
+    Query(mut params): Query<Params>,
+    body: String,
+) -> Response {
+    if !body.is_empty() {
+        params.insert("statement".to_owned(), body);
+    }
+    json_response(admin.backend.execute("define".to_owned(), params).await)
 }
 
 async fn load(State(admin): State<Arc<AdminServer>>, Query(params): Query<Params>, body: Bytes) -> Response {
