@@ -14,9 +14,10 @@ from functools import partial
 from pathlib import Path
 
 from checker import Step, check
-from cluster import TIMEOUT, Cluster, Failed, add_workers_option, binaries, isolate
+from cluster import TIMEOUT, Cluster, Failed, add_workers_option, binaries, isolate, wait_until
 
 NUMBERS = itertools.count()
+CLUSTERED = "CREATE TABLE events (k text, c int, v text, PRIMARY KEY (k, c))"
 
 
 def switch(cluster, node, bin, environment, note):
@@ -42,6 +43,28 @@ def operate(cluster, old, new, note):
             raise Failed(f"{here} does not read what {there} wrote")
         here.nodetool("repair")
         here.nodetool("snapshot", "--cluster", "--name", name)
+
+
+def reject_partitions(old, new, note):
+    note("a clustered table is rejected while a node of the previous build remains")
+    try:
+        new.execute(CLUSTERED)
+    except Failed as error:
+        if re.search(f"upgrade or start .*{old}", str(error)):
+            return
+        raise
+    raise Failed(f"{new} created a table that {old} cannot represent")
+
+
+def finish(cluster, previous):
+    """Checks that the upgraded cluster has partitions, and that the previous build cannot join it."""
+    cluster.nodes[0].execute(f"{CLUSTERED}; ALTER TABLE kv ADD extra int; UPDATE kv SET extra = 7 WHERE key = 'key1'")
+    if "value1" not in cluster.nodes[1].execute("SELECT value, extra FROM kv WHERE key = 'key1'"):
+        raise Failed("a value of the previous build was lost when its row got another column")
+    late = cluster.add()
+    late.bin = previous
+    late.start()
+    wait_until("the previous build is rejected", lambda: "requires protocol revision 5" in late.log.read_text())
 
 
 def data_format(node):
@@ -89,12 +112,13 @@ def main():
         n1.execute(f"COPY kv FROM '{rows}'")
         upgrades = [Step("upgrade", 4, partial(switch, cluster, node, binaries(), workers)) for node in cluster.nodes]
         mixed = [Step("operate", 5, partial(operate, cluster, n2, n1)), Step("join", 6, partial(join, cluster, workers)),
-                 Step("roll-back", 4, partial(roll_back, cluster, n1, n2))]
+                 Step("roll-back", 4, partial(roll_back, cluster, n1, n2)), Step("reject", 1, partial(reject_partitions, n2, n1))]
         check(cluster, [upgrades[0], *mixed, *upgrades], seed=1, clients=4, flags=["--older-builds"])
         print(n3.dunlin("verify", rows, "--consistency", "ALL"), n3.nodetool("version", "--all"), sep="")
         for node in cluster.nodes:
             if error_line := re.search(r".*( ERROR |malformed).*", node.log.read_text()):
                 raise Failed(f"{node}: {error_line[0]}")
+        finish(cluster, previous)
 
 
 if __name__ == "__main__":

@@ -36,7 +36,7 @@ fn session(cluster: &LocalCluster, user: &str, password: &str) -> impl FnMut(&st
 }
 
 /// Creates a schema with a role, rows in SSTables and in the commit log, siblings, a tombstone, a snapshot
-/// and hints.
+/// and hints. Since format 2, also an altered table with a partition, range tombstones and a batch.
 fn populate(dir: &Path) {
     // Some files are written only by a clean shutdown.
     drop(start(dir));
@@ -51,8 +51,19 @@ fn populate(dir: &Path) {
     ask("INSERT INTO carts (k, v) VALUES ('deleted', 'x')");
     let written = ask("INSERT INTO carts (k, v) VALUES ('siblings', 'x')");
     let context = written.split_whitespace().find_map(|field| field.strip_prefix("context=")).unwrap();
+    ask(&format!(
+        "CREATE TABLE events (a int, b text, c int, s text STATIC, v text, PRIMARY KEY ((a, b), c)) \
+         WITH CLUSTERING ORDER BY (c DESC) AND {GRACE}"
+    ));
+    ask("UPDATE events SET s = 'static', v = 'dropped' WHERE a = 1 AND b = 'b' AND c IN (1, 2, 3, 4, 5)");
+    ask("ALTER TABLE events DROP v");
+    ask("ALTER TABLE events ADD v text");
+    ask("UPDATE events SET v = 'flushed' WHERE a = 1 AND b = 'b' AND c IN (1, 2, 3, 4)");
+    ask("DELETE FROM events WHERE a = 1 AND b = 'b' AND c < 2");
     cluster.nodetool_json(1, &["snapshot", "--cluster", "--name", "golden"]);
     ask("UPDATE wide SET a = 'logged' WHERE k = 7");
+    ask("BEGIN BATCH DELETE FROM events WHERE a = 1 AND b = 'b' AND c < 3; \
+         UPDATE events SET v = 'logged' WHERE a = 1 AND b = 'b' AND c = 4; APPLY BATCH");
     ask("DELETE FROM carts WHERE k = 'deleted'");
     for value in ["bread", "eggs"] {
         ask(&format!("UPDATE carts USING CONTEXT '{context}' SET v = '{value}' WHERE k = 'siblings'"));
@@ -142,9 +153,26 @@ fn directories_of_every_format_are_readable() {
         assert_eq!(rows, ["7\tlogged\t1.50", "hinted\tx", "siblings\tbread", "siblings\teggs"].into());
         cluster.nodetool_json(1, &["verify"]);
         cluster.nodetool_json(1, &["restore", "golden", "--table", "dunlin.wide"]);
+        if format >= 2 {
+            check_partition(&cluster);
+        }
         let node = std::fs::read_to_string(dir.path().join("n1/data/node.toml")).unwrap();
         assert!(node.starts_with(&format!("format = {FORMAT}\nwritten_by = ")), "{node}");
     }
+}
+
+/// Reads the table `events`, then recreates it from the snapshot, whose definition must give the same column
+/// ids.
+fn check_partition(cluster: &LocalCluster) {
+    let mut ask = session(cluster, "admin", SUPERUSER);
+    let select = "SELECT c, s, v FROM events WHERE a = 1 AND b = 'b'";
+    let rows = |reply: String| {
+        reply.lines().filter_map(|line| line.strip_prefix("ROW\t")).collect::<Vec<_>>().join(", ")
+    };
+    assert_eq!(rows(ask(select)), "4\tstatic\tlogged, 3\tstatic\tflushed");
+    ask("DROP TABLE events");
+    cluster.nodetool_json(1, &["restore", "golden", "--table", "dunlin.events"]);
+    assert_eq!(rows(ask(select)), "4\tstatic\tflushed, 3\tstatic\tflushed, 2\tstatic\tflushed");
 }
 
 #[test]

@@ -50,6 +50,13 @@ impl<'a> SpecimenDeserializer<'a> {
         crc32fast::hash(self.path.as_bytes())
     }
 
+    fn text(&self) -> String {
+        match self.path.starts_with("Membership:Json") {
+            true => include_str!("../../golden/schema-message.json").split_whitespace().collect(),
+            false => format!("{:x}", self.number() as u16),
+        }
+    }
+
     fn parts(&self, names: impl IntoIterator<Item = impl std::fmt::Display>) -> SpecimenParts<'a> {
         let part = |name| SpecimenDeserializer { path: format!("{}.{name}", self.path), ..self.clone() };
         SpecimenParts(names.into_iter().map(part).collect::<Vec<_>>().into_iter())
@@ -90,7 +97,7 @@ impl<'de> Deserializer<'de> for SpecimenDeserializer<'_> {
         deserialize_u32() => visitor.visit_u32(self.number()),
         deserialize_u64() => visitor.visit_u64(u64::from(self.number()) << 16),
         deserialize_i64() => visitor.visit_i64(-i64::from(self.number())),
-        deserialize_string() => visitor.visit_string(format!("{:x}", self.number() as u16)),
+        deserialize_string() => visitor.visit_string(self.text()),
         deserialize_bytes() => visitor.visit_bytes(opaque(self.of_type)),
         deserialize_byte_buf() => self.deserialize_bytes(visitor),
         deserialize_option() => visitor.visit_some(self),
