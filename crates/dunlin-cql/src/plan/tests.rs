@@ -1,4 +1,5 @@
 mod bound;
+mod definitions;
 mod described;
 mod partitions;
 mod roles;

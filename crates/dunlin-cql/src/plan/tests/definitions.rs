@@ -1,0 +1,159 @@
+//! Tests of primary keys, table options and changes to columns.
+
+use super::schema;
+use crate::operation::{Operation, SchemaChange};
+use crate::{SessionState, describe, parse, parse_definition, plan};
+use dunlin_types::ErrorCode::{self, Config, Invalid, Syntax};
+use dunlin_types::schema::{Compaction, Compression, ConflictMode, TableDef};
+use dunlin_types::{HostId, Micros};
+
+/// Returns the table that the statements create and then alter.
+fn table_after(statements: &[&str]) -> Result<TableDef, (ErrorCode, String)> {
+    let (mut schema, mut last) = (schema(), None);
+    for text in statements {
+        let statement = parse(text).map_err(|e| (e.code, e.message))?;
+        let def = match plan(statement, &schema, &SessionState::default()).map_err(|e| (e.code, e.message))? {
+            Operation::Schema(SchemaChange::CreateTable(def)) => def,
+            Operation::Schema(SchemaChange::AlterTable { from, to }) => from.with_changes(&from, &to),
+            Operation::Schema(SchemaChange::AlterColumns { table, change, if_needed }) => {
+                let columns = change.apply(&table, if_needed).map_err(|e| (Invalid, e.to_string()))?;
+                let altered = TableDef { columns, ..TableDef::clone(&table) };
+                assert!(
+                    if_needed || change.is_applied(&table, &altered) && !change.is_applied(&table, &table)
+                );
+                altered
+            }
+            other => panic!("{text}: {other:?}"),
+        };
+        let stamp = (Micros(schema.stamp_max().0 + 1), HostId([1; 16]));
+        schema.set_table(&def.keyspace, &def.name, stamp, Some(def.clone()));
+        last = Some(def);
+    }
+    Ok(last.unwrap())
+}
+
+fn check_rejected(statements: &[&str], code: ErrorCode, part: &str) {
+    let error = table_after(statements).unwrap_err();
+    assert!(error.0 == code && error.1.contains(part), "{statements:?}: {error:?}");
+}
+
+const PLAIN: &str = "CREATE TABLE t (k int PRIMARY KEY, v text)";
+const CLUSTERED: &str = "CREATE TABLE t (z text, d int, c int, b int, a int, s int STATIC, v text, \
+     PRIMARY KEY ((b, a), c, d),) WITH CLUSTERING ORDER BY (c DESC)";
+
+#[test]
+fn clustered_table_is_described_in_cassandras_order() {
+    let def = table_after(&[CLUSTERED]).unwrap();
+    assert_eq!(def.conflicts, ConflictMode::LastWriteWins);
+    let text = describe::cassandra_table(&def).replace("\n    ", " ");
+    let expected = "CREATE TABLE dunlin.t ( b int, a int, c int, d int, s int static, v text, z text, \
+         PRIMARY KEY ((b, a), c, d)\n) WITH CLUSTERING ORDER BY (c DESC, d ASC) AND";
+    assert!(text.starts_with(expected), "{text}");
+    assert_eq!(table_after(&[&describe::table(&def)]), Ok(def));
+}
+
+#[test]
+fn invalid_definitions_name_the_problem() {
+    for (rest, part) in [
+        ("(a int, b int, PRIMARY KEY (a, b, a))", "a is listed more than once"),
+        ("(a int, a int, PRIMARY KEY (a))", "a is specified more than once"),
+        ("(a int, b int STATIC, PRIMARY KEY (a, b))", "b cannot be static"),
+        ("(a int PRIMARY KEY, b int STATIC)", "no clustering columns"),
+        ("(a duration PRIMARY KEY)", "cannot be a duration"),
+        ("(a int, b int, c int, PRIMARY KEY (a, b, c)) WITH CLUSTERING ORDER BY (c ASC)", "out of order"),
+        ("(a int PRIMARY KEY, b vector<float, 3>)", "vector columns are not supported"),
+        ("(a int PRIMARY KEY, b frozen<address>)", "user-defined types are not supported"),
+        ("(a int PRIMARY KEY) WITH COMPACT STORAGE", "COMPACT STORAGE"),
+    ] {
+        check_rejected(&[&format!("CREATE TABLE t {rest}")], Invalid, part);
+    }
+    check_rejected(&["CREATE INDEX ON t (v)"], Invalid, "secondary indexes are not supported");
+}
+
+#[test]
+fn invalid_alterations_name_the_problem() {
+    for (rest, part) in [
+        ("ADD (a int, a int)", "already has a column named a"),
+        ("ADD s int STATIC", "no clustering columns"),
+        ("DROP k", "part of the primary key"),
+        ("DROP x", "no column named x"),
+        ("RENAME v TO w", "only primary key columns"),
+        ("RENAME k TO v", "already has a column named v"),
+        ("ALTER v TYPE blob", "not supported"),
+    ] {
+        check_rejected(&[PLAIN, &format!("ALTER TABLE t {rest}")], Invalid, part);
+    }
+    for rest in ["ADD IF NOT EXISTS v int", "DROP IF EXISTS x", "RENAME IF EXISTS x TO y"] {
+        assert_eq!(table_after(&[PLAIN, &format!("ALTER TABLE t {rest}")]), table_after(&[PLAIN]));
+    }
+}
+
+#[test]
+fn column_ids_are_never_reused_and_survive_the_stored_definition() {
+    for create in [PLAIN, CLUSTERED] {
+        let steps =
+            [create, "ALTER TABLE t ADD x int", "ALTER TABLE t DROP (x, v)", "ALTER TABLE t ADD x blob"];
+        let tables = [1, 2, 3, 4].map(|count| table_after(&steps[..count]).unwrap());
+        assert!(tables[3].columns.is_dropped(tables[1].column("x").unwrap().id));
+        assert_eq!(describe::stored_table(&tables[0]), describe::table(&tables[0]));
+        for def in tables {
+            assert_eq!(table_after(&[&describe::stored_table(&def)]), Ok(def));
+        }
+    }
+}
+
+#[test]
+fn only_what_earlier_builds_can_represent_has_a_legacy_form() {
+    let is_legacy = |statements: &[&str]| table_after(statements).unwrap().has_legacy_form();
+    let wide = |count: usize| {
+        let columns: Vec<_> = (0..count).map(|n| format!("c{n} int")).collect();
+        is_legacy(&[&format!("CREATE TABLE t (k int PRIMARY KEY, {})", columns.join(", "))])
+    };
+    assert_eq!([0, 1, 2, 63, 64, 4095].map(wide), [true, true, true, true, false, false]);
+    assert!(is_legacy(&[&describe::cassandra_table(&table_after(&[PLAIN]).unwrap())]));
+    assert!(!is_legacy(&[CLUSTERED]));
+    assert!(!is_legacy(&["CREATE TABLE t (k int PRIMARY KEY, v duration)"]));
+    for rest in ["ADD x int", "DROP v", "WITH crc_check_chance = 0.5"] {
+        assert!(!is_legacy(&[PLAIN, &format!("ALTER TABLE t {rest}")]), "{rest}");
+    }
+}
+
+#[test]
+fn cassandras_options_take_effect_or_are_kept() {
+    let alter = "ALTER TABLE t WITH gc_grace_seconds = '60' AND bloom_filter_fp_chance = 0.1 AND comment = 5 \
+         AND compaction = {'class': 'TimeWindowCompactionStrategy', 'compaction_window_size': 1} \
+         AND compression = {'class': 'DeflateCompressor'} AND speculative_retry = 'MIN(5ms, 95PERCENTILE)'";
+    let def = table_after(&[PLAIN, alter]).unwrap();
+    assert_eq!((def.compaction, def.compression), (Compaction::Tiered, Compression::Zstd));
+    assert_eq!((def.gc_grace_s, &*def.speculative_retry), (60, "95p"));
+    for text in [describe::table(&def), describe::cassandra_table(&def)] {
+        assert!(text.contains("TimeWindow") && text.contains("fp_chance = 0.1"), "{text}");
+        assert_eq!(table_after(&[&text]).as_ref(), Ok(&def));
+    }
+    let leveled = table_after(&[PLAIN, alter, "ALTER TABLE t WITH compaction = 'leveled'"]).unwrap();
+    assert!(!describe::table(&leveled).contains("TimeWindow"));
+}
+
+#[test]
+fn invalid_options_have_cassandras_error_classes() {
+    for (name, value, code) in [
+        ("no_such_option", "1", Syntax),
+        ("gc_grace_seconds", "1.5", Syntax),
+        ("caching", "'ALL'", Syntax),
+        ("gc_grace_seconds", "-1", Config),
+        ("caching", "{'keys': 'x'}", Config),
+        ("compaction", "{}", Config),
+        ("compaction", "{'class': 'LeveledCompactionStrategy', 'x': 1}", Config),
+        ("compression", "{'class': 'LZ4Compressor', 'enabled': false}", Config),
+        ("min_index_interval", "4096", Config),
+        ("storage_layout", "{'column_ids': '2 2', 'last_column_id': 2, 'values': 'rows'}", Config),
+    ] {
+        check_rejected(&[&format!("{PLAIN} WITH {name} = {value}")], code, name);
+    }
+}
+
+#[test]
+fn stored_definitions_may_use_keywords_that_were_not_reserved_then() {
+    let stored = parse_definition("CREATE TABLE ks.order (token text PRIMARY KEY, desc text)").unwrap();
+    assert_eq!(Ok(stored), parse(r#"CREATE TABLE ks."order" ("token" text PRIMARY KEY, "desc" text)"#));
+}
