@@ -5,6 +5,8 @@
 
 use bytes::Bytes;
 use dunlin_types::codec::DecodeError;
+use dunlin_types::error::{ErrorCode, WriteApplied};
+use dunlin_types::limits::MUTATION_BYTES_MAX;
 use dunlin_types::partition::Bundle;
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
@@ -139,18 +141,36 @@ impl<F: FnMut(Option<Record>) -> Result<Record, Box<ClusterError>>> RecordUpdate
 ///
 /// # Errors
 ///
-/// Fails with the first error of `get`.
-pub fn read_for_update<E>(
+/// Fails with the first error of `get`, or rejects an update whose rows are too large to rewrite together.
+pub fn read_for_update(
     key: &[u8],
     update: &dyn RecordUpdate,
-    get: impl Fn(&[u8]) -> Result<Option<Record>, E>,
-) -> Result<Option<Record>, E> {
+    get: impl Fn(&[u8]) -> Result<Option<Record>, StoreError>,
+) -> Result<Option<Record>, StoreError> {
     let suffixes @ [_, ..] = update.members() else { return get(key) };
-    let mut members = Vec::with_capacity(suffixes.len());
+    let (mut members, mut bytes) = (Vec::with_capacity(suffixes.len()), 0);
     for suffix in suffixes {
-        members.extend(get(&[key, suffix].concat())?.map(|record| (suffix.clone(), record)));
+        // Checked first, so that a single row of any size can be overwritten.
+        check_rows_read(bytes).map_err(StoreError::Rejected)?;
+        if let Some(record) = get(&[key, suffix].concat())? {
+            bytes += record.approximate_size();
+            members.push((suffix.clone(), record));
+        }
     }
     Ok(Some(Record::Bundle(Bundle::new(members, None))))
+}
+
+/// Fails with TOO_LARGE if a write that has read `bytes` of existing rows may read no more.
+pub(crate) fn check_rows_read(bytes: usize) -> Result<(), Box<ClusterError>> {
+    if bytes <= MUTATION_BYTES_MAX {
+        return Ok(());
+    }
+    let message =
+        format!("the rows that the write changes exceed {MUTATION_BYTES_MAX} bytes: split the batch");
+    Err(Box::new(ClusterError {
+        applied: Some(WriteApplied::No),
+        ..ClusterError::new(ErrorCode::TooLarge, message)
+    }))
 }
 
 /// Update function of [`ReplicaStore::update`]: a closure or another [`RecordUpdate`].

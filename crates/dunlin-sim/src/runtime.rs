@@ -19,9 +19,13 @@ pub(crate) const UPDATE_REORDERED: &str = "update reordered";
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the runs of the regression seeds.
-pub const BUGGIFY_POINTS: [&str; 17] = [
+pub const BUGGIFY_POINTS: [&str; 19] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
+    // Replaces the dots of logged batches with a version vector entry although there are few.
+    "batch_dots_replaced_early",
+    // Replays a logged batch without waiting for its coordinator to remove it.
+    "batch_replayed_early",
     // Responds to a digest read with a digest even if the record is small.
     "digest_of_short",
     // Forwards a write although this node is a replica.

@@ -9,7 +9,7 @@ mod raw;
 mod siblings;
 
 pub use raw::{RawRow, RawValue};
-pub use siblings::{sibling_rows, visible_siblings};
+pub use siblings::sibling_rows;
 
 use crate::codec::{DecodeError, put_bytes, put_varint};
 use crate::host::HostId;

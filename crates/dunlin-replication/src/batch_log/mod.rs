@@ -149,7 +149,7 @@ impl BatchLog {
         let (bytes, mut state) = (batch.size(), self.state.lock());
         if state.bytes >= BYTES_MAX {
             return Err(ReplicaRejection::Overloaded {
-                retry_after_ms: REPLAY_BACKOFF.initial.as_millis() as u32,
+                retry_after_ms: u32::try_from(core.config.retry_after.as_millis()).unwrap_or(u32::MAX),
             });
         }
         state.insert(batch, bytes, due);

@@ -152,11 +152,14 @@ impl Coordinator {
         core.runtime.event("update_queued", target.token.0, number);
         let attempts = async {
             place.reach_front().await;
+            let mut pinned_rows = 0;
             loop {
                 if has_missed {
-                    let mut pins = Vec::with_capacity(request.rows.len());
+                    // Doubled at each attempt, so that a write to oversized rows fails before all are in memory.
+                    pinned_rows = (2 * pinned_rows + 1).min(request.rows.len());
+                    let mut pins = Vec::with_capacity(pinned_rows);
                     // One at a time: neighbouring rows share blocks, so few of them wait for the disk.
-                    for row in &request.rows {
+                    for row in &request.rows[..pinned_rows] {
                         let pin = core.local.pin(target.address(row.key.as_bytes())).await;
                         pins.push(pin.map_err(|error| self.update_error(error, level))?);
                     }

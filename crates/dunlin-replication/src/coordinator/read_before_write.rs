@@ -14,6 +14,7 @@ use super::target::RequestTarget;
 use crate::message::rows::RowWrite;
 use crate::message::{ReplicaReadKind, SiblingWrite};
 use crate::quorum::is_local;
+use crate::store::check_rows_read;
 use crate::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::record::SiblingSet;
@@ -26,7 +27,7 @@ use std::sync::Arc;
 const VERSIONS_REVISION: u32 = 3;
 
 /// Maximum number of rows of one write that are read at a time.
-pub(super) const ROWS_IN_PARALLEL: usize = 64;
+pub(super) const ROWS_IN_PARALLEL: usize = 32;
 
 /// Parameters of the read that must precede a write.
 #[derive(Clone, Copy)]
@@ -86,6 +87,7 @@ impl Coordinator {
         let mut priors = PerRow::new();
         for rows in write.rows.chunks(ROWS_IN_PARALLEL) {
             priors.extend(try_join_all(rows.iter().map(read_row)).await?);
+            check_rows_read(priors.iter().map(PriorState::size).sum())?;
         }
         Ok(priors)
     }

@@ -22,6 +22,12 @@ pub(super) enum PriorState {
 }
 
 impl PriorState {
+    /// Returns the size of the values that were read, in bytes.
+    pub fn size(&self) -> usize {
+        let (PriorState::Versions(set) | PriorState::Rows(set)) = self else { return 0 };
+        set.values().iter().flat_map(|(_, value)| &value.data).map(|data| data.len()).sum()
+    }
+
     /// Merges the rows that were read into the local siblings. Returns the latest write time on any replica.
     pub fn merge_into(&self, set: &mut SiblingSet) -> Hlc {
         match self {

@@ -6,7 +6,7 @@ use crate::wide_table::{MODES, delete, set, set_in};
 use crate::{EditWrite, RequestTestCluster};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::limits::{MUTATION_SIBLING_ROWS_MAX, RANGE_TOMBSTONES_MAX, SIBLINGS_MAX};
+use dunlin_types::limits::{MUTATION_SIBLING_ROWS_MAX, RANGE_TOMBSTONES_MAX, SIBLINGS_MAX, VALUE_BYTES_MAX};
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::partition::KeyRange;
 use dunlin_types::schema::ConflictMode::{LastWriteWins, Siblings};
@@ -175,5 +175,20 @@ fn partition_at_the_limit_of_range_tombstones_accepts_those_that_add_none() {
         let error = put(max..max + 1).await.unwrap_err();
         assert_eq!((error.code, error.applied), (ErrorCode::TooLarge, Some(WriteApplied::No)));
         put(0..1).await.unwrap();
+    });
+}
+
+#[test]
+fn rows_too_large_to_rewrite_together_can_still_be_deleted_by_range() {
+    let cluster = RequestTestCluster::new(1, 1).with_wide_table(Siblings);
+    cluster.sim.run(async {
+        for row in 0..3 {
+            cluster.put(0, cluster.mutate("p", [set(row, 1, &"x".repeat(VALUE_BYTES_MAX))])).await.unwrap();
+        }
+        let error =
+            cluster.put(0, cluster.mutate("p", (0..3).map(|row| set(row, 2, "b")))).await.unwrap_err();
+        assert_eq!((error.code, error.applied), (ErrorCode::TooLarge, Some(WriteApplied::No)));
+        cluster.put(0, cluster.mutate("p", [delete(0..3)])).await.unwrap();
+        assert!(cluster.stored_texts(0).is_empty());
     });
 }

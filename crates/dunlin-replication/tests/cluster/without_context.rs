@@ -10,8 +10,8 @@ use dunlin_replication::replica::Replica;
 use dunlin_types::Consistency::{All, One, Quorum};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::mutation::ChangeKind;
-use dunlin_types::row::{Row, visible_siblings};
-use dunlin_types::{Consistency, Context, ErrorCode, HostId, Record};
+use dunlin_types::row::{Row, sibling_rows};
+use dunlin_types::{Consistency, Context, ErrorCode, Record};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,11 +47,10 @@ impl RequestTestCluster {
         let mut read = self.read(&key("k"), All);
         read.table = Arc::clone(&self.rows);
         let Some(Record::Siblings(set)) = self.get(0, read).await.unwrap() else { return Vec::new() };
-        let cells = |value| {
-            let row = Row::decode(HostId([0; 16]), value).unwrap();
-            [1, 2].map(|column| row.cell(column, self.wall()).and_then(|cell| cell.data.clone()))
-        };
-        visible_siblings(&set, self.wall()).iter().map(cells).collect()
+        let cells =
+            |row: &Row| [1, 2].map(|column| row.cell(column, self.wall()).and_then(|cell| cell.data.clone()));
+        let rows = sibling_rows(&set, self.rows.value_kind, self.wall());
+        rows.iter().filter(|row| row.is_visible(self.wall())).map(cells).collect()
     }
 }
 

@@ -6,7 +6,7 @@
 //! concurrent deletion.
 
 use super::{Row, RowCell, rank_of};
-use crate::record::{RecordValue, SiblingSet, ValueKind, VisibleValues, push_if_visible};
+use crate::record::{RecordValue, SiblingSet, ValueKind};
 use crate::time::{Hlc, Micros};
 use crate::version::Dot;
 
@@ -66,18 +66,6 @@ pub fn sibling_rows(set: &SiblingSet, kind: ValueKind, now: Micros) -> Vec<Row> 
     rows
 }
 
-/// Returns the values visible at `now` in a `siblings` record whose values are rows.
-pub fn visible_siblings(set: &SiblingSet, now: Micros) -> VisibleValues {
-    let mut shown = VisibleValues::new();
-    match set.values() {
-        [(_, only)] => push_if_visible(&mut shown, only.clone(), now),
-        _ => sibling_rows(set, ValueKind::Row, now)
-            .iter()
-            .for_each(|row| push_if_visible(&mut shown, row.to_record().value, now)),
-    }
-    shown
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -120,7 +108,7 @@ mod tests {
 
     /// Returns whether columns 1 and 2 are visible in the first sibling.
     fn visible_columns(values: &[&RecordValue]) -> [bool; 2] {
-        let row = Row::decode(HOST, &visible_siblings(&siblings(values), NOW)[0]).unwrap();
+        let row = &sibling_rows(&siblings(values), ValueKind::Row, NOW)[0];
         [1, 2].map(|column| row.cell(column, NOW).is_some())
     }
 
