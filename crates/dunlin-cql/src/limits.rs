@@ -7,7 +7,7 @@ pub const OPTIONS_MAX: usize = 64;
 /// Maximum number of columns in a `CREATE TABLE` or `INSERT`, including the key.
 pub const COLUMNS_MAX: usize = dunlin_types::schema::COLUMNS_MAX;
 /// Maximum number of items in one `SELECT`.
-pub const SELECT_ITEMS_MAX: usize = 64;
+pub const SELECT_ITEMS_MAX: usize = COLUMNS_MAX;
 /// Maximum nesting depth of `<...>` in a column type.
 pub const TYPE_NESTING_MAX: usize = 8;
 /// Maximum height of an expression's syntax tree.

@@ -111,7 +111,7 @@ fn unknown_data_center_error_lists_the_known_ones() {
         let mistyped = "WITH replication = {'class': 'NetworkTopologyStrategy', 'datacenter1': 1, 'DC1': 1}";
         for statement in ["CREATE KEYSPACE ks", "CREATE KEYSPACE IF NOT EXISTS ks", "ALTER KEYSPACE dunlin"] {
             let reply = node.session().execute(&format!("{statement} {mistyped}")).await;
-            assert_eq!(reply.code(), Some(ErrorCode::Invalid), "{statement}");
+            assert_eq!(reply.code(), Some(ErrorCode::Config), "{statement}");
             let text = format!("{reply:?}");
             assert!(
                 text.contains("unknown data center 'DC1'") && text.contains("has 'datacenter1'"),

@@ -75,7 +75,7 @@ fn created_table_accepts_writes_on_every_replica_immediately() {
         let reply = nodes[0].session().execute(other).await;
         assert_eq!(reply.code(), None);
         assert!(
-            reply.warnings.concat().contains("its value column list is v text, not v bigint"),
+            reply.warnings.concat().contains("its value column list is (v text), not (v bigint)"),
             "{reply:?}"
         );
         join_all(nodes.iter().map(|node| node.stop())).await;
@@ -256,6 +256,22 @@ fn columns_change_while_a_node_stays_down_after_a_full_restart() {
         until("the third node has caught up", || are_ready(&nodes) && agree(&nodes)).await;
         let rows = ok(&nodes[2], "SELECT id, v FROM t WHERE id = 1 USING CONSISTENCY ONE").await;
         assert!(rows.contains("ROW\t1\t") && !rows.contains("old"), "{rows}");
+        join_all(nodes.iter().map(|node| node.stop())).await;
+    });
+}
+
+#[test]
+fn replication_factor_expands_to_the_data_centers() {
+    run(async {
+        let nodes = three(&Arc::default()).await;
+        let class = "WITH replication = {'class': 'NetworkTopologyStrategy'";
+        for (verb, factor) in [("CREATE", 2), ("ALTER", 3)] {
+            ok(&nodes[0], &format!("{verb} KEYSPACE k {class}, 'replication_factor': {factor}}}")).await;
+            let described = ok(&nodes[0], "DESCRIBE KEYSPACE k").await;
+            assert!(described.contains(&format!("{class}, 'datacenter1': 2}}")), "{described}");
+        }
+        let nowhere = format!("CREATE KEYSPACE n {class}, 'replication_factor': 1, 'datacenter1': 0}}");
+        assert_eq!(nodes[0].session().execute(&nowhere).await.code(), Some(ErrorCode::Config));
         join_all(nodes.iter().map(|node| node.stop())).await;
     });
 }

@@ -59,6 +59,8 @@ fn invalid_definitions_name_the_problem() {
         ("(a int, a int, PRIMARY KEY (a))", "a is specified more than once"),
         ("(a int, b int STATIC, PRIMARY KEY (a, b))", "b cannot be static"),
         ("(a int PRIMARY KEY, b int STATIC)", "no clustering columns"),
+        ("(a int PRIMARY KEY, b int PRIMARY KEY)", "a table has one PRIMARY KEY"),
+        ("(a int)", "add PRIMARY KEY after the key column's type"),
         ("(a duration PRIMARY KEY)", "cannot be a duration"),
         ("(a int, b int, c int, PRIMARY KEY (a, b, c)) WITH CLUSTERING ORDER BY (c ASC)", "out of order"),
         ("(a int PRIMARY KEY, b vector<float, 3>)", "vector columns are not supported"),
@@ -67,6 +69,11 @@ fn invalid_definitions_name_the_problem() {
     ] {
         check_rejected(&[&format!("CREATE TABLE t {rest}")], Invalid, part);
     }
+    check_rejected(&[&format!("{PLAIN} WITH conflict = 'x'")], Syntax, "did you mean conflicts?");
+    check_rejected(&["CREATE TABLE \"../x\" (k text PRIMARY KEY)"], Config, "1 to 48 letters, digits");
+    let keyspace =
+        "CREATE KEYSPACE k WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 0}";
+    check_rejected(&[keyspace], Config, "between 1 and 16");
     check_rejected(&["CREATE INDEX ON t (v)"], Invalid, "secondary indexes are not supported");
 }
 
@@ -143,6 +150,8 @@ fn invalid_options_have_cassandras_error_classes() {
         ("gc_grace_seconds", "-1", Config),
         ("caching", "{'keys': 'x'}", Config),
         ("compaction", "{}", Config),
+        ("compaction", "'fast'", Config),
+        ("compaction", "{'class': 'TimeWindow'}", Config),
         ("compaction", "{'class': 'LeveledCompactionStrategy', 'x': 1}", Config),
         ("compression", "{'class': 'LZ4Compressor', 'enabled': false}", Config),
         ("min_index_interval", "4096", Config),

@@ -36,8 +36,9 @@ fn keyspace_def() -> impl Strategy<Value = KeyspaceDef> {
 fn table_def() -> impl Strategy<Value = TableDef> {
     let names = ("[a-zA-Z0-9_]{1,10}", "[a-zA-Z \"']{1,8}", "[0-9_]{1,8}");
     let types = (
-        prop::sample::select(ColumnType::SCALARS[..18].to_vec()),
-        prop::sample::select(ColumnType::SCALARS[..18].to_vec()),
+        prop::sample::select(ColumnType::SCALARS.to_vec())
+            .prop_filter("a key type", |ty| *ty != ColumnType::Duration),
+        prop::sample::select(ColumnType::SCALARS.to_vec()),
     );
     let modes = (
         prop::sample::select(&[ConflictMode::Siblings, ConflictMode::LastWriteWins][..]),

@@ -105,7 +105,7 @@ fn role_options_are_parsed_and_validated() {
         ("CREATE ROLE bob WITH LOGIN = 'yes'", "INVALID: login must be true or false"),
         (
             "CREATE ROLE bob WITH options = {}",
-            "INVALID: unknown option options; valid options: password, login, superuser",
+            "SYNTAX: unknown option options; valid options: password, login, superuser",
         ),
         ("CREATE ROLE bob WITH PASSWORD = ''", "INVALID: a password must be 1 to 1024 bytes long"),
         (

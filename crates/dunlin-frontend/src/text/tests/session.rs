@@ -64,8 +64,8 @@ fn protocol_documentation_examples_work() {
         shell.check("SELEC 1;", "ERROR·SYNTAX·expected a statement, found SELEC·line=1·column=1\n").await;
         shell
             .check(
-                "CREATE TABLE events (id uuid, at timestamp, what text, PRIMARY KEY (id, at));",
-                "ERROR·INVALID·a table must have exactly one key column: compound keys and clustering columns are not supported\n",
+                "CREATE TABLE events (id uuid, at timestamp, what text, PRIMARY KEY (id, time));",
+                "ERROR·INVALID·primary key column time is not defined\n",
             )
             .await;
     });

@@ -184,3 +184,27 @@ async fn holds_rows(node: &Node, table: Arc<TableDef>) -> Result<bool, AdminErro
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dunlin_types::schema::{ColumnKind, ColumnType, ConflictMode, TableId};
+
+    #[test]
+    fn a_table_holds_older_records_unless_a_column_id_changed_its_meaning() {
+        let first = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::Siblings);
+        let with = |columns: Result<_, _>| TableDef { columns: columns.unwrap(), ..first.clone() };
+        let add = |to: &TableDef, name: &str| {
+            with(to.columns.with_added([(name.to_owned(), ColumnType::Text, ColumnKind::Regular)]))
+        };
+        let wider = add(&first, "a");
+        let narrowed = with(wider.columns.with_dropped(["a"]));
+        assert!(can_hold(&with(wider.columns.with_renamed("key", "id")), &first));
+        assert!(can_hold(&narrowed, &first));
+        for table in [&first, &narrowed, &add(&first, "b"), &add(&narrowed, "a")] {
+            assert!(!can_hold(table, &wider), "{table:?}");
+        }
+        // The dropped cells would reappear in the next column that the table gets.
+        assert!(!can_hold(&first, &narrowed));
+    }
+}
