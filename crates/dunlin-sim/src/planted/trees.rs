@@ -5,7 +5,7 @@ use dunlin_replication::repair::tree_cache::TreeCache;
 use dunlin_storage::{Engine, EngineOptions, ObserverState, OpenError, TableObserver};
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::codec::DecodeError;
-use dunlin_types::{KeyRef, TableId, TokenRange};
+use dunlin_types::{KeyRef, TableId, Token, TokenRange};
 use std::sync::Arc;
 
 /// Before a node starts, writes checkpoints of `trees`, the trees of its previous process, as if they matched
