@@ -35,6 +35,8 @@ pub struct BatchOperation {
     pub origins: Vec<WriteOrigin>,
     /// Whether all writes must eventually be applied if any is.
     pub logged: bool,
+    /// Approximate size of the writes in memory, in bytes. `IN` can make it far exceed that of the statement.
+    pub bytes: usize,
 }
 
 /// The statements of a batch that were combined into one write.

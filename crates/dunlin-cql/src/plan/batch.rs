@@ -93,7 +93,8 @@ impl BatchBuilder {
 
     /// Returns the batch.
     pub fn finish(self, logged: bool) -> BatchOperation {
-        BatchOperation { writes: self.writes, origins: self.origins, logged }
+        let bytes = self.bytes + size_of_val(&self.writes[..]) + self.rows * size_of::<Change>();
+        BatchOperation { writes: self.writes, origins: self.origins, logged, bytes }
     }
 }
 

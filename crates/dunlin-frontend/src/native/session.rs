@@ -496,6 +496,7 @@ impl NativeSession {
                             .map(|rows| size_of_val(rows) + rows.start.len() + rows.end.len());
                         keys.chain(rows).sum::<usize>().max(run.bytes)
                     }
+                    Operation::Batch(batch) => batch.bytes.max(run.bytes),
                     _ => run.bytes,
                 };
                 let response = Box::pin(run.run(Arc::clone(&self.services), operation, shape, text));
