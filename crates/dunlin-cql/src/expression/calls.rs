@@ -1,6 +1,7 @@
 //! The signatures of the native functions, and type checking of calls.
 
 use super::function::{MathFunction, NativeFunction as Function};
+use super::tree::ExpressionNode;
 use super::typer::{Typed, Typer, apply, argument_name, assign, unknown_type};
 use super::types::{NUMBERS, accepts_literal, default_type, is_assignable, is_number};
 use crate::error::{PlanError, PlanResult, invalid, nearest};
@@ -175,6 +176,10 @@ impl Typer<'_> {
                 }
             });
         }
+        // Each level can double the size of a value, by escaping the escapes.
+        if *function == Function::ToJson && arguments.iter().any(|(node, _)| json_depth(node) > 1) {
+            return Err(invalid("calls of to_json() must not be nested more than two levels deep"));
+        }
         let result = result_type(&arguments)?;
         Ok(apply(*function, arguments, result))
     }
@@ -209,6 +214,12 @@ impl Typer<'_> {
         };
         Ok(assign((node, found), ty))
     }
+}
+
+/// Returns how deeply calls of `to_json` are nested in an expression.
+fn json_depth(node: &ExpressionNode) -> usize {
+    let ExpressionNode::Call(overload, arguments) = node else { return 0 };
+    usize::from(overload.function == Function::ToJson) + arguments.iter().map(json_depth).max().unwrap_or(0)
 }
 
 /// Returns the parameter and result types of a function such as `int_as_blob` or `blobasint`.

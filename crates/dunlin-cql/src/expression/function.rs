@@ -8,7 +8,7 @@ mod time;
 use super::environment::Environment;
 use super::format::cassandra_text;
 use super::json;
-use super::types::{is_number, is_text};
+use super::types::{is_meaningless, is_number, is_text};
 use crate::error::{PlanResult, function_failure, invalid};
 use crate::term::Operator;
 use crate::value::nested::join_elements;
@@ -69,7 +69,11 @@ impl Overload {
             ),
             (Function::Now, _) => time::now(result, environment)?,
             (Function::Tuple, _) => join_elements(result, arguments),
-            (Function::ToJson, [value]) => json::to_json(&parameters[0], value.as_ref()).into(),
+            (Function::ToJson, [value]) => json::to_json(
+                &parameters[0],
+                value.as_ref().filter(|value| !is_meaningless(&parameters[0], value)),
+            )
+            .into(),
             (Function::MaskDefault, _) => mask::default_value(result),
             (Function::MaskReplace, [_, replacement]) => return Ok(replacement.clone()),
             (Function::MaskInner | Function::MaskOuter, [Some(text), options @ ..]) => {
@@ -89,7 +93,7 @@ impl Overload {
             _ if arguments
                 .iter()
                 .zip(parameters)
-                .any(|(value, ty)| value.as_ref().is_none_or(|value| value.is_empty() && !is_text(ty))) =>
+                .any(|(value, ty)| value.as_ref().is_none_or(|value| is_meaningless(ty, value))) =>
             {
                 return Ok(None);
             }

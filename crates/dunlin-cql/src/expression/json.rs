@@ -1,7 +1,7 @@
 //! Values and rows as JSON, in the form that Cassandra reads and writes.
 
 use super::format::cassandra_text;
-use super::types::{is_number, is_text};
+use super::types::{is_meaningless, is_number};
 use crate::error::{PlanError, invalid, unknown_column};
 use crate::lexer::shorten;
 use crate::literal::Literal;
@@ -66,7 +66,10 @@ fn scalar(ty: &ColumnType, json: &str) -> Result<Option<Bytes>, TypeError> {
             let text: String = serde_json::from_str(json).map_err(malformed)?;
             match ty {
                 ColumnType::Duration if text.is_empty() => Literal::Duration(ZERO_DURATION.to_owned()),
-                _ if text.is_empty() && *ty != ColumnType::Blob && validate(ty, &Bytes::new()).is_ok() => {
+                _ if text.is_empty()
+                    && !matches!(ty, ColumnType::Blob | ColumnType::Varint | ColumnType::Decimal)
+                    && validate(ty, &Bytes::new()).is_ok() =>
+                {
                     return Ok(Some(Bytes::new()));
                 }
                 ColumnType::Boolean => value_literal_from_text(ty, &text.to_ascii_lowercase())?,
@@ -83,10 +86,10 @@ const ZERO_DURATION: &str = "0s";
 
 /// Formats a value as JSON.
 pub(crate) fn to_json(ty: &ColumnType, value: Option<&Bytes>) -> String {
-    let Some(value) = value.filter(|value| !value.is_empty() || is_text(ty) || *ty == ColumnType::Blob)
-    else {
-        return "null".to_owned();
-    };
+    let Some(value) = value else { return "null".to_owned() };
+    if is_meaningless(ty, value) {
+        return string("");
+    }
     if let Some(elements) = elements(ty, value) {
         return nested(ty, &elements);
     }

@@ -158,6 +158,8 @@ fn size_of_expressions_and_numbers_is_limited() {
     ] {
         assert_eq!(evaluate(&Type::Decimal, text).unwrap_err().code, ErrorCode::FunctionFailure, "{text}");
     }
+    let doubling = format!("{}''{}", "to_json(".repeat(30), ")".repeat(30));
+    assert_eq!(evaluate(&Type::Text, &doubling).unwrap_err().code, ErrorCode::Invalid);
     let values = [BoundValue::Value(vec![b'a'; 16 << 20].into())];
     let error = evaluate_in(&Environment::new(&values, None), &Type::Text, "? + 'a'").unwrap_err();
     assert_eq!(error.code, ErrorCode::TooLarge);

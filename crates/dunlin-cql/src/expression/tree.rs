@@ -13,6 +13,10 @@ use dunlin_types::limits::VALUE_BYTES_MAX;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use smallvec::SmallVec;
 
+/// Maximum size of an argument of a call that is evaluated when it is prepared. It keeps the size of a prepared
+/// statement proportional to its text.
+const FOLDED_BYTES_MAX: usize = 256;
+
 /// Name and type of a bind marker or of a result column.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ColumnSpec {
@@ -133,6 +137,17 @@ impl ExpressionNode {
             }
             ExpressionNode::Count(index) => evaluation.counts.get(*index).copied().map(bigint),
         })
+    }
+
+    /// Replaces a call whose arguments are all constants by its result.
+    pub fn fold(self) -> PlanResult<ExpressionNode> {
+        let ExpressionNode::Call(_, arguments) = &self else { return Ok(self) };
+        let is_small_constant = |node: &ExpressionNode| matches!(node, ExpressionNode::Constant(value) if value.as_ref().map_or(0, Bytes::len) <= FOLDED_BYTES_MAX);
+        if self.is_generator() || !arguments.iter().all(is_small_constant) {
+            return Ok(self);
+        }
+        self.evaluate(&Evaluation { environment: &Environment::new(&[], None), row: None, counts: &[] })
+            .map(ExpressionNode::Constant)
     }
 
     /// Returns a copy in which everything that does not depend on an aggregate is replaced by its value.

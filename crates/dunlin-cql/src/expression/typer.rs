@@ -83,7 +83,7 @@ impl<'a> Typer<'a> {
                 format_args!("{} has type {found}{hint}", shorten(&term)),
             ));
         }
-        Ok(assign((node, found), ty).0)
+        assign((node, found), ty).0.fold()
     }
 
     /// Finds the type of a term. Literals and markers take the `expected` type if they can.
@@ -93,7 +93,7 @@ impl<'a> Typer<'a> {
         receiver: &str,
         expected: Option<&ColumnType>,
     ) -> PlanResult<Typed> {
-        match term {
+        let (node, ty) = match term {
             Term::Literal(literal) => {
                 let ty = expected.filter(|ty| accepts_literal(ty, literal)).cloned();
                 let ty = ty.or_else(|| default_type(literal)).ok_or_else(|| unknown_type(term))?;
@@ -121,7 +121,8 @@ impl<'a> Typer<'a> {
                 "collections and user-defined types are not supported: {}",
                 shorten(text)
             ))),
-        }
+        }?;
+        Ok((node.fold()?, ty))
     }
 
     /// Finds the type of a term that must not be a bare literal.

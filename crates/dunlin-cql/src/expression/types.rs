@@ -24,6 +24,11 @@ pub(super) fn is_text(ty: &Type) -> bool {
     matches!(ty, Type::Text | Type::Ascii)
 }
 
+/// Returns whether `value` is the empty value of a type such as `int`, which most functions treat as null.
+pub(super) fn is_meaningless(ty: &Type, value: &[u8]) -> bool {
+    value.is_empty() && !is_text(ty) && *ty != Type::Blob
+}
+
 /// Returns whether the bytes of a value of type `from` may be used as a value of type `to`.
 pub(super) fn is_assignable(from: &Type, to: &Type) -> bool {
     from == to
