@@ -194,7 +194,7 @@ mod tests {
         check("USE d; sel", &["SELECT"]);
         check("SELECT * ", &["FROM"]);
         check("SELECT * FROM k", &["kv"]);
-        check("SELECT * FROM kv ", &["LIMIT", "USING", "WHERE"]);
+        check("SELECT * FROM kv ", &["LIMIT", "ORDER", "PER", "USING", "WHERE"]);
         check("SELECT * FROM kv WHERE k", &["key"]);
         check("INSERT INTO kv (key, value) VALUES ('a', 'b') USING T", &["TIMEOUT", "TIMESTAMP", "TTL"]);
         check("CREATE ", &["KEYSPACE", "ROLE", "TABLE"]);

@@ -42,8 +42,8 @@ impl StatementParser<'_> {
     }
 
     /// Consumes `JSON` or `DISTINCT`, unless the following token shows that it is a column name.
-    fn accept_modifier(&mut self, keyword: &str) -> ParseResult<bool> {
-        let is_modifier = self.is_unlisted_keyword(keyword)
+    fn accept_modifier(&mut self, keyword: &'static str) -> ParseResult<bool> {
+        let is_modifier = self.is_keyword(keyword)
             && match self.peek() {
                 TokenKind::Word(next) => !["FROM", "AS"].iter().any(|word| next.eq_ignore_ascii_case(word)),
                 TokenKind::Symbol(symbol) => !matches!(symbol, "," | "+" | "/" | "%"),
