@@ -66,8 +66,9 @@ fn scalar(ty: &ColumnType, json: &str) -> Result<Option<Bytes>, TypeError> {
             let text: String = serde_json::from_str(json).map_err(malformed)?;
             match ty {
                 ColumnType::Duration if text.is_empty() => Literal::Duration(ZERO_DURATION.to_owned()),
+                ColumnType::Boolean if text.is_empty() => Literal::Boolean(false),
                 _ if text.is_empty()
-                    && !matches!(ty, ColumnType::Blob | ColumnType::Varint | ColumnType::Decimal)
+                    && !matches!(ty, ColumnType::Blob | ColumnType::Varint)
                     && validate(ty, &Bytes::new()).is_ok() =>
                 {
                     return Ok(Some(Bytes::new()));
