@@ -161,7 +161,7 @@ async fn execute_other(
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryResult, QueryError> {
     let rows = match operation {
-        Operation::Batch(batch) => return write::batch(services, batch).await,
+        Operation::Batch(batch) => return write::batch(services, batch, diagnostics).await,
         Operation::Schema(change) => {
             return ddl::change_schema(services, login, change, false, diagnostics).await;
         }

@@ -14,6 +14,9 @@ use dunlin_types::schema::ConflictMode;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::sync::Arc;
 
+/// Shortest `gc_grace_seconds` that leaves time for several attempts to replay a logged batch.
+const REPLAY_GRACE_MIN_S: u32 = 60;
+
 /// Writes to one partition.
 pub(crate) async fn put(
     services: &ClientServices,
@@ -64,11 +67,18 @@ fn write_error(services: &ClientServices, request: &PutRequest, error: ClusterEr
 pub(crate) async fn batch(
     services: &ClientServices,
     batch: BatchOperation,
+    diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryResult, QueryError> {
-    match batch.logged && batch.writes.len() > 1 {
-        true => logged_batch(services, batch).await,
-        false => unlogged_batch(services, batch).await,
+    if !batch.logged || batch.writes.len() <= 1 {
+        return unlogged_batch(services, batch).await;
     }
+    let mut tables = batch.writes.iter().map(|write| &write.table);
+    if let Some(table) = tables.find(|table| table.gc_grace_s < REPLAY_GRACE_MIN_S) {
+        diagnostics.warnings.push(format!(
+"table {}.{} has gc_grace_seconds = {}, so a logged batch may expire before it is replayed and stay \
+             partly applied: use at least {REPLAY_GRACE_MIN_S}", table.keyspace, table.name, table.gc_grace_s));
+    }
+    logged_batch(services, batch).await
 }
 
 async fn logged_batch(services: &ClientServices, batch: BatchOperation) -> Result<QueryResult, QueryError> {

@@ -216,6 +216,8 @@ fn batches() {
             assert_eq!(reply.field("batch_failed"), Some("2"));
             assert_eq!(reply.field("applied").unwrap_or("no"), applied);
         }
+        shell.check("ALTER TABLE lww WITH gc_grace_seconds = 0", "OK\n").await;
+        assert!(shell.reply(batch).await.warnings[0].contains("lww has gc_grace_seconds = 0"));
         shell.check("BEGIN BATCH APPLY BATCH", "OK·applied=0\n").await;
     });
 }
