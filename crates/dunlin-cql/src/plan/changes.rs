@@ -11,13 +11,13 @@ use crate::expression::{Environment, json_row};
 use crate::key::{KeyValues, needs_cell, partition_key};
 use crate::operation::{PartitionKeys, WriteOperation};
 use bytes::Bytes;
-use dunlin_types::limits::KEY_BYTES_MAX;
+use dunlin_types::limits::{KEY_BYTES_MAX, RECORD_BYTES_MAX};
 use dunlin_types::mutation::{Cells, Change, ChangeKind, Mutation};
 use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::{ROW, STATICS};
 use dunlin_types::row::MARKER;
 use dunlin_types::schema::{ColumnDef, ColumnId, ColumnKind};
-use dunlin_types::{Durability, Key, Micros, TableDef};
+use dunlin_types::{ConflictMode, Durability, Key, Micros, TableDef};
 use smallvec::{SmallVec, smallvec};
 use std::collections::BTreeMap;
 use std::iter::repeat_n;
@@ -123,16 +123,20 @@ struct ChangeBuilder<'a> {
 impl ChangeBuilder<'_> {
     /// Adds a cell; `None` deletes it. Cells must be added in the order of their column ids.
     ///
-    /// The value size limit is divided evenly among a row's columns, so that the row stays within it in
-    /// whatever order writes are merged.
+    /// The size limit of a row is divided evenly among its columns, so that the row stays within it in
+    /// whatever order writes are merged. A record may hold many siblings, so each is limited like one value.
     fn set(&mut self, column: ColumnId, is_static: bool, value: Option<Bytes>) -> PlanResult<()> {
         let (cells, columns) = match is_static {
             true => (&mut self.statics, self.table.statics().len()),
             false => (&mut self.cells, self.table.regulars().len()),
         };
         let length = value.as_ref().map_or(0, Bytes::len);
-        if length.saturating_mul(columns) > self.value_bytes_max {
-            let max = self.value_bytes_max / columns;
+        let row_bytes_max = match self.table.conflicts {
+            ConflictMode::Siblings => self.value_bytes_max,
+            ConflictMode::LastWriteWins => RECORD_BYTES_MAX / 2,
+        };
+        let max = self.value_bytes_max.min(row_bytes_max / columns.max(1));
+        if length > max {
             return Err(too_large(format!("value too large: {length} bytes, the maximum is {max}")));
         }
         cells.push((column, value));

@@ -193,3 +193,23 @@ fn batch_has_one_write_for_each_partition() {
     assert_eq!((shape, batch.logged), (vec![(2, 1, 2), (2, 2, 2), (1, 2, 1)], true));
     assert_eq!(batch.writes[0].contexts, [(1, "c".to_owned())]);
 }
+
+#[test]
+fn cell_size_limit_depends_on_the_conflict_mode_and_the_number_of_columns() {
+    let session = SessionState { value_bytes_max: 1 << 20, ..SessionState::default() };
+    for (mode, count, max) in
+        [("siblings", 4, 1 << 18), ("last_write_wins", 4, 1 << 20), ("last_write_wins", 1024, 1 << 19)]
+    {
+        let (mut schema, columns) =
+            (schema(), Vec::from_iter((0..count).map(|n| format!("c{n} text"))).join(", "));
+        define(
+            &mut schema,
+            &format!("CREATE TABLE w (k int PRIMARY KEY, {columns}) WITH conflicts = '{mode}'"),
+        );
+        let code = |bytes| {
+            let update = parse(&format!("UPDATE w SET c0 = '{}' WHERE k = 1", "x".repeat(bytes))).unwrap();
+            plan(update, &schema, &session).err().map(|error| error.code)
+        };
+        assert_eq!([max, max + 1].map(code), [None, Some(ErrorCode::TooLarge)], "{mode}, {count} columns");
+    }
+}
