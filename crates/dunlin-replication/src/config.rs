@@ -51,6 +51,9 @@ pub struct RepairConfig {
     pub page_bytes: usize,
     /// Pause between two pages while building a Merkle tree, in addition to any throttling for client load.
     pub page_pause: Duration,
+    /// Base-2 logarithm of the average number of rows in a chunk, the unit in which a wide partition is hashed and
+    /// compared. A partition is wide from four times as many rows. Nodes need not have the same value.
+    pub chunk_bits: u32,
     /// Delay before a failed repair or transfer step is retried.
     pub retry_pause: Duration,
     /// Safety margin for purging tombstones, in addition to the table's `gc_grace`. Must exceed the maximum
@@ -68,6 +71,7 @@ impl Default for RepairConfig {
             page_records: 512,
             page_bytes: 256 << 10,
             page_pause: Duration::from_millis(1),
+            chunk_bits: 8,
             retry_pause: Duration::from_millis(300),
             purge_margin: Duration::from_secs(240),
             verify_interval: Duration::from_secs(7 * 24 * 3600),

@@ -349,6 +349,18 @@ pub trait ReplicaStore: Send + Sync {
         tokens: Vec<Token>,
         bytes: usize,
     ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>>;
+
+    /// Like [`ReplicaStore::scan_tokens`], but returns the record of each of the given keys, if it exists.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table is unknown or a record cannot be read.
+    fn scan_keys(
+        &self,
+        table: TableId,
+        keys: Vec<(Token, Key)>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>>;
 }
 
 /// Result of [`ReplicaStore::update`].

@@ -1,6 +1,6 @@
 //! In-memory replica store with fault injection.
 
-use crate::partition::read_slice;
+use super::partition::read_slice;
 use bytes::Bytes;
 use dunlin_replication::store::{
     ClientWrite, PinGuard, RecordPage, ReplicaStore, ScannedRecord, StoreError, UpdateFn, Updated,
@@ -55,6 +55,8 @@ pub struct MemoryStore {
     pub read_ms: AtomicU64,
     /// Duration of a page read in milliseconds.
     pub scan_ms: AtomicU64,
+    /// Makes every other page empty, as if the scan had stopped among rows that a range tombstone covers.
+    pub stops_early: AtomicBool,
     /// Number of pages scanned.
     pub pages: AtomicU64,
     /// Total number of entries in the scanned pages.
@@ -90,6 +92,7 @@ impl MemoryStore {
             sync_ms: AtomicU64::new(0),
             read_ms: AtomicU64::new(0),
             scan_ms: AtomicU64::new(0),
+            stops_early: AtomicBool::new(false),
             pages: AtomicU64::new(0),
             scanned: AtomicU64::new(0),
             after_merge: Mutex::default(),
@@ -387,10 +390,37 @@ impl ReplicaStore for MemoryStore {
         limit: usize,
         bytes: usize,
     ) -> BoxFuture<'static, Result<RecordPage, StoreError>> {
-        let page = self.page(table, range, after, limit, bytes);
-        self.pages.fetch_add(1, Ordering::Relaxed);
+        let mut page = self.page(table, range, after.clone(), limit, bytes);
+        if self.pages.fetch_add(1, Ordering::Relaxed) % 2 == 1 && self.stops_early.load(Ordering::SeqCst) {
+            let resume =
+                after.and_then(|(token, at)| Some((token, Key::new(key::successor(at.as_bytes())).ok()?)));
+            if resume.is_some() && resume < page.entries.first().map(|first| (first.token, first.key.clone()))
+            {
+                page = RecordPage { entries: Vec::new(), more: true, resume };
+            }
+        }
         self.scanned.fetch_add(page.entries.len() as u64, Ordering::Relaxed);
         self.after(&self.scan_ms, self.readable().map(|()| page))
+    }
+
+    fn scan_keys(
+        &self,
+        table: TableId,
+        keys: Vec<(Token, Key)>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>> {
+        let (mut found, mut size) = (Vec::new(), 0);
+        for (token, key) in keys {
+            let at = KeyAddress { table, token, key };
+            let record = self.records.lock().get(&at).map(RecordBytes::from_record);
+            size += record.as_ref().map_or(0, RecordBytes::length);
+            if size > bytes && !found.is_empty() {
+                break;
+            }
+            self.scanned.fetch_add(record.is_some().into(), Ordering::Relaxed);
+            found.push(record.map(|record| ScannedRecord { token, key: at.key, record }));
+        }
+        self.after(&self.scan_ms, self.readable().map(|()| found))
     }
 
     fn scan_tokens(

@@ -2,7 +2,7 @@
 
 use super::rejection::ReplicaRejection;
 use crate::store::ScannedRecord;
-use dunlin_types::{Key, Micros, TableId, Token, TokenRange};
+use dunlin_types::{Hlc, Key, Micros, TableId, Token, TokenRange};
 use serde::{Deserialize, Serialize};
 
 /// Digest of a Merkle tree node, key or record: BLAKE3 truncated to 16 bytes.
@@ -25,6 +25,8 @@ pub const LISTED_MAX: usize = 4096;
 pub const RECORDS_MAX: usize = 256;
 /// Approximate maximum size of the records in one message, in bytes. A single record may exceed it.
 pub const RECORD_BYTES_MAX: usize = 4 << 20;
+/// Approximate maximum size of the keys in a list of summaries, slices or chunks, in bytes.
+pub const KEYS_BYTES_MAX: usize = 1 << 20;
 
 /// Merkle root of one token range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -112,6 +114,78 @@ pub struct RecordSummary {
     pub purgeable: bool,
 }
 
+/// Consecutive records in (token, key) order.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct KeySlice {
+    /// Tokens of the records.
+    pub tokens: TokenRange,
+    /// Exclusive lower bound within `tokens`.
+    pub after: Option<(Token, Key)>,
+    /// Inclusive upper bound within `tokens`.
+    pub upto: Option<(Token, Key)>,
+    /// Purge horizon of the enclosing [`DifferingRange`].
+    pub horizon: Micros,
+}
+
+impl KeySlice {
+    /// Returns the slice of all records in a token range.
+    pub fn of_range(tokens: TokenRange, horizon: Micros) -> KeySlice {
+        KeySlice { tokens, after: None, upto: None, horizon }
+    }
+
+    /// Returns the records of a [`TokenTail`] up to and including the key `upto`, or all of them.
+    pub fn of_token(TokenTail { token, after, horizon }: TokenTail, upto: Option<Key>) -> KeySlice {
+        let [after, upto] = [after, upto].map(|key| key.map(|key| (token, key)));
+        KeySlice { tokens: TokenRange { first: token, last: token }, after, upto, horizon }
+    }
+}
+
+/// The records of one token that follow a key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TokenTail {
+    /// Token of the records.
+    pub token: Token,
+    /// Exclusive lower bound; `None` for all records of the token.
+    pub after: Option<Key>,
+    /// Purge horizon of the enclosing [`DifferingRange`].
+    pub horizon: Micros,
+}
+
+/// Like [`RecordSummary`], but with the key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct KeySummary {
+    /// Token of the record's key.
+    pub token: Token,
+    /// Storage key of the record.
+    pub key: Key,
+    /// See [`RecordSummary::digest`].
+    pub digest: RepairDigest,
+    /// See [`RecordSummary::purgeable`].
+    pub purgeable: bool,
+    /// Earliest write time in a last-write-wins row, if that is before the purge horizon.
+    pub old_write: Option<Hlc>,
+}
+
+/// A row with a write from before the purge horizon, which a purgeable range tombstone could cover.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct OldRow {
+    /// Token of the row's partition.
+    pub token: Token,
+    /// Storage key of the row.
+    pub key: Key,
+    /// Earliest write time in the row.
+    pub written_min: Hlc,
+}
+
+/// Hash sum of the records of one token that follow the previous chunk.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ChunkSummary {
+    /// Inclusive upper bound of the keys; `None` for the token's last chunk.
+    pub last: Option<Key>,
+    /// Sum of the hashes of the records, as in a Merkle tree leaf.
+    pub sum: RepairDigest,
+}
+
 /// Request sent by the initiator of a repair exchange.
 ///
 /// `layout` is the ring layout version that the responder must know before it reads its data. The response
@@ -191,6 +265,42 @@ pub enum RepairRequest {
         /// Completed ranges; at most [`ROOTS_MAX`].
         ranges: Vec<TokenRange>,
     },
+    /// Like `List`, for tables with clustering columns. Response: `KeyLists`. Since revision 5, like the following.
+    ListKeys {
+        /// Table being compared.
+        table: TableId,
+        /// Purpose of the exchange.
+        purpose: RepairPurpose,
+        /// Slices to list; at most [`SLICES_MAX`].
+        slices: Vec<KeySlice>,
+    },
+    /// Like `Fetch`, for tables with clustering columns. Response: `Records`.
+    FetchKeys {
+        /// Table to read from.
+        table: TableId,
+        /// Purpose of the exchange.
+        purpose: RepairPurpose,
+        /// Token and key of each record; at most [`RECORDS_MAX`].
+        wanted: Vec<(Token, Key)>,
+    },
+    /// Lists the chunks of a wide partition. Response: `Chunks`.
+    Chunks {
+        /// Table being compared.
+        table: TableId,
+        /// Purpose of the exchange.
+        purpose: RepairPurpose,
+        /// Records whose first chunks are wanted.
+        tail: TokenTail,
+    },
+    /// Finds the responder's range tombstones that delete part of the initiator's rows. Response: `Covering`.
+    Covering {
+        /// Table being compared.
+        table: TableId,
+        /// Purpose of the exchange.
+        purpose: RepairPurpose,
+        /// Rows that differ between the replicas; at most [`RECORDS_MAX`].
+        rows: Vec<OldRow>,
+    },
 }
 
 /// Response to a [`RepairRequest`].
@@ -237,4 +347,15 @@ pub enum RepairResponse {
     Acknowledged,
     /// The request was rejected and nothing was done.
     Rejected(ReplicaRejection),
+    /// Like `Lists`, but with keys.
+    KeyLists {
+        /// Summaries of each slice, sorted by token and key.
+        lists: Vec<Vec<KeySummary>>,
+        /// If set, the last list is truncated after this position.
+        cut: Option<(Token, Key)>,
+    },
+    /// Consecutive chunks: at least one, and at most [`LISTED_MAX`].
+    Chunks(Vec<ChunkSummary>),
+    /// Positions of records of range tombstones: at most one for each row of the request.
+    Covering(Vec<(Token, Key)>),
 }

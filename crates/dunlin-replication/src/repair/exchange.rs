@@ -1,19 +1,19 @@
-//! Initiator side of a repair exchange: synchronises ranges of one table between two replicas.
+//! Initiator side of a repair exchange: its state and results, and the transfer of the records that differ.
 
+use super::diff::{RecordListDiff, RecordName, RecordNaming, fetch_request};
 use super::read::{RepairReader, TokenKeyPosition};
 use super::respond::{entry_bytes, merge_all};
-use super::tree::{MerkleTree, RecordHasher};
+use super::tree::RecordHasher;
 use crate::local::LocalReplica;
 use crate::message::ReplicaRejection;
 use crate::message::repair::{
-    DifferingRange, LEVELS_MAX, LISTED_MAX, PARENTS_MAX, RECORDS_MAX, RangeSlice, RecordSummary,
-    RepairDigest, RepairPurpose, RepairRequest, RepairResponse, SLICES_MAX,
+    DifferingRange, RECORDS_MAX, RepairDigest, RepairPurpose, RepairRequest, RepairResponse,
 };
 use crate::store::{ScannedRecord, StoreError, all_decodable};
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Key, Micros, MonoTime, TableId, Token, TokenRange, TokenRanges};
+use dunlin_types::{Key, Micros, MonoTime, TableId, Token, TokenRange};
 use futures::future::join;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Failure of a repair exchange. Records transferred before the failure stay merged, so a retry has less to
@@ -96,6 +96,8 @@ pub struct Exchange<'a> {
     pub table: TableId,
     /// Purpose of the exchange, which determines the direction in which records move.
     pub purpose: RepairPurpose,
+    /// How messages identify the table's records.
+    pub naming: RecordNaming,
 }
 
 /// Maximum number of keys per range that a replica refetching lost data checks for having been deleted on the
@@ -153,141 +155,19 @@ impl RangeDiffBatch {
 }
 
 impl Exchange<'_> {
-    /// Compares the Merkle trees of the differing ranges and transfers the differing records. Small ranges
-    /// share messages and fsyncs, so the cost depends on the number of records rather than of ranges.
-    pub(crate) async fn run(&self, ranges: &mut RangeDiffBatch) -> Result<(), RepairError> {
-        let mut slices: VecDeque<RangeSlice> = VecDeque::new();
-        for RangeDiff { theirs, done } in ranges.0.values_mut() {
-            let horizon = theirs.horizon;
-            let (mine, _) = self.reader.tree(self.hasher, self.table, done.range, horizon).await?;
-            // The roots may be equal now that the local tree is built at the common horizon.
-            if mine.root() == theirs.root {
-                continue;
-            }
-            // The two trees may have different depths; they are comparable down to the shallower one.
-            let depth = mine.leaves_log2().min(theirs.leaves_log2);
-            let leaves = self.descend(&mine, done.range, horizon, depth).await?;
-            done.outcome.leaves_differing = leaves.len() as u64;
-            let differing = leaves.iter().map(|&leaf| mine.slice(depth, leaf));
-            let joined: TokenRanges = differing.collect();
-            slices.extend(joined.into_iter().map(|tokens| RangeSlice { tokens, horizon }));
-        }
-        let mut after: Option<TokenKeyPosition> = None;
-        while !slices.is_empty() {
-            let asked: Vec<RangeSlice> = slices.iter().copied().take(SLICES_MAX).collect();
-            let (table, purpose) = (self.table, self.purpose);
-            let request = RepairRequest::List { table, purpose, slices: asked.clone(), after: after.clone() };
-            let RepairResponse::Lists { lists, cut } = self.peer.request(request).await? else {
-                return Err(RepairError::Protocol("wrong response type for List"));
-            };
-            // An empty response would make no progress, and extra lists would have no slice to match.
-            if lists.is_empty() || lists.len() > asked.len() {
-                return Err(RepairError::Protocol("wrong number of lists in the response to List"));
-            }
-            let last = lists.len() - 1;
-            let mut found = RecordListDiff::default();
-            for (i, theirs) in lists.into_iter().enumerate() {
-                let slice = asked[i];
-                // The peer stops at its size limit, so only the last list can be truncated.
-                let upto = if i == last { cut.as_ref() } else { None };
-                let advances = |upto: &TokenKeyPosition| {
-                    slice.tokens.contains(upto.0) && after.as_ref().is_none_or(|after| after < upto)
-                };
-                // A truncation point that does not advance would make this loop run forever.
-                if !upto.is_none_or(advances) {
-                    return Err(RepairError::Protocol("a truncated record list has an invalid end position"));
-                }
-                self.compare_slice(slice, after.take(), upto, theirs, &mut found, ranges).await?;
-                match upto {
-                    None => drop(slices.pop_front()),
-                    Some(upto) => {
-                        slices[0].tokens.first = upto.0;
-                        after = Some(upto.clone());
-                    }
-                }
-            }
-            self.reconcile(found, ranges).await?;
-        }
-        Ok(())
-    }
-
-    /// Descends both trees and returns the indexes of the differing nodes at `depth`.
-    async fn descend(
-        &self,
-        mine: &MerkleTree,
-        range: TokenRange,
-        horizon: Micros,
-        depth: u8,
-    ) -> Result<Vec<u32>, RepairError> {
-        let mut level = 0;
-        let mut differing = vec![0u32];
-        while level < depth {
-            let down = LEVELS_MAX.min(depth - level);
-            let mut below = Vec::new();
-            for parents in differing.chunks(PARENTS_MAX) {
-                let (table, parents) = (self.table, parents.to_vec());
-                let request =
-                    RepairRequest::Nodes { table, range, horizon, level, down, parents: parents.clone() };
-                let theirs = match self.peer.request(request).await? {
-                    RepairResponse::Nodes(nodes) if nodes.len() == parents.len() << down => nodes,
-                    _ => return Err(RepairError::Protocol("invalid response to Nodes")),
-                };
-                let children = parents.iter().flat_map(|&p| p << down..(p + 1) << down);
-                for (index, digest) in children.zip(theirs) {
-                    if mine.node(level + down, index) != Some(digest) {
-                        below.push(index);
-                    }
-                }
-            }
-            differing = below;
-            level += down;
-        }
-        Ok(differing)
-    }
-
-    /// Compares the local records of a slice, after `from` and up to `upto`, with the peer's list. Local
-    /// records are read in bounded chunks.
-    ///
-    /// If a chunk boundary splits records with the same token, they may be transferred needlessly. With
-    /// 64-bit tokens that happens only if keys were crafted to collide.
-    async fn compare_slice(
-        &self,
-        RangeSlice { tokens, horizon }: RangeSlice,
-        mut from: Option<TokenKeyPosition>,
-        upto: Option<&TokenKeyPosition>,
-        theirs: Vec<RecordSummary>,
-        found: &mut RecordListDiff,
-        ranges: &mut RangeDiffBatch,
-    ) -> Result<(), RepairError> {
-        let mut theirs = &theirs[..];
-        loop {
-            let (mine, cut) =
-                self.reader.list(self.table, tokens, horizon, from.as_ref(), upto, LISTED_MAX).await?;
-            let until = cut.as_ref().map_or(theirs.len(), |cut| theirs.partition_point(|l| l.token <= cut.0));
-            let (piece, rest) = theirs.split_at(until);
-            found.add(mine, piece);
-            // Transfer early, so that memory use stays bounded however many records differ.
-            if found.theirs.len() + found.mine.len() >= LISTED_MAX {
-                self.reconcile(std::mem::take(found), ranges).await?;
-            }
-            theirs = rest;
-            if cut.is_none() {
-                return Ok(());
-            }
-            from = cut;
-        }
-    }
-
     /// Transfers the records in `difference`, in the directions that the exchange's purpose allows.
-    async fn reconcile(
+    pub(super) async fn reconcile(
         &self,
-        difference: RecordListDiff,
+        mut difference: RecordListDiff,
         ranges: &mut RangeDiffBatch,
     ) -> Result<(), RepairError> {
         let only_local = || difference.mine.iter().filter(|(_, _, peers)| peers.is_none());
-        for token in difference.theirs.iter().map(|l| l.token).chain(only_local().map(|(token, ..)| *token)) {
+        for token in
+            difference.theirs.iter().map(RecordName::token).chain(only_local().map(|(token, ..)| *token))
+        {
             ranges.update(token, |done| done.outcome.records_differing += 1);
         }
+        self.transfer_covering(&mut difference, ranges).await?;
         // Fetch first: the merge may make a local record equal to the peer's, and then it need not be sent.
         if self.purpose.pulls() {
             self.fetch(&difference.theirs, ranges).await?;
@@ -307,16 +187,49 @@ impl Exchange<'_> {
         Ok(())
     }
 
-    /// Fetches records from the peer and merges them. The next chunk is fetched while the previous one is
+    /// Transfers the range tombstones of either replica that cover old rows of the other ([`super::covering`]).
+    /// The covered rows are then no longer found, and so are not transferred.
+    async fn transfer_covering(
+        &self,
+        difference: &mut RecordListDiff,
+        ranges: &mut RangeDiffBatch,
+    ) -> Result<(), RepairError> {
+        let (table, purpose) = (self.table, self.purpose);
+        if purpose.pulls() && !difference.my_old_rows.is_empty() {
+            let mut theirs = BTreeSet::new();
+            for rows in difference.my_old_rows.chunks(RECORDS_MAX) {
+                match self
+                    .peer
+                    .request(RepairRequest::Covering { table, purpose, rows: rows.to_vec() })
+                    .await?
+                {
+                    RepairResponse::Covering(found) if found.len() <= rows.len() => {
+                        theirs.extend(found.into_iter().map(|(token, key)| RecordName::Keyed(token, key)));
+                    }
+                    _ => return Err(RepairError::Protocol("invalid response to Covering")),
+                }
+            }
+            difference.theirs.retain(|name| !theirs.contains(name));
+            self.fetch(&Vec::from_iter(theirs), ranges).await?;
+        }
+        if purpose.pushes() && !difference.their_old_rows.is_empty() {
+            let mine = self.reader.covering(table, &difference.their_old_rows).await?;
+            difference.mine.retain(|(token, key, _)| !mine.contains(&(*token, key.clone())));
+            let mine: Vec<_> = mine.into_iter().map(|(token, key)| (token, key, None)).collect();
+            self.send(&mine, ranges).await?;
+        }
+        Ok(())
+    }
+
+    /// Fetches records from the peer and merges them. The next batch is fetched while the previous one is
     /// fsynced.
-    async fn fetch(&self, wanted: &[RecordSummary], ranges: &mut RangeDiffBatch) -> Result<(), RepairError> {
-        let wanted: Vec<(Token, RepairDigest)> = wanted.iter().map(|l| (l.token, l.key_hash)).collect();
-        let mut rest = &wanted[..];
+    async fn fetch(&self, wanted: &[RecordName], ranges: &mut RangeDiffBatch) -> Result<(), RepairError> {
+        let mut rest = wanted;
         let mut received: Vec<ScannedRecord> = Vec::new();
         while !rest.is_empty() {
-            let chunk = &rest[..rest.len().min(self.reader.batch_size().0)];
+            let batch = &rest[..rest.len().min(self.reader.batch_size().0)];
             let (fetched, merged) = join(
-                self.fetch_some(chunk),
+                self.fetch_some(batch),
                 merge_all(self.reader, self.local, self.table, std::mem::take(&mut received)),
             )
             .await;
@@ -334,13 +247,9 @@ impl Exchange<'_> {
         Ok(merge_all(self.reader, self.local, self.table, received).await?)
     }
 
-    /// Fetches one chunk. Returns the number of keys that the peer looked up, and the records it found.
-    async fn fetch_some(
-        &self,
-        wanted: &[(Token, RepairDigest)],
-    ) -> Result<(usize, Vec<ScannedRecord>), RepairError> {
-        let request =
-            RepairRequest::Fetch { table: self.table, purpose: self.purpose, wanted: wanted.to_vec() };
+    /// Fetches one batch. Returns the number of keys that the peer looked up, and the records it found.
+    async fn fetch_some(&self, wanted: &[RecordName]) -> Result<(usize, Vec<ScannedRecord>), RepairError> {
+        let request = fetch_request(self.table, self.purpose, wanted);
         let requested_at = self.reader.runtime.mono();
         let response = self.peer.request(request).await?;
         // After a long delay the records may have been deleted and their tombstones purged.
@@ -385,16 +294,17 @@ impl Exchange<'_> {
             };
             check()?;
             let read_at = self.reader.runtime.mono();
-            let found = self.reader.find(self.table, rest.iter().map(|(token, ..)| *token));
+            let found =
+                self.reader.find_keys(self.table, rest.iter().map(|(token, key, _)| (*token, key.clone())));
             let found = found.await?;
             check()?;
             let (read, after) = rest.split_at(found.len());
             rest = after;
             let mut batch: Vec<ScannedRecord> = Vec::new();
-            for (records, (token, key, peers)) in found.into_iter().zip(read) {
-                let differs =
-                    |entry: &ScannedRecord| entry.key == *key && Some(entry.record.digest()) != *peers;
-                let Some(entry) = records.into_iter().find(differs) else { continue };
+            for (entry, (token, _, peers)) in found.into_iter().zip(read) {
+                let Some(entry) = entry.filter(|entry| Some(entry.record.digest()) != *peers) else {
+                    continue;
+                };
                 ranges.update(*token, |done| {
                     done.outcome.records_sent += 1;
                     done.outcome.bytes += entry_bytes(&entry) as u64;
@@ -431,37 +341,5 @@ impl Exchange<'_> {
             }
             _ => Err(RepairError::Protocol("wrong response type for Store")),
         }
-    }
-}
-
-/// Records that differ between this node and the peer in some token sub-ranges. A record that is deleted and
-/// old enough to be purged is left out if the other replica has no record for its key, or also such a record.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct RecordListDiff {
-    /// Records of the peer that this node lacks or has in a different version.
-    theirs: Vec<RecordSummary>,
-    /// Local records that the peer lacks or has in a different version (then with the peer's digest).
-    mine: Vec<(Token, Key, Option<RepairDigest>)>,
-}
-
-impl RecordListDiff {
-    /// Adds the differences between a local list and the peer's list.
-    fn add(&mut self, mine: Vec<(RecordSummary, Key)>, theirs: &[RecordSummary]) {
-        let mut unmatched: BTreeMap<(Token, RepairDigest), RecordSummary> =
-            theirs.iter().map(|&l| ((l.token, l.key_hash), l)).collect();
-        for (listed, key) in mine {
-            match unmatched.remove(&(listed.token, listed.key_hash)) {
-                // The peer may have purged this record already. Sending it would undo that purge.
-                None if listed.purgeable => {}
-                None => self.mine.push((listed.token, key, None)),
-                Some(other) if other.purgeable && listed.purgeable => {}
-                Some(other) if other.digest != listed.digest => {
-                    self.mine.push((listed.token, key, Some(other.digest)));
-                    self.theirs.push(other);
-                }
-                Some(_) => {}
-            }
-        }
-        self.theirs.extend(unmatched.into_values().filter(|listed| !listed.purgeable));
     }
 }

@@ -9,8 +9,8 @@
 //! the number of tables and vnodes. Equal replicas cost one small message per peer and table. Any step may
 //! fail or be repeated: merging is idempotent, and the next exchange finds the remaining differences.
 //!
-//! [`tree`] defines the Merkle tree, [`tree_cache`] keeps trees current as writes arrive, and [`read`]
-//! re-reads changed leaves; `verify` slowly re-reads the others.
+//! [`tree`] defines the Merkle tree, [`tree_cache`] keeps trees current as writes arrive, and `leaf_scan` re-reads
+//! changed leaves; `verify` slowly re-reads the others. Wide partitions are hashed in chunks ([`chunk_cache`]).
 //! [`repaired_at`] records completed repairs and which tombstones they allow to be
 //! purged. [`exchange`] is the initiator, [`respond`] the responder, and [`schedule`] decides what to repair
 //! when. Range transfer (`crate::transfer`) is a pull-only exchange that streams nearly empty ranges in full
@@ -18,9 +18,15 @@
 
 mod by_table;
 mod cached_tree;
+pub mod chunk_cache;
+mod chunk_scan;
 mod confirm;
+mod covering;
+mod diff;
 pub mod exchange;
 pub mod leaf;
+mod leaf_scan;
+mod narrow;
 pub mod observer;
 mod purged;
 pub mod read;
@@ -39,6 +45,7 @@ pub mod tree;
 pub mod tree_cache;
 mod verify;
 
+pub use diff::RecordNaming;
 pub(crate) use exchange::RangeRepairResult;
 pub use exchange::{RepairError, RepairOutcome};
 pub use report::{Divergence, PairOutcome, PairReport, RepairProgress, RepairReport};
@@ -50,7 +57,7 @@ use crate::message::repair::{
     DifferingRange, LISTED_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RepairPurpose, RepairRequest,
     RepairResponse,
 };
-use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::message::{Envelope, PARTITIONS_REVISION, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::unowned_writes::UnownedWrites;
 use crate::view::OwnedVnode;
 use crate::views::Views;
@@ -92,6 +99,10 @@ pub struct RepairStats {
     pub records_received: AtomicU64,
     /// Bytes of records sent and received.
     pub bytes: AtomicU64,
+    /// Records read to hash or list them, on either side of an exchange or for rolling verification.
+    pub records_read: Arc<AtomicU64>,
+    /// Bytes of all requests and responses in the exchanges that this node started.
+    pub message_bytes: Arc<AtomicU64>,
     /// Merkle tree leaves that rolling verification has read.
     pub leaves_verified: AtomicU64,
     /// Cached leaves whose sum differed from that of their records.
@@ -138,6 +149,7 @@ impl Repairer {
     /// Creates a repairer with the settings in `core.config.repair`.
     pub fn new(core: Arc<ReplicationCore>, observer: Arc<RepairObserver>) -> Arc<Repairer> {
         let reader = reader(&core, &observer);
+        let stats = RepairStats { records_read: observer.records_read.clone(), ..RepairStats::default() };
         Arc::new(Repairer {
             core,
             observer,
@@ -145,7 +157,7 @@ impl Repairer {
             exchanges: Semaphore::new(1),
             rescheduled: tokio::sync::Notify::new(),
             divergence: Mutex::default(),
-            stats: RepairStats::default(),
+            stats,
         })
     }
 
@@ -207,7 +219,11 @@ impl Repairer {
 
     /// Returns a handle for sending repair requests to `host`.
     pub(crate) fn peer(&self, host: HostId) -> RemoteExchangePeer {
-        RemoteExchangePeer { core: Arc::clone(&self.core), host }
+        RemoteExchangePeer {
+            core: Arc::clone(&self.core),
+            host,
+            bytes: Arc::clone(&self.stats.message_bytes),
+        }
     }
 
     /// Compares the Merkle roots of `ranges` with a peer and exchanges the ranges that differ. Calls
@@ -372,8 +388,15 @@ impl Repairer {
     ) -> Result<(), RepairError> {
         let peer = self.peer(params.host);
         let ExchangeParams { table, purpose, .. } = params;
-        let exchange =
-            Exchange { reader: &self.reader, hasher, local: &self.core.local, peer: &peer, table, purpose };
+        let exchange = Exchange {
+            reader: &self.reader,
+            hasher,
+            local: &self.core.local,
+            peer: &peer,
+            table,
+            purpose,
+            naming: self.naming(table),
+        };
         let mut streamed = BTreeMap::new();
         for (first, mut differs) in std::mem::take(&mut batch.0) {
             differs.done.purged = differs.theirs.purged;
@@ -400,6 +423,17 @@ impl Repairer {
             self.core.runtime.event("repair_exchange", table.0, records_sent.max(records_received));
         }
         Ok(())
+    }
+
+    /// Returns how messages name a table's records. Tables with clustering columns exist only once all members
+    /// know the messages that name records by key.
+    fn naming(&self, table: TableId) -> RecordNaming {
+        let view = self.core.views.peek();
+        match view.table(table).map_or(view.revision >= PARTITIONS_REVISION, |table| table.def.is_clustered())
+        {
+            true => RecordNaming::ByKey,
+            false => RecordNaming::ByKeyHash,
+        }
     }
 
     /// Returns the cluster's partitioner key, which keys the record hashes.
@@ -459,6 +493,8 @@ fn reader(core: &ReplicationCore, observer: &RepairObserver) -> RepairReader {
         page_records: config.page_records,
         page_bytes: config.page_bytes,
         page_pause: config.page_pause,
+        chunk_bits: config.chunk_bits,
+        records_read: observer.records_read.clone(),
     }
 }
 
@@ -500,6 +536,7 @@ impl RepairClusterInfo for ViewClusterInfo {
 pub(crate) struct RemoteExchangePeer {
     core: Arc<ReplicationCore>,
     host: HostId,
+    bytes: Arc<AtomicU64>,
 }
 
 impl RemoteExchangePeer {
@@ -512,7 +549,11 @@ impl RemoteExchangePeer {
         };
         let body = Envelope { from: view.me, fence: view.fence, request }.encode();
         let timeout = self.core.config.repair.timeout;
-        match decode_response(self.core.transport.call(peer.address, Lane::Bulk, body, timeout).await) {
+        let sent = body.len();
+        let response = self.core.transport.call(peer.address, Lane::Bulk, body, timeout).await;
+        self.bytes
+            .fetch_add((sent + response.as_ref().map_or(0, bytes::Bytes::len)) as u64, Ordering::Relaxed);
+        match decode_response(response) {
             Ok(
                 ReplicaResponse::Repair(RepairResponse::Rejected(rejection))
                 | ReplicaResponse::Rejected(rejection),

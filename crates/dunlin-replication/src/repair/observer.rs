@@ -7,6 +7,7 @@ use crate::store::WriteObserver;
 use crate::unowned_writes::UnownedWrites;
 use dunlin_types::{Hlc, TableId, Token};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 /// Repair state of the local replica. If a write has a tombstone older than its vnode's last repair, it moves
 /// that repair time back, so that the tombstone is not purged before the other replicas have it.
@@ -17,6 +18,8 @@ pub struct RepairObserver {
     pub repair_times: Arc<RepairTimes>,
     /// Writes to ranges that this node does not own, which must be cleaned up.
     pub unowned_writes: UnownedWrites,
+    /// Number of records that repair has read from the local replica.
+    pub records_read: Arc<AtomicU64>,
 }
 
 impl RepairObserver {
@@ -24,7 +27,12 @@ impl RepairObserver {
     /// be the [`dunlin_storage::TableObserver`] of the replica's storage.
     pub fn register(core: &ReplicationCore, trees: Arc<TreeCache>) -> Arc<RepairObserver> {
         let unowned_writes = UnownedWrites::new(Arc::clone(&core.views));
-        let observer = Arc::new(RepairObserver { trees, repair_times: Arc::default(), unowned_writes });
+        let observer = Arc::new(RepairObserver {
+            trees,
+            repair_times: Arc::default(),
+            unowned_writes,
+            records_read: Arc::default(),
+        });
         core.local.store.observe(observer.clone());
         observer
     }
@@ -58,6 +66,7 @@ mod tests {
             trees,
             repair_times: repair_times.clone(),
             unowned_writes: UnownedWrites::default(),
+            records_read: Arc::default(),
         };
         let (table, range, peer) = (TableId(1), TokenRange::ALL, HostId([2; 16]));
         let deletion = Some(Micros(50));

@@ -5,19 +5,18 @@
 //! one, so the old sibling, or the old cells of a row, must be deleted even though the key exists.
 
 use dunlin_types::record::{LwwRecord, SiblingSet};
-use dunlin_types::row::{MARKER, Row};
+use dunlin_types::row::{Row, RowCell};
 use dunlin_types::{Dot, Micros, Record, RecordValue};
 
 /// Returns a record that deletes the parts of `mine` that are missing from `theirs` and were written before
 /// `horizon`, or `None` if there are none.
 ///
-/// `theirs` is the merged record of all replicas that have not lost data. `columns` is the number of value
-/// columns. The tombstones carry the timestamps of the data they delete, so a newer write is unaffected.
+/// `theirs` is the merged record of all replicas that have not lost data. The tombstones carry the timestamps of
+/// the data they delete, so a newer write is unaffected.
 pub(super) fn redelete(
     mut mine: Record,
     theirs: Option<&Record>,
     horizon: Micros,
-    columns: u16,
     new_dot: impl FnOnce() -> Dot,
 ) -> Option<Record> {
     theirs.inspect(|theirs| mine.merge(theirs));
@@ -37,7 +36,7 @@ pub(super) fn redelete(
         Record::Latest(latest) if is_all_deleted => {
             Some(Record::Latest(LwwRecord { value: tombstone, ..latest }))
         }
-        Record::Latest(latest) if latest.is_row => cell_tombstones(&latest, theirs, horizon, columns),
+        Record::Latest(latest) if latest.is_row => cell_tombstones(&latest, theirs, horizon),
         Record::Latest(_) | Record::RangeTombstones(_) | Record::Bundle(_) => None,
     }
 }
@@ -50,23 +49,18 @@ fn without_siblings(mut set: SiblingSet, theirs: Option<&Record>, horizon: Micro
     (!deleted.is_empty()).then_some(Record::Siblings(set))
 }
 
-fn cell_tombstones(
-    mine: &LwwRecord,
-    theirs: Option<&Record>,
-    horizon: Micros,
-    columns: u16,
-) -> Option<Record> {
-    let row = Row::decode(mine.host, &mine.value).ok()?;
+fn cell_tombstones(mine: &LwwRecord, theirs: Option<&Record>, horizon: Micros) -> Option<Record> {
+    let row = mine.to_row().ok()?;
     let known = match theirs {
-        Some(Record::Latest(theirs)) => Row::decode(theirs.host, &theirs.value).ok()?,
+        Some(Record::Latest(theirs)) => theirs.to_row().ok()?,
         _ => Row::default(),
     };
-    let tombstones = (MARKER..=columns).filter_map(|column| {
+    let tombstones = row.cells().iter().filter_map(|&RowCell { column, ref latest }| {
         // At time zero no cell has expired.
         let written = row.cell(column, Micros(0))?.written;
         (written < horizon && known.cell(column, Micros(0)).is_none()).then(|| {
             let data = Some(Row::encode_write([(column, None)].into_iter()));
-            Record::Latest(LwwRecord::row(mine.host, &RecordValue { written, expires: None, data }))
+            Record::Latest(LwwRecord::row(latest.host, &RecordValue { written, expires: None, data }))
         })
     });
     tombstones.reduce(|mut all, next| {
@@ -108,7 +102,7 @@ mod tests {
     /// Returns the replica's record after it has resynchronised.
     fn resynced(mine: &[Record], theirs: &[Record]) -> Record {
         let known = (!theirs.is_empty()).then(|| merged(theirs));
-        let deletion = redelete(merged(mine), known.as_ref(), HORIZON, 4, || dot(9));
+        let deletion = redelete(merged(mine), known.as_ref(), HORIZON, || dot(9));
         merged(&[mine, theirs, deletion.as_slice()].concat())
     }
 
@@ -120,6 +114,15 @@ mod tests {
         let shown: Vec<u8> = after.visible(Micros(300)).iter().map(|v| v.data.as_ref().unwrap()[0]).collect();
         assert_eq!(shown.into_iter().collect::<std::collections::BTreeSet<_>>(), [2, 3, 4].into());
         assert!(resynced(&[deleted], &[]).is_tombstone());
+    }
+
+    #[test]
+    fn old_cell_of_an_added_column_is_deleted_although_the_others_have_a_plain_value() {
+        let value = RecordValue { written: Micros(50), expires: None, data: Some("v".into()) };
+        let plain = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
+        let Record::Latest(after) = resynced(&[cell(900, 5)], &[plain]) else { panic!("not a row") };
+        let row = after.to_row().unwrap();
+        assert_eq!([1, 900].map(|column| row.cell(column, Micros(300)).is_some()), [true, false]);
     }
 
     #[test]

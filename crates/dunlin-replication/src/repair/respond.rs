@@ -1,13 +1,15 @@
 //! Responder side of a repair exchange.
 
-use super::read::{RepairReader, TokenKeyPosition};
+use super::chunk_scan::ChunkScan;
+use super::read::{ListBudget, RepairReader, TokenKeyPosition};
 use super::repaired_at::{ExchangeId, ExchangeRole, RepairTimes};
 use super::tree::{LEAVES_LOG2_MAX, MerkleTree, RecordHasher, key_hash};
 use crate::local::LocalReplica;
 use crate::message::ReplicaRejection;
 use crate::message::repair::{
-    DifferingRange, LEVELS_MAX, LISTED_MAX, PARENTS_MAX, RECORDS_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX,
-    RangeRoot, RangeSlice, RepairDigest, RepairPurpose, RepairRequest, RepairResponse, SLICES_MAX,
+    ChunkSummary, DifferingRange, KeySlice, KeySummary, LEVELS_MAX, PARENTS_MAX, RECORDS_MAX, ROOTS_MAX,
+    ROOTS_RECORDS_MAX, RangeRoot, RangeSlice, RecordSummary, RepairDigest, RepairPurpose, RepairRequest,
+    RepairResponse, SLICES_MAX, TokenTail,
 };
 use crate::store::{ScannedRecord, StoreError, all_decodable};
 use dunlin_ring::LayoutStamp;
@@ -16,7 +18,7 @@ use dunlin_types::{
 };
 use futures::future::{join, join_all};
 use std::sync::Arc;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Maximum number of concurrent tree requests; further ones are rejected as overloaded.
 const READS_MAX: usize = 32;
@@ -84,18 +86,41 @@ impl Responder {
             RepairRequest::Nodes { table, range, horizon, level, down, parents } => {
                 self.nodes(table, range, horizon, level, down, &parents).await
             }
-            RepairRequest::List { table, purpose, slices, after } => {
-                slices.iter().try_for_each(|slice| self.check_source(table, purpose, slice.tokens))?;
-                self.lists(table, slices, after).await
+            RepairRequest::List { table, purpose, slices, mut after } => {
+                let slice = |RangeSlice { tokens, horizon }| KeySlice {
+                    tokens,
+                    after: after.take(),
+                    upto: None,
+                    horizon,
+                };
+                let (lists, cut) =
+                    self.lists(table, purpose, slices.into_iter().map(slice).collect()).await?;
+                let lists = lists.iter().map(|list| list.iter().map(with_key_hash).collect()).collect();
+                Ok(RepairResponse::Lists { lists, cut })
+            }
+            RepairRequest::ListKeys { table, purpose, slices } => {
+                let (lists, cut) = self.lists(table, purpose, slices).await?;
+                Ok(RepairResponse::KeyLists { lists, cut })
             }
             RepairRequest::Fetch { table, purpose, wanted } => {
-                let at = |token: Token| TokenRange { first: token, last: token };
-                let check =
-                    || wanted.iter().try_for_each(|(token, _)| self.check_source(table, purpose, at(*token)));
-                check()?;
-                let records = self.fetch(table, &wanted).await?;
-                // A scrub may have dropped tombstones since the first check.
-                check().map(|()| records)
+                let tokens = wanted.iter().map(|(token, _)| *token).collect();
+                self.read_as_source(table, purpose, tokens, self.fetch_hashed(table, &wanted)).await
+            }
+            RepairRequest::FetchKeys { table, purpose, wanted } => {
+                let tokens = wanted.iter().map(|(token, _)| *token).collect();
+                let read =
+                    async { Ok(self.records(self.reader.find_keys(table, wanted.into_iter()).await?).await) };
+                self.read_as_source(table, purpose, tokens, read).await
+            }
+            RepairRequest::Chunks { table, purpose, tail } => {
+                let (hasher, _permit) = self.begin_hashing()?;
+                self.read_as_source(table, purpose, vec![tail.token], self.chunks(&hasher, table, tail)).await
+            }
+            RepairRequest::Covering { table, purpose, rows } => {
+                let tokens = rows.iter().map(|row| row.token).collect();
+                let found =
+                    self.read_as_source(table, purpose, tokens, self.reader.covering(table, &rows)).await?;
+                Ok(RepairResponse::Covering(found.into_iter().collect()))
             }
             RepairRequest::Store { table, entries } => self.store(table, entries).await,
             RepairRequest::Ended { table, exchange, ranges } => {
@@ -122,6 +147,23 @@ impl Responder {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Runs a read of at most [`RECORDS_MAX`] tokens, if this replica may be a source for them.
+    async fn read_as_source<T>(
+        &self,
+        table: TableId,
+        purpose: RepairPurpose,
+        tokens: Vec<Token>,
+        read: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, ReplicaRejection> {
+        ensure(tokens.len() <= RECORDS_MAX)?;
+        let at = |token: Token| TokenRange { first: token, last: token };
+        let check = || tokens.iter().try_for_each(|token| self.check_source(table, purpose, at(*token)));
+        check()?;
+        let result = read.await.map_err(store_rejection)?;
+        // A scrub may have dropped tombstones since the first check.
+        check().map(|()| result)
     }
 
     fn require_layout(&self, layout: u64) -> Result<(), ReplicaRejection> {
@@ -173,6 +215,18 @@ impl Responder {
         Ok(RepairResponse::Differ { compared, differing, needs_resync })
     }
 
+    /// Admits a request that may have to hash a whole range.
+    fn begin_hashing(&self) -> Result<(RecordHasher, SemaphorePermit<'_>), ReplicaRejection> {
+        let hasher = RecordHasher::new(
+            self.cluster.partitioner().ok_or(ReplicaRejection::NotServing(NotReadyReason::Joining))?,
+        );
+        let permit = self
+            .reads
+            .try_acquire()
+            .map_err(|_| ReplicaRejection::Overloaded { retry_after_ms: RETRY_AFTER_MS })?;
+        Ok((hasher, permit))
+    }
+
     async fn tree(
         &self,
         table: TableId,
@@ -180,13 +234,7 @@ impl Responder {
         horizon: Micros,
     ) -> Result<(MerkleTree, u64), ReplicaRejection> {
         ensure(range.first <= range.last)?;
-        let hasher = RecordHasher::new(
-            self.cluster.partitioner().ok_or(ReplicaRejection::NotServing(NotReadyReason::Joining))?,
-        );
-        let _permit = self
-            .reads
-            .try_acquire()
-            .map_err(|_| ReplicaRejection::Overloaded { retry_after_ms: RETRY_AFTER_MS })?;
+        let (hasher, _permit) = self.begin_hashing()?;
         self.reader.tree(&hasher, table, range, horizon).await.map_err(store_rejection)
     }
 
@@ -212,49 +260,63 @@ impl Responder {
         Ok(RepairResponse::Nodes(nodes))
     }
 
+    async fn chunks(
+        &self,
+        hasher: &RecordHasher,
+        table: TableId,
+        tail: TokenTail,
+    ) -> Result<RepairResponse, StoreError> {
+        let mut scan = ChunkScan::new(&self.reader, hasher, table, tail);
+        let (mut chunks, mut budget) = (Vec::new(), ListBudget::MESSAGE);
+        loop {
+            let chunk = scan.next().await?;
+            budget.spend(chunk.last.as_ref());
+            let is_last = chunk.last.is_none() || budget.is_spent() || scan.records >= ROOTS_RECORDS_MAX;
+            chunks.push(ChunkSummary { last: chunk.last, sum: chunk.read.sum.digest() });
+            if is_last {
+                return Ok(RepairResponse::Chunks(chunks));
+            }
+        }
+    }
+
     async fn lists(
         &self,
         table: TableId,
-        slices: Vec<RangeSlice>,
-        after: Option<TokenKeyPosition>,
-    ) -> Result<RepairResponse, ReplicaRejection> {
-        ensure(slices.len() <= SLICES_MAX)?;
-        let mut lists = Vec::new();
-        let mut left = LISTED_MAX;
-        let mut after = after;
-        for RangeSlice { tokens, horizon } in slices {
-            if left == 0 {
-                break;
-            }
-            let (listed, cut) = self
-                .reader
-                .list(table, tokens, horizon, after.take().as_ref(), None, left)
-                .await
-                .map_err(store_rejection)?;
-            left -= listed.len();
-            lists.push(listed.into_iter().map(|(l, _)| l).collect());
+        purpose: RepairPurpose,
+        slices: Vec<KeySlice>,
+    ) -> Result<(Vec<Vec<KeySummary>>, Option<TokenKeyPosition>), ReplicaRejection> {
+        ensure(slices.len() <= SLICES_MAX && slices.iter().all(|s| s.tokens.first <= s.tokens.last))?;
+        slices.iter().try_for_each(|slice| self.check_source(table, purpose, slice.tokens))?;
+        let (mut lists, mut budget) = (Vec::new(), ListBudget::MESSAGE);
+        for slice in slices {
+            let (listed, cut) = self.reader.list(table, slice, &mut budget).await.map_err(store_rejection)?;
+            lists.push(listed);
             if cut.is_some() {
-                return Ok(RepairResponse::Lists { lists, cut });
+                return Ok((lists, cut));
             }
         }
-        Ok(RepairResponse::Lists { lists, cut: None })
+        Ok((lists, None))
     }
 
-    async fn fetch(
+    async fn fetch_hashed(
         &self,
         table: TableId,
         wanted: &[(Token, RepairDigest)],
-    ) -> Result<RepairResponse, ReplicaRejection> {
-        ensure(wanted.len() <= RECORDS_MAX)?;
-        let found = self.reader.find(table, wanted.iter().map(|(token, _)| *token));
-        let found = found.await.map_err(store_rejection)?;
-        let processed = u32::try_from(found.len()).map_err(|_| ReplicaRejection::Malformed)?;
-        let mut entries = Vec::new();
-        for (records, (_, hash)) in found.into_iter().zip(wanted) {
-            entries.extend(records.into_iter().find(|entry| key_hash(&entry.key) == *hash));
+    ) -> Result<RepairResponse, StoreError> {
+        let of_tokens = self.reader.find_tokens(table, wanted.iter().map(|(token, _)| *token));
+        let mut found = Vec::new();
+        for (records, (_, hash)) in of_tokens.await?.into_iter().zip(wanted) {
+            found.push(records.into_iter().find(|entry| key_hash(&entry.key) == *hash));
         }
+        Ok(self.records(found).await)
+    }
+
+    /// Returns the response with the results of some lookups, after the throttling pause.
+    async fn records(&self, found: Vec<Option<ScannedRecord>>) -> RepairResponse {
+        let processed = found.len() as u32;
+        let entries: Vec<ScannedRecord> = found.into_iter().flatten().collect();
         self.reader.throttle(&entries).await;
-        Ok(RepairResponse::Records { processed, entries })
+        RepairResponse::Records { processed, entries }
     }
 
     async fn store(
@@ -290,6 +352,11 @@ pub(super) async fn merge_all(
 /// Returns the approximate size of an entry in a message, in bytes.
 pub(crate) fn entry_bytes(entry: &ScannedRecord) -> usize {
     entry.record.length() + entry.key.as_bytes().len() + 16
+}
+
+fn with_key_hash(summary: &KeySummary) -> RecordSummary {
+    let KeySummary { token, digest, purgeable, .. } = *summary;
+    RecordSummary { token, key_hash: key_hash(&summary.key), digest, purgeable }
 }
 
 fn ensure(holds: bool) -> Result<(), ReplicaRejection> {

@@ -14,13 +14,13 @@
 //!
 //! Records, or parts of records, found to be deleted are deleted again locally ([`super::purged`]).
 
+use super::diff::fetch_request;
 use super::exchange::{ExchangePeer, LACKING_MAX, RepairError, RepairOutcome};
 use super::purged::redelete;
 use super::read::TokenKeyPosition;
 use super::schedule::co_replicas;
-use super::tree::key_hash;
 use super::{ExchangeParams, RangeRepairResult, Repairer};
-use crate::message::repair::{RECORDS_MAX, RepairPurpose, RepairRequest, RepairResponse};
+use crate::message::repair::{RECORDS_MAX, RepairPurpose, RepairResponse};
 use crate::store::StoreError;
 use dunlin_types::{
     Dot, Durability, HostId, KeyRef, Micros, Record, RecordBytes, TableId, Token, TokenRange, TokenRanges,
@@ -151,11 +151,12 @@ impl Repairer {
         positions: &[TokenKeyPosition],
     ) -> Result<BTreeMap<TokenKeyPosition, Record>, RepairError> {
         let mut merged: BTreeMap<TokenKeyPosition, Record> = BTreeMap::new();
+        let naming = self.naming(table);
+        let names: Vec<_> = positions.iter().map(|(token, key)| naming.name(*token, key)).collect();
         for owner in owners {
-            let mut rest = positions;
+            let mut rest = &names[..];
             while !rest.is_empty() {
-                let wanted = rest.iter().map(|(token, key)| (*token, key_hash(key))).collect();
-                let request = RepairRequest::Fetch { table, purpose: RepairPurpose::Resync, wanted };
+                let request = fetch_request(table, RepairPurpose::Resync, rest);
                 let (processed, entries) = match self.peer(*owner).request(request).await? {
                     RepairResponse::Records { processed, entries }
                         if (1..=rest.len()).contains(&(processed as usize)) =>
@@ -191,16 +192,14 @@ impl Repairer {
         purged: Micros,
     ) -> Result<bool, RepairError> {
         let (local, at) = (&self.core.local, KeyRef::new(table, *token, key));
-        let found = self.reader.find(table, std::iter::once(*token)).await?;
-        let Some(mine) = found.into_iter().flatten().find(|entry| entry.key == *key) else {
+        let found = self.reader.find_keys(table, std::iter::once((*token, key.clone()))).await?;
+        let Some(mine) = found.into_iter().flatten().next() else {
             return Ok(false);
         };
         let mine = mine.record.decode().map_err(StoreError::from)?;
-        let columns = self.core.views.peek().table(table).map(|table| table.def.value_columns().count());
-        let columns = u16::try_from(columns.ok_or(StoreError::UnknownTable(table))?).unwrap_or(u16::MAX);
         let new_dot =
             || Dot { actor: self.core.actor, counter: self.core.dots.fetch_add(1, Ordering::Relaxed) + 1 };
-        let Some(deletion) = redelete(mine, theirs, purged, columns, new_dot) else { return Ok(false) };
+        let Some(deletion) = redelete(mine, theirs, purged, new_dot) else { return Ok(false) };
         local.merge(at, &RecordBytes::from_record(&deletion), Durability::Synced).await?;
         Ok(true)
     }

@@ -5,12 +5,12 @@
 //! replica that lost data rejects scans.
 
 use super::exchange::{RESPONSE_AGE_MAX, RangeDiff, RepairError, RepairOutcome};
-use super::read::{TokenKeyPosition, last_position};
+use super::read::TokenKeyPosition;
 use super::respond::{entry_bytes, merge_all};
 use super::tree::RecordHasher;
 use super::{ExchangeParams, Repairer};
 use crate::message::repair::RepairPurpose;
-use crate::message::{ReplicaRequest, ReplicaResponse, ScanReplicaRequest};
+use crate::message::{ReplicaRequest, ScanReplicaRequest};
 use crate::store::{RecordPage, all_decodable};
 use dunlin_types::TokenRange;
 use futures::future::join;
@@ -48,7 +48,7 @@ impl Repairer {
                 bytes,
                 ..RepairOutcome::default()
             });
-            let after = last_position(&page.entries);
+            let after = page.last_position();
             let merged = merge_all(&self.reader, &self.core.local, params.table, page.entries);
             if !page.more {
                 merged.await?;
@@ -72,9 +72,7 @@ impl Repairer {
         let [limit, bytes] = [records, bytes].map(|max| u32::try_from(max).unwrap_or(u32::MAX));
         let request = ScanReplicaRequest { table: params.table, range, after: after.clone(), limit, bytes };
         let requested_at = runtime.mono();
-        let ReplicaResponse::Entries { entries, truncated: more } =
-            self.peer(params.host).call(ReplicaRequest::Scan(request)).await?
-        else {
+        let Some(page) = self.peer(params.host).call(ReplicaRequest::Scan(request)).await?.into_page() else {
             return Err(RepairError::Protocol("wrong response type for Scan"));
         };
         // After a long delay the records may have been deleted and their tombstones purged.
@@ -83,11 +81,11 @@ impl Repairer {
                 "the streamed records arrived too late and could resurrect deleted data".to_owned(),
             ));
         }
-        if !all_decodable(&entries) || (more && last_position(&entries) <= after) {
+        if !all_decodable(&page.entries) || (page.more && page.last_position() <= after) {
             return Err(RepairError::Protocol(
                 "a scan page has an undecodable record or does not advance the position",
             ));
         }
-        Ok(RecordPage { entries, more, resume: None })
+        Ok(page)
     }
 }

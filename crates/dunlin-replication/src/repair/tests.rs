@@ -7,6 +7,7 @@
 mod memory_store;
 
 mod cache;
+mod partitions;
 
 use super::exchange::{
     Exchange, ExchangePeer, RangeDiff, RangeDiffBatch, RangeRepairResult, RepairError, RepairOutcome,
@@ -24,7 +25,7 @@ use crate::message::repair::{
 };
 use crate::store::ReplicaStore;
 use dunlin_ring::LayoutStamp;
-use dunlin_testkit::{InstantRuntime, run};
+use dunlin_testkit::{InstantRuntime, partition, run};
 use dunlin_transport::codec;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::row::Row;
@@ -76,6 +77,7 @@ struct RepairTestNode {
     reader: RepairReader,
     local: LocalReplica,
     responder: Responder,
+    naming: super::RecordNaming,
     repair_times: Arc<RepairTimes>,
     /// Total size of the requests that this node received and the responses it sent.
     bytes: AtomicU64,
@@ -96,6 +98,7 @@ impl RepairTestNode {
             trees: trees.clone(),
             repair_times: repair_times.clone(),
             unowned_writes: Default::default(),
+            records_read: Arc::default(),
         }));
         let reader = RepairReader {
             trimming: Arc::new(|_| super::summary::Trimming { kind: ValueKind::Row, enabled: true }),
@@ -106,6 +109,8 @@ impl RepairTestNode {
             page_records,
             page_bytes: 1 << 20,
             page_pause: Duration::ZERO,
+            chunk_bits: 4,
+            records_read: Arc::default(),
         };
         let responder = Responder::new(
             reader.clone(),
@@ -119,6 +124,7 @@ impl RepairTestNode {
             reader,
             local,
             responder,
+            naming: super::RecordNaming::ByKeyHash,
             repair_times,
             bytes: AtomicU64::new(0),
             on_store: Mutex::default(),
@@ -231,7 +237,9 @@ fn exchange_all(
             batch.0.insert(range.first, RangeDiff { theirs, done: RangeRepairResult::new(range, false) });
         }
         let (reader, local, hasher) = (&a.reader, &a.local, &hasher);
-        Exchange { reader, hasher, local, peer: &peer, table: TABLE, purpose }.run(&mut batch).await?;
+        Exchange { reader, hasher, local, peer: &peer, table: TABLE, purpose, naming: a.naming }
+            .run(&mut batch)
+            .await?;
         let mut total = RepairOutcome::default();
         batch.0.values().for_each(|differs| total.add(differs.done.outcome));
         Ok(total)

@@ -13,6 +13,8 @@ use std::ops::Add;
 
 /// Key derivation context for record hashes.
 const RECORDS: &str = "dunlin 2026 merkle tree: records";
+/// Key derivation context for chunk boundaries.
+const BOUNDARIES: &str = "dunlin 2026 merkle tree: chunk boundaries";
 /// Domain separation key for key hashes.
 const KEYS: &[u8; 32] = b"dunlin merkle tree: key, v1.....";
 
@@ -46,21 +48,32 @@ impl Add for HashSum {
 
 /// Keyed record hasher that gives the same results on all nodes of a cluster.
 #[derive(Clone)]
-pub struct RecordHasher([u8; 32]);
+pub struct RecordHasher {
+    records: [u8; 32],
+    boundaries: [u8; 32],
+}
 
 impl RecordHasher {
     /// Derives the hasher from the cluster's partitioner key.
     pub fn new(partitioner: PartitionerKey) -> RecordHasher {
-        RecordHasher(blake3::derive_key(RECORDS, &partitioner.0))
+        let [records, boundaries] =
+            [RECORDS, BOUNDARIES].map(|context| blake3::derive_key(context, &partitioner.0));
+        RecordHasher { records, boundaries }
     }
 
     /// Returns the hash of a record; `digest` is [`dunlin_types::Record::digest`].
     pub fn hash(&self, token: Token, key: &Key, digest: RepairDigest) -> HashSum {
-        let mut hasher = blake3::Hasher::new_keyed(&self.0);
+        let mut hasher = blake3::Hasher::new_keyed(&self.records);
         hasher.update(&token.0.to_be_bytes());
         hasher.update(&digest);
         hasher.update(key.as_bytes());
         HashSum(u128::from_be_bytes(truncate_hash(hasher.finalize())))
+    }
+
+    /// Returns the number of zero bits in which a key's hash ends, which decides whether the key ends a chunk.
+    pub(super) fn boundary_zeros(&self, key: &Key) -> u32 {
+        u128::from_be_bytes(truncate_hash(blake3::keyed_hash(&self.boundaries, key.as_bytes())))
+            .trailing_zeros()
     }
 }
 

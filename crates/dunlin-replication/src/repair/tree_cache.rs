@@ -11,6 +11,7 @@
 use super::Mutex;
 use super::by_table::tables_of;
 use super::cached_tree::{CachedLeaf, CachedTree};
+use super::chunk_cache::ChunkCache;
 use super::leaf::LeafRead;
 use super::tree::LEAF_RECORDS;
 use dunlin_storage::{ObserverState, TableObserver};
@@ -22,6 +23,8 @@ use std::sync::Arc;
 
 /// Maximum number of leaves that a node caches.
 const LEAVES_MAX: usize = 1 << 20;
+/// Memory for the chunks of wide partitions, in bytes for each leaf that may be cached.
+const CHUNK_BYTES_PER_LEAF: usize = 32;
 /// Number of leading token bits that select the stripe in which a write looks for its tree.
 const STRIPE_BITS: u32 = 6;
 /// Largest number of foldings that raise the target number of records per leaf.
@@ -76,6 +79,8 @@ pub struct TreeCache {
     index: Mutex<TreeIndex>,
     /// Copies of parts of the index for writes, which must not all take one lock.
     stripes: Box<[TreeStripe]>,
+    /// Invalidated before the leaves, which are computed from them.
+    chunks: ChunkCache,
 }
 
 /// The trees that overlap one part of the token space, by table and first token.
@@ -121,7 +126,7 @@ impl TreeIndex {
 }
 
 impl Default for TreeCache {
-    /// Creates the cache of a node, whose leaves take at most 41 MiB.
+    /// Creates the cache of a node, whose leaves take at most 41 MiB, and its chunks 32 MiB.
     fn default() -> TreeCache {
         TreeCache::new(LEAVES_MAX)
     }
@@ -137,7 +142,13 @@ impl TreeCache {
     /// Creates a cache for at most `leaves_max` leaves (41 bytes each), and thus at most that many trees.
     pub fn new(leaves_max: usize) -> TreeCache {
         let stripes = (0..1 << STRIPE_BITS).map(|_| TreeStripe::default()).collect();
-        TreeCache { leaves_max, index: Mutex::default(), stripes }
+        let chunks = ChunkCache::new(leaves_max.saturating_mul(CHUNK_BYTES_PER_LEAF));
+        TreeCache { leaves_max, index: Mutex::default(), stripes, chunks }
+    }
+
+    /// Returns the cached chunks of wide partitions.
+    pub fn chunks(&self) -> &ChunkCache {
+        &self.chunks
     }
 
     /// Returns the target number of records per leaf. It doubles whenever a full cache halves the leaves of
@@ -198,6 +209,7 @@ impl TreeCache {
     /// Evicts the trees that overlap a range, because its records changed other than by writes or it needs a
     /// different depth.
     pub fn evict(&self, table: TableId, range: TokenRange) {
+        self.chunks.evict(table, range);
         self.remove(&mut self.index.lock(), table, range);
     }
 
@@ -276,7 +288,8 @@ fn stripe_of(token: Token) -> usize {
 }
 
 impl TableObserver for TreeCache {
-    fn written(&self, at: KeyRef<'_>, _: &[u8]) {
+    fn written(&self, at: KeyRef<'_>, record: &[u8]) {
+        self.chunks.written(at, record);
         self.invalidate_leaf(at.table, at.token);
     }
 

@@ -8,7 +8,7 @@
 
 use super::Repairer;
 use super::leaf::LeafRead;
-use super::read::LeafScan;
+use super::leaf_scan::LeafScan;
 use super::tree::{RecordHasher, slice};
 use super::tree_cache::TreeReadPlan;
 use crate::store::StoreError;
@@ -84,6 +84,7 @@ impl Repairer {
         let TreeReadPlan { table, range, horizon, leaves_log2, .. } = *plan;
         let trimming = (self.reader.trimming)(table);
         let mut leaves: Vec<LeafRead> = plan.cached().map(Option::unwrap_or_default).collect();
+        run.clone().for_each(|leaf| self.trees().chunks().evict(table, slice(range, leaves_log2, leaf)));
         let scanned = LeafScan::new(&self.reader, hasher, plan).run(run.clone(), &mut leaves).await;
         // Sums also change if compactions were allowed to purge more in the meantime, and with the trimming policy.
         let is_comparable = self.repair_times().horizon(table, range) == horizon

@@ -7,7 +7,7 @@ mod tree_cache;
 
 use crate::loom_sync::{Mutex, model, spawn};
 use crate::{TABLE, by_table};
-use dunlin_replication::repair::{leaf, tree};
+use dunlin_replication::repair::{chunk_cache, leaf, tree};
 use dunlin_storage::TableObserver;
 use dunlin_types::{Micros, Token, TokenRange};
 use leaf::LeafRead;

@@ -195,6 +195,16 @@ impl ReplicaStore for StoreHandle {
         Box::pin(async move { core.scan(table, range, after, limit, bytes, &queue).await })
     }
 
+    fn scan_keys(
+        &self,
+        table: TableId,
+        keys: Vec<(Token, Key)>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>> {
+        let (core, queue) = (Arc::clone(&self.core), Arc::clone(&self.queue));
+        Box::pin(async move { core.scan_keys(table, keys, bytes, &queue).await })
+    }
+
     fn scan_tokens(
         &self,
         table: TableId,

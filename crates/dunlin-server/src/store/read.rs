@@ -101,6 +101,21 @@ impl StoreCore {
         Ok(found)
     }
 
+    /// Reads the records of single keys; see [`dunlin_replication::store::ReplicaStore::scan_keys`].
+    pub(super) async fn scan_keys(
+        &self,
+        table: TableId,
+        keys: Vec<(Token, Key)>,
+        bytes: usize,
+        queue: &CommitQueue,
+    ) -> Result<Vec<Option<ScannedRecord>>, StoreError> {
+        let read = move |engine: &Engine, mode: ReadMode| read_keys(engine, table, &keys, bytes, mode);
+        let (found, visible_at) = self.reads.run(ReadPriority::Background, read).await?;
+        found.iter().for_each(|entry| self.note_reads(table, entry.as_slice()));
+        self.wait(visible_at, Durability::Synced, queue).await?;
+        Ok(found)
+    }
+
     fn note_reads(&self, table: TableId, entries: &[ScannedRecord]) {
         for ScannedRecord { token, key, record } in entries {
             self.large.note_read(KeyRef::new(table, *token, key), record);
@@ -132,6 +147,29 @@ fn read_tokens(
         let entries: Result<Vec<ScannedRecord>, _> = entries.into_iter().collect();
         found.push(entries.map_err(|_| EngineError::Malformed { what: "key length", offset: 0 })?);
         visible_at = visible_at.max(position);
+    }
+    Ok((found, visible_at))
+}
+
+/// Like [`read_tokens`], but returns the record of each of the first keys.
+fn read_keys(
+    engine: &Engine,
+    table: TableId,
+    keys: &[(Token, Key)],
+    bytes: usize,
+    mode: ReadMode,
+) -> Result<(Vec<Option<ScannedRecord>>, LogPosition), EngineError> {
+    let (mut found, mut size, mut visible_at) = (Vec::new(), 0, LogPosition::default());
+    for (token, key) in keys.iter().take(PAGE_ENTRIES_MAX).cloned() {
+        let entry = engine.get_bytes_with(KeyRef::new(table, token, &key), mode)?.map(|stored| {
+            size += key.as_bytes().len() + stored.record.len();
+            visible_at = visible_at.max(stored.visible_at);
+            ScannedRecord { token, key, record: RecordBytes::new(stored.record) }
+        });
+        if size > bytes && !found.is_empty() {
+            break;
+        }
+        found.push(entry);
     }
     Ok((found, visible_at))
 }

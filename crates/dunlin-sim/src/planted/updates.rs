@@ -148,6 +148,15 @@ impl ReplicaStore for ColdStore {
         self.inner.scan(table, range, after, limit, bytes)
     }
 
+    fn scan_keys(
+        &self,
+        table: TableId,
+        keys: Vec<(Token, Key)>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>> {
+        self.inner.scan_keys(table, keys, bytes)
+    }
+
     fn scan_tokens(
         &self,
         table: TableId,

@@ -217,6 +217,13 @@ async fn scan_returns_every_record_once_in_order(store: &dyn ReplicaStore, table
         let found: Vec<Vec<(Token, Key)>> = found.into_iter().map(keys).collect();
         assert_eq!(found, &all[..count], "tokens within {bytes} bytes");
     }
+    let keys = vec![written[3].clone(), (Token(200), written[0].1.clone()), written[0].clone()];
+    let all = [Some(written[3].clone()), None, Some(written[0].clone())];
+    for (bytes, count) in [(usize::MAX, 3), (1, 1)] {
+        let found = store.scan_keys(table, keys.clone(), bytes).await.expect("the records");
+        let found: Vec<_> = found.into_iter().map(|entry| entry.map(|e| (e.token, e.key))).collect();
+        assert_eq!(found, &all[..count], "keys within {bytes} bytes");
+    }
 }
 
 /// Observer that records each notification: "before" or "after", and the oldest tombstone's write time.

@@ -160,12 +160,18 @@ pub(super) fn samples(node: &Node) -> Vec<MetricSample> {
 }
 
 /// Returns the metrics of the Merkle trees and of their rolling verification.
-fn tree_samples(node: &Node) -> [MetricSample; 4] {
+fn tree_samples(node: &Node) -> [MetricSample; 6] {
     let (leaves, stats) = (node.repairer.trees().leaves() as u64, &node.repairer.stats);
     let counter =
         |name, help, count: &AtomicU64| MetricSample::counter(name, help, count.load(Ordering::Relaxed));
     [
         MetricSample::gauge("merkle_leaves", "Merkle tree leaves in memory", leaves),
+        counter("repair_records_read", "Records that repair read to hash or list them", &stats.records_read),
+        counter(
+            "repair_message_bytes",
+            "Bytes of all messages in the repair exchanges that this node started",
+            &stats.message_bytes,
+        ),
         counter(
             "merkle_leaves_verified",
             "Merkle tree leaves read by rolling verification",

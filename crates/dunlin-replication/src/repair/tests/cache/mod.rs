@@ -41,7 +41,7 @@ fn only_leaves_that_were_written_to_are_read_again() {
     trees.open(TABLE, r, Micros(0), 3);
     assert_eq!(stale(&trees, r, 0).len(), 8);
     fill(&trees, r);
-    assert_eq!(stale(&trees, r, 0), []);
+    assert_eq!(stale(&trees, r, 0), [0usize; 0]);
     trees.invalidate_leaf(TABLE, Token(0));
     trees.invalidate_leaf(TABLE, Token(799));
     trees.invalidate_leaf(TABLE, Token(800));
