@@ -131,13 +131,7 @@ impl CachedTree {
             let length = (start..self.leaves.len()).take_while(|index| kind_of(*index) == kind).count();
             put_varint(out, ((length as u64) << 2) | kind);
             if kind == VALID {
-                for leaf in &self.leaves[start..start + length] {
-                    out.extend_from_slice(&leaf.sum);
-                    put_varint(out, leaf.records.into());
-                    put_varint(out, leaf.from.0);
-                    // Most leaves are valid for all horizons, and then take one byte here.
-                    put_varint(out, leaf.upto.0.wrapping_add(1));
-                }
+                self.leaves[start..start + length].iter().for_each(|leaf| leaf.read().encode(out));
             }
             start += length;
         }
@@ -172,19 +166,12 @@ impl CachedTree {
             match head & 3 {
                 UNCHANGED => {}
                 INVALID => run.fill(CachedLeaf::INVALID),
-                VALID => run.iter_mut().try_for_each(|leaf| decode_leaf(reader).map(|read| *leaf = read))?,
+                VALID => run
+                    .iter_mut()
+                    .try_for_each(|leaf| LeafRead::decode(reader).map(|read| *leaf = leaf.with(read)))?,
                 _ => return Err(bad),
             }
         }
         Ok(tree)
     }
-}
-
-fn decode_leaf(reader: &mut ByteReader<'_>) -> Result<CachedLeaf, DecodeError> {
-    let sum = reader.array("sum")?;
-    let bad = reader.error("record count");
-    let records = u32::try_from(reader.varint("record count")?).map_err(|_| bad)?;
-    let from = Micros(reader.varint("first horizon")?);
-    let upto = Micros(reader.varint("last horizon")?.wrapping_sub(1));
-    Ok(CachedLeaf { sum, from, upto, records, invalidations: 0 })
 }

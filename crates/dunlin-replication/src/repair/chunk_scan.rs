@@ -1,6 +1,6 @@
 //! Iteration over the chunks of a wide partition, which reads only those that are not cached.
 
-use super::chunk_cache::{Chunk, ChunkGap};
+use super::cached_chunks::{Chunk, ChunkGap};
 use super::leaf::LeafRead;
 use super::read::{RepairReader, SlicePages, detached};
 use super::tree::RecordHasher;
@@ -91,8 +91,12 @@ impl<'a> ChunkScan<'a> {
                 break scan.gap.upto.clone();
             }
         };
-        let chunk =
-            Chunk { zeros: last.as_ref().map_or(0, |key| self.hasher.boundary_zeros(key)), last, read };
+        let chunk = Chunk {
+            zeros: last.as_ref().map_or(0, |key| self.hasher.boundary_zeros(key)),
+            last,
+            read,
+            is_saved: false,
+        };
         if cache.store((self.table, self.rest.token), &scan.gap, &chunk) && chunk.last != scan.gap.upto {
             self.gap = Some(scan);
         }

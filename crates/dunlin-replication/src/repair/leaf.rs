@@ -4,7 +4,7 @@ use super::summary::Trimming;
 use super::tree::{HashSum, RecordHasher};
 use crate::store::ScannedRecord;
 use dunlin_types::Micros;
-use dunlin_types::codec::DecodeError;
+use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
 use std::ops::RangeInclusive;
 
 /// Result of reading the records of one Merkle tree leaf.
@@ -65,6 +65,29 @@ impl LeafRead {
     fn restrict_to(&mut self, horizons: RangeInclusive<Micros>) {
         self.from = self.from.max(*horizons.start());
         self.upto = self.upto.min(*horizons.end());
+    }
+
+    /// Appends the encoding that checkpoints use.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.sum.digest());
+        put_varint(out, self.records.into());
+        put_varint(out, self.from.0);
+        // Most leaves are valid for all horizons, and then take one byte here.
+        put_varint(out, self.upto.0.wrapping_add(1));
+    }
+
+    /// Decodes the result of [`LeafRead::encode`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bytes are truncated or malformed.
+    pub fn decode(reader: &mut ByteReader<'_>) -> Result<LeafRead, DecodeError> {
+        let sum = reader.array("sum")?;
+        let bad = reader.error("record count");
+        let records = u32::try_from(reader.varint("record count")?).map_err(|_| bad)?;
+        let from = Micros(reader.varint("first horizon")?);
+        let upto = Micros(reader.varint("last horizon")?.wrapping_sub(1));
+        Ok(LeafRead { sum: HashSum::from_digest(sum), records, from, upto })
     }
 
     /// Returns the result for the union of two disjoint slices.

@@ -17,6 +17,7 @@
 //! ([`stream`]).
 
 mod by_table;
+mod cached_chunks;
 mod cached_tree;
 pub mod chunk_cache;
 mod chunk_scan;

@@ -11,7 +11,7 @@
 use super::Mutex;
 use super::by_table::tables_of;
 use super::cached_tree::{CachedLeaf, CachedTree};
-use super::chunk_cache::ChunkCache;
+use super::chunk_cache::{CHUNKS_PART, ChunkCache};
 use super::leaf::LeafRead;
 use super::tree::LEAF_RECORDS;
 use dunlin_storage::{ObserverState, TableObserver};
@@ -321,13 +321,14 @@ impl TableObserver for TreeCache {
                 part(&bytes);
             }
         }
+        self.chunks.save(table, whole, part);
     }
 
     fn restore(&self, table: TableId, checkpoints: &[Vec<&[u8]>]) -> Result<(), DecodeError> {
         let (mut trees, mut folded) = (BTreeMap::new(), 0);
         for parts in checkpoints {
             let (mut previous, mut leaves) = (std::mem::take(&mut trees), 0);
-            for part in parts {
+            for part in parts.iter().filter(|part| !part.starts_with(&[CHUNKS_PART])) {
                 let mut reader = ByteReader::from_slice(part);
                 folded = reader.u8("number of foldings")?.min(FOLDED_MAX);
                 let tree = CachedTree::decode(&mut reader, |first| previous.remove(&first))?;
@@ -339,6 +340,7 @@ impl TableObserver for TreeCache {
                 trees.insert(tree.range.first, tree);
             }
         }
+        self.chunks.restore(table, checkpoints)?;
         let mut index = self.index.lock();
         // Otherwise trees that were folded would be rebuilt for having too many records per leaf.
         index.folded = index.folded.max(folded);

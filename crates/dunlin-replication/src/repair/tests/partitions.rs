@@ -89,7 +89,7 @@ fn few_differences_in_a_wide_partition_cost_few_reads_and_bytes() {
     assert!(read.iter().all(|read| *read < 1500) && bytes < 70_000, "{read:?} records, {bytes} bytes");
     assert_eq!(a.contents(), b.contents());
 
-    // As after a restart, the initiator has its leaves but no chunks: it notices the partition in the first list.
+    // An initiator that has its leaves but no chunks notices the partition in the first list.
     root(&a.reader);
     a.reader.trees.chunks().evict(TABLE, RANGE);
     write(&*b.store, 0, cell(19_000, 1, 7));
@@ -154,6 +154,27 @@ fn full_cache_has_larger_chunks_which_bundles_invalidate() {
     assert!(read < 2000, "{read} records");
     reader.trees.evict(TABLE, RANGE);
     assert_eq!(reader.trees.chunks().bytes(), 0);
+}
+
+#[test]
+fn checkpoints_save_only_the_changed_chunks_and_restore_no_outdated_one() {
+    let (node, mut file) = (replica(100, 2000), Vec::<Vec<Vec<u8>>>::new());
+    root(&node.reader);
+    let writes = [cell(900, 1, 6), cell(0, 1, 6), deletion(500..700, 6), cell(5000, 1, 6), cell(1500, 1, 6)];
+    for (round, member) in writes.into_iter().enumerate() {
+        write(&*node.store, 0, member);
+        let mut parts = Vec::new();
+        node.reader.trees.save(TABLE, round == 0, &mut |part| parts.push(part.to_vec()));
+        assert_eq!(parts.concat().len() > 1000, round == 0);
+        file.push(parts);
+        let restarted = RepairReader { trees: Arc::default(), ..node.reader.clone() };
+        let checkpoints: Vec<Vec<&[u8]>> =
+            file.iter().map(|parts| parts.iter().map(Vec::as_slice).collect()).collect();
+        restarted.trees.restore(TABLE, &checkpoints).unwrap();
+        assert_eq!(restarted.trees.chunks().bytes(), node.reader.trees.chunks().bytes());
+        let restored = root(&restarted);
+        assert_eq!((restored.0, restored), (true_root(&node), root(&node.reader)), "round {round}");
+    }
 }
 
 proptest! {
