@@ -15,6 +15,8 @@ use std::time::Duration;
 const WAIT: Duration = Duration::from_millis(100);
 /// Number of waits (sleeps of at least `WAIT`) at which a test is considered to be stuck.
 const WAITS_MAX: u64 = 1000;
+/// Number of polls after which [`run`] takes a future to be stuck.
+const YIELDS_MAX: u32 = 10_000;
 
 /// Test runtime whose sleeps complete immediately, and which can run a callback at the n-th wait (sleep of at
 /// least 100 ms).
@@ -75,14 +77,17 @@ impl Runtime for InstantRuntime {
     }
 }
 
-/// Runs a future that completes on its first poll.
+/// Runs a future that may yield, but waits for nothing.
 ///
 /// # Panics
 ///
-/// Panics if the future is pending.
+/// Panics if the future stays pending.
 pub fn run<T>(future: impl Future<Output = T>) -> T {
-    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(output) => output,
-        Poll::Pending => panic!("the future did not complete on its first poll"),
+    let mut future = pin!(future);
+    for _ in 0..YIELDS_MAX {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return output;
+        }
     }
+    panic!("the future is still pending after {YIELDS_MAX} polls")
 }

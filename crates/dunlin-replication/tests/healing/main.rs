@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // Test helper functions may unwrap too.
 
 mod cluster;
+mod partitions;
 
 use cluster::{RepairTestCluster, TABLE, address, host, run, schema, text_table, view};
 use dunlin_replication::message::{
