@@ -17,6 +17,7 @@ mod instructions;
 mod native;
 mod operations;
 mod overload;
+mod partitions;
 mod report;
 mod restart;
 mod scaling;
@@ -38,6 +39,7 @@ pub enum Benchmark {
     Scaling(scaling::ScalingBench),
     Cold(cold::ColdBench),
     Restart(restart::RestartBench),
+    Partitions(partitions::PartitionsBench),
     Overload(overload::OverloadBench),
     Failures(failures::FailuresBench),
     Away(away::AwayBench),
@@ -63,6 +65,7 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Scaling(bench) => bench.run(work),
         Benchmark::Cold(bench) => bench.run(work),
         Benchmark::Restart(bench) => bench.run(work),
+        Benchmark::Partitions(bench) => bench.run(work),
         Benchmark::Overload(bench) => bench.run(work),
         Benchmark::Failures(bench) => bench.run(work),
         Benchmark::Away(bench) => bench.run(work),

@@ -1,0 +1,131 @@
+//! Executes one prepared CQL statement many times at QUORUM, on Dunlin or Cassandra, for `cargo xtask bench
+//! partitions`. If the statement has a bind marker, it must be a `bigint`. Prints the measurements as JSON.
+
+use anyhow::{Context, Result, ensure};
+use clap::Parser;
+use scylla::client::session::Session;
+use scylla::client::session_builder::SessionBuilder;
+use scylla::response::PagingState;
+use scylla::statement::Consistency;
+use scylla::statement::batch::{Batch, BatchType};
+use scylla::statement::prepared::PreparedStatement;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
+
+/// Number of times that a batch is repeated, a second apart, while the cluster is overloaded.
+const RETRIES_MAX: u32 = 30;
+
+#[derive(Parser)]
+struct Args {
+    /// Address of one node; the driver discovers the others.
+    #[arg(long)]
+    host: String,
+    /// Number of requests in flight.
+    #[arg(long, default_value_t = 1)]
+    clients: usize,
+    /// Number of values of the bind marker: 0, STEP, 2 * STEP and so on.
+    #[arg(long, default_value_t = 1)]
+    values: u64,
+    /// Distance between two values.
+    #[arg(long, default_value_t = 1)]
+    step: u64,
+    /// Use scattered values for this long, instead of each value once.
+    #[arg(long)]
+    seconds: Option<u64>,
+    /// Number of statements in each unlogged batch.
+    #[arg(long, conflicts_with = "seconds")]
+    batch: Option<u64>,
+    /// Number of rows that each execution must return.
+    #[arg(long, default_value_t = 0)]
+    rows: usize,
+    statement: String,
+}
+
+struct StatementLoad {
+    args: Args,
+    session: Session,
+    statement: PreparedStatement,
+    started: Instant,
+    /// Number of executions that have been started.
+    executions: AtomicU64,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let args = Args::parse();
+    ensure!(args.values > 0 && args.batch != Some(0), "--values and --batch must be above 0");
+    let session = SessionBuilder::new().known_node(&args.host).build().await;
+    let session = session.with_context(|| format!("connecting to {}", args.host))?;
+    let mut statement = session.prepare(args.statement.as_str()).await?;
+    statement.set_consistency(Consistency::Quorum);
+    let load =
+        Arc::new(StatementLoad { args, session, statement, started: Instant::now(), executions: 0.into() });
+    let mut clients: JoinSet<_> = (0..load.args.clients).map(|_| Arc::clone(&load).client()).collect();
+    let mut latencies = Vec::new();
+    while let Some(ended) = clients.join_next().await {
+        latencies.extend(ended??);
+    }
+    let rate = latencies.len() as f64 / load.started.elapsed().as_secs_f64();
+    latencies.sort_unstable();
+    let median = latencies.get(latencies.len() / 2).context("no request was sent")?.as_secs_f64() * 1e3;
+    println!("{{\"operations_per_second\": {rate:.1}, \"p50_ms\": {median:.3}}}");
+    Ok(())
+}
+
+impl StatementLoad {
+    /// Sends requests one after another, and returns their latencies.
+    async fn client(self: Arc<Self>) -> Result<Vec<Duration>> {
+        let Args { values, seconds, batch, .. } = self.args;
+        let mut latencies = Vec::new();
+        loop {
+            let (number, sent) =
+                (self.executions.fetch_add(batch.unwrap_or(1), Ordering::Relaxed), Instant::now());
+            if seconds.map_or(number >= values, |seconds| self.started.elapsed().as_secs() >= seconds) {
+                return Ok(latencies);
+            }
+            // The process id keeps one run from reading only what the previous one has cached.
+            let scattered =
+                (number + (u64::from(std::process::id()) << 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
+            match (seconds, batch) {
+                (Some(_), _) => self.execute(scattered % values).await?,
+                (None, None) => self.execute(number).await?,
+                (None, Some(batch)) => self.execute_batch(number..values.min(number + batch)).await?,
+            }
+            latencies.push(sent.elapsed());
+        }
+    }
+
+    fn bound(&self, number: u64) -> Vec<i64> {
+        vec![(number * self.args.step).cast_signed(); self.statement.get_variable_col_specs().len()]
+    }
+
+    /// Executes the statement, and fetches all its pages.
+    async fn execute(&self, number: u64) -> Result<()> {
+        let (mut rows, mut page) = (0, ControlFlow::Continue(PagingState::start()));
+        while let ControlFlow::Continue(state) = page {
+            let (result, next) =
+                self.session.execute_single_page(&self.statement, self.bound(number), state).await?;
+            rows += result.into_rows_result().map_or(0, |result| result.rows_num());
+            page = next.into_paging_control_flow();
+        }
+        ensure!(rows == self.args.rows, "the statement returned {rows} rows instead of {}", self.args.rows);
+        Ok(())
+    }
+
+    async fn execute_batch(&self, numbers: Range<u64>) -> Result<()> {
+        let mut batch = Batch::new(BatchType::Unlogged);
+        batch.set_consistency(Consistency::Quorum);
+        numbers.clone().for_each(|_| batch.append_statement(self.statement.clone()));
+        let values: Vec<_> = numbers.map(|number| self.bound(number)).collect();
+        let mut retries = 0;
+        while let Err(error) = self.session.batch(&batch, &values).await {
+            ensure!(retries < RETRIES_MAX, error);
+            retries += 1;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        Ok(())
+    }
+}
