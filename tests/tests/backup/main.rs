@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real time and files")]
 
 mod object_storage;
+mod partitions;
 
 use dunlin_tests::binaries::binaries;
 use dunlin_tests::cluster::{LocalCluster, RawTextConnection, wait_until};

@@ -8,9 +8,10 @@ use crate::fs::{Fs, create_dirs};
 use crate::manifest::sstable_path;
 use crate::snapshot::SstFile;
 use crate::sstable::writer::SstWriter;
-use dunlin_types::codec::ByteReader;
+use dunlin_types::codec::{ByteReader, DecodeError};
+use dunlin_types::partition::RawBundle;
 use dunlin_types::schema::Compression;
-use dunlin_types::{TableId, Token};
+use dunlin_types::{Record, TableId, Token};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -37,31 +38,41 @@ impl<'a> ArchiveSorter<'a> {
         ArchiveSorter { fs, dir, buffered: BTreeMap::new(), bytes: 0, bytes_max, files: Vec::new() }
     }
 
-    /// Adds the chunk's records of the tables selected by `wanted`.
+    /// Adds the chunk's records of the tables selected by `wanted`. A bundle is split into its members.
     ///
     /// # Errors
     ///
     /// Fails if a record is corrupt or an SSTable cannot be written.
     pub fn add(&mut self, chunk: &ArchiveChunk, wanted: impl Fn(TableId) -> bool) -> Result<(), EngineError> {
-        let (mut records, mut scratch) = (ByteReader::from_slice(&chunk.records), Vec::new());
+        let corrupt = |e: DecodeError| EngineError::corrupt(SOURCE, e.offset as u64, e.what);
+        let mut records = ByteReader::from_slice(&chunk.records);
         while records.remaining() > 0 {
-            let (table, token, key, record) = read_record(&mut records)
-                .map_err(|e| EngineError::corrupt(SOURCE, e.offset as u64, e.what))?;
-            if !wanted(table) {
-                continue;
-            }
-            match self.buffered.entry(table).or_default().entry((token, key.to_vec())) {
-                Entry::Vacant(free) => {
-                    self.bytes += ENTRY_BYTES + key.len() + free.insert(record.to_vec()).len()
+            let (table, token, key, record) = read_record(&mut records).map_err(corrupt)?;
+            match record {
+                _ if !wanted(table) => {}
+                [Record::BUNDLE, ..] => {
+                    for (suffix, member) in RawBundle::parse(record).map_err(corrupt)?.members {
+                        self.buffer(table, (token, [key, suffix].concat()), member)?;
+                    }
                 }
-                Entry::Occupied(mut existing) => {
-                    let before = existing.get().len();
-                    merge_into(existing.get_mut(), record, &mut scratch, SOURCE)?;
-                    self.bytes += existing.get().len().saturating_sub(before);
-                }
+                _ => self.buffer(table, (token, key.to_vec()), record)?,
             }
         }
         if self.bytes >= self.bytes_max { self.spill() } else { Ok(()) }
+    }
+
+    fn buffer(&mut self, table: TableId, at: (Token, Vec<u8>), record: &[u8]) -> Result<(), EngineError> {
+        match self.buffered.entry(table).or_default().entry(at) {
+            Entry::Vacant(free) => {
+                self.bytes += ENTRY_BYTES + free.key().1.len() + free.insert(record.to_vec()).len()
+            }
+            Entry::Occupied(mut existing) => {
+                let before = existing.get().len();
+                merge_into(existing.get_mut(), record, &mut Vec::new(), SOURCE)?;
+                self.bytes += existing.get().len().saturating_sub(before);
+            }
+        }
+        Ok(())
     }
 
     /// Spills the remaining records and returns all SSTables that were written.

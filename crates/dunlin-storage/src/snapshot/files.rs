@@ -1,6 +1,7 @@
 //! Access to a snapshot's SSTables as standalone files, in the snapshot directory or in a backup.
 
 use super::SnapshotTable;
+use super::covered::CoveredRowFilter;
 use crate::checksum::u64_at;
 use crate::entry::{Cursor, MergingCursor};
 use crate::error::{EngineError, OpenError};
@@ -85,7 +86,7 @@ impl SstFile {
 pub type UnreadableSstRanges = Arc<Mutex<Vec<(String, TokenRange)>>>;
 
 /// Merges SSTables and calls `visitor` once per key with its merged canonical record, in (token, key) order
-/// starting at `from`.
+/// starting at `from`. What range tombstones cover is left out.
 ///
 /// All files are opened up front, so they may be deleted during the call. Memory use is proportional to the
 /// maximum number of SSTables that overlap at one token. If `lost` is given, corrupt data is skipped and
@@ -115,8 +116,12 @@ pub fn visit(
         Box::new(RunCursor { rest: run.into_iter(), from, open: None, lost: lost.cloned() })
     };
     let mut merge = MergingCursor::new(runs(sstables).into_iter().map(cursor).collect())?;
+    let mut filter = CoveredRowFilter::default();
     while merge.advance()? {
-        visitor(merge.token(), merge.key(), merge.record())?;
+        let remainder = filter.apply(merge.key(), merge.record());
+        if let Some(record) = remainder.map_err(|e| EngineError::corrupt("a snapshot", 0, e.what))? {
+            visitor(merge.token(), merge.key(), record)?;
+        }
     }
     Ok(())
 }

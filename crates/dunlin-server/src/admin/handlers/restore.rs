@@ -255,6 +255,9 @@ pub(super) fn convert_record(table: &TableDef, from: TableId, record: Record) ->
         }
         (record @ Record::Siblings(_), ConflictMode::Siblings)
         | (record @ Record::Latest(_), ConflictMode::LastWriteWins) => Ok(record),
+        (record @ Record::RangeTombstones(_), ConflictMode::LastWriteWins) if table.is_clustered() => {
+            Ok(record)
+        }
         (_, mode) => Err(format!(
             "the restored rows are incompatible with a table that has conflicts = '{}'",
             mode.name()
