@@ -1,0 +1,58 @@
+#!/usr/bin/env bash
+# Apache Cassandra 5.0.9 (Maven Central; needs Maven and Java 17) and cassandra-driver 3.30.1 (PyPI)
+#
+# Expected: `decimal` and `varint` have arbitrary precision, so converting a whole number to either keeps its value.
+# What happens: adding the decimal 0 to the bigint 9007199254740993 gives 9007199254740992, the nearest double. Casting
+#   the decimal 10000000000000000000 to varint gives -8446744073709551616, its low 64 bits. There is no error or warning.
+# Why it matters: applications choose these types to avoid exactly this. A compatible store must choose between
+#   Cassandra's result and the correct one, and a differential test must leave such expressions out.
+set -euo pipefail
+dir=$(mktemp -d)
+server=
+trap '[ -z "$server" ] || { kill -9 "$server"; wait "$server"; } 2>/dev/null || true; rm -rf "$dir"' EXIT
+cd "$dir"
+cat >pom.xml <<'XML'
+<project><modelVersion>4.0.0</modelVersion><groupId>local</groupId><artifactId>finding</artifactId><version>1</version>
+<dependencies><dependency><groupId>org.apache.cassandra</groupId><artifactId>cassandra-all</artifactId>
+<version>5.0.9</version></dependency></dependencies></project>
+XML
+{ mvn -q -B dependency:copy-dependencies -DoutputDirectory=jars &&
+  python3 -m pip install --quiet --disable-pip-version-check --no-deps --target lib cassandra-driver==3.30.1 \
+    geomet==1.1.0 click==8.5.1 Deprecated==1.3.1 wrapt==2.5.2; } >install.log 2>&1 \
+  || { cat install.log; echo "could not install the packages"; exit 2; }
+
+ip=127.77.$((RANDOM % 250)).1
+cat >cassandra.yaml <<YAML
+partitioner: Murmur3Partitioner
+endpoint_snitch: SimpleSnitch
+commitlog_sync: batch
+listen_address: $ip
+rpc_address: $ip
+seed_provider: [{class_name: org.apache.cassandra.locator.SimpleSeedProvider, parameters: [{seeds: $ip}]}]
+YAML
+echo '<configuration><root level="OFF"/></configuration>' >logback.xml
+java=$(compgen -G '/usr/lib/jvm/java-17-*/bin/java' | head -1) || java=java
+"$java" --add-opens=java.base/{java.{io,lang,lang.reflect,math,net,nio,util,util.concurrent,util.concurrent.atomic},jdk.internal.{misc,ref},sun.nio.ch}=ALL-UNNAMED \
+  -javaagent:"$(echo jars/jamm-*.jar)" -Xmx512m -XX:TieredStopAtLevel=1 -Dcassandra-foreground=yes -Dcassandra.storagedir="$dir" \
+  -Dcassandra.skip_wait_for_gossip_to_settle=0 -cp '.:jars/*' org.apache.cassandra.service.CassandraDaemon >server.log 2>&1 &
+server=$!
+deadline=$((SECONDS + 300))
+until (: <"/dev/tcp/$ip/9042") 2>/dev/null; do
+  kill -0 "$server" && ((SECONDS < deadline)) || { tail server.log; echo "Cassandra did not start"; exit 2; }
+  sleep 1
+done
+
+PYTHONPATH=lib python3 - "$ip" <<'PY'
+import sys
+
+from cassandra.cluster import Cluster
+
+items = ["(bigint) 9007199254740993 + (decimal) 0", "CAST((decimal) 10000000000000000000 AS varint)"]
+with Cluster([sys.argv[1]], protocol_version=4, connect_timeout=60, control_connection_timeout=60) as cluster:
+    session = cluster.connect()
+    results = [session.execute(f"SELECT {item} AS x FROM system.local", timeout=60).one().x for item in items]
+for item, result in zip(items, results):
+    print(f"{item} = {result}")
+if results != [9007199254740992, -8446744073709551616]:
+    sys.exit("CHANGED: expected 9007199254740992 and -8446744073709551616")
+PY
