@@ -1,28 +1,12 @@
-//! Cursors over canonically encoded entries, shared by memtables, SSTables and readers.
+//! Merging of canonically encoded entries, and of cursors over them.
 
 use crate::LogPosition;
+use crate::cursor::{ANY_TIME, Cursor, Direction};
 use crate::error::EngineError;
 use bytes::Bytes;
+use dunlin_types::codec::DecodeError;
 use dunlin_types::raw_record::{JoinResult, join};
-use dunlin_types::{Record, Token};
-
-/// Iterator over entries in (token, key) order that yields each key once and does not allocate per entry.
-pub(crate) trait Cursor: Send {
-    /// Moves to the next entry. Returns `false` at the end and on every later call.
-    fn advance(&mut self) -> Result<bool, EngineError>;
-    /// Returns the current entry's token. This and the other accessors may only be called after `advance`
-    /// returned `true`.
-    fn token(&self) -> Token;
-    /// Returns the current entry's key.
-    fn key(&self) -> &[u8];
-    /// Returns the current entry's record in canonical encoding.
-    fn record(&self) -> &[u8];
-    /// Returns the log position of the current entry's last synced write, or zero if the entry is in an
-    /// SSTable.
-    fn position(&self) -> LogPosition {
-        LogPosition(0)
-    }
-}
+use dunlin_types::{Hlc, Record, Token};
 
 /// Decodes a record whose checksum has been verified. If it is malformed anyway, the error names `file` and
 /// `offset`.
@@ -31,7 +15,12 @@ pub(crate) fn decode(record: &Bytes, file: &str, offset: u64) -> Result<Record, 
 }
 
 /// Name used in place of a file path in errors about a record that is being merged.
-const MERGE_SOURCE: &str = "a record being merged";
+pub(crate) const MERGE_SOURCE: &str = "a record being merged";
+
+/// Returns the error for a malformed record that may come from several files.
+pub(crate) fn corrupt_record(error: DecodeError) -> EngineError {
+    EngineError::corrupt(MERGE_SOURCE, error.offset as u64, error.what)
+}
 
 /// Merges the encoded record `other` into `target`, using `scratch` as a temporary buffer. Merging is
 /// commutative, so the order of calls does not matter.
@@ -53,8 +42,9 @@ pub(crate) fn merge_into(
 }
 
 /// Merging iterator: combines several cursors, merging entries with the same token and key into one.
-pub(crate) struct MergingCursor {
-    heads: Vec<MergeHead>,
+pub(crate) struct MergingCursor<C: ?Sized = dyn Cursor> {
+    heads: Vec<MergeHead<C>>,
+    direction: Direction,
     /// Index of the first input cursor positioned at the current key.
     first: usize,
     /// Merged record, if several input cursors are positioned at the current key.
@@ -65,8 +55,8 @@ pub(crate) struct MergingCursor {
     position: LogPosition,
 }
 
-struct MergeHead {
-    cursor: Box<dyn Cursor>,
+struct MergeHead<C: ?Sized> {
+    cursor: Box<C>,
     token: Token,
     /// Whether this cursor is positioned at the merge's current key.
     at_current: bool,
@@ -75,14 +65,24 @@ struct MergeHead {
 impl MergingCursor {
     /// Reads the first entry of every cursor.
     pub(crate) fn new(cursors: Vec<Box<dyn Cursor>>) -> Result<MergingCursor, EngineError> {
-        let mut heads = Vec::with_capacity(cursors.len());
+        MergingCursor::with_direction(cursors.into_iter(), Direction::Ascending)
+    }
+}
+
+impl<C: Cursor + ?Sized> MergingCursor<C> {
+    /// Like [`MergingCursor::new`], for cursors that all move in `direction`.
+    pub(crate) fn with_direction(
+        cursors: impl Iterator<Item = Box<C>>,
+        direction: Direction,
+    ) -> Result<MergingCursor<C>, EngineError> {
+        let mut heads = Vec::with_capacity(cursors.size_hint().0);
         for mut cursor in cursors {
             if cursor.advance()? {
                 heads.push(MergeHead { token: cursor.token(), cursor, at_current: false });
             }
         }
         let (merged, spare, scratch) = (None, Vec::new(), Vec::new());
-        Ok(MergingCursor { heads, first: 0, merged, spare, scratch, position: LogPosition(0) })
+        Ok(MergingCursor { heads, direction, first: 0, merged, spare, scratch, position: LogPosition(0) })
     }
 
     fn advance_current_heads(&mut self) -> Result<(), EngineError> {
@@ -117,21 +117,22 @@ impl MergingCursor {
     }
 }
 
-impl Cursor for MergingCursor {
+impl<C: Cursor + ?Sized> Cursor for MergingCursor<C> {
     fn advance(&mut self) -> Result<bool, EngineError> {
         if let Some(buffer) = self.merged.take() {
             self.spare = buffer;
         }
         self.advance_current_heads()?;
         let Some(least) = self.heads.iter().map(|h| h.token).min() else { return Ok(false) };
-        // Token collisions are rare, so compare tokens first and keys only when the tokens are equal.
+        // Keys are compared only where the tokens are equal.
         let mut first: Option<usize> = None;
         let mut several = false;
         for i in 0..self.heads.len() {
             if self.heads[i].token != least {
                 continue;
             }
-            let order = first.map(|f| self.heads[i].cursor.key().cmp(self.heads[f].cursor.key()));
+            let order =
+                first.map(|f| self.direction.compare(self.heads[i].cursor.key(), self.heads[f].cursor.key()));
             match order {
                 None => first = Some(i),
                 Some(std::cmp::Ordering::Less) => {
@@ -150,6 +151,17 @@ impl Cursor for MergingCursor {
             self.merge_current()?;
         }
         Ok(true)
+    }
+
+    fn skip(&mut self, to: &[u8], written_max: Hlc) {
+        let token = self.token();
+        for head in self.heads.iter_mut().filter(|head| head.token == token) {
+            // An input that is ahead holds an unread entry of unknown time.
+            head.at_current |= written_max == ANY_TIME && self.direction.precedes(head.cursor.key(), to);
+            if head.at_current {
+                head.cursor.skip(to, written_max);
+            }
+        }
     }
 
     fn token(&self) -> Token {

@@ -53,6 +53,7 @@ pub mod archive;
 mod checkpoint;
 mod checksum;
 mod compaction;
+mod cursor;
 mod document;
 pub mod engine;
 mod entry;
@@ -63,12 +64,14 @@ pub mod fs;
 pub mod fuzzing;
 mod log;
 mod manifest;
+mod members;
 mod memtable;
 #[cfg(test)]
 mod memtable_tests;
 mod observer;
 pub mod options;
 pub mod parallel;
+mod range_filter;
 mod read_mode;
 mod salvage;
 pub mod snapshot;
@@ -89,6 +92,7 @@ pub use options::{CompactionOptions, EngineOptions, Stopwatch, Strategy, TableOp
 pub use read_mode::ReadMode;
 pub use salvage::{DirectoryScrub, FileLoss, rebuild_catalog, scrub_directory};
 pub use snapshot::{EngineSnapshot, SnapshotTable};
+pub use sstable::PartitionSize;
 #[doc(hidden)]
 pub use sstable::probe;
 
@@ -123,6 +127,16 @@ pub struct FoundRecordBytes {
     pub visible_at: LogPosition,
 }
 
+/// Result of [`Engine::read`] or [`Engine::slice`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct EngineRead {
+    /// Canonical encoding of the record or bundle, if there is one.
+    pub record: Option<bytes::Bytes>,
+    /// Log position that must be durable before the result is returned; see [`FoundRecord::visible_at`]. That
+    /// also holds without a record, which a range tombstone may hide.
+    pub visible_at: LogPosition,
+}
+
 /// Digest and size of a token range, computed by [`Engine::digest`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RangeDigest {
@@ -141,6 +155,9 @@ pub struct EngineScanPage {
     pub entries: Vec<(Token, Key, RecordBytes)>,
     /// Log position that must be durable before the page is returned; see [`FoundRecord::visible_at`].
     pub visible_at: LogPosition,
-    /// Whether a limit truncated the page. If so, continue the scan after the last entry.
+    /// Whether a limit truncated the page. If so, continue the scan after `resume`, or else the last entry.
     pub more: bool,
+    /// Last position examined, if the page ended among rows that range tombstones cover. It may then have no
+    /// entries.
+    pub resume: Option<(Token, Key)>,
 }

@@ -1,8 +1,8 @@
 //! Tests of the memtable.
 
 use crate::LogPosition;
-use crate::entry::Cursor;
-use crate::memtable::{ChunkPool, Memtable, MemtableCursor, SeekPosition};
+use crate::cursor::{Cursor, SeekPosition};
+use crate::memtable::{ChunkPool, Memtable, MemtableCursor};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::{HostId, Micros, Record, RecordValue, Token};
 use proptest::prelude::*;
@@ -33,7 +33,7 @@ proptest! {
         prop_assert_eq!(memtable.entries(), expected.len() as u64);
         prop_assert_eq!(memtable.bytes(), grown);
         for expected_count in [1, 1000] {
-            let from = SeekPosition { token: Token(0), after: None };
+            let from = SeekPosition::start_of(Token(0));
             let mut cursor = MemtableCursor::new(memtable.clone(), from, Token(u64::MAX), expected_count);
             for ((token, key), (written, n)) in &expected {
                 prop_assert!(cursor.advance().unwrap());

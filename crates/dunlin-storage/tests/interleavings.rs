@@ -3,12 +3,18 @@
 #![allow(clippy::unwrap_used)] // Also allowed in helpers outside test functions.
 
 #[allow(dead_code, reason = "only the memtable uses it")]
+#[path = "../src/cursor.rs"]
+mod cursor;
+#[allow(dead_code, reason = "only the memtable uses it")]
 #[path = "../src/error.rs"]
 mod error;
 #[path = "../src/log/group.rs"]
 mod group;
 #[path = "../../dunlin-testkit/src/loom_sync.rs"]
 mod loom_sync;
+#[allow(dead_code, reason = "only the memtable uses it")]
+#[path = "../src/members.rs"]
+mod members;
 #[path = "interleavings/memtable_reads.rs"]
 mod memtable_reads;
 #[path = "interleavings/pins.rs"]
@@ -18,18 +24,6 @@ use dunlin_storage::LogPosition;
 use group::Group;
 use loom::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use loom::sync::{self, Arc, Mutex};
-
-/// The trait that the memtable's cursor implements, which the crate does not export.
-#[allow(dead_code, reason = "no test here uses a cursor")]
-mod entry {
-    pub trait Cursor {
-        fn advance(&mut self) -> Result<bool, crate::error::EngineError>;
-        fn token(&self) -> dunlin_types::Token;
-        fn key(&self) -> &[u8];
-        fn record(&self) -> &[u8];
-        fn position(&self) -> crate::LogPosition;
-    }
-}
 
 /// Minimal model of the commit log, as seen by group commit.
 #[derive(Default)]

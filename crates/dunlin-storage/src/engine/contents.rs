@@ -4,9 +4,9 @@ use super::Engine;
 use super::levels::SstLevels;
 use super::table::LsmState;
 use crate::ReadMode;
-use crate::entry::Cursor;
+use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
-use crate::memtable::{MemtableCursor, SeekPosition};
+use crate::memtable::MemtableCursor;
 use crate::sstable::{BlockReadMode, SsTable, SstCursor};
 use dunlin_types::{TableId, TokenRange};
 use std::sync::Arc;
@@ -64,7 +64,7 @@ impl TableContents {
 }
 
 fn start(range: TokenRange) -> SeekPosition {
-    SeekPosition { token: range.first, after: None }
+    SeekPosition::start_of(range.first)
 }
 
 /// Counts an error as an entry, so that unreadable data is never trusted to be absent.

@@ -5,20 +5,26 @@
 //! looks up each key in the table's other SSTables, so it can remove data shadowed by their tombstones
 //! without compacting them. Neither changes the merged value of a key, except as the purge rule allows.
 //!
+//! Before that, every job drops what the range tombstones in its inputs cover. A garbage collection also applies
+//! those in the other SSTables.
+//!
 //! At most one garbage collection runs per table: two could each drop an entry because the other's input has
 //! it.
 
 use super::job::{BackgroundJob, BackgroundJobKind};
+use super::partition_head::PartitionHead;
 use super::table::LsmState;
 use crate::compaction::CompactionReason;
 use crate::compaction::purge::PurgeRule;
-use crate::entry::merge_into;
+use crate::entry::{corrupt_record, merge_into};
 use crate::error::EngineError;
+use crate::members::split_member;
+use crate::range_filter::RangeFilter;
 use crate::read_mode::ReadMode;
-use crate::sstable::FilterHash;
+use crate::sstable::{FilterHash, SsTable};
 use bytes::Bytes;
-use dunlin_types::Token;
 use dunlin_types::raw_record::RecordView;
+use dunlin_types::{Record, Token};
 
 /// Compaction filter decision for one entry.
 #[derive(PartialEq, Eq, Debug)]
@@ -42,6 +48,13 @@ pub(super) struct EntryRef<'a> {
 }
 
 impl BackgroundJob {
+    /// Prepares `filter` for the next entry of the inputs.
+    pub(super) fn prepare_filter(&self, filter: &mut RangeFilter, token: Token, key: &[u8]) {
+        if matches!(self.kind, BackgroundJobKind::Compaction(CompactionReason::GarbageCollection)) {
+            load_range_tombstones(&self.table.peek_state(), filter, token, key);
+        }
+    }
+
     /// Decides whether this flush or compaction keeps, shortens or drops an entry of its inputs.
     pub(super) fn filter_entry(&self, entry: EntryRef<'_>) -> Result<FilterDecision, EngineError> {
         let rule = self.purge.as_deref();
@@ -50,11 +63,48 @@ impl BackgroundJob {
         {
             return collect(&self.table.state(), input.sequence(), rule, entry);
         }
-        if is_purgeable(rule, entry)? && !self.may_exist_elsewhere(entry.token, entry.key) {
+        if is_purgeable(rule, entry)? && !is_needed(&self.table.state(), |s| self.has_input(s), entry)? {
             return Ok(FilterDecision::Purged);
         }
         Ok(trim(rule, entry))
     }
+}
+
+/// Gives `filter` the range tombstones that any SSTable has for the partition of `key`, unless it has them.
+pub(super) fn load_range_tombstones(state: &LsmState, filter: &mut RangeFilter, token: Token, key: &[u8]) {
+    if let Some((prefix, _)) = split_member(key).filter(|(prefix, _)| *prefix != filter.prefix()) {
+        // If they cannot be read, the rows are kept.
+        let head = PartitionHead::in_sstables(state, token, prefix, ReadMode::Background);
+        *filter = head.unwrap_or_else(|_| PartitionHead::new(token, prefix)).filter();
+    }
+}
+
+/// Returns whether a dead record must be kept for data outside a job's inputs: another version of its key or,
+/// if it holds range tombstones, a row that is old enough to be covered.
+///
+/// Every write is in one of the memtables or SSTables of `state`, regardless of concurrent flushes.
+fn is_needed(
+    state: &LsmState,
+    is_input: impl Fn(u64) -> bool,
+    EntryRef { token, key, record }: EntryRef<'_>,
+) -> Result<bool, EngineError> {
+    let covers_until = match record.first() {
+        Some(&Record::RANGE_TOMBSTONES) => Some(view(record)?.written_max),
+        _ => None,
+    };
+    let in_memtables = state.with_memtable_entries(token, |all| {
+        all.iter()
+            .any(|entries| entries.get(key).is_some() || Some(*entries.written().start()) <= covers_until)
+    });
+    let (hash, mode) = (FilterHash::new(token), ReadMode::Background);
+    // The filter is by token, so it says little about one row of a partition.
+    let may_have_key =
+        |s: &SsTable| split_member(key).is_none() || s.get_with(token, key, mode, |_| ()) != Ok(None);
+    let mut others = state
+        .sstables
+        .covering(token)
+        .filter(|s| !is_input(s.sequence()) && s.may_contain(token, hash, mode));
+    Ok(in_memtables || others.any(|s| Some(s.statistics().written_min) <= covers_until || may_have_key(s)))
 }
 
 /// Decides whether a garbage collection (a rewrite of the single SSTable `sequence` without its dead data)
@@ -71,7 +121,11 @@ pub(super) fn collect(
     // Reads and scrub report corruption in other SSTables. It may hide any version of the key, so only trim.
     let Ok(others) = merge_other_copies(state, sequence, entry) else { return Ok(trim(rule, entry)) };
     let Some(others) = others else {
-        let purged = is_purgeable(rule, entry)? && !state.memtables_contain(entry.token, entry.key);
+        let purged = is_purgeable(rule, entry)?
+            && match entry.record.first() {
+                Some(&Record::RANGE_TOMBSTONES) => !is_needed(state, |s| s == sequence, entry)?,
+                _ => !state.memtables_contain(entry.token, entry.key),
+            };
         return Ok(if purged { FilterDecision::Purged } else { trim(rule, entry) });
     };
     let mut merged = others.clone();
@@ -79,6 +133,11 @@ pub(super) fn collect(
     // Merging this entry changes nothing, so the other SSTables already contain all of it.
     if merged == others {
         return Ok(FilterDecision::Shadowed(remaining_bytes(rule, EntryRef { record: &merged, ..entry })?));
+    }
+    // A concurrent compaction may purge a range tombstone that is older than all of this SSTable, so cells that
+    // it could cover must not be copied here.
+    if split_member(entry.key).is_some() && view(&merged)?.written_min < view(entry.record)?.written_min {
+        return Ok(trim(rule, entry));
     }
     let merged = rule.and_then(|rule| rule.trim(entry.token, &merged)).unwrap_or_else(|| merged.into());
     Ok(match trim(rule, entry) {
@@ -109,9 +168,11 @@ impl FilterDecision {
 
 fn is_purgeable(rule: Option<&PurgeRule>, entry: EntryRef<'_>) -> Result<bool, EngineError> {
     let Some(rule) = rule else { return Ok(false) };
-    let view = RecordView::parse(entry.record)
-        .map_err(|e| EngineError::corrupt("a record to be merged", e.offset as u64, e.what))?;
-    Ok(rule.allows(entry.token, &view))
+    Ok(rule.allows(entry.token, &view(entry.record)?))
+}
+
+fn view(record: &[u8]) -> Result<RecordView, EngineError> {
+    RecordView::parse(record).map_err(corrupt_record)
 }
 
 fn trim(rule: Option<&PurgeRule>, entry: EntryRef<'_>) -> FilterDecision {

@@ -12,8 +12,7 @@ use crate::fs::Fs;
 use crate::log::CommitLog;
 use crate::manifest;
 use crate::observer::TableObserver;
-use crate::read_mode::ReadMode;
-use crate::sstable::{FilterHash, SsTable, SstShared};
+use crate::sstable::{SsTable, SstShared};
 use dunlin_types::{Token, TokenRange, TokenRanges};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -106,19 +105,6 @@ impl BackgroundJob {
     /// Returns the error that made the job fail, if any.
     pub(crate) fn error(&self) -> Option<EngineError> {
         self.results.lock().error.clone()
-    }
-
-    /// Returns whether the key may exist outside the job's inputs, in which case its tombstone must be kept.
-    pub(super) fn may_exist_elsewhere(&self, token: Token, key: &[u8]) -> bool {
-        let hash = FilterHash::new(token);
-        // Use a single version: every write is in one of its memtables or SSTables, regardless of concurrent
-        // flushes.
-        let state = self.table.state();
-        state.memtables_contain(token, key)
-            || state
-                .sstables
-                .covering(token)
-                .any(|s| !self.has_input(s.sequence()) && s.may_contain(token, hash, ReadMode::Background))
     }
 
     /// Replaces the inputs with the outputs, or deletes the outputs if a part failed. Returns the number of

@@ -7,10 +7,12 @@ use super::garbage::{EntryRef, FilterDecision};
 use super::job::{BackgroundJob, BackgroundJobKind, JobContext, JobOutputFile, discard};
 use super::salvage_cursor::SalvageCursor;
 use super::table::LsmTable;
-use crate::entry::{Cursor, MergingCursor};
+use crate::cursor::{Cursor, Direction, SeekPosition};
+use crate::entry::MergingCursor;
 use crate::error::EngineError;
 use crate::manifest;
-use crate::memtable::{MemtableCursor, SeekPosition};
+use crate::memtable::MemtableCursor;
+use crate::range_filter::RangeFilter;
 use crate::sstable::writer::SstWriter;
 use crate::sstable::{BlockReadMode, SsTable, SstCursor};
 use dunlin_types::{Token, TokenRange};
@@ -25,7 +27,7 @@ pub(crate) struct JobPart {
     /// Token ranges left to read, in order.
     ranges: VecDeque<TokenRange>,
     level: u8,
-    cursor: Option<Box<dyn Cursor>>,
+    cursor: Option<(Box<dyn Cursor>, Box<RangeFilter>)>,
     writer: Option<SstWriter>,
     last: Option<Token>,
     outputs: Vec<JobOutputFile>,
@@ -73,16 +75,16 @@ impl JobPart {
             if self.job.cancelled.load(Ordering::Relaxed) {
                 return Err(EngineError::Interrupted);
             }
-            let Some(mut cursor) = self.cursor.take() else {
+            let Some((mut cursor, mut filter)) = self.cursor.take() else {
                 let Some(range) = self.ranges.pop_front() else {
                     self.finish_output(context)?;
                     return Ok((done, true));
                 };
-                self.cursor = Some(self.open(range)?);
+                self.cursor = Some((self.open(range)?, Box::default()));
                 continue;
             };
-            if self.run(context, &mut *cursor, &mut done)? {
-                self.cursor = Some(cursor);
+            if self.run(context, &mut *cursor, &mut filter, &mut done)? {
+                self.cursor = Some((cursor, filter));
             }
         }
         Ok((done, false))
@@ -94,6 +96,7 @@ impl JobPart {
         &mut self,
         context: &JobContext<'_>,
         cursor: &mut dyn Cursor,
+        filter: &mut RangeFilter,
         done: &mut u64,
     ) -> Result<bool, EngineError> {
         let start = *done;
@@ -103,6 +106,12 @@ impl JobPart {
                 return Ok(false);
             }
             let (token, key, record) = (cursor.token(), cursor.key(), cursor.record());
+            self.job.prepare_filter(filter, token, key);
+            let Some(record) = filter.apply(key, record)? else {
+                *done += (key.len() + record.len()) as u64;
+                filter.skip_covered(cursor, Direction::Ascending);
+                continue;
+            };
             let decision = self.job.filter_entry(EntryRef { token, key, record })?;
             let record = match &decision {
                 FilterDecision::Unchanged => record,
@@ -136,7 +145,7 @@ impl JobPart {
     }
 
     fn open(&self, range: TokenRange) -> Result<Box<dyn Cursor>, EngineError> {
-        let from = SeekPosition { token: range.first, after: None };
+        let from = SeekPosition::start_of(range.first);
         if let BackgroundJobKind::Flush(frozen) = &self.job.kind {
             return Ok(Box::new(MemtableCursor::new(frozen.memtable.clone(), from, range.last, usize::MAX)));
         }

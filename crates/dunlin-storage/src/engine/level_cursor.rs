@@ -1,12 +1,11 @@
 //! Cursor over one of the levels 1 and deeper. Their SSTables are disjoint, so only one is open at a time.
 
 use super::table::LsmState;
-use crate::entry::Cursor;
+use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
-use crate::memtable::SeekPosition;
 use crate::read_mode::ReadMode;
 use crate::sstable::{BlockReadMode, SstCursor};
-use dunlin_types::Token;
+use dunlin_types::{Hlc, Token};
 use std::sync::Arc;
 
 pub(crate) struct LevelCursor {
@@ -67,6 +66,12 @@ impl Cursor for LevelCursor {
                 BlockReadMode::Cached(self.mode),
             ));
             self.next += 1;
+        }
+    }
+
+    fn skip(&mut self, to: &[u8], written_max: Hlc) {
+        if let Some(open) = &mut self.open {
+            open.skip(to, written_max);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::job::{BackgroundJob, BackgroundJobKind};
 use crate::compaction::CompactionReason;
-use crate::entry::Cursor;
+use crate::cursor::Cursor;
 use crate::error::EngineError;
 use crate::sstable::SstCursor;
 use dunlin_types::Token;

@@ -9,14 +9,14 @@
 //! find no compaction, after which the caller waits.
 
 use super::Engine;
-use super::garbage::{EntryRef, collect, remaining_bytes};
+use super::garbage::{EntryRef, collect, load_range_tombstones, remaining_bytes};
 use super::job::BackgroundJobKind;
 use super::read::lookup;
 use super::table::LsmTable;
 use crate::compaction::{CompactionPlan, CompactionReason};
-use crate::entry::Cursor;
+use crate::cursor::Cursor;
 use crate::error::EngineError;
-use crate::memtable::SeekPosition;
+use crate::range_filter::RangeFilter;
 use crate::read_mode::ReadMode;
 use crate::sstable::{BlockReadMode, SsTable, SstCursor};
 use std::sync::Arc;
@@ -102,22 +102,29 @@ fn estimate(
 ) -> Result<GarbageEstimate, EngineError> {
     let (state, rule) = (table.state(), table.purge_rule());
     let (mut sum, mut blocks) = (GarbageEstimate::default(), 0);
+    let mut filter = RangeFilter::default();
     while blocks < BLOCKS_MAX && sum.bytes_read < BYTES_MAX {
-        let tokens = sstable.block_at((first_sample + blocks).wrapping_mul(GOLDEN_STEP))?;
-        let from = SeekPosition { token: tokens.first, after: None };
+        let (from, last) = sstable.block_at((first_sample + blocks).wrapping_mul(GOLDEN_STEP))?;
         let mut cursor =
-            SstCursor::new(sstable.clone(), from, tokens.last, BlockReadMode::Cached(ReadMode::Background));
+            SstCursor::new(sstable.clone(), from, last, BlockReadMode::Cached(ReadMode::Background));
         let (mut entries, mut bytes, mut kept, mut kept_after_flush) = (0, 0, 0, 0);
         while entries < ENTRIES_MAX && cursor.advance()? {
             let entry = EntryRef { token: cursor.token(), key: cursor.key(), record: cursor.record() };
             let size = entry.key.len() + entry.record.len();
+            load_range_tombstones(&state, &mut filter, entry.token, entry.key);
             let mut needed =
-                collect(&state, sstable.sequence(), rule.as_deref(), entry)?.bytes(entry).min(size);
+                match filter.apply(entry.key, entry.record)?.map(|record| EntryRef { record, ..entry }) {
+                    Some(left) => {
+                        collect(&state, sstable.sequence(), rule.as_deref(), left)?.bytes(left).min(size)
+                    }
+                    None => 0,
+                };
             kept += needed;
-            if state.memtables_contain(entry.token, entry.key)
-                && let Some((record, _)) = lookup(&state, entry.token, entry.key, ReadMode::Background)?
-            {
-                needed = needed.min(remaining_bytes(rule.as_deref(), EntryRef { record: &record, ..entry })?);
+            if state.with_memtable_entries(entry.token, |all| !all.is_empty()) {
+                needed = needed.min(match lookup(&state, entry.token, entry.key, ReadMode::Background)?.0 {
+                    Some(record) => remaining_bytes(rule.as_deref(), EntryRef { record: &record, ..entry })?,
+                    None => 0,
+                });
             }
             kept_after_flush += needed;
             bytes += size;

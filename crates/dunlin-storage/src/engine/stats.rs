@@ -7,8 +7,9 @@ use crate::LogPosition;
 use crate::error::EngineError;
 use crate::log::LogStatistics;
 use crate::read_mode::ReadMode;
-use crate::sstable::FilterHash;
+use crate::sstable::{FilterHash, PartitionSize};
 use dunlin_types::{Hlc, TableId, Token};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -158,6 +159,34 @@ impl Engine {
             .covering(token)
             .filter(|s| s.may_contain(token, hash, ReadMode::Background))
             .count())
+    }
+
+    /// Returns up to `limit` of the largest partitions in a table's SSTables, largest first.
+    ///
+    /// The sizes are lower bounds: each SSTable contributes its 16 largest partitions of more than one record,
+    /// and nothing if its index cannot be read in `mode`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table does not exist.
+    pub fn largest_partitions(
+        &self,
+        table: TableId,
+        limit: usize,
+        mode: ReadMode,
+    ) -> Result<Vec<PartitionSize>, EngineError> {
+        let (state, mut sums) = (self.table(table)?.state(), BTreeMap::new());
+        for part in state.sstables.iter().flat_map(|(_, s)| s.largest_partitions(mode).unwrap_or_default()) {
+            let add = |sum: &mut PartitionSize| {
+                sum.records = sum.records.saturating_add(part.records);
+                sum.bytes = sum.bytes.saturating_add(part.bytes);
+            };
+            sums.entry(&part.key).and_modify(add).or_insert_with(|| part.clone());
+        }
+        let mut largest: Vec<_> = sums.into_values().collect();
+        largest.sort_by_key(|partition| std::cmp::Reverse(partition.bytes));
+        largest.truncate(limit);
+        Ok(largest)
     }
 
     /// Returns the table and path, relative to the data directory, of each SSTable with a block that failed

@@ -10,7 +10,7 @@ use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, OpenMode};
 use crate::log::CommitLog;
 use crate::manifest::{self, Manifest, TableCatalogEntry};
-use crate::memtable::{ChunkPool, Memtable};
+use crate::memtable::{ChunkPool, Memtable, TokenEntries};
 use crate::observer::{ObserverState, TableObserver};
 use crate::options::{CompactionOptions, Strategy, TableOptions};
 use crate::sstable::{SsTable, SstShared};
@@ -19,6 +19,7 @@ use dunlin_types::schema::Compression;
 use dunlin_types::striped::Padded;
 use dunlin_types::{Micros, TableId, Token, TokenRange};
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -50,8 +51,24 @@ pub(crate) struct LsmState {
 impl LsmState {
     /// Returns whether any memtable holds a version of a key.
     pub(crate) fn memtables_contain(&self, token: Token, key: &[u8]) -> bool {
-        let mut memtables = std::iter::once(&self.active).chain(self.frozen.iter().map(|f| &f.memtable));
-        memtables.any(|m| m.get(token, key, |_, _| ()).is_some())
+        self.memtables().any(|m| m.get(token, key, |_, _| ()).is_some())
+    }
+
+    /// Returns the memtables, newest first.
+    pub(crate) fn memtables(&self) -> impl Iterator<Item = &Arc<Memtable>> {
+        std::iter::once(&self.active).chain(self.frozen.iter().rev().map(|f| &f.memtable))
+    }
+
+    /// Calls `read` with a token's entries in each memtable that has any. Writers wait meanwhile, so `read` must
+    /// not read a file.
+    pub(crate) fn with_memtable_entries<R>(
+        &self,
+        token: Token,
+        read: impl FnOnce(&[TokenEntries<'_>]) -> R,
+    ) -> R {
+        let shards: SmallVec<[_; 4]> = self.memtables().filter_map(|memtable| memtable.lock(token)).collect();
+        let entries: SmallVec<[_; 4]> = shards.iter().filter_map(|shard| shard.entries(token)).collect();
+        read(&entries)
     }
 }
 

@@ -14,7 +14,7 @@ use dunlin_types::{KeyAddress, KeyRef, Record, TableId, Token};
 /// Mutexes selected by token, shared by all tables.
 pub(crate) struct TokenLocks(Box<[Mutex<PinnedRecords>]>);
 
-/// The pinned records of the tokens that share a mutex; normally none.
+/// The pinned records of the tokens that share a mutex, sorted by address; normally none.
 #[derive(Default)]
 pub(crate) struct PinnedRecords(Vec<PinnedRecord>);
 
@@ -48,19 +48,22 @@ impl TokenLocks {
     /// Starts to collect the writes of a key, until [`TokenLocks::unpin`] has been called as often.
     pub(crate) fn pin(&self, at: KeyRef<'_>) {
         let mut all = self.lock(at.token);
-        if let Some(pinned) = all.find(at) {
-            pinned.pins += 1;
-            return;
+        match all.search(at) {
+            Ok(found) => all.0[found].pins += 1,
+            Err(place) => {
+                let at = KeyAddress { table: at.table, token: at.token, key: at.key.into() };
+                all.0.insert(place, PinnedRecord { at, pins: 1, record: None, is_loaded: false, unloads: 0 });
+            }
         }
-        let at = KeyAddress { table: at.table, token: at.token, key: at.key.into() };
-        all.0.push(PinnedRecord { at, pins: 1, record: None, is_loaded: false, unloads: 0 });
     }
 
     pub(crate) fn unpin(&self, at: KeyRef<'_>) {
-        self.lock(at.token).0.retain_mut(|pinned| {
-            pinned.pins -= usize::from(pinned.is_at(at));
-            pinned.pins > 0
-        });
+        let mut all = self.lock(at.token);
+        let Ok(found) = all.search(at) else { return };
+        all.0[found].pins -= 1;
+        if all.0[found].pins == 0 {
+            all.0.remove(found);
+        }
     }
 
     /// Completes a pinned record with the result of `read`, which runs without the mutex, and only if the
@@ -96,22 +99,23 @@ impl TokenLocks {
 }
 
 impl PinnedRecords {
+    fn search(&self, at: KeyRef<'_>) -> Result<usize, usize> {
+        self.0.binary_search_by_key(&(at.table, at.token, at.key), |p| (p.at.table, p.at.token, &*p.at.key))
+    }
+
     /// Returns the pinned record of a key, loaded or not.
     pub(crate) fn find(&mut self, at: KeyRef<'_>) -> Option<&mut PinnedRecord> {
-        self.0.iter_mut().find(|pinned| pinned.is_at(at))
+        self.search(at).ok().map(|found| &mut self.0[found])
     }
 
     /// Returns the current record of a key if it is pinned and loaded.
     pub(crate) fn loaded(&self, at: KeyRef<'_>) -> Option<&Option<Record>> {
-        self.0.iter().find(|pinned| pinned.is_loaded && pinned.is_at(at)).map(|pinned| &pinned.record)
+        let pinned = &self.0[self.search(at).ok()?];
+        pinned.is_loaded.then_some(&pinned.record)
     }
 }
 
 impl PinnedRecord {
-    fn is_at(&self, at: KeyRef<'_>) -> bool {
-        KeyRef::new(self.at.table, self.at.token, &*self.at.key) == at
-    }
-
     /// Merges a version of the record, such as a write that was just applied to the memtable.
     pub(crate) fn merge(&mut self, record: Record) {
         match &mut self.record {

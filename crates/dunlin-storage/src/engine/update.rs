@@ -20,7 +20,8 @@ pub struct LockedToken<'a> {
     pinned: MutexGuard<'a, PinnedRecords>,
 }
 
-/// Keeps the record of a key in memory and up to date, from [`Engine::load`] until it is dropped.
+/// Keeps the record of a key in memory and up to date, from [`Engine::load`] until it is dropped. Range
+/// tombstones are applied only when it is loaded: pins serve tables with siblings, which have none.
 pub struct RecordPin {
     locks: Arc<TokenLocks>,
     at: KeyAddress<Box<[u8]>>,
@@ -131,7 +132,7 @@ impl Engine {
     fn current(&self, at: KeyRef<'_>, mode: ReadMode) -> Result<Option<Record>, EngineError> {
         let tables = self.tables.load();
         let table = tables.get(&at.table).ok_or(EngineError::UnknownTable(at.table))?;
-        let found = lookup(&table.peek_state(), at.token, at.key, mode)?;
-        found.map(|(record, _)| decode(&record, "the record being updated", 0)).transpose()
+        let (found, _) = lookup(&table.peek_state(), at.token, at.key, mode)?;
+        found.map(|record| decode(&record, "the record being updated", 0)).transpose()
     }
 }

@@ -6,13 +6,15 @@ use super::token_locks::PinnedRecords;
 use crate::LogPosition;
 use crate::entry::decode;
 use crate::error::EngineError;
+use crate::members::{check_key, for_each_stored};
 use bytes::Bytes;
-use dunlin_types::limits::KEY_BYTES_MAX;
 use dunlin_types::{Durability, KeyRef, Record};
 use std::sync::atomic::Ordering;
 
 impl Engine {
     /// Merges a record into the stored one and returns the write's log position. Never waits for the disk.
+    ///
+    /// A bundle, whose key is its partition's prefix, is one log record, and a slice sees all its members or none.
     ///
     /// The write is durable once [`Engine::durable`] reaches that position, and has been passed to the OS
     /// once [`Engine::written`] does. `durability` states which of the two the caller waits for; readers only
@@ -80,10 +82,22 @@ impl Engine {
         let tables = self.tables.load();
         let table = tables.get(&at.table).ok_or(EngineError::UnknownTable(at.table))?;
         self.admit(table)?;
-        let Some(pinned) = pinned.find(at) else { return self.put(table, at, record, durability) };
-        // Decoded first, because nothing may fail after the write.
-        let decoded = decode(&Bytes::copy_from_slice(record), "the record being written", 0)?;
-        self.put(table, at, record, durability).inspect(|_| pinned.merge(decoded))
+        // Checked and decoded first, because nothing may fail after the write.
+        let mut for_pins = Vec::new();
+        for_each_stored(at.key, record, |key, record| {
+            if pinned.find(KeyRef { key, ..at }).is_some() {
+                let decoded = decode(&Bytes::copy_from_slice(record), "the record being written", 0)?;
+                for_pins.push((key.to_vec(), decoded));
+            }
+            check_key(key, record)
+        })?;
+        let position = self.put(table, at, record, durability)?;
+        for (key, decoded) in for_pins {
+            if let Some(pinned) = pinned.find(KeyRef { key: &key, ..at }) {
+                pinned.merge(decoded);
+            }
+        }
+        Ok(position)
     }
 
     /// Rejects a write, before anything is applied, while flushes or compactions are too far behind.
@@ -108,9 +122,6 @@ impl Engine {
         record: &[u8],
         durability: Durability,
     ) -> Result<LogPosition, EngineError> {
-        if key.is_empty() || key.len() > KEY_BYTES_MAX {
-            return Err(EngineError::Malformed { what: "key length must be 1 to 65535 bytes", offset: 0 });
-        }
         // The append happens inside `write`, so that the memtable cannot be frozen between the append and the
         // insert.
         table.write(|memtable| {

@@ -1,8 +1,11 @@
 //! Lookup of a key's latest write timestamp, by which a `last_write_wins` write learns that it is superseded.
 
 use super::Engine;
-use super::read::MEMTABLE;
+use super::merged_record::MEMTABLE;
+use super::partition_head::PartitionHead;
 use crate::error::EngineError;
+use crate::members::{is_prefix, split_member};
+use crate::memtable::TokenEntries;
 use crate::read_mode::ReadMode;
 use crate::sstable::{FilterHash, SsTable};
 use dunlin_types::raw_record::RecordView;
@@ -21,7 +24,8 @@ pub struct WriteTimeLookup {
 
 impl Engine {
     /// Begins to look up whether a key has a write, durable or not, with a timestamp at or after `since`.
-    /// Never waits for the disk.
+    /// Never waits for the disk. For a row, the range tombstones over it count as writes. For the prefix of a
+    /// partition, all writes of its token count.
     ///
     /// # Errors
     ///
@@ -34,9 +38,10 @@ impl Engine {
         let tables = self.tables.load();
         let state = tables.get(&table).ok_or(EngineError::UnknownTable(table))?.peek_state();
         let mut in_memtables = None;
-        for memtable in std::iter::once(&state.active).chain(state.frozen.iter().map(|f| &f.memtable)) {
-            let found = memtable.get(token, key, |record, _| written_max(record, MEMTABLE));
-            in_memtables = in_memtables.max(found.transpose()?);
+        for shard in state.memtables().filter_map(|memtable| memtable.lock(token)) {
+            if let Some(entries) = shard.entries(token).filter(|entries| *entries.written().end() >= since) {
+                in_memtables = in_memtables.max(latest_in_memtable(&entries, token, key)?);
+            }
         }
         let sstables = state.sstables.covering(token).filter(|s| s.statistics().written_max >= since);
         Ok(WriteTimeLookup { token, since, in_memtables, sstables: sstables.cloned().collect() })
@@ -55,11 +60,46 @@ impl WriteTimeLookup {
     pub fn finish(&self, key: &[u8], mode: ReadMode) -> Result<Option<Hlc>, EngineError> {
         let (token, mut latest) = (self.token, self.in_memtables);
         for sstable in self.sstables.iter().filter(|s| s.may_contain(token, FilterHash::new(token), mode)) {
-            let found = sstable.get_with(token, key, mode, |record| written_max(record, sstable.path()))?;
-            latest = latest.max(found.transpose()?);
+            latest = latest.max(latest_in_sstable(sstable, token, key, mode)?);
         }
         Ok(latest.filter(|latest| *latest >= self.since))
     }
+}
+
+fn latest_in_memtable(
+    entries: &TokenEntries<'_>,
+    token: Token,
+    key: &[u8],
+) -> Result<Option<Hlc>, EngineError> {
+    if is_prefix(key) {
+        return Ok(Some(*entries.written().end()));
+    }
+    let written = entries.get(key).map(|(record, _)| written_max(record, MEMTABLE)).transpose()?;
+    Ok(written.max(deleted_at(token, key, |head| head.add_memtable(entries))?))
+}
+
+fn latest_in_sstable(
+    sstable: &Arc<SsTable>,
+    token: Token,
+    key: &[u8],
+    mode: ReadMode,
+) -> Result<Option<Hlc>, EngineError> {
+    if is_prefix(key) {
+        return sstable.written_max(token, mode);
+    }
+    let written = sstable.get_with(token, key, mode, |record| written_max(record, sstable.path()))?;
+    Ok(written.transpose()?.max(deleted_at(token, key, |head| head.add_sstable(sstable, mode))?))
+}
+
+/// Returns the time of the latest range tombstone over a key in the source that `add` reads.
+fn deleted_at(
+    token: Token,
+    key: &[u8],
+    add: impl FnOnce(&mut PartitionHead<'_>) -> Result<(), EngineError>,
+) -> Result<Option<Hlc>, EngineError> {
+    let Some((prefix, suffix)) = split_member(key) else { return Ok(None) };
+    let mut head = PartitionHead::new(token, prefix);
+    add(&mut head).map(|()| head.deleted_at(suffix))
 }
 
 fn written_max(record: &[u8], file: &str) -> Result<Hlc, EngineError> {

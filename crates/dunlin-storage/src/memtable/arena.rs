@@ -23,9 +23,6 @@ const CHUNKS_MAX: usize = (1 << (u32::BITS - CHUNK_SHIFT)) - 1;
 pub(super) struct ArenaAddress(u32);
 
 impl ArenaAddress {
-    /// Null address.
-    pub(super) const NONE: ArenaAddress = ArenaAddress(u32::MAX);
-
     fn chunk(self) -> usize {
         (self.0 >> CHUNK_SHIFT) as usize
     }
@@ -39,23 +36,20 @@ impl ArenaAddress {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ArenaEntryHeader {
     pub(super) position: LogPosition,
-    /// Entry with the same token and the next larger key, or [`ArenaAddress::NONE`].
-    pub(super) next: ArenaAddress,
     pub(super) record_bytes: u32,
     /// Maximum record size that fits without relocating the entry; at least `record_bytes`.
     pub(super) capacity: u32,
     pub(super) key_bytes: u16,
 }
 
-const HEADER_BYTES: usize = 24;
+const HEADER_BYTES: usize = 18;
 
 impl ArenaEntryHeader {
     fn write(&self, out: &mut [u8]) {
         out[..8].copy_from_slice(&self.position.0.to_le_bytes());
-        out[8..12].copy_from_slice(&self.next.0.to_le_bytes());
-        out[12..16].copy_from_slice(&self.record_bytes.to_le_bytes());
-        out[16..20].copy_from_slice(&self.capacity.to_le_bytes());
-        out[20..22].copy_from_slice(&self.key_bytes.to_le_bytes());
+        out[8..12].copy_from_slice(&self.record_bytes.to_le_bytes());
+        out[12..16].copy_from_slice(&self.capacity.to_le_bytes());
+        out[16..18].copy_from_slice(&self.key_bytes.to_le_bytes());
     }
 
     fn read(bytes: &[u8; HEADER_BYTES]) -> ArenaEntryHeader {
@@ -63,10 +57,9 @@ impl ArenaEntryHeader {
             |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         ArenaEntryHeader {
             position: LogPosition(u64::from(read_u32(0)) | u64::from(read_u32(4)) << 32),
-            next: ArenaAddress(read_u32(8)),
-            record_bytes: read_u32(12),
-            capacity: read_u32(16),
-            key_bytes: u16::from_le_bytes([bytes[20], bytes[21]]),
+            record_bytes: read_u32(8),
+            capacity: read_u32(12),
+            key_bytes: u16::from_le_bytes([bytes[16], bytes[17]]),
         }
     }
 }
@@ -122,7 +115,6 @@ impl Arena {
         &mut self,
         pool: &ChunkPool,
         position: LogPosition,
-        next: ArenaAddress,
         key: &[u8],
         record: &[u8],
         spare: usize,
@@ -153,7 +145,6 @@ impl Arena {
         let record_capacity = (length + spare - HEADER_BYTES - key.len()) as u32;
         let header = ArenaEntryHeader {
             position,
-            next,
             record_bytes: record.len() as u32,
             capacity: record_capacity,
             key_bytes: key.len() as u16,
@@ -187,8 +178,8 @@ impl Arena {
         header.write(&mut self.chunks[at.chunk()][at.offset()..]);
     }
 
-    pub(super) fn key(&self, at: ArenaAddress, header: &ArenaEntryHeader) -> &[u8] {
-        &self.chunks[at.chunk()][at.offset() + HEADER_BYTES..][..header.key_bytes as usize]
+    pub(super) fn key(&self, at: ArenaAddress) -> &[u8] {
+        &self.chunks[at.chunk()][at.offset() + HEADER_BYTES..][..self.header(at).key_bytes as usize]
     }
 
     pub(super) fn record(&self, at: ArenaAddress, header: &ArenaEntryHeader) -> &[u8] {

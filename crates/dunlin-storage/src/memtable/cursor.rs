@@ -1,53 +1,31 @@
 //! Ordered memtable cursor. It copies entries in batches, so that writers are never blocked for long.
 
-use super::arena::ArenaAddress;
+use super::batch::EntryBatch;
 use super::{Memtable, shard_of};
 use crate::LogPosition;
-use crate::entry::Cursor;
+use crate::cursor::{Cursor, Direction, SeekPosition};
 use crate::error::EngineError;
-use bytes::Bytes;
-use dunlin_types::Token;
+use dunlin_types::{Hlc, Token};
 use std::sync::Arc;
 
-/// Maximum number of entries copied per batch. `BATCH_BYTES` also limits a batch.
+/// Number of entries from which a batch takes no further token. `BATCH_BYTES` also limits a batch.
 const BATCH: usize = 256;
 const BATCH_BYTES: usize = 256 << 10;
-
-/// Start position of a cursor: a token, and optionally a key of that token to start strictly after.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct SeekPosition {
-    pub(crate) token: Token,
-    pub(crate) after: Option<Bytes>,
-}
-
-impl SeekPosition {
-    /// Returns whether an entry precedes the start position. `token` must not be lower than the position's
-    /// token.
-    pub(crate) fn excludes(&self, token: Token, key: &[u8]) -> bool {
-        token == self.token && self.after.as_ref().is_some_and(|after| key <= &after[..])
-    }
-}
-
-/// Entry of a copied batch: its key is at `from..record` of the batch buffer and its record at `record..end`.
-struct CopiedMemtableEntry {
-    token: Token,
-    position: LogPosition,
-    from: usize,
-    record: usize,
-    end: usize,
-}
+/// Maximum number of one token's entries in a batch. This and `TOKEN_BYTES` suffice for a page of a scan, which
+/// thus gets a partition's rows from one copy.
+const TOKEN_ENTRIES: usize = 1024;
+const TOKEN_BYTES: usize = 1 << 20;
 
 /// Cursor over a memtable. With concurrent writes, each entry is seen as it was when its batch was copied.
 pub(crate) struct MemtableCursor {
     memtable: Arc<Memtable>,
-    from: SeekPosition,
+    /// Start of the next batch; `None` if there is none.
+    from: Option<SeekPosition>,
     last: Token,
-    limit: usize,
-    data: Vec<u8>,
-    batch: Vec<CopiedMemtableEntry>,
-    /// Index in the batch of the entry after the current one.
-    next: usize,
-    ended: bool,
+    expected: usize,
+    batch: EntryBatch,
+    /// Arguments of the last [`Cursor::skip`], which takes effect with the next batch.
+    skipped: Option<(SeekPosition, Hlc)>,
 }
 
 impl MemtableCursor {
@@ -59,81 +37,65 @@ impl MemtableCursor {
         last: Token,
         expected: usize,
     ) -> MemtableCursor {
-        let ended = last < from.token || memtable.is_empty();
-        let limit = expected.clamp(1, BATCH);
-        MemtableCursor { memtable, from, last, limit, data: Vec::new(), batch: Vec::new(), next: 0, ended }
+        let from = Some(from).filter(|from| from.token <= last && !memtable.is_empty());
+        let expected = expected.clamp(1, TOKEN_ENTRIES);
+        MemtableCursor { memtable, from, last, expected, batch: EntryBatch::default(), skipped: None }
     }
 
-    fn fill(&mut self) {
-        if let Some(entry) = self.batch.last() {
-            self.from.token = entry.token;
-            self.from.after = Some(Bytes::copy_from_slice(&self.data[entry.from..entry.record]));
-        }
-        self.data.clear();
+    /// Copies the batch that starts at `from`, and returns the start of the next.
+    fn fill(&mut self, from: &SeekPosition) -> Option<SeekPosition> {
         self.batch.clear();
-        self.next = 0;
-        for index in shard_of(self.from.token)..=shard_of(self.last) {
+        for index in shard_of(from.token)..=shard_of(self.last) {
             let shard = self.memtable.shards[index].read();
-            for (&token, &first) in shard.tree.range(self.from.token.0..=self.last.0) {
-                let token = Token(token);
-                let mut at = first;
-                while at != ArenaAddress::NONE {
-                    let header = shard.arena.header(at);
-                    let key = shard.arena.key(at, &header);
-                    if !self.from.excludes(token, key) {
-                        if self.batch.len() >= self.limit || self.data.len() >= BATCH_BYTES {
-                            return;
-                        }
-                        let from = self.data.len();
-                        self.data.extend_from_slice(key);
-                        let record = self.data.len();
-                        self.data.extend_from_slice(shard.arena.record(at, &header));
-                        let end = self.data.len();
-                        self.batch.push(CopiedMemtableEntry {
-                            token,
-                            position: header.position,
-                            from,
-                            record,
-                            end,
-                        });
+            for entries in shard.range(from.token, self.last) {
+                let (token, (count_before, bytes_before)) = (entries.token, self.batch.size());
+                if count_before >= self.expected.min(BATCH) || bytes_before >= BATCH_BYTES {
+                    return Some(SeekPosition::start_of(token));
+                }
+                let start = if token == from.token { &from.key[..] } else { &[] };
+                let mut cursor = entries.cursor(start, Direction::Ascending);
+                if let Some((to, written_max)) = self.skipped.take_if(|(to, _)| to.token == token) {
+                    cursor.skip(&to.key, written_max);
+                }
+                while cursor.step() {
+                    let (count, bytes) = self.batch.size();
+                    if count - count_before >= self.expected || bytes - bytes_before > TOKEN_BYTES {
+                        return Some(SeekPosition::at(token, cursor.key()));
                     }
-                    at = header.next;
+                    self.batch.push(token, cursor.key(), cursor.record(), cursor.position());
                 }
             }
         }
-    }
-
-    fn current(&self) -> &CopiedMemtableEntry {
-        &self.batch[self.next - 1]
+        None
     }
 }
 
 impl Cursor for MemtableCursor {
     fn advance(&mut self) -> Result<bool, EngineError> {
-        if self.next == self.batch.len() && !self.ended {
-            self.fill();
-            self.ended = self.batch.is_empty();
+        if self.batch.advance()? {
+            return Ok(true);
         }
-        let more = self.next < self.batch.len();
-        self.next += usize::from(more);
-        Ok(more)
+        self.from = self.from.take().and_then(|from| self.fill(&from));
+        self.batch.advance()
+    }
+
+    fn skip(&mut self, to: &[u8], written_max: Hlc) {
+        self.skipped = Some((SeekPosition::at(self.token(), to), written_max));
     }
 
     fn token(&self) -> Token {
-        self.current().token
+        self.batch.token()
     }
 
     fn key(&self) -> &[u8] {
-        let entry = self.current();
-        &self.data[entry.from..entry.record]
+        self.batch.key()
     }
 
     fn record(&self) -> &[u8] {
-        let entry = self.current();
-        &self.data[entry.record..entry.end]
+        self.batch.record()
     }
 
     fn position(&self) -> LogPosition {
-        self.current().position
+        self.batch.position()
     }
 }

@@ -3,11 +3,11 @@
 use super::SnapshotTable;
 use super::covered::CoveredRowFilter;
 use crate::checksum::u64_at;
-use crate::entry::{Cursor, MergingCursor};
+use crate::cursor::{Cursor, SeekPosition};
+use crate::entry::MergingCursor;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, OpenMode, read_exact_at};
 use crate::manifest;
-use crate::memtable::SeekPosition;
 use crate::sstable::verify::SstVerifier;
 use crate::sstable::{BlockReadMode, FOOTER_BYTES, SsTable, SstCursor, SstShared};
 use dunlin_types::{TableId, Token, TokenRange};
@@ -169,7 +169,7 @@ impl Cursor for RunCursor {
                 self.open = None;
             }
             let Some(sstable) = self.rest.next() else { return Ok(false) };
-            let place = SeekPosition { token: self.from, after: None };
+            let place = SeekPosition::start_of(self.from);
             let cursor = SstCursor::new(sstable, place, Token(u64::MAX), BlockReadMode::Streamed);
             self.open = Some(if self.lost.is_some() { cursor.skip_corruption() } else { cursor });
         }

@@ -3,8 +3,8 @@
 //! A slot is one integer with the token in the high bits and the entry offset in the low bits, so the search
 //! and the offset lookup share a cache line. Tokens are stored as deltas from the block's first token.
 //! Adjacent tokens share their top bits, so delta and offset fit into 8 bytes, except in small tables (12
-//! bytes). Linear interpolation between the first and last token predicts the slot. All entries with the same
-//! token are in one block.
+//! bytes). Linear interpolation between the first and last token predicts the slot. Entries with the same
+//! token are then searched by key.
 //!
 //! The prefix common to all keys of the block is stored once. Restart points, as used in key-ordered blocks,
 //! would save nothing more: neighbours in token order are random keys of the table, so any two share only
@@ -63,6 +63,12 @@ impl BlockBuilder {
 
     pub(crate) fn last(&self) -> Option<Token> {
         self.entries.last().map(|e| Token(e.token))
+    }
+
+    /// Returns the key of the last entry; empty if there is none.
+    pub(crate) fn last_key(&self) -> &[u8] {
+        let Some((last, others)) = self.entries.split_last() else { return &[] };
+        &self.bytes[others.last().map_or(0, |before| before.record_end)..last.key_end]
     }
 
     /// Writes the uncompressed block to `out` and resets the builder, which must not be empty.
@@ -298,21 +304,36 @@ impl<'a> Block<'a> {
         lower_bound(guess, slots.len(), |i| u64::from_le_bytes(slots[i]) < wanted)
     }
 
+    /// Returns the index of the first entry that is not below (`token`, `key`), or of a malformed one.
+    pub(crate) fn seek(&self, token: Token, key: &[u8]) -> usize {
+        let (first, suffix) = (self.first_at(token), key.strip_prefix(self.prefix()));
+        if suffix.is_none() && key < self.prefix() {
+            return first;
+        }
+        let is_below = |place: BlockEntryOffsets| {
+            place.token == token
+                && suffix.is_none_or(|suffix| self.bytes[place.suffix..place.record] < *suffix)
+        };
+        first + lower_bound(0, self.shape.count - first, |i| self.entry(first + i).is_some_and(is_below))
+    }
+
     /// Looks up the record of a key. The outer `None` means that the block is malformed.
     #[inline]
     pub(crate) fn find(&self, token: Token, key: &[u8]) -> Option<Option<&'a [u8]>> {
-        for i in self.first_at(token)..self.shape.count {
+        let Some(suffix) = key.strip_prefix(self.prefix()) else { return Some(None) };
+        let record_at = |i: usize| {
+            if i >= self.shape.count {
+                return Some(None);
+            }
             let place = self.entry(i)?;
-            if place.token != token {
-                break;
-            }
-            let suffix = self.bytes.get(place.suffix..place.record)?;
-            let prefix = self.prefix();
-            if key.len() == prefix.len() + suffix.len() && key.ends_with(suffix) && key.starts_with(prefix) {
-                return Some(Some(self.bytes.get(place.record..place.end)?));
-            }
+            let is_key = place.token == token && self.bytes.get(place.suffix..place.record)? == suffix;
+            Some(is_key.then_some(self.bytes.get(place.record..place.end)?))
+        };
+        // Without clustering columns, the first entry of the token is the only one.
+        match record_at(self.first_at(token))? {
+            None => record_at(self.seek(token, key)),
+            found => Some(found),
         }
-        Some(None)
     }
 }
 

@@ -160,7 +160,9 @@ impl BlockCache {
     pub(crate) fn get(&self, pins: &Arc<Pins>, id: BlockId) -> Option<Arc<[u8]>> {
         let pinned = pins.get(id.1);
         if pinned.is_some() {
-            self.hits.add();
+            if self.hits.add().is_multiple_of(HIT_SAMPLE_INTERVAL) {
+                self.cache.get(&id);
+            }
             return pinned;
         }
         let cached = self.cache.get(&id)?;

@@ -3,12 +3,11 @@
 use super::block::{BlockEntryOffsets, BlockHeader};
 use super::part::SstPart;
 use super::{SsTable, unpacked};
-use crate::entry::Cursor;
+use crate::cursor::{Cursor, Direction, SeekPosition};
 use crate::error::EngineError;
 use crate::fs::Advice;
-use crate::memtable::SeekPosition;
 use crate::read_mode::ReadMode;
-use dunlin_types::{Token, TokenRange};
+use dunlin_types::{Hlc, Token, TokenRange};
 use std::sync::Arc;
 
 /// Size of the reads of a compaction, and of the range that the kernel fetches ahead of a long scan.
@@ -26,6 +25,7 @@ pub(crate) struct SstCursor {
     table: Arc<SsTable>,
     from: SeekPosition,
     last: Token,
+    direction: Direction,
     /// Blocks still to be read.
     blocks: Option<std::ops::Range<usize>>,
     policy: BlockReadMode,
@@ -36,8 +36,8 @@ pub(crate) struct SstCursor {
     source: BlockSource,
     number: usize,
     shape: BlockHeader,
-    /// Index of the next entry in the current block.
-    next: usize,
+    /// Entries of the current block that are still to be read.
+    entries: std::ops::Range<usize>,
     current: BlockEntryOffsets,
     /// Buffer in which the current key is assembled if the block has a shared key prefix.
     key: Vec<u8>,
@@ -82,6 +82,8 @@ impl ReadAheadWindow {
 pub(crate) enum BlockReadMode {
     /// Uses the block cache and, if the mode fills it, inserts the first blocks that are read from the file.
     Cached(ReadMode),
+    /// Reads one block at a time through the block cache, like a point lookup.
+    Single(ReadMode),
     /// Reads the file in large chunks and bypasses the block cache.
     Streamed,
 }
@@ -89,7 +91,7 @@ pub(crate) enum BlockReadMode {
 impl BlockReadMode {
     fn mode(self) -> ReadMode {
         match self {
-            BlockReadMode::Cached(mode) => mode,
+            BlockReadMode::Cached(mode) | BlockReadMode::Single(mode) => mode,
             BlockReadMode::Streamed => ReadMode::Background,
         }
     }
@@ -105,12 +107,13 @@ impl SstCursor {
         let ahead = if policy == BlockReadMode::Streamed { READ_AHEAD_BYTES } else { 0 };
         let blocks = if last < from.token { Some(0..0) } else { None };
         // A scan that resumes after a key has already used its cache budget.
-        let fills = policy.mode() != ReadMode::Background && from.after.is_none();
+        let fills = policy.mode() != ReadMode::Background && from.key.is_empty();
         let cache_budget = if fills { CACHE_FILL_BLOCKS_MAX } else { 0 };
         SstCursor {
             table,
             from,
             last,
+            direction: Direction::Ascending,
             blocks,
             policy,
             cache_budget,
@@ -118,7 +121,7 @@ impl SstCursor {
             source: BlockSource::Raw,
             number: 0,
             shape: BlockHeader::default(),
-            next: 0,
+            entries: 0..0,
             current: BlockEntryOffsets::default(),
             key: Vec::new(),
             prefix: 0,
@@ -127,10 +130,21 @@ impl SstCursor {
         }
     }
 
+    /// Creates a cursor that reads only the token of `from`, in either direction.
+    pub(crate) fn within_token(
+        table: Arc<SsTable>,
+        from: SeekPosition,
+        direction: Direction,
+        mode: ReadMode,
+    ) -> SstCursor {
+        let token = from.token;
+        SstCursor { direction, ..SstCursor::new(table, from, token, BlockReadMode::Single(mode)) }
+    }
+
     /// Creates a cursor over all readable entries. Corrupt blocks are skipped and recorded in
     /// [`SstCursor::lost`].
     pub(crate) fn salvage(table: Arc<SsTable>) -> SstCursor {
-        let from = SeekPosition { token: Token(0), after: None };
+        let from = SeekPosition::start_of(Token(0));
         SstCursor::new(table, from, Token(u64::MAX), BlockReadMode::Streamed).skip_corruption()
     }
 
@@ -167,15 +181,15 @@ impl SstCursor {
         if self.blocks.is_none() {
             self.blocks = Some(self.first_blocks(&table)?);
         }
-        while let Some(number) = self.blocks.as_mut().and_then(|blocks| blocks.next()) {
+        while let Some(number) = self.blocks.as_mut().and_then(|blocks| self.direction.next(blocks)) {
             match self.load_block(&table, number) {
                 Ok(()) => {
                     let mut key = std::mem::take(&mut self.key);
                     let block = self.shape.with_bytes(self.bytes());
                     key.clear();
                     key.extend_from_slice(block.prefix());
-                    let next = block.first_at(self.from.token);
-                    (self.number, self.next, self.prefix, self.key) = (number, next, key.len(), key);
+                    (self.number, self.prefix, self.key) = (number, key.len(), key);
+                    self.seek_in_block();
                     return Ok(true);
                 }
                 Err(error) => self.skip_or_fail(number, error)?,
@@ -184,19 +198,32 @@ impl SstCursor {
         Ok(false)
     }
 
+    /// Selects the entries of the current block that lie beyond `from`.
+    fn seek_in_block(&mut self) {
+        let at = self.shape.with_bytes(self.bytes()).seek(self.from.token, &self.from.key);
+        self.entries = if self.direction == Direction::Ascending { at..self.shape.count() } else { 0..at };
+    }
+
+    /// Leaves the current block, and makes `number` the next one.
+    fn continue_at(&mut self, number: usize) {
+        self.entries = 0..0;
+        match (&mut self.blocks, self.direction) {
+            (Some(blocks), Direction::Ascending) => blocks.start = number,
+            (Some(blocks), Direction::Descending) => blocks.end = number + 1,
+            (None, _) => {}
+        }
+    }
+
     /// Records an unreadable block as lost, or returns `error` if the cursor does not skip corruption.
     fn skip_or_fail(&mut self, number: usize, error: EngineError) -> Result<(), EngineError> {
         let Some(lost) = &mut self.lost else {
             // Rewind, so that a retry fails again instead of silently skipping the block.
-            self.shape = BlockHeader::default();
-            if let Some(blocks) = &mut self.blocks {
-                blocks.start = number;
-            }
+            self.continue_at(number);
             return Err(error);
         };
         let range = self.table.block_range(number);
         match lost.last_mut() {
-            Some(before) if before.last.0.checked_add(1) == Some(range.first.0) => before.last = range.last,
+            Some(before) if before.last.0.saturating_add(1) >= range.first.0 => before.last = range.last,
             _ => lost.push(range),
         }
         Ok(())
@@ -209,8 +236,12 @@ impl SstCursor {
         }
         match table.index(self.policy.mode()) {
             Ok(index) => {
-                let first = index.find(self.from.token).unwrap_or(0);
-                Ok(first..index.find(self.last).map_or(0, |last| last + 1))
+                let start = index.find(self.from.token, &self.from.key);
+                let (first, last) = match self.direction {
+                    Direction::Ascending => (start, index.last_of(self.last)),
+                    Direction::Descending => (index.find(self.last, &[]), start),
+                };
+                Ok(first.unwrap_or(0)..last.map_or(0, |last| last + 1))
             }
             Err(error) => {
                 let Some(lost) = &mut self.lost else { return Err(error) };
@@ -222,9 +253,12 @@ impl SstCursor {
 
     /// Loads a block and makes it the current one.
     fn load_block(&mut self, table: &SsTable, number: usize) -> Result<(), EngineError> {
-        if let BlockReadMode::Cached(mode) = self.policy
-            && let Some(block) = table.cached(number, mode)
-        {
+        let whole = match self.policy {
+            BlockReadMode::Cached(mode) => table.cached(number, mode),
+            BlockReadMode::Single(mode) => Some(table.block(number, mode)?),
+            BlockReadMode::Streamed => None,
+        };
+        if let Some(block) = whole {
             self.shape = BlockHeader::parse(&block).ok_or_else(|| table.corrupt_block(number))?;
             self.source = BlockSource::Cached(block);
             return Ok(());
@@ -273,7 +307,7 @@ impl SstCursor {
         // Double the read-ahead as the scan continues.
         let is_streamed = self.policy == BlockReadMode::Streamed;
         window.ahead = (filled * 2).min(if is_streamed { READ_AHEAD_BYTES } else { SCAN_READ_BYTES_MAX });
-        let is_long = window.ahead >= SCAN_READ_BYTES_MAX || self.from.after.is_some();
+        let is_long = window.ahead >= SCAN_READ_BYTES_MAX || !self.from.key.is_empty();
         if is_long && self.policy.mode().waits() && window.prefetched < end + READ_AHEAD_BYTES as u64 / 2 {
             // The file has no kernel readahead, so ask for what follows, up to the end of the range.
             let offset = window.prefetched.max(end);
@@ -289,33 +323,51 @@ impl SstCursor {
 impl Cursor for SstCursor {
     fn advance(&mut self) -> Result<bool, EngineError> {
         loop {
-            while self.next < self.shape.count() {
-                let block = self.shape.with_bytes(self.bytes());
-                let Some(place) = block.entry(self.next) else {
-                    self.skip_or_fail(self.number, self.table.corrupt_block(self.number))?;
-                    break;
-                };
-                if place.token > self.last {
-                    self.blocks = Some(0..0);
-                    break;
+            let Some(next) = self.direction.next(&mut self.entries) else {
+                if self.next_block()? {
+                    continue;
                 }
-                self.next += 1;
-                self.current = place;
-                if self.prefix > 0 {
-                    let mut key = std::mem::take(&mut self.key);
-                    key.truncate(self.prefix);
-                    key.extend_from_slice(&self.bytes()[place.suffix..place.record]);
-                    self.key = key;
-                }
-                if !self.from.excludes(place.token, self.key()) {
-                    return Ok(true);
-                }
-            }
-            self.shape = BlockHeader::default();
-            if !self.next_block()? {
+                return Ok(false);
+            };
+            let Some(place) = self.shape.with_bytes(self.bytes()).entry(next) else {
+                self.entries = 0..0;
+                self.skip_or_fail(self.number, self.table.corrupt_block(self.number))?;
+                continue;
+            };
+            if !(self.from.token..=self.last).contains(&place.token) {
+                (self.blocks, self.entries) = (Some(0..0), 0..0);
                 return Ok(false);
             }
+            self.current = place;
+            if self.prefix > 0 {
+                let mut key = std::mem::take(&mut self.key);
+                key.truncate(self.prefix);
+                key.extend_from_slice(&self.bytes()[place.suffix..place.record]);
+                self.key = key;
+            }
+            return Ok(true);
         }
+    }
+
+    fn skip(&mut self, to: &[u8], written_max: Hlc) {
+        let (token, number) = (self.current.token, self.number);
+        let Ok(index) = self.table.index(ReadMode::Memory) else { return };
+        let is_all_older = self.table.statistics().written_max <= written_max;
+        let may_be_newer = |block: &usize| index.written_max(*block, token).is_none_or(|at| at > written_max);
+        if !is_all_older && may_be_newer(&number) {
+            return;
+        }
+        let Some(target) = index.find(token, to) else { return };
+        let newer = match self.direction {
+            _ if is_all_older => None,
+            Direction::Ascending => (number..=target).find(may_be_newer),
+            Direction::Descending => (target..=number).rfind(may_be_newer),
+        };
+        if let Some(block) = newer {
+            return self.continue_at(block);
+        }
+        self.from = SeekPosition::at(token, to);
+        if target == number { self.seek_in_block() } else { self.continue_at(target) }
     }
 
     fn token(&self) -> Token {

@@ -9,8 +9,10 @@ use dunlin_types::TableId;
 /// Length of the footer, always the last bytes of the file.
 pub(crate) const FOOTER_BYTES: usize = 256;
 const MAGIC: u32 = u32::from_le_bytes(*b"DSST");
-const VERSION: u32 = 3;
-/// Oldest readable version. Version 2 has the same layout but no packed blocks.
+pub(super) const VERSION: u32 = 4;
+/// First version with separator keys and statistics of partitions.
+pub(super) const PARTITIONS_VERSION: u32 = 4;
+/// Oldest readable version. Version 2 has no packed blocks.
 const VERSION_MIN: u32 = 2;
 const STATISTICS_AT: usize = 80;
 /// Offset of the version 1 footer from the end of the file.
@@ -31,6 +33,7 @@ impl BlockHandle {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Footer {
+    pub(crate) version: u32,
     pub(crate) table: TableId,
     pub(crate) sequence: u64,
     pub(crate) salt: u64,
@@ -45,8 +48,8 @@ impl Footer {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![0; 8];
         out.extend_from_slice(&MAGIC.to_le_bytes());
-        out.extend_from_slice(&VERSION.to_le_bytes());
-        let Footer { table, sequence, salt, index, filter, statistics } = self;
+        out.extend_from_slice(&self.version.to_le_bytes());
+        let Footer { table, sequence, salt, index, filter, statistics, .. } = self;
         let offset = filter.offset + filter.bytes;
         let fields =
             [table.0, *sequence, *salt, index.offset, index.bytes, filter.offset, filter.bytes, offset];
@@ -93,6 +96,7 @@ impl Footer {
             return None;
         }
         Some(Footer {
+            version: u32_at(bytes, 12)?,
             table: TableId(field(0)?),
             sequence: field(1)?,
             salt: field(2)?,
@@ -117,6 +121,7 @@ mod tests {
         let record = [&[2][..], &[7; 16], &[0, 5]].concat();
         statistics.add(dunlin_types::Token(9), b"key", &record).unwrap();
         let footer = Footer {
+            version: VERSION,
             table: TableId(1),
             sequence: 2,
             salt: 3,

@@ -9,10 +9,9 @@ use super::part::{SstPart, TRAILER_BYTES, seal_plain};
 use super::verify::SstVerifier;
 use super::{BlockReadMode, SsTable, SstCursor, SstShared, pack};
 use crate::checksum::checksum;
-use crate::entry::Cursor;
+use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
 use crate::fs::{Fs, OpenMode};
-use crate::memtable::SeekPosition;
 use crate::read_mode::ReadMode;
 use dunlin_types::Token;
 use std::sync::Arc;
@@ -45,10 +44,10 @@ pub fn index(data: &[u8]) {
     let Some(index) = Index::decode(raw, u64::from_le_bytes(*end)) else { return };
     for i in 0..index.blocks() {
         let first = index.first(i).expect("a token for each block");
-        assert_eq!(index.find(first), Some(i));
+        assert_eq!(index.find(first, index.separator(i)), Some(i));
         assert!(index.location(i).is_some());
     }
-    index.find(Token(u64::MAX));
+    index.find(Token(u64::MAX), raw);
 }
 
 /// Fuzzes the Bloom filter decoder.
@@ -148,7 +147,7 @@ fn read(fs: &dyn Fs, data: &[u8]) {
     };
     let table = Arc::new(table);
     let all = |blocks| {
-        let from = SeekPosition { token: Token(0), after: None };
+        let from = SeekPosition::start_of(Token(0));
         collect(&mut SstCursor::new(table.clone(), from, Token(u64::MAX), blocks))
     };
     let entries = all(BlockReadMode::Cached(ReadMode::Blocking));

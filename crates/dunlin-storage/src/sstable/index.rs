@@ -1,12 +1,16 @@
-//! SSTable block index: maps a token to the block that may contain it.
+//! SSTable block index: maps a token and key to the block that may contain them.
 //!
 //! The token range is divided into equal segments of about 32 blocks, and a small table records where each
 //! segment starts. Linear interpolation within a segment then predicts the block to within one or two, so a
-//! lookup costs one cache miss even with millions of blocks.
+//! lookup costs one cache miss even with millions of blocks. The blocks of a token that spans several are then
+//! searched by their separator keys.
 
+use super::largest::PartitionSize;
 use super::search::lower_bound;
+use super::separators::Separators;
 use crate::checksum::{u32_at, u64_at};
-use dunlin_types::Token;
+use dunlin_types::codec::{ByteReader, put_varint};
+use dunlin_types::{Hlc, Token};
 
 /// Number of blocks per index segment if tokens are evenly distributed.
 const SEGMENT_BLOCKS: usize = 32;
@@ -18,6 +22,7 @@ const ENTRY_BYTES: usize = 12;
 pub(crate) struct IndexBuilder {
     first: Vec<u64>,
     lengths: Vec<u32>,
+    separators: Separators,
 }
 
 impl IndexBuilder {
@@ -27,13 +32,26 @@ impl IndexBuilder {
         self.lengths.push(u32::try_from(bytes).expect("a block must be smaller than 4 GiB"));
     }
 
-    /// Encodes the index as the block count, the first tokens, and the lengths.
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    /// Notes that the next block continues the last token of the one before, with the keys from `separator` on.
+    pub(crate) fn continue_token(&mut self, separator: &[u8]) {
+        self.separators.push(self.first.len(), separator);
+    }
+
+    /// Notes a write time of the next block's first token.
+    pub(crate) fn add_write(&mut self, written: Hlc) {
+        self.separators.add_write(self.first.len(), written);
+    }
+
+    /// Encodes the block count, the first tokens, the lengths, the separators and the largest partitions.
+    pub(crate) fn encode(&self, largest: &[PartitionSize]) -> Vec<u8> {
         let mut out = Vec::with_capacity(4 + self.first.len() * ENTRY_BYTES);
         let count = u32::try_from(self.first.len()).expect("an SSTable must have fewer than 2^32 blocks");
         out.extend_from_slice(&count.to_le_bytes());
         self.first.iter().for_each(|token| out.extend_from_slice(&token.to_le_bytes()));
         self.lengths.iter().for_each(|length| out.extend_from_slice(&length.to_le_bytes()));
+        self.separators.encode(&mut out);
+        put_varint(&mut out, largest.len() as u64);
+        largest.iter().for_each(|partition| partition.encode(&mut out));
         out
     }
 }
@@ -48,6 +66,8 @@ pub(crate) struct Index {
     segments: Vec<u32>,
     /// A segment spans `1 << shift` tokens.
     shift: u32,
+    separators: Separators,
+    largest: Vec<PartitionSize>,
 }
 
 impl Index {
@@ -55,7 +75,16 @@ impl Index {
     /// `blocks_end`.
     pub(crate) fn decode(bytes: &[u8], blocks_end: u64) -> Option<Index> {
         let count = u32_at(bytes, 0)? as usize;
-        if count == 0 || bytes.len() != count.checked_mul(ENTRY_BYTES)?.checked_add(4)? {
+        let mut rest = ByteReader::from_slice(bytes.get(count.checked_mul(ENTRY_BYTES)?.checked_add(4)?..)?);
+        let (mut separators, mut largest) = (Separators::default(), Vec::new());
+        // Before version 4, the index ended here.
+        if rest.remaining() > 0 {
+            separators = Separators::read(&mut rest).ok()?;
+            for _ in 0..rest.count(1, "largest partitions").ok()? {
+                largest.push(PartitionSize::read(&mut rest).ok()?);
+            }
+        }
+        if count == 0 || rest.remaining() > 0 || !separators.key(0).is_empty() {
             return None;
         }
         let first = (0..count).map(|i| u64_at(bytes, 4 + i * 8)).collect::<Option<Vec<u64>>>()?;
@@ -65,12 +94,13 @@ impl Index {
             Some(end)
         });
         let ends = ends.collect::<Option<Vec<u64>>>()?;
-        let sorted = first.is_sorted_by(|a, b| a < b) && ends.is_sorted_by(|a, b| a < b) && ends[0] > 0;
-        (sorted && ends.last() == Some(&blocks_end)).then(|| Index::new(first, ends))
+        let starts = first.iter().enumerate().map(|(block, token)| (token, separators.key(block)));
+        let sorted = starts.is_sorted_by(|a, b| a < b) && ends.is_sorted_by(|a, b| a < b) && ends[0] > 0;
+        (sorted && ends.last() == Some(&blocks_end)).then(|| Index::new(first, ends, separators, largest))
     }
 
     /// Builds the segment table. `first` must be sorted and non-empty.
-    fn new(first: Vec<u64>, ends: Vec<u64>) -> Index {
+    fn new(first: Vec<u64>, ends: Vec<u64>, separators: Separators, largest: Vec<PartitionSize>) -> Index {
         let low = first[0];
         let span = first[first.len() - 1] - low;
         let bits = span.checked_ilog2().map_or(0, |log| log + 1);
@@ -82,7 +112,7 @@ impl Index {
             segments.resize(segment.max(segments.len() - 1) + 1, number as u32);
         }
         segments.push(first.len() as u32);
-        Index { first, ends, segments, shift }
+        Index { first, ends, segments, shift, separators, largest }
     }
 
     pub(crate) fn blocks(&self) -> usize {
@@ -96,12 +126,27 @@ impl Index {
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        (self.first.len() * 16 + self.segments.len() * 4) as u64
+        (self.first.len() * 16 + self.segments.len() * 4 + self.separators.bytes()) as u64
     }
 
     /// Returns the first token of a block.
     pub(crate) fn first(&self, block: usize) -> Option<Token> {
         self.first.get(block).map(|&token| Token(token))
+    }
+
+    /// Returns the lower bound of a block's keys of its first token; empty if that token begins in the block.
+    pub(crate) fn separator(&self, block: usize) -> &[u8] {
+        self.separators.key(block)
+    }
+
+    /// Returns the latest write time of `token` in a block, which is known if the block continues that token.
+    pub(crate) fn written_max(&self, block: usize, token: Token) -> Option<Hlc> {
+        self.separators.written_max(block).filter(|_| self.first(block) == Some(token))
+    }
+
+    /// Returns the SSTable's largest partitions, largest first.
+    pub(crate) fn largest(&self) -> &[PartitionSize] {
+        &self.largest
     }
 
     /// Returns the offset and stored length of a block.
@@ -121,9 +166,17 @@ impl Index {
         self.ends[first + more.saturating_sub(1)]
     }
 
-    /// Returns the only block that may contain `token`: the last one whose first token is not greater.
+    /// Returns the only block that may contain a key.
     #[inline]
-    pub(crate) fn find(&self, token: Token) -> Option<usize> {
+    pub(crate) fn find(&self, token: Token, key: &[u8]) -> Option<usize> {
+        let last = self.last_of(token)?;
+        let starts_before = |block: usize| self.first[block] < token.0 || self.separator(block) <= key;
+        if starts_before(last) { Some(last) } else { lower_bound(last, last, starts_before).checked_sub(1) }
+    }
+
+    /// Returns the last block that may contain `token`: the last one whose first token is not greater.
+    #[inline]
+    pub(crate) fn last_of(&self, token: Token) -> Option<usize> {
         let delta = token.0.checked_sub(self.first[0])?;
         let segment = (delta >> self.shift) as usize;
         let Some(&[from, to]) =
@@ -153,13 +206,13 @@ mod tests {
             let mut builder = IndexBuilder::default();
             first.iter().for_each(|&t| builder.push(Token(t), 2));
             let end = first.len() as u64 * 2;
-            let index = Index::decode(&builder.encode(), end).expect("well-formed");
-            prop_assert_eq!(Index::decode(&builder.encode(), end + 1), None);
+            let index = Index::decode(&builder.encode(&[]), end).expect("well-formed");
+            prop_assert_eq!(Index::decode(&builder.encode(&[]), end + 1), None);
             prop_assert_eq!(index.location(first.len() - 1), Some((end - 2, 2)));
             prop_assert!(index.segments.len() <= first.len() / 8 + 4, "{} segments of {} blocks", index.segments.len(), first.len());
             for probe in first.iter().flat_map(|&t| [t, t.saturating_sub(1), t.saturating_add(1)]).chain([0, u64::MAX, probe, probe >> low]) {
                 let plain = first.partition_point(|&t| t <= probe).checked_sub(1);
-                prop_assert_eq!(index.find(Token(probe)), plain);
+                prop_assert_eq!(index.find(Token(probe), b"k"), plain);
             }
         }
     }

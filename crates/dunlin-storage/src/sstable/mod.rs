@@ -14,11 +14,13 @@ mod filter;
 mod footer;
 pub mod fuzzing;
 mod index;
+mod largest;
 mod pack;
 mod part;
 pub mod probe;
 mod read;
 mod search;
+mod separators;
 mod statistics;
 #[cfg(test)]
 mod tests;
@@ -29,8 +31,10 @@ pub(crate) use cache::BlockCache;
 pub(crate) use cursor::{BlockReadMode, SstCursor};
 pub(crate) use filter::FilterHash;
 pub(crate) use footer::FOOTER_BYTES;
+pub use largest::PartitionSize;
 pub(crate) use statistics::SstStatistics;
 
+use crate::cursor::SeekPosition;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Advice, Fs, FsFile, OpenMode};
 use crate::read_mode::ReadMode;
@@ -239,7 +243,7 @@ impl SsTable {
         visitor: impl FnOnce(&[u8]) -> R,
     ) -> Result<Option<R>, EngineError> {
         let parts = self.parts(mode)?;
-        let Some(number) = self.index_of(parts)?.find(token) else { return Ok(None) };
+        let Some(number) = self.index_of(parts)?.find(token, key) else { return Ok(None) };
         let search = |bytes: &[u8]| {
             let found = Block::parse(bytes).and_then(|block| block.find(token, key));
             found.map(|record| record.map(visitor)).ok_or_else(|| self.corrupt_block(number))
@@ -342,16 +346,27 @@ impl SsTable {
         }
     }
 
-    /// Returns the token range of the block that lies `fraction` / 2^64 of the way through the blocks' bytes.
-    pub(crate) fn block_at(&self, fraction: u64) -> Result<TokenRange, EngineError> {
-        Ok(self.block_range(self.index(ReadMode::Blocking)?.block_at(fraction)))
+    /// Returns the start and the last token of the block that lies `fraction` / 2^64 of the way through the
+    /// blocks' bytes.
+    pub(crate) fn block_at(&self, fraction: u64) -> Result<(SeekPosition, Token), EngineError> {
+        let index = self.index(ReadMode::Blocking)?;
+        let number = index.block_at(fraction);
+        let tokens = self.block_range(number);
+        Ok((SeekPosition::at(tokens.first, index.separator(number)), tokens.last))
+    }
+
+    /// Returns the largest partitions with more than one record, largest first.
+    pub(crate) fn largest_partitions(&self, mode: ReadMode) -> Result<&[PartitionSize], EngineError> {
+        self.index(mode).map(Index::largest)
     }
 
     /// Returns the token range that a block is responsible for.
     fn block_range(&self, number: usize) -> TokenRange {
         let SstStatistics { first, last, .. } = self.statistics;
         let Ok(index) = self.index(ReadMode::Blocking) else { return TokenRange { first, last } };
-        let next = index.first(number + 1).and_then(|next| next.0.checked_sub(1));
+        // A token that continues in the next block belongs to both.
+        let gap = u64::from(index.separator(number + 1).is_empty());
+        let next = index.first(number + 1).and_then(|next| next.0.checked_sub(gap));
         TokenRange { first: index.first(number).unwrap_or(first), last: next.map_or(last, Token) }
     }
 

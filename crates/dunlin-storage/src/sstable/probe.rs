@@ -2,10 +2,9 @@
 
 use super::writer::SstWriter;
 use super::{BlockReadMode, FilterHash, SsTable, SstCursor, SstShared};
-use crate::entry::Cursor;
+use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
 use crate::fs::Fs;
-use crate::memtable::SeekPosition;
 use crate::read_mode::ReadMode;
 use dunlin_types::schema::Compression;
 use dunlin_types::{TableId, Token};
@@ -57,7 +56,7 @@ impl Probe {
     ///
     /// Fails if the SSTable is corrupt or unreadable.
     pub fn scan(&self, from: Token, limit: usize) -> Result<usize, EngineError> {
-        let from = SeekPosition { token: from, after: None };
+        let from = SeekPosition::start_of(from);
         let mut cursor =
             SstCursor::new(self.0.clone(), from, Token(u64::MAX), BlockReadMode::Cached(ReadMode::Blocking));
         let mut bytes = 0;
@@ -76,7 +75,7 @@ impl Probe {
     ///
     /// Fails if the SSTable is corrupt or unreadable.
     pub fn read_all(&self) -> Result<usize, EngineError> {
-        let from = SeekPosition { token: Token(0), after: None };
+        let from = SeekPosition::start_of(Token(0));
         let mut cursor = SstCursor::new(self.0.clone(), from, Token(u64::MAX), BlockReadMode::Streamed);
         let mut bytes = 0;
         while cursor.advance()? {

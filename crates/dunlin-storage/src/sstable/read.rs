@@ -6,6 +6,8 @@ use super::{SsTable, direct, unpacked};
 use crate::error::EngineError;
 use crate::fs::FsFile;
 use crate::read_mode::ReadMode;
+use dunlin_types::raw_record::RecordView;
+use dunlin_types::{Hlc, Token};
 use std::sync::Arc;
 
 /// Size in bytes above which a block is read only in a mode that waits, and is not kept for the next
@@ -29,6 +31,24 @@ impl SsTable {
         *self.last_background_block.lock() =
             (block.len() <= LARGE_BLOCK_BYTES).then(|| (number, block.clone()));
         Ok(block)
+    }
+
+    /// Returns the latest write time of a token's entries. Reads only the first of its blocks.
+    pub(crate) fn written_max(&self, token: Token, mode: ReadMode) -> Result<Option<Hlc>, EngineError> {
+        let index = self.index(mode)?;
+        let Some(first) = index.find(token, &[]) else { return Ok(None) };
+        let mut latest = (first + 1..).map_while(|block| index.written_max(block, token)).max();
+        let (bytes, corrupt) = (self.block(first, mode)?, || self.corrupt_block(first));
+        let block = Block::parse(&bytes).ok_or_else(corrupt)?;
+        for i in block.first_at(token)..block.count() {
+            let place = block.entry(i).ok_or_else(corrupt)?;
+            if place.token != token {
+                break;
+            }
+            let view = RecordView::parse(&bytes[place.record..place.end]).map_err(|_| corrupt())?;
+            latest = latest.max(Some(view.written_max));
+        }
+        Ok(latest)
     }
 
     /// Returns a block if it is in the block cache.

@@ -2,8 +2,10 @@
 
 use crate::checksum::{u32_at, u64_at};
 use crate::error::EngineError;
+use crate::members::split_member;
+use dunlin_types::partition::key::STATICS;
 use dunlin_types::raw_record::RecordView;
-use dunlin_types::{Hlc, Micros, Token};
+use dunlin_types::{Hlc, Micros, Record, Token};
 
 /// Statistics of an SSTable's entries. For an empty set, a minimum time is the highest value and a maximum
 /// time is zero.
@@ -31,9 +33,15 @@ pub(crate) struct SstStatistics {
     pub(crate) dead_at_min: Micros,
     /// Latest time at which a record counted in `dead_or_expiring` has fully expired.
     pub(crate) dead_at_max: Micros,
+    /// Number of records of range tombstones. If it is zero, reads need not look for any.
+    pub(crate) range_tombstones: u64,
+    /// Number of keys that have the form of a static row's. If it is zero, slices need not look for any.
+    pub(crate) static_rows: u64,
 }
 
-const FIELDS: usize = 13;
+const FIELDS: usize = 15;
+/// Number of fields before version 4.
+const FIELDS_MIN: usize = 13;
 /// Size of the encoded statistics in the footer.
 pub(crate) const STATISTICS_BYTES: usize = 4 + FIELDS * 8;
 
@@ -55,6 +63,8 @@ impl SstStatistics {
             expires_min: never,
             dead_at_min: never,
             dead_at_max: zero,
+            range_tombstones: 0,
+            static_rows: 0,
         }
     }
 
@@ -67,12 +77,14 @@ impl SstStatistics {
             written_min: zero,
             written_max: never,
             dead_at_max: never,
+            range_tombstones: u64::MAX,
+            static_rows: u64::MAX,
             ..SstStatistics::new()
         }
     }
 
-    /// Adds an entry; entries must be added in order. Fails if the record is malformed.
-    pub(crate) fn add(&mut self, token: Token, key: &[u8], record: &[u8]) -> Result<(), EngineError> {
+    /// Adds the next entry and returns its latest write time. Fails if the record is malformed.
+    pub(crate) fn add(&mut self, token: Token, key: &[u8], record: &[u8]) -> Result<Hlc, EngineError> {
         let view = RecordView::parse(record).map_err(|e| {
             EngineError::corrupt("a record being written to an SSTable", e.offset as u64, e.what)
         })?;
@@ -95,7 +107,9 @@ impl SstStatistics {
             self.dead_at_min = self.dead_at_min.min(at);
             self.dead_at_max = self.dead_at_max.max(at);
         }
-        Ok(())
+        self.range_tombstones += u64::from(record.first() == Some(&Record::RANGE_TOMBSTONES));
+        self.static_rows += u64::from(matches!(split_member(key), Some((_, [STATICS]))));
+        Ok(view.written_max)
     }
 
     /// Returns whether `token` is within the SSTable's token range.
@@ -120,6 +134,8 @@ impl SstStatistics {
             self.expires_min.0,
             self.dead_at_min.0,
             self.dead_at_max.0,
+            self.range_tombstones,
+            self.static_rows,
         ];
         out.extend_from_slice(&(FIELDS as u32).to_le_bytes());
         fields.iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
@@ -127,10 +143,10 @@ impl SstStatistics {
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<SstStatistics> {
         let count = u32_at(bytes, 0)? as usize;
-        if count < FIELDS || bytes.len() < count.checked_mul(8)?.checked_add(4)? {
+        if count < FIELDS_MIN || bytes.len() < count.checked_mul(8)?.checked_add(4)? {
             return None;
         }
-        let field = |i: usize| u64_at(bytes, 4 + i * 8);
+        let field = |i: usize| if i < count { u64_at(bytes, 4 + i * 8) } else { Some(0) };
         let time = |i: usize| field(i).map(Micros);
         Some(SstStatistics {
             entries: field(0)?,
@@ -146,6 +162,8 @@ impl SstStatistics {
             expires_min: time(10)?,
             dead_at_min: time(11)?,
             dead_at_max: time(12)?,
+            range_tombstones: field(13)?,
+            static_rows: field(14)?,
         })
     }
 }

@@ -3,11 +3,10 @@
 
 use super::writer::SstWriter;
 use super::{BlockReadMode, FOOTER_BYTES, FilterHash, SsTable, SstCursor, SstShared, SstStatistics, verify};
-use crate::entry::Cursor;
+use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
 use crate::fs::memory::FsOperationKind;
 use crate::fs::{Fs, MemFs, OpenMode, read_file};
-use crate::memtable::SeekPosition;
 use crate::read_mode::ReadMode;
 use bytes::Bytes;
 use dunlin_types::record::LwwRecord;
@@ -127,21 +126,21 @@ proptest! {
         }
         prop_assert!(table.pinned_bytes() > 0 && !table.is_corrupt());
         for keep in [true, false] {
-            let start = SeekPosition { token: Token(0), after: None };
+            let start = SeekPosition::start_of(Token(0));
             prop_assert_eq!(&scan(&table, start, Token(u64::MAX), keep).unwrap(), &all);
             // Scan from just after one entry to the token of another.
             let (after, last) = (&all[cut.0.index(all.len())].0, all[cut.1.index(all.len())].0.0);
-            let from = SeekPosition { token: after.0, after: Some(Bytes::copy_from_slice(&after.1)) };
+            let from = SeekPosition::after(after.0, &after.1);
             let expected: Vec<_> = all.iter().filter(|(place, _)| place > after && place.0 <= last).cloned().collect();
             prop_assert_eq!(scan(&table, from, last, keep).unwrap(), expected);
-            let from = SeekPosition { token: Token(probes[0]), after: None };
+            let from = SeekPosition::start_of(Token(probes[0]));
             let expected: Vec<_> = all.iter().filter(|(place, _)| place.0.0 >= probes[0]).cloned().collect();
             prop_assert_eq!(scan(&table, from, Token(u64::MAX), keep).unwrap(), expected);
         }
         prop_assert_eq!(verified(&table), []);
         prop_assert_eq!(collect(SstCursor::salvage(table.clone())).unwrap(), (all, vec![]));
         let mut statistics = SstStatistics::new();
-        rows.iter().for_each(|((token, key), record)| statistics.add(*token, key, record).unwrap());
+        rows.iter().for_each(|((token, key), record)| { statistics.add(*token, key, record).unwrap(); });
         prop_assert_eq!(table.statistics(), &statistics);
     }
 
@@ -171,7 +170,7 @@ proptest! {
             }
         }
         prop_assert!(wrong == 0 || table.is_corrupt());
-        let start = || SeekPosition { token: Token(0), after: None };
+        let start = || SeekPosition::start_of(Token(0));
         for keep in [true, false] {
             match scan(&table, start(), Token(u64::MAX), keep) {
                 Ok(found) => prop_assert_eq!(found, rows.clone().into_iter().collect::<Vec<_>>()),
@@ -182,7 +181,9 @@ proptest! {
         prop_assert_eq!(verified(&table).len(), 1, "byte {} of {}", at, length);
         prop_assert!(table.is_corrupt());
         let (saved, lost) = collect(SstCursor::salvage(table.clone())).unwrap();
-        let expected: Vec<_> = rows.into_iter().filter(|((token, _), _)| !lost.iter().any(|range| range.contains(*token))).collect();
+        // A token that spans blocks is lost only in part.
+        let is_lost = |token: Token| lost.iter().any(|range| range.contains(token));
+        let expected: Vec<_> = rows.into_iter().filter(|((token, key), _)| !is_lost(*token) || get(&table, *token, key).is_ok()).collect();
         prop_assert_eq!(saved, expected);
         prop_assert_eq!(lost.is_empty(), wrong == 0);
     }
@@ -216,12 +217,8 @@ fn corrupt_block_is_not_skipped() {
     let fs = write(&many(), Compression::None, 256);
     assert!(fs.flip_bit(PATH, 20_000, 1));
     for use_cache in [true, false] {
-        let mut cursor = SstCursor::new(
-            open(&fs),
-            SeekPosition { token: Token(0), after: None },
-            Token(u64::MAX),
-            blocks(use_cache),
-        );
+        let mut cursor =
+            SstCursor::new(open(&fs), SeekPosition::start_of(Token(0)), Token(u64::MAX), blocks(use_cache));
         let error = loop {
             match cursor.advance() {
                 Ok(true) => {}
@@ -268,15 +265,12 @@ fn absent_keys_touch_no_block() {
 fn long_scans_do_not_fill_the_cache() {
     let fs = write(&many(), Compression::Lz4, 256);
     let table = open(&fs);
-    let start = || SeekPosition { token: Token(0), after: None };
+    let start = || SeekPosition::start_of(Token(0));
     assert_eq!(scan(&table, start(), Token(u64::MAX), true).unwrap().len(), 2000);
     let kept = table.shared.cache.bytes();
     assert!(kept > 0 && kept < 40 << 10, "{kept} bytes");
     let ((token, key), _) = scan(&table, start(), Token(u64::MAX), false).unwrap().swap_remove(1000);
-    assert_eq!(
-        scan(&table, SeekPosition { token, after: Some(key.into()) }, Token(u64::MAX), true).unwrap().len(),
-        999
-    );
+    assert_eq!(scan(&table, SeekPosition::after(token, &key), Token(u64::MAX), true).unwrap().len(), 999);
     assert_eq!(table.shared.cache.bytes(), kept, "a continuation page must not fill the cache");
     let reads = || fs.statistics().operations[&FsOperationKind::Read];
     let before = reads();
@@ -310,16 +304,17 @@ fn golden_sstables() {
         let expected = read_file(&golden, &path).unwrap();
         assert!(
             compression != Compression::None || written == expected,
-            "{path} differs from the version 3 golden file"
+            "{path} differs from the version 4 golden file"
         );
         assert!(compression == Compression::None || expected.len() < written.len() + 300);
         let before = read_file(&golden, &format!("before/{name}.sst")).unwrap();
-        for file in [expected, before] {
+        let third = read_file(&golden, &format!("version3/{name}.sst")).unwrap();
+        for file in [expected, third, before] {
             let fs = MemFs::new();
             fs.open(PATH, OpenMode::CreateNew).unwrap().write_at(0, &file).unwrap();
             let table = open(&fs);
             assert_eq!(verified(&table), []);
-            let start = SeekPosition { token: Token(0), after: None };
+            let start = SeekPosition::start_of(Token(0));
             assert!(scan(&table, start, Token(u64::MAX), true).unwrap().into_iter().eq(rows.clone()));
         }
     }

@@ -2,11 +2,11 @@
 
 use super::block::Block;
 use super::filter::{Filter, FilterHash};
-use super::footer::{FOOTER_BYTES, Footer};
+use super::footer::{FOOTER_BYTES, Footer, PARTITIONS_VERSION};
 use super::index::Index;
 use super::part::SstPart;
 use super::{FILTER, FOOTER, INDEX, SsTable, SstStatistics, unpacked};
-use dunlin_types::{Token, TokenRange};
+use dunlin_types::TokenRange;
 use std::sync::Arc;
 
 /// Maximum number of corruptions reported per SSTable. A file with more cannot be repaired by hand anyway.
@@ -33,7 +33,6 @@ pub(crate) struct SstVerifier {
     next: usize,
     /// Statistics recomputed from the entries read so far.
     statistics: SstStatistics,
-    last: Option<(Token, Vec<u8>)>,
     corruptions: Vec<SstCorruption>,
 }
 
@@ -46,7 +45,6 @@ impl SstVerifier {
             started: false,
             next: 0,
             statistics: SstStatistics::new(),
-            last: None,
             corruptions: Vec::new(),
         }
     }
@@ -62,8 +60,7 @@ impl SstVerifier {
         while done < bytes.max(1) && self.next < blocks {
             done += self.check_block(self.next);
             self.next += 1;
-            if self.next == blocks && self.corruptions.is_empty() && self.statistics != self.table.statistics
-            {
+            if self.next == blocks && self.corruptions.is_empty() && !self.statistics_match() {
                 self.add(self.footer_at(), "SSTable statistics", None);
             }
         }
@@ -73,6 +70,12 @@ impl SstVerifier {
     /// Returns the corruptions found so far, in the order they were read.
     pub(crate) fn corruptions(&self) -> &[SstCorruption] {
         &self.corruptions
+    }
+
+    fn statistics_match(&self) -> bool {
+        let is_counted = self.table.footer.is_some_and(|footer| footer.version >= PARTITIONS_VERSION);
+        let static_rows = if is_counted { self.statistics.static_rows } else { 0 };
+        SstStatistics { static_rows, ..self.statistics } == self.table.statistics
     }
 
     fn footer_at(&self) -> u64 {
@@ -125,24 +128,23 @@ impl SstVerifier {
         length as u64
     }
 
-    /// Returns `None` if the block is malformed or inconsistent with the index, the filter or the preceding
-    /// blocks.
+    /// Returns `None` if the block is malformed or inconsistent with the index or the filter.
     fn check_entries(&mut self, number: usize, raw: &[u8]) -> Option<()> {
-        let block = Block::check(raw)?;
+        let (block, index) = (Block::check(raw)?, self.index.as_ref()?);
         for i in 0..block.count() {
             let place = block.entry(i)?;
             let key = [block.prefix(), &raw[place.suffix..place.record]].concat();
-            let expected = self.index.as_ref().and_then(|index| index.first(number));
             let filtered = self.filter.as_ref().is_some_and(|f| !f.may_contain(FilterHash::new(place.token)));
-            let in_order = self.last.as_ref().is_none_or(|(token, key_before)| {
-                // All entries of one token are in one block.
-                *token < place.token || (i > 0 && *token == place.token && *key_before < key)
-            });
-            if (i == 0 && expected != Some(place.token)) || filtered || !in_order {
+            // The index is ordered, so this also checks the order of entries in different blocks.
+            let is_indexed = index.find(place.token, &key) == Some(number)
+                && (i > 0 || index.first(number) == Some(place.token));
+            let written = self.statistics.add(place.token, &key, &raw[place.record..place.end]).ok()?;
+            if filtered
+                || !is_indexed
+                || index.written_max(number, place.token).is_some_and(|at| at < written)
+            {
                 return None;
             }
-            self.statistics.add(place.token, &key, &raw[place.record..place.end]).ok()?;
-            self.last = Some((place.token, key));
         }
         Some(())
     }

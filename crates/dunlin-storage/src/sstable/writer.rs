@@ -2,9 +2,11 @@
 
 use super::block::BlockBuilder;
 use super::filter::{Filter, FilterHash};
-use super::footer::{BlockHandle, Footer};
+use super::footer::{BlockHandle, Footer, VERSION};
 use super::index::IndexBuilder;
+use super::largest::LargestPartitions;
 use super::part::{BlockCompressor, seal_plain};
+use super::separators::separator;
 use super::statistics::SstStatistics;
 use crate::checksum::checksum;
 use crate::error::EngineError;
@@ -21,6 +23,8 @@ const SYNC_EVERY_BYTES: u64 = 2 << 20;
 /// Zstandard level that compresses as fast as LZ4 and slightly better. Level 1 takes two to three times as
 /// long and saves a tenth more space.
 const ZSTD_LEVEL: i32 = -5;
+/// Minimum ratio of a block's size to the separator key after it, so that long keys cannot inflate the index.
+const BLOCK_TO_SEPARATOR_MIN: usize = 16;
 
 pub(crate) struct SstWriter {
     path: String,
@@ -33,6 +37,7 @@ pub(crate) struct SstWriter {
     block: BlockBuilder,
     raw: Vec<u8>,
     index: IndexBuilder,
+    largest: LargestPartitions,
     hashes: Vec<FilterHash>,
     statistics: SstStatistics,
     /// Bytes not yet written to the file.
@@ -64,6 +69,7 @@ impl SstWriter {
             block: BlockBuilder::default(),
             raw: Vec::new(),
             index: IndexBuilder::default(),
+            largest: LargestPartitions::default(),
             hashes: Vec::new(),
             statistics: SstStatistics::new(),
             buffer: Vec::new(),
@@ -94,16 +100,25 @@ impl SstWriter {
         // Readers search by token, and `verify` checks the same order.
         assert!(self.block.last() <= Some(token), "{}: entries must be written in token order", self.path);
         let same_token = self.block.last() == Some(token);
-        // All entries of a token stay in one block, because the index maps a token to a single block.
-        if self.block.bytes() >= self.block_bytes && !same_token {
-            self.finish_block()?;
+        if self.block.bytes() >= self.block_bytes {
+            let separator = if same_token { separator(self.block.last_key(), key) } else { &[] };
+            if self.block.bytes() >= separator.len() * BLOCK_TO_SEPARATOR_MIN {
+                self.finish_block()?;
+                if same_token {
+                    self.index.continue_token(separator);
+                }
+            }
         }
         // The filter is keyed by token, so one hash per token suffices.
         if !same_token {
             self.hashes.push(FilterHash::new(token));
         }
-        self.statistics.add(token, key, record)?;
+        let written = self.statistics.add(token, key, record)?;
+        self.largest.add(token, key, record);
         self.block.push(token, key, record);
+        if self.block.first() == Some(token) {
+            self.index.add_write(written);
+        }
         Ok((key.len() + record.len() + 16) as u64)
     }
 
@@ -112,10 +127,11 @@ impl SstWriter {
     pub(crate) fn finish(&mut self) -> Result<u64, EngineError> {
         self.finish_block()?;
         let blocks = self.stored_bytes();
-        let index = self.append_part(&self.index.encode());
+        let index = self.index.encode(self.largest.finish());
+        let index = self.append_part(&index);
         let filter = self.append_part(&Filter::build(&self.hashes, blocks).encode());
         let SstWriter { table, sequence, salt, statistics, .. } = *self;
-        let footer = Footer { table, sequence, salt, index, filter, statistics };
+        let footer = Footer { version: VERSION, table, sequence, salt, index, filter, statistics };
         self.buffer.extend_from_slice(&footer.encode());
         self.write_out()?;
         self.sync()?;

@@ -1,0 +1,82 @@
+//! Merge of the versions of one key in several memtables and SSTables.
+
+use crate::LogPosition;
+use crate::entry::merge_into;
+use crate::error::EngineError;
+use crate::memtable::TokenEntries;
+use crate::read_mode::ReadMode;
+use crate::sstable::SsTable;
+use bytes::Bytes;
+use dunlin_types::raw_record::RecordView;
+use dunlin_types::{Hlc, Record, Token};
+
+/// Name used in place of a file path in errors about memtable data.
+pub(super) const MEMTABLE: &str = "the memtable";
+
+/// Merged versions of a key found so far by a point lookup.
+#[derive(Default)]
+pub(super) struct MergedRecord {
+    /// First version found, as stored.
+    first: Option<Bytes>,
+    /// Merge of all versions found; set once there is more than one.
+    merged: Option<Vec<u8>>,
+    scratch: Vec<u8>,
+    /// Log position of the last synced write in a memtable.
+    pub(super) position: LogPosition,
+}
+
+impl MergedRecord {
+    pub(super) fn current(&self) -> Option<&[u8]> {
+        self.merged.as_deref().or(self.first.as_deref())
+    }
+
+    pub(super) fn add(&mut self, record: &[u8], file: &str) -> Result<(), EngineError> {
+        match (&mut self.merged, &self.first) {
+            (Some(joined), _) => merge_into(joined, record, &mut self.scratch, file)?,
+            (None, Some(first)) => {
+                let mut joined = first.to_vec();
+                merge_into(&mut joined, record, &mut self.scratch, file)?;
+                self.merged = Some(joined);
+            }
+            (None, None) => self.first = Some(Bytes::copy_from_slice(record)),
+        }
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn add_memtable(&mut self, entries: &TokenEntries<'_>, key: &[u8]) -> Result<(), EngineError> {
+        let Some((record, position)) = entries.get(key) else { return Ok(()) };
+        self.position = self.position.max(position);
+        self.add(record, MEMTABLE)
+    }
+
+    /// Adds the version in an SSTable whose filter allows the token.
+    #[inline]
+    pub(super) fn add_sstable(
+        &mut self,
+        sstable: &SsTable,
+        token: Token,
+        key: &[u8],
+        mode: ReadMode,
+    ) -> Result<(), EngineError> {
+        if self.is_newer_than(sstable.statistics().written_max) {
+            return Ok(());
+        }
+        sstable.get_with(token, key, mode, |record| self.add(record, sstable.path()))?.unwrap_or(Ok(()))
+    }
+
+    pub(super) fn into_bytes(self) -> Option<Bytes> {
+        self.merged.map(Bytes::from).or(self.first)
+    }
+
+    /// Returns whether the current record is a last-write-wins record newer than `written_max`, so that an
+    /// SSTable with that maximum timestamp cannot change it.
+    fn is_newer_than(&self, written_max: Hlc) -> bool {
+        // Only plain values qualify: older versions of a row or a sibling set can still contribute to the
+        // merge.
+        let latest = self.current().filter(|record| record.first() == Some(&Record::LATEST));
+        latest
+            .and_then(|record| RecordView::parse(record).ok())
+            .is_some_and(|view| view.written_max > written_max)
+    }
+}

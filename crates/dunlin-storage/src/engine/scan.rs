@@ -1,0 +1,281 @@
+//! Scans of token ranges.
+
+use super::Engine;
+use super::level_cursor::LevelCursor;
+use super::levels::SstLevels;
+use super::merged_record::MEMTABLE;
+use super::partition_head::PartitionHead;
+use super::table::LsmState;
+use crate::compaction::LEVEL_MAX;
+use crate::cursor::{Cursor, Direction, SeekPosition};
+use crate::entry::MergingCursor;
+use crate::error::EngineError;
+use crate::members::split_member;
+use crate::memtable::MemtableCursor;
+use crate::range_filter::{HIDDEN_ENTRIES_MAX, RangeFilter};
+use crate::read_mode::ReadMode;
+use crate::sstable::{BlockReadMode, FilterHash, SsTable, SstCursor};
+use crate::{EngineScanPage, LogPosition, RangeDigest};
+use bytes::Bytes;
+use dunlin_types::{Key, RecordBytes, TableId, Token, TokenRange};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// Maximum number of entries for which a scan preallocates memory.
+const SCAN_PREALLOCATED_ENTRIES: usize = 512;
+/// Assumed size of an entry when preallocating a scan page, in bytes.
+const ENTRY_BYTES: usize = 192;
+
+impl Engine {
+    /// Returns one page of records from a token range in (token, key) order, starting strictly after `after`.
+    /// The page has at most `limit` records and about `bytes` bytes; the byte limit never excludes the first
+    /// record. It also ends after some thousand rows that range tombstones cover; see
+    /// [`EngineScanPage::resume`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table does not exist, or an SSTable is corrupt or unreadable.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use dunlin_storage::{Engine, EngineOptions, Strategy, TableOptions};
+    /// # use dunlin_testkit::fs::MemFs;
+    /// # use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token};
+    /// # use dunlin_types::{record::LwwRecord, schema::Compression};
+    /// # let engine = Engine::open(std::sync::Arc::new(MemFs::new()), EngineOptions::small())?;
+    /// # let (table, dir, definition) = (TableId(1), "tables/ks/t".to_owned(), String::new());
+    /// # let (compression, compaction) = (Compression::Lz4, Strategy::Leveled);
+    /// # engine.create_table(table, TableOptions { dir, compression, compaction, definition })?;
+    /// # let value = RecordValue { written: Micros(1), expires: None, data: Some("hello".into()) };
+    /// # let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
+    /// use dunlin_types::TokenRange;
+    ///
+    /// for (token, key) in [(1, "a"), (2, "b"), (3, "c")] {
+    ///     engine.merge(KeyRef::new(table, Token(token), key), &record, Durability::Buffered)?;
+    /// }
+    /// let first = engine.scan(table, TokenRange::ALL, None, 2, usize::MAX)?;
+    /// assert_eq!((first.entries.len(), first.more), (2, true));
+    ///
+    /// // Continue after the last entry of the first page.
+    /// let (token, key, _) = &first.entries[1];
+    /// let second = engine.scan(table, TokenRange::ALL, Some((*token, key)), 2, usize::MAX)?;
+    /// assert_eq!((second.entries.len(), second.more), (1, false));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn scan(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<(Token, &Key)>,
+        limit: usize,
+        bytes: usize,
+    ) -> Result<EngineScanPage, EngineError> {
+        self.scan_with(table, range, after, limit, bytes, ReadMode::Blocking)
+    }
+
+    /// Like [`Engine::scan`], in the given read mode.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Engine::scan`], and with [`EngineError::WouldBlock`] if the read needs a source that the
+    /// mode does not allow.
+    pub fn scan_with(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<(Token, &Key)>,
+        limit: usize,
+        bytes: usize,
+        mode: ReadMode,
+    ) -> Result<EngineScanPage, EngineError> {
+        // All keys and records of the page share one buffer.
+        let preallocated = limit.min(SCAN_PREALLOCATED_ENTRIES);
+        let mut page = Vec::with_capacity((preallocated * ENTRY_BYTES).min(bytes));
+        let (mut offsets, mut more) = (Vec::with_capacity(preallocated), false);
+        let after = after.map(|(token, key)| (token, key.as_bytes()));
+        // Read one extra entry to find out whether more follow.
+        let expected = limit.saturating_add(1);
+        let (mut hidden, mut resume) = (0, None);
+        let visible_at = self.examine(table, range, after, expected, mode, |token, key, record| {
+            let Some(record) = record else {
+                hidden += 1;
+                if hidden < HIDDEN_ENTRIES_MAX {
+                    return ControlFlow::Continue(());
+                }
+                (more, resume) = (true, Some((token, Bytes::copy_from_slice(key))));
+                return ControlFlow::Break(());
+            };
+            // The first record is always accepted. Otherwise a scan could never get past an oversized one.
+            let full = page.len().saturating_add(key.len() + record.len()) > bytes && !offsets.is_empty();
+            if offsets.len() >= limit || full {
+                more = true;
+                return ControlFlow::Break(());
+            }
+            let length = page.len() + key.len() + record.len();
+            if length > page.capacity() && offsets.len() < preallocated {
+                // Reserve the extrapolated page size at once: repeated doubling copies data, and fresh memory
+                // is expensive.
+                page.reserve(
+                    (length / (offsets.len() + 1) * preallocated).min(bytes).max(length) - page.len(),
+                );
+            }
+            page.extend_from_slice(key);
+            let key_end = page.len();
+            page.extend_from_slice(record);
+            offsets.push((token, key_end, page.len()));
+            ControlFlow::Continue(())
+        })?;
+        let (page, mut start) = (Bytes::from(page), 0);
+        let mut entries = Vec::with_capacity(offsets.len());
+        for (token, key_end, end) in offsets {
+            let key = stored_key(page.slice(start..key_end))?;
+            entries.push((token, key, RecordBytes::new(page.slice(key_end..end))));
+            start = end;
+        }
+        let resume = resume.map(|(token, key)| stored_key(key).map(|key| (token, key))).transpose()?;
+        Ok(EngineScanPage { entries, more, visible_at, resume })
+    }
+
+    /// Calls `visitor` with each token, key and canonical record of a token range in (token, key) order,
+    /// starting strictly after `after`, until it breaks. `expected` is a hint for the number of entries.
+    ///
+    /// The scan reads one version of the SSTable set and is unaffected by concurrent flushes and compactions.
+    /// Returns the [`FoundRecord::visible_at`] position for all visited entries.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table does not exist, or an SSTable is corrupt or unreadable.
+    pub fn visit(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<(Token, &[u8])>,
+        expected: usize,
+        visitor: impl FnMut(Token, &[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<LogPosition, EngineError> {
+        self.visit_with(table, range, after, expected, ReadMode::Blocking, visitor)
+    }
+
+    /// Like [`Engine::visit`], in the given read mode.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Engine::visit`], and with [`EngineError::WouldBlock`] if the read needs a source that the
+    /// mode does not allow. Some entries may have been visited by then.
+    pub fn visit_with(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<(Token, &[u8])>,
+        expected: usize,
+        mode: ReadMode,
+        mut visitor: impl FnMut(Token, &[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<LogPosition, EngineError> {
+        self.examine(table, range, after, expected, mode, |token, key, record| {
+            record.map_or(ControlFlow::Continue(()), |record| visitor(token, key, record))
+        })
+    }
+
+    /// Like [`Engine::visit_with`], but also reports, without a record, the covered rows that were not skipped.
+    fn examine(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<(Token, &[u8])>,
+        expected: usize,
+        mode: ReadMode,
+        mut visitor: impl FnMut(Token, &[u8], Option<&[u8]>) -> ControlFlow<()>,
+    ) -> Result<LogPosition, EngineError> {
+        let state = self.table(table)?.state();
+        let after = after.filter(|(token, _)| *token >= range.first);
+        let from =
+            after.map_or(SeekPosition::start_of(range.first), |(token, key)| SeekPosition::after(token, key));
+        let (mut filter, mut position) = filter_after(&state, after, mode)?;
+        let mut cursor = MergingCursor::new(cursors(&state, &from, range.last, expected, mode))?;
+        while cursor.advance()? {
+            let record = filter.apply(cursor.key(), cursor.record())?;
+            if visitor(cursor.token(), cursor.key(), record).is_break() {
+                break;
+            }
+            match record {
+                Some(_) => position = position.max(cursor.position()),
+                None => filter.skip_covered(&mut cursor, Direction::Ascending),
+            }
+        }
+        Ok(self.visible_at(position))
+    }
+
+    /// Computes a BLAKE3 digest of the tokens, keys and records in a token range, including writes that are
+    /// not durable yet.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table does not exist, or an SSTable is corrupt or unreadable.
+    pub fn digest(&self, table: TableId, range: TokenRange) -> Result<RangeDigest, EngineError> {
+        let mut hasher = blake3::Hasher::new();
+        let (mut entries, mut bytes) = (0, 0);
+        self.visit_with(table, range, None, usize::MAX, ReadMode::Background, |token, key, record| {
+            hasher.update(&token.0.to_le_bytes());
+            // Length prefixes make the boundaries between keys and records unambiguous.
+            hasher.update(&(key.len() as u32).to_le_bytes());
+            hasher.update(key);
+            hasher.update(&(record.len() as u32).to_le_bytes());
+            hasher.update(record);
+            entries += 1;
+            bytes += (key.len() + record.len()) as u64;
+            ControlFlow::Continue(())
+        })?;
+        Ok(RangeDigest { entries, bytes, digest: hasher.finalize().into() })
+    }
+}
+
+fn stored_key(key: Bytes) -> Result<Key, EngineError> {
+    Key::new(key).map_err(|_| EngineError::corrupt(MEMTABLE, 0, "key length must be 1 to 65535 bytes"))
+}
+
+/// Returns the filter for a scan that starts after the given key, and so may miss its partition's range
+/// tombstones, and the log position of their last synced write.
+fn filter_after(
+    state: &LsmState,
+    after: Option<(Token, &[u8])>,
+    mode: ReadMode,
+) -> Result<(RangeFilter, LogPosition), EngineError> {
+    let partition = after.and_then(|(token, key)| Some((token, split_member(key)?.0)));
+    let Some((token, prefix)) = partition else { return Ok(Default::default()) };
+    let mut head = PartitionHead::in_sstables(state, token, prefix, mode)?;
+    state
+        .with_memtable_entries(token, |all| all.iter().try_for_each(|entries| head.add_memtable(entries)))?;
+    Ok((head.filter(), head.position))
+}
+
+fn cursors(
+    state: &Arc<LsmState>,
+    from: &SeekPosition,
+    last: Token,
+    expected: usize,
+    mode: ReadMode,
+) -> Vec<Box<dyn Cursor>> {
+    let mut cursors: Vec<Box<dyn Cursor>> = Vec::with_capacity(8);
+    for memtable in state.memtables().filter(|m| !m.is_empty()) {
+        cursors.push(Box::new(MemtableCursor::new(memtable.clone(), from.clone(), last, expected)));
+    }
+    let open = |sstable: &Arc<SsTable>| -> Box<dyn Cursor> {
+        Box::new(SstCursor::new(sstable.clone(), from.clone(), last, BlockReadMode::Cached(mode)))
+    };
+    if from.token == last {
+        // The Bloom filters are by token, so they apply to a scan of one token.
+        let hash = FilterHash::new(last);
+        cursors.extend(state.sstables.covering(last).filter(|s| s.may_contain(last, hash, mode)).map(open));
+        return cursors;
+    }
+    let range = TokenRange { first: from.token, last };
+    // Level 0 SSTables may overlap, so each needs its own cursor. Deeper levels need only one each.
+    cursors.extend(state.sstables.level0().iter().filter(|s| SstLevels::overlaps(s, range)).map(open));
+    for level in 1..=usize::from(LEVEL_MAX) {
+        if let Some(cursor) = LevelCursor::new(state, level, from, last, mode) {
+            cursors.push(Box::new(cursor));
+        }
+    }
+    cursors
+}

@@ -1,0 +1,197 @@
+//! Slices: bounded reads of one partition's rows, in either direction.
+//!
+//! Everything that a slice takes from a memtable is read under one acquisition of the shard lock, under which
+//! bundles are applied too. So a slice sees a bundle whole or not at all. SSTables are read without that lock.
+
+use super::Engine;
+use super::merged_record::MergedRecord;
+use super::partition_head::PartitionHead;
+use super::table::LsmState;
+use crate::cursor::{ANY_TIME, Cursor, Direction, SeekPosition};
+use crate::entry::MergingCursor;
+use crate::error::EngineError;
+use crate::members::{is_prefix, member_key};
+use crate::memtable::{EntryBatch, TokenEntries};
+use crate::range_filter::{HIDDEN_ENTRIES_MAX, RangeFilter};
+use crate::read_mode::ReadMode;
+use crate::sstable::{FilterHash, SsTable, SstCursor};
+use crate::{EngineRead, LogPosition};
+use bytes::Bytes;
+use dunlin_types::partition::{BundleWriter, Cut, KeyRange, Slice};
+use dunlin_types::{KeyRef, Token};
+use smallvec::SmallVec;
+use std::sync::Arc;
+
+impl Engine {
+    /// Reads a slice of the partition with the prefix `at`. The result is an encoded bundle, unless that would be
+    /// empty and complete.
+    ///
+    /// The bundle has a cut if a further row exceeds the slice's limits. It also has one, and possibly no row,
+    /// after some thousand rows that range tombstones cover and that could not be skipped.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Engine::get_bytes_with`], and if the prefix or the slice is not valid.
+    pub fn slice(&self, at: KeyRef<'_>, slice: &Slice, mode: ReadMode) -> Result<EngineRead, EngineError> {
+        if !is_prefix(at.key) || !slice.is_valid() {
+            return Err(EngineError::Malformed { what: "partition prefix or slice", offset: 0 });
+        }
+        let tables = self.tables.load();
+        let table = tables.get(&at.table).ok_or(EngineError::UnknownTable(at.table))?;
+        let (record, position) = read(&table.peek_state(), at, slice, mode)?;
+        Ok(EngineRead { record, visible_at: self.visible_at(position) })
+    }
+}
+
+fn read(
+    state: &LsmState,
+    KeyRef { token, key: prefix, .. }: KeyRef<'_>,
+    slice: &Slice,
+    mode: ReadMode,
+) -> Result<(Option<Bytes>, LogPosition), EngineError> {
+    let hash = FilterHash::new(token);
+    let sstables: SmallVec<[&Arc<SsTable>; 16]> =
+        state.sstables.covering(token).filter(|s| s.may_contain(token, hash, mode)).collect();
+    let mut head = PartitionHead::for_slice(token, prefix, &slice.ranges);
+    sstables.iter().try_for_each(|sstable| head.add_sstable(sstable, mode))?;
+    let mut out = BundleWriter::new(slice.reversed);
+    let (mut rows, copied) = state.with_memtable_entries(token, |memtables| {
+        memtables.iter().try_for_each(|entries| head.add_memtable(entries))?;
+        let direction = if slice.reversed { Direction::Descending } else { Direction::Ascending };
+        let (filter, position) = (head.filter(), head.position);
+        let mut rows = RowReader { token, prefix, slice, direction, filter, position, cut: None };
+        head.write(&mut rows.filter, &mut out)?;
+        let copied = rows.read_memtables(memtables, sstables.is_empty().then_some(&mut out))?;
+        Ok::<_, EngineError>((rows, copied))
+    })?;
+    rows.read_sstables(copied, &sstables, mode, &mut out)?;
+    let is_empty = out.is_empty() && rows.cut.is_none();
+    Ok(((!is_empty).then(|| out.finish(rows.cut.as_ref())), rows.position))
+}
+
+/// Rows from the memtables that remain to be merged with those of the SSTables.
+enum CopiedRows<'a> {
+    /// The result is complete.
+    Done,
+    /// The slice is of the one row with this suffix.
+    One(&'a [u8], MergedRecord),
+    /// The slice begins at this position.
+    Many(SeekPosition, EntryBatch),
+}
+
+/// Read of the rows of a slice.
+struct RowReader<'a> {
+    token: Token,
+    prefix: &'a [u8],
+    slice: &'a Slice,
+    direction: Direction,
+    filter: RangeFilter,
+    /// Log position of the last synced write that the result depends on.
+    position: LogPosition,
+    /// Position beyond which some source has not been read.
+    cut: Option<Cut>,
+}
+
+impl<'a> RowReader<'a> {
+    /// Copies the memtables' rows. If there is no other source, `out` is given and may take them directly.
+    fn read_memtables(
+        &mut self,
+        memtables: &[TokenEntries<'_>],
+        out: Option<&mut BundleWriter>,
+    ) -> Result<CopiedRows<'a>, EngineError> {
+        let RowReader { token, prefix, slice, direction, .. } = *self;
+        let Some(first) = direction.first(&slice.ranges) else { return Ok(CopiedRows::Done) };
+        if let Some(suffix) = first.as_single().filter(|_| slice.ranges.len() == 1) {
+            let (key, mut row) = (member_key(prefix, suffix), MergedRecord::default());
+            memtables.iter().try_for_each(|entries| row.add_memtable(entries, &key))?;
+            return Ok(CopiedRows::One(suffix, row));
+        }
+        let from = SeekPosition { token, key: member_key(prefix, direction.start(first)) };
+        let cursors = memtables.iter().map(|entries| Box::new(entries.cursor(&from.key, direction)));
+        let cursor = MergingCursor::with_direction(cursors, direction)?;
+        if let Some(out) = out {
+            self.visit(cursor, |key, row| out.push(&key[prefix.len()..], row))?;
+            return Ok(CopiedRows::Done);
+        }
+        let mut batch = EntryBatch::default();
+        self.visit(cursor, |key, row| batch.push(token, key, row, LogPosition::default()))?;
+        Ok(CopiedRows::Many(from, batch))
+    }
+
+    fn read_sstables(
+        &mut self,
+        copied: CopiedRows<'_>,
+        sstables: &[&Arc<SsTable>],
+        mode: ReadMode,
+        out: &mut BundleWriter,
+    ) -> Result<(), EngineError> {
+        let RowReader { token, prefix, direction, .. } = *self;
+        match copied {
+            CopiedRows::Done => {}
+            CopiedRows::One(suffix, mut row) => {
+                let key = member_key(prefix, suffix);
+                sstables.iter().try_for_each(|sstable| row.add_sstable(sstable, token, &key, mode))?;
+                self.position = self.position.max(row.position);
+                if let Some(stored) = row.current()
+                    && let Some(row) = self.filter.apply(&key, stored)?
+                {
+                    out.push(suffix, row);
+                }
+            }
+            CopiedRows::Many(from, batch) => {
+                let open = |sstable: &&Arc<SsTable>| -> Box<dyn Cursor> {
+                    Box::new(SstCursor::within_token(Arc::clone(sstable), from.clone(), direction, mode))
+                };
+                let cursors = sstables.iter().map(open).chain([Box::new(batch) as Box<dyn Cursor>]);
+                let cursor = MergingCursor::with_direction(cursors, direction)?;
+                self.visit(cursor, |key, row| out.push(&key[prefix.len()..], row))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls `visitor` with the key and record of each row of the slice up to the cut, and moves the cut nearer
+    /// if a limit is reached first.
+    fn visit(
+        &mut self,
+        mut cursor: impl Cursor,
+        mut visitor: impl FnMut(&[u8], &[u8]),
+    ) -> Result<(), EngineError> {
+        let RowReader { prefix, slice, direction, .. } = *self;
+        let (mut ranges, mut rows, mut bytes, mut hidden) = (&slice.ranges[..], 0, 0, 0);
+        // Takes effect only if more may follow, which saves the coordinator a read that finds nothing.
+        let mut limit: Option<Cut> = None;
+        while cursor.advance()? {
+            let is_read = |suffix: &&[u8]| self.cut.as_ref().is_none_or(|cut| cut.includes(suffix));
+            let Some(suffix) = cursor.key().strip_prefix(prefix).filter(is_read) else { break };
+            let is_passed = |range: &KeyRange| !direction.precedes(suffix, direction.end(range));
+            direction.skip_while(&mut ranges, is_passed);
+            let Some(start) = direction.first(ranges).map(|range| direction.start(range)) else { break };
+            let is_wanted = !direction.precedes(suffix, start);
+            if is_wanted && let Some(row) = self.filter.apply(cursor.key(), cursor.record())? {
+                if limit.is_some() {
+                    self.cut = limit.take();
+                    break;
+                }
+                visitor(cursor.key(), row);
+                self.position = self.position.max(cursor.position());
+                (rows, bytes) = (rows + 1, bytes + suffix.len() + row.len());
+                if rows == slice.rows || bytes >= slice.bytes as usize {
+                    limit = Some(Cut::after_row(suffix, slice.reversed));
+                }
+                continue;
+            }
+            hidden += 1;
+            if hidden == HIDDEN_ENTRIES_MAX {
+                self.cut = Some(Cut::after_row(suffix, slice.reversed));
+                break;
+            }
+            match is_wanted {
+                true => self.filter.skip_covered(&mut cursor, direction),
+                false => cursor.skip(&member_key(prefix, start), ANY_TIME),
+            }
+        }
+        self.cut = self.cut.take().map(|cut| limit.unwrap_or(cut));
+        Ok(())
+    }
+}

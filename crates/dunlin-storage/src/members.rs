@@ -1,0 +1,63 @@
+//! The records of partitions, as far as the engine knows them ([`dunlin_types::partition::key`]).
+//!
+//! No table is marked as having clustering columns. Bundles and range tombstones are recognised by their record
+//! kind, so log replay, offline tools and a rebuilt catalog need no schema. A key of another table may have the
+//! form of a row's key by chance; that costs a search for range tombstones, which finds none.
+
+use crate::cursor::KeyBuffer;
+use crate::error::EngineError;
+use dunlin_types::Record;
+use dunlin_types::limits::KEY_BYTES_MAX;
+use dunlin_types::partition::{RawBundle, key};
+
+/// Returns the storage key of the record `suffix` in the partition `prefix`.
+pub(crate) fn member_key(prefix: &[u8], suffix: &[u8]) -> KeyBuffer {
+    let mut key = KeyBuffer::from_slice(prefix);
+    key.extend_from_slice(suffix);
+    key
+}
+
+/// Returns the prefix and suffix of a key that may belong to a record of a partition.
+#[inline]
+pub(crate) fn split_member(key: &[u8]) -> Option<(&[u8], &[u8])> {
+    key::split(key).filter(|(prefix, suffix)| prefix.len() > 2 && matches!(suffix, [..key::END, ..]))
+}
+
+/// Returns whether a key has the form of a partition's prefix.
+pub(crate) fn is_prefix(key: &[u8]) -> bool {
+    matches!(key::split(key), Some(([_, _, _, ..], [])))
+}
+
+/// Calls `visitor` with each key and record that a write stores: the members of a bundle, or else the record
+/// itself.
+#[inline]
+pub(crate) fn for_each_stored(
+    key: &[u8],
+    record: &[u8],
+    mut visitor: impl FnMut(&[u8], &[u8]) -> Result<(), EngineError>,
+) -> Result<(), EngineError> {
+    if record.first() != Some(&Record::BUNDLE) {
+        return visitor(key, record);
+    }
+    if !is_prefix(key) {
+        return Err(EngineError::Malformed { what: "a bundle's key must be a partition prefix", offset: 0 });
+    }
+    let bundle =
+        RawBundle::parse(record).map_err(|e| EngineError::Malformed { what: e.what, offset: e.offset })?;
+    bundle.members.iter().try_for_each(|(suffix, member)| visitor(&member_key(key, suffix), member))
+}
+
+/// Checks that a record which is not a bundle can be stored under `key`.
+#[inline]
+pub(crate) fn check_key(key: &[u8], record: &[u8]) -> Result<(), EngineError> {
+    let what = if key.is_empty() || key.len() > KEY_BYTES_MAX {
+        "key length must be 1 to 65535 bytes"
+    } else if record.first() == Some(&Record::RANGE_TOMBSTONES)
+        && !matches!(split_member(key), Some((_, [key::TOMBSTONES, ..])))
+    {
+        "the key is not one of range tombstones"
+    } else {
+        return Ok(());
+    };
+    Err(EngineError::Malformed { what, offset: 0 })
+}

@@ -1,0 +1,160 @@
+//! One shard of a memtable: the entries of a range of tokens, under one lock.
+
+use super::arena::{Arena, ArenaAddress, CHUNK_BYTES_MAX, ChunkPool};
+use super::key_index::KeyIndex;
+use super::token_cursor::{TokenEntries, TokenKeys};
+use crate::LogPosition;
+use crate::error::EngineError;
+use dunlin_types::Token;
+use dunlin_types::codec::DecodeError;
+use dunlin_types::raw_record::{JoinResult, RecordView, join};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+/// Estimated B-tree overhead per entry, assuming that nodes are two thirds full on average.
+const TREE_BYTES: u64 = ((size_of::<u64>() + size_of::<TokenSlot>()) * 3 / 2 + 4) as u64;
+/// Size above which a thread's merge buffer is freed, after the next merge whose result is no larger than
+/// this.
+const SCRATCH_BYTES_MAX: usize = 64 << 10;
+/// Name used in place of a file path in errors about memtable data.
+const NAME: &str = "the memtable";
+
+thread_local! {
+    /// Per-thread buffer for merging records. Allocating costs more than copying, and records with many
+    /// siblings are large.
+    static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Location of a token's entries.
+enum TokenSlot {
+    One(ArenaAddress),
+    /// Number of the token's index.
+    Many(u32),
+}
+
+#[derive(Default)]
+pub(crate) struct Shard {
+    tree: BTreeMap<u64, TokenSlot>,
+    indexes: Vec<KeyIndex>,
+    entries: u64,
+    pub(super) arena: Arena,
+}
+
+impl Shard {
+    /// Returns the memory used in bytes, including overhead.
+    pub(super) fn bytes(&self) -> u64 {
+        self.arena.bytes() + self.entries * TREE_BYTES + self.indexes.len() as u64 * KeyIndex::BYTES_MIN
+    }
+
+    #[inline]
+    pub(crate) fn entries(&self, token: Token) -> Option<TokenEntries<'_>> {
+        self.tree.get(&token.0).map(|slot| self.resolve(token, slot))
+    }
+
+    pub(super) fn range(&self, first: Token, last: Token) -> impl Iterator<Item = TokenEntries<'_>> {
+        self.tree.range(first.0..=last.0).map(|(token, slot)| self.resolve(Token(*token), slot))
+    }
+
+    fn resolve<'a>(&'a self, token: Token, slot: &'a TokenSlot) -> TokenEntries<'a> {
+        let keys = match slot {
+            TokenSlot::One(at) => TokenKeys::One(at),
+            TokenSlot::Many(number) => TokenKeys::Many(&self.indexes[*number as usize]),
+        };
+        TokenEntries { token, arena: &self.arena, keys }
+    }
+
+    /// Merges a record that is not a bundle. Returns whether its key is new.
+    pub(super) fn merge(
+        &mut self,
+        pool: &ChunkPool,
+        token: Token,
+        key: &[u8],
+        record: &[u8],
+        visible: LogPosition,
+    ) -> Result<bool, EngineError> {
+        let Shard { tree, indexes, entries, arena } = self;
+        let full = |arena: &Arena| EngineError::Overloaded { bytes: arena.bytes() };
+        let mut store = |arena: &mut Arena, found: Option<ArenaAddress>| match found {
+            Some(at) => {
+                SCRATCH.with_borrow_mut(|scratch| merge_entry(arena, pool, at, visible, key, record, scratch))
+            }
+            None => arena
+                .push(pool, visible, key, record, 0)
+                .inspect(|_| *entries += 1)
+                .ok_or_else(|| full(arena)),
+        };
+        let slot = match tree.entry(token.0) {
+            Entry::Vacant(vacant) => {
+                vacant.insert(TokenSlot::One(store(arena, None)?));
+                return Ok(true);
+            }
+            Entry::Occupied(occupied) => occupied.into_mut(),
+        };
+        let number = match *slot {
+            TokenSlot::One(at) if arena.key(at) == key => {
+                *slot = TokenSlot::One(store(arena, Some(at))?);
+                return Ok(false);
+            }
+            TokenSlot::One(at) => {
+                let number = u32::try_from(indexes.len()).map_err(|_| full(arena))?;
+                let first = RecordView::parse(arena.record(at, &arena.header(at))).map_err(corrupt)?;
+                indexes.push(KeyIndex::new(at, &first));
+                *slot = TokenSlot::Many(number);
+                number
+            }
+            TokenSlot::Many(number) => number,
+        };
+        let index = &mut indexes[number as usize];
+        let (place, view) = (index.find(arena, key), RecordView::parse(record).map_err(corrupt)?);
+        index.put(place, store(arena, place.found)?, &view);
+        Ok(place.found.is_none())
+    }
+}
+
+fn corrupt(error: DecodeError) -> EngineError {
+    EngineError::corrupt(NAME, error.offset as u64, error.what)
+}
+
+/// Merges a record into an existing entry. Returns the entry's address, which changes if it is relocated.
+fn merge_entry(
+    arena: &mut Arena,
+    pool: &ChunkPool,
+    at: ArenaAddress,
+    visible: LogPosition,
+    key: &[u8],
+    record: &[u8],
+    scratch: &mut Vec<u8>,
+) -> Result<ArenaAddress, EngineError> {
+    let mut header = arena.header(at);
+    let outcome = join(arena.record(at, &header), record, scratch).map_err(corrupt)?;
+    // Raised even if the stored record wins the merge, and never lowered by a buffered write: readers must
+    // wait for every synced write that the entry covers.
+    header.position = header.position.max(visible);
+    let new: &[u8] = match outcome {
+        JoinResult::First => {
+            arena.set_header(at, &header);
+            return Ok(at);
+        }
+        JoinResult::Second => record,
+        JoinResult::New => scratch,
+    };
+    let is_long = new.len() > SCRATCH_BYTES_MAX;
+    let moved = if new.len() > header.capacity as usize {
+        let full = EngineError::Overloaded { bytes: arena.bytes() };
+        // A record larger than a chunk is likely to keep growing, so reserve 50% extra.
+        let spare = if new.len() > CHUNK_BYTES_MAX { new.len() / 2 } else { 0 };
+        let moved = arena.push(pool, header.position, key, new, spare).ok_or(full)?;
+        arena.free_dedicated(at);
+        moved
+    } else {
+        arena.set_record(at, &header, new);
+        header.record_bytes = new.len() as u32;
+        arena.set_header(at, &header);
+        at
+    };
+    if scratch.capacity() > SCRATCH_BYTES_MAX && !is_long {
+        *scratch = Vec::new();
+    }
+    Ok(moved)
+}
