@@ -8,6 +8,7 @@ use dunlin_replication::store::{
     Updated, WriteObserver,
 };
 use dunlin_storage::Engine;
+use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime, TaskHandle, blocking};
 use dunlin_types::{Durability, Hlc, Key, KeyRef, Record, RecordBytes, TableId, Token, TokenRange};
 use parking_lot::Mutex;
@@ -99,6 +100,19 @@ impl StoreHandle {
         background.tasks.lock().extend(tasks);
         Arc::new(StoreHandle { core: Arc::clone(core), queue, mode, background })
     }
+
+    #[inline]
+    fn read(
+        &self,
+        at: KeyRef<'_>,
+        slice: Option<&Slice>,
+    ) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
+        self.core.try_get(at, slice, &self.queue).unwrap_or_else(|| {
+            let (core, queue, at) = (Arc::clone(&self.core), Arc::clone(&self.queue), at.copied());
+            let slice = slice.cloned();
+            MaybeReady::Pending(Box::pin(async move { core.get_on_pool(at, slice, &queue).await }))
+        })
+    }
 }
 
 /// Completes a worker's requests after each commit, which thus wakes the worker once. Waking each request from
@@ -130,10 +144,11 @@ impl ReplicaStore for StoreHandle {
     }
 
     fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        self.core.try_get(at, &self.queue).unwrap_or_else(|| {
-            let (core, queue, at) = (Arc::clone(&self.core), Arc::clone(&self.queue), at.copied());
-            MaybeReady::Pending(Box::pin(async move { core.get_on_pool(at, &queue).await }))
-        })
+        self.read(at, None)
+    }
+
+    fn slice(&self, at: KeyRef<'_>, slice: &Slice) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
+        self.read(at, Some(slice))
     }
 
     fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {

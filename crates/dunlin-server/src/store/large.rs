@@ -7,7 +7,8 @@
 
 use dunlin_replication::large_siblings::SiblingSetSize;
 use dunlin_types::limits::{REPLICATION_FACTORS_SUM_MAX, SIBLINGS_BYTES_MAX};
-use dunlin_types::{Key, KeyAddress, KeyRef, RecordBytes};
+use dunlin_types::partition::RawBundle;
+use dunlin_types::{Key, KeyAddress, KeyRef, Record, RecordBytes};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -28,18 +29,16 @@ pub struct LargeRecords {
 impl LargeRecords {
     /// Notes the key as possibly having large siblings if the record being merged into the store is large.
     pub(super) fn note_write(&self, at: KeyRef<'_>, record: &RecordBytes) {
-        if record.length() >= RECORD_BYTES_MIN && !record.is_last_write_wins() {
-            self.add(at, record.length());
-        }
+        for_each_large(at, record, |at, record| self.add(at, record.len()));
     }
 
     /// Notes the key for reporting if `record`, its complete stored record, has a large sibling set.
     pub(super) fn note_read(&self, at: KeyRef<'_>, record: &RecordBytes) {
-        if record.length() >= RECORD_BYTES_MIN
-            && record.decode().is_ok_and(|record| SiblingSetSize::of(&record).is_large())
-        {
-            self.add(at, usize::MAX);
-        }
+        for_each_large(at, record, |at, record| {
+            if Record::decode_slice(record).is_ok_and(|record| SiblingSetSize::of(&record).is_large()) {
+                self.add(at, usize::MAX);
+            }
+        });
     }
 
     fn add(&self, KeyRef { table, token, key }: KeyRef<'_>, bytes: usize) {
@@ -59,5 +58,17 @@ impl LargeRecords {
         let mut keys: Vec<_> = std::mem::take(&mut *self.keys.lock()).into_iter().collect();
         keys.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
         keys.into_iter().take(limit).map(|(at, _)| at).collect()
+    }
+}
+
+/// Calls `visitor` with the record, or with each member of a bundle, if it is a large record of siblings.
+#[inline]
+fn for_each_large(at: KeyRef<'_>, record: &RecordBytes, visitor: impl Fn(KeyRef<'_>, &[u8])) {
+    if record.length() < RECORD_BYTES_MIN || record.is_last_write_wins() {
+        return;
+    }
+    let Ok(bundle) = RawBundle::parse(record.as_slice()) else { return visitor(at, record.as_slice()) };
+    for (suffix, member) in bundle.members.iter().filter(|(_, member)| member.len() >= RECORD_BYTES_MIN) {
+        visitor(KeyRef { key: &[at.key, suffix].concat(), ..at }, member);
     }
 }

@@ -1,4 +1,4 @@
-//! Read path of the store. A get is tried on the calling worker, and repeated as a whole on the
+//! Read path of the store. A get or slice is tried on the calling worker, and repeated as a whole on the
 //! [`ReadPool`](super::ReadPool) if it needs the disk. Scans always run on the pool, in bounded pages.
 //!
 //! A record is returned only once it is durable, so that a reader never sees a write that a crash could undo.
@@ -8,7 +8,8 @@ use super::commit_queue::CommitQueue;
 use super::error::store_error;
 use super::read_pool::ReadPriority;
 use dunlin_replication::store::{RecordPage, ScannedRecord, StoreError};
-use dunlin_storage::{Engine, EngineError, FoundRecordBytes, LogPosition, ReadMode};
+use dunlin_storage::{Engine, EngineError, EngineRead, LogPosition, ReadMode};
+use dunlin_types::partition::Slice;
 use dunlin_types::runtime::MaybeReady;
 use dunlin_types::{Durability, Key, KeyAddress, KeyRef, RecordBytes, TableId, Token, TokenRange};
 use std::ops::ControlFlow;
@@ -21,22 +22,32 @@ const PAGE_BYTES_MAX: usize = 1 << 20;
 type StoreReadResult = Result<Option<RecordBytes>, StoreError>;
 
 impl StoreCore {
-    /// Reads a record without waiting for the disk. Returns `None` if that is not possible; then
-    /// [`StoreCore::get_on_pool`] must read it.
+    /// Reads a record, or a slice of the partition `at`, without waiting for the disk. Returns `None` if that is
+    /// not possible; then [`StoreCore::get_on_pool`] must read it.
     #[inline]
-    pub(super) fn try_get(&self, at: KeyRef<'_>, queue: &CommitQueue) -> Option<MaybeReady<StoreReadResult>> {
-        match self.engine.get_bytes_with(at, self.reads.worker_mode()) {
+    pub(super) fn try_get(
+        &self,
+        at: KeyRef<'_>,
+        slice: Option<&Slice>,
+        queue: &CommitQueue,
+    ) -> Option<MaybeReady<StoreReadResult>> {
+        match read_engine(&self.engine, at, slice, self.reads.worker_mode()) {
             Ok(found) => Some(self.when_durable(at, found, queue)),
             Err(EngineError::WouldBlock) => None,
             Err(error) => Some(MaybeReady::ready(Err(store_error(error)))),
         }
     }
 
-    /// Reads a record for a client on the read pool.
-    pub(super) async fn get_on_pool(&self, at: KeyAddress<Vec<u8>>, queue: &CommitQueue) -> StoreReadResult {
+    /// Reads a record or slice for a client on the read pool.
+    pub(super) async fn get_on_pool(
+        &self,
+        at: KeyAddress<Vec<u8>>,
+        slice: Option<Slice>,
+        queue: &CommitQueue,
+    ) -> StoreReadResult {
         let KeyAddress { table, token, key } = at;
         let read = move |engine: &Engine, mode: ReadMode| {
-            let found = engine.get_bytes_with(KeyRef::new(table, token, &key), mode)?;
+            let found = read_engine(engine, KeyRef::new(table, token, &key), slice.as_ref(), mode)?;
             Ok((key, found))
         };
         let (key, found) = self.reads.run(ReadPriority::Client, read).await?;
@@ -47,17 +58,15 @@ impl StoreCore {
     fn when_durable(
         &self,
         at: KeyRef<'_>,
-        found: Option<FoundRecordBytes>,
+        EngineRead { record, visible_at }: EngineRead,
         queue: &CommitQueue,
     ) -> MaybeReady<StoreReadResult> {
-        let Some(FoundRecordBytes { record, visible_at }) = found else { return MaybeReady::ready(Ok(None)) };
-        let record = RecordBytes::new(record);
-        self.large.note_read(at, &record);
+        let record = record.map(RecordBytes::new).inspect(|record| self.large.note_read(at, record));
         if visible_at <= self.engine.durable() {
-            return MaybeReady::ready(Ok(Some(record)));
+            return MaybeReady::ready(Ok(record));
         }
         let wait = self.wait(visible_at, Durability::Synced, queue);
-        MaybeReady::Pending(Box::pin(async move { wait.await.map(|()| Some(record)) }))
+        MaybeReady::Pending(Box::pin(async move { wait.await.map(|()| record) }))
     }
 
     /// Reads one page of a token range; see [`dunlin_replication::store::ReplicaStore::scan`].
@@ -76,7 +85,7 @@ impl StoreCore {
             let found = engine.scan_with(table, range, after, limit, bytes, mode)?;
             let entry = |(token, key, record)| ScannedRecord { token, key, record };
             let entries = found.entries.into_iter().map(entry).collect();
-            Ok((RecordPage { entries, more: found.more, resume: None }, found.visible_at))
+            Ok((RecordPage { entries, more: found.more, resume: found.resume }, found.visible_at))
         };
         let (page, visible_at) = self.reads.run(ReadPriority::Background, read).await?;
         self.note_reads(table, &page.entries);
@@ -120,6 +129,19 @@ impl StoreCore {
         for ScannedRecord { token, key, record } in entries {
             self.large.note_read(KeyRef::new(table, *token, key), record);
         }
+    }
+}
+
+#[inline]
+fn read_engine(
+    engine: &Engine,
+    at: KeyRef<'_>,
+    slice: Option<&Slice>,
+    mode: ReadMode,
+) -> Result<EngineRead, EngineError> {
+    match slice {
+        Some(slice) => engine.slice(at, slice, mode),
+        None => engine.read(at, mode),
     }
 }
 

@@ -22,7 +22,7 @@ const PROBE_BELOW: usize = 8;
 /// Priority of a read on the [`ReadPool`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadPriority {
-    /// A read of one key for a client's request. It fills the block cache.
+    /// A read of one key or slice for a client's request. It fills the block cache.
     Client,
     /// A read for repair, streaming, a table scan or maintenance. It does not fill the block cache, and such
     /// reads together use at most a quarter of the threads.
