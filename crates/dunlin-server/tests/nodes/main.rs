@@ -17,6 +17,7 @@ mod replace;
 mod replicas;
 mod roles;
 mod schema;
+mod slices;
 mod storage;
 mod support;
 mod trees;
