@@ -71,7 +71,9 @@ async fn read_pages(nodes: &[Arc<Node>], statement: &str, page_rows: usize) -> V
         let Body::Rows { rows, .. } = &reply.body else { panic!("{statement}: {reply:?}") };
         assert!(rows.len() <= page_rows, "{statement}");
         for row in rows {
-            all.push(row.iter().map(|cell| cell.to_text().map(|text| text.to_string().parse().unwrap())).collect());
+            all.push(
+                row.iter().map(|cell| cell.to_text().map(|text| text.to_string().parse().unwrap())).collect(),
+            );
         }
         let Some(page) = reply.field("page") else { return all };
         using = format!("USING PAGE '{page}'");
@@ -97,7 +99,10 @@ async fn check_slices(nodes: &[Arc<Node>], model: &[Vec<ModelRow>], page_rows: u
     let in_range = |row: &ModelRow| (Some(2)..Some(11)).contains(&row[1]);
     for (condition, expected) in [
         ("k = 2 ORDER BY c DESC LIMIT 5", model[2].iter().rev().take(5).cloned().collect()),
-        ("k IN (3, 0, 1) AND c >= 2 AND c < 11", model[3].iter().filter(|row| in_range(row)).cloned().collect()),
+        (
+            "k IN (3, 0, 1) AND c >= 2 AND c < 11",
+            model[3].iter().filter(|row| in_range(row)).cloned().collect(),
+        ),
         ("k IN (3, 2, 1, 0)", model.concat()),
         ("k IN (2, 3) PER PARTITION LIMIT 3 LIMIT 5", [&model[2][..3], &model[3][..2]].concat()),
     ] {
@@ -112,8 +117,8 @@ async fn check_diverged_replicas(conflicts: &str) {
         let mut config = config(i, 3);
         config.repair.interval_s = 0;
         let node = start(&hub, &MemFs::new(), config, i);
-node.hints.set_paused(None, true);
-node
+        node.hints.set_paused(None, true);
+        node
     };
     let nodes: Vec<_> = (1..=3).map(start_node).collect();
     until("three nodes in one layout", || is_converged(&nodes, 3)).await;
@@ -136,7 +141,11 @@ node
     let statement = "SELECT * FROM t WHERE k IN (0, 1, 2, 3) USING CONSISTENCY";
     ok(&nodes[0], &format!("{statement} ALL")).await;
     for node in nodes.chunks(1) {
-        assert_eq!(read_pages(node, &format!("{statement} ONE"), 1000).await, model.concat(), "after read repair");
+        assert_eq!(
+            read_pages(node, &format!("{statement} ONE"), 1000).await,
+            model.concat(),
+            "after read repair"
+        );
     }
 }
 
