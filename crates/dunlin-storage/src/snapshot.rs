@@ -4,7 +4,6 @@
 //! and a checksummed index. It is only valid while it has its index, which is written last and removed first.
 //! [`restore`] reverts a stopped node to a snapshot; [`visit`] reads the rows of a snapshot in any location.
 
-mod covered;
 mod files;
 mod restore;
 

@@ -183,10 +183,11 @@ fn read_keys(
 ) -> Result<(Vec<Option<ScannedRecord>>, LogPosition), EngineError> {
     let (mut found, mut size, mut visible_at) = (Vec::new(), 0, LogPosition::default());
     for (token, key) in keys.iter().take(PAGE_ENTRIES_MAX).cloned() {
-        let entry = engine.get_bytes_with(KeyRef::new(table, token, &key), mode)?.map(|stored| {
-            size += key.as_bytes().len() + stored.record.len();
-            visible_at = visible_at.max(stored.visible_at);
-            ScannedRecord { token, key, record: RecordBytes::new(stored.record) }
+        let stored = engine.read(KeyRef::new(table, token, &key), mode)?;
+        visible_at = visible_at.max(stored.visible_at);
+        let entry = stored.record.map(|record| {
+            size += key.as_bytes().len() + record.len();
+            ScannedRecord { token, key, record: RecordBytes::new(record) }
         });
         if size > bytes && !found.is_empty() {
             break;

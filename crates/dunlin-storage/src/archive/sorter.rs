@@ -6,12 +6,12 @@ use crate::entry::merge_into;
 use crate::error::EngineError;
 use crate::fs::{Fs, create_dirs};
 use crate::manifest::sstable_path;
+use crate::members::for_each_stored;
 use crate::snapshot::SstFile;
 use crate::sstable::writer::SstWriter;
 use dunlin_types::codec::{ByteReader, DecodeError};
-use dunlin_types::partition::RawBundle;
 use dunlin_types::schema::Compression;
-use dunlin_types::{Record, TableId, Token};
+use dunlin_types::{TableId, Token};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -48,14 +48,10 @@ impl<'a> ArchiveSorter<'a> {
         let mut records = ByteReader::from_slice(&chunk.records);
         while records.remaining() > 0 {
             let (table, token, key, record) = read_record(&mut records).map_err(corrupt)?;
-            match record {
-                _ if !wanted(table) => {}
-                [Record::BUNDLE, ..] => {
-                    for (suffix, member) in RawBundle::parse(record).map_err(corrupt)?.members {
-                        self.buffer(table, (token, [key, suffix].concat()), member)?;
-                    }
-                }
-                _ => self.buffer(table, (token, key.to_vec()), record)?,
+            if wanted(table) {
+                for_each_stored(key, record, |key, record| {
+                    self.buffer(table, (token, key.to_vec()), record)
+                })?;
             }
         }
         if self.bytes >= self.bytes_max { self.spill() } else { Ok(()) }

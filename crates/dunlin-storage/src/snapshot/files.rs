@@ -1,13 +1,13 @@
 //! Access to a snapshot's SSTables as standalone files, in the snapshot directory or in a backup.
 
 use super::SnapshotTable;
-use super::covered::CoveredRowFilter;
 use crate::checksum::u64_at;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::entry::MergingCursor;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, OpenMode, read_exact_at};
 use crate::manifest;
+use crate::range_filter::RangeFilter;
 use crate::sstable::verify::SstVerifier;
 use crate::sstable::{BlockReadMode, FOOTER_BYTES, SsTable, SstCursor, SstShared};
 use dunlin_types::{TableId, Token, TokenRange};
@@ -116,10 +116,10 @@ pub fn visit(
         Box::new(RunCursor { rest: run.into_iter(), from, open: None, lost: lost.cloned() })
     };
     let mut merge = MergingCursor::new(runs(sstables).into_iter().map(cursor).collect())?;
-    let mut filter = CoveredRowFilter::default();
+    // A restore must not write a covered row and rely on its tombstone, which may be purged before the row arrives.
+    let mut filter = RangeFilter::default();
     while merge.advance()? {
-        let remainder = filter.apply(merge.key(), merge.record());
-        if let Some(record) = remainder.map_err(|e| EngineError::corrupt("a snapshot", 0, e.what))? {
+        if let Some(record) = filter.apply(merge.key(), merge.record())? {
             visitor(merge.token(), merge.key(), record)?;
         }
     }
