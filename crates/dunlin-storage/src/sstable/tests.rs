@@ -9,6 +9,7 @@ use crate::fs::memory::FsOperationKind;
 use crate::fs::{Fs, MemFs, OpenMode, read_file};
 use crate::read_mode::ReadMode;
 use bytes::Bytes;
+use dunlin_types::partition::{KeyRange, RangeTombstones, key};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::Compression;
 use dunlin_types::{HostId, Micros, Record, RecordValue, TableId, Token, TokenRange};
@@ -294,21 +295,15 @@ fn golden_sstables() {
     }
     for (compression, name) in CODECS.into_iter().zip(["none", "lz4", "zstd"]) {
         let written = read_file(&write(&rows, compression, 300), PATH).unwrap();
-        let golden =
-            crate::fs::OsFs::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/engine/golden/sstable"))
-                .unwrap();
         let path = format!("{name}.sst");
-        if std::env::var_os("DUNLIN_GOLDEN").is_some_and(|v| v == "write") {
-            golden.open(&path, OpenMode::Truncate).unwrap().write_at(0, &written).unwrap();
-        }
-        let expected = read_file(&golden, &path).unwrap();
+        let expected = golden(&path, Some(&written));
         assert!(
             compression != Compression::None || written == expected,
             "{path} differs from the version 4 golden file"
         );
         assert!(compression == Compression::None || expected.len() < written.len() + 300);
-        let before = read_file(&golden, &format!("before/{name}.sst")).unwrap();
-        let third = read_file(&golden, &format!("version3/{name}.sst")).unwrap();
+        let before = golden(&format!("before/{name}.sst"), None);
+        let third = golden(&format!("version3/{name}.sst"), None);
         for file in [expected, third, before] {
             let fs = MemFs::new();
             fs.open(PATH, OpenMode::CreateNew).unwrap().write_at(0, &file).unwrap();
@@ -318,6 +313,36 @@ fn golden_sstables() {
             assert!(scan(&table, start, Token(u64::MAX), true).unwrap().into_iter().eq(rows.clone()));
         }
     }
+}
+
+/// Checks the separator keys, the largest partitions and the statistics of version 4.
+#[test]
+fn golden_sstable_of_a_partition() {
+    let at = |suffix: &[u8]| (Token(9), [b"\0\x01p", suffix].concat());
+    let deleted = Record::RangeTombstones(RangeTombstones::new(KeyRange::rows(), Micros(3)));
+    let mut rows = SstTestRows::from([
+        (at(&[key::TOMBSTONES; 9]), deleted.to_bytes().to_vec()),
+        (at(&[key::STATICS]), record(4, None, None)),
+    ]);
+    rows.extend((5..25).map(|n| (at(&[key::ROW, n, n]), record(n.into(), None, Some(b"v")))));
+    let fs = write(&rows, Compression::None, 200);
+    let written = read_file(&fs, PATH).unwrap();
+    assert!(written == golden("partition.sst", Some(&written)), "differs from the version 4 golden file");
+    let table = open(&fs);
+    assert_eq!(verified(&table), []);
+    assert_eq!((table.statistics().range_tombstones, table.statistics().static_rows), (1, 1));
+    assert_eq!(table.index(ReadMode::Blocking).unwrap().separator(1).len(), 5);
+}
+
+/// Returns a golden file, after replacing it with `written` if regeneration was requested.
+fn golden(path: &str, written: Option<&[u8]>) -> Vec<u8> {
+    let fs =
+        crate::fs::OsFs::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/engine/golden/sstable")).unwrap();
+    if let Some(written) = written.filter(|_| std::env::var_os("DUNLIN_GOLDEN").is_some_and(|v| v == "write"))
+    {
+        fs.open(path, OpenMode::Truncate).unwrap().write_at(0, written).unwrap();
+    }
+    read_file(&fs, path).unwrap()
 }
 
 fn blocks(use_cache: bool) -> BlockReadMode {

@@ -10,6 +10,7 @@ mod faults;
 mod garbage;
 mod golden;
 mod model;
+mod partitions;
 mod read_modes;
 mod salvage;
 mod scrub;

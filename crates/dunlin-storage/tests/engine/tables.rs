@@ -186,6 +186,7 @@ fn threads_share_an_engine() {
             match record {
                 Record::Siblings(set) => assert!(*table == TABLES[1] && set.values().len() == 4),
                 Record::Latest(latest) => assert_eq!(latest.host, HostId([3; 16])),
+                other => panic!("unexpected record: {other:?}"),
             }
         }
         rows
