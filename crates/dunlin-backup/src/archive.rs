@@ -21,7 +21,7 @@ use std::time::Duration;
 const BUNDLE_BYTES: usize = 32 << 20;
 
 /// A file in the backup store that holds consecutive commit log chunks of one node.
-pub struct Bundle {
+pub struct ArchiveBundle {
     pub path: String,
     /// End time of the bundle's first chunk, in microseconds since the Unix epoch.
     pub first_us: u64,
@@ -34,11 +34,11 @@ pub struct Bundle {
 /// # Errors
 ///
 /// Fails if the backup store cannot be listed.
-pub fn bundles(store: &BackupStore, host: &str) -> anyhow::Result<Vec<Bundle>> {
+pub fn bundles(store: &BackupStore, host: &str) -> anyhow::Result<Vec<ArchiveBundle>> {
     let dir = format!("{COMMITLOG}/{host}");
     let bundle = |name: String| {
         let (first, last) = name.strip_suffix(".chunks")?.split_once('-')?;
-        Some(Bundle {
+        Some(ArchiveBundle {
             path: format!("{dir}/{name}"),
             first_us: first.parse().ok()?,
             last_us: last.parse().ok()?,
