@@ -163,6 +163,20 @@ fn hint_sstable_and_log_subcommands_work() {
     let tables = stdout_of(&cluster, &["tablestats", "dunlin", "kv"]);
     assert!(tables.contains("dunlin.kv") && tables.contains("SSTable count"), "{tables}");
     assert!(nodetool_err(&cluster, &["tablestats", "dunlin", "none"]).contains("unknown table"));
+    query(&cluster, "CREATE TABLE wide (p text, q int, c int, PRIMARY KEY ((p, q), c))");
+    for c in 0..5 {
+        query(
+            &cluster,
+            &format!("INSERT INTO wide (p, q, c) VALUES ('p', {}, {c}) USING CONSISTENCY ALL", c % 2),
+        );
+    }
+    cluster.nodetool_json(1, &["flush"]);
+    let largest =
+        &cluster.nodetool_json(1, &["tablestats", "dunlin", "wide"])["tables"][0]["largest_partitions"];
+    assert!(
+        largest[0]["key"] == "p:0" && largest[0]["records"] == 3 && largest[1]["key"] == "p:1",
+        "{largest}"
+    );
 
     let hints = |cluster: &LocalCluster| cluster.nodetool_json(1, &["hints"])["targets"][0].clone();
     let keep_one = |cluster: &LocalCluster| {

@@ -13,7 +13,7 @@ const CASSANDRA: &[(&str, &[(&str, &str)])] = &[
         &[
             ("sstables", "SSTable count"),
             ("sstable_bytes", "Space used (live)_bytes"),
-            ("sstable_entries", "Number of partitions (estimate)"),
+            ("sstable_entries", "Number of rows (estimate)"),
             ("memtable_entries", "Memtable cell count"),
             ("memtable_bytes", "Memtable data size_bytes"),
             ("sstables_level0", "SSTables in level 0"),

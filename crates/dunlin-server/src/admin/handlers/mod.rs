@@ -11,6 +11,7 @@ mod define;
 mod explain;
 mod hints;
 mod load;
+mod partitions;
 mod plan;
 mod reachability;
 mod read_pool;

@@ -173,14 +173,18 @@ pub(super) fn tables(node: &Node, wanted: &[TableId]) -> Value {
         .filter(|t| wanted.contains(&t.table))
         .map(|t| {
             let def = view.schema.table_by_id(t.table);
-            json!({
+            let mut shown = json!({
                 "table": view.name_of_table(t.table),
                 "compaction": def.map(|d| d.compaction.name()), "compression": def.map(|d| d.compression.name()),
                 "sstables": t.sstables, "sstables_level0": t.sstables_level0,
                 "write_amplification": amplification(t.bytes_flushed, t.bytes_compacted), "pending_bytes": t.bytes_pending, "sstable_bytes": t.sstable_bytes, "sstable_entries": t.sstable_entries,
                 "memtable_bytes": t.memtable_bytes, "memtable_entries": t.memtable_entries, "tombstones": t.tombstones,
                 "sstables_corrupt": t.sstables_corrupt, "pinned_bytes": t.pinned_bytes,
-            })
+            });
+            if let Some(def) = def.filter(|def| def.is_clustered()) {
+                shown["largest_partitions"] = super::partitions::largest(node, def).into();
+            }
+            shown
         })
         .collect();
     let (hits, misses) = (stats.cache_hits, stats.cache_misses);

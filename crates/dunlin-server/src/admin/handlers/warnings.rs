@@ -32,6 +32,7 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         schema,
         clocks,
         siblings,
+        super::partitions::warnings,
     ];
     topics.into_iter().flat_map(|topic| topic(node)).collect()
 }

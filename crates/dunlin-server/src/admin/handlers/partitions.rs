@@ -1,0 +1,36 @@
+//! The largest partitions in this node's SSTables, for `tablestats` and the warnings of `status`.
+
+use crate::node::Node;
+use crate::observability::keys::partition_text;
+use dunlin_storage::{PartitionSize, ReadMode};
+use dunlin_types::TableDef;
+use serde_json::{Value, json};
+
+/// Maximum number of partitions that are listed for a table.
+const LISTED_MAX: usize = 10;
+/// Uncompressed size from which a partition is reported in a warning.
+const WARNING_BYTES: u64 = 1 << 30;
+
+/// Lists a table's largest partitions, with keys as `getendpoints` accepts them. May wait for the disk.
+pub(super) fn largest(node: &Node, table: &TableDef) -> Vec<Value> {
+    // A table that has just been dropped has none.
+    let found = node.store.engine().largest_partitions(table.id, LISTED_MAX, ReadMode::Background);
+    let entry = |PartitionSize { key, records, bytes, .. }| json!({ "key": partition_text(table, &key), "records": records, "size_bytes": bytes });
+    found.into_iter().flatten().map(entry).collect()
+}
+
+/// Warns about each table with a very large partition, judged by the SSTables whose indexes are in memory.
+pub(super) fn warnings(node: &Node) -> Vec<String> {
+    let warning = |table: &TableDef| {
+        let largest = node.store.engine().largest_partitions(table.id, 1, ReadMode::Memory).ok()?.pop()?;
+        let (keyspace, name, mib) = (&table.keyspace, &table.name, largest.bytes >> 20);
+        (largest.bytes >= WARNING_BYTES).then(|| {
+            format!(
+                "{keyspace}.{name} has a partition of {mib} MiB, which more nodes cannot share: see `nodetool \
+                 tablestats {keyspace} {name}`, and consider another column in the partition key"
+            )
+        })
+    };
+    let view = node.view();
+    view.tables().filter(|table| table.def.is_clustered()).filter_map(|table| warning(&table.def)).collect()
+}
