@@ -10,14 +10,17 @@
 //! write invoked before it completed. Keys written only with contexts are checked exactly.
 
 mod assumptions;
+mod batch;
 mod bits;
 mod check;
 mod history;
 mod past;
 mod reach;
 mod rule;
+mod slice;
 
 pub use assumptions::CheckAssumptions;
+pub use batch::{AtomicBatch, BatchGuarantees};
 pub use check::{CheckCounts, FinalValues, check};
 pub use history::{
     Basis, HistoryRead, HistoryWrite, KeyId, ObservedContext, RunHistory, TableMode, WriteId, WriteOutcome,
@@ -25,6 +28,7 @@ pub use history::{
 };
 pub use reach::ReplicationFactors;
 pub use rule::{Rule, Violation};
+pub use slice::rows_read;
 
 #[cfg(test)]
 mod tests;

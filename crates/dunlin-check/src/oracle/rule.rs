@@ -35,7 +35,7 @@ pub enum Rule {
     UpdatesReordered,
     /// A read returned a value after its TTL had expired.
     ExpiredValueRead,
-    /// A row of a dropped table was read from a new table with the same name.
+    /// A value of a dropped table or column was read from a new one with the same name.
     DroppedValueRead,
     /// Nodes finished topology changes with two different ring layouts that have the same version number.
     LayoutsForked,
@@ -77,6 +77,12 @@ pub enum Rule {
     NotFormed,
     /// A node failed to start, or returned an invalid response.
     NodeHealth,
+    /// A slice or scan returned rows out of order, twice, outside its ranges or beyond its limit.
+    SliceOrder,
+    /// Only part of a batch on one partition was read or stored.
+    BatchTorn,
+    /// Only part of a logged batch was applied, after its acknowledgement or at the end of the run.
+    LoggedBatchIncomplete,
 }
 
 impl Rule {
@@ -106,6 +112,8 @@ impl Rule {
             | Rule::NotHealed
             | Rule::NotFormed
             | Rule::NodeHealth => 14,
+            Rule::SliceOrder => 15,
+            Rule::BatchTorn | Rule::LoggedBatchIncomplete => 16,
         }
     }
 }
