@@ -72,16 +72,24 @@ pub(crate) fn hints(config: &Config) -> HintConfig {
     }
 }
 
-pub(crate) fn replication(config: &Config) -> ReplicationConfig {
+/// Returns the replication settings. The simulator's are small, like those of its [`engine`].
+pub(crate) fn replication(config: &Config, mode: StoreMode) -> ReplicationConfig {
+    let mut defaults = ReplicationConfig::default();
+    if mode == StoreMode::Inline {
+        // Periods of two seconds, and chunks of two rows.
+        defaults.tombstone_period_bits = 21;
+        defaults.repair.chunk_bits = 1;
+        defaults.repair.page_records = 16;
+    }
     ReplicationConfig {
         speculative_after: Duration::from_millis(config.replication.speculative_after_ms),
         repair: RepairConfig {
             interval: Duration::from_secs(config.repair.interval_s).into(),
             purge_margin: Duration::from_secs(config.repair.purge_margin_s),
             verify_interval: Duration::from_secs(config.repair.verify_interval_s),
-            ..RepairConfig::default()
+            ..defaults.repair
         },
-        ..ReplicationConfig::default()
+        ..defaults
     }
 }
 

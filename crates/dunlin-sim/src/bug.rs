@@ -92,8 +92,12 @@ bugs! {
     ScanEndsEarly => 5,
     /// Values without a time to live expire.
     ExpiresWithoutTtl => 5,
+    /// A replica's page of a slice counts as complete although it stopped at a limit.
+    CutIgnored => 5,
     /// A read returns although its read repairs are never sent.
     RepairNotAwaited => 6,
+    /// A slice returns although its read repairs are never sent.
+    SliceRepairNotAwaited => 6,
     /// A read can see data that has not been fsynced yet.
     VisibleBeforeSync => 6,
     /// `USING AFTER`, which makes a read include the writes of a given causal context, is ignored.
@@ -114,10 +118,18 @@ bugs! {
     ScanOmitsTombstones => 8,
     /// `USING TTL` is ignored.
     TtlIgnored => 8,
+    /// A replica's page of a slice lacks the partition's range tombstones.
+    SliceOmitsRangeTombstones => 8,
+    /// A replica that refetches lost data keeps the old cells of a row that was deleted, purged and rewritten.
+    OldCellsKept => 8,
     /// No hints are stored, and Merkle repair never runs.
     HintsAndRepairOff => 9,
     /// Merkle repair never detects a difference.
     RootsAlwaysEqual => 9,
+    /// Merkle repair never detects a difference between the chunks of a wide partition.
+    ChunkSumsEqual => 9,
+    /// Repair does not send a range tombstone that was already purgeable when it was written.
+    LateRangeTombstonesUnsent => 9,
     /// A checkpoint of the Merkle trees is written before the commit log is fsynced.
     CheckpointBeforeSync => 9,
     /// Records are removed without the commit log, but the Merkle trees are saved as if they were there.
@@ -126,6 +138,8 @@ bugs! {
     HintsUnsent => 10,
     /// A repair exchange sends every record of a Merkle leaf that differs.
     RepairSendsAll => 11,
+    /// A repair exchange sends every row of a chunk that differs.
+    ChunkRepairSendsAll => 11,
     /// A node serves clients as soon as it sees one other member, even with an outdated schema.
     ServesEarly => 12,
     /// A node bootstraps a new cluster without contacting its seeds.
@@ -151,6 +165,12 @@ bugs! {
     CallsUnbounded => 14,
     /// A replica reads an SSTable on a worker, which then waits for the disk.
     ReplicaReadsOnWorker => 14,
+    /// A page begins with the last row of the previous one.
+    PageRepeatsRow => 15,
+    /// Replicas apply only the first rows of a batch on one partition.
+    BundleTruncated => 16,
+    /// A logged batch is applied without being written to the batch log.
+    BatchNotLogged => 16,
 }
 
 impl Bug {

@@ -12,15 +12,17 @@ pub mod disk;
 mod disk_waits;
 pub mod executor;
 pub mod fault;
+mod final_state;
 pub mod log_check;
 mod native;
 pub mod network;
 pub mod options;
 pub mod planted;
 pub mod random;
-pub mod repair_cost;
+mod repair_cost;
 pub mod run;
 pub mod runtime;
+pub mod table_options;
 pub mod workload;
 
 pub use dunlin_check::oracle;

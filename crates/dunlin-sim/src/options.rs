@@ -7,6 +7,7 @@ use crate::fault::{KINDS, WORKER_PORTS};
 use crate::network::NetworkConditions;
 use crate::oracle::{ReplicationFactors, TableMode};
 use crate::random::{RandomPurpose, SeededRng};
+use crate::table_options::SimTableOptions;
 use dunlin_ring::Partitioner;
 use dunlin_types::Consistency;
 use std::ops::RangeInclusive;
@@ -44,13 +45,15 @@ pub struct SimOptions {
     pub replicas: ReplicationFactors,
     /// Conflict resolution mode of the workload table.
     pub mode: TableMode,
+    /// Features of the data model that the workload uses.
+    pub table: SimTableOptions,
     /// Number of vnodes in the ring.
     pub vnodes: u32,
     /// Interval in which anti-entropy repair covers all data once, in seconds; 0 disables it.
     pub repair_interval_s: u64,
     /// Number of workload clients.
     pub clients: u32,
-    /// Number of keys in use at any one time.
+    /// Number of keys in use at any one time, if the main table has no clustering column.
     pub keys: u32,
     /// Interval after which the workload switches to a new set of keys.
     pub keys_change_every: Nanos,
@@ -147,11 +150,17 @@ const SEED_LISTS: [SeedLists; 4] =
 impl SimOptions {
     /// Derives the options of a run from its seed.
     pub fn draw(seed: u64, planted: Option<Bug>) -> SimOptions {
+        let table = if planted.is_none() { SimTableOptions::draw(seed) } else { SimTableOptions::default() };
+        SimOptions::draw_for_table(seed, planted, table)
+    }
+
+    /// Like [`SimOptions::draw`], with the given features of the data model.
+    pub fn draw_for_table(seed: u64, planted: Option<Bug>, table: SimTableOptions) -> SimOptions {
         let mut rng = SeededRng::new(seed, RandomPurpose::Options);
         // Keep runs with a planted bug as simple as possible: one data center.
         let multi_dc = planted.is_none() && rng.chance(0.25);
         let (nodes, copies) = draw_topology(&mut rng, multi_dc);
-        let mode = if rng.chance(0.25) { TableMode::LastWriteWins } else { TableMode::Siblings };
+        let mode = draw_mode(&mut rng, table);
         let gentle = rng.chance(0.1);
         let hints_only = !gentle && rng.chance(0.1);
         let gc_grace_s = if hints_only {
@@ -169,6 +178,7 @@ impl SimOptions {
             workers: 1..=worker_rng.pick(&[1, 2, 3, 4, 4]),
             replicas: copies,
             mode,
+            table,
             vnodes: rng.pick(&[16, 32, 64]),
             repair_interval_s: rng.pick(&[5, 10, 20]) * u64::from(!hints_only),
             clients: rng.between(2, 7) as u32,
@@ -226,6 +236,7 @@ impl SimOptions {
         };
         let drawn = SimOptions { extreme_changes: false, workers: 1..=1, ..drawn };
         SimOptions {
+            table: SimTableOptions::default(),
             clients: 0,
             faults: 0,
             wants_rows: false,
@@ -243,8 +254,22 @@ impl SimOptions {
     /// without a value. It is also disabled if a write may be stored only as hints, because a write to some
     /// cells then supersedes nothing.
     pub fn has_rows(&self) -> bool {
-        let hinted = self.sloppy || self.write_levels.iter().any(|(level, _)| *level == Consistency::Any);
-        self.wants_rows && self.expiring == 0.0 && !hinted
+        self.wants_rows && self.may_write_some_cells()
+    }
+
+    /// Returns whether writes to the main table may omit cells; see [`SimOptions::has_rows`].
+    pub fn may_write_some_cells(&self) -> bool {
+        self.expiring == 0.0 && !self.may_store_only_hints()
+    }
+
+    /// Returns whether a write may be acknowledged without reaching a replica.
+    pub fn may_store_only_hints(&self) -> bool {
+        self.sloppy || self.write_levels.iter().any(|(level, _)| *level == Consistency::Any)
+    }
+
+    /// Returns the number of rows of the main table that are in use at any one time.
+    pub fn rows_in_use(&self) -> u32 {
+        self.table.clustering.map_or(self.keys, |clustering| clustering.partitions * clustering.width)
     }
 
     /// Returns whether clients have to log in.
@@ -293,7 +318,7 @@ impl SimOptions {
         let cold = if self.cold_data { ", cold data" } else { "" };
         let kinds: Vec<&str> = self.fault_kinds.iter().map(|kind| KINDS[*kind]).collect();
         format!(
-            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}, {} faults of [{}]",
+            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}, {} faults of [{}], {:?}",
             self.nodes,
             self.joiners,
             self.workers,
@@ -305,12 +330,19 @@ impl SimOptions {
             self.partitioner,
             self.clients,
             self.clients_use,
-            self.keys,
+            self.rows_in_use(),
             self.duration / SECOND,
             self.faults,
-            kinds.join(" ")
+            kinds.join(" "),
+            self.table
         )
     }
+}
+
+/// Draws the conflict mode. Clustered tables favour `last_write_wins`, which alone has range tombstones.
+fn draw_mode(rng: &mut SeededRng, table: SimTableOptions) -> TableMode {
+    let last_write_wins = if table.clustering.is_some() { 0.6 } else { 0.25 };
+    if rng.chance(last_write_wins) { TableMode::LastWriteWins } else { TableMode::Siblings }
 }
 
 /// Draws the kinds of fault that a run may inject, as indexes into [`KINDS`].

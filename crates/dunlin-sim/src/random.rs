@@ -40,6 +40,10 @@ pub enum RandomPurpose {
     ColdData,
     /// Page cache misses of the machine with this number.
     PageCache(u32),
+    /// Features of the data model that the run uses.
+    TableOptions,
+    /// Number, width and order of the main table's partitions.
+    Clustering,
 }
 
 impl From<RandomPurpose> for u64 {
@@ -62,6 +66,8 @@ impl From<RandomPurpose> for u64 {
             RandomPurpose::WorkerPorts => (37, 0),
             RandomPurpose::ColdData => (38, 0),
             RandomPurpose::PageCache(n) => (39, n),
+            RandomPurpose::TableOptions => (40, 0),
+            RandomPurpose::Clustering => (41, 0),
         };
         kind << 32 | u64::from(number)
     }

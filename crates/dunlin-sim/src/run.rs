@@ -3,15 +3,15 @@
 use crate::cluster::{SimCluster, StatementFaultHandler};
 use crate::executor::{MILLISECOND, Nanos, PreemptionCounts, SECOND, SimStopReason, SimWorld};
 use crate::fault::{PlannedFault, SimFault, plan};
+use crate::final_state::{ConvergedTable, check_other_tables};
 use crate::log_check::WarningCollector;
 use crate::network::NetworkStatistics;
 use crate::options::SimOptions;
 use crate::oracle::{CheckAssumptions, CheckCounts, FinalValues, KeyId, Rule, Violation, check};
 use crate::repair_cost;
 use crate::runtime::UPDATE_REORDERED;
-use crate::workload::{KEYSPACE, Recreated, SimClient, TABLE, Workload, stored_key, unpadded};
-use dunlin_types::row::Row;
-use dunlin_types::{HostId, Key, Micros, Record, RecordValue};
+use crate::table_options::TablePreset;
+use crate::workload::{KEYSPACE, SimClient, TABLE, Workload, unpadded};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,8 +20,6 @@ use std::sync::Arc;
 const FORM_WITHIN: Nanos = 60 * SECOND;
 /// Time limit for in-flight statements to finish after the workload ends.
 const DRAIN_WITHIN: Nanos = 20 * SECOND;
-/// Time limit, after all faults have ended, for the cluster to become healthy and its replicas to converge.
-const HEAL_WITHIN: Nanos = 180 * SECOND;
 /// Maximum virtual duration of a run.
 const RUN_MAX: Nanos = 2000 * SECOND;
 
@@ -45,6 +43,11 @@ impl SimPlan {
     /// Derives a plan from a seed, with no planted bug.
     pub fn from_seed(seed: u64) -> SimPlan {
         SimPlan::from_options(SimOptions::draw(seed, None))
+    }
+
+    /// Like [`SimPlan::from_seed`], with the features of the data model that `preset` selects.
+    pub fn from_preset(seed: u64, preset: TablePreset) -> SimPlan {
+        SimPlan::from_options(SimOptions::draw_for_table(seed, None, preset.options(seed)))
     }
 
     /// Creates a plan from the given options, generating its faults.
@@ -215,7 +218,8 @@ impl Scenario {
         let (cluster, world) = (&self.cluster, &self.cluster.world);
         let shared_workload = self.workload.clone();
         let keys = move || {
-            shared_workload.lock().iter().flat_map(|workload| workload.keys()).map(stored_key).collect()
+            let Some(workload) = &*shared_workload.lock() else { return Vec::new() };
+            workload.keys().into_iter().map(|key| workload.row(key).stored_key()).collect()
         };
         world.spawn_on_driver("inspector", cluster.clone().inspect((KEYSPACE, TABLE), keys));
         self.form().await?;
@@ -226,30 +230,7 @@ impl Scenario {
             .await
             .map_err(|message| Violation { rule: Rule::NotFormed, message })?;
         world.set_buggify(cluster.options.buggify);
-        for number in 1..=cluster.options.clients {
-            let client = SimClient::new(cluster.clone(), workload.clone(), number);
-            let findings = self.findings.clone();
-            world.spawn_client("client", async move {
-                let violations = client.run().await;
-                findings.lock().violations.extend(violations);
-            });
-        }
-        if cluster.options.has_rows() {
-            let client = SimClient::new(cluster.clone(), workload.clone(), workload.next_client());
-            let findings = self.findings.clone();
-            world.spawn_client("cells", async move {
-                let violations = client.fill_cells().await;
-                findings.lock().violations.extend(violations);
-            });
-        }
-        if cluster.options.clients > 0 {
-            let client = SimClient::new(cluster.clone(), workload.clone(), workload.next_client());
-            let findings = self.findings.clone();
-            world.spawn_client("pipelines", async move {
-                let violation = client.pipeline_rows().await;
-                findings.lock().violations.extend(violation);
-            });
-        }
+        self.start_clients(&workload);
         cluster.set_statement_fault_handler(self.statement_fault_handler(&workload));
         cluster.schedule_faults(faults);
         world.sleep(cluster.options.duration).await;
@@ -264,6 +245,43 @@ impl Scenario {
             SimClient::new(cluster.clone(), workload.clone(), 0).change_topology().await?;
         }
         cluster.stop_all().await
+    }
+
+    fn start_clients(&self, workload: &Arc<Workload>) {
+        let options = &self.cluster.options;
+        let client = |number| SimClient::new(self.cluster.clone(), workload.clone(), number);
+        let extra = || client(workload.next_client());
+        for number in 1..=options.clients {
+            self.start_client("client", client(number).run());
+        }
+        if options.has_rows() {
+            self.start_client("cells", extra().fill_cells());
+        }
+        if options.clients > 0 {
+            self.start_client("pipelines", extra().pipeline_rows());
+        }
+        if options.table.atomic_batches {
+            self.start_client("atomic batches", extra().send_atomic_batches());
+        }
+        if options.table.alters {
+            self.start_client("column changes", extra().alter_columns());
+        }
+        if options.table.reinserts {
+            self.cluster.world.spawn_client("reinserts", extra().reinsert_rows());
+        }
+    }
+
+    /// Spawns a client, and keeps the violations that it returns.
+    fn start_client<V: IntoIterator<Item = Violation>>(
+        &self,
+        name: &'static str,
+        client: impl Future<Output = V> + Send + 'static,
+    ) {
+        let findings = self.findings.clone();
+        self.cluster.world.spawn_client(name, async move {
+            let violations = client.await;
+            findings.lock().violations.extend(violations);
+        });
     }
 
     /// Returns the callback that injects faults made of CQL statements, such as schema changes.
@@ -329,57 +347,24 @@ impl Scenario {
     /// repair transfers only records that differ.
     async fn converge(&self, workload: &Workload) -> Result<(), Violation> {
         let healed = self.cluster.world.now();
-        let ids: Vec<KeyId> = workload.keys().into_iter().collect();
-        let keys: Vec<Key> = ids.iter().map(|id| stored_key(*id)).collect();
-        let records =
-            self.cluster.wait_until_converged(HEAL_WITHIN, (KEYSPACE, TABLE), &keys).await.map_err(
-                |why| {
-                    let hints_only = self.cluster.options.hints_only && why.rule == Rule::Divergence;
-                    let rule = if hints_only { Rule::HintUnaccounted } else { why.rule };
-                    Violation { rule, message: why.message }
-                },
-            )?;
-        let rows = self.cluster.options.has_rows();
-        let shown = |id: &KeyId| {
-            let record = records.get(&stored_key(*id)).and_then(Option::as_ref);
-            (*id, record.map(|record| values_of(record, rows)).unwrap_or_default())
+        let table = ConvergedTable::wait_for(&self.cluster, TABLE).await?;
+        let shown = |key: KeyId| {
+            let row = workload.row(key);
+            (
+                key,
+                table
+                    .values(&row.stored_key(), row.value_column())
+                    .iter()
+                    .map(|value| unpadded(value))
+                    .collect(),
+            )
         };
-        for Recreated { table, keys } in workload.recreated() {
-            self.check_recreated_table(&table, &keys).await?;
-        }
+        check_other_tables(&self.cluster, workload).await?;
         let healed_in = self.cluster.world.now() - healed;
-        self.findings.lock().note_end(healed_in, ids.iter().map(shown).collect());
+        self.findings.lock().note_end(healed_in, workload.keys().into_iter().map(shown).collect());
         match self.cluster.options.repair_interval_s {
             0 => Ok(()),
-            _ => repair_cost::check(&self.cluster, (KEYSPACE, TABLE), &records, HEAL_WITHIN).await,
+            _ => repair_cost::check(&self.cluster, &table).await,
         }
     }
-
-    /// Checks that every acknowledged write to a recreated table is present on all replicas.
-    async fn check_recreated_table(&self, table: &str, keys: &[Key]) -> Result<(), Violation> {
-        let records = self.cluster.wait_until_converged(HEAL_WITHIN, (KEYSPACE, table), keys).await;
-        let records = records
-            .map_err(|why| Violation { rule: why.rule, message: format!("{table}: {}", why.message) })?;
-        let lost = keys.iter().find(|key| {
-            records.get(*key).is_none_or(|r| r.as_ref().is_none_or(|r| values_of(r, false).is_empty()))
-        });
-        match lost.filter(|_| self.cluster.disks_lost() == 0) {
-            Some(key) => {
-                let message =
-                    format!("the write of {key:?} to the dropped and recreated table {table} was lost");
-                Err(Violation { rule: Rule::AcknowledgedWriteLost, message })
-            }
-            None => Ok(()),
-        }
-    }
-}
-
-/// Returns the visible values of a record's first value column, without padding.
-fn values_of(record: &Record, rows: bool) -> Vec<String> {
-    let cell = |value: &RecordValue| match rows {
-        true => Row::decode(HostId([0; 16]), value).ok()?.cell(1, Micros(0))?.data.clone(),
-        false => value.data.clone(),
-    };
-    let values = record.visible(Micros(0)).into_iter();
-    values.filter_map(cell).map(|data| unpadded(&String::from_utf8_lossy(&data))).collect()
 }

@@ -4,13 +4,14 @@
 use dunlin_sim::cli::run_all;
 use dunlin_sim::options::{Protocols, SimOptions};
 use dunlin_sim::run::{SimPlan, run};
+use dunlin_sim::table_options::TablePreset;
 
 /// Number of worker threads; CI machines have two cores.
 const WORKERS: usize = 2;
 
-fn assert_clean(seeds: Vec<u64>) {
+fn assert_clean(seeds: Vec<u64>, plan: fn(u64) -> SimPlan) {
     let mut failures = Vec::new();
-    run_all(seeds.into_iter(), WORKERS, SimPlan::from_seed, |seed, report| {
+    run_all(seeds.into_iter(), WORKERS, plan, |seed, report| {
         if let Some(violation) = report.violations.first() {
             failures.push(format!("seed {seed}: {violation}"));
         }
@@ -19,10 +20,9 @@ fn assert_clean(seeds: Vec<u64>) {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// Returns the seeds in `seeds.txt`. Each line has a seed followed by the bug that it found.
-fn regression_seeds() -> Vec<u64> {
-    let lines = include_str!("../seeds.txt").lines();
-    let entries = lines.map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+/// Returns the seeds in a section of `seeds.txt`. Each line has a seed followed by the bug that it found.
+fn regression_seeds(section: &str) -> Vec<u64> {
+    let entries = section.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     entries
         .map(|line| {
             let number = line.split_whitespace().next().unwrap_or_default();
@@ -33,12 +33,15 @@ fn regression_seeds() -> Vec<u64> {
 
 #[test]
 fn regression_seeds_have_no_violations() {
-    assert_clean(regression_seeds());
+    let (basic, drawn) =
+        include_str!("../seeds.txt").split_once("# With the tables that the seed draws:").unwrap();
+    assert_clean(regression_seeds(basic), |seed| SimPlan::from_preset(seed, TablePreset::Basic));
+    assert_clean(regression_seeds(drawn), SimPlan::from_seed);
 }
 
 #[test]
 fn fixed_seed_range_has_no_violations() {
-    assert_clean((5000..5040).collect());
+    assert_clean((5000..5040).collect(), SimPlan::from_seed);
 }
 
 #[test]

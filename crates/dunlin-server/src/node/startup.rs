@@ -150,7 +150,7 @@ impl ReplicationServices {
             clock,
             actor: identity.actor(),
             dots: dots.clone(),
-            config: settings::replication(config),
+            config: settings::replication(config, parts.store_mode),
         });
         let watch = RepairObserver::register(&core, local.trees.clone());
         let coordinator = Coordinator::new(core.clone(), hints.clone(), watch.clone());

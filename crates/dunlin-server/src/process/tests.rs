@@ -305,7 +305,7 @@ fn component_settings(config: &Config) -> String {
         settings::engine(config, StoreMode::Threads),
         settings::threads(config),
         settings::hints(config),
-        settings::replication(config),
+        settings::replication(config, StoreMode::Threads),
         settings::clients(config, 1),
         settings::membership(config, JoinMode::Discover, false),
         settings::member(config, host, at).unwrap(),

@@ -10,6 +10,7 @@ use crate::executor::SECOND;
 use crate::options::SimOptions;
 use crate::planted;
 use crate::run::{SimPlan, SimReport};
+use crate::table_options::{SimTableOptions, TablePreset};
 use clap::{Args, Parser, Subcommand};
 use dunlin_check::real::JepsenFormat;
 use dunlin_terminal::ProgressReporter;
@@ -26,17 +27,25 @@ pub struct SimCli {
     command: SimCommand,
 }
 
-/// Option that overrides the number of workers that a seed draws.
+/// Options that override what a seed draws.
 #[derive(Args, Clone, Copy, Debug)]
-struct FixedWorkers {
+struct SeedOverrides {
     /// Give every node this number of workers, instead of a random number from 1 to 4 at each start.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=32))]
     workers: Option<u8>,
+    /// Use these features of the data model. A planted bug has its own.
+    #[arg(long)]
+    tables: Option<TablePreset>,
 }
 
-impl FixedWorkers {
-    /// Returns `plan` with the given number of workers, if there is one. Its faults remain the same.
-    fn apply(self, mut plan: SimPlan) -> SimPlan {
+impl SeedOverrides {
+    /// Returns the plan of a seed. The overrides do not change its faults.
+    fn plan(self, seed: u64, planted: Option<Bug>) -> SimPlan {
+        let mut plan = match (planted, self.tables) {
+            (Some(bug), _) => SimPlan::from_options(planted::options(seed, bug)),
+            (None, Some(preset)) => SimPlan::from_preset(seed, preset),
+            (None, None) => SimPlan::from_seed(seed),
+        };
         if let Some(count) = self.workers.map(usize::from) {
             plan.options.workers = count..=count;
         }
@@ -61,7 +70,7 @@ enum SimCommand {
         #[arg(long)]
         log: Option<String>,
         #[command(flatten)]
-        workers: FixedWorkers,
+        overrides: SeedOverrides,
     },
     /// Runs a range of seeds and prints a summary.
     Sweep {
@@ -85,7 +94,7 @@ enum SimCommand {
         #[arg(long)]
         distinct: bool,
         #[command(flatten)]
-        workers: FixedWorkers,
+        overrides: SeedOverrides,
     },
     /// Checks determinism: runs each seed twice and compares the trace hashes.
     Det {
@@ -123,7 +132,7 @@ enum SimCommand {
         #[arg(long)]
         planted: Option<String>,
         #[command(flatten)]
-        workers: FixedWorkers,
+        overrides: SeedOverrides,
     },
     /// Measures simulation speed with five idle nodes.
     Idle {
@@ -151,24 +160,24 @@ enum SimCommand {
 /// Fails if a bug name, log filter or commit hash is invalid, or if `check` or `export` fails.
 pub fn execute(cli: SimCli) -> anyhow::Result<ExitCode> {
     match cli.command {
-        SimCommand::Run { seed, planted, only, log, workers } => {
+        SimCommand::Run { seed, planted, only, log, overrides } => {
             if let Some(filter) = log {
                 log::show(&filter)?;
             }
-            run_one(&workers.apply(plan_of(seed, planted.as_deref(), only.as_deref())?))
+            run_one(&plan_of(seed, planted.as_deref(), only.as_deref(), overrides)?)
         }
-        SimCommand::Sweep { seeds, start, from_commit, jobs, fail_fast, distinct, workers } => {
+        SimCommand::Sweep { seeds, start, from_commit, jobs, fail_fast, distinct, overrides } => {
             let start = match (start, from_commit) {
                 (Some(start), _) => start,
                 (None, Some(commit)) => seed_of_commit(&commit)?,
                 (None, None) => 1,
             };
-            Ok(sweep(start, seeds, jobs, fail_fast, distinct, workers))
+            Ok(sweep(start, seeds, jobs, fail_fast, distinct, overrides))
         }
         SimCommand::Det { seeds, start, print } => Ok(determinism(start, seeds, print)),
         SimCommand::Planted { seeds, start, bug, jobs } => find_planted(start, seeds, bug.as_deref(), jobs),
-        SimCommand::Shrink { seed, planted, workers } => {
-            shrink(workers.apply(plan_of(seed, planted.as_deref(), None)?))
+        SimCommand::Shrink { seed, planted, overrides } => {
+            shrink(plan_of(seed, planted.as_deref(), None, overrides)?)
         }
         SimCommand::Idle { seconds } => run_one(&SimPlan::from_options(SimOptions::idle(seconds * SECOND))),
         SimCommand::Check(args) => check(&args),
@@ -178,10 +187,14 @@ pub fn execute(cli: SimCli) -> anyhow::Result<ExitCode> {
     }
 }
 
-fn plan_of(seed: u64, planted: Option<&str>, only: Option<&[usize]>) -> anyhow::Result<SimPlan> {
+fn plan_of(
+    seed: u64,
+    planted: Option<&str>,
+    only: Option<&[usize]>,
+    overrides: SeedOverrides,
+) -> anyhow::Result<SimPlan> {
     let bug = planted.map(|name| Bug::by_name(name).ok_or_else(|| no_such_bug(name))).transpose()?;
-    let mut plan = bug
-        .map_or_else(|| SimPlan::from_seed(seed), |bug| SimPlan::from_options(planted::options(seed, bug)));
+    let mut plan = overrides.plan(seed, bug);
     if let Some(only) = only {
         let kept = only.iter().filter_map(|number| plan.faults.get(*number).cloned());
         plan.faults = kept.collect();
@@ -267,12 +280,15 @@ fn print_new_violations(seed: u64, report: &SimReport, printed: &mut BTreeSet<St
     }
 }
 
-/// Returns the command that runs a seed again with the same workers and planted bug.
+/// Returns the command that runs a seed again with the same workers, tables and planted bug.
 fn replay_command(options: &SimOptions) -> String {
     let mut command = format!("cargo run --release -p dunlin-sim -- run --seed {}", options.seed);
     command.extend(options.planted.map(|bug| format!(" --planted {bug}")));
     if options.workers.start() == options.workers.end() {
         command += &format!(" --workers {}", options.workers.end());
+    }
+    if options.planted.is_none() && options.table != SimTableOptions::draw(options.seed) {
+        command += if options.table.clustering.is_some() { " --tables clustered" } else { " --tables basic" };
     }
     command
 }
@@ -283,13 +299,13 @@ fn sweep(
     jobs: usize,
     fail_fast: bool,
     distinct: bool,
-    workers: FixedWorkers,
+    overrides: SeedOverrides,
 ) -> ExitCode {
     println!("seeds {start}..{}", start + seeds);
     let watch = SimStopwatch::start();
     let mut batch = Summary::default();
     let (mut progress, mut done) = (ProgressReporter::start(), 0u64);
-    let (plan, mut printed) = (|seed| workers.apply(SimPlan::from_seed(seed)), BTreeSet::new());
+    let (plan, mut printed) = (|seed| overrides.plan(seed, None), BTreeSet::new());
     run_all(start..start + seeds, jobs, plan, |seed, report| {
         batch.add(seed, &report);
         done += 1;

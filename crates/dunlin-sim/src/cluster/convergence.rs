@@ -1,5 +1,6 @@
 //! Waits for the cluster to become healthy and converge, at startup and after all injected faults have ended.
 
+use super::stored::stored_keys;
 use super::{RunningNode, SimCluster, inspect};
 use crate::executor::{MILLISECOND, Nanos, SECOND};
 use crate::oracle::{Rule, Violation};
@@ -72,8 +73,8 @@ impl SimCluster {
         healthy
     }
 
-    /// Waits until the cluster is healthy, no hints remain, and all replicas store the same records for
-    /// `keys`.
+    /// Waits until the cluster is healthy, no hints remain, and all replicas store the same records of
+    /// a table.
     ///
     /// # Errors
     ///
@@ -82,12 +83,11 @@ impl SimCluster {
         self: &Arc<Self>,
         within: Nanos,
         table: (&str, &str),
-        keys: &[Key],
     ) -> Result<ConvergedRecords, NotConverged> {
         let deadline = self.world.now() + within;
         loop {
             let state = match self.check_healthy().and_then(|nodes| hints_are_empty(&nodes).map(|()| nodes)) {
-                Ok(nodes) => equal_records(&nodes, table, keys, self.options.skews_clocks()).await,
+                Ok(nodes) => equal_records(&nodes, table, self.options.skews_clocks()).await,
                 Err(reason) => Err(reason),
             };
             match state {
@@ -248,10 +248,13 @@ fn account_for_hints(running: &RunningNode) -> Result<(), Violation> {
 
 fn hints_are_empty(nodes: &[RunningNode]) -> Result<(), NotConverged> {
     for running in nodes {
-        let hints = running.node.hints.count();
+        let hints = running.node.hints.count() + running.node.hints.batches.count();
         if hints > 0 {
             let name = &running.node.config.node.name;
-            return not_converged(Rule::NotHealed, format!("{name} still has {hints} hints"));
+            return not_converged(
+                Rule::NotHealed,
+                format!("{name} still has {hints} hints or logged batches"),
+            );
         }
     }
     Ok(())
@@ -262,25 +265,30 @@ fn hints_are_empty(nodes: &[RunningNode]) -> Result<(), NotConverged> {
 async fn equal_records(
     nodes: &[RunningNode],
     (keyspace, table): (&str, &str),
-    keys: &[Key],
     clocks_skewed: bool,
 ) -> Result<ConvergedRecords, NotConverged> {
     let mut records = ConvergedRecords::new();
-    for key in keys {
-        let view = nodes[0].node.view();
-        let Some(def) = view.schema.table(keyspace, table) else {
-            return not_converged(
-                Rule::NotHealed,
-                "the workload table is missing from the schema".to_owned(),
-            );
-        };
-        let id: TableId = def.id;
-        let (Some(table_view), Some(layout)) = (view.table(id), view.read_layout()) else {
-            return not_converged(
-                Rule::NotHealed,
-                "the node knows no replica placement for the workload table".to_owned(),
-            );
-        };
+    let view = nodes[0].node.view();
+    let Some(def) = view.schema.table(keyspace, table) else {
+        return not_converged(Rule::NotHealed, "the workload table is missing from the schema".to_owned());
+    };
+    let id: TableId = def.id;
+    let (Some(table_view), Some(layout)) = (view.table(id), view.read_layout()) else {
+        return not_converged(
+            Rule::NotHealed,
+            "the node knows no replica placement for the workload table".to_owned(),
+        );
+    };
+    let mut keys = BTreeSet::new();
+    for running in nodes {
+        match stored_keys(&running.node, id).await {
+            Ok(stored) => keys.extend(stored),
+            Err(error) => {
+                return not_converged(Rule::NotHealed, format!("a replica cannot be scanned: {error}"));
+            }
+        }
+    }
+    for key in &keys {
         let token = layout.token(def, key);
         let purge_before = purge_horizon(&nodes[0], u64::from(def.gc_grace_s), clocks_skewed);
         let replicas = view.replicas(table_view, token);

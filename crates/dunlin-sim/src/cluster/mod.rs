@@ -11,6 +11,7 @@ mod machine;
 mod rollback;
 mod site;
 mod startup;
+mod stored;
 mod topology;
 
 pub use convergence::{ConvergedRecords, NotConverged};

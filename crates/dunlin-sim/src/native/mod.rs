@@ -29,7 +29,8 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Executes a statement and fetches all its pages. Must run inside the node's process.
+    /// Executes a statement and fetches all its pages, of `page_rows` rows or a default. Must run inside the
+    /// node's process.
     pub async fn execute(
         &self,
         world: &SimWorld,
@@ -37,12 +38,14 @@ impl Driver {
         port: &SimClientPort,
         mode: TableMode,
         text: &str,
+        page_rows: Option<u16>,
     ) -> CqlReply {
         let link = match port.connect(world, host).await {
             Ok(link) => link,
             Err(rejected) => return rejected,
         };
         let mut request = DriverRequest::from_text(text, mode);
+        request.page_rows = page_rows;
         // Prepare three in four data statements, to exercise both EXECUTE and QUERY.
         let prepares = request.is_data && !world.random(host).is_multiple_of(4);
         let mut earlier = Vec::new();

@@ -8,7 +8,7 @@ use dunlin_native::request::{consistency_code, opcode};
 use dunlin_native::wire::{put_bytes, put_int, put_short, put_short_bytes, put_string};
 use dunlin_types::Consistency;
 
-/// Page size, kept small so that scans span several pages.
+/// Default page size, kept small so that scans span several pages.
 const PAGE_ROWS: i32 = 8;
 
 #[derive(Default)]
@@ -17,6 +17,8 @@ pub(super) struct DriverRequest {
     /// Whether the request reads or writes rows.
     pub is_data: bool,
     pub page: Option<Bytes>,
+    pub page_rows: Option<u16>,
+    is_logged: bool,
     is_batch: bool,
     level: Consistency,
     timestamp: Option<i64>,
@@ -31,10 +33,12 @@ impl DriverRequest {
     /// Converts workload statement text to a request. Assumes that no string contains a quote or semicolon,
     /// and that a batch has one consistency level.
     pub fn from_text(text: &str, mode: TableMode) -> DriverRequest {
-        let batch = text.strip_prefix("BEGIN BATCH ").and_then(|text| text.strip_suffix(" APPLY BATCH;"));
+        let batch = text.split_once(" BATCH ").and_then(|(_, text)| text.strip_suffix(" APPLY BATCH;"));
+        let is_logged = text.starts_with("BEGIN BATCH");
         let is_data =
             ["BEGIN", "INSERT", "UPDATE", "DELETE", "SELECT"].iter().any(|keyword| text.starts_with(keyword));
-        let mut request = DriverRequest { is_data, is_batch: batch.is_some(), ..DriverRequest::default() };
+        let mut request =
+            DriverRequest { is_data, is_logged, is_batch: batch.is_some(), ..DriverRequest::default() };
         for text in batch.unwrap_or(text).split_terminator(';') {
             let text = text.trim().to_owned();
             let statement =
@@ -84,7 +88,7 @@ impl DriverRequest {
             None => put_bytes(body, Some(self.statements[at].text.as_bytes())),
         };
         if self.is_batch {
-            body.push(1);
+            body.push((!self.is_logged).into());
             put_short(&mut body, self.statements.len() as u16);
             for (at, statement) in self.statements.iter().enumerate() {
                 body.push((!ids.is_empty()).into());
@@ -100,7 +104,7 @@ impl DriverRequest {
         // Query flags: values and page size, paging state, timestamp.
         body.push(0x05 | self.page.as_ref().map_or(0, |_| 0x08) | self.timestamp.map_or(0, |_| 0x20));
         self.statements[0].put_values(&mut body);
-        put_int(&mut body, PAGE_ROWS);
+        put_int(&mut body, self.page_rows.map_or(PAGE_ROWS, i32::from));
         self.page.iter().for_each(|page| put_bytes(&mut body, Some(page)));
         body.extend(self.timestamp.into_iter().flat_map(i64::to_be_bytes));
         (flags::PAYLOAD, if ids.is_empty() { opcode::QUERY } else { opcode::EXECUTE }, body)

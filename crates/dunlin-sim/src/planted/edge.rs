@@ -3,7 +3,7 @@
 
 use crate::bug::Bug;
 use crate::executor::{MachineId, SimWorld};
-use dunlin_cql::{Body, CqlReply};
+use dunlin_cql::{Body, CqlReply, ReplyCell};
 use dunlin_server::{Node, Worker};
 
 /// [`Bug::WriteDuplicated`] repeats one in this many writes.
@@ -38,6 +38,13 @@ pub async fn execute(world: &SimWorld, host: MachineId, node: &Node, worker: usi
     reply
 }
 
+/// Alters a page that follows the rows `earlier`, if [`Bug::PageRepeatsRow`] is planted.
+pub fn alter_page(bug: Option<Bug>, earlier: &[Vec<ReplyCell>], page: &mut Vec<Vec<ReplyCell>>) {
+    if bug == Some(Bug::PageRepeatsRow) {
+        page.splice(..0, earlier.last().cloned());
+    }
+}
+
 /// Executes pipelined statements concurrently if [`Bug::PipelineUnordered`] is planted; `None` otherwise.
 pub async fn execute_unordered(
     world: &SimWorld,
@@ -67,6 +74,7 @@ fn rewrite_statement(bug: Bug, text: &str, is_write: bool, copies: u32, now: u64
         Bug::WriteQuorumShort if is_write => with_level(&|level| one_short(level, copies).to_owned()),
         Bug::ReadOneOnly if !is_write => with_level(&|_| "ONE".to_owned()),
         Bug::CellCleared => text.replace("SET a =", "SET b = null, a ="),
+        Bug::BatchNotLogged => text.replace("BEGIN BATCH", "BEGIN UNLOGGED BATCH"),
         Bug::TimestampIgnored => rewrite(text, " AND TIMESTAMP", |_| String::new()),
         Bug::AfterIgnored => rewrite(text, " AND AFTER", |_| String::new()),
         Bug::RequestIdIgnored => rewrite(text, " AND REQUEST", |_| String::new()),

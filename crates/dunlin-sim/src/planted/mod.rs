@@ -1,12 +1,13 @@
 //! Planted bugs, which prove that the checkers detect real faults.
 //!
 //! They are injected where the simulator connects to a node: in client requests and responses (`edge`), in
-//! internode messages (`wire`) and their handling (`handler`, `updates`), and in the node's configuration and disk
-//! (`node`). The production code contains none of them.
+//! internode messages (`wire`, `partitions`) and their handling (`handler`, `updates`), and in the node's
+//! configuration and disk (`node`). The production code contains none of them.
 
 pub(crate) mod edge;
 pub(crate) mod handler;
 pub(crate) mod node;
+mod partitions;
 pub(crate) mod trees;
 pub(crate) mod updates;
 pub(crate) mod wire;
@@ -16,6 +17,7 @@ use crate::executor::{MILLISECOND, SECOND};
 use crate::fault::KINDS;
 use crate::options::{LONG_GC_GRACE_S, SimOptions};
 use crate::oracle::TableMode;
+use crate::table_options::{SimClustering, SimTableOptions};
 use dunlin_types::Consistency;
 
 /// Fault kinds that make replicas diverge.
@@ -80,7 +82,7 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
     }
 }
 
-/// Like [`options`], for the bugs in a replica's storage. Returns `drawn` for any other bug.
+/// Like [`options`], for the bugs in a replica's storage.
 fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
     let under = |names: &[&str]| with_faults(&drawn, names);
     match bug {
@@ -107,6 +109,47 @@ fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             ..under(&["power", "power-all"])
         },
         Bug::EpochNotRaised => SimOptions { replicas: [3, 0], repair_interval_s: 2, ..under(&["power"]) },
+        _ => partition_options(drawn, bug),
+    }
+}
+
+/// Like [`options`], for the bugs in partitions and batches. Returns `drawn` for any other bug.
+fn partition_options(drawn: SimOptions, bug: Bug) -> SimOptions {
+    let under = |table, names: &[&str]| SimOptions {
+        table,
+        mode: TableMode::LastWriteWins,
+        replicas: [3, 0],
+        nodes: 4,
+        sloppy: false,
+        ..with_faults(&drawn, names)
+    };
+    let rows = |width, range_deletes| SimTableOptions {
+        clustering: Some(SimClustering { width, range_deletes, ..SimClustering::draw(drawn.seed) }),
+        ..drawn.table
+    };
+    let batches = SimTableOptions { atomic_batches: true, ..drawn.table };
+    let reinserts = SimTableOptions { reinserts: true, ..drawn.table };
+    match bug {
+        Bug::CutIgnored | Bug::PageRepeatsRow => under(rows(12, 0.0), &[]),
+        Bug::SliceOmitsRangeTombstones => under(rows(6, 0.2), DIVERGENCE_FAULTS),
+        Bug::SliceRepairNotAwaited => SimOptions {
+            write_levels: vec![(Consistency::One, 1)],
+            double_reads: 0.3,
+            ..under(rows(12, 0.0), DIVERGENCE_FAULTS)
+        },
+        Bug::ChunkSumsEqual | Bug::ChunkRepairSendsAll => {
+            SimOptions { repair_interval_s: 5, ..under(rows(32, 0.0), &[]) }
+        }
+        Bug::BundleTruncated => under(batches, &[]),
+        Bug::BatchNotLogged => SimOptions { replicas: [1, 0], ..under(batches, &["kill"]) },
+        Bug::LateRangeTombstonesUnsent => {
+            SimOptions { clients: 0, ..with_fast_purge(under(reinserts, &["isolate", "kill"])) }
+        }
+        Bug::OldCellsKept => SimOptions {
+            clients: 0,
+            faults: 20,
+            ..with_fast_purge(under(reinserts, &["restore", "compact"]))
+        },
         _ => drawn,
     }
 }

@@ -1,6 +1,7 @@
 //! Bugs planted in internode traffic: a response is faked without sending the request, or the request or
 //! response is altered.
 
+use super::partitions;
 use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
@@ -55,13 +56,22 @@ impl Transport for BuggyTransport {
                 return Ok(response.encode());
             }
             alter_request(bug, &mut envelope.request);
+            partitions::alter_request(bug, &mut envelope.request);
             let send = || inner.call(to, lane, envelope.encode(), timeout);
             if let (Bug::ForwardedTwice, ReplicaRequest::Coordinate(_)) = (bug, &envelope.request) {
                 send().await?;
             }
-            let response = send().await.map(|bytes| {
+            let decode = |bytes: Bytes| {
                 ReplicaResponse::decode(&bytes).expect("a response from a node of this build must decode")
-            });
+            };
+            let mut response = send().await.map(decode);
+            if let Ok(response) = &mut response {
+                partitions::alter_response(bug, response);
+                if partitions::needs_own_response(bug, &envelope.request) {
+                    let own = inner.call(inner.local_addr(), lane, body, timeout).await?;
+                    partitions::mix_responses(response, decode(own));
+                }
+            }
             alter_response(bug, &envelope.request, response).map(|response| response.encode())
         })
     }
@@ -94,7 +104,9 @@ fn without_reports(body: Bytes) -> Bytes {
 /// Returns a fake response if the planted bug suppresses this request.
 fn fake_response(bug: Bug, request: &ReplicaRequest) -> Option<ReplicaResponse> {
     match (bug, request) {
-        (Bug::RepairNotAwaited, ReplicaRequest::Merge(merge)) if merge.reason == MergeReason::Repair => {
+        (Bug::RepairNotAwaited | Bug::SliceRepairNotAwaited, ReplicaRequest::Merge(merge))
+            if merge.reason == MergeReason::Repair =>
+        {
             Some(MERGED)
         }
         (Bug::TombstonesNotReplicated, ReplicaRequest::Merge(merge)) if is_deleted(&merge.record) => {

@@ -1,18 +1,16 @@
 //! Simulated workload client: reads, scans and schema changes.
 
+use super::session::execute_in_session;
 use super::statement::{self, UsingClause};
 use super::{CLIENT_TIMEOUT, KEYSPACE, RECONNECT, TIMEOUTS_MS, Workload};
 use crate::cluster::{RunningNode, SimCluster};
 use crate::executor::{Nanos, SECOND};
-use crate::native::PASSWORD;
 use crate::options::{Protocols, pick_level};
 use crate::oracle::{HistoryRead, KeyId, ObservedContext, ReplicationFactors, Rule, TableMode, Violation};
 use crate::planted::{self, edge};
 use crate::random::{RandomPurpose, SeededRng};
 use dunlin_check::token::Tokens;
 use dunlin_cql::CqlReply;
-use dunlin_server::Worker;
-use dunlin_types::schema::role::SUPERUSER;
 use futures::future::{Either, FutureExt, select};
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -85,12 +83,13 @@ impl SimClient {
     /// Picks a random key from those that the workload currently uses.
     pub(super) fn key(&mut self) -> KeyId {
         let first = self.workload.first_key(self.now());
-        first + self.rng.below(u64::from(self.workload.options.keys)) as KeyId
+        first + self.rng.below(u64::from(self.workload.options.rows_in_use())) as KeyId
     }
 
     async fn step(&mut self, running: RunningNode) {
         let key = self.key();
-        let contextual = self.workload.options.mode == TableMode::Siblings;
+        let contextual =
+            self.workload.options.mode == TableMode::Siblings && !self.workload.row(key).is_static();
         let has_token = self.tokens.newest(key).is_some();
         if self.rng.chance(self.workload.options.scans) {
             self.scan(running).await;
@@ -203,12 +202,27 @@ impl SimClient {
 
     /// Picks a random machine and returns its node, or `None` if it is not running one.
     pub(super) fn node(&mut self) -> Option<RunningNode> {
-        let number = self.rng.below(u64::from(self.cluster.len())) as u32;
+        let number = self.machine();
         self.cluster.running(number)
+    }
+
+    /// Picks a random machine.
+    pub(super) fn machine(&mut self) -> u32 {
+        self.rng.below(u64::from(self.cluster.len())) as u32
     }
 
     /// Executes a statement on a node. Returns `None` if no response arrived.
     pub(super) async fn execute(&self, running: RunningNode, text: &str) -> Option<CqlReply> {
+        self.execute_paged(running, text, None).await
+    }
+
+    /// Like [`SimClient::execute`]. With `page_rows`, fetches all pages of that size and joins them.
+    pub(super) async fn execute_paged(
+        &self,
+        running: RunningNode,
+        text: &str,
+        page_rows: Option<u16>,
+    ) -> Option<CqlReply> {
         let (world, owned_text) = (self.cluster.world.clone(), text.to_owned());
         let (node, host, port) = (running.node.clone(), running.host, self.cluster.pick_port(&running));
         let worker = port.worker;
@@ -216,12 +230,20 @@ impl SimClient {
         tracing::debug!(node = node.config.node.name, worker, text, "client sends statement");
         let statement = async move {
             planted::node::before_statement(&world, &node);
-            match workload.options.clients_use {
-                _ if is_native => {
-                    workload.driver.execute(&world, host, &port, workload.options.mode, &owned_text).await
-                }
-                Protocols::BothWithLogins => as_superuser(&node.workers[worker], &owned_text).await,
-                _ => edge::execute(&world, host, &node, worker, &owned_text).await,
+            let options = &workload.options;
+            if is_native {
+                workload.driver.execute(&world, host, &port, options.mode, &owned_text, page_rows).await
+            } else if options.logs_in() || page_rows.is_some() {
+                execute_in_session(
+                    &node.workers[worker],
+                    options.logs_in(),
+                    &owned_text,
+                    page_rows,
+                    world.planted(),
+                )
+                .await
+            } else {
+                edge::execute(&world, host, &node, worker, &owned_text).await
             }
         };
         let reply = self.run_in_process(&running, worker, statement);
@@ -257,7 +279,13 @@ impl SimClient {
     }
 
     async fn read(&mut self, running: RunningNode, key: KeyId) {
-        let options = &self.workload.options;
+        let (options, row) = (&self.workload.options, self.workload.row(key));
+        if let Some(clustering) = options.table.clustering
+            && (row.is_static() || self.rng.chance(0.5))
+        {
+            let result = self.slice(running, clustering, key).await;
+            return self.violations.extend(result.err());
+        }
         let level = pick_level(&mut self.rng, &options.read_levels);
         let with_context = options.mode == TableMode::Siblings;
         let timeout_ms = self.rng.pick(&TIMEOUTS_MS);
@@ -266,7 +294,7 @@ impl SimClient {
         let after_text = after.as_ref().map(|token| token.text.as_str());
         let using = UsingClause { after: after_text, ..UsingClause::plain(level, timeout_ms) };
         let (invoked, center) = (self.now(), self.data_center_of(&running));
-        let text = statement::select(key, with_context, &using);
+        let text = statement::select(&row, with_context, &using);
         let reply = self.execute(running, &text).await;
         let completed = self.now();
         let result = reply.as_ref().map_or(Ok(None), |reply| statement::read_result(reply, with_context));
@@ -294,6 +322,10 @@ impl SimClient {
 
     /// Scans the whole table. The scan counts as a read of every key written before it started.
     async fn scan(&mut self, running: RunningNode) {
+        if let Some(clustering) = self.workload.options.table.clustering {
+            let result = self.scan_partitions(running, clustering).await;
+            return self.violations.extend(result.err());
+        }
         let level = pick_level(&mut self.rng, &self.workload.options.read_levels);
         let timeout_ms = self.rng.pick(&TIMEOUTS_MS);
         let using = UsingClause::plain(level, timeout_ms);
@@ -328,10 +360,4 @@ impl SimClient {
         };
         self.cluster.world.trace_event(what, &[]);
     }
-}
-
-async fn as_superuser(worker: &Worker, text: &str) -> CqlReply {
-    let mut session = worker.session();
-    let login = session.execute(&format!("LOGIN '{SUPERUSER}' '{PASSWORD}'")).await;
-    if login.code().is_some() { login } else { session.execute(text).await }
 }

@@ -1,22 +1,30 @@
 //! Simulated workload: each client executes statements sequentially on randomly chosen nodes and records them
 //! in the history.
 
+mod alter;
+mod batches;
 mod cells;
 mod client;
 mod pipeline;
+mod ranges;
 mod recreate;
+mod reinsert;
+mod rows;
+mod session;
+mod slices;
 mod statement;
 mod topology;
 mod write;
 
+pub use batches::batch_rows;
 pub use client::SimClient;
+pub use rows::{SimRow, stored_values};
 pub use statement::unpadded;
 
 use crate::executor::{MILLISECOND, Nanos, SECOND};
 use crate::native::Driver;
 use crate::options::SimOptions;
-use crate::oracle::{KeyId, RunHistory};
-use dunlin_check::key::{KeyClass, class_of, key_text};
+use crate::oracle::{AtomicBatch, KeyId, RunHistory};
 use dunlin_types::Key;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -32,11 +40,12 @@ const CELLS_TABLE: &str = "cells";
 const PIPELINE_TABLE: &str = "pipelined";
 /// Table that schema faults create, truncate and drop.
 const SIDE_TABLE: &str = "side";
-
-/// Returns the storage key for a workload key id.
-pub fn stored_key(key: KeyId) -> Key {
-    Key::new(key_text(key).into_bytes()).expect("a short non-empty text is a valid key")
-}
+/// Table whose rows are written once, by batches that must be atomic.
+pub const BATCHES_TABLE: &str = "batches";
+/// Table whose columns are added and dropped.
+pub const ALTERED_TABLE: &str = "altered";
+/// Table whose rows are deleted and written again much later.
+pub const REINSERTED_TABLE: &str = "reinserted";
 
 /// State shared by all clients of a run.
 pub struct Workload {
@@ -45,6 +54,8 @@ pub struct Workload {
     history: Mutex<RunHistory>,
     timestamps: Mutex<BTreeSet<u64>>,
     recreated: Mutex<Vec<Recreated>>,
+    batches: Mutex<Vec<AtomicBatch>>,
+    deleted_rows: Mutex<Vec<SimRow>>,
     progress: Mutex<WorkloadProgress>,
 }
 
@@ -66,6 +77,8 @@ impl Workload {
             history: Mutex::default(),
             timestamps: Mutex::default(),
             recreated: Mutex::default(),
+            batches: Mutex::default(),
+            deleted_rows: Mutex::default(),
             progress,
         })
     }
@@ -115,6 +128,21 @@ impl Workload {
         self.recreated.lock().clone()
     }
 
+    /// Returns the batches that were sent to [`BATCHES_TABLE`].
+    pub fn batches(&self) -> Vec<AtomicBatch> {
+        self.batches.lock().clone()
+    }
+
+    /// Returns the rows of [`REINSERTED_TABLE`] whose deletion was acknowledged.
+    pub fn deleted_rows(&self) -> Vec<SimRow> {
+        self.deleted_rows.lock().clone()
+    }
+
+    /// Returns the row of the main table that has the given id.
+    pub fn row(&self, key: KeyId) -> SimRow {
+        SimRow::of(key, &self.options)
+    }
+
     /// Returns every key that a write was issued for.
     pub fn keys(&self) -> BTreeSet<KeyId> {
         self.history.lock().writes.iter().map(|write| write.key).collect()
@@ -124,7 +152,7 @@ impl Workload {
     /// time, to bound the number of writes per key.
     fn first_key(&self, now: Nanos) -> KeyId {
         let since = now.saturating_sub(self.progress.lock().started);
-        (since / self.options.keys_change_every) as KeyId * self.options.keys
+        (since / self.options.keys_change_every) as KeyId * self.options.rows_in_use()
     }
 
     /// Reserves a timestamp at or just after `near` that no other write uses, in microseconds.

@@ -1,11 +1,15 @@
 //! Statement text for the workload, and interpretation of the replies.
 
-use super::{CELLS_TABLE, KEYSPACE, PIPELINE_TABLE, SIDE_TABLE, TABLE, key_text};
+use super::rows::SimRow;
+use super::{
+    ALTERED_TABLE, BATCHES_TABLE, CELLS_TABLE, KEYSPACE, PIPELINE_TABLE, REINSERTED_TABLE, SIDE_TABLE, TABLE,
+};
 use crate::executor::Nanos;
 use crate::native::{PASSWORD, ROLE};
 use crate::options::{Protocols, SimOptions};
 use crate::oracle::{KeyId, ReplicationFactors, WriteId, WriteOutcome, value_of, write_of};
 use dunlin_cql::{Body, CqlReply};
+use dunlin_types::schema::SortOrder;
 use dunlin_types::{Consistency, ErrorCode};
 use std::collections::BTreeMap;
 
@@ -78,15 +82,34 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
              WITH conflicts = '{conflicts}' AND gc_grace_seconds = {gc_grace_s};"
         )
     };
+    let clustered = |name: &str, columns: &str, options: String| {
+        format!(
+            "CREATE TABLE IF NOT EXISTS {KEYSPACE}.{name} (k text, c text, {columns}, PRIMARY KEY (k, c)) WITH {options};"
+        )
+    };
+    let (grace, mode) = (format!("gc_grace_seconds = {gc_grace_s}"), format!("conflicts = '{conflicts}'"));
+    let main = match options.table.clustering {
+        None => table(TABLE, &format!("v text{extra_column}")),
+        Some(clustering) => {
+            let order = if clustering.order == SortOrder::Ascending { "ASC" } else { "DESC" };
+            let columns = format!("v text, s text STATIC{extra_column}");
+            clustered(TABLE, &columns, format!("CLUSTERING ORDER BY (c {order}) AND {mode} AND {grace}"))
+        }
+    };
     let mut statements = vec![
         format!(
             "CREATE KEYSPACE IF NOT EXISTS {KEYSPACE} WITH replication = {} AND sloppy_quorum = {sloppy};",
             replication(*copies)
         ),
-        table(TABLE, &format!("v text{extra_column}")),
+        main,
         table(PIPELINE_TABLE, "a text, b text"),
     ];
     statements.extend(options.has_rows().then(|| table(CELLS_TABLE, &(CELLS.join(" text, ") + " text"))));
+    // The default grace period outlasts the run; a logged batch that is older would not be replayed.
+    statements.extend(options.table.atomic_batches.then(|| clustered(BATCHES_TABLE, "v text", mode)));
+    statements
+        .extend(options.table.reinserts.then(|| clustered(REINSERTED_TABLE, "old text, new text", grace)));
+    statements.extend(options.table.alters.then(|| table(ALTERED_TABLE, "v text")));
     statements
 }
 
@@ -143,8 +166,8 @@ pub(super) fn race(number: u32) -> [String; 3] {
 }
 
 /// Wraps several writes in a batch statement.
-pub(super) fn batch(statements: &[String]) -> String {
-    format!("BEGIN BATCH {} APPLY BATCH;", statements.join(" "))
+pub(super) fn batch(statements: &[String], is_logged: bool) -> String {
+    format!("BEGIN {}BATCH {} APPLY BATCH;", if is_logged { "" } else { "UNLOGGED " }, statements.join(" "))
 }
 
 /// Returns the statement with its timeout raised to the longest one that clients use.
@@ -159,37 +182,40 @@ pub(super) fn request_id(write: WriteId) -> String {
     format!("00000000-0000-4000-8000-{write:012x}")
 }
 
-pub(super) fn select(key: KeyId, with_context: bool, using: &UsingClause<'_>) -> String {
+pub(super) fn select(row: &SimRow, with_context: bool, using: &UsingClause<'_>) -> String {
     let items = if with_context { "v, CONTEXT(v)" } else { "v" };
-    format!("SELECT {items} FROM {KEYSPACE}.{TABLE} WHERE k = '{}' {};", key_text(key), using.text())
+    format!("SELECT {items} FROM {KEYSPACE}.{TABLE} WHERE {} {};", row.relations(), using.text())
 }
 
 pub(super) fn scan(using: &UsingClause<'_>) -> String {
     format!("SELECT k, v FROM {KEYSPACE}.{TABLE} {};", using.text())
 }
 
-/// Returns a statement that writes `value`. For a multi-column table (`rows`) it takes one of three forms,
-/// chosen by the value's length.
-pub(super) fn write(key: KeyId, value: &str, using: &UsingClause<'_>, rows: bool) -> String {
-    let (key_text, using_text) = (key_text(key), using.text());
-    match (rows, value.len() % 3) {
-        (true, 1) => {
-            format!("UPDATE {KEYSPACE}.{TABLE} {using_text} SET v = '{value}' WHERE k = '{key_text}';")
+/// Returns a statement that writes `value`. It takes one of up to three forms, chosen by the value's length.
+pub(super) fn write(row: &SimRow, value: &str, using: &UsingClause<'_>, options: &SimOptions) -> String {
+    let (column, using) = (row.value_column(), using.text());
+    let updates = options.has_rows() || (options.table.alters && options.may_write_some_cells());
+    let insert = |lists: String| format!("INSERT INTO {KEYSPACE}.{TABLE} {lists} {using};");
+    match value.len() % 3 {
+        1 if updates => {
+            format!("UPDATE {KEYSPACE}.{TABLE} {using} SET {column} = '{value}' WHERE {};", row.relations())
         }
-        (true, 2) => format!(
-            "INSERT INTO {KEYSPACE}.{TABLE} (k, v, w) VALUES ('{key_text}', '{value}', {}) {using_text};",
-            value.len()
-        ),
-        _ => insert(key, value, using),
+        2 if options.has_rows() && !row.is_static() => {
+            insert(row.insertion("v, w", &format!("'{value}', {}", value.len())))
+        }
+        _ => insert(row.insertion(column, &format!("'{value}'"))),
     }
 }
 
-fn insert(key: KeyId, value: &str, using: &UsingClause<'_>) -> String {
-    format!("INSERT INTO {KEYSPACE}.{TABLE} (k, v) VALUES ('{}', '{value}') {};", key_text(key), using.text())
+pub(super) fn delete(row: &SimRow, using: &UsingClause<'_>) -> String {
+    match row.is_static() {
+        true => format!("DELETE s FROM {KEYSPACE}.{TABLE} {} WHERE {};", using.text(), row.relations()),
+        false => delete_where(&row.relations(), using),
+    }
 }
 
-pub(super) fn delete(key: KeyId, using: &UsingClause<'_>) -> String {
-    format!("DELETE FROM {KEYSPACE}.{TABLE} {} WHERE k = '{}';", using.text(), key_text(key))
+pub(super) fn delete_where(relations: &str, using: &UsingClause<'_>) -> String {
+    format!("DELETE FROM {KEYSPACE}.{TABLE} {} WHERE {relations};", using.text())
 }
 
 const PADDING: char = '.';

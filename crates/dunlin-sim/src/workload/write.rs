@@ -1,12 +1,15 @@
-//! Client writes: single writes, retries with a request id, and batches.
+//! Client writes: single writes, range deletions, retries with a request id, and batches.
 
+use super::TIMEOUTS_MS;
 use super::client::SimClient;
+use super::ranges::RowSelection;
+use super::rows::class_of_row;
 use super::statement::{self, UsingClause};
-use super::{KeyClass, TIMEOUTS_MS, class_of};
 use crate::cluster::RunningNode;
 use crate::executor::{MILLISECOND, Nanos, SECOND, WALL_START_MICROS};
 use crate::options::pick_level;
 use crate::oracle::{Basis, HistoryWrite, KeyId, ObservedContext, WriteId, WriteOutcome};
+use dunlin_check::key::KeyClass;
 use dunlin_check::token::ObservedToken;
 use dunlin_cql::CqlReply;
 use dunlin_types::Consistency;
@@ -21,8 +24,10 @@ const BATCH_MAX: u64 = 4;
 
 /// Write that has been recorded in the history and is about to be sent.
 struct SimWrite {
-    id: WriteId,
-    key: KeyId,
+    /// Entries in the history: one, or for a range deletion one for each row in the range.
+    ids: Vec<WriteId>,
+    /// The row written; `None` for a range deletion.
+    key: Option<KeyId>,
     text: String,
     token: Option<ObservedToken>,
     repeatable: bool,
@@ -35,16 +40,16 @@ impl SimClient {
         let prepared = self.prepare(key, level, repeatable);
         let reply = self.execute_until_known(running, &prepared).await;
         let outcome = reply.outcome;
-        self.workload.with_history(|history| history.complete(prepared.id, reply.center, outcome));
+        self.complete(&prepared, reply.center, outcome);
         match (outcome, &reply.last) {
             (WriteOutcome::Acknowledged(at), Some(response)) => {
-                if let Some(text) = response.field("context") {
+                if let Some((key, text)) = prepared.key.zip(response.field("context")) {
                     // The new context covers the supplied context and this write; for an upsert, this write
                     // and whatever it superseded.
                     let none = ObservedContext { shown: Vec::new(), at };
                     let mut seen = prepared.token.map_or(none, |token| token.seen);
-                    seen.shown.push(prepared.id);
-                    self.tokens.remember(prepared.key, text.to_owned(), seen);
+                    seen.shown.extend(prepared.ids);
+                    self.tokens.remember(key, text.to_owned(), seen);
                 }
             }
             (_, response) => self.count_failure(response.as_ref()),
@@ -59,24 +64,37 @@ impl SimClient {
         let prepared: Vec<SimWrite> = keys.into_iter().map(|key| self.prepare(key, level, false)).collect();
         let texts: Vec<String> = prepared.iter().map(|write| write.text.clone()).collect();
         let center = self.data_center_of(&running);
-        let reply = self.execute(running, &statement::batch(&texts)).await;
+        let is_logged = self.workload.options.table.atomic_batches && self.rng.chance(0.5);
+        let reply = self.execute(running, &statement::batch(&texts, is_logged)).await;
         let now = self.now();
         let outcome =
             reply.as_ref().map_or(WriteOutcome::Unknown, |reply| statement::write_outcome(reply, now));
-        self.workload.with_history(|history| {
-            prepared.iter().for_each(|write| history.complete(write.id, center, outcome));
-        });
+        prepared.iter().for_each(|write| self.complete(write, center, outcome));
         match outcome {
             WriteOutcome::Acknowledged(_) => self.cluster.world.trace_event("batch acknowledged", &[writes]),
             _ => self.count_failure(reply.as_ref()),
         }
     }
 
+    fn complete(&self, write: &SimWrite, center: usize, outcome: WriteOutcome) {
+        self.workload
+            .with_history(|history| write.ids.iter().for_each(|id| history.complete(*id, center, outcome)));
+    }
+
+    /// Decides whether a write to `key` becomes a range deletion in its partition. That takes no context.
+    fn draw_deleted_range(&mut self, key: KeyId, class: KeyClass) -> Option<RowSelection> {
+        let clustering = self.workload.options.table.clustering?;
+        let needs_context = matches!(class, KeyClass::Contextual | KeyClass::ContextualDeleted);
+        (!needs_context && self.rng.chance(clustering.range_deletes))
+            .then(|| RowSelection::draw(clustering, key, &mut self.rng))
+    }
+
     fn prepare(&mut self, key: KeyId, level: Consistency, repeatable: bool) -> SimWrite {
         let options = self.workload.options.clone();
-        let class = class_of(key, options.mode);
-        let is_delete = class != KeyClass::Contextual && self.rng.chance(0.15);
-        let token = self.tokens.draw(key, class, &mut self.rng).cloned();
+        let (row, class) = (self.workload.row(key), class_of_row(key, &options));
+        let range = self.draw_deleted_range(key, class);
+        let is_delete = range.is_some() || (class != KeyClass::Contextual && self.rng.chance(0.15));
+        let token = self.tokens.draw(key, class, &mut self.rng).filter(|_| range.is_none()).cloned();
         let timestamp = (class == KeyClass::Timestamped).then(|| self.timestamp());
         let basis = match (&token, timestamp, class) {
             (Some(token), _, _) => Basis::Context(token.seen.clone()),
@@ -102,8 +120,11 @@ impl SimClient {
             invoked: self.now(),
             outcome: WriteOutcome::Unknown,
         };
-        let id = self.workload.with_history(|history| history.invoke(write));
-        let request = repeatable.then(|| statement::request_id(id));
+        let keys = range.as_ref().map_or(vec![key], RowSelection::deleted_rows);
+        let invoke =
+            |key| self.workload.with_history(|history| history.invoke(HistoryWrite { key, ..write.clone() }));
+        let ids: Vec<WriteId> = keys.into_iter().map(invoke).collect();
+        let request = ids.first().filter(|_| repeatable).map(|id| statement::request_id(*id));
         let using = UsingClause {
             context: token.as_ref().map(|token| token.text.as_str()),
             timestamp,
@@ -112,12 +133,12 @@ impl SimClient {
             request: request.as_deref(),
             ..UsingClause::plain(level, timeout_ms)
         };
-        let text = if is_delete {
-            statement::delete(key, &using)
-        } else {
-            statement::write(key, &statement::padded(id, padding), &using, options.has_rows())
+        let text = match &range {
+            Some(range) => statement::delete_where(&range.relations(), &using),
+            None if is_delete => statement::delete(&row, &using),
+            None => statement::write(&row, &statement::padded(ids[0], padding), &using, &options),
         };
-        SimWrite { id, key, text, token, repeatable }
+        SimWrite { ids, key: range.is_none().then_some(key), text, token, repeatable }
     }
 
     /// Executes a write. If it has a request id, retries it on random nodes until its outcome is known or the
@@ -148,7 +169,9 @@ impl SimClient {
             if tried < tries {
                 self.cluster.world.trace_event("write retried", &[]);
                 let unsure = !self.workload.options.gentle;
-                self.workload.with_history(|history| history.writes[write.id].may_be_double = unsure);
+                for id in &write.ids {
+                    self.workload.with_history(|history| history.writes[*id].may_be_double = unsure);
+                }
                 let is_gentle = self.workload.options.gentle;
                 let pause =
                     self.rng.between(MILLISECOND, SECOND) + if is_gentle { DELIVERED_WITHIN } else { 0 };

@@ -84,7 +84,7 @@ fn layout_version_of(body: &Bytes) -> Option<u64> {
     match request {
         ReplicaRequest::Read(_) | ReplicaRequest::Slice(..) | ReplicaRequest::Scan(_) => Some(fence.read),
         ReplicaRequest::Merge(merge) if merge.reason != MergeReason::Repair => Some(fence.newest.version),
-        ReplicaRequest::Coordinate(_) => Some(fence.newest.version),
+        ReplicaRequest::Coordinate(_) | ReplicaRequest::CoordinateRows(_) => Some(fence.newest.version),
         _ => None,
     }
 }

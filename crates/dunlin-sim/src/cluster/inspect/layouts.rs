@@ -2,11 +2,13 @@
 //! same version, and new owners store the data of the ranges that they gained.
 
 use super::layout_tracker::{RequiredTransfer, StoredRecords};
+use crate::cluster::stored::range_deleted_at;
 use crate::cluster::{RunningNode, SimCluster};
 use crate::oracle::Rule;
 use dunlin_replication::view::View;
 use dunlin_ring::{LayoutStamp, Member};
 use dunlin_types::consistency::majority;
+use dunlin_types::partition::BundleMember;
 use dunlin_types::{HostId as NodeId, Key, KeyRef, Record};
 use std::collections::BTreeMap;
 
@@ -90,12 +92,16 @@ impl SimCluster {
         else {
             return;
         };
+        let deleted =
+            range_deleted_at(new_owner.node.store.engine(), required.table, required.token, &required.key);
         let lacks = |held: &&Record| {
-            found.as_ref().is_none_or(|found| {
-                let mut joined = found.record.clone();
-                joined.merge(held);
-                joined != found.record
-            })
+            let mut held = (*held).clone();
+            deleted.is_none_or(|at| held.retain_after(at))
+                && found.as_ref().is_none_or(|found| {
+                    let mut joined = found.record.clone();
+                    joined.merge(&held);
+                    joined != found.record
+                })
         };
         let lacked = required.held.iter().flatten().filter(lacks).count();
         self.world.trace_event("streamed data checked on new owner", &[]);

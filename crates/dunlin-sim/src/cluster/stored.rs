@@ -1,0 +1,33 @@
+//! Direct reads of what one node stores.
+
+use dunlin_replication::store::StoreError;
+use dunlin_server::Node;
+use dunlin_storage::{Engine, ReadMode};
+use dunlin_types::partition::{RangeTombstones, key};
+use dunlin_types::{Hlc, Key, TableId, Token, TokenRange};
+
+/// Returns the storage keys of all records of a table, including those of range tombstones.
+pub(super) async fn stored_keys(node: &Node, table: TableId) -> Result<Vec<Key>, StoreError> {
+    let (mut keys, mut after) = (Vec::new(), None);
+    loop {
+        let page = node.store.scan(table, TokenRange::ALL, after, 512, 1 << 20).await?;
+        after = page.resume.or_else(|| page.entries.last().map(|last| (last.token, last.key.clone())));
+        keys.extend(page.entries.into_iter().map(|entry| entry.key));
+        if !page.more {
+            return Ok(keys);
+        }
+    }
+}
+
+/// Returns the time of the latest range tombstone over a row, if there is one.
+pub(super) fn range_deleted_at(engine: &Engine, table: TableId, token: Token, row: &Key) -> Option<Hlc> {
+    let (tokens, suffix) = (TokenRange { first: token, last: token }, key::split(row.as_bytes())?.1);
+    let next = |after: Option<&Key>| {
+        let page = engine.scan_with(table, tokens, after.map(|key| (token, key)), 1, 1, ReadMode::Background);
+        let (_, key, record) = page.ok()?.entries.pop()?;
+        Some((key, RangeTombstones::decode(record.as_slice()).ok()?))
+    };
+    // Range tombstones are the first records of a partition.
+    let periods = std::iter::successors(next(None), |(key, _)| next(Some(key)));
+    periods.filter_map(|(_, tombstones)| tombstones.deleted_at(suffix)).max()
+}

@@ -1,0 +1,106 @@
+//! Checks of the converged records of the workload's tables, after all faults have ended.
+
+use crate::cluster::{ConvergedRecords, SimCluster};
+use crate::executor::{Nanos, SECOND};
+use crate::oracle::{BatchGuarantees, Rule, Violation};
+use crate::workload::{
+    ALTERED_TABLE, BATCHES_TABLE, KEYSPACE, REINSERTED_TABLE, Recreated, Workload, batch_rows, stored_values,
+};
+use dunlin_types::consistency::majority;
+use dunlin_types::{Key, TableDef};
+use std::sync::Arc;
+
+/// Time limit, after all faults have ended, for the cluster to become healthy and its replicas to converge.
+pub const HEAL_WITHIN: Nanos = 180 * SECOND;
+
+/// A table whose replicas have converged.
+pub struct ConvergedTable {
+    /// Definition of the table.
+    pub def: TableDef,
+    /// Records on which the replicas agree.
+    pub records: ConvergedRecords,
+}
+
+impl ConvergedTable {
+    /// Waits until the replicas of a table of the workload's keyspace have converged.
+    ///
+    /// # Errors
+    ///
+    /// Returns a violation if that takes longer than [`HEAL_WITHIN`].
+    pub async fn wait_for(cluster: &Arc<SimCluster>, table: &str) -> Result<ConvergedTable, Violation> {
+        let records = cluster.wait_until_converged(HEAL_WITHIN, (KEYSPACE, table)).await.map_err(|why| {
+            let hints_only = cluster.options.hints_only && why.rule == Rule::Divergence;
+            let rule = if hints_only { Rule::HintUnaccounted } else { why.rule };
+            Violation { rule, message: format!("table {table}: {}", why.message) }
+        })?;
+        let nodes = cluster.running_all();
+        let def = nodes.iter().find_map(|running| running.node.view().schema.table(KEYSPACE, table).cloned());
+        Ok(ConvergedTable { def: def.expect("a converged table exists"), records })
+    }
+
+    /// Returns the values of a text column under a storage key, one for each sibling.
+    pub fn values(&self, key: &Key, column: &str) -> Vec<String> {
+        let record = self.records.get(key).and_then(Option::as_ref);
+        record.map(|record| stored_values(&self.def, record, column)).unwrap_or_default()
+    }
+}
+
+/// Checks the tables other than the main one, which the history checker covers.
+///
+/// # Errors
+///
+/// Returns the first violation.
+pub async fn check_other_tables(cluster: &Arc<SimCluster>, workload: &Workload) -> Result<(), Violation> {
+    for recreated in workload.recreated() {
+        check_recreated(cluster, recreated).await?;
+    }
+    if cluster.options.table.atomic_batches {
+        check_batches(cluster, workload).await?;
+    }
+    if cluster.options.table.reinserts {
+        check_deleted_rows(cluster, workload).await?;
+    }
+    if cluster.options.table.alters {
+        ConvergedTable::wait_for(cluster, ALTERED_TABLE).await?;
+    }
+    Ok(())
+}
+
+/// Checks that every acknowledged write to a recreated table is present.
+async fn check_recreated(
+    cluster: &Arc<SimCluster>,
+    Recreated { table, keys }: Recreated,
+) -> Result<(), Violation> {
+    let converged = ConvergedTable::wait_for(cluster, &table).await?;
+    let lost = keys.iter().find(|key| converged.values(key, "v").is_empty());
+    let Some(key) = lost.filter(|_| cluster.disks_lost() == 0) else { return Ok(()) };
+    let message = format!("the write of {key:?} to the dropped and recreated table {table} was lost");
+    Err(Violation { rule: Rule::AcknowledgedWriteLost, message })
+}
+
+/// Checks that every batch is present completely or not at all.
+async fn check_batches(cluster: &Arc<SimCluster>, workload: &Workload) -> Result<(), Violation> {
+    let table = ConvergedTable::wait_for(cluster, BATCHES_TABLE).await?;
+    let guarantees = BatchGuarantees {
+        sees_acknowledged: quorum_writes_survive(cluster),
+        is_isolated: cluster.disks_lost() == 0,
+    };
+    workload.batches().iter().try_for_each(|batch| {
+        let present = batch_rows(batch).filter(|row| !table.values(&row.stored_key(), "v").is_empty());
+        batch.check(present.count(), guarantees)
+    })
+}
+
+/// Checks that no row has a cell from before its deletion.
+async fn check_deleted_rows(cluster: &Arc<SimCluster>, workload: &Workload) -> Result<(), Violation> {
+    let table = ConvergedTable::wait_for(cluster, REINSERTED_TABLE).await?;
+    let restored =
+        workload.deleted_rows().into_iter().find(|row| !table.values(&row.stored_key(), "old").is_empty());
+    let Some(row) = restored.filter(|_| quorum_writes_survive(cluster)) else { return Ok(()) };
+    let message = format!("{row:?} of table {REINSERTED_TABLE} has a cell from before its deletion");
+    Err(Violation { rule: Rule::CellRestored, message })
+}
+
+fn quorum_writes_survive(cluster: &SimCluster) -> bool {
+    cluster.disks_lost() < majority(cluster.options.replicas.iter().sum())
+}

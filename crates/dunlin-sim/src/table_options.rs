@@ -1,0 +1,90 @@
+//! Run parameters for the data model: clustering columns, logged batches and changes of columns.
+
+use crate::oracle::KeyId;
+use crate::random::{RandomPurpose, SeededRng};
+use dunlin_types::schema::SortOrder;
+use std::ops::Range;
+
+/// Features of the data model that a run uses. The default is none of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct SimTableOptions {
+    /// Partitions of the main table; `None` if it has no clustering column.
+    pub clustering: Option<SimClustering>,
+    /// Whether half of the batches are logged, and one more client checks the atomicity of batches.
+    pub atomic_batches: bool,
+    /// Whether columns are added and dropped while the clients run.
+    pub alters: bool,
+    /// Whether one more client writes rows again long after it has deleted them.
+    pub reinserts: bool,
+}
+
+/// Mapping of the workload's key ids to rows. Each partition has consecutive ids, of which the first is its
+/// static row.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct SimClustering {
+    /// Number of rows in a partition, including the static row; at least 2.
+    pub width: u32,
+    /// Number of partitions in use at any one time.
+    pub partitions: u32,
+    /// Order of the clustering column.
+    pub order: SortOrder,
+    /// Fraction of writes that delete a range of rows or a partition.
+    pub range_deletes: f64,
+}
+
+impl SimTableOptions {
+    /// Derives the options from a seed. Half of the seeds have a clustering column.
+    pub fn draw(seed: u64) -> SimTableOptions {
+        let mut rng = SeededRng::new(seed, RandomPurpose::TableOptions);
+        SimTableOptions {
+            clustering: rng.chance(0.5).then(|| SimClustering::draw(seed)),
+            atomic_batches: rng.chance(0.35),
+            alters: rng.chance(0.25),
+            reinserts: rng.chance(0.25),
+        }
+    }
+}
+
+/// Replacement for the [`SimTableOptions`] that a seed draws.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum TablePreset {
+    /// No clustering columns, logged batches or changes of columns.
+    Basic,
+    /// A main table with a clustering column; the rest as the seed draws it.
+    Clustered,
+}
+
+impl TablePreset {
+    /// Returns the options for a seed.
+    pub fn options(self, seed: u64) -> SimTableOptions {
+        match self {
+            TablePreset::Basic => SimTableOptions::default(),
+            TablePreset::Clustered => {
+                SimTableOptions { clustering: Some(SimClustering::draw(seed)), ..SimTableOptions::draw(seed) }
+            }
+        }
+    }
+}
+
+impl SimClustering {
+    /// Derives the partitions from a seed.
+    pub fn draw(seed: u64) -> SimClustering {
+        let mut rng = SeededRng::new(seed, RandomPurpose::Clustering);
+        SimClustering {
+            width: rng.pick(&[3, 6, 12, 12, 32]),
+            partitions: rng.pick(&[1, 2, 2, 4]),
+            order: rng.pick(&[SortOrder::Ascending, SortOrder::Descending]),
+            range_deletes: rng.pick(&[0.02, 0.05, 0.2]),
+        }
+    }
+
+    /// Returns the id of the static row of the partition of `key`, which also identifies the partition.
+    pub fn static_row(&self, key: KeyId) -> KeyId {
+        key - key % self.width
+    }
+
+    /// Returns the ids of the other rows of the partition of `key`.
+    pub fn rows(&self, key: KeyId) -> Range<KeyId> {
+        self.static_row(key) + 1..self.static_row(key) + self.width
+    }
+}

@@ -1,0 +1,103 @@
+//! Primary keys of the workload's rows, in statements and in storage, and the values in stored records.
+
+use crate::options::SimOptions;
+use crate::oracle::{KeyId, TableMode};
+use dunlin_check::key::{KeyClass, class_of, key_text};
+use dunlin_types::partition::key::{ROW, STATICS, storage_key};
+use dunlin_types::row::{Row, sibling_rows};
+use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, SortOrder};
+use dunlin_types::{Key, Micros, Record, TableDef};
+
+/// Primary key of a row in a table with the partition key `k` and, optionally, the clustering column `c`.
+#[derive(Clone, Debug)]
+pub enum SimRow {
+    /// The only row of the given partition.
+    Unclustered(String),
+    /// The static row of the given partition.
+    Static(String),
+    /// The row with the given partition key and clustering value.
+    Clustered(String, String, SortOrder),
+}
+
+impl SimRow {
+    /// Returns the row of the main table that has the given id.
+    pub fn of(key: KeyId, options: &SimOptions) -> SimRow {
+        let Some(clustering) = options.table.clustering else { return SimRow::Unclustered(key_text(key)) };
+        match clustering.static_row(key) {
+            first if first == key => SimRow::Static(key_text(first)),
+            first => SimRow::Clustered(key_text(first), clustering_text(key), clustering.order),
+        }
+    }
+
+    /// Returns the column that holds the workload's value in this row.
+    pub fn value_column(&self) -> &'static str {
+        if self.is_static() { "s" } else { "v" }
+    }
+
+    pub(super) fn is_static(&self) -> bool {
+        matches!(self, SimRow::Static(_))
+    }
+
+    /// Returns the relations of a `WHERE` clause that selects the row.
+    pub(super) fn relations(&self) -> String {
+        match self {
+            SimRow::Unclustered(k) | SimRow::Static(k) => format!("k = '{k}'"),
+            SimRow::Clustered(k, c, _) => format!("k = '{k}' AND c = '{c}'"),
+        }
+    }
+
+    /// Returns the two lists of an `INSERT` of the row, given those of its value columns.
+    pub(super) fn insertion(&self, columns: &str, values: &str) -> String {
+        match self {
+            SimRow::Unclustered(k) | SimRow::Static(k) => format!("(k, {columns}) VALUES ('{k}', {values})"),
+            SimRow::Clustered(k, c, _) => format!("(k, c, {columns}) VALUES ('{k}', '{c}', {values})"),
+        }
+    }
+
+    /// Returns the row's storage key.
+    pub fn stored_key(&self) -> Key {
+        let key = match self {
+            SimRow::Unclustered(k) => Key::new(k.clone().into_bytes()),
+            SimRow::Static(k) => storage_key(k.as_bytes(), &[STATICS]),
+            SimRow::Clustered(k, c, order) => {
+                let (kind, mut suffix) = (ColumnKind::Clustering(*order), vec![ROW]);
+                let column = ColumnDef { id: 0, name: String::new(), ty: ColumnType::Text, kind };
+                dunlin_cql::key::encode_clustering(&column, c.as_bytes(), &mut suffix);
+                storage_key(k.as_bytes(), &suffix)
+            }
+        };
+        key.expect("a short non-empty text is a valid key")
+    }
+}
+
+/// Returns the clustering value of a row of the main table. Values sort as the ids do.
+pub(super) fn clustering_text(key: KeyId) -> String {
+    format!("c{key:05}")
+}
+
+/// Returns the kind of writes that a row of the main table receives. All rows of a partition receive the same
+/// kind, because a range deletion writes to several.
+pub(super) fn class_of_row(key: KeyId, options: &SimOptions) -> KeyClass {
+    let Some(clustering) = options.table.clustering else { return class_of(key, options.mode) };
+    match (options.mode, options.seed.wrapping_add((key / clustering.width).into()) % 4) {
+        (TableMode::LastWriteWins, 0 | 2) => KeyClass::Timestamped,
+        (TableMode::LastWriteWins, _) => KeyClass::Clocked,
+        (TableMode::Siblings, 0) => KeyClass::Contextual,
+        (TableMode::Siblings, 2) => KeyClass::ContextualDeleted,
+        (TableMode::Siblings, _) => KeyClass::Mixed,
+    }
+}
+
+/// Returns the values of a text column in a stored record, one for each sibling, including expired ones.
+pub fn stored_values(table: &TableDef, record: &Record, column: &str) -> Vec<String> {
+    let rows = match record {
+        Record::Siblings(set) => sibling_rows(set, table.value_kind, Micros(0)),
+        Record::Latest(latest) if latest.is_row => {
+            Row::decode(latest.host, &latest.value).into_iter().collect()
+        }
+        Record::Latest(latest) => vec![Row::from_plain(latest.host, &latest.value)],
+        Record::RangeTombstones(_) | Record::Bundle(_) => Vec::new(),
+    };
+    let cells = rows.iter().filter_map(|row| row.cell(table.column(column)?.id, Micros(0))?.data.as_ref());
+    cells.map(|data| String::from_utf8_lossy(data).into_owned()).collect()
+}
