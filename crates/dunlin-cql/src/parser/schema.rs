@@ -88,10 +88,13 @@ impl StatementParser<'_> {
         if self.accept_either("TABLE", "COLUMNFAMILY")? {
             return Ok(ObjectKind::Table);
         }
-        match UNSUPPORTED_OBJECTS.iter().find(|(keyword, _)| self.is_unlisted_keyword(keyword)) {
-            Some((_, features)) => Err(self.unsupported(features)),
-            None => self.fail(ExpectedSyntax::Keyword("TABLE")),
-        }
+        self.reject_unsupported_object()?;
+        self.fail(ExpectedSyntax::Keyword("TABLE"))
+    }
+
+    /// Fails if the current token names a kind of schema object that Dunlin does not have.
+    pub(super) fn reject_unsupported_object(&self) -> ParseResult<()> {
+        UNSUPPORTED_OBJECTS.iter().try_for_each(|(keyword, features)| self.reject_keyword(keyword, features))
     }
 
     /// Accepts `keyword` or its old `synonym`, which errors and completions do not list.

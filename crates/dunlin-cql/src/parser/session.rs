@@ -114,6 +114,13 @@ impl StatementParser<'_> {
         } else if self.accept_either("TABLE", "COLUMNFAMILY")? {
             DescribeStatement::Table(self.table()?)
         } else {
+            if matches!(self.lexer.clone().next_token()?.kind, TokenKind::Word(_) | TokenKind::QuotedName(_))
+            {
+                self.reject_unsupported_object()?;
+            }
+            self.reject_keyword("TYPES", "user-defined types")?;
+            self.reject_keyword("FUNCTIONS", "user-defined functions")?;
+            self.reject_keyword("AGGREGATES", "user-defined aggregates")?;
             DescribeStatement::Named(self.table()?)
         };
         Ok(Statement::Describe(what))

@@ -6,6 +6,7 @@ mod conflicts;
 mod idioms;
 mod payload;
 mod recreated;
+mod system_schema;
 mod wire;
 
 use super::NativeServices;

@@ -1,0 +1,27 @@
+//! Tests of the table metadata that drivers read.
+
+use super::{NativeTestClient, TestNode, TestParameters, cells, run, text};
+use std::sync::Arc;
+
+#[test]
+fn keys_options_and_system_tables_are_listed() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = NativeTestClient::new(&node, &Arc::default()).await;
+        let create = "CREATE TABLE t (a int, b int, c int, s int STATIC, PRIMARY KEY ((b, a), c)) \
+             WITH CLUSTERING ORDER BY (c DESC) AND read_repair = 'none' AND min_index_interval = 64";
+        client.query(create, TestParameters::default()).await;
+        let mut select = async |items: &str, from: &str, table: &str| {
+            let query = format!("SELECT {items} FROM system_schema.{from} WHERE table_name = '{table}'");
+            let rows = client.rows(&query, TestParameters::default()).await;
+            cells(&rows).iter().map(text).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(
+            select("column_name, kind, toJson(position), clustering_order", "columns", "t").await,
+            "a partition_key 1 none b partition_key 0 none c clustering 0 desc s static -1 none"
+        );
+        assert_eq!(select("read_repair, toJson(min_index_interval)", "tables", "t").await, "NONE 64");
+        assert_eq!(select("keyspace_name", "tables", "local").await, "system");
+        assert!(select("column_name, kind", "columns", "peers_v2").await.contains("peer_port clustering"));
+    });
+}
