@@ -21,7 +21,7 @@ pub(super) fn redelete(
 ) -> Option<Record> {
     theirs.inspect(|theirs| mine.merge(theirs));
     let written = mine.written_max();
-    if written == Micros(0) || mine.is_tombstone() {
+    if mine.is_tombstone() {
         return None;
     }
     let tombstone = RecordValue { written, expires: None, data: None };
@@ -114,6 +114,11 @@ mod tests {
         let shown: Vec<u8> = after.visible(Micros(300)).iter().map(|v| v.data.as_ref().unwrap()[0]).collect();
         assert_eq!(shown.into_iter().collect::<std::collections::BTreeSet<_>>(), [2, 3, 4].into());
         assert!(resynced(&[deleted], &[]).is_tombstone());
+    }
+
+    #[test]
+    fn row_written_with_timestamp_zero_is_deleted() {
+        assert!(resynced(&[cell(1, 0)], &[]).is_tombstone());
     }
 
     #[test]
