@@ -44,9 +44,12 @@ impl Restrictions {
         }
         let columns = &table.clustering()[self.prefix_length()..];
         let mut bounds = SmallVec::<[(Comparison, KeyValues); 2]>::new();
-        for Restriction { constraint, .. } in &self.bounds {
-            for operand in constraint.operands() {
-                bounds.push((constraint.comparison(), operand.leading_values(columns, environment)?));
+        for bound in &self.bounds {
+            for operand in bound.constraint.operands() {
+                bounds.push((
+                    bound.constraint.comparison(),
+                    operand.values(&columns[..bound.columns.len()], environment)?,
+                ));
             }
         }
         let (mut all, mut bytes) = (KeyRanges::new(), 0);

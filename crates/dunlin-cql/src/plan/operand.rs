@@ -103,7 +103,7 @@ impl Constraint {
         let alternative = |element: Option<Bytes>| {
             let element = element.ok_or_else(|| missing_value(&columns[0]))?;
             match tuple_type {
-                Some(ty) => complete(fields(ty, &element, columns)?, columns),
+                Some(ty) => fields(ty, &element, columns),
                 None => Ok(KeyValues::from_iter([element])),
             }
         };
@@ -146,15 +146,6 @@ impl Operand {
 
     /// Returns a value for each of `columns`.
     pub fn values(&self, columns: &[ColumnDef], environment: &Environment<'_>) -> PlanResult<KeyValues> {
-        complete(self.leading_values(columns, environment)?, columns)
-    }
-
-    /// Returns values for a prefix of `columns`: a bound tuple may be shorter than its type.
-    pub fn leading_values(
-        &self,
-        columns: &[ColumnDef],
-        environment: &Environment<'_>,
-    ) -> PlanResult<KeyValues> {
         if let Operand::BoundTuple(expression, ty) = self {
             return fields(ty, &required(expression, &columns[0], environment)?, columns);
         }
@@ -176,15 +167,13 @@ fn required(expression: &Expression, column: &ColumnDef, environment: &Environme
 fn fields(ty: &ColumnType, tuple: &Bytes, columns: &[ColumnDef]) -> PlanResult<KeyValues> {
     let fields = elements(ty, tuple)
         .ok_or_else(|| invalid(format!("the value bound to {} is not a valid {ty}", tuple_name(columns))))?;
+    // A bound tuple may be shorter than its type; the missing fields are null.
     fields
         .into_iter()
+        .chain(std::iter::repeat(None))
         .zip(columns)
         .map(|(field, column)| field.ok_or_else(|| missing_value(column)))
         .collect()
-}
-
-fn complete(values: KeyValues, columns: &[ColumnDef]) -> PlanResult<KeyValues> {
-    columns.get(values.len()).map_or(Ok(values), |column| Err(missing_value(column)))
 }
 
 pub(super) fn missing_value(column: &ColumnDef) -> PlanError {
