@@ -25,6 +25,9 @@ pub struct SelectOperation {
     /// Whether the rows of several partitions are merged by clustering order (`ORDER BY` with `IN`). The
     /// result is then a single page.
     pub sorts_partitions: bool,
+    /// Number of leading clustering columns that `ORDER BY` covers. Rows of different partitions that are equal
+    /// in these stay in the order of their partitions.
+    pub ordered_columns: usize,
     /// `DISTINCT`: one row for each partition.
     pub distinct: bool,
     /// Columns to return.

@@ -27,6 +27,7 @@ pub(super) struct PreparedSelect {
     reversed: bool,
     /// Whether the statement has both `ORDER BY` and `IN` on the partition key.
     sorts_partitions: bool,
+    ordered_columns: usize,
     limit: Option<Bindable<i128>>,
     per_partition_limit: Option<Bindable<i128>>,
     using: UsingOptions,
@@ -50,10 +51,12 @@ impl Planner<'_> {
         declare(&mut typer, limit.as_ref(), "[limit]", &ColumnType::Int)?;
         using.prepare(&mut typer)?;
         markers.extend(typer.into_markers());
+        let is_ordered = |column: &ColumnDef| order.last().is_some_and(|(name, _)| *name == column.name);
         let select = PreparedSelect {
             table: Arc::clone(table),
             reversed: is_reversed(table, &restrictions, &order)?,
             sorts_partitions: !order.is_empty() && has_in(&restrictions.partition),
+            ordered_columns: table.clustering().iter().position(is_ordered).map_or(0, |last| last + 1),
             restrictions,
             projection,
             distinct,
@@ -146,6 +149,7 @@ impl PreparedSelect {
             restricts_rows: restrictions.restricts_rows(),
             reversed: self.reversed,
             sorts_partitions,
+            ordered_columns: self.ordered_columns,
             distinct: self.distinct,
             projection: self.projection.bind(environment)?,
             // Cassandra's clients expect one row per key, unless they ask for the causal context.

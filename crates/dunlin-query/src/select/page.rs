@@ -8,6 +8,7 @@ use crate::error::QueryError;
 use crate::result::QueryRows;
 use crate::services::ClientServices;
 use bytes::Bytes;
+use dunlin_cql::key::encode_clustering;
 use dunlin_cql::operation::{Partitions, SelectOperation, SiblingRows};
 use dunlin_cql::projection::Aggregation;
 use dunlin_cql::{PlanError, ReplyCell};
@@ -21,7 +22,7 @@ type ResultRow = Vec<ReplyCell>;
 
 enum PageRows {
     InReadOrder(Vec<ResultRow>),
-    /// Key suffixes with the result rows of their siblings, to be sorted at the end.
+    /// Encoded `ORDER BY` columns of each row with the result rows of its siblings, to be sorted at the end.
     Unsorted(Vec<(Vec<u8>, Vec<ResultRow>)>),
     Aggregated(Box<Aggregation>),
 }
@@ -184,7 +185,15 @@ impl<'a> ResultPage<'a> {
                 return sources.try_for_each(|source| total.add(&source)).map_err(selector_failed);
             }
             PageRows::InReadOrder(rows) => rows,
-            PageRows::Unsorted(groups) => &mut groups.push_mut((suffix.to_vec(), Vec::new())).1,
+            PageRows::Unsorted(groups) => {
+                let (mut key, columns) =
+                    (Vec::new(), &self.request.table.clustering()[..self.request.ordered_columns]);
+                columns
+                    .iter()
+                    .zip(clustering)
+                    .for_each(|(column, value)| encode_clustering(column, value, &mut key));
+                &mut groups.push_mut((key, Vec::new())).1
+            }
         };
         for source in sources {
             let cells = self.request.projection.row(&source).map_err(selector_failed)?;

@@ -215,7 +215,8 @@ impl<'a> PartitionReader<'a> {
         rows: &[(&[u8], &[u8])],
     ) -> Result<(u64, Option<Cut>), QueryError> {
         let (request, wanted, mut added) = (self.request, self.wanted(), 0);
-        let needs_clustering = self.selects(|kind| matches!(kind, ColumnKind::Clustering(_)));
+        let needs_clustering =
+            request.sorts_partitions || self.selects(|kind| matches!(kind, ColumnKind::Clustering(_)));
         if rows.is_empty() {
             self.report_context(page, source, &DecodedRow::default());
         }

@@ -126,3 +126,20 @@ fn table_may_have_only_a_key_column() {
             .await;
     });
 }
+
+#[test]
+fn rows_that_tie_in_order_by_stay_in_partition_order() {
+    run(async {
+        let select = |order| format!("SELECT k FROM t WHERE k IN (2, 1) ORDER BY {order} LIMIT 1");
+        shell()
+            .await
+            .check(&[
+                ("CREATE TABLE t (k int, a int, b int, PRIMARY KEY (k, a, b))", "OK"),
+                ("INSERT INTO t (k, a, b) VALUES (1, 0, 9)", "OK"),
+                ("INSERT INTO t (k, a, b) VALUES (2, 0, 5)", "OK"),
+                (&select("a"), "COLUMNS·k\nROW·1\nEND·rows=1"),
+                (&select("a, b"), "COLUMNS·k\nROW·2\nEND·rows=1"),
+            ])
+            .await;
+    });
+}
