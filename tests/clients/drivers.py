@@ -34,12 +34,12 @@ class Cassandra:
         self.cluster, self.session = cluster, session
 
     @classmethod
-    async def connect(cls, contact, login=None):
+    async def connect(cls, contact, login=None, **options):
         from cassandra.auth import PlainTextAuthProvider
         from cassandra.cluster import Cluster
 
         auth = PlainTextAuthProvider(*login) if login else None
-        cluster = Cluster([contact], connect_timeout=20, auth_provider=auth)
+        cluster = Cluster([contact], connect_timeout=20, auth_provider=auth, **options)
         return cls(cluster, await asyncio.to_thread(cluster.connect, wait_for_all_pools=True))
 
     def hosts(self):

@@ -2,9 +2,9 @@
 """Tests unmodified Cassandra clients against a three-node cluster: `python3 tests/clients/run.py [CLIENT ...]`.
 
 Installs the versions named below into a temporary directory, starts a cluster on free loopback addresses, and prints each
-client's results. Needs the venv module (Debian package python3-venv), cargo for the Rust drivers, and for gocql Go 1.25
-and the package lists of Debian 12 or newer. DUNLIN_BIN_DIR names a directory with `dunlin` and `nodetool`; without it
-they are built in target/debug. With --build the clients are only installed.
+client's results. Needs the venv module (Debian package python3-venv), cargo for the Rust drivers, Java 17 with Maven,
+Node.js 20 with npm, and for gocql Go 1.25 and the package lists of Debian 12 or newer. DUNLIN_BIN_DIR names a directory
+with `dunlin` and `nodetool`; without it they are built in target/debug. With --build the clients are only installed.
 
 Exit status 1 if a step failed. A client that cannot be installed is reported as skipped, or is a failure if
 DUNLIN_REQUIRE_TOOLS is set.
@@ -49,12 +49,16 @@ DEBIAN_GO = [
 # Its successor, apache/cassandra-gocql-driver, from the Go module proxy: the same programs with another import path. Its
 # versions are in go-v2/go.mod.
 GO_V2, GO_V2_MODULE = "gocql-v2", "github.com/apache/cassandra-gocql-driver/v2"
-# Messages of pip, cargo, go and apt-get that mean the registry is unreachable.
-UNREACHABLE = ("after connection broken by", "Could not resolve host", "Could not connect", "Couldn't connect", "Connection refused", "Timeout was reached", "Unable to locate package", "dial tcp")
+# The Java and Node.js drivers. Their programs and versions are in the directories of these names.
+JAVA, NODE = "java", "node"
+# Options that reduce the CPU time of a short-lived JVM.
+JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+# Messages of pip, cargo, go, Maven, npm and apt-get that mean the registry is unreachable.
+UNREACHABLE = ("after connection broken by", "Could not resolve host", "Could not connect", "Couldn't connect", "Connection refused", "Timeout was reached", "Unable to locate package", "dial tcp", "Unknown host", "ENOTFOUND")
 
 # A load tool that takes minutes to build. Its workloads come with its sources.
 LATTE, LATTE_VERSION = "latte", "0.29.0"
-CLIENTS = [*PACKAGES, *RUST, GO, GO_V2, LATTE]
+CLIENTS = [*PACKAGES, *RUST, GO, GO_V2, JAVA, NODE, LATTE]
 
 
 class Missing(Exception):
@@ -98,6 +102,22 @@ def build_go_v2(work):
     return sources / "steps"
 
 
+def build_java(work):
+    need("java", "javac", "mvn")
+    sources = shutil.copytree(HERE / JAVA, work / JAVA)
+    resolve = ["mvn", "--quiet", "--batch-mode", "dependency:copy-dependencies", "-DoutputDirectory=lib"]
+    install(resolve, cwd=sources, env={"MAVEN_OPTS": " ".join(JVM), **os.environ})
+    install(["javac", *(f"-J{option}" for option in JVM), "-cp", "lib/*", *sources.glob("*.java")], cwd=sources)
+    return ["java", *JVM, "-cp", f"{sources}:{sources}/lib/*", "Steps"]
+
+
+def build_node(work):
+    need("node", "npm")
+    sources = shutil.copytree(HERE / NODE, work / NODE)
+    install(["npm", "ci", "--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund"], cwd=sources)
+    return ["node", sources / "steps.js"]
+
+
 def build_latte():
     need("cargo", "pkg-config")
     if subprocess.run(["pkg-config", "--exists", "openssl"], check=False).returncode:
@@ -124,6 +144,10 @@ def prepare(client, work):
         return [[build_go(work)]] * 2, {}
     if client == GO_V2:
         return [[build_go_v2(work), "--defaults"]] * 2, {}
+    if client == JAVA:
+        return [build_java(work)] * 2, {}
+    if client == NODE:
+        return [build_node(work)] * 2, {}
     python = work / "venv" / "bin" / "python"
     if not python.exists():
         install([sys.executable, "-m", "venv", work / "venv"])

@@ -80,6 +80,14 @@ def copied():
         pathlib.Path(name).unlink()
 
 
+def partitioned():
+    rows = [f"a,{seq % 2},{seq},tea" for seq in range(1500)]
+    pathlib.Path("chat.csv").write_text("\n".join(rows), encoding="utf-8")
+    create = "CREATE TABLE cqlsh.chat (room text, day int, seq int, topic text STATIC, PRIMARY KEY ((room, day), seq))"
+    cqlsh(f"{create}; CONSISTENCY QUORUM; COPY cqlsh.chat FROM 'chat.csv'; COPY cqlsh.chat TO 'again.csv' WITH PAGESIZE = 100")
+    same(sorted(pathlib.Path("again.csv").read_text(encoding="utf-8").split()), sorted(rows))
+
+
 def paged():
     printed = cqlsh("PAGING 1000; SELECT k FROM cqlsh.goods")
     contains(printed, f"({ROWS} rows)")
@@ -99,6 +107,7 @@ async def main():
         ("invalid statements are rejected", rejected),
         (f"COPY FROM and TO of {ROWS:,} rows", copied),
         (f"{ROWS:,} rows in pages", paged),
+        ("COPY FROM and TO of partitions", partitioned),
         ("TRACING", traced),
     ):
         async with step(name):

@@ -122,6 +122,31 @@ async def columns(session):
         same((await session.run(await session.prepare(f"SELECT a, b FROM {table} WHERE k = ?"), ["x"])).rows, [(None, 2)])
 
 
+async def partitions(session):
+    for conflicts in ("siblings", "last_write_wins"):
+        table = f"{KEYSPACE}.chat_{conflicts}"
+        definition = "room text, day int, seq int, topic text STATIC, body text, PRIMARY KEY ((room, day), seq)"
+        await session.run(f"CREATE TABLE {table} ({definition}) WITH conflicts = '{conflicts}'")
+        insert = await session.prepare(f"INSERT INTO {table} (room, day, seq, topic, body) VALUES (?, ?, ?, 'tea', 'hi')")
+        await asyncio.gather(*(session.run(insert, ["a", 1, seq]) for seq in range(30)))
+        partition = f"FROM {table} WHERE room = 'a' AND day = 1"
+        await session.run(await session.prepare(f"DELETE {partition} AND seq < ?"), [10])
+        select = await session.prepare(f"SELECT seq, topic {partition} AND seq <= ? ORDER BY seq DESC")
+        same((await session.run(select, [25], page=7)).rows, [(seq, "tea") for seq in range(25, 9, -1)])
+        await session.run(f"DELETE {partition}")
+        same((await session.run(f"SELECT * {partition}")).rows, [])
+
+
+async def version_3():
+    """Version 3 has no ids for these types, and identifies them by class name."""
+    session = await Cassandra.connect(NODES[0], protocol_version=3)
+    table, row = f"{KEYSPACE}.version_3", (1, 2, DATE, datetime.time(3))
+    await session.run(f"CREATE TABLE {table} (a smallint PRIMARY KEY, b tinyint, c date, d time)")
+    await session.run(await session.prepare(f"INSERT INTO {table} (a, b, c, d) VALUES (?, ?, ?, ?)"), row)
+    same((await session.run(f"SELECT * FROM {table}")).rows, [row])
+    await session.close()
+
+
 async def pages(session):
     insert = await session.prepare(f"INSERT INTO {KEYSPACE}.many (k, v) VALUES (?, ?)")
     total = 5000
@@ -277,6 +302,7 @@ async def main():
         ("simple and prepared statements", statements),
         ("round trip of every type", types),
         ("several value columns, partially written", columns),
+        ("slices and deletions in a partition", partitions),
         ("5,000 rows in pages", pages),
         ("a batch", batches),
         ("siblings created and resolved", siblings),
@@ -286,6 +312,8 @@ async def main():
     if DRIVER != "acsylla":
         async with step("contexts in custom payloads"):
             payloads(session.session)
+        async with step("protocol version 3"):
+            await version_3()
     async with step("prepared statements on a recreated table"):
         await changed_tables(session, other)
     async with step("schema change events"):

@@ -76,6 +76,19 @@ func columns(session client) {
 	same(session.rows("SELECT * FROM gocql.wide"), []string{fmt.Sprintf("x|one|%v|2", time.Time{})})
 }
 
+func partitions(session client) {
+	const partition = "FROM gocql.chat WHERE room = 'a' AND day = 1"
+	const insert = "INSERT INTO gocql.chat (room, day, seq) VALUES ('a', 1, ?);"
+	session.run("CREATE TABLE gocql.chat (room text, day int, seq int, PRIMARY KEY ((room, day), seq))")
+	// The driver prepares the text of a batch as one statement, here over two tables.
+	other := "DELETE FROM gocql.many WHERE k = ?;"
+	session.run("BEGIN BATCH "+strings.Repeat(insert, 4)+other+" APPLY BATCH", 1, 2, 3, 4, -1)
+	session.run("DELETE "+partition+" AND seq < ?", 2)
+	found, err := read(session.Query("SELECT seq " + partition + " ORDER BY seq DESC").PageSize(2).Iter())
+	check(err)
+	same(found, []string{"4", "3", "2"})
+}
+
 // pages reads with both clients, one of which uses compression.
 func pages(sessions ...client) {
 	const total = 5000
@@ -210,6 +223,7 @@ func main() {
 	step("simple and prepared statements", quiet(func() { statements(session) }))
 	step("round trip of every type", quiet(func() { everyType(session) }))
 	step("several value columns, partially written", quiet(func() { columns(session) }))
+	step("slices and deletions in a partition", quiet(func() { partitions(session) }))
 	step("5,000 rows in pages", quiet(func() { pages(session, other) }))
 	step("a batch", quiet(func() { batch(session) }))
 	step("siblings created and resolved", quiet(func() { siblings(session) }))
