@@ -49,9 +49,9 @@ pub enum CqlValue {
     Float(f32),
     /// A `varint` or `decimal` value as decimal text, to parse with any arbitrary-precision library.
     Number(SharedText),
-    /// A `timestamp` value: milliseconds since the Unix epoch, within the years 1 to 9999.
+    /// A `timestamp` value: milliseconds since the Unix epoch.
     Timestamp(i64),
-    /// A `date` value: days since 1970-01-01, within the years 1 to 9999.
+    /// A `date` value: days since 1970-01-01.
     Date(i32),
     /// A `time` value: time since midnight, less than one day.
     Time(Duration),
@@ -411,7 +411,7 @@ mod tests {
             (ColumnType::Text, CqlValue::Date(1), "a value for text, found a date"),
             (ColumnType::Decimal, CqlValue::Number("5; DROP TABLE t".into()), "a number such as 1.5"),
             (ColumnType::Ascii, CqlValue::from("é".as_bytes()), "ASCII"),
-            (ColumnType::Timestamp, CqlValue::Timestamp(i64::MAX), "a time such as"),
+            (ColumnType::Timestamp, CqlValue::from("noon"), "a time such as"),
         ] {
             let error = value.into_literal(&value_type).unwrap_err().to_string();
             assert!(error.contains(part), "{error}");
