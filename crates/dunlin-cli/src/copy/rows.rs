@@ -34,7 +34,7 @@ pub struct PendingRow {
     pub replaced: Option<Box<PendingRow>>,
     /// Whether the row was sent at least once, and so may already be applied.
     pub was_sent: bool,
-    /// Whether the row must be sent in its own statement, because a batch containing it failed.
+    /// Whether the row must be sent in its own statement, for example because its batch failed.
     pub skip_batching: bool,
     /// The row's share of the memory budget; `None` until it is granted.
     pub memory: Option<OwnedSemaphorePermit>,
@@ -153,8 +153,8 @@ impl RowBuilder {
         let (line, raw) = (record.line, if self.keeps_raw { record.raw.clone() } else { Bytes::new() });
         let mut ready = [None, None];
         if let Some(values) = statics.as_ref().filter(|_| row.is_none() || statics != self.last_statics) {
-            let write = RowWrite::Single(self.statement(self.static_insert.clone(), values)?);
-            let pending = PendingRow::new(line, self.hash(&values.key), write, raw.clone());
+            let statement = self.statement(self.static_insert.clone(), values)?;
+            let pending = self.single(line, &values.key, statement, raw.clone());
             ready[1] = Some(PendingRow { records: row.is_none().into(), ..pending });
         }
         if let Some(values) = row {
@@ -168,10 +168,10 @@ impl RowBuilder {
     /// Returns the row that is still held back at the end of the input, if any.
     pub fn finish(&mut self) -> Option<PendingRow> {
         let SiblingGroup { first, mut writes, .. } = self.open.take()?;
-        let (line, hash) = (writes.first()?.line, self.hash(&first.key));
+        let line = writes.first()?.line;
         let Some(context) = self.mapping.context.filter(|_| writes.len() > 1) else {
             let SiblingWrite { statement, raw, .. } = writes.pop()?;
-            return Some(PendingRow::new(line, hash, RowWrite::Single(statement), raw));
+            return Some(self.single(line, &first.key, statement, raw));
         };
         // Every write to a siblings table already has a USING clause.
         writes.iter_mut().for_each(|write| write.statement.push_str(" AND CONTEXT "));
@@ -183,7 +183,7 @@ impl RowBuilder {
             first.condition(&self.mapping)
         );
         let write = RowWrite::Siblings(SiblingWrites { read, context: None, writes, done: 0 });
-        Some(PendingRow::new(line, hash, write, Bytes::new()))
+        Some(PendingRow::new(line, self.hash(&first.key), write, Bytes::new()))
     }
 
     fn push_row(&mut self, values: RecordValues, write: SiblingWrite) -> Result<Option<PendingRow>, String> {
@@ -205,6 +205,18 @@ impl RowBuilder {
         let previous = self.finish();
         self.open = Some(SiblingGroup { first: values, writes: vec![write], bytes });
         Ok(if self.mapping.context.is_some() { previous } else { self.finish() })
+    }
+
+    fn single(&self, line: u64, key: &[Literal], statement: String, raw: Bytes) -> PendingRow {
+        // A batch combines the request ids of a partition's rows, so a row that is retried in another batch
+        // would not be deduplicated.
+        let schema = &self.mapping.schema;
+        let skip_batching = schema.conflicts == ConflictMode::Siblings
+            && schema.primary_key().len() > schema.partition_key().len();
+        PendingRow {
+            skip_batching,
+            ..PendingRow::new(line, self.hash(key), RowWrite::Single(statement), raw)
+        }
     }
 
     fn hash(&self, key: &[Literal]) -> u64 {
