@@ -28,7 +28,7 @@ public class Steps extends Runner {
     private static final String INSERT = "INSERT INTO java.chat (room, day, seq, body) VALUES (?, ?, ?, ?)";
     private static CqlSession session;
 
-    /** The driver's defaults, except for QUORUM, timeouts that suit a busy machine, and prompt schema refreshes. */
+    /** The driver's defaults, except for QUORUM, timeouts that suit a busy machine, and prompt refreshes of all keyspaces. */
     static ProgrammaticDriverConfigLoaderBuilder settings() {
         var timeout = Duration.ofSeconds(30);
         return DriverConfigLoader.programmaticBuilder()
@@ -38,6 +38,7 @@ public class Steps extends Runner {
                 .withDuration(DefaultDriverOption.CONNECTION_INIT_QUERY_TIMEOUT, timeout)
                 .withDuration(DefaultDriverOption.CONTROL_CONNECTION_TIMEOUT, timeout)
                 .withDuration(DefaultDriverOption.METADATA_SCHEMA_REQUEST_TIMEOUT, timeout)
+                .withStringList(DefaultDriverOption.METADATA_SCHEMA_REFRESHED_KEYSPACES, List.of())
                 .withDuration(DefaultDriverOption.METADATA_SCHEMA_WINDOW, Duration.ofMillis(10));
     }
 
