@@ -225,10 +225,8 @@ pub trait ReplicaStore: Send + Sync {
     ///
     /// # Errors
     ///
-    /// Fails like [`ReplicaStore::get_bytes`], or if the table has no clustering columns.
-    fn slice(&self, at: KeyRef<'_>, _slice: &Slice) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        MaybeReady::ready(Err(StoreError::UnknownTable(at.table)))
-    }
+    /// Fails like [`ReplicaStore::get_bytes`], or if the prefix or the slice is malformed.
+    fn slice(&self, at: KeyRef<'_>, slice: &Slice) -> MaybeReady<Result<Option<RecordBytes>, StoreError>>;
 
     /// Like [`ReplicaStore::get_bytes`], but decodes the record.
     ///

@@ -10,6 +10,7 @@ use dunlin_replication::store::{
 };
 use dunlin_server::Node;
 use dunlin_transport::{Handler, Incoming, Lane};
+use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::{ClusterError, Durability, Key, KeyRef, Record, RecordBytes, TableId, Token, TokenRange};
 use parking_lot::Mutex;
@@ -104,6 +105,10 @@ impl ReplicaStore for ColdStore {
             read.lock().insert(place, Arc::downgrade(&record));
             Ok(Box::new((pin, record)) as PinGuard)
         }))
+    }
+
+    fn slice(&self, at: KeyRef<'_>, slice: &Slice) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
+        self.inner.slice(at, slice)
     }
 
     fn update(
