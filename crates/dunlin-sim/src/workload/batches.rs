@@ -68,13 +68,13 @@ impl SimClient {
         violation.or(self.read_batch(batch, readers[1]).await)
     }
 
-    /// Reads the rows of a batch at QUORUM through a machine, in one page.
+    /// Reads the rows of a batch at QUORUM through a machine. A page is larger than any batch.
     async fn read_batch(&self, batch: AtomicBatch, machine: u32) -> Option<Violation> {
         let (options, using) = (&self.workload.options, UsingClause::plain(Consistency::Quorum, 1000).text());
         let partitions = [0, 1, 2].map(|partition| format!("'b{}-{partition}'", batch.number));
         let partitions = partitions[..if batch.is_logged { 3 } else { 1 }].join(", ");
         let text = format!("SELECT c FROM {KEYSPACE}.{BATCHES_TABLE} WHERE k IN ({partitions}) {using};");
-        let reply = self.execute(self.cluster.running(machine)?, &text).await?;
+        let reply = self.execute_paged(self.cluster.running(machine)?, &text, Some(100)).await?;
         let CqlReply { body: Body::Rows { rows, .. }, .. } = reply else { return None };
         self.cluster.world.trace_event("atomic batch read", &[]);
         let is_intact = self.cluster.disks_lost() == 0;
