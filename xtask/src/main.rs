@@ -7,6 +7,7 @@ mod book;
 mod build;
 mod check;
 mod cluster;
+mod differential;
 mod fuzz;
 mod load;
 mod nightly;
@@ -45,6 +46,8 @@ enum XtaskCommand {
     Previous,
     /// Run fuzz targets under libFuzzer; failing inputs are saved in fuzz/artifacts
     Fuzz(fuzz::FuzzArgs),
+    /// Send random statements to Dunlin and to a running Cassandra, and compare the responses
+    Differential(differential::DifferentialArgs),
 }
 
 fn main() -> ExitCode {
@@ -66,6 +69,7 @@ fn run(command: XtaskCommand) -> anyhow::Result<()> {
         XtaskCommand::Package(kind) => package::build(&kind).map(|path| println!("{}", path.display())),
         XtaskCommand::Dist(args) => package::dist::build(&args).map(|path| println!("{}", path.display())),
         XtaskCommand::Previous => previous::build().map(|path| println!("{}", path.display())),
+        XtaskCommand::Differential(args) => differential::run(&args),
         XtaskCommand::Fuzz(args) => fuzz::run(&args),
     }
 }

@@ -1,0 +1,77 @@
+"""Random items of a SELECT clause: functions, casts and arithmetic, some of them with wrong types."""
+
+from schema import names
+from values import NUMBERS, TYPES, random_value
+
+# Times to live are multiples of this many seconds, so that rounding hides the time that passes during a run.
+TTL_UNIT = 10_000
+
+
+def operand(rng, table, kinds):
+    """Returns a column or a constant with one of these types, and its type."""
+    columns = [column for column in table.columns if column.type in kinds]
+    if columns and rng.random() < 0.7:
+        column = rng.choice(columns)
+        return column.name, column.type
+    kind = rng.choice(kinds)
+    return f"({kind}) {random_value(rng, kind).literal}", kind
+
+
+def arithmetic(rng, table):
+    # Cassandra takes a bigint through a double on its way to a decimal, and loses digits.
+    kinds = rng.choice([[kind for kind in NUMBERS if kind != "bigint"], [kind for kind in NUMBERS if kind not in ("varint", "decimal")]])
+    text = operand(rng, table, kinds)[0]
+    for _ in range(rng.choice([1, 1, 2])):
+        other = rng.choice([operand(rng, table, kinds)[0], rng.choice(["0", "2", "-7", "0.5", "1000"])])
+        text = f"{text} {rng.choice('+-*/%')} {other}"
+    return rng.choice([text, text, f"-({text})", f"abs({text})", f"({text}) * 3"])
+
+
+def cast(table, value, kind, target):
+    # Cassandra has no casts between numbers and times, but its overload resolution finds some by accident.
+    mixes_kinds = {kind, target} & {"timestamp", "date"} and {kind, target} & set(NUMBERS)
+    # It does not recognise that a descending column already has the type.
+    is_descending = any(column.name == value and column.descending for column in table.clustering)
+    return value if mixes_kinds or kind == target and is_descending else f"CAST({value} AS {target})"
+
+
+def function(rng, table):
+    def of(*kinds):
+        return operand(rng, table, kinds)[0]
+
+    def spelled(*choices):
+        return rng.choice(choices).replace("_", rng.choice(["_", ""]))
+
+    value, kind = operand(rng, table, TYPES)
+    duration = random_value(rng, "duration").literal
+    # Cassandra takes a cast to varint through 64 bits.
+    target = rng.choice(["text"] * 5 + [to for to in TYPES if to != "varint" or kind not in ("float", "double", "decimal")])
+    return rng.choice([
+        lambda: cast(table, value, kind, target),
+        lambda: cast(table, *operand(rng, table, NUMBERS), rng.choice([to for to in NUMBERS if to != "varint"])),
+        lambda: f"{spelled('to_json')}({value})",
+        lambda: f"{spelled(kind + '_as_blob')}({value})",
+        lambda: f"blob_as_{kind}({kind}_as_blob({value}))",
+        lambda: f"{spelled('to_date', 'to_timestamp', 'to_unix_timestamp')}({of('timeuuid', 'timestamp', 'date', 'text')})",
+        lambda: f"{spelled('min_timeuuid', 'max_timeuuid')}({of('timestamp')})",
+        lambda: f"{of('timestamp', 'date')} {rng.choice('+-')} {duration}",
+        lambda: f"floor({of('timestamp', 'timeuuid', 'date', 'time')}, {rng.choice(['1h', '7m', '2d', '1mo', '1y'])})",
+        lambda: f"{of('text', 'ascii')} + {of('text', 'ascii')}",
+        lambda: f"round({rng.choice([of('int', 'varint', 'decimal'), rng.randint(-20, 20) / 4])})",
+        lambda: f"{rng.choice(['exp', 'log', 'log10'])}(({rng.choice(['int', 'float', 'decimal', 'varint'])}) {rng.randint(2, 9)})",
+        lambda: f"{rng.choice(['mask_null', 'mask_default', 'mask_hash'])}({value})",
+        lambda: f"{rng.choice(['mask_inner', 'mask_outer'])}({of('text', 'ascii')}, {rng.randint(-1, 2)}, {rng.randint(0, 2)})",
+    ])()
+
+
+def selector(rng, table, has_timestamps):
+    choice = rng.random()
+    if choice < 0.45:
+        return rng.choice(table.columns).name
+    if choice < 0.5:
+        return f"token({names(table.partition_key)})"
+    if choice < 0.7:
+        name = rng.choice(table.value_columns or table.columns).name
+        times = [f"writetime({name})", f"maxwritetime({name})"] if has_timestamps else []
+        return rng.choice([f"(ttl({name}) + {TTL_UNIT // 2}) / {TTL_UNIT}", *times])
+    return (arithmetic if choice < 0.8 else function)(rng, table) + rng.choice(["", "", ' AS "Alias"'])

@@ -1,0 +1,221 @@
+"""Generates the script of a seed: one table, and writes, reads and maintenance on it. See README.md for the form of a step."""
+
+import json
+import random
+import re
+import struct
+
+from expressions import TTL_UNIT, selector
+from protocol import sized
+from schema import Table, names
+from values import integer, random_value, string
+
+
+class Generator:
+    def __init__(self, seed):
+        self.rng = random.Random(seed)
+        self.table = Table(self.rng)
+        # Without client timestamps and batches, a siblings table with one client must behave like Cassandra's.
+        self.has_siblings = not self.table.is_wide and self.chance(0.15)
+        # A long tick spreads range tombstones over several records.
+        self.tick, self.clock = self.rng.choice([2, 2, 2**31]), 100
+        # No time to live is used twice: a tie between equal ones is decided by each server's clock.
+        self.ttls = iter(self.rng.sample(range(1, 10_000), 9_999))
+        self.is_prepared, self.expires_soon, self.partition = False, False, {}
+
+    def chance(self, probability):
+        return self.rng.random() < probability
+
+    def some(self, items, least=1):
+        return self.rng.sample(items, self.rng.randint(min(least, len(items)), len(items)))
+
+    def step(self, build):
+        """Builds a statement. Until this point, a bound value is written in the text as ‹hex›."""
+        self.is_prepared = self.chance(0.4)
+        text = build()
+        step = {"cql": re.sub("‹.*?›", lambda _: ":named" if self.chance(0.05) else "?", text)}
+        return {**step, "values": re.findall("‹(.*?)›", text)} if self.is_prepared else step
+
+    def term(self, value, may_be_unset=False):
+        if not self.is_prepared or self.chance(0.15):
+            return value.literal
+        return "‹unset›" if may_be_unset and not self.expires_soon and self.chance(0.1) else f"‹{value.data.hex()}›"
+
+    def value(self, column):
+        return self.partition.get(column) or (self.rng.choice(column.pool) if column.pool else random_value(self.rng, column.type))
+
+    def cell(self, column):
+        if self.chance(0.002 if column.pool else 0.15):
+            return "‹null›" if self.is_prepared else "null"
+        value = self.value(column)
+        if self.chance(0.03):
+            return f"from_json({self.term(string(value.json, value.json.encode()))})"
+        return f"({column.type}) " * self.chance(0.02) + self.term(value, may_be_unset=not column.pool)
+
+    def operand(self, columns, as_tuple):
+        """Returns values for one column or a tuple of columns, as text and as bytes."""
+        values = [self.value(column) for column in columns]
+        if not as_tuple:
+            return self.term(values[0]), values[0].data
+        data = b"".join(sized(value.data) for value in values)
+        return f"({', '.join(map(self.term, values))})", data
+
+    def relation(self, columns, operator, as_tuple=False):
+        left = f"({names(columns)})" if as_tuple else names(columns)
+        is_one_marker = self.is_prepared and self.chance(0.4)
+        if operator == "IN":
+            items = [self.operand(columns, as_tuple) for _ in range(self.rng.choice([0, 1, 1, *[2, 3, 4] * 4]))]
+            text, data = f"({', '.join(text for text, _ in items)})", struct.pack(">i", len(items)) + b"".join(sized(data) for _, data in items)
+        else:
+            text, data = self.operand(columns, as_tuple)
+        return f"{left} {operator} " + (f"‹{data.hex()}›" if is_one_marker else text)
+
+    def equalities(self, columns):
+        relations = []
+        while columns:
+            as_tuple = columns[0] in self.table.clustering and self.chance(0.12)
+            count = self.rng.randint(1, len(columns)) if as_tuple else 1
+            relations.append(self.relation(columns[:count], "IN" if self.chance(0.18) else "=", as_tuple))
+            columns = columns[count:]
+        return relations
+
+    def row_range(self):
+        """Returns equalities on a prefix of the clustering columns, and bounds on those that follow."""
+        depth = self.rng.randint(0, len(self.table.clustering))
+        relations, rest = self.equalities(self.table.clustering[:depth]), self.table.clustering[depth:]
+        for operator in self.some(["<", ">"], 0) if rest else []:
+            as_tuple = self.chance(0.4)
+            relations.append(self.relation(rest[:self.rng.randint(1, len(rest)) if as_tuple else 1], operator + "=" * self.chance(0.5), as_tuple))
+        return relations
+
+    def where(self, relations):
+        """Joins relations. A few clauses get one too few or too many, which usually makes them invalid."""
+        if len(relations) > 1 and self.chance(0.02):
+            relations.remove(self.rng.choice(relations))
+        elif self.chance(0.02):
+            relations.append(self.relation([self.rng.choice(self.table.columns)], self.rng.choice(["=", ">", "IN"])))
+        if self.chance(0.1):
+            self.rng.shuffle(relations)
+        return " WHERE " + " AND ".join(relations) if relations else ""
+
+    def timestamp_options(self):
+        """Sometimes returns a timestamp near the present one, which causes ties and writes that arrive late."""
+        if self.has_siblings or self.expires_soon or self.table.has_default_ttl or self.chance(0.7):
+            return []
+        return ["TIMESTAMP " + self.term(integer("bigint", (self.clock + self.rng.randint(-40, 20)) // 16 * 16 * self.tick), True)]
+
+    def using(self, allows_ttl=True):
+        options = self.timestamp_options()
+        if allows_ttl and self.expires_soon:
+            options.append("TTL 1")
+        elif allows_ttl and self.chance(0.2):
+            options.append("TTL " + self.term(integer("int", self.chance(0.9) * next(self.ttls, 0) * TTL_UNIT), True))
+        return " USING " + " AND ".join(options) if options else ""
+
+    def target(self, least):
+        """Returns the key columns and the value columns of a write."""
+        # If a live cell is older than an expired row marker, Cassandra shows the row only when that cell is selected.
+        columns = self.table.value_columns if self.expires_soon and least == 0 else self.some(self.table.value_columns, least)
+        only_statics = columns and all(column in self.table.statics for column in columns)
+        return self.table.partition_key if only_statics and self.chance(0.85) else self.table.primary_key, columns
+
+    def insert(self):
+        columns = sum(self.target(0), [])
+        self.rng.shuffle(columns)
+        if self.chance(0.9):
+            return f"INSERT INTO t ({names(columns)}) VALUES ({', '.join(map(self.cell, columns))}){self.using()}"
+        fields = [f"{json.dumps(column.name)}: {self.value(column).json if column.pool or self.chance(0.9) else 'null'}" for column in columns]
+        text = "{" + ", ".join(fields) + "}"
+        default = self.rng.choice(["", " DEFAULT NULL", " DEFAULT UNSET"])
+        return f"INSERT INTO t JSON {self.term(string(text, text.encode()))}{default}{self.using()}"
+
+    def write(self):
+        choice, (key, columns) = self.rng.random(), self.target(1)
+        if choice < 0.1:
+            return f"DELETE FROM t{self.using(False)}{self.where(self.equalities(self.table.partition_key) + self.row_range())}"
+        if choice < 0.65 or not columns:
+            return self.insert()
+        if choice < 0.75:
+            return f"DELETE {names(columns)} FROM t{self.using(False)}{self.where(self.equalities(key))}"
+        assignments = ", ".join(f"{column.name} = {self.cell(column)}" for column in columns)
+        return f"UPDATE t{self.using()} SET {assignments}{self.where(self.equalities(key))}"
+
+    def batch(self):
+        if self.chance(0.6):
+            self.partition = {column: self.value(column) for column in self.table.partition_key}
+        count, logged = self.rng.randint(1, 5), self.chance(0.5)
+        if self.table.is_wide and self.chance(0.7):
+            step = {"batch": [self.step(self.insert) for _ in range(60)], "logged": logged}
+        elif self.chance(0.5):
+            step = {"batch": [self.step(self.write) for _ in range(count)], "logged": logged}
+        else:
+            step = self.step(lambda: f"BEGIN {'UNLOGGED ' * (not logged)}BATCH{self.using(False) * self.chance(0.3)} "
+                                     f"{'; '.join(self.write() for _ in range(count))}; APPLY BATCH")
+        self.partition = {}
+        return step
+
+    def token_range(self):
+        key = self.table.partition_key
+        operators = ["="] if self.chance(0.1) else [side + "=" * self.chance(0.5) for side in self.some(["<", ">"], 0)]
+        return [f"token({names(key)}) {operator} " + (self.term(integer("bigint", self.rng.randrange(-2**63, 2**63))) if self.chance(0.4)
+                                                     else f"token({', '.join(self.term(self.value(column)) for column in key)})")
+                for operator in operators]
+
+    def order_by(self):
+        reverse, clustering = self.chance(0.7), self.table.clustering
+        columns = clustering[self.chance(0.1):self.rng.randint(1, len(clustering))] or clustering
+        return " ORDER BY " + ", ".join(f"{column.name} {'DESC' if column.descending ^ reverse ^ self.chance(0.02) else 'ASC'}" for column in columns)
+
+    def select(self):
+        table, choice, is_scan = self.table, self.rng.random(), self.chance(0.2)
+        is_distinct = choice < 0.08
+        if is_distinct:
+            items = "DISTINCT " + names(table.partition_key[self.chance(0.1):] + self.some(table.statics, 0) or table.columns)
+        elif choice < 0.18:
+            name = self.rng.choice(table.columns).name
+            items = self.rng.choice(["count(*)", "count(1)", f"count({name})", f"{name}, count(*)"])
+        elif choice < 0.55:
+            items = "*"
+        else:
+            items = ", ".join(selector(self.rng, table, not self.has_siblings) for _ in range(self.rng.randint(1, 4)))
+        relations = self.token_range() if is_scan else self.equalities(table.partition_key)
+        if self.chance(0.03 if is_scan or is_distinct else 0.7):
+            relations += self.row_range()
+        text = f"SELECT {'JSON ' * self.chance(0.08)}{items} FROM t{self.where(relations)}"
+        if table.clustering and self.chance(0.02 if is_scan or is_distinct else 0.35):
+            # Cassandra merges the partitions of SELECT JSON * in the wrong order.
+            text = (text.replace("JSON *", "*") if " IN " in text else text) + self.order_by()
+        for clause, probability in (("PER PARTITION LIMIT", 0.15), ("LIMIT", 0.3)):
+            if self.chance(probability):
+                text += f" {clause} {self.term(integer('int', self.rng.choice([1, 1, 2, 3, 7, 600]) * self.chance(0.99)), True)}"
+        return text
+
+    def stamped(self, step):
+        """Adds the protocol's default timestamp. It is odd for writes that expire soon, so that they are in no tie."""
+        self.clock += 1
+        return step if self.has_siblings else {**step, "timestamp": self.clock * self.tick + self.expires_soon}
+
+    def expiry(self):
+        self.expires_soon = True
+        steps = [self.stamped(self.step(self.write)) for _ in range(15)]
+        self.expires_soon = False
+        return [*steps, {"sleep": 1.2}]
+
+    def script(self, length):
+        """Returns at least `length` statements, and the maintenance steps among them."""
+        # Dunlin counts the grace period from a tombstone's timestamp, and these scripts use timestamps of 1970.
+        suffix = " AND conflicts = 'siblings'" if self.has_siblings else f" AND gc_grace_seconds = {2**31 - 1}"
+        steps = [{"cql": self.table.create(), "dunlin_suffix": suffix}]
+        for _ in range(length):
+            if self.chance(0.008):
+                steps.append({"nodetool": self.rng.choice(["flush", "flush", "compact"])})
+            if self.chance(0.002):
+                steps.append({"cql": self.table.alter()})
+            if self.chance(0.0004):
+                steps += self.expiry()
+            if self.chance(0.5):
+                page = self.rng.choice([None, 50, 5000] if self.table.is_wide else [None, None, 1, 2, 3, 7, 5000])
+                steps.append({**self.step(self.select), **({"page": page} if page else {})})
+            else:
+                steps.append(self.stamped(self.batch() if not self.has_siblings and self.chance(0.15) else self.step(self.write)))
+        return [*steps, {"cql": "SELECT * FROM t", "page": 100}]

@@ -1,0 +1,51 @@
+"""Deliberate differences that the generator does not avoid. The totals of a run show how often each rule was used."""
+
+import re
+import struct
+
+
+def same_digits(match):
+    number = float(match[0])
+    is_float = len(match[1]) <= 8 and abs(number) < 1e38
+    return repr(struct.unpack("f", struct.pack("f", number))[0] if is_float else number) + " (E notation)"
+
+
+def normalized(lines):
+    """Removes what depends on Cassandra's history or its Java version."""
+    # A JSON function is named by the spelling that the node saw first, whichever the statement uses.
+    lines = [line.replace("system.tojson", "system.to_json").replace("system.fromjson", "system.from_json") for line in lines]
+    # Java 17 prints some large numbers with more digits than they need.
+    return [re.sub(r"\d\.(\d+)E\d+", same_digits, line) for line in lines]
+
+
+def reason_to_skip(step):
+    """Returns why Cassandra's rejection of a valid statement is not to be copied, or None."""
+    message, cql = step.get("message", ""), " ".join(member["cql"] for member in step.get("batch", [step]))
+    if step["expected"] == ["error Server"]:
+        return "Cassandra reports an internal error"
+    if (column := re.match(r"Invalid null value (?:in condition )?for column (\w+)", message)) and re.search(column[1] + '"? IN [?:]', cql):
+        return "Cassandra takes an empty value in a bound list for null"
+    # The generator never binds a key column to unset.
+    if message.startswith("Invalid unset value for column") and " IN " in cql:
+        return "Cassandra takes an empty value in an IN list for unset"
+    return None
+
+
+def explain(step, actual, actual_message):
+    """Returns why Dunlin's response differs from the one recorded in `step`, or None."""
+    expected, messages = step["expected"], step.get("message", "") + actual_message
+    has_no_rows = any(lines and lines[-1].startswith("columns ") for lines in (expected, actual))
+    if "restricted both by value and by TOKEN()" in actual_message:
+        return "Dunlin does not filter named partitions by token"
+    if "floor" in messages and has_no_rows:
+        return "Dunlin checks the duration of floor() only if there is a row"
+    if re.search("cannot be paged|Cannot page", messages) and (has_no_rows or "count(" in step["cql"] and not actual_message):
+        return "only one server rejects a paged ORDER BY with IN that can match nothing"
+    if "SELECT DISTINCT queries must only request" in messages and " ORDER BY " in step["cql"] and not actual_message:
+        return "Dunlin accepts DISTINCT with ORDER BY on several partitions"
+    if re.search("only whole rows can be deleted by range|from_json", actual_message) and re.search(r"IN (\(\)|[?:])", str(step)):
+        return "Cassandra does not check the rest of a write with an empty IN"
+    if sorted(expected + actual) == ["error FunctionFailure", "error Invalid"] and \
+            sum(bool(re.search("by zero|duration (must|for a date)|cannot be converted", text)) for text in (step["message"], actual_message)) == 1:
+        return "a statement has two errors, and the servers report different ones"
+    return None

@@ -1,0 +1,168 @@
+"""A minimal client for version 4 of the native protocol. Unlike a driver, it hides no difference between the bytes of cells."""
+
+import socket
+import struct
+
+ERROR, STARTUP, QUERY, PREPARE, EXECUTE, BATCH = 0x00, 0x01, 0x07, 0x09, 0x0A, 0x0D
+ROWS = 2
+QUORUM = struct.pack(">H", 4)
+ERRORS = {0: "Server", 0x1400: "FunctionFailure", 0x2000: "Syntax", 0x2200: "Invalid", 0x2300: "Config", 0x2400: "AlreadyExists",
+          0x2500: "Unprepared"}
+TYPES = dict(enumerate("ascii bigint blob boolean counter decimal double float int text timestamp uuid text varint timeuuid inet "
+                       "date time smallint tinyint".split(), 1))
+CUSTOM_TYPES = {"DurationType": "duration", "LegacyTimeUUIDType": "timeuuid"}
+INTEGER_BYTES = {"tinyint": 1, "smallint": 2, "int": 4, "bigint": 8, "timestamp": 8, "time": 8}
+PAGES_MAX = 10_000
+
+
+class Rejected(Exception):
+    """An error response. The arguments are its kind and its message."""
+
+
+class Reader:
+    def __init__(self, data):
+        self.data, self.at = data, 0
+
+    def take(self, size):
+        self.at += size
+        return self.data[self.at - size:self.at]
+
+    def int(self):
+        return int.from_bytes(self.take(4), "big", signed=True)
+
+    def short(self):
+        return int.from_bytes(self.take(2), "big")
+
+    def string(self):
+        return self.take(self.short()).decode()
+
+    def bytes(self):
+        size = self.int()
+        return None if size < 0 else self.take(size)
+
+    def type(self):
+        code = self.short()
+        if code == 0:
+            name = self.string().rpartition(".")[2]
+            return CUSTOM_TYPES.get(name, name)
+        if code in TYPES:
+            return TYPES[code]
+        name, count = {0x20: ("list", 1), 0x21: ("map", 2), 0x22: ("set", 1), 0x31: ("tuple", None)}[code]
+        return f"{name}<{', '.join(self.type() for _ in range(count or self.short()))}>"
+
+    def columns(self, flags, count):
+        """Reads column specifications, and returns their names and types."""
+        columns = []
+        for index in range(count):
+            if index == 0 or not flags & 1:
+                self.string(), self.string()
+            columns.append((self.string(), self.type()))
+        return columns
+
+
+def sized(data):
+    return struct.pack(">i", len(data)) + data
+
+
+def pack_values(values):
+    special = {"null": struct.pack(">i", -1), "unset": struct.pack(">i", -2)}
+    return struct.pack(">H", len(values)) + b"".join(special.get(value) or sized(bytes.fromhex(value)) for value in values)
+
+
+def show(kind, cell):
+    """Formats a cell so that different bytes give different text."""
+    if cell is None:
+        return "null"
+    if kind in ("text", "ascii"):
+        return ascii(cell.decode(errors="surrogateescape"))
+    if INTEGER_BYTES.get(kind) == len(cell):
+        return str(int.from_bytes(cell, "big", signed=True))
+    if (kind, len(cell)) in (("float", 4), ("double", 8)):
+        return repr(struct.unpack(">" + kind[0], cell)[0])
+    return "0x" + cell.hex()
+
+
+def heading(columns):
+    return " | ".join(f"{name} {kind}" for name, kind in columns)
+
+
+class Connection:
+    def __init__(self, address):
+        host, _, port = address.partition(":")
+        self.socket = socket.create_connection((host, int(port or 9042)), timeout=120)
+        self.input = self.socket.makefile("rb")
+        self.request(STARTUP, b"\0\1\0\x0bCQL_VERSION\0\x053.0.0")
+
+    def request(self, opcode, body):
+        self.socket.sendall(struct.pack(">BBhB", 4, 0, 0, opcode) + sized(body))
+        header = self.input.read(9)
+        if len(header) < 9:
+            raise ConnectionError("the server closed the connection")
+        _, flags, _, opcode, size = struct.unpack(">BBhBi", header)
+        reader = Reader(self.input.read(size))
+        for _warning in range(reader.short() if flags & 8 else 0):
+            reader.string()
+        for _payload in range(reader.short() if flags & 4 else 0):
+            reader.string(), reader.bytes()
+        if opcode == ERROR:
+            code = reader.int()
+            raise Rejected(ERRORS.get(code, hex(code)), reader.string())
+        return reader
+
+    def execute(self, cql):
+        """Executes a statement that must succeed."""
+        self.request(QUERY, sized(cql.encode()) + QUORUM + b"\0")
+
+    def prepare(self, cql, lines):
+        """Returns the id of the statement as it is sent, and appends a description of its markers to `lines`."""
+        reader = self.request(PREPARE, sized(cql.encode()))
+        reader.int()
+        statement_id = reader.take(reader.short())
+        flags, count = reader.int(), reader.int()
+        routing = [reader.short() for _ in range(reader.int())]
+        markers = heading(reader.columns(flags, count))
+        # With several markers for one key column, it is arbitrary which of them drivers are told to route by.
+        lines.append(f"markers {markers}" + ("" if " IN " in cql or "BATCH" in cql else f"; routing {routing}"))
+        return struct.pack(">H", len(statement_id)) + statement_id
+
+    def response(self, step):
+        """Executes a step of a script. Returns the lines to compare, and the message if there was an error."""
+        lines = []
+        try:
+            (self.batch if "batch" in step else self.statement)(step, lines)
+            return lines, ""
+        except Rejected as error:
+            return [f"error {error.args[0]}"], error.args[1]
+
+    def batch(self, step, lines):
+        body = struct.pack(">BH", not step["logged"], len(step["batch"]))
+        for member in step["batch"]:
+            body += b"\1" + self.prepare(member["cql"], lines) if "values" in member else b"\0" + sized(member["cql"].encode())
+            body += pack_values(member.get("values", []))
+        self.request(BATCH, body + QUORUM + struct.pack(">Bq", 0x20, step["timestamp"]))
+
+    def statement(self, step, lines):
+        opcode, start = (EXECUTE, self.prepare(step["cql"], lines)) if "values" in step else (QUERY, sized(step["cql"].encode()))
+        parts = {
+            0x01: pack_values(step["values"]) if step.get("values") else b"",
+            0x04: struct.pack(">i", step["page"]) if "page" in step else b"",
+            0x08: b"",
+            0x20: struct.pack(">q", step["timestamp"]) if "timestamp" in step else b"",
+        }
+        for page in range(PAGES_MAX):
+            reader = self.request(opcode, start + QUORUM + bytes([sum(flag for flag in parts if parts[flag])]) + b"".join(parts.values()))
+            if reader.int() != ROWS:
+                return
+            flags, count = reader.int(), reader.int()
+            paging_state = reader.bytes() if flags & 2 else None
+            columns, rows = reader.columns(flags, count), reader.int()
+            if page == 0:
+                lines.append(f"columns {heading(columns)}")
+            # Pages may be short or empty, but not too long.
+            if rows > step.get("page", rows):
+                lines.append(f"a page of {rows} rows")
+            lines += [" | ".join([show(kind, reader.bytes()) for _, kind in columns]) for _ in range(rows)]
+            if paging_state is None:
+                return
+            parts[0x08] = sized(paging_state)
+        lines.append("the pages do not end")

@@ -1,0 +1,145 @@
+#!/usr/bin/env python3
+"""Sends random statements to Cassandra and to Dunlin, and compares the responses. See tests/differential/README.md.
+
+Starts its own Dunlin cluster from the binaries in DUNLIN_BIN_DIR; without it they are built. Exit status 1 if there is an
+unexplained difference.
+"""
+import argparse
+import difflib
+import json
+import secrets
+import sys
+import time
+from collections import Counter
+from contextlib import contextmanager
+from pathlib import Path
+
+sys.dont_write_bytecode = True
+sys.path.append(str(Path(__file__).resolve().parents[1] / "chaos"))
+
+from cluster import ROOT, SMALL_STORE, Cluster, free_network  # noqa: E402
+from generator import Generator  # noqa: E402
+from known import explain, normalized, reason_to_skip  # noqa: E402
+from protocol import Connection  # noqa: E402
+
+REPORTS = ROOT / "target" / "differential"
+DIFFERENCES_PER_SCRIPT_MAX = 10
+
+
+@contextmanager
+def keyspace(address, replicas):
+    """Yields a connection that uses a new keyspace."""
+    connection, name = Connection(address), "differential_" + secrets.token_hex(4)
+    connection.execute(f"CREATE KEYSPACE {name} WITH replication = {{'class': 'SimpleStrategy', 'replication_factor': {replicas}}}")
+    try:
+        connection.execute(f"USE {name}")
+        yield connection
+    finally:
+        connection.execute(f"DROP KEYSPACE {name}")
+
+
+def is_read(step):
+    return step.get("cql", "").startswith("SELECT")
+
+
+def save(path, steps):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text("".join(json.dumps(step) + "\n" for step in steps))
+
+
+def record(address, steps):
+    """Adds Cassandra's response to each statement. Cassandra is not flushed, because that must not change its responses."""
+    with keyspace(address, 1) as connection:
+        for step in steps:
+            if "sleep" in step:
+                time.sleep(step["sleep"])
+            elif "nodetool" not in step:
+                step.pop("message", None)
+                step["expected"], message = connection.response(step)
+                if message:
+                    step["message"] = message[:160]
+    return steps
+
+
+def report(name, steps, actual, message):
+    """Prints the difference in the last step, and saves the steps that reproduce it."""
+    *before, step = steps
+    path = REPORTS / f"{name}-step-{len(steps)}.jsonl"
+    save(path, [*(earlier for earlier in before if not is_read(earlier)), step])
+    request = {key: value for key, value in step.items() if key not in ("expected", "message")}
+    lines = [steps[0]["cql"] + steps[0].get("dunlin_suffix", ""), json.dumps(request)]
+    titles = f"Cassandra {step.get('message', '')}", f"Dunlin {message}"
+    lines += list(difflib.unified_diff(normalized(step["expected"]), normalized(actual), *titles, lineterm="", n=1))[:16]
+    print(f"DIFFERENCE: reproduce with --replay {path}", *lines, sep="\n    ", flush=True)
+
+
+def compare(cluster, name, steps, totals):
+    """Executes a recorded script on Dunlin."""
+    differences = 0
+    with keyspace(cluster.nodes[0].ip, len(cluster.nodes)) as connection:
+        for index, step in enumerate(steps):
+            if "sleep" in step:
+                time.sleep(step["sleep"])
+                continue
+            if "nodetool" in step:
+                cluster.nodes[index % len(cluster.nodes)].nodetool(step["nodetool"])
+                totals[f"nodetool {step['nodetool']}"] += 1
+                continue
+            if reason := reason_to_skip(step):
+                totals[f"skipped: {reason}"] += 1
+                continue
+            actual, message = connection.response({**step, "cql": step.get("cql", "") + step.get("dunlin_suffix", "")})
+            has_rows = is_read(step) and not step["expected"][-1].startswith(("columns ", "error "))
+            totals.update({"statements": 1, "statements that return rows": int(has_rows), "statements that are rejected": int(bool(message))})
+            if normalized(actual) == normalized(step["expected"]):
+                continue
+            if reason := explain(step, actual, message):
+                totals[f"explained: {reason}"] += 1
+            else:
+                report(name, steps[:index + 1], actual, message)
+                differences += 1
+            # After a write that only one server accepted, the data differs.
+            if differences == DIFFERENCES_PER_SCRIPT_MAX or not is_read(step) and bool(message) != ("message" in step):
+                break
+    totals["unexplained differences"] += differences
+
+
+def scripts(args):
+    """Yields the name and the steps of each script."""
+    for path in args.replay:
+        yield path.stem, [json.loads(line) for line in path.read_text().splitlines()]
+    for seed in [] if args.replay else range(args.seed, args.seed + args.seeds):
+        yield f"seed-{seed}", Generator(seed).script(args.length)
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="cargo xtask differential", description=__doc__)
+    parser.add_argument("--cassandra", metavar="HOST[:PORT]", help="a single Cassandra 5.0 node without authentication")
+    parser.add_argument("--seed", type=int, default=0, help="the first seed (default: 0)")
+    parser.add_argument("--seeds", type=int, default=200, help="number of seeds; each has one table (default: 200)")
+    parser.add_argument("--length", type=int, default=1000, help="statements for each seed (default: 1000)")
+    parser.add_argument("--nodes", type=int, default=1, help="Dunlin nodes, and their replication factor (default: 1)")
+    parser.add_argument("--record", type=Path, metavar="DIR", help="save the scripts here, with Cassandra's responses")
+    parser.add_argument("--replay", type=Path, metavar="FILE", nargs="+", default=[],
+                        help="execute saved scripts; without --cassandra, compare with their recorded responses")
+    args = parser.parse_args()
+    if not args.cassandra and not args.replay:
+        parser.error("give --cassandra, --replay or both")
+    totals, network = Counter(), free_network()
+    # With Cassandra's partitioner, tokens and the order of scans can be compared too.
+    settings = {**SMALL_STORE, "cluster": {"partitioner": "murmur3", "seeds": [f"{network}.1:7000"]}}
+    with Cluster(args.nodes, settings=settings, network=network) as cluster:
+        cluster.start()
+        for name, steps in scripts(args):
+            if args.cassandra:
+                record(args.cassandra, steps)
+            if args.record:
+                save(args.record / f"{name}.jsonl", steps)
+            compare(cluster, name, steps, totals)
+    for what, count in sorted(totals.items()):
+        print(f"{count:8} {what}")
+    return 1 if totals["unexplained differences"] else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
