@@ -83,10 +83,14 @@ class Generator:
         """Returns equalities on a prefix of the clustering columns, and bounds on those that follow."""
         depth = self.rng.randint(0, len(self.table.clustering))
         relations, rest = self.equalities(self.table.clustering[:depth]), self.table.clustering[depth:]
+        lengths = set()
         for operator in self.some(["<", ">"], 0) if rest else []:
             as_tuple = self.chance(0.4)
-            relations.append(self.relation(rest[:self.rng.randint(1, len(rest)) if as_tuple else 1], operator + "=" * self.chance(0.5), as_tuple))
-        return relations
+            columns = rest[:self.rng.randint(1, len(rest)) if as_tuple else 1]
+            lengths.add(len(columns))
+            relations.append(self.relation(columns, operator + "=" * self.chance(0.5), as_tuple))
+        # Cassandra may get such a range wrong: see findings/cassandra-in-duplicates.sh.
+        return relations[:-1] if len(lengths) > 1 and " IN " in "".join(relations) else relations
 
     def where(self, relations):
         """Joins relations. A few clauses get one too few or too many, which usually makes them invalid."""
@@ -114,7 +118,7 @@ class Generator:
 
     def target(self, least):
         """Returns the key columns and the value columns of a write."""
-        # If a live cell is older than an expired row marker, Cassandra shows the row only when that cell is selected.
+        # No older cell may outlive an INSERT: see findings/cassandra-expired-insert.sh.
         columns = self.table.value_columns if self.expires_soon and least == 0 else self.some(self.table.value_columns, least)
         only_statics = columns and all(column in self.table.statics for column in columns)
         return self.table.partition_key if only_statics and self.chance(0.85) else self.table.primary_key, columns
@@ -197,7 +201,9 @@ class Generator:
 
     def expiry(self):
         self.expires_soon = True
-        steps = [self.stamped(self.step(self.write)) for _ in range(15)]
+        # A documented difference: when an UPDATE expires, Dunlin forgets the scale of a decimal clustering value.
+        write = self.insert if any(column.type == "decimal" for column in self.table.clustering) else self.write
+        steps = [self.stamped(self.step(write)) for _ in range(15)]
         self.expires_soon = False
         return [*steps, {"sleep": 1.2}]
 

@@ -45,6 +45,8 @@ def explain(step, actual, actual_message):
         return "Dunlin accepts DISTINCT with ORDER BY on several partitions"
     if re.search("only whole rows can be deleted by range|from_json", actual_message) and re.search(r"IN (\(\)|[?:])", str(step)):
         return "Cassandra does not check the rest of a write with an empty IN"
+    if expected == ["error FunctionFailure"] and not actual_message and re.search(" IN .* ORDER BY .* LIMIT", step.get("cql", "")):
+        return "Cassandra evaluates rows beyond the LIMIT when it merges partitions"
     if sorted(expected + actual) == ["error FunctionFailure", "error Invalid"] and \
             sum(bool(re.search("by zero|duration (must|for a date)|cannot be converted", text)) for text in (step["message"], actual_message)) == 1:
         return "a statement has two errors, and the servers report different ones"
