@@ -308,7 +308,8 @@ fn internode_types_have_no_serde_attributes_that_break_bincode() {
         if is_toml || !crates.iter().any(|name| place.starts_with(&format!("dunlin-{name}/"))) {
             continue;
         }
-        for item in text.split("\n\n") {
+        // `JsonTable` is read only from JSON.
+        for item in text.split("\n\n").filter(|item| !item.contains("enum JsonTable {")) {
             let attributes = item.lines().filter(|line| line.trim_start().starts_with("#[serde("));
             let is_read_through_another =
                 item.contains("#[serde(from = ") || item.contains("#[serde(try_from = ");

@@ -186,60 +186,75 @@ pub fn apply(
             }
             next.set_keyspace(&name, stamp, None);
         }
-        SchemaChange::CreateTable(mut def) => {
-            if schema.keyspace(&def.keyspace).is_none() {
-                let message = format!("keyspace {} no longer exists", def.keyspace);
-                return Err((ErrorCode::Invalid, message));
-            }
-            if let Some(present) = schema.table(&def.keyspace, &def.name) {
-                let differs = describe::table_differences(present, &def);
-                return already_exists(format!("table {}.{}", def.keyspace, def.name), differs, if_needed);
-            }
-            def.id = TableId(id);
-            next.set_table(&def.keyspace.clone(), &def.name.clone(), stamp, Some(def));
+        SchemaChange::CreateTable(def) => {
+            return create_table(next, TableDef { id: TableId(id), ..def }, if_needed, stamp);
         }
         SchemaChange::AlterTable { from, to } => {
-            let Some(present) = schema.table(&to.keyspace, &to.name).filter(|table| table.id == to.id) else {
-                return no_longer_exists(format!("table {}.{}", to.keyspace, to.name), if_needed);
-            };
-            next.set_table(&to.keyspace, &to.name, stamp, Some(present.with_changes(&from, &to)));
+            return change_table(next, &to, if_needed, stamp, |present| {
+                Some(present.with_changes(&from, &to))
+            });
         }
         SchemaChange::AlterColumns { table, change, if_needed: skips } => {
-            let what = format!("table {}.{}", table.keyspace, table.name);
-            let Some(present) = schema.table(&table.keyspace, &table.name).filter(|t| t.id == table.id)
-            else {
-                return no_longer_exists(what, if_needed);
+            let Some(present) = current(schema, &table) else {
+                return no_longer_exists(table_label(&table), if_needed);
             };
-            let columns = change
-                .apply(present, skips)
-                .map_err(|error| (ErrorCode::Invalid, format!("cannot alter {what}: {error}")))?;
-            if columns == present.columns {
+            let invalid =
+                |error| (ErrorCode::Invalid, format!("cannot alter {}: {error}", table_label(&table)));
+            let altered =
+                TableDef { columns: change.apply(present, skips).map_err(invalid)?, ..present.clone() };
+            if altered == *present {
                 return Ok(SchemaOutcome::Unchanged(None));
             }
-            next.set_table(
-                &table.keyspace,
-                &table.name,
-                stamp,
-                Some(TableDef { columns, ..present.clone() }),
-            );
+            next.set_table(&table.keyspace, &table.name, stamp, Some(altered));
         }
-        SchemaChange::DropTable(def) => {
-            if schema.table(&def.keyspace, &def.name).is_none_or(|t| t.id != def.id) {
-                return no_longer_exists(format!("table {}.{}", def.keyspace, def.name), if_needed);
-            }
-            next.set_table(&def.keyspace, &def.name, stamp, None);
-        }
+        SchemaChange::DropTable(def) => return change_table(next, &def, if_needed, stamp, |_| None),
         SchemaChange::Truncate(def) => {
-            // Use the current definition: the table may have been altered since the change was planned.
-            let Some(present) = schema.table(&def.keyspace, &def.name).filter(|t| t.id == def.id) else {
-                return no_longer_exists(format!("table {}.{}", def.keyspace, def.name), if_needed);
-            };
             // Truncation gives the table a new id, so the old data is dropped along with the old id.
-            let emptied = TableDef { id: TableId(id), ..present.clone() };
-            next.set_table(&def.keyspace, &def.name, stamp, Some(emptied));
+            let emptied = |present: &TableDef| Some(TableDef { id: TableId(id), ..present.clone() });
+            return change_table(next, &def, if_needed, stamp, emptied);
         }
     }
     Ok(SchemaOutcome::Changed(next))
+}
+
+fn create_table(
+    mut schema: Schema,
+    def: TableDef,
+    if_needed: bool,
+    stamp: SchemaStamp,
+) -> Result<SchemaOutcome, (ErrorCode, String)> {
+    if schema.keyspace(&def.keyspace).is_none() {
+        return Err((ErrorCode::Invalid, format!("keyspace {} no longer exists", def.keyspace)));
+    }
+    if let Some(present) = schema.table(&def.keyspace, &def.name) {
+        return already_exists(table_label(&def), describe::table_differences(present, &def), if_needed);
+    }
+    schema.set_table(&def.keyspace.clone(), &def.name.clone(), stamp, Some(def));
+    Ok(SchemaOutcome::Changed(schema))
+}
+
+/// Replaces the current definition of a table with the result of `change`; `None` drops it.
+fn change_table(
+    mut schema: Schema,
+    planned: &TableDef,
+    if_needed: bool,
+    stamp: SchemaStamp,
+    change: impl FnOnce(&TableDef) -> Option<TableDef>,
+) -> Result<SchemaOutcome, (ErrorCode, String)> {
+    let Some(changed) = current(&schema, planned).map(change) else {
+        return no_longer_exists(table_label(planned), if_needed);
+    };
+    schema.set_table(&planned.keyspace, &planned.name, stamp, changed);
+    Ok(SchemaOutcome::Changed(schema))
+}
+
+/// Returns the current definition of a table, which may have been altered since a change was planned.
+fn current<'a>(schema: &'a Schema, planned: &TableDef) -> Option<&'a TableDef> {
+    schema.table(&planned.keyspace, &planned.name).filter(|table| table.id == planned.id)
+}
+
+fn table_label(def: &TableDef) -> String {
+    format!("table {}.{}", def.keyspace, def.name)
 }
 
 /// Returns the result of a `CREATE` of a keyspace or table (`what`) that exists: an error or, with

@@ -4,7 +4,7 @@ pub(crate) mod options;
 
 use crate::literal::write_string;
 use crate::name::{Quoted, TableName};
-use crate::statement::{ColumnSpec, PrimaryKey};
+use crate::statement::{ColumnDeclaration, PrimaryKey};
 use dunlin_types::schema::{
     ColumnDef, ColumnKind, Columns, ConflictMode, KeptOption, KeyspaceDef, Replication, Schema, TableDef,
 };
@@ -97,7 +97,7 @@ fn declared(def: &TableDef) -> impl Iterator<Item = &ColumnDef> {
 
 fn column(column: &ColumnDef) -> String {
     let is_static = column.kind == ColumnKind::Static;
-    ColumnSpec { name: column.name.clone(), type_name: column.ty.to_string(), is_static }.to_string()
+    ColumnDeclaration { name: column.name.clone(), type_name: column.ty.to_string(), is_static }.to_string()
 }
 
 /// Formats the definitions of `columns`, which start with the primary key, and the `PRIMARY KEY` itself.

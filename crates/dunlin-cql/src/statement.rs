@@ -15,7 +15,7 @@ pub use data::{
 };
 pub use option::{OptionValue, WithOption};
 pub use role::{RoleStatement, Scope};
-pub use schema::{ColumnSpec, CreateTable, PrimaryKey, SchemaStatement, TableAlteration};
+pub use schema::{ColumnDeclaration, CreateTable, PrimaryKey, SchemaStatement, TableAlteration};
 
 /// Parsed CQL statement, not yet validated against the schema.
 #[derive(Debug, Clone, PartialEq)]

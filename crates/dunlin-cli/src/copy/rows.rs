@@ -26,7 +26,7 @@ pub struct PendingRow {
     /// Hash of the row's key.
     pub key_hash: u64,
     /// The statements that write the row.
-    pub write: RowWrite,
+    pub write: ImportedRow,
     /// The row's bytes from the file; empty unless a rejects file is written.
     pub raw: Bytes,
     /// An earlier row of the same key that this row replaced before it was sent; it is sent if this row is
@@ -41,7 +41,7 @@ pub struct PendingRow {
 }
 
 /// The statements that write one COPY row.
-pub enum RowWrite {
+pub enum ImportedRow {
     /// A single INSERT statement.
     Single(String),
     /// Several concurrent values of one key.
@@ -56,13 +56,13 @@ pub struct SiblingWrites {
     /// The key's causal context before the first write; `None` until it is read.
     pub context: Option<String>,
     /// One write per sibling, in file order.
-    pub writes: Vec<SiblingWrite>,
+    pub writes: Vec<ImportedSibling>,
     /// Number of writes acknowledged so far.
     pub done: usize,
 }
 
 /// The write of one sibling value.
-pub struct SiblingWrite {
+pub struct ImportedSibling {
     /// Line number on which the sibling's record starts in the file.
     pub line: u64,
     /// The INSERT statement without the causal context literal, which is appended once it is known.
@@ -72,7 +72,7 @@ pub struct SiblingWrite {
 }
 
 impl PendingRow {
-    fn new(line: u64, key: u64, write: RowWrite, raw: Bytes) -> PendingRow {
+    fn new(line: u64, key: u64, write: ImportedRow, raw: Bytes) -> PendingRow {
         PendingRow {
             line,
             records: 1,
@@ -89,8 +89,8 @@ impl PendingRow {
     /// Returns the approximate memory used by the row, in bytes.
     pub fn bytes(&self) -> usize {
         match &self.write {
-            RowWrite::Single(statement) => self.raw.len() + statement.len(),
-            RowWrite::Siblings(siblings) => {
+            ImportedRow::Single(statement) => self.raw.len() + statement.len(),
+            ImportedRow::Siblings(siblings) => {
                 siblings.writes.iter().map(|sibling| sibling.statement.len() + sibling.raw.len()).sum()
             }
         }
@@ -118,7 +118,7 @@ pub struct RowBuilder {
 
 struct SiblingGroup {
     first: RecordValues,
-    writes: Vec<SiblingWrite>,
+    writes: Vec<ImportedSibling>,
     bytes: usize,
 }
 
@@ -159,7 +159,7 @@ impl RowBuilder {
         }
         if let Some(values) = row {
             let statement = self.statement(self.row_insert.clone(), &values)?;
-            ready[0] = self.push_row(values, SiblingWrite { line, statement, raw })?;
+            ready[0] = self.push_row(values, ImportedSibling { line, statement, raw })?;
         }
         self.last_statics = statics;
         Ok(ready)
@@ -170,7 +170,7 @@ impl RowBuilder {
         let SiblingGroup { first, mut writes, .. } = self.open.take()?;
         let line = writes.first()?.line;
         let Some(context) = self.mapping.context.filter(|_| writes.len() > 1) else {
-            let SiblingWrite { statement, raw, .. } = writes.pop()?;
+            let ImportedSibling { statement, raw, .. } = writes.pop()?;
             return Some(self.single(line, &first.key, statement, raw));
         };
         // Every write to a siblings table already has a USING clause.
@@ -182,11 +182,15 @@ impl RowBuilder {
             schema.name,
             first.condition(&self.mapping)
         );
-        let write = RowWrite::Siblings(SiblingWrites { read, context: None, writes, done: 0 });
+        let write = ImportedRow::Siblings(SiblingWrites { read, context: None, writes, done: 0 });
         Some(PendingRow::new(line, self.hash(&first.key), write, Bytes::new()))
     }
 
-    fn push_row(&mut self, values: RecordValues, write: SiblingWrite) -> Result<Option<PendingRow>, String> {
+    fn push_row(
+        &mut self,
+        values: RecordValues,
+        write: ImportedSibling,
+    ) -> Result<Option<PendingRow>, String> {
         let bytes = values.bytes();
         if let Some(open) = &mut self.open
             && !values.context.is_empty()
@@ -215,7 +219,7 @@ impl RowBuilder {
             && schema.primary_key().len() > schema.partition_key().len();
         PendingRow {
             skip_batching,
-            ..PendingRow::new(line, self.hash(key), RowWrite::Single(statement), raw)
+            ..PendingRow::new(line, self.hash(key), ImportedRow::Single(statement), raw)
         }
     }
 

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: sleeps in real time")]
 
 use super::progress::{CopyProgress, STALL_TIMEOUT};
-use super::rows::{PendingRow, RowWrite, SiblingWrites};
+use super::rows::{ImportedRow, PendingRow, SiblingWrites};
 use anyhow::bail;
 use dunlin_client::{ClientError, Connection, ErrorReply, FailoverConnection, StatementReply};
 use dunlin_types::{Backoff, ErrorCode};
@@ -110,7 +110,7 @@ impl<'t> RowSender<'t> {
         if self.waiting.is_empty() {
             self.queued.clear();
         }
-        let is_write = |row: &PendingRow| matches!(row.write, RowWrite::Single(_));
+        let is_write = |row: &PendingRow| matches!(row.write, ImportedRow::Single(_));
         if !self.queued.insert(row.key_hash) && is_write(&row) {
             let last = self.waiting.iter_mut().rev().find(|other| other.key_hash == row.key_hash);
             if let Some(earlier) = last.filter(|earlier| is_write(earlier) && !earlier.was_sent) {
@@ -129,7 +129,7 @@ impl<'t> RowSender<'t> {
             return self.handle_connection_error(error).map(Some);
         }
         if self.sent.is_empty()
-            && self.waiting.front().is_some_and(|row| matches!(row.write, RowWrite::Siblings(_)))
+            && self.waiting.front().is_some_and(|row| matches!(row.write, ImportedRow::Siblings(_)))
         {
             return self.send_siblings().await;
         }
@@ -159,7 +159,7 @@ impl<'t> RowSender<'t> {
         self.rows.is_empty()
             || should_wait_for_batch(&self.waiting, self.rows.len(), &self.sent)
             || self.waiting.len() + self.in_flight() >= 2 * WINDOW
-            || self.waiting.front().is_some_and(|row| matches!(row.write, RowWrite::Siblings(_)))
+            || self.waiting.front().is_some_and(|row| matches!(row.write, ImportedRow::Siblings(_)))
     }
 
     fn handle_response(
@@ -218,7 +218,7 @@ impl<'t> RowSender<'t> {
     /// Writes the concurrent values (siblings) of the key at the front of `waiting`.
     async fn send_siblings(&mut self) -> anyhow::Result<Option<TransientFailure>> {
         let Some(mut row) = self.waiting.pop_front() else { return Ok(None) };
-        let RowWrite::Siblings(siblings) = &mut row.write else { return Ok(None) };
+        let ImportedRow::Siblings(siblings) = &mut row.write else { return Ok(None) };
         let ended =
             write_siblings(connection_of(&mut self.failover), self.copy_progress, self.number, siblings)
                 .await;
@@ -308,11 +308,11 @@ fn fill(
         && let Some(mut row) = waiting.pop_front()
     {
         match &row.write {
-            RowWrite::Siblings(_) => {
+            ImportedRow::Siblings(_) => {
                 waiting.push_front(row);
                 break;
             }
-            RowWrite::Single(statement)
+            ImportedRow::Single(statement)
                 if !deferred_keys.contains(&row.key_hash) && busy.insert(row.key_hash) =>
             {
                 row.was_sent = true;
@@ -323,7 +323,7 @@ fn fill(
                     sent.extend(std::mem::take(&mut batch).queue(connection));
                 }
             }
-            RowWrite::Single(_) => {
+            ImportedRow::Single(_) => {
                 deferred_keys.insert(row.key_hash);
                 later.push_back(row);
             }
@@ -355,8 +355,8 @@ impl RowBatch {
     fn queue(self, connection: &mut Connection) -> Option<Vec<PendingRow>> {
         let writes = || {
             self.rows.iter().filter_map(|row| match &row.write {
-                RowWrite::Single(statement) => Some(statement.as_str()),
-                RowWrite::Siblings(_) => None,
+                ImportedRow::Single(statement) => Some(statement.as_str()),
+                ImportedRow::Siblings(_) => None,
             })
         };
         match self.rows.len() {

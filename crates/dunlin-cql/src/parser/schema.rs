@@ -4,7 +4,7 @@ use super::{ParseResult, StatementParser};
 use crate::lexer::TokenKind;
 use crate::limits::{self, COLUMNS_MAX, OPTIONS_MAX};
 use crate::statement::{
-    ColumnSpec, CreateTable, PrimaryKey, SchemaStatement, Statement, TableAlteration, WithOption,
+    ColumnDeclaration, CreateTable, PrimaryKey, SchemaStatement, Statement, TableAlteration, WithOption,
 };
 use crate::syntax::ExpectedSyntax;
 use dunlin_types::schema::SortOrder;
@@ -173,7 +173,7 @@ impl StatementParser<'_> {
         Ok((name, SortOrder::Descending))
     }
 
-    fn column_definition(&mut self) -> ParseResult<ColumnSpec> {
+    fn column_definition(&mut self) -> ParseResult<ColumnDeclaration> {
         let name = self.name(ExpectedSyntax::Column)?;
         let mut type_name = String::new();
         self.column_type(&mut type_name, 0)?;
@@ -181,7 +181,7 @@ impl StatementParser<'_> {
         if self.is_unlisted_keyword("MASKED") {
             return Err(self.unsupported("masked columns"));
         }
-        Ok(ColumnSpec { name, type_name, is_static })
+        Ok(ColumnDeclaration { name, type_name, is_static })
     }
 
     /// Parses `name` or `name<type, ...>`. Parameterised types are parsed in full so that the planner can

@@ -313,10 +313,14 @@ fn options(min: usize) -> BoxedStrategy<Vec<WithOption>> {
         .boxed()
 }
 
-fn column() -> BoxedStrategy<ColumnSpec> {
+fn column() -> BoxedStrategy<ColumnDeclaration> {
     let type_name = prop::sample::select(&["text", "uuid", "map<text,list<int>>"][..]);
     (name(), type_name, any::<bool>())
-        .prop_map(|(name, type_name, is_static)| ColumnSpec { name, type_name: type_name.into(), is_static })
+        .prop_map(|(name, type_name, is_static)| ColumnDeclaration {
+            name,
+            type_name: type_name.into(),
+            is_static,
+        })
         .boxed()
 }
 

@@ -25,29 +25,29 @@ pub(super) fn declare<T>(
 }
 
 /// Value of an option in one execution.
-enum Setting<T> {
+enum UsingValue<T> {
     /// Not given, or bound to the unset value.
     Absent,
     Null,
     Value(T),
 }
 
-impl<T: Clone> Setting<T> {
+impl<T: Clone> UsingValue<T> {
     fn of(
         option: Option<&Bindable<T>>,
         name: &str,
         values: &[BoundValue],
         decode: fn(&[u8]) -> Option<T>,
-    ) -> PlanResult<Setting<T>> {
+    ) -> PlanResult<UsingValue<T>> {
         match option {
-            None => Ok(Setting::Absent),
-            Some(Bindable::Given(value)) => Ok(Setting::Value(value.clone())),
+            None => Ok(UsingValue::Absent),
+            Some(Bindable::Given(value)) => Ok(UsingValue::Value(value.clone())),
             Some(Bindable::Marker(marker)) => match values.get(marker.index) {
-                None | Some(BoundValue::Unset) => Ok(Setting::Absent),
-                Some(BoundValue::Null) => Ok(Setting::Null),
+                None | Some(BoundValue::Unset) => Ok(UsingValue::Absent),
+                Some(BoundValue::Null) => Ok(UsingValue::Null),
                 Some(BoundValue::Value(bytes)) => match decode(bytes) {
-                    Some(value) => Ok(Setting::Value(value)),
-                    None if bytes.is_empty() => Ok(Setting::Null),
+                    Some(value) => Ok(UsingValue::Value(value)),
+                    None if bytes.is_empty() => Ok(UsingValue::Null),
                     None => {
                         Err(invalid(format!("the value bound to {name} does not have the marker's type")))
                     }
@@ -59,8 +59,8 @@ impl<T: Clone> Setting<T> {
     /// Returns the value, treating null as absent.
     fn value(self) -> Option<T> {
         match self {
-            Setting::Value(value) => Some(value),
-            Setting::Absent | Setting::Null => None,
+            UsingValue::Value(value) => Some(value),
+            UsingValue::Absent | UsingValue::Null => None,
         }
     }
 }
@@ -77,8 +77,8 @@ pub(super) fn text(
     name: &str,
     values: &[BoundValue],
 ) -> PlanResult<Option<String>> {
-    Setting::of(option, name, values, |bytes| str::from_utf8(bytes).ok().map(str::to_owned))
-        .map(Setting::value)
+    UsingValue::of(option, name, values, |bytes| str::from_utf8(bytes).ok().map(str::to_owned))
+        .map(UsingValue::value)
 }
 
 /// Returns a context or page token. The component that issued the token decodes it later.
@@ -101,9 +101,9 @@ pub(super) fn limit(
     name: &str,
     values: &[BoundValue],
 ) -> PlanResult<Option<u64>> {
-    match Setting::of(option, name, values, integer)? {
-        Setting::Absent => Ok(None),
-        Setting::Value(rows) if (1..=i32::MAX.into()).contains(&rows) => Ok(u64::try_from(rows).ok()),
+    match UsingValue::of(option, name, values, integer)? {
+        UsingValue::Absent => Ok(None),
+        UsingValue::Value(rows) if (1..=i32::MAX.into()).contains(&rows) => Ok(u64::try_from(rows).ok()),
         _ => Err(invalid(format!("{name} must be at least 1 and at most {}", i32::MAX))),
     }
 }
@@ -170,19 +170,21 @@ impl UsingOptions {
 
     /// Returns the time to live in seconds, or 0 for no expiry.
     pub(super) fn bind_ttl(&self, table: &TableDef, values: &[BoundValue]) -> PlanResult<u32> {
-        match Setting::of(self.ttl_s.as_ref(), "TTL", values, integer)? {
-            Setting::Absent => Ok(table.default_time_to_live_s),
-            Setting::Null => Ok(0),
-            Setting::Value(n) => u32::try_from(n).ok().filter(|n| *n <= TTL_S_MAX).ok_or_else(|| {
+        match UsingValue::of(self.ttl_s.as_ref(), "TTL", values, integer)? {
+            UsingValue::Absent => Ok(table.default_time_to_live_s),
+            UsingValue::Null => Ok(0),
+            UsingValue::Value(n) => u32::try_from(n).ok().filter(|n| *n <= TTL_S_MAX).ok_or_else(|| {
                 invalid(format!("TTL must be between 0 (no expiry) and {TTL_S_MAX} seconds, found {n}"))
             }),
         }
     }
 
     pub(super) fn bind_timestamp(&self, values: &[BoundValue]) -> PlanResult<Option<Micros>> {
-        match Setting::of(self.timestamp_us.as_ref(), "TIMESTAMP", values, integer)? {
-            Setting::Absent => Ok(None),
-            Setting::Value(n) if (0..=i64::MAX.into()).contains(&n) => Ok(u64::try_from(n).ok().map(Micros)),
+        match UsingValue::of(self.timestamp_us.as_ref(), "TIMESTAMP", values, integer)? {
+            UsingValue::Absent => Ok(None),
+            UsingValue::Value(n) if (0..=i64::MAX.into()).contains(&n) => {
+                Ok(u64::try_from(n).ok().map(Micros))
+            }
             _ => Err(invalid(
                 "TIMESTAMP must be a non-negative number of microseconds since 1970, less than 2^63",
             )),
@@ -190,7 +192,7 @@ impl UsingOptions {
     }
 
     pub(super) fn bind_request(&self, values: &[BoundValue]) -> PlanResult<Option<Uuid>> {
-        Setting::of(self.request.as_ref(), "REQUEST", values, |bytes| Uuid::from_slice(bytes).ok())
-            .map(Setting::value)
+        UsingValue::of(self.request.as_ref(), "REQUEST", values, |bytes| Uuid::from_slice(bytes).ok())
+            .map(UsingValue::value)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{exists, not_exists, write_list, write_names, write_with};
 use crate::name::Quoted;
-use crate::statement::{ColumnSpec, CreateTable, PrimaryKey, SchemaStatement, TableAlteration};
+use crate::statement::{ColumnDeclaration, CreateTable, PrimaryKey, SchemaStatement, TableAlteration};
 use std::fmt::{Display, Formatter, Result};
 
 impl Display for SchemaStatement {
@@ -34,7 +34,7 @@ impl Display for SchemaStatement {
 
 impl Display for CreateTable {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let columns = self.columns.iter().map(ColumnSpec::to_string);
+        let columns = self.columns.iter().map(ColumnDeclaration::to_string);
         let items: Vec<_> = columns.chain(self.primary_keys.iter().map(PrimaryKey::to_string)).collect();
         write!(f, "CREATE TABLE {}{} ({})", not_exists(self.if_not_exists), self.table, items.join(", "))?;
         write_with(f, &self.options)?;
@@ -48,7 +48,7 @@ impl Display for CreateTable {
     }
 }
 
-impl Display for ColumnSpec {
+impl Display for ColumnDeclaration {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         write!(f, "{} {}{}", Quoted(&self.name), self.type_name, if self.is_static { " static" } else { "" })
     }

@@ -65,7 +65,7 @@ pub struct CreateTable {
     /// Table name.
     pub table: TableName,
     /// Column definitions, in statement order.
-    pub columns: Vec<ColumnSpec>,
+    pub columns: Vec<ColumnDeclaration>,
     /// Each `PRIMARY KEY`, inline or as a clause. A valid statement has exactly one.
     pub primary_keys: Vec<PrimaryKey>,
     /// `CLUSTERING ORDER BY (...)`.
@@ -76,7 +76,7 @@ pub struct CreateTable {
 
 /// Column definition in `CREATE TABLE` or `ALTER TABLE ... ADD`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ColumnSpec {
+pub struct ColumnDeclaration {
     /// Column name.
     pub name: String,
     /// Type as written, in lower case and without whitespace.
@@ -104,7 +104,7 @@ pub enum TableAlteration {
         /// `IF NOT EXISTS`: skip columns that exist.
         if_not_exists: bool,
         /// Columns to add.
-        columns: Vec<ColumnSpec>,
+        columns: Vec<ColumnDeclaration>,
     },
     /// `DROP`.
     Drop {

@@ -83,7 +83,7 @@ proptest! {
         for value_type in ColumnType::SCALARS.iter().take(18) {
             let text = value_text(value_type, &bytes);
             prop_assert!(bytes.is_empty() || !text.is_empty());
-            if let Ok(stored) = validate(&value_type, &bytes) {
+            if let Ok(stored) = validate(value_type, &bytes) {
                 // Every accepted value must round-trip through its text form.
                 let literal = value_literal_from_text(value_type, &value_text(value_type, &stored)).unwrap();
                 prop_assert_eq!(value_bytes(value_type, literal).unwrap(), stored);

@@ -1,6 +1,6 @@
 //! The options and credentials that are exchanged when a connection starts.
 
-use super::CQL_VERSION;
+use super::versions::CQL_VERSION;
 use dunlin_native::{FrameCompression, NativeResponse, ProtocolVersion};
 use dunlin_types::schema::role::Secret;
 

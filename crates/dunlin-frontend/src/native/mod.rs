@@ -26,19 +26,13 @@ mod tables;
 mod tests;
 mod token;
 mod traces;
+mod versions;
 
 use dunlin_native::FrameFormat;
 use dunlin_native::response::NativeErrorKind;
 use dunlin_query::ClientServices;
 use dunlin_query::budget::Budget;
 use std::sync::Arc;
-
-/// Release version reported to drivers. They look at the first two numbers: 4.0 implies server-side
-/// `DESCRIBE`.
-const RELEASE_VERSION: &str =
-    concat!("4.0.0-dunlin-", env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
-/// CQL version reported to drivers.
-const CQL_VERSION: &str = "3.4.5";
 
 /// Memory budget for queued statements across all native connections.
 const WAITING_BYTES: usize = 256 << 20;

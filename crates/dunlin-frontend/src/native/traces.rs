@@ -24,7 +24,8 @@ pub(super) fn store(
     let (core, runtime) = (services.coordinator.core(), services.runtime());
     let duration_us = u64::try_from(runtime.mono().since(started).as_micros()).unwrap_or(0);
     let started = Micros(runtime.wall().0.saturating_sub(duration_us));
-    let id = time_uuid(started, runtime.random() as u16, core.me());
+    let [low, high, ..] = runtime.random().to_le_bytes();
+    let id = time_uuid(started, u16::from_le_bytes([low, high]), core.me());
     let event = |TraceLine { micros, node, text }| TraceSessionEvent { micros, node, text };
     core.traces.insert(TraceSession {
         id,

@@ -119,7 +119,7 @@ impl<'a> PartitionReader<'a> {
         timeout: Duration,
     ) -> Result<Option<RecordBytes>, QueryError> {
         let SelectOperation { table, reversed, consistency, after, .. } = self.request;
-        let rows = rows.clamp(1, Slice::ROWS_MAX.into()) as u32;
+        let rows = u32::try_from(rows).unwrap_or(u32::MAX).clamp(1, Slice::ROWS_MAX);
         let get = GetRequest {
             table: Arc::clone(table),
             key: self.key.clone(),

@@ -76,7 +76,7 @@ mod tests {
     use dunlin_types::{Actor, Dot, Generation, HostId};
 
     #[test]
-    fn damaged_file_yields_a_prefix_of_its_batches() {
+    fn corrupt_file_yields_a_prefix_of_its_batches() {
         let (fs, actor) = (MemFs::new(), Actor { host: HostId([1; 16]), generation: Generation(1) });
         fs.create_dir("hints").unwrap();
         let batches = [1, 2, 3].map(|counter| LoggedBatch { id: Dot { actor, counter }, writes: Vec::new() });
@@ -87,8 +87,8 @@ mod tests {
         for at in 0..whole.len() {
             let mut flipped = whole.clone();
             flipped[at] ^= 1;
-            for damaged in [&whole[..at], &flipped] {
-                fs::replace_file(&fs, PATH, damaged).unwrap();
+            for corrupt in [&whole[..at], &flipped] {
+                fs::replace_file(&fs, PATH, corrupt).unwrap();
                 let intact = at.saturating_sub(MAGIC.len()) * 3 / (whole.len() - MAGIC.len());
                 assert_eq!(read(&fs).unwrap(), batches[..intact]);
             }

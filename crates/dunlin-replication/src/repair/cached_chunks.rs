@@ -174,7 +174,7 @@ impl PartitionChunks {
             if is_unchanged {
                 out.push(UNCHANGED);
             } else {
-                out.push(chunk.zeros as u8);
+                out.push(u8::try_from(chunk.zeros).unwrap_or(u8::MAX));
                 chunk.read.encode(out);
             }
         }

@@ -313,7 +313,7 @@ impl Responder {
 
     /// Returns the response with the results of some lookups, after the throttling pause.
     async fn records(&self, found: Vec<Option<ScannedRecord>>) -> RepairResponse {
-        let processed = found.len() as u32;
+        let processed = u32::try_from(found.len()).unwrap_or(u32::MAX);
         let entries: Vec<ScannedRecord> = found.into_iter().flatten().collect();
         self.reader.throttle(&entries).await;
         RepairResponse::Records { processed, entries }

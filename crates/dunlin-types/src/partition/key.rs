@@ -39,8 +39,8 @@ pub fn prefix(partition: &[u8]) -> Result<Key, KeyLengthError> {
 ///
 /// Fails if the result exceeds [`crate::limits::KEY_BYTES_MAX`].
 pub fn storage_key(partition: &[u8], suffix: &[u8]) -> Result<Key, KeyLengthError> {
-    // A length that does not fit in two bytes makes the key too long.
-    Key::new([&(partition.len() as u16).to_be_bytes(), partition, suffix].concat())
+    let length = u16::try_from(partition.len()).map_err(|_| KeyLengthError { length: partition.len() })?;
+    Key::new([&length.to_be_bytes(), partition, suffix].concat())
 }
 
 /// Splits a storage key into prefix and suffix; `None` if it is too short for the length that it states.

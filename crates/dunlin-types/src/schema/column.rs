@@ -249,11 +249,6 @@ impl Columns {
         self.last_id
     }
 
-    /// Returns whether any column has been dropped.
-    pub fn has_dropped(&self) -> bool {
-        usize::from(self.last_id) > self.live.len()
-    }
-
     /// Returns whether `id` belongs to a dropped column. An id above [`Columns::last_id`] does not: it belongs
     /// to a column that a later schema adds.
     pub fn is_dropped(&self, id: ColumnId) -> bool {

@@ -144,7 +144,7 @@ struct CurrentTable {
 
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "invalid table definition")]
-enum EitherTable {
+enum JsonTable {
     Current(#[serde(with = "CurrentTable")] TableDef),
     Legacy(LegacyTable),
 }
@@ -175,12 +175,12 @@ impl Serialize for TableDef {
 impl<'de> Deserialize<'de> for TableDef {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<TableDef, D::Error> {
         let table = match deserializer.is_human_readable() {
-            true => EitherTable::deserialize(deserializer)?,
-            false => EitherTable::Legacy(LegacyTable::deserialize(deserializer)?),
+            true => JsonTable::deserialize(deserializer)?,
+            false => JsonTable::Legacy(LegacyTable::deserialize(deserializer)?),
         };
         match table {
-            EitherTable::Current(def) => Ok(def),
-            EitherTable::Legacy(legacy) => legacy.to_table().map_err(de::Error::custom),
+            JsonTable::Current(def) => Ok(def),
+            JsonTable::Legacy(legacy) => legacy.to_table().map_err(de::Error::custom),
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::error::nearest;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::limits::COLUMN_NAME_BYTES_MAX;
 use crate::name::Quoted;
-use crate::statement::{ColumnSpec, CreateTable, PrimaryKey};
+use crate::statement::{ColumnDeclaration, CreateTable, PrimaryKey};
 use dunlin_types::schema::{ColumnError, ColumnKind, ColumnType, Columns, SortOrder, TableDef};
 
 /// Returns the columns that a `CREATE TABLE` defines.
@@ -58,7 +58,7 @@ fn sort_orders(
 }
 
 /// Returns the name, type and kind of a column that is not part of the primary key.
-pub(super) fn value_column(spec: &ColumnSpec) -> PlanResult<(String, ColumnType, ColumnKind)> {
+pub(super) fn value_column(spec: &ColumnDeclaration) -> PlanResult<(String, ColumnType, ColumnKind)> {
     check_name(&spec.name)?;
     let ty = ColumnType::from_name(&spec.type_name).ok_or_else(|| unknown_type(&spec.type_name))?;
     Ok((spec.name.clone(), ty, if spec.is_static { ColumnKind::Static } else { ColumnKind::Regular }))

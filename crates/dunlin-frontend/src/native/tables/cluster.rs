@@ -3,8 +3,8 @@
 use super::cells::{INET, INT, TEXT, UUID, VirtualCell, inet, int, text, texts};
 use super::definition::{VirtualTable, VirtualTableSource};
 use super::schema::version;
-use crate::native::RELEASE_VERSION;
 use crate::native::token::signed_token;
+use crate::native::versions::{CQL_VERSION, RELEASE_VERSION};
 use dunlin_native::column::ColumnType;
 use dunlin_ring::{Layout, Member, Partitioner};
 use dunlin_types::HostId;
@@ -101,7 +101,7 @@ fn local(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
         inet(me.internode.ip()),
         port(me.internode),
         text(&layout.cluster_name),
-        text(crate::native::CQL_VERSION),
+        text(CQL_VERSION),
         text(&me.data_center),
         int(generation),
         Some(me.host.0.to_vec()),

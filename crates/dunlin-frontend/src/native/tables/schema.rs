@@ -60,7 +60,7 @@ fn empty(
 }
 
 pub(super) fn definitions() -> Vec<VirtualTable> {
-    vec![
+    let described = vec![
         VirtualTable {
             keyspace: "system_schema",
             name: "keyspaces",
@@ -90,6 +90,21 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
             columns: COLUMNS.to_vec(),
             rows: columns,
         },
+        empty("system_virtual_schema", "keyspaces", 1, vec![("keyspace_name", TEXT)]),
+        empty(
+            "system_virtual_schema",
+            "tables",
+            2,
+            vec![("keyspace_name", TEXT), ("table_name", TEXT), ("comment", TEXT)],
+        ),
+        empty("system_virtual_schema", "columns", 3, COLUMNS.to_vec()),
+    ];
+    described.into_iter().chain(object_tables()).chain(function_tables()).collect()
+}
+
+/// Tables of schema objects that Dunlin does not have. Drivers read them all the same.
+fn object_tables() -> Vec<VirtualTable> {
+    vec![
         empty(
             "system_schema",
             "views",
@@ -141,6 +156,12 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
                 ("options", text_map_type()),
             ],
         ),
+    ]
+}
+
+/// Tables of user-defined functions, which Dunlin does not have either.
+fn function_tables() -> Vec<VirtualTable> {
+    vec![
         empty(
             "system_schema",
             "functions",
@@ -171,14 +192,6 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
                 ("state_type", TEXT),
             ],
         ),
-        empty("system_virtual_schema", "keyspaces", 1, vec![("keyspace_name", TEXT)]),
-        empty(
-            "system_virtual_schema",
-            "tables",
-            2,
-            vec![("keyspace_name", TEXT), ("table_name", TEXT), ("comment", TEXT)],
-        ),
-        empty("system_virtual_schema", "columns", 3, COLUMNS.to_vec()),
     ]
 }
 

@@ -19,7 +19,7 @@ pub(super) fn largest(node: &Node, table: &TableDef) -> Vec<Value> {
     found.into_iter().flatten().map(entry).collect()
 }
 
-/// Warns about each table with a very large partition, judged by the SSTables whose indexes are in memory.
+/// Warns about each table with a very large partition, based on the SSTables whose indexes are in memory.
 pub(super) fn warnings(node: &Node) -> Vec<String> {
     let warning = |table: &TableDef| {
         let largest = node.store.engine().largest_partitions(table.id, 1, ReadMode::Memory).ok()?.pop()?;
