@@ -4,6 +4,7 @@
 //! reads it in slices until the [`page`] is full. [`row`] decodes records, and [`cursor`] encodes the position
 //! at which the next page begins.
 
+mod buffer;
 mod cursor;
 mod keys;
 mod page;

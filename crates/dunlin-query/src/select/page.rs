@@ -1,5 +1,6 @@
 //! The page of results that a `SELECT` is filling, and its limits in rows, bytes and time.
 
+use super::buffer::ResultBuffer;
 use super::cursor::{PageCursor, ReadPosition};
 use super::row::{DecodedRow, RowDecoder};
 use super::source::{PartitionSource, VersionSource};
@@ -8,24 +9,13 @@ use crate::error::QueryError;
 use crate::result::QueryRows;
 use crate::services::ClientServices;
 use bytes::Bytes;
-use dunlin_cql::key::encode_clustering;
+use dunlin_cql::PlanError;
 use dunlin_cql::operation::{Partitions, SelectOperation, SiblingRows};
-use dunlin_cql::projection::Aggregation;
-use dunlin_cql::{PlanError, ReplyCell};
 use dunlin_types::{ErrorCode, MonoTime};
 use std::time::Duration;
 
 /// Number of deleted or expired rows for each live one from which a read warns.
 const DEAD_ROWS_WARNING: u64 = 1000;
-
-type ResultRow = Vec<ReplyCell>;
-
-enum PageRows {
-    InReadOrder(Vec<ResultRow>),
-    /// Encoded `ORDER BY` columns of each row with the result rows of its siblings, to be sorted at the end.
-    Unsorted(Vec<(Vec<u8>, Vec<ResultRow>)>),
-    Aggregated(Box<Aggregation>),
-}
 
 /// One page of results. All counts of rows take the siblings of a row as one.
 pub(super) struct ResultPage<'a> {
@@ -39,9 +29,8 @@ pub(super) struct ResultPage<'a> {
     pub dead: u64,
     /// Whether the read has advanced, so that ending the page now would not repeat it.
     pub has_advanced: bool,
-    rows: PageRows,
+    pub rows: ResultBuffer<'a>,
     live: u64,
-    bytes: usize,
     /// Maximum number of rows in this page; `None` if the result is not paged.
     page_rows: Option<u64>,
     /// Number of rows that remained under the `LIMIT` when the page began.
@@ -77,14 +66,11 @@ impl<'a> ResultPage<'a> {
         left: Option<u64>,
     ) -> ResultPage<'a> {
         let SelectOperation { projection, siblings, timeout, .. } = request;
+        let rows = ResultBuffer::new(request);
         // An aggregate or a sort needs all rows, whatever the page size and the `LIMIT`.
-        let (rows, page_rows, limit) = if projection.is_aggregate() {
-            (PageRows::Aggregated(Box::new(projection.aggregation())), None, None)
-        } else if request.sorts_partitions {
-            (PageRows::Unsorted(Vec::new()), None, None)
-        } else {
-            let limit = left.into_iter().chain(request.limit).min();
-            (PageRows::InReadOrder(Vec::new()), request.page_rows.map(u64::from), limit)
+        let (page_rows, limit) = match rows.in_read_order() {
+            Some(_) => (request.page_rows.map(u64::from), left.into_iter().chain(request.limit).min()),
+            None => (None, None),
         };
         let default_timeout = || match request.partitions {
             Partitions::Keys(_) => services.settings.read_timeout.get(),
@@ -110,17 +96,20 @@ impl<'a> ResultPage<'a> {
             has_advanced: false,
             rows,
             live: 0,
-            bytes: 0,
             page_rows,
             limit,
             conflicts: (0, 0),
         }
     }
 
+    fn bytes_max(&self) -> usize {
+        let settings = &self.services.settings;
+        self.page_rows.map_or(settings.unpaged_bytes, |_| settings.page_bytes)
+    }
+
     /// Returns the number of rows that the page can still take.
     pub fn wanted(&self) -> u64 {
-        let settings = &self.services.settings;
-        if self.bytes >= self.page_rows.map_or(settings.unpaged_bytes, |_| settings.page_bytes) {
+        if self.rows.bytes >= self.bytes_max() {
             return 0;
         }
         self.page_rows.unwrap_or(u64::MAX).min(self.limit.unwrap_or(u64::MAX)) - self.live
@@ -178,57 +167,8 @@ impl<'a> ResultPage<'a> {
     ) -> Result<(), QueryError> {
         self.live += 1;
         self.count_conflict(row);
-        let mut sources =
-            row.versions.iter().map(|cells| VersionSource { partition, suffix, clustering, row, cells });
-        let rows = match &mut self.rows {
-            PageRows::Aggregated(total) => {
-                return sources.try_for_each(|source| total.add(&source)).map_err(selector_failed);
-            }
-            PageRows::InReadOrder(rows) => rows,
-            PageRows::Unsorted(groups) => {
-                let (mut key, columns) =
-                    (Vec::new(), &self.request.table.clustering()[..self.request.ordered_columns]);
-                columns
-                    .iter()
-                    .zip(clustering)
-                    .for_each(|(column, value)| encode_clustering(column, value, &mut key));
-                &mut groups.push_mut((key, Vec::new())).1
-            }
-        };
-        for source in sources {
-            let cells = self.request.projection.row(&source).map_err(selector_failed)?;
-            self.bytes +=
-                size_of_val(&cells[..]) + cells.iter().map(ReplyCell::approximate_size).sum::<usize>();
-            rows.push(cells);
-        }
-        Ok(())
-    }
-
-    /// Returns a mark for [`ResultPage::release`].
-    pub fn mark(&self) -> (usize, usize) {
-        match &self.rows {
-            PageRows::InReadOrder(rows) => (rows.len(), self.bytes),
-            PageRows::Unsorted(groups) => (groups.len(), self.bytes),
-            PageRows::Aggregated(_) => (0, 0),
-        }
-    }
-
-    /// Copies the values added since the mark if they are a small part of the `buffer` that they refer to.
-    /// The page would otherwise hold memory that its size limit does not count.
-    pub fn release(&mut self, (first, bytes): (usize, usize), buffer: &Bytes) {
-        let copy = |cell: &mut ReplyCell| {
-            if let ReplyCell::Value(_, value) = cell {
-                *value = Bytes::copy_from_slice(value);
-            }
-        };
-        match &mut self.rows {
-            _ if buffer.len() <= 4 * (self.bytes - bytes) => {}
-            PageRows::InReadOrder(rows) => rows[first..].iter_mut().flatten().for_each(copy),
-            PageRows::Unsorted(groups) => {
-                groups[first..].iter_mut().flat_map(|group| &mut group.1).flatten().for_each(copy)
-            }
-            PageRows::Aggregated(_) => {}
-        }
+        let source = |cells| VersionSource { partition, suffix, clustering, row, cells };
+        self.rows.add(clustering, row.versions.iter().map(source)).map_err(selector_failed)
     }
 
     /// Records for the client's warning that the siblings of `row` were reduced to one, if they were.
@@ -248,29 +188,31 @@ impl<'a> ResultPage<'a> {
         let page = next
             .filter(|_| left != Some(0))
             .map(|position| PageCursor { position, left }.seal(request.table.id));
-        if page.is_some() && self.page_rows.is_none() {
-            if let Partitions::Keys(_) = request.partitions {
+        if self.page_rows.is_none() {
+            self.check_unpaged_size(page.is_some(), &mut diagnostics.warnings)?;
+        }
+        let rows = self.rows.finish().map_err(selector_failed)?;
+        let columns = request.projection.columns().iter().map(|column| column.name.clone()).collect();
+        Ok(QueryRows { page, context: self.context, ..QueryRows::new(columns, rows) })
+    }
+
+    /// A single row is returned whatever its size, and a scan can be continued even without paging.
+    fn check_unpaged_size(&self, is_incomplete: bool, warnings: &mut Vec<String>) -> Result<(), QueryError> {
+        let max = self.bytes_max();
+        match self.request.partitions {
+            Partitions::Keys(_) if is_incomplete || self.live > 1 && self.rows.bytes > max => {
                 let message = format!(
-                    "result too large: the values exceed {} bytes; select fewer keys per statement, or use paging",
-                    self.services.settings.unpaged_bytes
+                    "result too large: the values exceed {max} bytes; select fewer keys per statement, or \
+                     use paging"
                 );
                 return Err(QueryError::not_applied(ErrorCode::TooLarge, message));
             }
-            diagnostics
-                .warnings
-                .push("result too large for one response: continue with USING PAGE".to_owned());
-        }
-        let rows = match self.rows {
-            PageRows::InReadOrder(rows) => rows,
-            PageRows::Aggregated(total) => vec![total.finish().map_err(selector_failed)?],
-            PageRows::Unsorted(mut groups) => {
-                groups.sort_by(|(a, _), (b, _)| if request.reversed { b.cmp(a) } else { a.cmp(b) });
-                let limit = request.limit.map_or(usize::MAX, |limit| limit as usize);
-                groups.into_iter().take(limit).flat_map(|(_, rows)| rows).collect()
+            Partitions::Tokens(_) if is_incomplete => {
+                warnings.push("result too large for one response: continue with USING PAGE".to_owned())
             }
-        };
-        let columns = request.projection.columns().iter().map(|column| column.name.clone()).collect();
-        Ok(QueryRows { page, context: self.context, ..QueryRows::new(columns, rows) })
+            _ => {}
+        }
+        Ok(())
     }
 
     fn warn(&self, warnings: &mut Vec<String>) {
@@ -286,7 +228,7 @@ impl<'a> ResultPage<'a> {
                  returns them all, and USING CONTEXT replaces them"
             ));
         }
-        if let PageRows::InReadOrder(rows) = &self.rows
+        if let Some(rows) = self.rows.in_read_order()
             && rows.len() > 1
             && self.is_newest_first()
         {

@@ -156,7 +156,7 @@ impl<'a> PartitionReader<'a> {
     /// Adds the rows of the next slice, or the only row of a table without clustering columns, as far as the
     /// limits allow. The page must not be full.
     pub fn add(&mut self, page: &mut ResultPage<'_>, record: Option<&RecordBytes>) -> Result<(), QueryError> {
-        let (request, empty, mark) = (self.request, Bytes::new(), page.mark());
+        let (request, empty) = (self.request, Bytes::new());
         let (table, buffer) = (&*request.table, record.map_or(&empty, RecordBytes::bytes));
         let (only_row, bundle);
         let (rows, static_record, cut): (&[(&[u8], &[u8])], _, _) = match record {
@@ -199,7 +199,7 @@ impl<'a> PartitionReader<'a> {
         } else if added > 0 && statics.reduced > 0 && self.selects(|kind| kind == ColumnKind::Static) {
             page.count_conflict(&statics);
         }
-        page.release(mark, buffer);
+        page.rows.end_slice(buffer);
         page.has_advanced = true;
         self.returned += added;
         self.progress = cut.map_or(PartitionProgress::Done, PartitionProgress::UpTo);

@@ -391,13 +391,29 @@ fn multi_key_read_size_is_limited() {
         let settings = ClientSettings { unpaged_bytes: 1000, ..ClientSettings::default() };
         let node = TestNode::with(settings).await;
         let mut session = TextSession::new(Arc::clone(&node.services));
-        for key in ["a", "b", "d"] {
+        for key in ["a", "b"] {
             let insert = format!("INSERT INTO kv (key, value) VALUES ('{key}', '{}')", "x".repeat(600));
             assert_eq!(session.execute(&insert).await.code(), None);
         }
         assert_eq!(session.execute("SELECT * FROM kv WHERE key IN ('a', 'c')").await.code(), None);
-        // A reply may exceed the limit by its last row.
-        let rejected = session.execute("SELECT * FROM kv WHERE key IN ('a', 'b', 'd')").await;
+        let rejected = session.execute("SELECT * FROM kv WHERE key IN ('a', 'b')").await;
         assert_eq!(rejected.code(), Some(ErrorCode::TooLarge));
+    });
+}
+
+#[test]
+fn sort_across_partitions_keeps_only_the_rows_within_its_limit() {
+    run(async {
+        let node = TestNode::with(ClientSettings { unpaged_bytes: 500, ..ClientSettings::default() }).await;
+        let mut session = TextSession::new(Arc::clone(&node.services));
+        session.execute("CREATE TABLE t (k int, c int, PRIMARY KEY (k, c))").await;
+        let keys: Vec<String> = (0..40).map(|k| k.to_string()).collect();
+        for k in &keys {
+            session.execute(&format!("INSERT INTO t (k, c) VALUES ({k}, {k} * 7 % 40)")).await;
+        }
+        let select = format!("SELECT c FROM t WHERE k IN ({}) ORDER BY c DESC", keys.join(", "));
+        assert_eq!(session.execute(&select).await.code(), Some(ErrorCode::TooLarge));
+        let reply = session.execute(&format!("{select} LIMIT 2")).await.to_bytes();
+        assert_eq!(String::from_utf8_lossy(&reply), "COLUMNS\tc\nROW\t39\nROW\t38\nEND\trows=2\n");
     });
 }
