@@ -5,7 +5,7 @@ use crate::support::{Hub, config, is_converged, ok, run, start, start_on, until}
 use dunlin_replication::store::ClientWrite;
 use dunlin_server::admin::{AdminBackend, Params};
 use dunlin_server::{AdminApi, Node};
-use dunlin_storage::fs::OsFs;
+use dunlin_storage::fs::{Fs, OsFs};
 use dunlin_testkit::fs::{FsFault, FsOperation, FsOperationKind, MemFs};
 use std::io::Write;
 use std::path::Path;
@@ -106,7 +106,9 @@ fn node_recovers_after_a_real_disk_fills_and_is_cleared() {
         until("the reserve file is allocated", || reserve.exists()).await;
         let fill = disk.path().join("fill");
         let mut file = std::fs::File::create(&fill).expect("the filler file is created");
-        while file.write_all(&[7; 4096]).is_ok() {}
+        // Only what is free now: the node may release its reserve while the last blocks are written.
+        let mut blocks = 0..fs.space().expect("the free space is known").free_bytes / 4096;
+        while blocks.next().is_some() && file.write_all(&[7; 4096]).is_ok() {}
         drop(file);
         let (mut key, long) = (10, "x".repeat(20_000));
         // The commit log may accept some writes until the next disk check.
