@@ -219,14 +219,16 @@ fn format_1_schema_file_is_readable() {
     let fs = MemFs::new();
     create_dirs(&fs, "system").unwrap();
     let schema = crate::schema::default_schema((Micros(1), host(0)), 7, 3);
-    let json = serde_json::to_string(&schema).unwrap();
-    // Format 1 also predates the compaction option (its tables are leveled) and roles.
-    let old = [r#""compaction":"Leveled","#, r#","roles":{}"#].into_iter().fold(json, |json, later| {
-        let old = json.replace(later, "");
-        assert_ne!(old, json);
-        old
+    let mut old = serde_json::to_value(&schema).unwrap();
+    // Format 1 also predates roles, the list of columns, and the compaction option (its tables are leveled).
+    old.as_object_mut().unwrap().remove("roles").unwrap();
+    *old.pointer_mut("/tables/dunlin/kv/value").unwrap() = serde_json::json!({
+        "id": 7, "keyspace": "dunlin", "name": "kv",
+        "key_column": "key", "key_type": "Text", "value_column": "value", "value_type": "Text",
+        "conflicts": "Siblings", "default_time_to_live_s": 0, "gc_grace_s": 864_000,
+        "compression": "Lz4", "speculative_retry": "99p", "comment": "",
     });
-    system_file::write(&fs, FILE, HEAD_1, old.as_bytes()).unwrap();
+    system_file::write(&fs, FILE, HEAD_1, old.to_string().as_bytes()).unwrap();
     let mut acceptor = open(&fs);
     assert_eq!(**acceptor.schema(), schema);
     let next = with_keyspace(&schema, "k", host(1));
