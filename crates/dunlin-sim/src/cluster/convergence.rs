@@ -279,15 +279,8 @@ async fn equal_records(
             "the node knows no replica placement for the workload table".to_owned(),
         );
     };
-    let mut keys = BTreeSet::new();
-    for running in nodes {
-        match stored_keys(&running.node, id).await {
-            Ok(stored) => keys.extend(stored),
-            Err(error) => {
-                return not_converged(Rule::NotHealed, format!("a replica cannot be scanned: {error}"));
-            }
-        }
-    }
+    let keys = stored_keys(nodes.iter().map(|running| &*running.node).collect(), id).await;
+    let keys = keys.or_else(|error| not_converged(Rule::NotHealed, format!("a scan failed: {error}")))?;
     for key in &keys {
         let token = layout.token(def, key);
         let purge_before = purge_horizon(&nodes[0], u64::from(def.gc_grace_s), clocks_skewed);

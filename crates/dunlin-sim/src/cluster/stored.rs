@@ -1,22 +1,25 @@
-//! Direct reads of what one node stores.
+//! Direct reads of what nodes store.
 
 use dunlin_replication::store::StoreError;
 use dunlin_server::Node;
 use dunlin_storage::{Engine, ReadMode};
 use dunlin_types::partition::{RangeTombstones, key};
 use dunlin_types::{Hlc, Key, TableId, Token, TokenRange};
+use std::collections::BTreeSet;
 
-/// Returns the storage keys of all records of a table, including those of range tombstones.
-pub(super) async fn stored_keys(node: &Node, table: TableId) -> Result<Vec<Key>, StoreError> {
-    let (mut keys, mut after) = (Vec::new(), None);
-    loop {
+/// Returns the storage keys that any of the nodes has in a table, including those of range tombstones.
+pub(super) async fn stored_keys(mut nodes: Vec<&Node>, table: TableId) -> Result<BTreeSet<Key>, StoreError> {
+    let (mut keys, mut after) = (BTreeSet::new(), None);
+    while let Some(node) = nodes.last() {
         let page = node.store.scan(table, TokenRange::ALL, after, 512, 1 << 20).await?;
         after = page.resume.or_else(|| page.entries.last().map(|last| (last.token, last.key.clone())));
         keys.extend(page.entries.into_iter().map(|entry| entry.key));
         if !page.more {
-            return Ok(keys);
+            nodes.pop();
+            after = None;
         }
     }
+    Ok(keys)
 }
 
 /// Returns the time of the latest range tombstone over a row, if there is one.
