@@ -54,11 +54,17 @@ impl SimClient {
         let fault =
             SimFault::Kill { machine: running.host.0 - 1, lasts: self.rng.heavy_tail(SECOND, 20 * SECOND) };
         let readers = [(); 2].map(|()| self.machine());
+        if kills {
+            // Unlike a client, a timer never runs while a step of the node is suspended.
+            let cluster = self.cluster.clone();
+            self.cluster.world.after(pause, move || {
+                if !cluster.is_healed() {
+                    cluster.inject(fault);
+                }
+            });
+        }
         let meanwhile = async {
             self.cluster.world.sleep(pause).await;
-            if kills && !self.cluster.is_healed() {
-                self.cluster.inject(fault);
-            }
             self.read_batch(batch, readers[0]).await
         };
         let (reply, violation) = join(self.execute(running, &text), meanwhile).await;

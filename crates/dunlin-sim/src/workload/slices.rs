@@ -138,7 +138,7 @@ impl SimClient {
         returned: &[ReturnedRow],
     ) -> Result<(), Violation> {
         let rows: Vec<(KeyId, String)> = returned.iter().filter_map(|each| each.row.clone()).collect();
-        if rows.len() < returned.len() && (returned.len() > 1 || !selection.is_partition()) {
+        if rows.len() < returned.len() && (!rows.is_empty() || !selection.is_partition()) {
             let message =
                 format!("a slice of {} has a misplaced static row: {returned:?}", selection.relations());
             return Err(Violation { rule: Rule::SliceOrder, message });
