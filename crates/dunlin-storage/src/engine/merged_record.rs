@@ -59,7 +59,8 @@ impl MergedRecord {
         key: &[u8],
         mode: ReadMode,
     ) -> Result<(), EngineError> {
-        if self.is_newer_than(sstable.statistics().written_max) {
+        // An older row may have cells or a tombstone that a plain value does not replace.
+        if sstable.statistics().lww_rows == 0 && self.is_newer_than(sstable.statistics().written_max) {
             return Ok(());
         }
         sstable.get_with(token, key, mode, |record| self.add(record, sstable.path()))?.unwrap_or(Ok(()))
@@ -70,7 +71,7 @@ impl MergedRecord {
     }
 
     /// Returns whether the current record is a last-write-wins record newer than `written_max`, so that an
-    /// SSTable with that maximum timestamp cannot change it.
+    /// SSTable of plain values with that maximum timestamp cannot change it.
     fn is_newer_than(&self, written_max: Hlc) -> bool {
         // Only plain values qualify: older versions of a row or a sibling set can still contribute to the
         // merge.

@@ -37,9 +37,12 @@ pub(crate) struct SstStatistics {
     pub(crate) range_tombstones: u64,
     /// Number of keys that have the form of a static row's. If it is zero, slices need not look for any.
     pub(crate) static_rows: u64,
+    /// Number of last-write-wins rows. If it is zero, a later plain value replaces any record in the SSTable.
+    /// Zero before version 4, when no table had both.
+    pub(crate) lww_rows: u64,
 }
 
-const FIELDS: usize = 15;
+const FIELDS: usize = 16;
 /// Number of fields before version 4.
 const FIELDS_MIN: usize = 13;
 /// Size of the encoded statistics in the footer.
@@ -65,6 +68,7 @@ impl SstStatistics {
             dead_at_max: zero,
             range_tombstones: 0,
             static_rows: 0,
+            lww_rows: 0,
         }
     }
 
@@ -79,6 +83,7 @@ impl SstStatistics {
             dead_at_max: never,
             range_tombstones: u64::MAX,
             static_rows: u64::MAX,
+            lww_rows: u64::MAX,
             ..SstStatistics::new()
         }
     }
@@ -109,6 +114,7 @@ impl SstStatistics {
         }
         self.range_tombstones += u64::from(record.first() == Some(&Record::RANGE_TOMBSTONES));
         self.static_rows += u64::from(matches!(split_member(key), Some((_, [STATICS]))));
+        self.lww_rows += u64::from(record.first() == Some(&Record::ROW));
         Ok(view.written_max)
     }
 
@@ -136,6 +142,7 @@ impl SstStatistics {
             self.dead_at_max.0,
             self.range_tombstones,
             self.static_rows,
+            self.lww_rows,
         ];
         out.extend_from_slice(&(FIELDS as u32).to_le_bytes());
         fields.iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
@@ -164,6 +171,7 @@ impl SstStatistics {
             dead_at_max: time(12)?,
             range_tombstones: field(13)?,
             static_rows: field(14)?,
+            lww_rows: field(15)?,
         })
     }
 }

@@ -74,8 +74,9 @@ impl SstVerifier {
 
     fn statistics_match(&self) -> bool {
         let is_counted = self.table.footer.is_some_and(|footer| footer.version >= PARTITIONS_VERSION);
-        let static_rows = if is_counted { self.statistics.static_rows } else { 0 };
-        SstStatistics { static_rows, ..self.statistics } == self.table.statistics
+        let uncounted = SstStatistics { static_rows: 0, lww_rows: 0, ..self.statistics };
+        let expected = if is_counted { self.statistics } else { uncounted };
+        expected == self.table.statistics
     }
 
     fn footer_at(&self) -> u64 {

@@ -4,6 +4,7 @@ use crate::support::{EngineDriver, TABLES, all, key, latest, table_options, tiny
 use dunlin_storage::fs::OsFs;
 use dunlin_storage::{Engine, EngineError, EngineOptions, MaintenanceLane, OpenError};
 use dunlin_types::record::{LwwRecord, SiblingSet};
+use dunlin_types::row::Row;
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, TableId,
 };
@@ -103,6 +104,23 @@ fn written_since_skips_older_sstables() {
     write(200);
     assert_eq!((since(150), since(201)), (Some(200), None));
     assert_eq!(looked_up(), before, "no SSTable may be searched");
+}
+
+#[test]
+fn plain_value_does_not_hide_the_other_cells_of_a_flushed_row() {
+    let mut driver = EngineDriver::new(1, tiny());
+    driver.start().expect("open");
+    let (engine, (token, key)) = (driver.engine(), key(1));
+    let at = KeyRef::new(TABLES[0], token, &key);
+    let value = |written, data| RecordValue { written: Micros(written), expires: None, data: Some(data) };
+    let cells = Row::encode_write([(2, Some("added".into()))].into_iter());
+    let mut row = Record::Latest(LwwRecord::row(HostId::NONE, &value(100, cells)));
+    let plain = latest(value(200, "v".into()));
+    engine.merge(at, &row, Durability::Synced).expect("write");
+    engine.flush(None).expect("flush");
+    engine.merge(at, &plain, Durability::Synced).expect("write");
+    row.merge(&plain);
+    assert_eq!(engine.get(at).expect("read").map(|found| found.record), Some(row));
 }
 
 #[test]
