@@ -360,5 +360,5 @@ fn show(record: Option<&Record>) -> String {
 
 fn show_value(value: &RecordValue) -> String {
     let data = value.data.as_deref().map(|data| unpadded(&String::from_utf8_lossy(data)));
-    format!("{} at {}", data.as_deref().unwrap_or("deleted"), value.written.0)
+    format!("{} at {}", data.as_deref().unwrap_or("deleted").escape_debug(), value.written.0)
 }

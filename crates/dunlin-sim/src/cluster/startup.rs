@@ -56,7 +56,7 @@ impl SimCluster {
     }
 
     /// Creates a random number of workers for a new process; `None` if one of their addresses is in use.
-    fn create_workers(&self, number: u32, process: u32, name: &str) -> Option<Vec<WorkerParts>> {
+    fn create_workers(self: &Arc<Self>, number: u32, process: u32, name: &str) -> Option<Vec<WorkerParts>> {
         let (machine, range) = (self.machine(number), &self.options.workers);
         let count = machine.worker_rng.lock().between(*range.start() as u64, *range.end() as u64 + 1);
         let runtime = SimRuntime::new(self.world.clone(), machine.host, process);
@@ -70,7 +70,9 @@ impl SimCluster {
         )?;
         let create = |worker| {
             let transport = if worker == 0 { main.clone() } else { main.bind_worker(worker)? };
-            let transport = planted::wire::wrap_transport(transport, self.world.planted());
+            let cluster = Arc::downgrade(self);
+            let node = Arc::new(move || Some(cluster.upgrade()?.running(number)?.node));
+            let transport = planted::wire::wrap_transport(transport, self.world.planted(), node);
             Some(WorkerParts { runtime: runtime.of_worker(worker), transport })
         };
         (0..count as usize).map(create).collect()

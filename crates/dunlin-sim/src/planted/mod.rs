@@ -134,8 +134,13 @@ fn partition_options(drawn: SimOptions, bug: Bug) -> SimOptions {
         Bug::SliceOmitsRangeTombstones => under(rows(6, 0.2), DIVERGENCE_FAULTS),
         Bug::SliceRepairNotAwaited => SimOptions {
             write_levels: vec![(Consistency::One, 1)],
-            double_reads: 0.3,
-            ..under(rows(12, 0.0), DIVERGENCE_FAULTS)
+            read_levels: vec![(Consistency::Quorum, 1)],
+            nodes: 5,
+            replicas: [5, 0],
+            clients: 8,
+            think_time: 40 * MILLISECOND,
+            faults: 30,
+            ..under(rows(32, 0.0), DIVERGENCE_FAULTS)
         },
         Bug::ChunkSumsEqual | Bug::ChunkRepairSendsAll => {
             SimOptions { repair_interval_s: 5, ..under(rows(32, 0.0), &[]) }

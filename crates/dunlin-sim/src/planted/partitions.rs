@@ -47,7 +47,7 @@ pub fn alter_response(bug: Bug, response: &mut ReplicaResponse) {
     }
 }
 
-/// Returns whether the bug makes a peer seem to have the caller's data. The caller then sends the request to
+/// Returns whether the bug makes a peer seem to have the caller's data. The caller then executes the request
 /// itself too, for [`mix_responses`].
 pub fn needs_own_response(bug: Bug, request: &ReplicaRequest) -> bool {
     let ReplicaRequest::Repair(request) = request else { return false };

@@ -8,6 +8,8 @@ use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
 use dunlin_replication::message::hints::{HintOutcome, HintsPurpose, HintsResponse};
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::message::{Envelope, MergeReason, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
+use dunlin_replication::replica::Replica;
+use dunlin_server::Node;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Consistency, Context, Durability, Record, RecordBytes};
@@ -19,10 +21,13 @@ const MERGED: ReplicaResponse = ReplicaResponse::Merged { superseded_by: None };
 
 type DecodedCallResult = Result<ReplicaResponse, TransportError>;
 
+/// Function that returns the node to which a transport belongs, while it runs.
+pub type OwnNode = Arc<dyn Fn() -> Option<Arc<Node>> + Send + Sync>;
+
 /// Wraps a node's transport so that outgoing calls exhibit the planted bug.
-pub fn wrap_transport(inner: Arc<dyn Transport>, bug: Option<Bug>) -> Arc<dyn Transport> {
+pub fn wrap_transport(inner: Arc<dyn Transport>, bug: Option<Bug>, node: OwnNode) -> Arc<dyn Transport> {
     match bug {
-        Some(bug) => Arc::new(BuggyTransport { inner, bug }),
+        Some(bug) => Arc::new(BuggyTransport { inner, bug, node }),
         None => inner,
     }
 }
@@ -30,6 +35,7 @@ pub fn wrap_transport(inner: Arc<dyn Transport>, bug: Option<Bug>) -> Arc<dyn Tr
 struct BuggyTransport {
     inner: Arc<dyn Transport>,
     bug: Bug,
+    node: OwnNode,
 }
 
 impl Transport for BuggyTransport {
@@ -48,7 +54,7 @@ impl Transport for BuggyTransport {
         if lane == Lane::Gossip {
             return self.inner.call(to, lane, body, timeout);
         }
-        let (inner, bug) = (self.inner.clone(), self.bug);
+        let (inner, bug, node) = (self.inner.clone(), self.bug, self.node.clone());
         Box::pin(async move {
             let mut envelope =
                 Envelope::decode(&body).expect("a request from a node of this build must decode");
@@ -67,9 +73,10 @@ impl Transport for BuggyTransport {
             let mut response = send().await.map(decode);
             if let Ok(response) = &mut response {
                 partitions::alter_response(bug, response);
-                if partitions::needs_own_response(bug, &envelope.request) {
-                    let own = inner.call(inner.local_addr(), lane, body, timeout).await?;
-                    partitions::mix_responses(response, decode(own));
+                if let Some(node) = node().filter(|_| partitions::needs_own_response(bug, &envelope.request))
+                {
+                    let own = Replica::new(node.coordinator().clone(), node.readiness.clone());
+                    partitions::mix_responses(response, own.handle(envelope.clone(), timeout).await);
                 }
             }
             alter_response(bug, &envelope.request, response).map(|response| response.encode())
