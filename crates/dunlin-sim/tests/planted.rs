@@ -73,4 +73,11 @@ caught! {
     detects_internode_requests_over_the_limit: Bug::CallsUnbounded,
     detects_disk_read_on_a_worker: Bug::ReplicaReadsOnWorker,
     detects_worker_with_an_outdated_ring: Bug::ViewPerWorker,
+    detects_short_read_of_a_slice: Bug::CutIgnored,
+    detects_slice_without_range_tombstones: Bug::SliceOmitsRangeTombstones,
+    detects_old_cells_after_a_restore: Bug::OldCellsKept,
+    detects_unrepaired_chunk: Bug::ChunkSumsEqual,
+    detects_row_repeated_on_the_next_page: Bug::PageRepeatsRow,
+    detects_torn_batch: Bug::BundleTruncated,
+    detects_incomplete_logged_batch: Bug::BatchNotLogged,
 }

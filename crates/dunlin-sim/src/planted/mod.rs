@@ -135,12 +135,11 @@ fn partition_options(drawn: SimOptions, bug: Bug) -> SimOptions {
         Bug::SliceRepairNotAwaited => SimOptions {
             write_levels: vec![(Consistency::One, 1)],
             read_levels: vec![(Consistency::Quorum, 1)],
-            nodes: 5,
-            replicas: [5, 0],
-            clients: 8,
-            think_time: 40 * MILLISECOND,
-            faults: 30,
-            ..under(rows(32, 0.0), DIVERGENCE_FAULTS)
+            // Hints expire, so that reads are the first to repair.
+            gc_grace_s: 0,
+            repair_interval_s: 20,
+            think_time: 50 * MILLISECOND,
+            ..under(rows(32, 0.0), &["isolate", "split"])
         },
         Bug::ChunkSumsEqual | Bug::ChunkRepairSendsAll => {
             SimOptions { repair_interval_s: 5, ..under(rows(32, 0.0), &[]) }
