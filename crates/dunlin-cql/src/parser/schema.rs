@@ -249,6 +249,11 @@ impl StatementParser<'_> {
             });
         }
         if self.accept_keyword("DROP")? {
+            if self.is_unlisted_keyword("COMPACT")
+                && matches!(self.peek(), TokenKind::Word(word) if word.eq_ignore_ascii_case("STORAGE"))
+            {
+                return Err(self.unsupported("COMPACT STORAGE tables"));
+            }
             let if_exists = self.if_exists()?;
             let columns = self.one_or_list(|parser| parser.name(ExpectedSyntax::Column))?;
             if self.is_unlisted_keyword("USING") {

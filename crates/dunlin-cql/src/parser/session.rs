@@ -116,6 +116,7 @@ impl StatementParser<'_> {
         } else {
             if matches!(self.lexer.clone().next_token()?.kind, TokenKind::Word(_) | TokenKind::QuotedName(_))
             {
+                self.reject_keyword("ONLY", "descriptions of ONLY a keyspace")?;
                 self.reject_unsupported_object()?;
             }
             self.reject_keyword("TYPES", "user-defined types")?;
@@ -123,6 +124,7 @@ impl StatementParser<'_> {
             self.reject_keyword("AGGREGATES", "user-defined aggregates")?;
             DescribeStatement::Named(self.table()?)
         };
+        self.reject_keyword("WITH", "descriptions WITH INTERNALS")?;
         Ok(Statement::Describe(what))
     }
 }

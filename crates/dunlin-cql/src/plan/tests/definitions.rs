@@ -74,6 +74,8 @@ fn invalid_definitions_name_the_problem() {
     let keyspace =
         "CREATE KEYSPACE k WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 0}";
     check_rejected(&[keyspace], Config, "between 1 and 16");
+    check_rejected(&["DESCRIBE ONLY KEYSPACE k"], Invalid, "ONLY a keyspace are not supported");
+    check_rejected(&["DESCRIBE TABLE t WITH INTERNALS"], Invalid, "WITH INTERNALS are not supported");
     check_rejected(&["DESCRIBE TYPE address"], Invalid, "user-defined types are not supported");
     check_rejected(&["CREATE INDEX ON t (v)"], Invalid, "secondary indexes are not supported");
 }
@@ -84,6 +86,8 @@ fn invalid_alterations_name_the_problem() {
         ("ADD (a int, a int)", "already has a column named a"),
         ("ADD s int STATIC", "no clustering columns"),
         ("DROP k", "part of the primary key"),
+        ("DROP COMPACT STORAGE", "COMPACT STORAGE tables are not supported"),
+        ("DROP compact", "no column named compact"),
         ("DROP x", "no column named x"),
         ("RENAME v TO w", "only primary key columns"),
         ("RENAME k TO v", "already has a column named v"),
