@@ -21,6 +21,17 @@ pub fn keyspace(def: &KeyspaceDef) -> String {
     format!("CREATE KEYSPACE {} WITH {};", Quoted(&def.name), keyspace_options(def))
 }
 
+/// Returns a keyspace's definition as Cassandra prints it, with `sloppy_quorum` only if that is enabled.
+pub fn cassandra_keyspace(def: &KeyspaceDef) -> String {
+    format!(
+        "CREATE KEYSPACE {} WITH replication = {}  AND durable_writes = {}{};",
+        Quoted(&def.name),
+        replication_map(&def.replication, "'"),
+        def.durable_writes,
+        if def.sloppy_quorum { " AND sloppy_quorum = true" } else { "" }
+    )
+}
+
 fn keyspace_options(def: &KeyspaceDef) -> String {
     format!(
         "replication = {} AND sloppy_quorum = {} AND durable_writes = {}",
@@ -32,15 +43,21 @@ fn keyspace_options(def: &KeyspaceDef) -> String {
 
 /// Formats the map literal of the `replication` option.
 pub fn replication(replication: &Replication) -> String {
+    replication_map(replication, "")
+}
+
+/// Formats that map with `quote` around each replication factor.
+fn replication_map(replication: &Replication, quote: &str) -> String {
     let mut out = String::new();
     match replication {
         Replication::Simple(factor) => {
-            let _ = write!(out, "{{'class': 'SimpleStrategy', 'replication_factor': {factor}}}");
+            let _ =
+                write!(out, "{{'class': 'SimpleStrategy', 'replication_factor': {quote}{factor}{quote}}}");
         }
         Replication::NetworkTopology(factors) => {
             out.push_str("{'class': 'NetworkTopologyStrategy'");
             for (data_center, factor) in factors {
-                let _ = write!(out, ", {}: {factor}", quote_string(data_center));
+                let _ = write!(out, ", {}: {quote}{factor}{quote}", quote_string(data_center));
             }
             out.push('}');
         }

@@ -49,10 +49,9 @@ const DESCRIBED: [&str; 4] = ["keyspace_name", "type", "name", "create_statement
 
 /// Returns the rows that describe a keyspace and its tables.
 fn keyspace(view: &View, name: &str) -> Vec<Vec<String>> {
-    let of_keyspace = view
-        .schema
-        .keyspace(name)
-        .map(|def| vec![def.name.clone(), "keyspace".to_owned(), def.name.clone(), describe::keyspace(def)]);
+    let of_keyspace = view.schema.keyspace(name).map(|def| {
+        vec![def.name.clone(), "keyspace".to_owned(), def.name.clone(), describe::cassandra_keyspace(def)]
+    });
     let tables = view.schema.tables().filter(|def| def.keyspace == name).map(table);
     of_keyspace.into_iter().chain(tables).collect()
 }

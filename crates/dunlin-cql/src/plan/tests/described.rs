@@ -174,6 +174,14 @@ proptest! {
     }
 
     #[test]
+    fn a_keyspace_in_cassandras_layout_is_recreated(def in keyspace_def()) {
+        let text = describe::cassandra_keyspace(&def);
+        prop_assert_eq!(text.contains("sloppy_quorum"), def.sloppy_quorum);
+        let operation = plan(parse(&text).unwrap(), &Schema::default(), &SessionState::default()).unwrap();
+        prop_assert_eq!(operation, Operation::Schema(SchemaChange::CreateKeyspace(def)));
+    }
+
+    #[test]
     fn a_described_table_is_recreated(def in table_def()) {
         let statement = parse(&describe::table(&def)).unwrap();
         let operation = plan(statement, &schema(), &SessionState::default()).unwrap();
