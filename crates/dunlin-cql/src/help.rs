@@ -119,9 +119,10 @@ CONSISTENCY [level]
 CREATE KEYSPACE [IF NOT EXISTS] ks WITH replication = {...} [AND option = value ...]
 ALTER KEYSPACE ks WITH option = value [AND ...]
   replication      {'class': 'SimpleStrategy', 'replication_factor': 3}
-                   {'class': 'NetworkTopologyStrategy', 'dc1': 3, 'dc2': 2}
+                   {'class': 'NetworkTopologyStrategy', 'datacenter1': 3, 'datacenter2': 2}
   sloppy_quorum    true: fallback replicas accept writes for replicas that are down (a QUORUM read may miss such a write)
-  durable_writes   false: writes default to DURABILITY buffered",
+  durable_writes   false: writes default to DURABILITY buffered
+  HELP TABLE explains CREATE TABLE and ALTER TABLE.",
     ),
     (
         &["create table", "alter table", "table", "tables"],
