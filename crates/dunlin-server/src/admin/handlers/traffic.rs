@@ -185,13 +185,17 @@ impl RowSample {
 
 /// Counts the cells with a value in an encoded record, summed over its siblings.
 fn cells(record: &[u8], is_row: bool) -> u64 {
-    let of = |host: HostId, value: &RecordValue| match is_row {
+    let of = |host: HostId, value: &RecordValue, is_row: bool| match is_row {
         true => Row::decode(host, value).map_or(0, |row| row.value_count()),
         false => usize::from(value.data.is_some()),
     };
     let cells = match Record::decode_slice(record) {
-        Ok(Record::Siblings(set)) => set.values().iter().map(|(dot, value)| of(dot.actor.host, value)).sum(),
-        Ok(Record::Latest(latest)) => of(latest.host, &latest.value),
+        Ok(Record::Siblings(set)) => set
+            .values()
+            .iter()
+            .map(|(dot, value)| of(dot.actor.host, value, is_row || set.is_tagged(*dot)))
+            .sum(),
+        Ok(Record::Latest(latest)) => of(latest.host, &latest.value, latest.is_row),
         Ok(Record::RangeTombstones(_) | Record::Bundle(_)) => 0,
         // Not expected: the engine has already validated the record.
         Err(_) => 0,
