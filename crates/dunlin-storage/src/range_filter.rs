@@ -19,6 +19,8 @@ pub(crate) const HIDDEN_ENTRIES_MAX: usize = 4096;
 pub(crate) struct RangeFilter {
     prefix: KeyBuffer,
     deleted: RangeTombstones,
+    /// Further periods of the partition, which are merged into `deleted` together at its first row.
+    periods: Vec<RangeTombstones>,
     /// The last record of which only some cells were deleted.
     remainder: Vec<u8>,
 }
@@ -26,7 +28,7 @@ pub(crate) struct RangeFilter {
 impl RangeFilter {
     /// Creates a filter for a read that does not itself meet all range tombstones of its first partition.
     pub(crate) fn new(prefix: &[u8], deleted: RangeTombstones) -> RangeFilter {
-        RangeFilter { prefix: member_key(prefix, &[]), deleted, remainder: Vec::new() }
+        RangeFilter { prefix: member_key(prefix, &[]), deleted, ..RangeFilter::default() }
     }
 
     /// Returns the prefix of the partition whose range tombstones the filter holds.
@@ -44,6 +46,9 @@ impl RangeFilter {
     ) -> Result<Option<&'a [u8]>, EngineError> {
         if record.first() == Some(&Record::RANGE_TOMBSTONES) {
             return self.add(key, record).map(|()| Some(record));
+        }
+        if !self.periods.is_empty() {
+            self.deleted.merge(&RangeTombstones::union(&std::mem::take(&mut self.periods)));
         }
         if self.deleted.is_empty() {
             return Ok(Some(record));
@@ -68,7 +73,7 @@ impl RangeFilter {
     fn add(&mut self, key: &[u8], record: &[u8]) -> Result<(), EngineError> {
         let deleted = RangeTombstones::decode(record).map_err(corrupt_record)?;
         match key::split(key) {
-            Some((prefix, _)) if prefix == self.prefix() => self.deleted.merge(&deleted),
+            Some((prefix, _)) if prefix == self.prefix() => self.periods.push(deleted),
             Some((prefix, _)) => *self = RangeFilter::new(prefix, deleted),
             None => {}
         }

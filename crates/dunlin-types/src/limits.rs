@@ -42,6 +42,8 @@ pub const MUTATION_SIBLING_ROWS_MAX: usize = 1024;
 pub const MUTATION_BYTES_MAX: usize = 32 << 20;
 /// Number of deleted ranges in a partition beyond which a client cannot add another.
 pub const RANGE_TOMBSTONES_MAX: usize = 16_384;
+/// Total size in bytes of a partition's deleted ranges beyond which a client cannot add another.
+pub const RANGE_TOMBSTONES_BYTES_MAX: usize = 4 << 20;
 
 // The merged siblings must fit in one record even if every possible replica concurrently accepted a
 // maximum-size set.

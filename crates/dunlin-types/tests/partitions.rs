@@ -89,6 +89,8 @@ proptest! {
         };
         let all = deletions.iter().fold(RangeTombstones::default(), add);
         prop_assert_eq!(&deletions.iter().rfold(RangeTombstones::default(), add), &all);
+        let parts: Vec<_> = deletions.iter().map(|one| add(RangeTombstones::default(), one)).collect();
+        prop_assert_eq!(&RangeTombstones::union(&parts), &all);
         let clipped = all.clipped(&[range(1, 3), range(3, 4), range(6, 7)]);
         for row in 0..ROWS {
             let latest = deletions.iter().filter(|d| (d.0..d.1).contains(&row)).map(|d| Micros(d.2)).max();

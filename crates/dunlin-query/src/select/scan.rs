@@ -14,10 +14,10 @@ use dunlin_cql::operation::TokenBounds;
 use dunlin_replication::coordinator::ScanRequest;
 use dunlin_replication::store::{RecordPage, ScannedRecord};
 use dunlin_types::codec::DecodeError;
-use dunlin_types::partition::key::{self, END, TOMBSTONES};
+use dunlin_types::partition::key::{self, END};
 use dunlin_types::partition::{BundleWriter, KeyRange, RangeTombstones};
 use dunlin_types::raw_record::{Shadowed, shadow};
-use dunlin_types::{Key, RecordBytes, TableDef, Token};
+use dunlin_types::{Key, Record, RecordBytes, TableDef, Token};
 
 /// Maximum number of entries per request to the replicas, regardless of the page size.
 const STEP_ENTRIES_MAX: u64 = 1000;
@@ -117,14 +117,15 @@ fn take_unfinished(table: &TableDef, step: &mut RecordPage) -> Result<Option<(To
 /// Returns what a slice of `rows` would read from the records of a whole partition. These come from several
 /// replicas, so one replica's range tombstones may cover another's rows.
 fn to_slice(records: &[ScannedRecord], rows: &[KeyRange]) -> Result<RecordBytes, DecodeError> {
-    let (mut slice, mut deleted, mut rest) =
-        (BundleWriter::new(false), RangeTombstones::default(), Vec::new());
-    for entry in records {
+    let encoded = records.iter().map(|entry| entry.record.as_slice());
+    let periods = encoded.take_while(|record| record.first() == Some(&Record::RANGE_TOMBSTONES));
+    let periods = periods.map(RangeTombstones::decode).collect::<Result<Vec<_>, _>>()?;
+    let (deleted, mut slice, mut rest) =
+        (RangeTombstones::union(&periods), BundleWriter::new(false), Vec::new());
+    for entry in &records[periods.len()..] {
         let (_, suffix) = key::split(entry.key.as_bytes()).ok_or(DecodeError { what: "key", offset: 0 })?;
         let record = entry.record.as_slice();
-        if suffix.first() == Some(&TOMBSTONES) {
-            deleted.merge(&RangeTombstones::decode(record)?);
-        } else if !key::is_row(suffix) || rows.iter().any(|range| range.contains(suffix)) {
+        if !key::is_row(suffix) || rows.iter().any(|range| range.contains(suffix)) {
             match deleted.deleted_at(suffix).map_or(Ok(Shadowed::No), |at| shadow(record, at, &mut rest))? {
                 Shadowed::No => slice.push(suffix, record),
                 Shadowed::Partly => slice.push(suffix, &rest),

@@ -6,12 +6,12 @@
 use super::errors::not_applied;
 use super::read_before_write::as_write_error;
 use super::sibling_write::PerRow;
-use super::{Coordinator, GetRequest, PutRequest};
-use crate::message::SiblingWrite;
+use super::{Coordinator, GetRequest, PutRequest, WriteTime};
 use crate::message::rows::RowWrite;
+use crate::message::{PARTITIONS_REVISION, SiblingWrite};
 use crate::quorum::is_local;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::limits::RANGE_TOMBSTONES_MAX;
+use dunlin_types::limits::{RANGE_TOMBSTONES_BYTES_MAX, RANGE_TOMBSTONES_MAX};
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::partition::{BundleMember, KeyRange, RangeTombstones, Slice};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, Key, MonoTime, Record};
@@ -19,16 +19,8 @@ use std::sync::Arc;
 
 /// Merges deletions of ranges, in O(n log n).
 pub(super) fn union(ranges: &[(&KeyRange, Hlc)]) -> RangeTombstones {
-    match ranges {
-        [] => RangeTombstones::default(),
-        [(range, written)] => RangeTombstones::new((*range).clone(), *written),
-        _ => {
-            let (first, second) = ranges.split_at(ranges.len() / 2);
-            let mut all = union(first);
-            all.merge(&union(second));
-            all
-        }
-    }
+    let parts = ranges.iter().map(|(range, written)| RangeTombstones::new((*range).clone(), *written));
+    RangeTombstones::union(&Vec::from_iter(parts))
 }
 
 impl PutRequest {
@@ -178,8 +170,8 @@ impl Coordinator {
         })
     }
 
-    /// Fails with TOO_LARGE if a request would raise the number of range tombstones of a partition beyond the
-    /// limit. Only the nearest replica is asked, and if it does not respond soon, the request is accepted.
+    /// Fails with TOO_LARGE if a request would raise the number or size of a partition's range tombstones beyond
+    /// the limit. Only the nearest replica is asked, and if it does not respond soon, the request is accepted.
     pub(super) async fn check_range_tombstones(
         &self,
         request: &PutRequest,
@@ -194,18 +186,34 @@ impl Coordinator {
             if is_local(request.consistency) { Consistency::LocalOne } else { Consistency::One };
         let read =
             GetRequest { consistency, timeout: request.timeout / 4, ..request.read_of(prefix, Some(slice)) };
-        let Ok(Some(Record::Bundle(stored))) = self.read_for(request, &read).await else { return Ok(()) };
-        let mut all = RangeTombstones::default();
-        stored.records().filter_map(Record::range_tombstones).for_each(|period| all.merge(period));
-        let before = all.intervals().len();
-        all.merge(&request.tombstones(written));
-        if all.intervals().len() <= before.max(RANGE_TOMBSTONES_MAX) {
+        let Ok(stored) = self.read_for(request, &read).await else { return Ok(()) };
+        let mut merged =
+            self.stamp(request, None, WriteTime { written, wall: written }, PARTITIONS_REVISION).record;
+        stored.iter().for_each(|stored| merged.merge(stored));
+        let (before, after) = (stored.as_ref().map(periods).unwrap_or_default(), periods(&merged));
+        let fits = |size: fn(&RangeTombstones) -> usize, max: usize| {
+            let total =
+                |periods: &[&RangeTombstones]| periods.iter().map(|period| size(period)).sum::<usize>();
+            let visible = |periods: &[&RangeTombstones]| size(&RangeTombstones::union(periods));
+            // A range that covers those of an earlier period is stored in addition to them.
+            total(&after) <= total(&before).max(max) || visible(&after) < visible(&before)
+        };
+        if fits(|period| period.intervals().len(), RANGE_TOMBSTONES_MAX)
+            && fits(RangeTombstones::approximate_size, RANGE_TOMBSTONES_BYTES_MAX)
+        {
             return Ok(());
         }
         let message = format!(
-            "the partition would have more than {RANGE_TOMBSTONES_MAX} deleted ranges: delete single rows, or \
-             one range that covers several earlier ones"
+            "the partition would have more than {RANGE_TOMBSTONES_MAX} deleted ranges, or more than \
+             {RANGE_TOMBSTONES_BYTES_MAX} bytes of them: delete single rows, or one range that covers several \
+             earlier ones"
         );
         Err(not_applied(ErrorCode::TooLarge, message, request.consistency))
     }
+}
+
+/// Returns the records of range tombstones in a bundle.
+fn periods(record: &Record) -> Vec<&RangeTombstones> {
+    let Record::Bundle(bundle) = record else { return Vec::new() };
+    bundle.records().map_while(Record::range_tombstones).collect()
 }

@@ -179,6 +179,24 @@ fn partition_at_the_limit_of_range_tombstones_accepts_those_that_add_none() {
 }
 
 #[test]
+fn size_of_range_tombstones_is_limited_even_under_a_later_deletion() {
+    let cluster = RequestTestCluster::new(1, 1).with_wide_table(LastWriteWins);
+    let old_and_long = |byte: u8| {
+        let range = KeyRange::single(&[&KeyRange::rows().start[..], &[byte; 60_000]].concat());
+        Change { timestamp: Some(Micros(1)), ..ChangeKind::DeleteRange(range).into() }
+    };
+    cluster.sim.run(async {
+        cluster
+            .put(0, cluster.mutate("p", [Change::from(ChangeKind::DeleteRange(KeyRange::partition()))]))
+            .await
+            .unwrap();
+        cluster.put(0, cluster.mutate("p", (0..30).map(old_and_long))).await.unwrap();
+        let error = cluster.put(0, cluster.mutate("p", (30..40).map(old_and_long))).await.unwrap_err();
+        assert_eq!((error.code, error.applied), (ErrorCode::TooLarge, Some(WriteApplied::No)));
+    });
+}
+
+#[test]
 fn rows_too_large_to_rewrite_together_can_still_be_deleted_by_range() {
     let cluster = RequestTestCluster::new(1, 1).with_wide_table(Siblings);
     cluster.sim.run(async {

@@ -102,8 +102,7 @@ impl<'a> PartitionHead<'a> {
 
     /// Returns the filter for the partition's rows.
     pub(super) fn filter(&self) -> RangeFilter {
-        let mut deleted = RangeTombstones::default();
-        self.periods.values().for_each(|period| deleted.merge(period));
+        let deleted = RangeTombstones::union(&Vec::from_iter(self.periods.values()));
         RangeFilter::new(self.prefix, deleted)
     }
 

@@ -41,8 +41,8 @@ impl<R: BundleMember> Bundle<R> {
             }
             is_same
         });
-        let mut deleted = RangeTombstones::default();
-        members.iter().map_while(|(_, record)| record.range_tombstones()).for_each(|t| deleted.merge(t));
+        let periods: Vec<_> = members.iter().map_while(|(_, record)| record.range_tombstones()).collect();
+        let deleted = RangeTombstones::union(&periods);
         members.retain_mut(|(suffix, record)| {
             deleted.deleted_at(suffix).is_none_or(|at| record.retain_after(at))
         });

@@ -4,6 +4,7 @@ use super::slice::KeyRange;
 use crate::codec::{ByteReader, DecodeError, put_bytes, put_varint};
 use crate::time::{Hlc, Micros};
 use bytes::Bytes;
+use std::borrow::Borrow;
 
 /// Kind byte that starts the encoding.
 pub(crate) const TOMBSTONES_KIND: u8 = 4;
@@ -21,6 +22,20 @@ impl RangeTombstones {
     /// Creates the deletion of one range.
     pub fn new(range: KeyRange, written: Hlc) -> RangeTombstones {
         RangeTombstones { intervals: if range.is_empty() { Vec::new() } else { vec![(range, written)] } }
+    }
+
+    /// Merges any number of parts in O(n log n). Merging them one by one would take quadratic time.
+    pub fn union(parts: &[impl Borrow<RangeTombstones>]) -> RangeTombstones {
+        match parts {
+            [] => RangeTombstones::default(),
+            [only] => only.borrow().clone(),
+            _ => {
+                let (first, second) = parts.split_at(parts.len() / 2);
+                let mut all = RangeTombstones::union(first);
+                all.merge(&RangeTombstones::union(second));
+                all
+            }
+        }
     }
 
     /// Returns the deleted ranges in ascending order, with their deletion times.
