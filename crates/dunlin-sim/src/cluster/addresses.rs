@@ -44,6 +44,19 @@ impl SimCluster {
         Arc::new(SimResolver { cluster: Arc::downgrade(self), world: self.world.clone(), number })
     }
 
+    /// Stops a joining node if no other node is left at any of its seed addresses, so that it restarts with the
+    /// current ones. The members may not know of it yet, and would then never contact it.
+    pub(super) fn stop_joiner_without_seeds(&self, number: u32) {
+        let Some(running) = self.running(number) else { return };
+        let seeds = &running.node.config.cluster.seeds;
+        let is_seed = |other: &u32| *other != number && seeds.contains(&self.address(*other).to_string());
+        let is_joining = running.node.readiness.summary().is_some_and(|why| why.starts_with("joining"));
+        if is_joining && *seeds != self.seeds(number) && !self.active_machines().iter().any(is_seed) {
+            drop(running);
+            self.crash(number, false);
+        }
+    }
+
     /// Crashes a node and restarts it at a different address after `lasts`.
     pub(super) fn change_address(self: &Arc<Self>, number: u32, lasts: u64) {
         if self.crash(number, false) {
