@@ -78,7 +78,7 @@ mod tests {
         check::<EndpointsResponse>("endpoints token vnode");
         check::<ReplicaEndpoint>("address host_id name rack up");
         check::<ExplainResponse>(
-            "first_token key last_token layout_version node replicas table token vnode vnodes",
+            "first_token is_slice is_truncated key last_token layout_version node replicas table token vnode vnodes",
         );
         check::<KeyReplica>(
             "address bytes data_center down_to error expired hints host_id is_behind name rack repaired_s_ago serves_reads tombstones up \
@@ -96,7 +96,7 @@ mod tests {
         check::<FailureDetectorResponse>("nodes remarks");
         check::<NodeReachability>("hears host_id name phi up");
         check::<PeerReachability>("for_s host_id name through");
-        check::<HintStatusResponse>("paused targets total");
+        check::<HintStatusResponse>("batches paused targets total");
         check::<RepairStatus>(
             "bytes done error id peers preview ranges ranges_differing ranges_stale records_differing records_received \
              records_sent running total",

@@ -10,7 +10,8 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Poll, ready};
 
-/// One row of a scan: a key and one of its values. `T` is [`CqlRow`] if the scan selected columns.
+/// One row of a scan: a key and one of its values. `T` is [`CqlRow`](crate::CqlRow) if the scan selected
+/// columns.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ScanRow<T = CqlValue> {
     /// The row's primary key. For a partition that has only static values, it is the partition key alone.
