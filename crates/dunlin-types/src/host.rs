@@ -1,5 +1,6 @@
 //! Node and cluster identity: host ids, cluster ids, generations, and the actors of version vectors.
 
+use crate::time::Micros;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -62,6 +63,20 @@ impl HostId {
     /// Stands for no node. Writes with a client's timestamp carry it, so that their order does not depend on
     /// which node coordinated them.
     pub const NONE: HostId = HostId([0; 16]);
+
+    /// Returns what a backdated row or cell tombstone stores instead of [`HostId::NONE`]: its local deletion
+    /// time, which is the coordinator's wall clock time, and from which `gc_grace_seconds` count. Ties between
+    /// tombstones go to the greater host id, and so to the later time.
+    pub fn from_local_deletion_time(time: Micros) -> HostId {
+        HostId::from_words(0, time.0)
+    }
+
+    /// Returns the [local deletion time](HostId::from_local_deletion_time); zero for [`HostId::NONE`] and for
+    /// the id of a node.
+    #[inline]
+    pub(crate) fn local_deletion_time(self) -> Micros {
+        Micros(u64::try_from(u128::from_be_bytes(self.0)).unwrap_or(0))
+    }
 }
 
 /// Counter that increases at every start of a node: `max(previous + 1, unix seconds)`. It is persisted and

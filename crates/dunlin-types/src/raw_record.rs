@@ -30,7 +30,7 @@ pub struct RecordView {
     /// Earliest expiry of any value.
     pub expires_min: Option<Micros>,
     /// Time from which the record contains only tombstones and expired values. `None` if a value never
-    /// expires; zero if there are only tombstones.
+    /// expires. A tombstone counts with its local deletion time, which is zero unless it is backdated.
     pub dead_at: Option<Micros>,
     /// Earliest write time of a tombstone or expiring value; see [`Record::oldest_deletion`].
     pub oldest_deletion: Option<Hlc>,
@@ -122,12 +122,16 @@ impl RecordView {
                 let value @ ValueView { written, expires, data } = ValueView::read(&mut reader)?;
                 view.add(&value);
                 // A corrupt row is ignored here and reported when it is read.
-                let earliest =
-                    RawRow::open(RawValue { host, written, expires, data }).and_then(RawRow::written_min);
-                view.written_min = view.written_min.min(earliest.unwrap_or(written));
+                let row = RawRow::open(RawValue { host, written, expires, data });
+                if let Ok((earliest, local_deletion)) = row.and_then(RawRow::times) {
+                    view.written_min = view.written_min.min(earliest);
+                    view.dead_at = view.dead_at.map(|at| at.max(local_deletion));
+                }
             }
             Record::RANGE_TOMBSTONES => {
-                for (_, written) in RangeTombstones::read(&mut reader)?.intervals() {
+                let ranges = RangeTombstones::read(&mut reader)?;
+                view.dead_at = Some(ranges.local_deletion_time);
+                for (_, written) in ranges.intervals() {
                     view.add(&ValueView { written: *written, expires: None, data: None });
                 }
             }

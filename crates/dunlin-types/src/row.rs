@@ -113,6 +113,13 @@ impl Row {
         Row { deleted: None, cells: cells.iter().map(cell).collect() }
     }
 
+    /// Gives the cell tombstones of a client's write a [local deletion time](HostId::from_local_deletion_time).
+    pub fn set_local_deletion_time(&mut self, time: Micros) {
+        for cell in self.cells.iter_mut().filter(|cell| cell.latest.value.data.is_none()) {
+            cell.latest.host = HostId::from_local_deletion_time(time);
+        }
+    }
+
     /// Removes the cells of the columns for which `keep` returns `false`.
     pub fn retain_columns(&mut self, keep: impl Fn(u16) -> bool) {
         self.cells.retain(|cell| keep(cell.column));
@@ -161,6 +168,8 @@ impl Row {
         if self.cells.is_empty() {
             return LwwRecord::new(host, RecordValue { written, expires: None, data: None });
         }
+        // The values that were written with a backdated tombstone then need no time and host of their own.
+        let host = if host.local_deletion_time() > Micros(0) { HostId::NONE } else { host };
         let expires = self.expires();
         let sizes = self.cells.iter().map(|cell| 8 + cell.latest.value.data.as_ref().map_or(0, Bytes::len));
         let mut out = Vec::with_capacity(32 + sizes.sum::<usize>());

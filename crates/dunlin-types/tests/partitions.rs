@@ -49,13 +49,25 @@ fn check_laws([a, b, c]: &[Record; 3]) {
     assert_eq!(merged(&all, a), all);
 }
 
+fn local_time() -> impl Strategy<Value = Micros> {
+    (0u64..3).prop_map(|n| Micros(n * 10))
+}
+
+fn row_tombstone(at: u64, local: Micros) -> Record {
+    Record::Latest(LwwRecord::row(HostId::from_local_deletion_time(local), &value(at, None, None)))
+}
+
 fn row() -> impl Strategy<Value = Record> {
     let cells = collection::btree_map(0u16..3, option::of((0u8..2).prop_map(|b| Bytes::from(vec![b]))), 1..4);
-    let write =
-        (option::weighted(0.8, cells), 0u64..6, option::of(7u64..9)).prop_map(|(cells, at, expires)| {
-            let data = cells.map(|cells| Row::encode_write(cells.into_iter()));
-            Record::Latest(LwwRecord::row(HostId::NONE, &value(at, expires, data)))
-        });
+    let write = (option::weighted(0.8, cells), 0u64..6, option::of(7u64..9), local_time()).prop_map(
+        |(cells, at, expires, local)| {
+            let Some(cells) = cells else { return row_tombstone(at, local) };
+            let mut row =
+                Row::from_cells(HostId::NONE, Micros(at), expires.map(Micros), &Vec::from_iter(cells));
+            row.set_local_deletion_time(local);
+            Record::Latest(LwwRecord { is_row: true, ..row.to_record() })
+        },
+    );
     collection::vec(write, 1..3).prop_map(|writes| writes.into_iter().reduce(|a, b| merged(&a, &b)).unwrap())
 }
 
@@ -68,10 +80,13 @@ fn row_or_plain() -> impl Strategy<Value = Record> {
 }
 
 fn bundle(reversed: bool) -> impl Strategy<Value = Record> {
-    let deletion = (0..ROWS, 1..ROWS, (0u64..6).prop_map(Micros)).prop_map(|(start, length, at)| {
-        let ranges = RangeTombstones::new(range(start, start + length), at);
-        (key::tombstones_suffix(at, 1), Record::RangeTombstones(ranges))
-    });
+    let deletion = (0..ROWS, 1..ROWS, (0u64..6).prop_map(Micros), local_time()).prop_map(
+        |(start, length, at, local)| {
+            let ranges =
+                RangeTombstones::new(range(start, start + length), at).with_local_deletion_time(local);
+            (key::tombstones_suffix(at, 1), Record::RangeTombstones(ranges))
+        },
+    );
     let member = prop_oneof![1 => deletion, 3 => ((0..ROWS).prop_map(suffix), row())];
     (collection::vec(member, 0..8), option::of(0..ROWS)).prop_map(move |(members, last)| {
         Record::Bundle(Bundle::new(members, last.map(|last| Cut::after_row(&suffix(last), reversed))))
@@ -153,5 +168,14 @@ fn equal_client_timestamps_are_ordered_as_in_cassandra() {
         [(None, Some(5)), (None, Some(255)), (Some(8), Some(1)), (Some(9), Some(0)), (None, None)];
     for pair in ascending.map(|(expires, data)| plain(1, expires, data)).windows(2) {
         assert_eq!(merged(&pair[0], &pair[1]), pair[1]);
+    }
+}
+
+#[test]
+fn row_keeps_the_latest_local_deletion_time_when_later_cells_expire() {
+    let deleted = merged(&row_tombstone(1, Micros(30)), &row_tombstone(1, Micros(20)));
+    for (expires, expected) in [(Some(9), Some(30)), (Some(40), Some(40)), (None, None)] {
+        let row = RecordBytes::from_record(&merged(&deleted, &plain(2, expires, Some(0))));
+        assert_eq!(row.view().unwrap().purgeable_at(), expected.map(Micros));
     }
 }

@@ -2,7 +2,6 @@
 
 use super::errors::{not_started_error, rejection_error, rejection_of};
 use super::mutation::{expiry, row_of};
-use super::range_delete::union;
 use super::replicate::WriteFanout;
 use super::target::RequestTarget;
 use super::{Coordinator, PutRequest, WriteTime};
@@ -10,13 +9,14 @@ use crate::core::count;
 use crate::local::later_write;
 use crate::message::{IdempotentWrite, KnownWrite, MergeReason, PARTITIONS_REVISION, WriteMark};
 use dunlin_types::mutation::{Change, ChangeKind};
-use dunlin_types::partition::{Bundle, key};
+use dunlin_types::partition::{Bundle, RangeTombstones, key};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::row::Row;
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
 use dunlin_types::{ClusterError, Consistency, HostId, Key, Micros, MonoTime, Record, RecordValue};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A write whose timestamp or version is fixed, so that it can be applied any number of times.
 pub(super) struct VersionedWrite {
@@ -169,13 +169,16 @@ impl Coordinator {
                 && !range.is_empty()
             {
                 let written = change.timestamp.unwrap_or(time.written);
-                let suffix = key::tombstones_suffix(written, self.core.config.tombstone_period_bits);
-                by_period.entry(suffix).or_default().push((range, written));
+                let local = self.local_deletion_time(change, time.wall, revision).unwrap_or_default();
+                let deleted = RangeTombstones::new(range.clone(), written).with_local_deletion_time(local);
+                let suffix =
+                    key::tombstones_suffix(written.max(local), self.core.config.tombstone_period_bits);
+                by_period.entry(suffix).or_default().push(deleted);
             }
         }
-        members.extend(
-            by_period.into_iter().map(|(suffix, ranges)| (suffix, Record::RangeTombstones(union(&ranges)))),
-        );
+        for (suffix, ranges) in by_period {
+            members.push((suffix, Record::RangeTombstones(RangeTombstones::union(&ranges))));
+        }
         Record::Bundle(Bundle::new(members, None))
     }
 
@@ -183,15 +186,30 @@ impl Coordinator {
         let (written, expires) = (change.timestamp.unwrap_or(time.written), expiry(change, time.wall));
         let is_from_client = change.timestamp.is_some() && revision >= PARTITIONS_REVISION;
         let host = if is_from_client { HostId::NONE } else { self.core.me() };
+        let local_deletion = || self.local_deletion_time(change, time.wall, revision);
         match (request.plain_value(change, revision), &change.kind) {
             (Some(data), _) => {
                 LwwRecord::new(host, RecordValue { written, expires: data.as_ref().and(expires), data })
             }
             (None, ChangeKind::Write { cells, .. }) => {
-                LwwRecord { is_row: true, ..Row::from_cells(host, written, expires, cells).to_record() }
+                let mut row = Row::from_cells(host, written, expires, cells);
+                if let Some(time) = local_deletion() {
+                    row.set_local_deletion_time(time);
+                }
+                LwwRecord { is_row: true, ..row.to_record() }
             }
-            (None, _) => LwwRecord::row(host, &RecordValue { written, expires: None, data: None }),
+            (None, _) => {
+                let host = local_deletion().map_or(host, HostId::from_local_deletion_time);
+                LwwRecord::row(host, &RecordValue { written, expires: None, data: None })
+            }
         }
+    }
+
+    /// Returns `wall` if a change is backdated: its timestamp is more than a quarter of the purge margin before
+    /// that. Other tombstones need no local deletion time, because the margin covers the difference.
+    fn local_deletion_time(&self, change: &Change, wall: Micros, revision: u32) -> Option<Micros> {
+        let age = Duration::from_micros(wall.0.saturating_sub(change.timestamp?.0));
+        (age > self.core.config.repair.purge_margin / 4 && revision >= PARTITIONS_REVISION).then_some(wall)
     }
 
     /// Returns the local replica's timestamp of a key, if this node is a replica and it is at or after `since`.

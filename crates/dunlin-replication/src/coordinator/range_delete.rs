@@ -17,12 +17,6 @@ use dunlin_types::partition::{BundleMember, KeyRange, RangeTombstones, Slice};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, Key, MonoTime, Record};
 use std::sync::Arc;
 
-/// Merges deletions of ranges, in O(n log n).
-pub(super) fn union(ranges: &[(&KeyRange, Hlc)]) -> RangeTombstones {
-    let parts = ranges.iter().map(|(range, written)| RangeTombstones::new((*range).clone(), *written));
-    RangeTombstones::union(&Vec::from_iter(parts))
-}
-
 impl PutRequest {
     /// Returns a read at the level of this write, or at ONE if that is ANY.
     pub(super) fn read_of(&self, key: &Key, slice: Option<Slice>) -> GetRequest {
@@ -41,10 +35,12 @@ impl PutRequest {
     /// Returns the range tombstones of the request, with `written` where the client gave no timestamp.
     fn tombstones(&self, written: Hlc) -> RangeTombstones {
         let ranges = self.mutation.changes.iter().filter_map(|change: &Change| match &change.kind {
-            ChangeKind::DeleteRange(range) => Some((range, change.timestamp.unwrap_or(written))),
+            ChangeKind::DeleteRange(range) => {
+                Some(RangeTombstones::new(range.clone(), change.timestamp.unwrap_or(written)))
+            }
             _ => None,
         });
-        union(&ranges.collect::<Vec<_>>())
+        RangeTombstones::union(&ranges.collect::<Vec<_>>())
     }
 }
 

@@ -2,13 +2,14 @@
 
 use crate::hints::start_delivery;
 use crate::net::LinkState;
-use crate::wide_table::{MODES, delete, set, set_in};
+use crate::wide_table::{MODES, delete, set, set_in, suffix};
 use crate::{EditWrite, RequestTestCluster};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{MUTATION_SIBLING_ROWS_MAX, RANGE_TOMBSTONES_MAX, SIBLINGS_MAX, VALUE_BYTES_MAX};
 use dunlin_types::mutation::{Change, ChangeKind};
-use dunlin_types::partition::KeyRange;
+use dunlin_types::partition::{KeyRange, key};
+use dunlin_types::raw_record::RecordView;
 use dunlin_types::schema::ConflictMode::{LastWriteWins, Siblings};
 use dunlin_types::{Consistency, Context, ErrorCode, Micros};
 use std::sync::atomic::Ordering;
@@ -190,6 +191,8 @@ fn size_of_range_tombstones_is_limited_even_under_a_later_deletion() {
             .put(0, cluster.mutate("p", [Change::from(ChangeKind::DeleteRange(KeyRange::partition()))]))
             .await
             .unwrap();
+        // Within one period, the later deletion would replace the others.
+        cluster.pause((1 << key::PERIOD_BITS) / 1000 + 1).await;
         cluster.put(0, cluster.mutate("p", (0..30).map(old_and_long))).await.unwrap();
         let error = cluster.put(0, cluster.mutate("p", (30..40).map(old_and_long))).await.unwrap_err();
         assert_eq!((error.code, error.applied), (ErrorCode::TooLarge, Some(WriteApplied::No)));
@@ -209,4 +212,29 @@ fn rows_too_large_to_rewrite_together_can_still_be_deleted_by_range() {
         cluster.put(0, cluster.mutate("p", [delete(0..3)])).await.unwrap();
         assert!(cluster.stored_texts(0).is_empty());
     });
+}
+
+#[test]
+fn grace_period_of_a_backdated_deletion_counts_from_its_arrival() {
+    let null = ChangeKind::Write { row: suffix(1), cells: vec![(1, None)].into() };
+    let (row, all) =
+        (ChangeKind::DeleteRow { row: suffix(1) }, ChangeKind::DeleteRange(KeyRange::partition()));
+    for change in [null.into(), row.into(), delete(0..2), all.into()] {
+        for is_backdated in [false, true] {
+            let cluster = RequestTestCluster::wide(LastWriteWins);
+            cluster.sim.run(async {
+                let now = cluster.wall();
+                let timestamp = Some(Micros(if is_backdated { 7 } else { now.0 - 1 }));
+                cluster.put(0, cluster.mutate("p", [Change { timestamp, ..change.clone() }])).await.unwrap();
+                let stored = cluster.nodes[0].store.contents(cluster.rows.id);
+                let view = stored.values().next().unwrap().with_bytes(RecordView::parse).unwrap();
+                assert_eq!(Some(view.written_max), timestamp);
+                assert_eq!(
+                    view.purgeable_at(),
+                    if is_backdated { Some(now) } else { timestamp },
+                    "{change:?}"
+                );
+            });
+        }
+    }
 }

@@ -7,6 +7,7 @@ use crate::oracle::{Rule, Violation};
 use crate::workload::unpadded;
 use bytes::Bytes;
 use dunlin_replication::repair::summary::Trimming;
+use dunlin_types::raw_record::RecordView;
 use dunlin_types::trim::trim_expired;
 use dunlin_types::{HostId as NodeId, Key, KeyRef, Micros, Record, RecordValue, TableId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -338,11 +339,12 @@ fn purge_horizon(running: &RunningNode, gc_grace_s: u64, clocks_skewed: bool) ->
     }
 }
 
-/// Returns whether a replica may have purged this record: it was written before `purge_before` and had no
-/// visible value at that time.
+/// Returns whether a replica may have purged this record: it was written before `purge_before` and was
+/// deleted or expired by then.
 fn is_purgeable(record: Option<&Record>, purge_before: u64) -> bool {
     record.is_none_or(|record| {
-        record.written_max().0 < purge_before && record.visible(Micros(purge_before)).is_empty()
+        let dead_at = record.with_bytes(RecordView::parse).ok().and_then(|view| view.dead_at);
+        record.written_max().0 < purge_before && dead_at.is_some_and(|at| at.0 <= purge_before)
     })
 }
 

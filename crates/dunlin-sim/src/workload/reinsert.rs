@@ -3,7 +3,7 @@
 //! Each row gets the cell `old`, is deleted some seconds later, and much later gets the cell `new`.
 //! Invariant: after an acknowledged deletion, `old` is absent at the end, even if a replica is restored to a
 //! state from before the deletion. In one partition all timestamps are decades old, so that tombstones are
-//! purgeable when they arrive.
+//! purged by their local deletion times.
 
 use super::client::SimClient;
 use super::rows::SimRow;

@@ -80,10 +80,12 @@ impl<'a> PartitionHead<'a> {
                 (Some(suffix), record @ [Record::RANGE_TOMBSTONES, ..]) => {
                     let all = RangeTombstones::decode(record).map_err(corrupt_record)?;
                     let needed = self.rows.map(|rows| all.clipped(rows)).unwrap_or(all);
-                    if needed.is_empty() {
+                    // Merged even if it is empty, or the local deletion time would depend on what was compacted.
+                    let is_empty = needed.is_empty();
+                    self.periods.entry(suffix.to_vec()).and_modify(|t| t.merge(&needed)).or_insert(needed);
+                    if is_empty {
                         continue;
                     }
-                    self.periods.entry(suffix.to_vec()).and_modify(|t| t.merge(&needed)).or_insert(needed);
                 }
                 (Some([key::STATICS]), record) if self.rows.is_some() => {
                     self.statics.add(record, MERGE_SOURCE)?
@@ -109,7 +111,7 @@ impl<'a> PartitionHead<'a> {
     /// Adds the range tombstones and what `filter` leaves of the static row to the result of a slice.
     pub(super) fn write(&self, filter: &mut RangeFilter, out: &mut BundleWriter) -> Result<(), EngineError> {
         let mut encoded = Vec::new();
-        for (suffix, deleted) in &self.periods {
+        for (suffix, deleted) in self.periods.iter().filter(|(_, deleted)| !deleted.is_empty()) {
             encoded.clear();
             deleted.encode(&mut encoded);
             out.push(suffix, &encoded);

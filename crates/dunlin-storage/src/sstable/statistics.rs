@@ -104,7 +104,8 @@ impl SstStatistics {
         self.written_max = self.written_max.max(view.written_max);
         if view.tombstone {
             self.tombstones += 1;
-            self.tombstone_written_min = self.tombstone_written_min.min(view.written_max);
+            let deleted = view.written_max.max(view.dead_at.unwrap_or_default());
+            self.tombstone_written_min = self.tombstone_written_min.min(deleted);
         }
         self.expires_min = view.expires_min.map_or(self.expires_min, |at| at.min(self.expires_min));
         if let Some(at) = view.dead_at {

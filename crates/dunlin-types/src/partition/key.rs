@@ -56,7 +56,8 @@ pub fn partition_key(key: &[u8]) -> Option<&[u8]> {
 }
 
 /// Returns the suffix under which a range tombstone with the given write time is stored. Each period of
-/// `2^period_bits` microseconds has its own record, which therefore ages and is purged as a whole.
+/// `2^period_bits` microseconds has its own record, which therefore ages and is purged as a whole. For a
+/// backdated tombstone, pass its local deletion time.
 pub fn tombstones_suffix(written: Hlc, period_bits: u32) -> Bytes {
     [&[TOMBSTONES][..], &(written.0 >> period_bits).to_be_bytes()].concat().into()
 }

@@ -16,12 +16,20 @@ pub(crate) const TOMBSTONES_KIND: u8 = 4;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RangeTombstones {
     intervals: Vec<(KeyRange, Hlc)>,
+    /// Latest wall clock time at which a coordinator received a backdated deletion; zero if there was none.
+    pub(crate) local_deletion_time: Micros,
 }
 
 impl RangeTombstones {
     /// Creates the deletion of one range.
     pub fn new(range: KeyRange, written: Hlc) -> RangeTombstones {
-        RangeTombstones { intervals: if range.is_empty() { Vec::new() } else { vec![(range, written)] } }
+        let intervals = if range.is_empty() { Vec::new() } else { vec![(range, written)] };
+        RangeTombstones { intervals, local_deletion_time: Micros(0) }
+    }
+
+    /// Sets the time from which `gc_grace_seconds` count, if it is later than the timestamps.
+    pub fn with_local_deletion_time(self, local_deletion_time: Micros) -> RangeTombstones {
+        RangeTombstones { local_deletion_time, ..self }
     }
 
     /// Merges any number of parts in O(n log n). Merging them one by one would take quadratic time.
@@ -71,7 +79,7 @@ impl RangeTombstones {
     /// Returns the parts that a slice needs: those over the static row and over `rows`, which must be disjoint
     /// and ascending.
     pub fn clipped(&self, rows: &[KeyRange]) -> RangeTombstones {
-        let mut clipped = RangeTombstones::default();
+        let mut clipped = RangeTombstones { intervals: Vec::new(), ..*self };
         for wanted in [KeyRange::statics()].iter().chain(rows) {
             for (range, written) in self.ending_after(&wanted.start) {
                 let Some(part) = range.intersection(wanted) else { break };
@@ -83,6 +91,7 @@ impl RangeTombstones {
 
     /// Keeps the later deletion time at every key. Commutative, associative and idempotent.
     pub fn merge(&mut self, other: &RangeTombstones) {
+        self.local_deletion_time = self.local_deletion_time.max(other.local_deletion_time);
         let mine = std::mem::take(&mut self.intervals);
         let mut sides = [&mine[..], &other.intervals[..]];
         let mut start = &Bytes::new();
@@ -127,6 +136,9 @@ impl RangeTombstones {
             put_bytes(out, &range.end);
             put_varint(out, written.0);
         }
+        if self.local_deletion_time > Micros(0) {
+            put_varint(out, self.local_deletion_time.0);
+        }
     }
 
     /// Decodes a record of range tombstones.
@@ -145,7 +157,7 @@ impl RangeTombstones {
         reader.finish("end of record").map(|()| tombstones)
     }
 
-    /// Decodes the bytes after the kind byte.
+    /// Decodes the bytes after the kind byte, up to the end of the input.
     pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<RangeTombstones, DecodeError> {
         let mut intervals: Vec<(KeyRange, Hlc)> = Vec::new();
         for _ in 0..reader.count(3, "range tombstones")? {
@@ -160,6 +172,13 @@ impl RangeTombstones {
             }
             intervals.push((range, written));
         }
-        Ok(RangeTombstones { intervals })
+        let local_deletion_time = match reader.remaining() {
+            0 => Micros(0),
+            _ => match reader.varint("local deletion time")? {
+                0 => return Err(reader.error("local deletion time")),
+                time => Micros(time),
+            },
+        };
+        Ok(RangeTombstones { intervals, local_deletion_time })
     }
 }

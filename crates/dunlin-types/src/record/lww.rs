@@ -8,7 +8,8 @@ use crate::time::{Hlc, Micros};
 /// then tombstone over value, then host id, then expiry, then value bytes; the largest wins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LwwRecord {
-    /// Node that assigned the timestamp, or [`HostId::NONE`] if the client did; breaks timestamp ties.
+    /// Node that assigned the timestamp, or [`HostId::NONE`] if the client did; breaks timestamp ties. A
+    /// backdated tombstone has its [local deletion time](HostId::from_local_deletion_time) here.
     pub host: HostId,
     /// The value or tombstone, with its write time.
     pub value: RecordValue,

@@ -102,13 +102,17 @@ impl<'a> RawRow<'a> {
         Ok(Some((column, RawValue { host, written, expires, data })))
     }
 
-    /// Returns the earliest time of a cell or of the row tombstone.
-    pub(crate) fn written_min(mut self) -> Result<Hlc, DecodeError> {
+    /// Returns the earliest time of a cell or of the row tombstone, and the latest local deletion time.
+    pub(crate) fn times(mut self) -> Result<(Hlc, Micros), DecodeError> {
+        let mut local_deletion = self.deleted.map_or(Micros(0), |(_, host)| host.local_deletion_time());
         let mut earliest = self.deleted.map_or(self.record.written, |(at, _)| at);
         while let Some((_, cell)) = self.next_cell()? {
             earliest = earliest.min(cell.written);
+            if cell.data.is_none() {
+                local_deletion = local_deletion.max(cell.host.local_deletion_time());
+            }
         }
-        Ok(earliest)
+        Ok((earliest, local_deletion))
     }
 
     /// Returns whether this row has a later cell for every cell of `older`, and at least its row tombstone,

@@ -1,13 +1,13 @@
 //! The cost of reading past range tombstones, and when they and their rows are removed.
 
 use super::{
-    PARTITION, TABLE, all_rows, allow_purge, cell, deletion, open, range, read, row, rows_of, suffix, write,
-    write_sstable,
+    Member, PARTITION, TABLE, all_rows, allow_purge, cell, deletion, open, range, read, row, rows_of, suffix,
+    write, write_sstable,
 };
 use dunlin_storage::{Engine, MaintenanceLane, ReadMode};
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::partition::Slice;
-use dunlin_types::{Key, KeyRef, TokenRange};
+use dunlin_types::partition::{KeyRange, RangeTombstones, Slice, key};
+use dunlin_types::{Key, KeyRef, Micros, Record, TokenRange};
 
 /// More rows than one read examines without returning them.
 const MANY: u64 = 6_000;
@@ -117,4 +117,31 @@ fn idle_table_frees_the_space_of_a_deleted_range() {
     write_sstable(&engine, [deletion(range(100, 2000), 5)]);
     idle(&engine);
     assert_eq!(stored_entries(&engine), 101);
+}
+
+fn backdated_deletion(range: KeyRange, local: u64) -> Member {
+    let deleted = RangeTombstones::new(range, Micros(5)).with_local_deletion_time(Micros(local));
+    (key::tombstones_suffix(Micros(local), 4), Record::RangeTombstones(deleted))
+}
+
+#[test]
+fn backdated_range_tombstone_is_purged_by_its_local_deletion_time() {
+    let engine = open(&MemFs::new());
+    write_sstable(&engine, [backdated_deletion(range(0, 9), 100)]);
+    for (horizon, entries) in [(100, 1), (101, 0)] {
+        allow_purge(&engine, horizon);
+        idle(&engine);
+        assert_eq!(stored_entries(&engine), entries);
+    }
+}
+
+#[test]
+fn local_deletion_time_in_a_slice_does_not_depend_on_compaction() {
+    let engine = open(&MemFs::new());
+    write_sstable(&engine, [backdated_deletion(range(0, 2), 100)]);
+    write_sstable(&engine, [backdated_deletion(range(7, 9), 101)]);
+    let slice = Slice::new([range(0, 5)].into());
+    let before = read(&engine, &slice);
+    engine.compact(None).expect("compact");
+    assert_eq!(read(&engine, &slice), before);
 }
