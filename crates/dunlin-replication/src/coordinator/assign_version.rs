@@ -8,7 +8,7 @@ use super::sibling_write::PerRow;
 use crate::large_siblings::LargeSiblingSets;
 use crate::message::{KnownWrite, SiblingWrite, WriteMark};
 use dunlin_types::record::SiblingSet;
-use dunlin_types::{Actor, ClusterError, Dot, Generation, Hlc, Micros, Record, TableDef};
+use dunlin_types::{Actor, ClusterError, Dot, ErrorCode, Generation, Hlc, Micros, Record, TableDef};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum number of dots of one actor that a record lists outside its version vector. At this limit the
@@ -77,7 +77,8 @@ impl<C: LocalRangeState> VersionAssignment<'_, C> {
     ///
     /// # Errors
     ///
-    /// Fails with TOO_MANY_SIBLINGS if the key would exceed the limit on sibling count or total size.
+    /// Fails with TOO_MANY_SIBLINGS if the key would exceed the limit on sibling count or total size, and with
+    /// STALE if a [deferred](PriorState::Deferred) read is needed after all.
     pub fn run(&self, old: Option<Record>) -> Result<(Record, Version), Box<ClusterError>> {
         let VersionAssignment { actor, table, write, .. } = *self;
         let priors = match self.observed {
@@ -96,6 +97,14 @@ impl<C: LocalRangeState> VersionAssignment<'_, C> {
             return Ok((old.clone(), Version::Duplicate(known.mark)));
         }
         let mut sets = write.split(old);
+        let mut rows = write.rows.iter().zip(&sets).zip(priors);
+        if rows.any(|((row, set), prior)| matches!(prior, PriorState::Deferred) && row.supersedes_unseen(set))
+        {
+            return Err(Box::new(ClusterError::new(
+                ErrorCode::Stale,
+                "this replica has not seen the context",
+            )));
+        }
         let latest = sets.iter_mut().zip(priors).map(|(set, prior)| prior.merge_into(set)).max();
         let written = self.now.max(Micros(latest.unwrap_or_default().0.saturating_add(1)));
         // Allocated under the key's lock, so that the counters of one key increase in write order.

@@ -69,13 +69,25 @@ impl Coordinator {
             None => None,
         };
         // A retry of a known write creates no new version, so it needs no read before the write.
-        let observed = match known {
+        let mut observed = match known {
             Some(known) => Observed::Duplicate(Box::new(known)),
             None => Observed::Rows(
                 self.read_before_write(request, &target, deadline).await.map_err(CoordinateError::Failed)?,
             ),
         };
-        let applied = self.update_locally(&write, &mut target, observed).await?;
+        let applied = loop {
+            match self.update_locally(&write, &mut target, &observed).await {
+                Err(CoordinateError::Failed(error)) if error.code == ErrorCode::Stale => {}
+                result => break result?,
+            }
+            // No read is deferred afterwards, so the update is repeated only once.
+            if let Observed::Rows(priors) = &mut observed {
+                boxed(self.read_deferred(request, priors, &target, deadline))
+                    .await
+                    .map_err(CoordinateError::Failed)?;
+            }
+            self.admit(&write, &mut target)?;
+        };
         let (mut fanout, client_context) = self.fanout_of(request, target, applied, deadline);
         fanout.run().await.map_err(CoordinateError::Failed)?;
         Ok(client_context)

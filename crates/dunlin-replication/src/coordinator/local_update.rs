@@ -125,14 +125,14 @@ impl Coordinator {
         &self,
         write: &CoordinatedWrite<'_>,
         target: &mut Arc<RequestTarget>,
-        observed: Observed,
+        observed: &Observed,
     ) -> Result<(Updated, Version), CoordinateError> {
         let number = self.updates.begin();
         let is_first = !self.updates.is_waiting(target.token);
-        if is_first && let Some(applied) = self.try_update(write.request, target, &observed, number)? {
+        if is_first && let Some(applied) = self.try_update(write.request, target, observed, number)? {
             return Ok(applied);
         }
-        boxed(self.update_in_turn(write, target, &observed, number, is_first)).await
+        boxed(self.update_in_turn(write, target, observed, number, is_first)).await
     }
 
     /// Queues the update with this number and applies it when its turn has come and its record is in memory.
@@ -215,7 +215,9 @@ impl Coordinator {
     fn update_error(&self, error: StoreError, level: Consistency) -> CoordinateError {
         match error {
             StoreError::Rejected(mut error) => {
-                self.core.runtime.event("too_many_siblings", 0, 0);
+                if error.code == ErrorCode::TooManySiblings {
+                    self.core.runtime.event("too_many_siblings", 0, 0);
+                }
                 error.consistency = Some(level);
                 CoordinateError::Failed(error)
             }

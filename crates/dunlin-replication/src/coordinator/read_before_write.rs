@@ -29,6 +29,10 @@ const VERSIONS_REVISION: u32 = 3;
 /// Maximum number of rows of one write that are read at a time.
 pub(super) const ROWS_IN_PARALLEL: usize = 32;
 
+/// Inverse of the share of its remaining time for which a write that sets all columns looks for the versions of
+/// its context.
+const SEARCH_DIVISOR: u32 = 8;
+
 /// Parameters of the read that must precede a write.
 #[derive(Clone, Copy)]
 struct PriorRead<'a> {
@@ -42,17 +46,24 @@ impl<'a> PriorRead<'a> {
     /// Returns the read that has to precede `write` at the replica `me`; `None` if the local copy is enough.
     fn of(write: &'a RowWrite, target: &RequestTarget, me: HostId) -> Option<PriorRead<'a>> {
         let needs_rows = write.inherits(&target.table.def);
-        let local = target.replicas.index_of(me).map_or(0, |index| 1 << index);
         match &write.context {
-            // No remote read is needed if the local replica alone satisfies the level.
-            None if target.level == Consistency::Any || target.tally().possible_with(local) => None,
-            None => Some(PriorRead { level: target.level, needs_rows, covering: None }),
-            Some(context) if needs_rows && !context.is_empty() => {
-                let level = if is_local(target.level) { Consistency::LocalOne } else { Consistency::One };
-                Some(PriorRead { level, needs_rows, covering: Some(context) })
-            }
+            None => PriorRead::at_write_level(needs_rows, target, me),
+            Some(context) if needs_rows && !context.is_empty() => Some(PriorRead::of_context(write, target)),
             Some(_) => None,
         }
+    }
+
+    /// Returns a read at the level of the write; `None` if the replica `me` alone satisfies it.
+    fn at_write_level(needs_rows: bool, target: &RequestTarget, me: HostId) -> Option<PriorRead<'a>> {
+        let local = target.replicas.index_of(me).map_or(0, |index| 1 << index);
+        let is_enough = target.level == Consistency::Any || target.tally().possible_with(local);
+        (!is_enough).then_some(PriorRead { level: target.level, needs_rows, covering: None })
+    }
+
+    /// Returns a read of the row from which the context of `write` was read.
+    fn of_context(write: &'a RowWrite, target: &RequestTarget) -> PriorRead<'a> {
+        let level = if is_local(target.level) { Consistency::LocalOne } else { Consistency::One };
+        PriorRead { level, needs_rows: true, covering: write.context.as_ref() }
     }
 
     fn wanted(&self, view: &View) -> ReplicaReadKind {
@@ -77,7 +88,8 @@ impl Coordinator {
     ) -> Result<PerRow<PriorState>, Box<ClusterError>> {
         let read_row = |row| async move {
             let Some(read) = PriorRead::of(row, target, self.core.me()) else {
-                return Ok(PriorState::Nothing);
+                let may_inherit = row.value.is_some() && row.context.is_some();
+                return Ok(if may_inherit { PriorState::Deferred } else { PriorState::Nothing });
             };
             boxed(self.read_prior_state(row, read, target, deadline)).await
         };
@@ -90,6 +102,48 @@ impl Coordinator {
             check_rows_read(priors.iter().map(PriorState::size).sum())?;
         }
         Ok(priors)
+    }
+
+    /// Replaces each [`PriorState::Deferred`] of `write`, after the local replica turned out to lack a version of
+    /// a context. If no replica returns the version soon, a read at the write's level must do.
+    pub(super) async fn read_deferred(
+        &self,
+        write: &SiblingWrite,
+        priors: &mut [PriorState],
+        target: &RequestTarget,
+        deadline: MonoTime,
+    ) -> Result<(), Box<ClusterError>> {
+        let fallback = PriorRead::at_write_level(true, target, self.core.me());
+        let mut bytes = 0;
+        for (rows, priors) in write.rows.chunks(ROWS_IN_PARALLEL).zip(priors.chunks_mut(ROWS_IN_PARALLEL)) {
+            let reads = rows.iter().zip(priors).map(|(row, prior)| async move {
+                if matches!(prior, PriorState::Deferred) {
+                    *prior = match (self.search_context(row, target, deadline).await, fallback) {
+                        (None, Some(read)) => self.read_prior_state(row, read, target, deadline).await?,
+                        (found, _) => found.unwrap_or(PriorState::Nothing),
+                    };
+                    if !matches!(prior, PriorState::Rows(set) if row.omits_added_cells(set, &target.table.def)) {
+                        *prior = PriorState::Nothing;
+                    }
+                }
+                Ok::<_, Box<ClusterError>>(prior.size())
+            });
+            bytes += try_join_all(reads).await?.into_iter().sum::<usize>();
+            check_rows_read(bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Looks for the row from which the context of `row` was read. Returns `None` if only unreachable or slow
+    /// replicas can have it, which must not fail a write that sets all known columns.
+    async fn search_context(
+        &self,
+        row: &RowWrite,
+        target: &RequestTarget,
+        deadline: MonoTime,
+    ) -> Option<PriorState> {
+        let until = self.core.runtime.mono().after(self.core.remaining(deadline) / SEARCH_DIVISOR);
+        self.read_prior_state(row, PriorRead::of_context(row, target), target, until).await.ok()
     }
 
     /// Returns the siblings of a row for a write that gets its version outside the replicas. The local replica is
@@ -109,6 +163,12 @@ impl Coordinator {
         let (read, mut set) =
             (PriorRead { level, needs_rows: true, covering: Some(&covering) }, SiblingSet::default());
         self.read_prior_state(row, read, target, deadline).await?.merge_into(&mut set);
+        if covering.is_empty()
+            && row.supersedes_unseen(&set)
+            && let Some(found) = self.search_context(row, target, deadline).await
+        {
+            found.merge_into(&mut set);
+        }
         Ok(set)
     }
 

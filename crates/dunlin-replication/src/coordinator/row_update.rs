@@ -14,6 +14,8 @@ use dunlin_types::{ClusterError, Context, Dot, ErrorCode, Hlc, RecordValue, Tabl
 pub(super) enum PriorState {
     /// The other replicas were not queried, or do not have the row.
     Nothing,
+    /// The other replicas were not queried, on the assumption that this one has seen the write's context.
+    Deferred,
     /// Versions and write times of the siblings on the other replicas, without their values. A write without
     /// a causal context supersedes these versions.
     Versions(SiblingSet),
@@ -31,7 +33,7 @@ impl PriorState {
     /// Merges the rows that were read into the local siblings. Returns the latest write time on any replica.
     pub fn merge_into(&self, set: &mut SiblingSet) -> Hlc {
         match self {
-            PriorState::Nothing => {}
+            PriorState::Nothing | PriorState::Deferred => {}
             PriorState::Versions(versions) => return set.written_max().max(versions.written_max()),
             PriorState::Rows(rows) => set.merge(rows),
         }

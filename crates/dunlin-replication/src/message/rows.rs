@@ -52,6 +52,12 @@ impl RowWrite {
         self.value.is_some() && added_cells(set, table).any(|(_, id)| !self.columns().any(|own| own == id))
     }
 
+    /// Returns whether the write has a value and supersedes a version that `set` has not seen. That version may
+    /// have a cell to inherit, in a column that this node does not know yet.
+    pub(crate) fn supersedes_unseen(&self, set: &SiblingSet) -> bool {
+        self.value.is_some() && self.context.as_ref().is_some_and(|context| !set.seen().covers_all(context))
+    }
+
     /// Returns the key suffix of the row, which must be of a table with clustering columns.
     pub(crate) fn suffix(&self) -> Bytes {
         self.key.bytes().slice_ref(key::split(self.key.as_bytes()).unwrap_or_default().1)

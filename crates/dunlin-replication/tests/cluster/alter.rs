@@ -1,24 +1,52 @@
 //! Writes to a table of plain values while nodes differ in their schema or protocol revision.
 
+use crate::net::LinkState;
 use crate::wide_table::set_in;
-use crate::{RequestTestCluster, insert, key};
+use crate::{EditWrite, RequestTestCluster, insert, key};
 use bytes::Bytes;
 use dunlin_replication::message::PARTITIONS_REVISION;
 use dunlin_replication::view::View;
 use dunlin_types::schema::{ColumnKind, ColumnType};
 use dunlin_types::{Consistency, Record, TableDef};
 
+fn altered_except_on_first_node() -> RequestTestCluster {
+    let mut cluster = RequestTestCluster::new(3, 3);
+    let added = [("w".to_owned(), ColumnType::Text, ColumnKind::Regular)];
+    let columns = cluster.siblings.columns.with_added(added).unwrap();
+    cluster.publish_rows_table(TableDef { columns, ..TableDef::clone(&cluster.siblings) }, 1..3);
+    cluster
+}
+
+#[test]
+fn write_with_a_context_keeps_an_added_cell_that_its_coordinator_has_missed() {
+    for (level, link, is_logged, expected) in [
+        (Consistency::One, LinkState::Up, false, "bx"),
+        (Consistency::One, LinkState::Up, true, "bx"),
+        (Consistency::Quorum, LinkState::Up, false, "bx"),
+        (Consistency::Quorum, LinkState::Slow(50), false, "bx"),
+        // The write stays available without the replicas that have the cell.
+        (Consistency::One, LinkState::RequestLost, false, "b"),
+    ] {
+        let cluster = altered_except_on_first_node();
+        cluster.sim.run(async {
+            cluster.mark_down(1, &[0]);
+            let added = cluster.put(1, cluster.mutate("k", [set_in(Bytes::new(), 3, "x")])).await.unwrap();
+            (1..3).for_each(|node| cluster.link(node, link));
+            let write = cluster.write(&key("k"), "b", level).with_context(added.context);
+            match is_logged {
+                true => cluster.nodes[0].coordinator.put_logged(&[write]).await.unwrap(),
+                false => drop(cluster.put(0, write).await.unwrap()),
+            }
+            assert_eq!(cluster.stored_texts(0), [expected], "{level:?}, {link:?}, {is_logged}");
+        });
+    }
+}
+
 #[test]
 fn replica_that_has_not_heard_of_an_added_column_keeps_its_cells() {
     // A long record is read without its values first.
     for (added, has_missed_it) in [("x".to_owned(), false), ("x".to_owned(), true), ("x".repeat(300), true)] {
-        let mut cluster = RequestTestCluster::new(3, 3);
-        let columns = cluster
-            .siblings
-            .columns
-            .with_added([("w".to_owned(), ColumnType::Text, ColumnKind::Regular)])
-            .unwrap();
-        cluster.publish_rows_table(TableDef { columns, ..TableDef::clone(&cluster.siblings) }, 1..3);
+        let cluster = altered_except_on_first_node();
         cluster.sim.run(async {
             let stored = |node: usize| cluster.stored_texts(node);
             cluster.put(0, cluster.write(&key("k"), "a", Consistency::All)).await.unwrap();
