@@ -518,8 +518,9 @@ impl<'a> ReadExecutor<'a> {
         &mut self,
         merged: Option<RecordBytes>,
     ) -> Result<Option<RecordBytes>, Box<ClusterError>> {
+        let missing = merged.as_ref().map(|merged| self.tracker.missing(merged)).unwrap_or_default();
         // Slices can differ in nothing but where they were cut.
-        if self.slice.is_some() && merged.as_ref().is_some_and(|merged| self.tracker.stale(merged) == 0) {
+        if self.slice.is_some() && missing.is_empty() {
             return Ok(merged);
         }
         count(&self.core.stats.read_repairs);
@@ -529,7 +530,7 @@ impl<'a> ReadExecutor<'a> {
             self.tracker.tally().done().count_ones().into(),
         );
         let Some(record) = merged else { return Ok(None) };
-        match self.repair(&record).await {
+        match self.repair(&record, &missing).await {
             true => Ok(Some(record)),
             false => {
                 count(&self.core.stats.timeouts);

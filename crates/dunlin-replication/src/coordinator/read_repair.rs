@@ -11,21 +11,20 @@ use dunlin_transport::Lane;
 use dunlin_types::{Durability, RecordBytes, ReplicaOutcome};
 
 impl ReadExecutor<'_> {
-    /// Sends the merged record to the replicas that returned stale data; of a slice, the rows they lack.
+    /// Sends the replicas that returned stale data what they are `missing` of the merged record.
     ///
     /// At monotonic levels such as QUORUM, returns `true` once as many replicas store it as the level reads,
     /// or `false` if that is not achieved in time. Replicas that were not read replace those that fail or are
     /// slow. Remaining repairs finish in the background.
-    pub(super) async fn repair(&mut self, merged: &RecordBytes) -> bool {
+    pub(super) async fn repair(&mut self, merged: &RecordBytes, missing: &[(usize, RecordBytes)]) -> bool {
         let mut tally = self.target.tally();
-        let holders = self.tracker.holders(merged);
+        let mut sent = self.tracker.tally().done();
+        let holders = missing.iter().fold(sent, |mask, (index, _)| mask & !(1 << index));
         (0..self.target.replicas.hosts.len())
             .filter(|i| holders & 1 << i != 0)
             .for_each(|i| tally.add_success(i));
-        let stale = self.tracker.stale(merged);
-        let mut sent = stale | holders;
         let mut calls = ReplicaCalls::new();
-        self.send_repairs(merged, stale, &mut calls);
+        self.send_repairs(missing.iter().map(|(index, part)| (*index, part)), &mut calls);
         let enough = !is_strong(self.target.level)
             || self.await_repairs(merged, &mut tally, &mut sent, &mut calls).await;
         self.coordinator.finish_in_background(calls);
@@ -82,22 +81,32 @@ impl ReadExecutor<'_> {
             if widen {
                 let others = self.order().iter().fold(0, |mask: Mask, i| mask | 1 << i) & !*sent;
                 *sent |= others;
-                self.send_repairs(record, others, calls);
+                if others != 0
+                    && let Some(whole) = record.missing_from(None)
+                {
+                    let indexes = (0..self.target.replicas.hosts.len()).filter(|i| others & 1 << i != 0);
+                    self.send_repairs(indexes.map(|index| (index, &whole)), calls);
+                }
             }
         }
     }
 
-    fn send_repairs(&self, merged: &RecordBytes, targets: Mask, calls: &mut ReplicaCalls<WriteCall>) {
-        for (index, &host) in
-            self.target.replicas.hosts.iter().enumerate().filter(|(i, _)| targets & 1 << i != 0)
-        {
-            let Some(record) = &self.tracker.missing_at(index, merged) else { continue };
+    fn send_repairs<'a>(
+        &self,
+        repairs: impl Iterator<Item = (usize, &'a RecordBytes)>,
+        calls: &mut ReplicaCalls<WriteCall>,
+    ) {
+        // Stale replicas mostly lack the same, which is then encoded once.
+        let mut encoded: Option<(&RecordBytes, Bytes)> = None;
+        for (index, record) in repairs {
+            let host = self.target.replicas.hosts[index];
             if host == self.core.me() {
                 let at = self.target.address(self.key.as_bytes());
                 let done = self.core.local.merge(at, record, Durability::Synced);
                 calls.push(WriteCall::local(index, done));
             } else if let Some(peer) = self.target.view.peers.get(&host) {
-                let body = self.repair_body(record);
+                encoded.take_if(|(previous, _)| *previous != record);
+                let body = encoded.get_or_insert_with(|| (record, self.repair_body(record))).1.clone();
                 calls.push(WriteCall::remote(
                     index,
                     self.core.transport.call(

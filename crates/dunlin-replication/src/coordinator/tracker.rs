@@ -234,23 +234,15 @@ impl ReadTracker {
         self.replies.iter().filter(|r| matches!(r.1, ReadReply::Digest(_))).fold(0, |mask, r| mask | 1 << r.0)
     }
 
-    /// Returns the replicas that are known to lack nothing of `merged`.
-    pub fn holders(&self, merged: &RecordBytes) -> Mask {
-        let complete = self.replies.iter().filter(|r| self.missing_at(r.0, merged).is_none());
-        complete.fold(0, |mask, r| mask | 1 << r.0)
-    }
-
-    /// Returns the part of `merged` that replica `index` has not returned; `None` if there is none.
-    pub fn missing_at(&self, index: usize, merged: &RecordBytes) -> Option<RecordBytes> {
-        match self.replies.iter().find(|r| r.0 == index) {
-            Some((_, ReadReply::Record(copy))) => merged.missing_from(copy.as_ref()),
-            _ => merged.missing_from(None),
-        }
-    }
-
-    /// Returns the replicas that replied with something other than `merged` and so need repair.
-    pub fn stale(&self, merged: &RecordBytes) -> Mask {
-        self.tally.done() & !self.holders(merged)
+    /// Returns each replica that replied with less than `merged`, and the part that it lacks.
+    pub fn missing(&self, merged: &RecordBytes) -> Vec<(usize, RecordBytes)> {
+        let parts = self.replies.iter().filter_map(|(index, reply)| {
+            let copy = if let ReadReply::Record(copy) = reply { copy.as_ref() } else { None };
+            Some((*index, merged.missing_from(copy)?))
+        });
+        let mut parts: Vec<_> = parts.collect();
+        parts.sort_unstable_by_key(|(index, _)| *index);
+        parts
     }
 }
 

@@ -122,8 +122,8 @@ fn check_read(needs: &QuorumRequirements, slow: &[(OwnerIndexes, usize)], patter
     if expected == ReadStep::Differ {
         let stale: Vec<usize> = whole.iter().copied().filter(|i| held(pattern[*i]) != newest).collect();
         let merged = RecordBytes::from_record(&newest.expect("differing records are not all absent"));
-        assert_eq!(tracker.stale(&merged), mask(&stale), "replicas that need repair");
-        assert_eq!(tracker.holders(&merged) | mask(&stale), mask(&whole));
+        let missing: Vec<_> = stale.into_iter().map(|index| (index, merged.clone())).collect();
+        assert_eq!(tracker.missing(&merged), missing, "replicas that need repair");
     }
 }
 
