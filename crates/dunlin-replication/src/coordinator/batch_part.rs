@@ -146,7 +146,7 @@ impl Coordinator {
         let mut found = ReadRow { set: self.read_siblings(row, target, deadline).await?, is_complete: false };
         let own = found.set.seen().dots().iter().filter(|dot| dot.actor == batch.open.id.actor);
         let dots = own.filter(|dot| dot.counter <= batch.open.finished).count();
-        let is_due = dots >= DOTS_MAX || (dots > 0 && self.core.runtime.buggify("batch_dots_replaced_early"));
+        let is_due = dots >= DOTS_MAX || self.core.runtime.buggify("batch_dots_replaced_early");
         if is_due && target.replicas.alive == target.replicas.all() {
             let timeout = self.core.remaining(deadline) / 4;
             let read =
