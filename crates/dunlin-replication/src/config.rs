@@ -50,6 +50,7 @@ pub struct RepairConfig {
     /// Approximate maximum number of bytes that repair reads from the local store at a time.
     pub page_bytes: usize,
     /// Pause between two pages while building a Merkle tree, in addition to any throttling for client load.
+    /// It does not apply within a wide partition.
     pub page_pause: Duration,
     /// Base-2 logarithm of the average number of rows in a chunk, the unit in which a wide partition is hashed and
     /// compared. A partition is wide from four times as many rows. Nodes need not have the same value.

@@ -49,7 +49,8 @@ impl<'a> ChunkScan<'a> {
                 Ok(cached) => cached,
                 Err(gap) => {
                     let slice = KeySlice::of_token(self.rest.clone(), gap.upto.clone());
-                    let pages = self.reader.pages(self.table, slice).paced();
+                    // Not paced: a partition is hashed within one request, and the pauses would take most of its time.
+                    let pages = self.reader.pages(self.table, slice);
                     self.read(GapScan { gap, pages, page: Default::default() }).await?
                 }
             },

@@ -98,6 +98,13 @@ fn few_differences_in_a_wide_partition_cost_few_reads_and_bytes() {
 }
 
 #[test]
+fn wide_partition_is_hashed_without_pauses_while_no_client_is_active() {
+    let (node, page_pause) = (replica(100, 2000), std::time::Duration::from_secs(1));
+    root(&RepairReader { page_pause, ..node.reader.clone() });
+    assert_eq!(node.runtime.waits.load(Ordering::Relaxed), 0);
+}
+
+#[test]
 fn partition_longer_than_a_list_is_transferred_once_in_either_direction() {
     let count = LISTED_MAX as u32 * 2 + 100;
     for (mine, theirs) in [(0, count), (count, 0), (count, 100)] {
@@ -127,13 +134,14 @@ fn purgeable_range_tombstone_reaches_a_replica_only_if_it_shows_a_covered_cell()
 
 #[test]
 fn write_during_the_first_read_costs_only_its_own_chunk() {
-    for wait in (1..40).step_by(3) {
+    for wait in (1..=22).step_by(3) {
         let node = replica(50, 1000);
-        node.store.scan_ms.store(1, Ordering::SeqCst);
+        node.store.scan_ms.store(100, Ordering::SeqCst);
         let store = node.store.clone();
         let writes = move || [160, 330, 2000].into_iter().for_each(|row| write(&*store, 0, cell(row, 1, 6)));
         node.runtime.at.lock().insert(wait, Box::new(writes));
         root(&node.reader);
+        assert!(node.runtime.at.lock().is_empty(), "the read ended before wait {wait}");
         let (cached, read) = root(&node.reader);
         assert_eq!(cached, true_root(&node), "wait {wait}");
         assert!(read < 300, "{read} records after wait {wait}");
