@@ -94,7 +94,7 @@ impl Handover {
             self.done.insert((table, done.range.first, owner));
         };
         let with = ExchangeParams { table, host: owner, layout: version, purpose: RepairPurpose::Handover };
-        let outcome = repairer.compare(with, ranges, &mut finished).await?.outcome;
+        let outcome = repairer.compare(with, ranges, None, &mut finished).await?.outcome;
         if outcome.records_sent > 0 {
             repairer.core().runtime.event("range_sent_to_new_owner", version, outcome.records_sent);
         }

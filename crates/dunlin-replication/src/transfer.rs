@@ -363,7 +363,7 @@ async fn pull_table(
         });
     };
     let params = ExchangeParams { table, host: source, layout: version, purpose: RepairPurpose::Transfer };
-    let result = repairer.compare(params, &ranges, &mut finished).await;
+    let result = repairer.compare(params, &ranges, None, &mut finished).await;
     (done, result.map(drop))
 }
 

@@ -98,11 +98,19 @@ pub struct Exchange<'a> {
     pub purpose: RepairPurpose,
     /// How messages identify the table's records.
     pub naming: RecordNaming,
+    /// Receiver of the local records that the peer lacks or has in a different version, if any.
+    pub lacking: Option<&'a dyn LackingHandler>,
 }
 
-/// Maximum number of keys per range that a replica refetching lost data checks for having been deleted on the
-/// other replicas. If there are more, the refetch is repeated.
-pub const LACKING_MAX: usize = 1 << 20;
+/// Receiver of the local records that the peer of an exchange lacks or has in a different version.
+pub trait LackingHandler: Sync {
+    /// Processes the keys of a few thousand such records, while the exchange waits.
+    ///
+    /// # Errors
+    ///
+    /// An error ends the exchange.
+    fn handle(&self, positions: Vec<TokenKeyPosition>) -> BoxFuture<'_, Result<(), RepairError>>;
+}
 
 /// Result of comparing one range with a peer.
 #[derive(Debug)]
@@ -117,9 +125,8 @@ pub(crate) struct RangeRepairResult {
     /// The peer's purge horizon: it may have purged tombstones written before this time. Zero if the replicas
     /// were equal and this node need not adopt the peer's horizon.
     pub(crate) purged: Micros,
-    /// Local records that the peer lacks or has in a different version, at most [`LACKING_MAX`]. Filled only
-    /// when this node refetches lost data, to find what was deleted meanwhile.
-    pub(crate) lacking: Vec<TokenKeyPosition>,
+    /// Number of local records that the peer lacks or has in a different version.
+    pub(crate) lacking: u64,
 }
 
 impl RangeRepairResult {
@@ -129,7 +136,7 @@ impl RangeRepairResult {
             outcome: RepairOutcome::default(),
             needs_resync,
             purged: Micros(0),
-            lacking: Vec::new(),
+            lacking: 0,
         }
     }
 }
@@ -172,14 +179,11 @@ impl Exchange<'_> {
         if self.purpose.pulls() {
             self.fetch(&difference.theirs, ranges).await?;
         }
-        if self.purpose == RepairPurpose::Resync {
-            for (token, key, _) in &difference.mine {
-                ranges.update(*token, |done| {
-                    if done.lacking.len() < LACKING_MAX {
-                        done.lacking.push((*token, key.clone()));
-                    }
-                });
-            }
+        difference.mine.iter().for_each(|(token, ..)| ranges.update(*token, |done| done.lacking += 1));
+        if let Some(handler) = self.lacking {
+            handler
+                .handle(difference.mine.iter().map(|(token, key, _)| (*token, key.clone())).collect())
+                .await?;
         }
         if self.purpose.pushes() {
             self.send(&difference.mine, ranges).await?;

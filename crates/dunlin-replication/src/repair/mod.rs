@@ -66,7 +66,7 @@ use dunlin_ring::LayoutStamp;
 use dunlin_transport::Lane;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{HostId, NotReadyReason, PartitionerKey, TableId, Token, TokenRange};
-use exchange::{Exchange, ExchangePeer, RangeDiff, RangeDiffBatch};
+use exchange::{Exchange, ExchangePeer, LackingHandler, RangeDiff, RangeDiffBatch};
 use observer::RepairObserver;
 use read::RepairReader;
 use repaired_at::{ExchangeId, ExchangeRole, RepairTimes};
@@ -228,11 +228,12 @@ impl Repairer {
     }
 
     /// Compares the Merkle roots of `ranges` with a peer and exchanges the ranges that differ. Calls
-    /// `finished` for each completed range.
+    /// `finished` for each completed range. For `lacking`, see [`Exchange::lacking`].
     pub(crate) async fn compare(
         &self,
         params: ExchangeParams,
         ranges: &[TokenRange],
+        lacking: Option<&dyn LackingHandler>,
         finished: &mut (dyn FnMut(RangeRepairResult) + Send),
     ) -> Result<PairOutcome, RepairError> {
         let hasher = RecordHasher::new(self.partitioner()?);
@@ -277,7 +278,7 @@ impl Repairer {
             while result.is_ok()
                 && let Some(mut batch) = next_batch(&mut differ)
             {
-                result = self.exchange(&hasher, params, &mut batch).await;
+                result = self.exchange(&hasher, params, lacking, &mut batch).await;
                 for RangeDiff { done, .. } in batch.0.into_values().filter(|_| result.is_ok()) {
                     total.ranges += 1;
                     total.ranges_differing += 1;
@@ -385,6 +386,7 @@ impl Repairer {
         &self,
         hasher: &RecordHasher,
         params: ExchangeParams,
+        lacking: Option<&dyn LackingHandler>,
         batch: &mut RangeDiffBatch,
     ) -> Result<(), RepairError> {
         let peer = self.peer(params.host);
@@ -397,6 +399,7 @@ impl Repairer {
             table,
             purpose,
             naming: self.naming(table),
+            lacking,
         };
         let mut streamed = BTreeMap::new();
         for (first, mut differs) in std::mem::take(&mut batch.0) {

@@ -12,22 +12,26 @@
 //! Owners that lost data themselves send their records to such a replica, but are not evidence of what was
 //! deleted.
 //!
-//! Records, or parts of records, found to be deleted are deleted again locally ([`super::purged`]).
+//! Records, or parts of records, found to be deleted are deleted again locally ([`super::purged`]). A last
+//! exchange with one owner finds the candidates, which are checked as they are listed, so that memory does not
+//! grow with their number.
 
 use super::diff::fetch_request;
-use super::exchange::{ExchangePeer, LACKING_MAX, RepairError, RepairOutcome};
+use super::exchange::{ExchangePeer, LackingHandler, RepairError, RepairOutcome};
 use super::purged::redelete;
 use super::read::TokenKeyPosition;
 use super::schedule::co_replicas;
 use super::{ExchangeParams, RangeRepairResult, Repairer};
-use crate::message::repair::{RECORDS_MAX, RepairPurpose, RepairResponse};
-use crate::store::StoreError;
+use crate::message::ReplicaRejection;
+use crate::message::repair::{RepairPurpose, RepairResponse};
+use crate::store::{ScannedRecord, StoreError};
+use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{
     Dot, Durability, HostId, KeyRef, Micros, Record, RecordBytes, TableId, Token, TokenRange, TokenRanges,
 };
 use futures::future::try_join_all;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Statistics of a resync, in which a replica refetches lost data from the other owners.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -38,9 +42,6 @@ pub struct ResyncOutcome {
     pub outcome: RepairOutcome,
     /// Number of records deleted locally because they had been deleted on the other replicas.
     pub deleted: u64,
-    /// Whether there were too many local keys to check for deletion on the other replicas. If so, running the
-    /// resync again checks the rest.
-    pub truncated: bool,
 }
 
 /// Maximum number of passes over all owners. Passes stop early once one brings no new records.
@@ -49,10 +50,9 @@ const PASSES_MAX: usize = 4;
 /// Evidence from the other owners about what was deleted in one range.
 #[derive(Default)]
 struct DeletionEvidence {
-    /// Owners that have not lost data.
-    intact_owners: Vec<HostId>,
-    /// Local records that every intact owner lacks or has in a different version.
-    lacking: BTreeSet<TokenKeyPosition>,
+    /// Owners that have not lost data, each with the number of local records that it lacks or has in a different
+    /// version.
+    intact_owners: BTreeMap<HostId, u64>,
     /// Latest time before which any owner that has not lost data may have purged tombstones.
     purged: Micros,
 }
@@ -62,11 +62,7 @@ impl DeletionEvidence {
         if done.needs_resync {
             return;
         }
-        let lacking = done.lacking.into_iter();
-        self.lacking = lacking
-            .filter(|position| self.intact_owners.is_empty() || self.lacking.contains(position))
-            .collect();
-        self.intact_owners.push(host);
+        self.intact_owners.insert(host, done.lacking);
         self.purged = self.purged.max(done.purged);
     }
 }
@@ -101,17 +97,10 @@ impl Repairer {
                 break;
             }
         }
-        for (range, DeletionEvidence { intact_owners, lacking, purged }) in
-            evidence.into_values().filter(|(_, v)| v.purged > Micros(0))
-        {
-            let lacking: Vec<TokenKeyPosition> = lacking.into_iter().collect();
-            for positions in lacking.chunks(RECORDS_MAX) {
-                let theirs = self.fetch_merged(table, &intact_owners, positions).await?;
-                let deletions = positions
-                    .iter()
-                    .map(|position| self.delete_again(table, position, theirs.get(position), purged));
-                result.deleted += try_join_all(deletions).await?.into_iter().map(u64::from).sum::<u64>();
-            }
+        for (range, evidence) in evidence.into_values().filter(|(_, v)| v.purged > Micros(0)) {
+            let purged = evidence.purged;
+            result.deleted +=
+                DeletionCheck { repairer: self, table, evidence, deleted: 0.into() }.run(range).await?;
             // This replica now lacks what the owners purged, and must report that horizon when another
             // replica resynchronises from it.
             self.repair_times().inherit_horizon(table, range, purged);
@@ -133,74 +122,99 @@ impl Repairer {
         let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Resync };
         let mut finished = |done: RangeRepairResult| {
             result.outcome.add(done.outcome);
-            result.truncated |= done.lacking.len() >= LACKING_MAX;
             evidence
                 .entry(done.range.first)
                 .or_insert_with(|| (done.range, DeletionEvidence::default()))
                 .1
                 .add(host, done);
         };
-        self.compare(params, ranges, &mut finished).await.map(drop)
+        self.compare(params, ranges, None, &mut finished).await.map(drop)
+    }
+}
+
+/// Deletion of the local data of one range whose tombstones the other owners have purged.
+struct DeletionCheck<'a> {
+    repairer: &'a Repairer,
+    table: TableId,
+    evidence: DeletionEvidence,
+    /// Number of records of which all or part was deleted.
+    deleted: AtomicU64,
+}
+
+impl LackingHandler for DeletionCheck<'_> {
+    fn handle(&self, positions: Vec<TokenKeyPosition>) -> BoxFuture<'_, Result<(), RepairError>> {
+        Box::pin(async move {
+            let mut rest = &positions[..];
+            while !rest.is_empty() {
+                let mine = self.repairer.reader.find_keys(self.table, rest.iter().cloned()).await?;
+                let (count, theirs) = self.fetch_merged(&rest[..mine.len()]).await?;
+                let pairs = mine.into_iter().zip(&rest[..count]);
+                try_join_all(pairs.filter_map(|(mine, at)| Some(self.delete_again(mine?, theirs.get(at)))))
+                    .await?;
+                rest = &rest[count..];
+            }
+            Ok(())
+        })
+    }
+}
+
+impl DeletionCheck<'_> {
+    /// Checks the range, and returns the number of records of which all or part was deleted.
+    async fn run(self, range: TokenRange) -> Result<u64, RepairError> {
+        // A deleted record differs on every intact owner, so the one with the fewest differences suffices.
+        let nearest = self.evidence.intact_owners.iter().min_by_key(|(_, lacking)| **lacking);
+        let Some((&host, 1..)) = nearest else { return Ok(0) };
+        let params = ExchangeParams { table: self.table, host, layout: 0, purpose: RepairPurpose::Resync };
+        let mut is_intact = true;
+        self.repairer
+            .compare(params, &[range], Some(&self), &mut |done| is_intact &= !done.needs_resync)
+            .await?;
+        if !is_intact {
+            return Err(RepairError::Rejected(ReplicaRejection::Failed("it has lost data too".to_owned())));
+        }
+        Ok(self.deleted.into_inner())
     }
 
-    /// Fetches at most [`RECORDS_MAX`] keys from each of `owners`, and returns the merged records.
+    /// Fetches as many of the first keys as fit in one response of each intact owner. Returns their number, which
+    /// is at least one, and the merged records.
     async fn fetch_merged(
         &self,
-        table: TableId,
-        owners: &[HostId],
         positions: &[TokenKeyPosition],
-    ) -> Result<BTreeMap<TokenKeyPosition, Record>, RepairError> {
+    ) -> Result<(usize, BTreeMap<TokenKeyPosition, Record>), RepairError> {
         let mut merged: BTreeMap<TokenKeyPosition, Record> = BTreeMap::new();
-        let naming = self.naming(table);
-        let names: Vec<_> = positions.iter().map(|(token, key)| naming.name(*token, key)).collect();
-        for owner in owners {
-            let mut rest = &names[..];
-            while !rest.is_empty() {
-                let request = fetch_request(table, RepairPurpose::Resync, rest);
-                let (processed, entries) = match self.peer(*owner).request(request).await? {
-                    RepairResponse::Records { processed, entries }
-                        if (1..=rest.len()).contains(&(processed as usize)) =>
-                    {
-                        (processed as usize, entries)
-                    }
-                    _ => return Err(RepairError::Protocol("invalid response to Fetch")),
-                };
-                for entry in entries {
-                    let record = entry
-                        .record
-                        .decode()
-                        .map_err(|_| RepairError::Protocol("undecodable record in the response to Fetch"))?;
-                    merged
-                        .entry((entry.token, entry.key))
-                        .and_modify(|all| all.merge(&record))
-                        .or_insert(record);
+        let naming = self.repairer.naming(self.table);
+        let mut names: Vec<_> = positions.iter().map(|(token, key)| naming.name(*token, key)).collect();
+        for owner in self.evidence.intact_owners.keys() {
+            // With this purpose, an owner that has lost data since it was compared rejects the request.
+            let request = fetch_request(self.table, RepairPurpose::Preview, &names);
+            let entries = match self.repairer.peer(*owner).request(request).await? {
+                RepairResponse::Records { processed, entries }
+                    if (1..=names.len()).contains(&(processed as usize)) =>
+                {
+                    names.truncate(processed as usize);
+                    entries
                 }
-                rest = &rest[processed..];
+                _ => return Err(RepairError::Protocol("invalid response to Fetch")),
+            };
+            for ScannedRecord { token, key, record } in entries {
+                let record = record
+                    .decode()
+                    .map_err(|_| RepairError::Protocol("undecodable record in the response to Fetch"))?;
+                merged.entry((token, key)).and_modify(|all| all.merge(&record)).or_insert(record);
             }
         }
-        Ok(merged)
+        Ok((names.len(), merged))
     }
 
     /// Deletes the parts of a local record that are missing from the other owners' record `theirs` and were
-    /// written before `purged`, since their tombstones have been purged there. Returns whether anything was
-    /// deleted.
-    async fn delete_again(
-        &self,
-        table: TableId,
-        (token, key): &TokenKeyPosition,
-        theirs: Option<&Record>,
-        purged: Micros,
-    ) -> Result<bool, RepairError> {
-        let (local, at) = (&self.core.local, KeyRef::new(table, *token, key));
-        let found = self.reader.find_keys(table, std::iter::once((*token, key.clone()))).await?;
-        let Some(mine) = found.into_iter().flatten().next() else {
-            return Ok(false);
-        };
-        let mine = mine.record.decode().map_err(StoreError::from)?;
-        let new_dot =
-            || Dot { actor: self.core.actor, counter: self.core.dots.fetch_add(1, Ordering::Relaxed) + 1 };
-        let Some(deletion) = redelete(mine, theirs, purged, new_dot) else { return Ok(false) };
-        local.merge(at, &RecordBytes::from_record(&deletion), Durability::Synced).await?;
-        Ok(true)
+    /// written before their purge horizon.
+    async fn delete_again(&self, mine: ScannedRecord, theirs: Option<&Record>) -> Result<(), StoreError> {
+        let (core, at) = (&self.repairer.core, KeyRef::new(self.table, mine.token, &mine.key));
+        let new_dot = || Dot { actor: core.actor, counter: core.dots.fetch_add(1, Ordering::Relaxed) + 1 };
+        if let Some(deletion) = redelete(mine.record.decode()?, theirs, self.evidence.purged, new_dot) {
+            core.local.merge(at, &RecordBytes::from_record(&deletion), Durability::Synced).await?;
+            self.deleted.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(())
     }
 }

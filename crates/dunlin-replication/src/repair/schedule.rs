@@ -192,7 +192,7 @@ impl Repairer {
         finished: &mut (dyn FnMut(RangeRepairResult) + Send),
     ) -> Result<PairOutcome, RepairError> {
         let _permit = self.exchanges.acquire().await.expect("the semaphore is never closed");
-        let result = self.compare(params, ranges, finished).await;
+        let result = self.compare(params, ranges, None, finished).await;
         let counter = if result.is_ok() { &self.stats.comparisons } else { &self.stats.failures };
         counter.fetch_add(1, Ordering::Relaxed);
         if let Ok(found) = &result {

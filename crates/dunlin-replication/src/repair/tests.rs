@@ -237,9 +237,18 @@ fn exchange_all(
             batch.0.insert(range.first, RangeDiff { theirs, done: RangeRepairResult::new(range, false) });
         }
         let (reader, local, hasher) = (&a.reader, &a.local, &hasher);
-        Exchange { reader, hasher, local, peer: &peer, table: TABLE, purpose, naming: a.naming }
-            .run(&mut batch)
-            .await?;
+        Exchange {
+            reader,
+            hasher,
+            local,
+            peer: &peer,
+            table: TABLE,
+            purpose,
+            naming: a.naming,
+            lacking: None,
+        }
+        .run(&mut batch)
+        .await?;
         let mut total = RepairOutcome::default();
         batch.0.values().for_each(|differs| total.add(differs.done.outcome));
         Ok(total)

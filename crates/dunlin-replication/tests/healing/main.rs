@@ -184,6 +184,23 @@ fn resync_keeps_all_data_if_every_replica_lost_data() {
 }
 
 #[test]
+fn resync_deletes_nothing_if_the_other_owner_loses_data_during_its_last_read() {
+    let [counted, cluster] = [(); 2].map(|()| {
+        let cluster = RepairTestCluster::new(2, 2);
+        cluster.put(0, 1, 5);
+        purged(&cluster, 1, 10);
+        cluster.nodes[1].store.scan_ms.store(100, Ordering::Relaxed);
+        cluster
+    });
+    assert_eq!(resync(&counted, 0).deleted, 1);
+    let store = cluster.nodes[1].store.clone();
+    let lose_data = Box::new(move || store.needs_resync.store(true, Ordering::Relaxed));
+    cluster.runtime.at.lock().insert(counted.runtime.waits.load(Ordering::Relaxed), lose_data);
+    assert!(run(cluster.nodes[0].repairer.resync(TABLE, &TokenRange::ALL.into())).is_err());
+    assert!(cluster.contents(0).values().all(|record| !record.is_tombstone()));
+}
+
+#[test]
 fn resync_fails_if_an_owner_is_unreachable() {
     let cluster = RepairTestCluster::new(3, 3);
     cluster.set_down(2);

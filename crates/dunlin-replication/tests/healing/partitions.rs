@@ -97,3 +97,14 @@ fn resync_deletes_the_rows_and_cells_of_a_lost_range_tombstone() {
     assert_eq!(live_cells(0).len(), 1350);
     assert!(live_cells(0) == live_cells(1));
 }
+
+#[test]
+fn resync_checks_more_rows_than_fit_in_a_list_against_every_owner() {
+    let (cluster, token) = (clustered(3), Token(1 << 59));
+    for (node, rows) in [0..10_000, 0..1000, 9500..10_000].into_iter().enumerate() {
+        put_cells(&*cluster.nodes[node].store, token, rows, 3, 5);
+    }
+    purged(&cluster, 2, 10);
+    assert_eq!(resync(&cluster, 0).deleted, 8500);
+    assert_eq!(cluster.contents(0).values().filter(|record| !record.is_tombstone()).count(), 1500);
+}

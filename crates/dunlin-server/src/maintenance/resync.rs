@@ -130,8 +130,7 @@ impl Resync {
         let (keyspace, name) = (&def.keyspace, &def.name);
         let done = self.repairer.resync(table, &mark.ranges).await;
         // If the layout changed in the meantime, its new owners must be consulted too.
-        let cut = done.as_ref().is_ok_and(|done| done.truncated && done.deleted > 0);
-        let complete = done.is_ok() && !cut && !self.membership.views().load().supersedes(&view);
+        let complete = done.is_ok() && !self.membership.views().load().supersedes(&view);
         self.runtime.event("resync", table.0, u64::from(complete));
         match done {
             Ok(done) if complete => {

@@ -14,13 +14,16 @@ pub fn alter_request(bug: Bug, request: &mut ReplicaRequest) {
         (Bug::BundleTruncated, ReplicaRequest::Merge(merge)) if merge.reason != MergeReason::Repair => {
             alter_bundle(&mut merge.record, |members, _| members.truncate(2));
         }
+        // The caller has lost data, and would reject its own request with any other purpose.
+        (
+            Bug::OldCellsKept,
+            ReplicaRequest::Repair(RepairRequest::FetchKeys {
+                purpose: purpose @ RepairPurpose::Preview,
+                ..
+            }),
+        ) => *purpose = RepairPurpose::Resync,
         (Bug::LateRangeTombstonesUnsent, ReplicaRequest::Repair(RepairRequest::Store { entries, .. })) => {
-            entries.retain(|entry| match entry.record.decode() {
-                Ok(Record::RangeTombstones(ranges)) => {
-                    ranges.written_max() >= Some(Micros(WALL_START_MICROS))
-                }
-                _ => true,
-            });
+            entries.retain(|entry| !is_backdated_range(&entry.record));
         }
         _ => {}
     }
@@ -37,8 +40,11 @@ pub fn alter_response(bug: Bug, response: &mut ReplicaResponse) {
                 members.retain(|member| !matches!(member.1, Record::RangeTombstones(_)))
             });
         }
-        (Bug::LateRangeTombstonesUnsent, ReplicaResponse::Repair(RepairResponse::Covering(found))) => {
-            found.clear()
+        (
+            Bug::LateRangeTombstonesUnsent,
+            ReplicaResponse::Repair(RepairResponse::Records { entries, .. }),
+        ) => {
+            entries.retain(|entry| !is_backdated_range(&entry.record));
         }
         (Bug::ChunkRepairSendsAll, ReplicaResponse::Repair(RepairResponse::KeyLists { lists, .. })) => {
             lists.iter_mut().for_each(Vec::clear);
@@ -82,4 +88,9 @@ fn alter_bundle(record: &mut RecordBytes, alter: impl FnOnce(&mut Vec<(Bytes, Re
     let (mut cut, mut members) = (bundle.cut().cloned(), bundle.into_members());
     alter(&mut members, &mut cut);
     *record = RecordBytes::from_record(&Record::Bundle(Bundle::new(members, cut)));
+}
+
+fn is_backdated_range(record: &RecordBytes) -> bool {
+    let start = Some(Micros(WALL_START_MICROS));
+    matches!(record.decode(), Ok(Record::RangeTombstones(ranges)) if ranges.written_max() < start)
 }
