@@ -128,7 +128,7 @@ bugs! {
     RootsAlwaysEqual => 9,
     /// Merkle repair never detects a difference between the chunks of a wide partition.
     ChunkSumsEqual => 9,
-    /// Repair does not send a range tombstone that was already purgeable when it was written.
+    /// Repair does not send a range tombstone whose timestamp is decades old.
     LateRangeTombstonesUnsent => 9,
     /// A checkpoint of the Merkle trees is written before the commit log is fsynced.
     CheckpointBeforeSync => 9,
