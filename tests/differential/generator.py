@@ -183,6 +183,8 @@ class Generator:
         else:
             items = ", ".join(selector(self.rng, table, not self.has_siblings) for _ in range(self.rng.randint(1, 4)))
         relations = self.token_range() if is_scan else self.equalities(table.partition_key)
+        if not is_scan and self.chance(0.03):
+            relations += self.token_range()
         if self.chance(0.03 if is_scan or is_distinct else 0.7):
             relations += self.row_range()
         text = f"SELECT {'JSON ' * self.chance(0.08)}{items} FROM t{self.where(relations)}"
@@ -209,8 +211,7 @@ class Generator:
 
     def script(self, length):
         """Returns at least `length` statements, and the maintenance steps among them."""
-        # Dunlin counts the grace period from a tombstone's timestamp, and these scripts use timestamps of 1970.
-        suffix = " AND conflicts = 'siblings'" if self.has_siblings else f" AND gc_grace_seconds = {2**31 - 1}"
+        suffix = " AND conflicts = 'siblings'" if self.has_siblings else ""
         steps = [{"cql": self.table.create(), "dunlin_suffix": suffix}]
         for _ in range(length):
             if self.chance(0.008):

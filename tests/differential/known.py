@@ -33,16 +33,12 @@ def reason_to_skip(step):
 
 def explain(step, actual, actual_message):
     """Returns why Dunlin's response differs from the one recorded in `step`, or None."""
-    expected, messages = step["expected"], step.get("message", "") + actual_message
-    has_no_rows = any(lines and lines[-1].startswith("columns ") for lines in (expected, actual))
-    if "restricted both by value and by TOKEN()" in actual_message:
-        return "Dunlin does not filter named partitions by token"
-    if "floor" in messages and has_no_rows:
-        return "Dunlin checks the duration of floor() only if there is a row"
-    if re.search("cannot be paged|Cannot page", messages) and (has_no_rows or "count(" in step["cql"] and not actual_message):
+    expected = step["expected"]
+    is_empty = any(lines and lines[-1].startswith("columns ") for lines in (expected, actual))
+    if is_empty and "floor" in step.get("message", "") + actual_message:
+        return "only one server evaluates floor() for an empty result"
+    if is_empty and re.search("cannot be paged|Cannot page", step.get("message", "") + actual_message):
         return "only one server rejects a paged ORDER BY with IN that can match nothing"
-    if "SELECT DISTINCT queries must only request" in messages and " ORDER BY " in step["cql"] and not actual_message:
-        return "Dunlin accepts DISTINCT with ORDER BY on several partitions"
     if re.search("only whole rows can be deleted by range|from_json", actual_message) and re.search(r"IN (\(\)|[?:])", str(step)):
         return "Cassandra does not check the rest of a write with an empty IN"
     if expected == ["error FunctionFailure"] and not actual_message and re.search(" IN .* ORDER BY .* LIMIT", step.get("cql", "")):

@@ -200,8 +200,7 @@ pub fn apply(
             };
             let invalid =
                 |error| (ErrorCode::Invalid, format!("cannot alter {}: {error}", table_label(&table)));
-            let altered =
-                TableDef { columns: change.apply(present, skips).map_err(invalid)?, ..present.clone() };
+            let altered = present.with_columns(change.apply(present, skips).map_err(invalid)?, stamp.0);
             if altered == *present {
                 return Ok(SchemaOutcome::Unchanged(None));
             }

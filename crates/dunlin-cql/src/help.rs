@@ -214,7 +214,7 @@ TRUNCATE [TABLE] t
     (
         &["describe", "desc"],
         "\
-DESCRIBE KEYSPACES | TABLES | CLUSTER | SCHEMA | KEYSPACE [ks] | TABLE t | name
+DESCRIBE KEYSPACES | TABLES | CLUSTER | SCHEMA | [ONLY] KEYSPACE [ks] | TABLE t | name
   SCHEMA, KEYSPACE and TABLE print CREATE statements; the output of SCHEMA can be replayed on a new cluster.
   DESC is a synonym.",
     ),

@@ -8,7 +8,7 @@ mod write;
 use crate::reply::ReplyCell;
 use crate::system::SystemTable;
 use dunlin_types::schema::role::{Permission, Resource, Secret};
-use dunlin_types::{Consistency, Key, TableDef};
+use dunlin_types::{Consistency, Key, KeyspaceDef, TableDef};
 use std::sync::Arc;
 
 pub(crate) use read::narrow;
@@ -148,6 +148,10 @@ pub enum Describe {
     Schema,
     /// A keyspace and its tables, as statements.
     Keyspace(String),
+    /// A keyspace without its tables, as a statement.
+    OnlyKeyspace(KeyspaceDef),
+    /// An empty list of names.
+    NoObjects,
     /// A table, as a statement.
     Table(Arc<TableDef>),
 }

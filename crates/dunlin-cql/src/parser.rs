@@ -154,7 +154,7 @@ impl<'a> StatementParser<'a> {
     }
 
     fn statement_end(&mut self) -> ParseResult<()> {
-        if self.current.kind == TokenKind::Symbol(";") {
+        while self.current.kind == TokenKind::Symbol(";") {
             self.advance()?;
         }
         if self.current.kind == TokenKind::End { Ok(()) } else { self.fail(ExpectedSyntax::End) }

@@ -104,10 +104,11 @@ impl Planner<'_> {
             }
             DescribeStatement::Cluster => Describe::Cluster,
             DescribeStatement::Schema => Describe::Schema,
-            DescribeStatement::Keyspace(name) => Describe::Keyspace(self.keyspace(&name)?.name.clone()),
-            DescribeStatement::CurrentKeyspace => {
-                Describe::Keyspace(self.keyspace(&self.session.keyspace)?.name.clone())
+            DescribeStatement::Keyspace { name, only } => {
+                let def = self.keyspace(name.as_ref().unwrap_or(&self.session.keyspace))?.clone();
+                if only { Describe::OnlyKeyspace(def) } else { Describe::Keyspace(def.name) }
             }
+            DescribeStatement::Unsupported(_) => Describe::NoObjects,
             DescribeStatement::Named(name)
                 if name.keyspace.is_none() && self.keyspace(&name.table).is_ok() =>
             {

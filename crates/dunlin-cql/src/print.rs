@@ -104,8 +104,11 @@ impl Display for DescribeStatement {
             DescribeStatement::Tables => f.write_str("DESCRIBE TABLES"),
             DescribeStatement::Cluster => f.write_str("DESCRIBE CLUSTER"),
             DescribeStatement::Schema => f.write_str("DESCRIBE SCHEMA"),
-            DescribeStatement::Keyspace(name) => write!(f, "DESCRIBE KEYSPACE {}", Quoted(name)),
-            DescribeStatement::CurrentKeyspace => f.write_str("DESCRIBE KEYSPACE"),
+            DescribeStatement::Keyspace { name, only } => {
+                write!(f, "DESCRIBE {}KEYSPACE", if *only { "ONLY " } else { "" })?;
+                name.iter().try_for_each(|name| write!(f, " {}", Quoted(name)))
+            }
+            DescribeStatement::Unsupported(kind) => write!(f, "DESCRIBE {kind}"),
             // Always quote the name, because `cluster` and similar names are keywords of `DESCRIBE`.
             DescribeStatement::Named(name) => {
                 let parts = name.keyspace.iter().chain([&name.table]);

@@ -85,9 +85,14 @@ pub enum DescribeStatement {
     /// Whole schema, as statements that recreate it.
     Schema,
     /// A keyspace and its tables, as statements.
-    Keyspace(String),
-    /// The session's current keyspace.
-    CurrentKeyspace,
+    Keyspace {
+        /// Keyspace name; `None` for the session's keyspace.
+        name: Option<String>,
+        /// `ONLY`: without the tables.
+        only: bool,
+    },
+    /// Names of the `TYPES`, `FUNCTIONS` or `AGGREGATES`, of which there are none.
+    Unsupported(&'static str),
     /// A table, as a statement.
     Table(TableName),
     /// The keyspace with this name if there is one, otherwise the table.

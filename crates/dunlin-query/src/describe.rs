@@ -23,6 +23,8 @@ pub(crate) fn describe(services: &ClientServices, what: Describe) -> QueryRows {
         }
         Describe::Schema => statements(describe::schema(schema)),
         Describe::Keyspace(name) => statements(describe::keyspace_and_tables(schema, &name)),
+        Describe::OnlyKeyspace(def) => statements(vec![describe::keyspace(&def)]),
+        Describe::NoObjects => QueryRows::new(vec!["keyspace".to_owned(), "name".to_owned()], Vec::new()),
         Describe::Table(def) => statements(vec![describe::table(&def)]),
         Describe::Cluster => cluster(services),
     }

@@ -26,8 +26,9 @@ pub fn json_row<'a>(
     json: &[u8],
 ) -> Result<Vec<(&'a ColumnDef, Option<Bytes>)>, PlanError> {
     // Raw values keep all digits of a `decimal` or `varint`.
-    let object: BTreeMap<String, &RawValue> =
-        serde_json::from_slice(json).map_err(|error| match error.is_data() {
+    let object: BTreeMap<String, &RawValue> = first_value(json)
+        .and_then(|object| serde_json::from_str(object.get()))
+        .map_err(|error| match error.is_data() {
             true => invalid("INSERT JSON takes a JSON object with the names of columns as keys"),
             false => invalid(format!("invalid JSON: {error}")),
         })?;
@@ -40,14 +41,25 @@ pub fn json_row<'a>(
         let value = scalar(&column.ty, value.get()).map_err(|error| {
             invalid(format!("invalid JSON value for column {} of type {}: {error}", Quoted(&name), column.ty))
         })?;
-        row.insert(column.id, (column, value));
+        // As in Cassandra, a key that is spelled like the column yields to any other spelling of it.
+        if key != name || !row.contains_key(&column.id) {
+            row.insert(column.id, (column, value));
+        }
     }
     Ok(row.into_values().collect())
 }
 
 /// Parses a JSON document as a value of type `ty`.
 pub(super) fn from_json(ty: &ColumnType, json: &[u8]) -> Result<Option<Bytes>, TypeError> {
-    scalar(ty, serde_json::from_slice::<&RawValue>(json).map_err(malformed)?.get())
+    scalar(ty, first_value(json).map_err(malformed)?.get())
+}
+
+/// Returns the first value of a document. As in Cassandra, any text after it is ignored.
+fn first_value(json: &[u8]) -> serde_json::Result<&RawValue> {
+    serde_json::Deserializer::from_slice(json)
+        .into_iter()
+        .next()
+        .unwrap_or_else(|| serde_json::from_slice(json))
 }
 
 fn malformed(error: serde_json::Error) -> TypeError {

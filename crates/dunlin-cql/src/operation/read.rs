@@ -15,6 +15,8 @@ pub struct SelectOperation {
     pub table: Arc<TableDef>,
     /// Partitions to read.
     pub partitions: Partitions,
+    /// Bounds that the tokens of listed partitions must satisfy, if the statement has both.
+    pub token_filter: Option<Box<TokenBounds>>,
     /// Rows to read in each partition: ascending, disjoint and non-empty ranges of key suffixes. Empty if no
     /// row can match, and for a table without clustering columns.
     pub rows: KeyRanges,

@@ -67,7 +67,7 @@ pub enum ColumnChange {
     Add(Vec<(String, ColumnType, ColumnKind)>),
     /// Drops the named columns.
     Drop(Vec<String>),
-    /// Renames primary key columns, one after the other; each pair holds the old and the new name.
+    /// Renames primary key columns. Each pair holds a name that the table has and one that it does not have.
     Rename(Vec<(String, String)>),
 }
 
@@ -89,7 +89,11 @@ impl ColumnChange {
             ColumnChange::Rename(pairs) => pairs
                 .iter()
                 .filter(|(from, _)| !if_needed || exists(from))
-                .try_fold(table.columns.clone(), |columns, (from, to)| columns.with_renamed(from, to)),
+                .try_fold(table.columns.clone(), |columns, (from, to)| match (exists(from), exists(to)) {
+                    (false, _) => Err(ColumnError::Unknown(from.clone())),
+                    (_, true) => Err(ColumnError::Duplicate(to.clone())),
+                    _ => columns.with_renamed(from, to),
+                }),
         }
     }
 

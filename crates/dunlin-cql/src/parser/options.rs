@@ -4,7 +4,7 @@ use super::{KEYWORD_BYTES_MAX, ParseResult, StatementParser, upper};
 use crate::duration::CqlDuration;
 use crate::lexer::TokenKind;
 use crate::limits;
-use crate::statement::{OptionValue, UsingOptions, WithOption};
+use crate::statement::{Bindable, OptionValue, UsingOptions, WithOption};
 use crate::syntax::ExpectedSyntax;
 use dunlin_types::{Consistency, Durability};
 use std::time::Duration;
@@ -70,6 +70,8 @@ impl StatementParser<'_> {
         };
         let (mut buffer, start) = ([0; KEYWORD_BYTES_MAX], self.current.start);
         let name = upper(word, &mut buffer);
+        // As in Cassandra, the last `TTL` or `TIMESTAMP` counts. A replaced bind marker would have no type.
+        let is_marker = |replaced| matches!(replaced, Bindable::Marker(_));
         let twice = match name {
             "CONSISTENCY" => {
                 self.advance()?;
@@ -77,7 +79,7 @@ impl StatementParser<'_> {
             }
             "TTL" => {
                 self.advance()?;
-                using.ttl_s.replace(self.bindable(Self::integer)?).is_some()
+                using.ttl_s.replace(self.bindable(Self::integer)?).is_some_and(is_marker)
             }
             "CONTEXT" => {
                 self.advance()?;
@@ -89,7 +91,7 @@ impl StatementParser<'_> {
             }
             "TIMESTAMP" => {
                 self.advance()?;
-                using.timestamp_us.replace(self.bindable(Self::integer)?).is_some()
+                using.timestamp_us.replace(self.bindable(Self::integer)?).is_some_and(is_marker)
             }
             "TIMEOUT" => {
                 self.advance()?;

@@ -7,7 +7,7 @@ use crate::statement::{
     ColumnDeclaration, CreateTable, PrimaryKey, SchemaStatement, Statement, TableAlteration, WithOption,
 };
 use crate::syntax::ExpectedSyntax;
-use dunlin_types::schema::SortOrder;
+use dunlin_types::schema::{ColumnType, SortOrder};
 
 /// Keywords after `CREATE`, `ALTER` or `DROP` that start an unsupported statement, with the missing feature.
 const UNSUPPORTED_OBJECTS: [(&str, &str); 9] = [
@@ -21,6 +21,9 @@ const UNSUPPORTED_OBJECTS: [(&str, &str); 9] = [
     ("TRIGGER", "triggers"),
     ("USER", "USER statements (use ROLE)"),
 ];
+
+/// The unsupported kinds of object that `DROP ... IF EXISTS` accepts.
+const DROPPABLE_OBJECTS: [&str; 5] = ["INDEX", "TYPE", "MATERIALIZED VIEW", "FUNCTION", "AGGREGATE"];
 
 /// Kind of object that a `CREATE`, `ALTER` or `DROP` names.
 enum ObjectKind {
@@ -58,6 +61,13 @@ impl StatementParser<'_> {
     }
 
     pub(super) fn drop(&mut self) -> ParseResult<Statement> {
+        if let TokenKind::Word(word) = self.peek()
+            && let Some(kind) = DROPPABLE_OBJECTS
+                .iter()
+                .find(|kind| kind.split(' ').take(1).any(|first| first.eq_ignore_ascii_case(word)))
+        {
+            return self.drop_unsupported(kind).map(Statement::Schema);
+        }
         Ok(Statement::Schema(match self.object_kind()? {
             ObjectKind::Role => return self.drop_role(),
             ObjectKind::Table => {
@@ -68,6 +78,22 @@ impl StatementParser<'_> {
                 name: self.name(ExpectedSyntax::Keyspace)?,
             },
         }))
+    }
+
+    fn drop_unsupported(&mut self, kind: &'static str) -> ParseResult<SchemaStatement> {
+        self.advance()?;
+        let rejection = self.reject_unsupported_object();
+        kind.split(' ').try_for_each(|keyword| self.expect_keyword(keyword))?;
+        if !self.if_exists()? {
+            rejection?;
+        }
+        let name = self.table()?;
+        if matches!(kind, "FUNCTION" | "AGGREGATE") && self.accept_symbol("(")? && !self.accept_symbol(")")? {
+            self.list(limits::ARGUMENTS_MAX, "arguments", |parser| {
+                parser.column_type(&mut String::new(), 0)
+            })?;
+        }
+        Ok(SchemaStatement::DropUnsupported { kind, name })
     }
 
     pub(super) fn truncate(&mut self) -> ParseResult<Statement> {
@@ -151,11 +177,11 @@ impl StatementParser<'_> {
         if self.is_unlisted_keyword("COMPACT") {
             return Err(self.unsupported("COMPACT STORAGE tables"));
         }
-        if create.clustering_order.is_empty() && self.accept_keyword("CLUSTERING")? {
+        if create.clustering_order.len() < COLUMNS_MAX && self.accept_keyword("CLUSTERING")? {
             self.expect_keyword("ORDER")?;
             self.expect_keyword("BY")?;
             self.expect_symbol("(")?;
-            create.clustering_order = self.list(COLUMNS_MAX, "columns", Self::clustering_order)?;
+            create.clustering_order.extend(self.list(COLUMNS_MAX, "columns", Self::clustering_order)?);
             return Ok(());
         }
         let name = self.name(ExpectedSyntax::Option)?;
@@ -194,6 +220,9 @@ impl StatementParser<'_> {
         if self.is_unlisted_keyword("SET") {
             self.advance()?;
             out.push_str("set");
+        } else if let TokenKind::Text(class) = &self.current.kind {
+            out.push_str(type_of_class(class).ok_or_else(|| self.unsupported("custom types"))?.name());
+            self.advance()?;
         } else if depth > 0 && matches!(self.current.kind, TokenKind::Integer(_)) {
             out.push_str(&self.integer()?.to_string());
         } else {
@@ -282,5 +311,23 @@ impl StatementParser<'_> {
             }
         }
         Err(self.error(format!("more than {OPTIONS_MAX} columns to rename")))
+    }
+}
+
+/// Returns the scalar type that one of Cassandra's Java classes implements.
+fn type_of_class(class: &str) -> Option<ColumnType> {
+    match class.trim_start_matches("org.apache.cassandra.db.marshal.").strip_suffix("Type")? {
+        "Byte" => Some(ColumnType::Tinyint),
+        "Bytes" => Some(ColumnType::Blob),
+        "InetAddress" => Some(ColumnType::Inet),
+        "Int32" => Some(ColumnType::Int),
+        "Integer" => Some(ColumnType::Varint),
+        "Long" => Some(ColumnType::Bigint),
+        "Short" => Some(ColumnType::Smallint),
+        "SimpleDate" => Some(ColumnType::Date),
+        "UTF8" => Some(ColumnType::Text),
+        // An obsolete form of `timestamp`, with another order.
+        "Date" => None,
+        name => ColumnType::from_name(&name.to_ascii_lowercase()),
     }
 }

@@ -105,23 +105,26 @@ impl StatementParser<'_> {
         } else if self.accept_keyword("FULL")? {
             self.expect_keyword("SCHEMA")?;
             DescribeStatement::Schema
-        } else if self.accept_keyword("KEYSPACE")? {
+        } else if self.is_keyword("KEYSPACE")
+            || self.is_unlisted_keyword("ONLY") && matches!(self.peek(), TokenKind::Word(_))
+        {
+            let only = self.accept_unlisted_keyword("ONLY")?;
+            self.expect_keyword("KEYSPACE")?;
             self.record_expected(ExpectedSyntax::Keyspace);
-            match self.is_end() {
-                true => DescribeStatement::CurrentKeyspace,
-                false => DescribeStatement::Keyspace(self.name(ExpectedSyntax::Keyspace)?),
-            }
+            let name = if self.is_end() { None } else { Some(self.name(ExpectedSyntax::Keyspace)?) };
+            DescribeStatement::Keyspace { name, only }
+        } else if let Some(kind) =
+            ["TYPES", "FUNCTIONS", "AGGREGATES"].into_iter().find(|kind| self.is_unlisted_keyword(kind))
+        {
+            self.advance()?;
+            DescribeStatement::Unsupported(kind)
         } else if self.accept_either("TABLE", "COLUMNFAMILY")? {
             DescribeStatement::Table(self.table()?)
         } else {
             if matches!(self.lexer.clone().next_token()?.kind, TokenKind::Word(_) | TokenKind::QuotedName(_))
             {
-                self.reject_keyword("ONLY", "descriptions of ONLY a keyspace")?;
                 self.reject_unsupported_object()?;
             }
-            self.reject_keyword("TYPES", "user-defined types")?;
-            self.reject_keyword("FUNCTIONS", "user-defined functions")?;
-            self.reject_keyword("AGGREGATES", "user-defined aggregates")?;
             DescribeStatement::Named(self.table()?)
         };
         self.reject_keyword("WITH", "descriptions WITH INTERNALS")?;

@@ -18,6 +18,11 @@ fn check_error(text: &str, line: u32, column: u32, message: &str) {
 }
 
 #[test]
+fn trailing_semicolons_are_ignored() {
+    assert_eq!(parse("USE a;;").unwrap(), parse("USE a").unwrap());
+}
+
+#[test]
 fn errors_report_expected_syntax_and_position() {
     check_error("SELEC 1;", 1, 1, "expected a statement, found SELEC");
     check_error("", 1, 1, "expected a statement, found the end");
@@ -63,10 +68,10 @@ fn errors_report_expected_syntax_and_position() {
         "expected a consistency level (ANY, ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM or EACH_QUORUM), found MANY",
     );
     check_error(
-        "DELETE FROM kv USING TTL 1 AND TTL 2 WHERE key = 'a'",
+        "DELETE FROM kv USING TIMEOUT 1s AND TIMEOUT 2s WHERE key = 'a'",
         1,
-        32,
-        "TTL is specified more than once",
+        37,
+        "TIMEOUT is specified more than once",
     );
     check_error(
         "DELETE FROM kv USING COLOR 1 WHERE key = 'a'",
@@ -377,6 +382,7 @@ fn definition() -> BoxedStrategy<Statement> {
             alteration
         }),
         (any::<bool>(), table()).prop_map(|(if_exists, table)| Ddl::DropTable { if_exists, table }),
+        table().prop_map(|name| Ddl::DropUnsupported { kind: "MATERIALIZED VIEW", name }),
         table().prop_map(|table| Ddl::Truncate { table }),
     ]
     .prop_map(Statement::Schema)
@@ -416,9 +422,10 @@ fn session() -> BoxedStrategy<Statement> {
         Just(DescribeStatement::Tables),
         Just(DescribeStatement::Cluster),
         Just(DescribeStatement::Schema),
-        Just(DescribeStatement::CurrentKeyspace),
+        Just(DescribeStatement::Unsupported("TYPES")),
         table().prop_map(DescribeStatement::Named),
-        name().prop_map(DescribeStatement::Keyspace),
+        (prop::option::of(name()), any::<bool>())
+            .prop_map(|(name, only)| DescribeStatement::Keyspace { name, only }),
         table().prop_map(DescribeStatement::Table),
     ];
     prop_oneof![

@@ -2,6 +2,7 @@
 
 use super::keys::check_expansion;
 use super::lookup::Planner;
+use super::session::ClientProtocol;
 use super::write::PreparedWrite;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::{ColumnSpec, Typer};
@@ -26,6 +27,9 @@ impl Planner<'_> {
                 "CONTEXT and REQUEST apply to a single key: specify them on the individual statements of \
                  the batch",
             ));
+        }
+        if using.ttl_s.is_some() && self.session.protocol == ClientProtocol::Native {
+            return Err(invalid("a batch cannot have a TTL: specify it on the individual statements"));
         }
         using.check_for_write()?;
         let mut typer = Typer::for_columns(&[]);

@@ -27,7 +27,7 @@ pub(super) struct Restriction {
 pub(super) struct Restrictions {
     /// `=` or `IN` for each partition key column, in key order; empty for a scan.
     pub partition: SmallVec<[Restriction; 1]>,
-    /// Bounds of a scan.
+    /// Bounds of a scan, or a filter on the named partitions.
     pub tokens: Vec<TokenRestriction>,
     /// `=` or `IN` for a prefix of the clustering columns, in key order.
     pub prefix: Vec<Restriction>,
@@ -136,11 +136,6 @@ impl Restrictions {
         }
         if !is_one_range(self.tokens.iter().map(|bound| bound.comparison)) {
             return Err(invalid("TOKEN() accepts either = or one lower and one upper bound"));
-        }
-        if !self.tokens.is_empty() && !self.partition.is_empty() {
-            return Err(needs_filtering(
-                "the partition key is restricted both by value and by TOKEN()".to_owned(),
-            ));
         }
         Ok(self)
     }

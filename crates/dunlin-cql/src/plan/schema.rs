@@ -11,7 +11,7 @@ use crate::error::{PlanError, PlanResult, invalid};
 use crate::limits::NAME_BYTES_MAX;
 use crate::name::{Quoted, TableName};
 use crate::operation::{ColumnChange, Operation, SchemaChange};
-use crate::statement::{CreateTable, SchemaStatement, TableAlteration, WithOption};
+use crate::statement::{CreateTable, OptionValue, SchemaStatement, TableAlteration, WithOption};
 use crate::system;
 use dunlin_types::ErrorCode;
 use dunlin_types::schema::{ConflictMode, KeyspaceDef, Replication, TableDef, TableId};
@@ -37,7 +37,11 @@ impl Planner<'_> {
             SchemaStatement::CreateKeyspace { if_not_exists, name, options } => {
                 self.create_keyspace(if_not_exists, name, options)
             }
-            SchemaStatement::AlterKeyspace { if_exists, name, options } => {
+            SchemaStatement::AlterKeyspace { if_exists, name, mut options } => {
+                // As in Cassandra, an empty map leaves the replication unchanged.
+                options.retain(|option| {
+                    option.name != "replication" || option.value != OptionValue::Map(Vec::new())
+                });
                 let from = self.keyspace(&name)?.clone();
                 let mut to = from.clone();
                 let sets_replication = options.iter().any(|option| option.name == "replication");
@@ -55,6 +59,7 @@ impl Planner<'_> {
             SchemaStatement::DropTable { if_exists, table } => {
                 Ok(change(if_exists, SchemaChange::DropTable(self.table(&table)?.clone())))
             }
+            SchemaStatement::DropUnsupported { .. } => Ok(Operation::Nothing),
             SchemaStatement::Truncate { table } => {
                 Ok(Operation::Schema(SchemaChange::Truncate(self.table(&table)?.clone())))
             }

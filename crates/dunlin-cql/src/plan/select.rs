@@ -51,6 +51,7 @@ impl Planner<'_> {
         declare(&mut typer, limit.as_ref(), "[limit]", &ColumnType::Int)?;
         using.prepare(&mut typer)?;
         markers.extend(typer.into_markers());
+        let order = without_repetitions(order);
         let is_ordered = |column: &ColumnDef| order.last().is_some_and(|(name, _)| *name == column.name);
         let select = PreparedSelect {
             table: Arc::clone(table),
@@ -89,6 +90,9 @@ impl PreparedSelect {
         if !self.distinct {
             return Ok(());
         }
+        if self.sorts_partitions {
+            return Err(invalid("DISTINCT cannot be combined with ORDER BY on several partitions"));
+        }
         if let Some(column) = of_row {
             let name = Quoted(&column.name);
             return Err(invalid(format!(
@@ -109,8 +113,10 @@ impl PreparedSelect {
     pub fn bind(&self, values: &[BoundValue], session: &SessionState) -> PlanResult<SelectOperation> {
         let PreparedSelect { table, restrictions, using, .. } = self;
         let environment = &Environment::new(values, session.sources.as_ref());
-        let partitions = match restrictions.partition.is_empty() {
-            true => Partitions::Tokens(token_bounds(table, &restrictions.tokens, environment)?),
+        let is_scan = restrictions.partition.is_empty();
+        let bounds = || token_bounds(table, &restrictions.tokens, is_scan, environment);
+        let partitions = match is_scan {
+            true => Partitions::Tokens(bounds()?),
             false => Partitions::Keys(restrictions.partition_keys(table, environment)?),
         };
         let rows = if table.is_clustered() {
@@ -122,7 +128,8 @@ impl PreparedSelect {
             && restrictions.prefix_length() == table.clustering().len()
             && rows.len() == usize::from(table.is_clustered());
         let is_native = session.protocol == ClientProtocol::Native;
-        let sorts_partitions = self.sorts_partitions && !partitions.keys().is_empty();
+        let sorts_partitions = self.sorts_partitions
+            && (self.projection.is_aggregate() || !partitions.keys().is_empty() && !rows.is_empty());
         if sorts_partitions && (is_native && session.page_rows.is_some() || using.page.is_some()) {
             return Err(invalid(
                 "ORDER BY with IN on the partition key cannot be paged: turn paging off, or sort in the client",
@@ -134,8 +141,7 @@ impl PreparedSelect {
             ));
         }
         // Clients of the text protocol expect a single reply to a list of complete keys.
-        let is_paged =
-            !sorts_partitions && (is_native || table.is_clustered() || restrictions.partition.is_empty());
+        let is_paged = !sorts_partitions && (is_native || table.is_clustered() || is_scan);
         let consistency = using.consistency.unwrap_or(session.consistency);
         if consistency == Consistency::Any {
             return Err(invalid(
@@ -145,6 +151,11 @@ impl PreparedSelect {
         Ok(SelectOperation {
             table: Arc::clone(table),
             partitions,
+            token_filter: if is_scan || restrictions.tokens.is_empty() {
+                None
+            } else {
+                Some(Box::new(bounds()?))
+            },
             rows,
             restricts_rows: restrictions.restricts_rows(),
             reversed: self.reversed,
@@ -168,6 +179,18 @@ impl PreparedSelect {
             is_single_row,
         })
     }
+}
+
+/// As in Cassandra, a column that `ORDER BY` repeats keeps its first position and takes its last direction.
+fn without_repetitions(order: Vec<(String, SortOrder)>) -> Vec<(String, SortOrder)> {
+    let mut distinct: Vec<(String, SortOrder)> = Vec::new();
+    for (name, direction) in order {
+        match distinct.iter_mut().find(|earlier| earlier.0 == name) {
+            Some(earlier) => earlier.1 = direction,
+            None => distinct.push((name, direction)),
+        }
+    }
+    distinct
 }
 
 /// Validates `ORDER BY`, and returns whether it asks for the reverse of the clustering order.

@@ -1,6 +1,6 @@
 //! Planning of `SELECT` on tables of the `system` keyspace.
 
-use super::in_memory::check_keyless;
+use super::in_memory::check_system_options;
 use super::using::limit;
 use crate::error::{PlanResult, hint, invalid};
 use crate::literal::Literal;
@@ -16,7 +16,10 @@ pub(super) fn select(statement: &SelectStatement) -> PlanResult<SystemSelect> {
         let names = SystemTable::ALL.into_iter().map(SystemTable::name);
         invalid(format!("table {} does not exist in keyspace system{}", Quoted(name), hint(name, names)))
     })?;
-    check_keyless(statement)?;
+    check_system_options(statement)?;
+    if statement.distinct || !statement.order.is_empty() || statement.per_partition_limit.is_some() {
+        return Err(invalid("DISTINCT, ORDER BY and PER PARTITION LIMIT are not supported on system tables"));
+    }
     let columns = match &statement.items[..] {
         _ if statement.json => return Err(invalid("SELECT JSON is not supported on system tables")),
         [] => Some((0..table.columns().len()).collect()),

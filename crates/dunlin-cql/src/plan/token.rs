@@ -60,10 +60,11 @@ impl TokenRestriction {
     }
 }
 
-/// Evaluates the bounds of a scan.
+/// Evaluates the bounds of a scan or, without `is_scan`, of a filter on named partitions.
 pub(super) fn token_bounds(
     table: &TableDef,
     restrictions: &[TokenRestriction],
+    is_scan: bool,
     environment: &Environment<'_>,
 ) -> PlanResult<TokenBounds> {
     let mut bounds = TokenBounds { range: Some(TokenRange::ALL), key_bounds: Vec::new() };
@@ -80,7 +81,7 @@ pub(super) fn token_bounds(
             }
         };
         // The ring wraps at the minimum token: as in Cassandra, a range that ends there runs to the ring's end.
-        if token != 0 || !matches!(comparison, Comparison::Less | Comparison::LessOrEqual) {
+        if !is_scan || token != 0 || !matches!(comparison, Comparison::Less | Comparison::LessOrEqual) {
             bounds.range = bounds.range.and_then(|range| narrow(range, *comparison, token));
         }
     }

@@ -157,7 +157,7 @@ impl PreparedWrite {
         if matches!(effect, WriteEffect::InsertJson { .. }) {
             return Ok(());
         }
-        if restrictions.partition.is_empty() {
+        if restrictions.partition.is_empty() || !restrictions.tokens.is_empty() {
             return Err(invalid(
                 "UPDATE and DELETE must restrict the partition key with = or IN, not with TOKEN()",
             ));

@@ -27,6 +27,7 @@ impl Display for SchemaStatement {
             SchemaStatement::DropTable { if_exists, table } => {
                 write!(f, "DROP TABLE {}{table}", exists(*if_exists))
             }
+            SchemaStatement::DropUnsupported { kind, name } => write!(f, "DROP {kind} IF EXISTS {name}"),
             SchemaStatement::Truncate { table } => write!(f, "TRUNCATE {table}"),
         }
     }

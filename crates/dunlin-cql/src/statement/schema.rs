@@ -50,6 +50,13 @@ pub enum SchemaStatement {
         /// Table name.
         table: TableName,
     },
+    /// `DROP ... IF EXISTS` of a kind of object that Dunlin does not have, which therefore does nothing.
+    DropUnsupported {
+        /// Keywords of the kind, such as `MATERIALIZED VIEW`.
+        kind: &'static str,
+        /// Name of the object.
+        name: TableName,
+    },
     /// `TRUNCATE`.
     Truncate {
         /// Table name.

@@ -34,6 +34,8 @@ pub(super) fn rows(view: &View, what: &Describe) -> RowsResult {
             (&DESCRIBED, names.flat_map(|name| keyspace(view, &name)).collect())
         }
         Describe::Keyspace(name) => (&DESCRIBED, keyspace(view, name)),
+        Describe::OnlyKeyspace(def) => (&DESCRIBED, vec![only_keyspace(def)]),
+        Describe::NoObjects => (&LISTED, Vec::new()),
         Describe::Table(def) => (&DESCRIBED, vec![table(def)]),
     };
     let headings = columns.iter().map(|name| Column::new(*name, ColumnType::Text)).collect();
@@ -49,11 +51,13 @@ const DESCRIBED: [&str; 4] = ["keyspace_name", "type", "name", "create_statement
 
 /// Returns the rows that describe a keyspace and its tables.
 fn keyspace(view: &View, name: &str) -> Vec<Vec<String>> {
-    let of_keyspace = view.schema.keyspace(name).map(|def| {
-        vec![def.name.clone(), "keyspace".to_owned(), def.name.clone(), describe::cassandra_keyspace(def)]
-    });
+    let of_keyspace = view.schema.keyspace(name).map(only_keyspace);
     let tables = view.schema.tables().filter(|def| def.keyspace == name).map(table);
     of_keyspace.into_iter().chain(tables).collect()
+}
+
+fn only_keyspace(def: &dunlin_types::KeyspaceDef) -> Vec<String> {
+    vec![def.name.clone(), "keyspace".to_owned(), def.name.clone(), describe::cassandra_keyspace(def)]
 }
 
 fn table(def: &dunlin_types::TableDef) -> Vec<String> {

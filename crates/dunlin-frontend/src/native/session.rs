@@ -458,7 +458,7 @@ impl NativeSession {
                 let services = Arc::clone(&self.services);
                 RequestOutcome::Running(Box::pin(async move {
                     let NativeExecution { user, held: _held, .. } = run;
-                    let traces = &traces::fetch(&services, selected.query.allowed_values(0)).await;
+                    let traces = &traces::fetch(&services, selected.query.partition_keys().as_deref()).await;
                     let source = VirtualTableSource {
                         services: &services,
                         traces,

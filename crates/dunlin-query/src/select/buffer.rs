@@ -69,9 +69,9 @@ impl<'a> ResultBuffer<'a> {
     }
 
     /// Frees memory after the rows of a slice were added. Their values are copied if they are a small part of
-    /// `slice`, which they would otherwise keep allocated, and sorted rows beyond the `LIMIT` are dropped.
-    pub fn end_slice(&mut self, slice: &Bytes) {
-        let (first, is_sparse) = (self.settled.0, slice.len() > 4 * (self.bytes - self.settled.1));
+    /// the slice, which they would otherwise keep allocated, and sorted rows beyond the `LIMIT` are dropped.
+    pub fn end_slice(&mut self, slice_bytes: usize) {
+        let (first, is_sparse) = (self.settled.0, slice_bytes > 4 * (self.bytes - self.settled.1));
         let length = match &mut self.rows {
             BufferedRows::Aggregated(_) => 0,
             BufferedRows::InReadOrder(rows) => {

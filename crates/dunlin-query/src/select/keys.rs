@@ -3,22 +3,26 @@
 use super::cursor::{ReadPosition, invalid_page_token};
 use super::page::ResultPage;
 use super::partition::PartitionReader;
-use super::source::address_of;
+use super::scan::token_of;
 use crate::error::QueryError;
 use crate::yield_budget::KeyYieldBudget;
 use dunlin_types::Key;
-use futures::stream::StreamExt;
+use futures::future::{pending, select};
+use futures::stream::{FuturesOrdered, StreamExt};
+use std::collections::VecDeque;
+use std::pin::pin;
 
 /// Fills the page from the partitions `keys`, in that order. Returns where it stopped, unless at the end.
 pub(super) async fn read(
     page: &mut ResultPage<'_>,
-    mut keys: &[Key],
+    keys: &[Key],
     from: Option<ReadPosition>,
 ) -> Result<Option<ReadPosition>, QueryError> {
     let (services, request, clock) = (page.services, page.request, page.clock);
-    let mut last = None;
+    let filtered = filter_by_token(page, keys)?;
+    let (mut keys, mut last) = (filtered.as_deref().unwrap_or(keys), None);
     if let Some(from) = from {
-        let is_resumed = |key| address_of(&request.table, key).is_ok_and(|key| key == from.key);
+        let is_resumed = |key| request.table.storage_key(key, &[]).is_ok_and(|key| key == from.key);
         keys = &keys[keys.iter().position(is_resumed).ok_or_else(invalid_page_token)? + 1..];
         last.insert(PartitionReader::resume(request, from)).fill(page).await?;
     }
@@ -29,21 +33,37 @@ pub(super) async fn read(
         let record = reader.prefetch(services, rows, clock.remaining(services)).await?;
         Ok((reader, record))
     };
-    let mut prefetched =
-        futures::stream::iter(0..keys.len()).map(prefetch).buffered(services.settings.keys_in_parallel);
+    let (mut waiting, mut running, mut ready) = (0..keys.len(), FuturesOrdered::new(), VecDeque::new());
     let mut unread = keys.len();
     while unread > 0 && last.as_ref().is_none_or(PartitionReader::is_done) && page.next_timeout()?.is_some() {
-        let fetched = prefetched.next().await.transpose();
-        let Some((reader, record)) = page.unless_timed_out(fetched)?.flatten() else { break };
+        let free = services.settings.keys_in_parallel - running.len() - ready.len();
+        running.extend(waiting.by_ref().take(free).map(prefetch));
+        let fetched = if ready.is_empty() { running.next().await } else { ready.pop_front() };
+        let Some((reader, record)) = page.unless_timed_out(fetched.transpose())?.flatten() else { break };
         unread -= 1;
         let reader = last.insert(reader);
         reader.add(page, record.as_ref())?;
         if !reader.is_done() {
-            // The prefetches would not be polled while the rest is read, and might time out.
-            let rest = keys.len() - unread..keys.len();
-            prefetched = futures::stream::iter(rest).map(prefetch).buffered(1);
-            reader.fill(page).await?;
+            // The running prefetches must be polled while the rest is read, or they might time out.
+            let collect = async {
+                while let Some(fetched) = running.next().await {
+                    ready.push_back(fetched);
+                }
+                pending::<Result<(), QueryError>>().await
+            };
+            select(pin!(reader.fill(page)), pin!(collect)).await.factor_first().0?;
         }
     }
     Ok(last.filter(|last| unread > 0 || !last.is_done()).map(|last| last.position()))
+}
+
+/// Returns the keys that satisfy the statement's conditions on `TOKEN`; `None` if it has no such conditions.
+fn filter_by_token(page: &ResultPage<'_>, keys: &[Key]) -> Result<Option<Vec<Key>>, QueryError> {
+    let Some(bounds) = &page.request.token_filter else { return Ok(None) };
+    let layout = page.services.view().read_layout().cloned().ok_or_else(QueryError::no_cluster)?;
+    let token = |key: &Key| token_of(&layout, &page.request.table, key);
+    let range = bounds.tokens(token);
+    Ok(Some(
+        keys.iter().filter(|key| range.is_some_and(|range| range.contains(token(key)))).cloned().collect(),
+    ))
 }

@@ -36,7 +36,7 @@ pub(crate) async fn select(
     let mut page = ResultPage::new(services, request, cursor.as_ref().and_then(|cursor| cursor.left));
     // The rarer cases are boxed to keep the future of a single-partition read small.
     let next = match (&request.partitions, cursor.map(|cursor| cursor.position)) {
-        (Partitions::Keys(keys), None) if keys.len() == 1 => {
+        (Partitions::Keys(keys), None) if keys.len() == 1 && request.token_filter.is_none() => {
             let mut reader = PartitionReader::of_key(request, &keys[0])?;
             reader.fill(&mut page).await?;
             (!reader.is_done()).then(|| reader.position())

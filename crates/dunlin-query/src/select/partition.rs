@@ -3,7 +3,7 @@
 use super::cursor::ReadPosition;
 use super::page::ResultPage;
 use super::row::{DecodedRow, RowDecoder, corrupt_record};
-use super::source::{PartitionSource, address_of};
+use super::source::PartitionSource;
 use crate::error::QueryError;
 use crate::services::ClientServices;
 use bytes::Bytes;
@@ -24,6 +24,15 @@ enum PartitionProgress {
     Done,
 }
 
+/// The key suffix and the record of a row, each with the buffer that it is a part of.
+#[derive(Clone, Copy)]
+pub(super) struct EncodedRow<'b> {
+    pub suffix: &'b [u8],
+    pub key_buffer: &'b Bytes,
+    pub record: &'b [u8],
+    pub buffer: &'b Bytes,
+}
+
 /// State of a statement's read of one partition.
 pub(super) struct PartitionReader<'a> {
     request: &'a SelectOperation,
@@ -42,7 +51,8 @@ impl<'a> PartitionReader<'a> {
 
     /// Creates the reader of a partition that the statement names.
     pub fn of_key(request: &'a SelectOperation, partition: &Key) -> Result<PartitionReader<'a>, QueryError> {
-        Ok(PartitionReader::new(request, Token(0), address_of(&request.table, partition)?))
+        let key = request.table.storage_key(partition, &[]).map_err(key_too_long)?;
+        Ok(PartitionReader::new(request, Token(0), key))
     }
 
     /// Creates the reader of the partition in which the previous page ended.
@@ -148,16 +158,15 @@ impl<'a> PartitionReader<'a> {
     }
 
     fn open_context(&self, services: &ClientServices, token: &str) -> Result<Context, QueryError> {
-        let key = Key::new([self.key.as_bytes(), self.single_row()].concat());
-        let key = key.map_err(|error| QueryError::not_applied(ErrorCode::TooLarge, error.to_string()))?;
+        let key = Key::new([self.key.as_bytes(), self.single_row()].concat()).map_err(key_too_long)?;
         services.open_context(&self.request.table, &key, token)
     }
 
     /// Adds the rows of the next slice, or the only row of a table without clustering columns, as far as the
     /// limits allow. The page must not be full.
     pub fn add(&mut self, page: &mut ResultPage<'_>, record: Option<&RecordBytes>) -> Result<(), QueryError> {
-        let (request, empty) = (self.request, Bytes::new());
-        let (table, buffer) = (&*request.table, record.map_or(&empty, RecordBytes::bytes));
+        let empty = Bytes::new();
+        let (table, buffer) = (&*self.request.table, record.map_or(&empty, RecordBytes::bytes));
         let (only_row, bundle);
         let (rows, static_record, cut): (&[(&[u8], &[u8])], _, _) = match record {
             None => (&[], None, None),
@@ -170,10 +179,26 @@ impl<'a> PartitionReader<'a> {
                 (&only_row, None, None)
             }
         };
+        let row = |(suffix, record)| EncodedRow { suffix, key_buffer: buffer, record, buffer };
+        let statics = static_record.map(|record| row((&[STATICS][..], record)));
+        self.add_encoded(page, statics, rows.iter().copied().map(row), cut)?;
+        page.rows.end_slice(buffer.len());
+        Ok(())
+    }
+
+    /// Like [`Self::add`], for ascending `rows` that are complete up to `cut`. The caller ends the slice.
+    pub fn add_encoded<'b>(
+        &mut self,
+        page: &mut ResultPage<'_>,
+        static_record: Option<EncodedRow<'b>>,
+        rows: impl DoubleEndedIterator<Item = EncodedRow<'b>> + ExactSizeIterator,
+        cut: Option<Cut>,
+    ) -> Result<(), QueryError> {
+        let (request, table) = (self.request, &*self.request.table);
         let decode_statics = |decoder: RowDecoder<'_>| {
             static_record.map_or_else(
                 || Ok(DecodedRow::default()),
-                |record| decoder.decode(buffer, record).map_err(corrupt_record),
+                |row| decoder.decode(row.buffer, row.record).map_err(corrupt_record),
             )
         };
         let (statics, values) =
@@ -189,7 +214,7 @@ impl<'a> PartitionReader<'a> {
         let has_statics = !statics.versions.is_empty() && !request.restricts_rows;
         let (mut added, cut) = match request.distinct && has_statics {
             true => (0, None),
-            false => self.add_rows(page, &source, buffer, rows).map(|(added, stop)| (added, stop.or(cut)))?,
+            false => self.add_rows(page, &source, rows).map(|(added, stop)| (added, stop.or(cut)))?,
         };
         let cut = cut.filter(|cut| !cut.remaining(&request.rows).is_empty());
         if self.returned == 0 && added == 0 && cut.is_none() && has_statics {
@@ -199,7 +224,6 @@ impl<'a> PartitionReader<'a> {
         } else if added > 0 && statics.reduced > 0 && self.selects(|kind| kind == ColumnKind::Static) {
             page.count_conflict(&statics);
         }
-        page.rows.end_slice(buffer);
         page.has_advanced = true;
         self.returned += added;
         self.progress = cut.map_or(PartitionProgress::Done, PartitionProgress::UpTo);
@@ -207,21 +231,20 @@ impl<'a> PartitionReader<'a> {
     }
 
     /// Adds the live ones of `rows`. Returns their number, and the cut if a limit was reached before the last.
-    fn add_rows(
+    fn add_rows<'b>(
         &self,
         page: &mut ResultPage<'_>,
         source: &PartitionSource<'_>,
-        buffer: &Bytes,
-        rows: &[(&[u8], &[u8])],
+        mut rows: impl DoubleEndedIterator<Item = EncodedRow<'b>> + ExactSizeIterator,
     ) -> Result<(u64, Option<Cut>), QueryError> {
         let (request, wanted, mut added) = (self.request, self.wanted(), 0);
         let needs_clustering =
             request.sorts_partitions || self.selects(|kind| matches!(kind, ColumnKind::Clustering(_)));
-        if rows.is_empty() {
+        if rows.len() == 0 {
             self.report_context(page, source, &DecodedRow::default());
         }
-        for count in 1..=rows.len() {
-            let (suffix, record) = rows[if request.reversed { rows.len() - count } else { count - 1 }];
+        while let Some(encoded) = if request.reversed { rows.next_back() } else { rows.next() } {
+            let EncodedRow { suffix, key_buffer, record, buffer } = encoded;
             let mut row = page.decoder.decode(buffer, record).map_err(corrupt_record)?;
             self.report_context(page, source, &row);
             if row.versions.is_empty() {
@@ -235,12 +258,14 @@ impl<'a> PartitionReader<'a> {
                 row.versions.sort_by_key(|cells| Reverse(cells.written_max()));
             }
             let clustering = match needs_clustering {
-                true => clustering_values(source.table, &buffer.slice_ref(suffix)).map_err(corrupt_record)?,
+                true => {
+                    clustering_values(source.table, &key_buffer.slice_ref(suffix)).map_err(corrupt_record)?
+                }
                 false => KeyValues::new(),
             };
             page.add(source, suffix, &clustering, &row)?;
             added += 1;
-            if count < rows.len() && (added == wanted || page.wanted() == 0) {
+            if rows.len() > 0 && (added == wanted || page.wanted() == 0) {
                 return Ok((added, Some(Cut::after_row(suffix, request.reversed))));
             }
         }
@@ -266,4 +291,8 @@ impl<'a> PartitionReader<'a> {
     fn selects(&self, is_kind: impl Fn(ColumnKind) -> bool) -> bool {
         self.request.projection.selected().iter().any(|column| is_kind(column.kind))
     }
+}
+
+fn key_too_long(error: impl std::fmt::Display) -> QueryError {
+    QueryError::not_applied(ErrorCode::TooLarge, error.to_string())
 }

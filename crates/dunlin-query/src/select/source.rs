@@ -1,13 +1,12 @@
 //! A row with its key and static cells, as the input of a projection.
 
 use super::row::{DecodedRow, LiveCells};
-use crate::error::QueryError;
 use crate::services::ClientServices;
 use bytes::Bytes;
 use dunlin_cql::projection::RowSource;
 use dunlin_types::partition::key::{self, STATICS};
 use dunlin_types::schema::{ColumnDef, ColumnKind};
-use dunlin_types::{Context, ErrorCode, Key, Micros, RecordValue, TableDef, Token};
+use dunlin_types::{Context, Key, Micros, RecordValue, TableDef, Token};
 
 /// What all result rows of one partition share.
 pub(super) struct PartitionSource<'a> {
@@ -73,7 +72,7 @@ impl RowSource for VersionSource<'_> {
 
     fn token(&self, partition: &Key) -> Option<Token> {
         let PartitionSource { services, table, .. } = self.partition;
-        Some(services.view().read_layout()?.token(table, &address_of(table, partition).ok()?))
+        Some(services.view().read_layout()?.token(table, &table.storage_key(partition, &[]).ok()?))
     }
 
     fn context(&self, column: &ColumnDef) -> Option<String> {
@@ -82,13 +81,4 @@ impl RowSource for VersionSource<'_> {
             _ => self.partition.context_token(self.suffix, self.row),
         }
     }
-}
-
-/// Returns the key under which a partition is read: the partition key or, with clustering columns, its prefix.
-pub(super) fn address_of(table: &TableDef, partition: &Key) -> Result<Key, QueryError> {
-    if !table.is_clustered() {
-        return Ok(partition.clone());
-    }
-    key::prefix(partition.as_bytes())
-        .map_err(|error| QueryError::not_applied(ErrorCode::TooLarge, error.to_string()))
 }

@@ -17,15 +17,7 @@ use dunlin_types::{ClusterError, ErrorCode, Key, Micros, TableDef};
 
 /// Returns the storage key of the row that a change names; `None` for a range, or if the key is too long.
 pub fn row_key(table: &TableDef, partition: &Key, change: &Change) -> Option<Key> {
-    storage_key(table, partition, row_of(change)?)
-}
-
-fn storage_key(table: &TableDef, partition: &Key, suffix: &[u8]) -> Option<Key> {
-    if table.is_clustered() {
-        key::storage_key(partition.as_bytes(), suffix).ok()
-    } else {
-        Some(partition.clone())
-    }
+    table.storage_key(partition, row_of(change)?).ok()
 }
 
 /// Returns the suffix of the row that a change names; `None` for a range.
@@ -66,7 +58,7 @@ impl PutRequest {
     }
 
     pub(super) fn key_of(&self, suffix: &[u8]) -> Result<Key, Box<ClusterError>> {
-        storage_key(&self.table, &self.mutation.partition, suffix).ok_or_else(|| {
+        self.table.storage_key(&self.mutation.partition, suffix).map_err(|_| {
             let message = format!("the primary key is too large: the limit is {KEY_BYTES_MAX} bytes");
             not_applied(ErrorCode::TooLarge, message, self.consistency)
         })

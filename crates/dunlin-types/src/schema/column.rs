@@ -157,8 +157,13 @@ impl TryFrom<ColumnList> for Columns {
 }
 
 /// Key for a stable sort into `SELECT *` order: key columns keep their order, the others go by name.
-fn sort_key(column: &ColumnDef) -> (usize, &str) {
-    (column.kind.rank(), if column.kind.is_key() { "" } else { &column.name })
+fn sort_key(column: &ColumnDef) -> (usize, (bool, &str)) {
+    (column.kind.rank(), name_order(if column.kind.is_key() { "" } else { &column.name }))
+}
+
+/// Cassandra compares names by their bytes, but takes the first byte as signed.
+fn name_order(name: &str) -> (bool, &str) {
+    (name.as_bytes().first().is_some_and(u8::is_ascii), name)
 }
 
 impl Columns {
@@ -290,7 +295,10 @@ impl Columns {
     pub(super) fn by_name(&self, name: &str) -> Option<&ColumnDef> {
         self.primary_key().iter().find(|column| column.name == name).or_else(|| {
             [self.regulars(), self.statics()].into_iter().find_map(|sorted| {
-                sorted.binary_search_by(|column| column.name.as_str().cmp(name)).ok().map(|at| &sorted[at])
+                sorted
+                    .binary_search_by(|column| name_order(&column.name).cmp(&name_order(name)))
+                    .ok()
+                    .map(|at| &sorted[at])
             })
         })
     }

@@ -8,6 +8,7 @@ use super::column::{ColumnDef, ColumnError, ColumnKind, Columns};
 use super::column_type::ColumnType;
 use super::options::{Compaction, Compression, ConflictMode, KeptOption};
 use super::table::{TableDef, TableId};
+use crate::time::Micros;
 use crate::trim::ValueKind;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use std::collections::BTreeMap;
@@ -140,6 +141,8 @@ struct CurrentTable {
     speculative_retry: String,
     comment: String,
     kept_options: BTreeMap<String, KeptOption>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    dropped_columns: Vec<(ColumnDef, Micros)>,
 }
 
 #[derive(Deserialize)]

@@ -3,10 +3,16 @@
 use super::column::{ColumnDef, ColumnId, ColumnKind, Columns};
 use super::column_type::ColumnType;
 use super::options::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption, merge_option};
+use crate::key::{Key, KeyLengthError};
+use crate::partition::key;
+use crate::time::Micros;
 use crate::trim::ValueKind;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+
+/// Number of dropped columns that a table lists. It bounds the size of the schema.
+const DROPPED_COLUMNS_MAX: usize = 256;
 
 /// Unique id of a table, generated randomly when the table is created or truncated, so that a later table
 /// with the same name never sees the old data.
@@ -55,6 +61,8 @@ pub struct TableDef {
     pub comment: String,
     /// Cassandra options that have no effect here and differ from their defaults, by name.
     pub kept_options: BTreeMap<String, KeptOption>,
+    /// The latest dropped columns with distinct names, and when they were dropped. Only for display.
+    pub dropped_columns: Vec<(ColumnDef, Micros)>,
 }
 
 impl TableDef {
@@ -81,6 +89,7 @@ impl TableDef {
             speculative_retry: "99p".to_owned(),
             comment: String::new(),
             kept_options: BTreeMap::new(),
+            dropped_columns: Vec::new(),
         }
     }
 
@@ -143,6 +152,21 @@ impl TableDef {
         !self.clustering().is_empty()
     }
 
+    /// Returns the storage key of the record `suffix` in a partition; an empty suffix gives the key under which
+    /// the whole partition is read. Without clustering columns, both are the partition key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the result exceeds [`crate::limits::KEY_BYTES_MAX`].
+    #[inline]
+    pub fn storage_key(&self, partition: &Key, suffix: &[u8]) -> Result<Key, KeyLengthError> {
+        if self.is_clustered() {
+            key::storage_key(partition.as_bytes(), suffix)
+        } else {
+            Ok(partition.clone())
+        }
+    }
+
     /// Returns the serialised partition key within a storage key or a partition prefix. A malformed key is
     /// returned whole.
     pub fn partition_of<'a>(&self, key: &'a [u8]) -> &'a [u8] {
@@ -150,6 +174,17 @@ impl TableDef {
         prefixed
             .and_then(|(length, rest)| rest.get(..usize::from(u16::from_be_bytes(*length))))
             .unwrap_or(key)
+    }
+
+    /// Returns this definition with other columns. Those that it loses are listed as dropped at `now`.
+    pub fn with_columns(&self, columns: Columns, now: Micros) -> TableDef {
+        let mut dropped_columns = self.dropped_columns.clone();
+        for column in self.columns().iter().filter(|column| columns.is_dropped(column.id)) {
+            dropped_columns.retain(|(earlier, _)| earlier.name != column.name);
+            dropped_columns.push((column.clone(), now));
+            dropped_columns.drain(..dropped_columns.len().saturating_sub(DROPPED_COLUMNS_MAX));
+        }
+        TableDef { columns, dropped_columns, ..self.clone() }
     }
 
     /// Applies an `ALTER TABLE` to this definition: only the options that differ between `from` and `to` take

@@ -1,5 +1,6 @@
 //! Validation of column definitions and primary keys.
 
+use super::with::syntax;
 use crate::error::nearest;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::limits::COLUMN_NAME_BYTES_MAX;
@@ -103,6 +104,9 @@ fn cql_equivalent(type_name: &str) -> Option<&'static str> {
 
 fn unknown_type(name: &str) -> PlanError {
     let base = name.trim_start_matches("frozen<").split('<').next().unwrap_or(name);
+    if let Some(ty) = ColumnType::from_name(base.trim_end_matches('>')) {
+        return syntax(format!("type {ty} cannot be frozen and takes no parameters"));
+    }
     if base.ends_with('>') {
         return invalid("frozen values and user-defined types are not supported");
     }

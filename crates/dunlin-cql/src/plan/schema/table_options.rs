@@ -130,7 +130,8 @@ fn set_option(
             }
             def.conflicts = mode;
         }
-        "id" | "storage_layout" if !is_new => return Err(fixed()),
+        "id" if !is_new => return Err(config(fixed().message)),
+        "storage_layout" if !is_new => return Err(fixed()),
         "storage_layout" => set_storage_layout(def, &with::map(name, value)?)?,
         "comment" => def.comment = scalar(name, value)?,
         "default_time_to_live" => {
@@ -179,7 +180,15 @@ fn without_effect(name: &str, value: OptionValue) -> PlanResult<Option<KeptOptio
         },
         "crc_check_chance" => format!("{:?}", number(name, value, 0.0..=1.0)?),
         "max_index_interval" | "min_index_interval" => number(name, value, 1..=i32::MAX)?.to_string(),
-        "memtable" => scalar(name, value)?,
+        "id" => {
+            return uuid::Uuid::parse_str(&scalar(name, value)?)
+                .map(|_| None)
+                .map_err(|_| config("id must be a UUID"));
+        }
+        "memtable" => match scalar(name, value)? {
+            kind if ["default", "skiplist", "trie"].contains(&kind.as_str()) => kind,
+            _ => return Err(config("memtable must be 'default', 'skiplist' or 'trie'")),
+        },
         "memtable_flush_period_in_ms" => number(name, value, 0..=i32::MAX)?.to_string(),
         "read_repair" => match scalar(name, value)?.to_ascii_uppercase() {
             mode if mode == "BLOCKING" || mode == "NONE" => mode,
@@ -216,10 +225,31 @@ fn set_compaction(def: &mut TableDef, mut options: SubOptions) -> PlanResult<Kep
     options.insert("class".to_owned(), format!("{COMPACTION_PACKAGE}.{class}"));
     let thresholds = [("min_threshold", "4"), ("max_threshold", "32")];
     let options = complete("compaction", options, &[&COMMON_COMPACTION[..], own].concat(), &thresholds)?;
+    options.iter().try_for_each(|(key, value)| check_compaction_value(key, value))?;
     match thresholds.map(|(key, _)| options[key].parse::<u32>()) {
         [Ok(min), Ok(max)] if (2..=max).contains(&min) => Ok(KeptOption::Map(options)),
         _ => Err(config("min_threshold of compaction must be a number from 2 to max_threshold")),
     }
+}
+
+fn check_compaction_value(key: &str, value: &str) -> PlanResult<()> {
+    let at_least =
+        |min: i64| (value.parse().is_ok_and(|n: i64| n >= min), format!("an integer of at least {min}"));
+    let one_of = |value: &str, all: &[&str]| (all.contains(&value), format!("one of {}", all.join(", ")));
+    let (is_valid, expected) = match key {
+        "base_shard_count" | "compaction_window_size" | "fanout_size" | "sstable_size_in_mb" => at_least(1),
+        "expired_sstable_check_frequency_seconds" | "tombstone_compaction_interval" => at_least(0),
+        "bucket_high" | "bucket_low" | "tombstone_threshold" => {
+            (value.parse().is_ok_and(|x: f64| x >= 0.0), "a number of at least 0".to_owned())
+        }
+        "enabled" | "log_all" | "unchecked_tombstone_compaction" => {
+            one_of(&value.to_ascii_lowercase(), &["true", "false"])
+        }
+        "compaction_window_unit" => one_of(value, &["MINUTES", "HOURS", "DAYS"]),
+        "timestamp_resolution" => one_of(value, &["SECONDS", "MILLISECONDS", "MICROSECONDS", "NANOSECONDS"]),
+        _ => return Ok(()),
+    };
+    if is_valid { Ok(()) } else { Err(config(format!("{key} of compaction must be {expected}"))) }
 }
 
 fn set_compression(def: &mut TableDef, mut options: SubOptions) -> PlanResult<Option<KeptOption>> {

@@ -20,7 +20,7 @@ pub(super) fn config(message: impl Into<String>) -> PlanError {
     PlanError { code: ErrorCode::Config, message: message.into() }
 }
 
-fn syntax(message: String) -> PlanError {
+pub(super) fn syntax(message: String) -> PlanError {
     PlanError { code: ErrorCode::Syntax, message }
 }
 

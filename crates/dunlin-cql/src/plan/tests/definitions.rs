@@ -74,7 +74,7 @@ fn invalid_definitions_name_the_problem() {
     let keyspace =
         "CREATE KEYSPACE k WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 0}";
     check_rejected(&[keyspace], Config, "between 1 and 16");
-    check_rejected(&["DESCRIBE ONLY KEYSPACE k"], Invalid, "ONLY a keyspace are not supported");
+    check_rejected(&["DROP INDEX i"], Invalid, "secondary indexes are not supported");
     check_rejected(&["DESCRIBE TABLE t WITH INTERNALS"], Invalid, "WITH INTERNALS are not supported");
     check_rejected(&["DESCRIBE TYPE address"], Invalid, "user-defined types are not supported");
     check_rejected(&["CREATE INDEX ON t (v)"], Invalid, "secondary indexes are not supported");

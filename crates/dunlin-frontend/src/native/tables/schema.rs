@@ -13,10 +13,16 @@ use std::sync::LazyLock;
 /// System keyspaces that `system_schema` describes, as in Cassandra.
 const LISTED_KEYSPACES: [&str; 3] = ["system", "system_schema", "system_traces"];
 
-/// Returns the columns that hold the options of tables and views.
-fn option_columns() -> Vec<(&'static str, ColumnType)> {
-    vec![
+/// Returns the columns of `tables` or `views`: the key, and then `own` and the table options, sorted by name.
+fn with_option_columns(
+    key: &'static str,
+    own: &[(&'static str, ColumnType)],
+) -> Vec<(&'static str, ColumnType)> {
+    let mut columns = vec![
+        ("keyspace_name", TEXT),
+        (key, TEXT),
         ("additional_write_policy", TEXT),
+        ("allow_auto_snapshot", BOOLEAN),
         ("bloom_filter_fp_chance", DOUBLE),
         ("caching", text_map_type()),
         ("cdc", BOOLEAN),
@@ -29,13 +35,22 @@ fn option_columns() -> Vec<(&'static str, ColumnType)> {
         ("extensions", ColumnType::map(ColumnType::Text, ColumnType::Blob)),
         ("gc_grace_seconds", INT),
         ("id", UUID),
+        ("incremental_backups", BOOLEAN),
         ("max_index_interval", INT),
+        ("memtable", TEXT),
         ("memtable_flush_period_in_ms", INT),
         ("min_index_interval", INT),
         ("read_repair", TEXT),
         ("read_repair_chance", DOUBLE),
         ("speculative_retry", TEXT),
-    ]
+    ];
+    columns.extend_from_slice(own);
+    columns[2..].sort_by_key(|(name, _)| *name);
+    columns
+}
+
+fn table_columns() -> Vec<(&'static str, ColumnType)> {
+    with_option_columns("table_name", &[("flags", ColumnType::set(TEXT))])
 }
 
 const COLUMNS: &[(&str, ColumnType)] = &[
@@ -76,11 +91,7 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
             keyspace: "system_schema",
             name: "tables",
             key_columns: 2,
-            columns: [
-                vec![("keyspace_name", TEXT), ("table_name", TEXT), ("flags", ColumnType::set(TEXT))],
-                option_columns(),
-            ]
-            .concat(),
+            columns: table_columns(),
             rows: tables,
         },
         VirtualTable {
@@ -89,6 +100,17 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
             key_columns: 3,
             columns: COLUMNS.to_vec(),
             rows: columns,
+        },
+        VirtualTable {
+            keyspace: "system_schema",
+            name: "dropped_columns",
+            key_columns: 3,
+            columns: [
+                &COLUMNS[..3],
+                &[("dropped_time", ColumnType::Timestamp), ("kind", TEXT), ("type", TEXT)],
+            ]
+            .concat(),
+            rows: dropped_columns,
         },
         empty("system_virtual_schema", "keyspaces", 1, vec![("keyspace_name", TEXT)]),
         empty(
@@ -109,18 +131,15 @@ fn object_tables() -> Vec<VirtualTable> {
             "system_schema",
             "views",
             2,
-            [
-                vec![
-                    ("keyspace_name", TEXT),
-                    ("view_name", TEXT),
+            with_option_columns(
+                "view_name",
+                &[
                     ("base_table_id", UUID),
                     ("base_table_name", TEXT),
                     ("include_all_columns", BOOLEAN),
                     ("where_clause", TEXT),
                 ],
-                option_columns(),
-            ]
-            .concat(),
+            ),
         ),
         empty(
             "system_schema",
@@ -243,18 +262,23 @@ fn all_tables(schema: &Schema) -> impl Iterator<Item = &TableDef> {
 }
 
 fn tables(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
-    let columns = option_columns();
+    let columns = table_columns();
     let row = |def: &TableDef| {
         let options = cassandra_options(def);
         let id = uuid::Builder::from_custom_bytes(u128::from(def.id.0).to_be_bytes()).into_uuid();
         let cells = columns.iter().map(|(name, ty)| match *name {
+            "keyspace_name" => text(&def.keyspace),
+            "table_name" => text(&def.name),
+            "flags" => texts(std::iter::once("compound".to_owned())),
             "id" => Some(id.as_bytes().to_vec()),
             "dclocal_read_repair_chance" | "read_repair_chance" => double(0.0),
-            "cdc" => None,
+            // These are null unless they differ from their defaults.
+            "allow_auto_snapshot" | "cdc" | "incremental_backups" | "memtable" => {
+                option_cell(def.kept_options.get(*name)?, ty)
+            }
             _ => option_cell(options.get(name)?, ty),
         });
-        let flags = texts(std::iter::once("compound".to_owned()));
-        [text(&def.keyspace), text(&def.name), flags].into_iter().chain(cells).collect()
+        cells.collect()
     };
     all_tables(&source.view.schema).map(row).collect()
 }
@@ -263,11 +287,30 @@ fn option_cell(value: &KeptOption, ty: &ColumnType) -> VirtualCell {
     match (value, ty) {
         (KeptOption::Scalar(value), ColumnType::Int) => int(value.parse().ok()?),
         (KeptOption::Scalar(value), ColumnType::Double) => double(value.parse().ok()?),
+        (KeptOption::Scalar(value), ColumnType::Boolean) => boolean(value.parse().ok()?),
         (KeptOption::Scalar(value), _) => text(value),
         (KeptOption::Map(entries), _) => {
             text_map(&entries.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect::<Vec<_>>())
         }
     }
+}
+
+fn dropped_columns(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
+    let mut rows = Vec::new();
+    for def in source.view.schema.tables() {
+        rows.extend(def.dropped_columns.iter().map(|(column, dropped)| {
+            vec![
+                text(&def.keyspace),
+                text(&def.name),
+                text(&column.name),
+                Some((dropped.0 / 1000).to_be_bytes().to_vec()),
+                text(column.kind.name()),
+                text(column.ty.to_string()),
+            ]
+        }));
+    }
+    rows.sort_unstable();
+    rows
 }
 
 fn columns(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {

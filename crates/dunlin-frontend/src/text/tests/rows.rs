@@ -143,3 +143,22 @@ fn rows_that_tie_in_order_by_stay_in_partition_order() {
             .await;
     });
 }
+
+#[test]
+fn partitions_of_several_slices_are_read_once_by_scans_and_by_in() {
+    run(async {
+        let mut shell = shell().await;
+        shell
+            .check(&[("CREATE TABLE t (k int, c int, s int STATIC, v int, PRIMARY KEY (k, c))", "OK")])
+            .await;
+        for (k, rows) in [1100, 12, 600, 700, 11].into_iter().enumerate() {
+            let rows = (0..rows).map(|c| c.to_string()).collect::<Vec<_>>().join(", ");
+            shell.execute(&format!("UPDATE t SET s = 1, v = 1 WHERE k = {k} AND c IN ({rows})")).await;
+            shell.execute(&format!("DELETE FROM t WHERE k = {k} AND c < 10")).await;
+        }
+        for condition in ["", "WHERE k IN (0, 1, 2, 3, 4)"] {
+            let select = format!("SELECT count(s) AS n FROM t {condition}");
+            shell.check(&[(&select, "COLUMNS·n\nROW·2373\nEND·rows=1")]).await;
+        }
+    });
+}
