@@ -76,8 +76,12 @@ pub(super) fn token_bounds(
             }
             TokenValue::OfKey(operand) => {
                 let values = operand.values(table.partition_key(), environment)?;
-                bounds.key_bounds.push((*comparison, partition_key(table, &values)?));
-                continue;
+                if !matches!(&values[..], [value] if value.is_empty()) {
+                    bounds.key_bounds.push((*comparison, partition_key(table, &values)?));
+                    continue;
+                }
+                // As in Cassandra, the empty key has the minimum token.
+                0
             }
         };
         // The ring wraps at the minimum token: as in Cassandra, a range that ends there runs to the ring's end.
