@@ -1,12 +1,16 @@
 //! Ordered index of the keys that share a token, such as the rows of a partition.
 //!
-//! It is a B+-tree of two levels that holds only arena addresses. A memtable's size limits it to some thousand
-//! leaves, so a split moves little memory. Each leaf knows its latest write time, which lets a read pass over
-//! the leaves that a range tombstone covers.
+//! It is a B+-tree of two levels over arena addresses. A memtable's size limits it to some thousand leaves, so a
+//! split moves little memory. Each leaf knows its latest write time, which lets a read pass over the leaves that
+//! a range tombstone covers.
+//!
+//! Each key that a search reads from the arena costs a cache miss. A leaf therefore keeps its last key, and of every
+//! key the four bytes after the prefix that all share (Graefe and Larson, "B-tree Indexes and CPU Caches", 2001).
 
 use super::arena::{Arena, ArenaAddress};
 use dunlin_types::Hlc;
 use dunlin_types::raw_record::RecordView;
+use smallvec::SmallVec;
 
 /// Maximum number of entries in a leaf.
 const LEAF_ENTRIES_MAX: usize = 64;
@@ -16,11 +20,49 @@ pub(super) struct KeyLeaf {
     pub(super) entries: Vec<ArenaAddress>,
     /// Upper bound of the entries' write times.
     pub(super) written_max: Hlc,
+    last_key: SmallVec<[u8; 40]>,
+    /// Length of a prefix that all keys share.
+    shared: usize,
+    /// The [abbreviated](abbreviate) key of each entry.
+    abbreviated: Vec<u32>,
+}
+
+/// Returns the first four bytes, padded with zeros. If these differ for two keys, they sort as the keys do.
+fn abbreviate(key: &[u8]) -> u32 {
+    u32::from_be_bytes(std::array::from_fn(|at| key.get(at).copied().unwrap_or(0)))
 }
 
 impl KeyLeaf {
-    pub(super) fn last_key<'a>(&self, arena: &'a Arena) -> &'a [u8] {
-        arena.key(self.entries[self.entries.len() - 1])
+    fn new(arena: &Arena, entries: Vec<ArenaAddress>, written_max: Hlc) -> KeyLeaf {
+        let (first, last) = (arena.key(entries[0]), arena.key(entries[entries.len() - 1]));
+        let shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+        let abbreviated = entries.iter().map(|at| abbreviate(&arena.key(*at)[shared..])).collect();
+        KeyLeaf { entries, written_max, last_key: SmallVec::from_slice(last), shared, abbreviated }
+    }
+
+    /// Searches like [`slice::binary_search`] for a key that is not above the last.
+    fn search(&self, arena: &Arena, key: &[u8]) -> Result<usize, usize> {
+        let Some(wanted) = key.strip_prefix(&self.last_key[..self.shared]).map(abbreviate) else {
+            return Err(0);
+        };
+        // Unlike a binary search, counting loads all cache lines at once.
+        let below = self.abbreviated.iter().filter(|other| **other < wanted).count();
+        let ties = self.abbreviated[below..].iter().take_while(|other| **other == wanted).count();
+        let found = self.entries[below..][..ties].binary_search_by(|at| arena.key(*at).cmp(key));
+        found.map(|offset| below + offset).map_err(|offset| below + offset)
+    }
+
+    fn insert(&mut self, arena: &Arena, offset: usize, at: ArenaAddress) {
+        let key = arena.key(at);
+        self.entries.insert(offset, at);
+        let Some(rest) = key.strip_prefix(&self.last_key[..self.shared]) else {
+            *self = KeyLeaf::new(arena, std::mem::take(&mut self.entries), self.written_max);
+            return;
+        };
+        self.abbreviated.insert(offset, abbreviate(rest));
+        if offset + 1 == self.entries.len() {
+            self.last_key = SmallVec::from_slice(key);
+        }
     }
 }
 
@@ -36,53 +78,83 @@ pub(super) struct KeyIndex {
 /// Place at which a key is, or would be inserted.
 #[derive(Clone, Copy)]
 pub(super) struct KeySlot {
-    leaf: usize,
-    offset: usize,
+    pub(super) leaf: usize,
+    pub(super) offset: usize,
     /// The key's entry, if it has one.
     pub(super) found: Option<ArenaAddress>,
 }
 
 impl KeyIndex {
-    /// Approximate memory of an index with few entries, in bytes.
-    pub(super) const BYTES_MIN: u64 = 128;
+    /// Approximate memory of an index with few entries, without its copy of a key, in bytes.
+    pub(super) const BYTES_MIN: u64 = 192;
 
-    pub(super) fn new(first: ArenaAddress, record: &RecordView) -> KeyIndex {
+    pub(super) fn new(arena: &Arena, first: ArenaAddress, record: &RecordView) -> KeyIndex {
         let RecordView { written_min, written_max, .. } = *record;
-        KeyIndex { leaves: vec![KeyLeaf { entries: vec![first], written_max }], written_min, written_max }
+        KeyIndex { leaves: vec![KeyLeaf::new(arena, vec![first], written_max)], written_min, written_max }
     }
 
     pub(super) fn find(&self, arena: &Arena, key: &[u8]) -> KeySlot {
-        let last = self.leaves.len() - 1;
+        let (last, is_below) = (self.leaves.len() - 1, |leaf: &KeyLeaf| *leaf.last_key < *key);
         // Rows are most often appended.
-        if self.leaves[last].last_key(arena) < key {
+        if is_below(&self.leaves[last]) {
             return KeySlot { leaf: last, offset: self.leaves[last].entries.len(), found: None };
         }
-        let leaf = self.leaves[..last].partition_point(|leaf| leaf.last_key(arena) < key);
-        let entries = &self.leaves[leaf].entries;
-        match entries.binary_search_by(|at| arena.key(*at).cmp(key)) {
-            Ok(offset) => KeySlot { leaf, offset, found: Some(entries[offset]) },
+        let leaf = self.leaves[..last].partition_point(is_below);
+        match self.leaves[leaf].search(arena, key) {
+            Ok(offset) => KeySlot { leaf, offset, found: Some(self.leaves[leaf].entries[offset]) },
             Err(offset) => KeySlot { leaf, offset, found: None },
         }
     }
 
     /// Sets the address of the entry in `slot`, into which `record` was just merged.
-    pub(super) fn put(&mut self, slot: KeySlot, at: ArenaAddress, record: &RecordView) {
+    pub(super) fn put(&mut self, arena: &Arena, slot: KeySlot, at: ArenaAddress, record: &RecordView) {
         self.written_min = self.written_min.min(record.written_min);
         self.written_max = self.written_max.max(record.written_max);
         if slot.offset == LEAF_ENTRIES_MAX {
             // An append leaves the full leaf as it is.
-            self.leaves.push(KeyLeaf { entries: vec![at], written_max: record.written_max });
+            self.leaves.push(KeyLeaf::new(arena, vec![at], record.written_max));
             return;
         }
         let leaf = &mut self.leaves[slot.leaf];
         leaf.written_max = leaf.written_max.max(record.written_max);
         match slot.found {
             Some(_) => leaf.entries[slot.offset] = at,
-            None => leaf.entries.insert(slot.offset, at),
+            None => leaf.insert(arena, slot.offset, at),
         }
         if leaf.entries.len() > LEAF_ENTRIES_MAX {
-            let upper = KeyLeaf { entries: leaf.entries.split_off(LEAF_ENTRIES_MAX / 2), ..*leaf };
-            self.leaves.insert(slot.leaf + 1, upper);
+            let halves: [_; 2] = leaf.entries.split_at(LEAF_ENTRIES_MAX / 2).into();
+            let halves = halves.map(|half| KeyLeaf::new(arena, half.to_vec(), leaf.written_max));
+            self.leaves.splice(slot.leaf..=slot.leaf, halves);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::LogPosition;
+    use crate::memtable::arena::ChunkPool;
+    use dunlin_types::Record;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
+
+    proptest! {
+        /// Few distinct bytes give long shared prefixes, ties, and zeros that look like padding.
+        #[test]
+        fn finds_the_place_of_a_key_as_a_sorted_map_does(keys in vec(vec(0..2u8, 1..12), 2..400)) {
+            let (mut arena, pool) = (Arena::default(), ChunkPool::new(0));
+            let view = RecordView::parse(&Record::Siblings(Default::default()).to_bytes()).unwrap();
+            let store = |key: &Vec<u8>| arena.push(&pool, LogPosition(0), key, &[], 0).unwrap();
+            let addresses: Vec<_> = keys.iter().map(store).collect();
+            let mut index = KeyIndex::new(&arena, addresses[0], &view);
+            let mut model = BTreeMap::from([(&keys[0], addresses[0])]);
+            for (key, at) in keys.iter().zip(addresses) {
+                let slot = index.find(&arena, key);
+                prop_assert_eq!(slot.found, model.insert(key, at));
+                index.put(&arena, slot, at, &view);
+            }
+            prop_assert!(index.leaves.iter().flat_map(|leaf| &leaf.entries).eq(model.values()));
         }
     }
 }

@@ -37,6 +37,7 @@ enum TokenSlot {
 pub(crate) struct Shard {
     tree: BTreeMap<u64, TokenSlot>,
     indexes: Vec<KeyIndex>,
+    index_bytes: u64,
     entries: u64,
     pub(super) arena: Arena,
 }
@@ -44,7 +45,7 @@ pub(crate) struct Shard {
 impl Shard {
     /// Returns the memory used in bytes, including overhead.
     pub(super) fn bytes(&self) -> u64 {
-        self.arena.bytes() + self.entries * TREE_BYTES + self.indexes.len() as u64 * KeyIndex::BYTES_MIN
+        self.arena.bytes() + self.entries * TREE_BYTES + self.index_bytes
     }
 
     #[inline]
@@ -73,7 +74,7 @@ impl Shard {
         record: &[u8],
         visible: LogPosition,
     ) -> Result<bool, EngineError> {
-        let Shard { tree, indexes, entries, arena } = self;
+        let Shard { tree, indexes, index_bytes, entries, arena } = self;
         let full = |arena: &Arena| EngineError::Overloaded { bytes: arena.bytes() };
         let mut store = |arena: &mut Arena, found: Option<ArenaAddress>| match found {
             Some(at) => {
@@ -99,7 +100,8 @@ impl Shard {
             TokenSlot::One(at) => {
                 let number = u32::try_from(indexes.len()).map_err(|_| full(arena))?;
                 let first = RecordView::parse(arena.record(at, &arena.header(at))).map_err(corrupt)?;
-                indexes.push(KeyIndex::new(at, &first));
+                indexes.push(KeyIndex::new(arena, at, &first));
+                *index_bytes += KeyIndex::BYTES_MIN + key.len() as u64;
                 *slot = TokenSlot::Many(number);
                 number
             }
@@ -107,7 +109,8 @@ impl Shard {
         };
         let index = &mut indexes[number as usize];
         let (place, view) = (index.find(arena, key), RecordView::parse(record).map_err(corrupt)?);
-        index.put(place, store(arena, place.found)?, &view);
+        let at = store(arena, place.found)?;
+        index.put(arena, place, at, &view);
         Ok(place.found.is_none())
     }
 }

@@ -1,7 +1,7 @@
 //! Access to the entries of one token, borrowed from a locked shard.
 
 use super::arena::{Arena, ArenaAddress};
-use super::key_index::{KeyIndex, KeyLeaf};
+use super::key_index::{KeyIndex, KeyLeaf, KeySlot};
 use crate::LogPosition;
 use crate::cursor::{ANY_TIME, Cursor, Direction};
 use crate::error::EngineError;
@@ -46,24 +46,34 @@ impl<'a> TokenEntries<'a> {
 
     /// Returns a cursor that starts at the [bound](Direction::precedes) `from`.
     pub(crate) fn cursor(&self, from: &[u8], direction: Direction) -> TokenCursor<'a> {
-        let (entries, leaves, written_max) = match self.keys {
-            TokenKeys::One(at) => (std::slice::from_ref(at), &[][..], ANY_TIME),
-            TokenKeys::Many(index) => (&[][..], &index.leaves[..], index.written_max),
+        let (entries, leaves, leaf_written_max, written_max) = match self.keys {
+            TokenKeys::One(at) => {
+                let mut entries = std::slice::from_ref(at);
+                direction.skip_while(&mut entries, |at| direction.precedes(self.arena.key(*at), from));
+                (entries, &[][..], ANY_TIME, ANY_TIME)
+            }
+            TokenKeys::Many(index) => {
+                let KeySlot { leaf, offset, .. } = index.find(self.arena, from);
+                let current = &index.leaves[leaf];
+                let (entries, leaves) = match direction {
+                    Direction::Ascending => (&current.entries[offset..], &index.leaves[leaf + 1..]),
+                    Direction::Descending => (&current.entries[..offset], &index.leaves[..leaf]),
+                };
+                (entries, leaves, current.written_max, index.written_max)
+            }
         };
-        let mut cursor = TokenCursor {
+        TokenCursor {
             token: self.token,
             arena: self.arena,
             direction,
             written_max,
             entries,
-            leaf_written_max: written_max,
+            leaf_written_max,
             leaves,
             key: &[],
             record: &[],
             position: LogPosition::default(),
-        };
-        cursor.seek(from);
-        cursor
+        }
     }
 }
 
