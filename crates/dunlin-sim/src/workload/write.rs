@@ -30,6 +30,8 @@ struct SimWrite {
     key: Option<KeyId>,
     text: String,
     token: Option<ObservedToken>,
+    /// The client's timestamp, in microseconds.
+    timestamp: Option<u64>,
     repeatable: bool,
 }
 
@@ -138,7 +140,7 @@ impl SimClient {
             None if is_delete => statement::delete(&row, &using),
             None => statement::write(&row, &statement::padded(ids[0], padding), &using, &options),
         };
-        SimWrite { ids, key: range.is_none().then_some(key), text, token, repeatable }
+        SimWrite { ids, key: range.is_none().then_some(key), text, token, timestamp, repeatable }
     }
 
     /// Executes a write. If it has a request id, retries it on random nodes until its outcome is known or the
@@ -168,14 +170,15 @@ impl SimClient {
             }
             if tried < tries {
                 self.cluster.world.trace_event("write retried", &[]);
-                let unsure = !self.workload.options.gentle;
-                for id in &write.ids {
-                    self.workload.with_history(|history| history.writes[*id].may_be_double = unsure);
-                }
                 let is_gentle = self.workload.options.gentle;
                 let pause =
                     self.rng.between(MILLISECOND, SECOND) + if is_gentle { DELIVERED_WITHIN } else { 0 };
                 self.cluster.world.sleep(pause).await;
+                if !is_gentle || write.timestamp.is_some_and(|at| self.is_beyond_gc_grace(at)) {
+                    for id in &write.ids {
+                        self.workload.with_history(|history| history.writes[*id].may_be_double = true);
+                    }
+                }
                 if is_gentle {
                     text = statement::with_longest_timeout(&text);
                 }
@@ -183,6 +186,11 @@ impl SimClient {
             }
         }
         known
+    }
+
+    /// Returns whether a deletion after `timestamp` may have been purged, so that it cannot hide a write sent now.
+    fn is_beyond_gc_grace(&self, timestamp: u64) -> bool {
+        timestamp + self.workload.options.gc_grace_s * 1_000_000 < WALL_START_MICROS + self.now() / 1000
     }
 
     /// Returns a unique timestamp within two seconds of the true time, so that timestamp order differs from
