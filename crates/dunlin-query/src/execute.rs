@@ -93,8 +93,9 @@ async fn dispatch(
     let started = services.runtime().mono();
     let outcome = match operation {
         Operation::Write(write) => write::put(services, write, diagnostics).await,
-        Operation::Select(request) if request.single_partition().is_some() => {
-            let outcome = select::select(services, request, diagnostics).await.map(QueryResult::Rows);
+        Operation::Select(request) => {
+            let outcome =
+                select::select(services, request, started, diagnostics).await.map(QueryResult::Rows);
             if !request.is_single_row {
                 return outcome;
             }
@@ -153,7 +154,7 @@ fn timeout_of<'a>(services: &ClientServices, operation: &'a mut Operation) -> Op
     }
 }
 
-/// Executes any operation other than a read or write of one partition.
+/// Executes any operation other than a read of a user table or a write to one partition.
 async fn execute_other(
     services: &Arc<ClientServices>,
     operation: Operation,
@@ -173,7 +174,6 @@ async fn execute_other(
             return ddl::change_schema(services, login, change, if_needed, diagnostics).await;
         }
         Operation::Nothing => return Ok(QueryResult::Done),
-        Operation::Select(request) => select::select(services, &request, diagnostics).await?,
         Operation::System(select) => {
             let (columns, rows) = select.apply(system::rows(services, select.table));
             QueryRows::new(columns, rows)

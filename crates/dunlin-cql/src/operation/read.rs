@@ -34,6 +34,8 @@ pub struct SelectOperation {
     pub distinct: bool,
     /// Columns to return.
     pub projection: Projection,
+    /// Whether the result names its columns. The native protocol takes them from the prepared statement instead.
+    pub has_headings: bool,
     /// Policy for returning and counting siblings.
     pub siblings: SiblingRows,
     /// Maximum number of rows across all pages; the siblings of a row count as one.

@@ -100,10 +100,10 @@ fn combinations(
         let mut values = KeyValues::new();
         for Restriction { columns, constraint } in restrictions {
             for operand in constraint.operands() {
-                values.append(&mut operand.values(&key[columns.clone()], environment)?);
+                operand.append_values(&key[columns.clone()], environment, &mut values)?;
             }
         }
-        return Ok(smallvec![values]);
+        return Ok(Combinations::from_buf([values]));
     }
     let size =
         |all: &[KeyValues]| all.iter().flatten().map(|value| size_of::<Bytes>() + value.len()).sum::<usize>();

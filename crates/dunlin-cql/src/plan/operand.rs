@@ -146,14 +146,24 @@ impl Operand {
 
     /// Returns a value for each of `columns`.
     pub fn values(&self, columns: &[ColumnDef], environment: &Environment<'_>) -> PlanResult<KeyValues> {
-        if let Operand::BoundTuple(expression, ty) = self {
-            return fields(ty, &required(expression, &columns[0], environment)?, columns);
-        }
         let mut values = KeyValues::new();
+        self.append_values(columns, environment, &mut values).map(|()| values)
+    }
+
+    pub fn append_values(
+        &self,
+        columns: &[ColumnDef],
+        environment: &Environment<'_>,
+        values: &mut KeyValues,
+    ) -> PlanResult<()> {
+        if let Operand::BoundTuple(expression, ty) = self {
+            values.extend(fields(ty, &required(expression, &columns[0], environment)?, columns)?);
+            return Ok(());
+        }
         for (expression, column) in self.expressions().iter().zip(columns) {
             values.push(required(expression, column, environment)?);
         }
-        Ok(values)
+        Ok(())
     }
 }
 

@@ -163,6 +163,7 @@ impl PreparedSelect {
             ordered_columns: self.ordered_columns,
             distinct: self.distinct,
             projection: self.projection.bind(environment)?,
+            has_headings: !is_native,
             // Cassandra's clients expect one row per key, unless they ask for the causal context.
             siblings: if is_native && !self.projection.shows_context() {
                 SiblingRows::Latest

@@ -528,13 +528,14 @@ struct NativeExecution {
 }
 
 impl NativeExecution {
-    async fn run(
+    /// Not an `async fn`, whose future would hold the operation twice.
+    fn run(
         self,
         services: Arc<ClientServices>,
         operation: Operation,
         shape: ResponseFormat,
         text: String,
-    ) -> ResponseEnvelope {
+    ) -> impl Future<Output = ResponseEnvelope> {
         let NativeExecution { started, session, user, tracing, held, .. } = self;
         // The native protocol has no retry-after delay: many drivers send a rejected request straight to the
         // next node, and tools abort. So queue for up to half the write timeout, leaving the rest for
@@ -543,10 +544,12 @@ impl NativeExecution {
         let name = user.as_ref().filter(|_| tracing).map(|user| user.name.clone());
         let mut prepared =
             PlannedStatement { operation, started, session, wait, _reservation: held, login: user };
-        let mut executed = execute::run(&services, &mut prepared, tracing).await;
-        let lines = std::mem::take(&mut executed.trace);
-        let mut response = shape.to_response(executed);
-        response.extras.trace = tracing.then(|| traces::store(&services, started, name, &text, lines));
-        response
+        async move {
+            let mut executed = execute::run(&services, &mut prepared, tracing).await;
+            let lines = std::mem::take(&mut executed.trace);
+            let mut response = shape.to_response(executed);
+            response.extras.trace = tracing.then(|| traces::store(&services, started, name, &text, lines));
+            response
+        }
     }
 }

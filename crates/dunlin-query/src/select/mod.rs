@@ -21,19 +21,22 @@ use crate::result::QueryRows;
 use crate::services::ClientServices;
 use cursor::{PageCursor, invalid_page_token};
 use dunlin_cql::operation::{Partitions, SelectOperation};
+use dunlin_types::MonoTime;
 use dunlin_types::runtime::boxed;
 use page::ResultPage;
 use partition::PartitionReader;
 
-/// Reads one page of a `SELECT`.
+/// Reads one page of a `SELECT` that was admitted at `started`.
 pub(crate) async fn select(
     services: &ClientServices,
     request: &SelectOperation,
+    started: MonoTime,
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryRows, QueryError> {
     let open = |text: &String| PageCursor::open(request.table.id, text).ok_or_else(invalid_page_token);
     let cursor = request.page.as_ref().map(open).transpose()?;
-    let mut page = ResultPage::new(services, request, cursor.as_ref().and_then(|cursor| cursor.left));
+    let mut page =
+        ResultPage::new(services, request, cursor.as_ref().and_then(|cursor| cursor.left), started);
     // The rarer cases are boxed to keep the future of a single-partition read small.
     let next = match (&request.partitions, cursor.map(|cursor| cursor.position)) {
         (Partitions::Keys(keys), None) if keys.len() == 1 && request.token_filter.is_none() => {

@@ -64,6 +64,7 @@ impl<'a> ResultPage<'a> {
         services: &'a ClientServices,
         request: &'a SelectOperation,
         left: Option<u64>,
+        started: MonoTime,
     ) -> ResultPage<'a> {
         let SelectOperation { projection, siblings, timeout, .. } = request;
         let rows = ResultBuffer::new(request);
@@ -76,18 +77,17 @@ impl<'a> ResultPage<'a> {
             Partitions::Keys(_) => services.settings.read_timeout.get(),
             Partitions::Tokens(_) => services.settings.scan_timeout,
         };
-        let runtime = services.runtime();
         ResultPage {
             services,
             request,
             decoder: RowDecoder {
                 table: &request.table,
-                now: runtime.wall(),
+                now: services.runtime().wall(),
                 needs_context: projection.shows_context() || *siblings == SiblingRows::AllWithContext,
                 reduces: *siblings == SiblingRows::Latest,
             },
             clock: ReadClock {
-                started: runtime.mono(),
+                started,
                 limit: timeout.unwrap_or_else(default_timeout),
                 is_total: timeout.is_some(),
             },
@@ -192,7 +192,8 @@ impl<'a> ResultPage<'a> {
             self.check_unpaged_size(page.is_some(), &mut diagnostics.warnings)?;
         }
         let rows = self.rows.finish().map_err(selector_failed)?;
-        let columns = request.projection.columns().iter().map(|column| column.name.clone()).collect();
+        let headings = if request.has_headings { request.projection.columns() } else { &[] };
+        let columns = headings.iter().map(|column| column.name.clone()).collect();
         Ok(QueryRows { page, context: self.context, ..QueryRows::new(columns, rows) })
     }
 

@@ -25,6 +25,7 @@ use dunlin_types::{
     ClusterError, Consistency, Context as Seen, ErrorCode, Key, MonoTime, Record, RecordBytes, ReplicaOutcome,
 };
 use smallvec::SmallVec;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -84,7 +85,7 @@ impl Coordinator {
         if request.consistency == Consistency::Any {
             return Err(read_at_any_error());
         }
-        let started = self.core.runtime.mono();
+        let mut started = self.core.runtime.mono();
         let access = (KeyAccess::Read, request.table.id, &request.key);
         let _in_flight = self.core.foreground.enter(&*self.core.runtime, started, access);
         let deadline = started.after(request.timeout);
@@ -93,7 +94,8 @@ impl Coordinator {
         let mut view = self.core.views.load();
         loop {
             let target = self.read_target(Arc::clone(&view), request)?;
-            let mut executor = ReadExecutor::new(self, target, &request.key, ReadPurpose::Client, deadline);
+            let mut executor =
+                ReadExecutor::new(self, target, &request.key, ReadPurpose::Client, started..deadline);
             executor.slice = request.slice.as_ref();
             let result = executor.run(request.after.as_ref()).await;
             if result.is_ok() && executor.target.is_read_stale(&self.core) {
@@ -107,7 +109,7 @@ impl Coordinator {
                 if self.core.remaining(deadline).is_zero() {
                     return Err(executor.layout_changed());
                 }
-                view = self.core.views.load();
+                (view, started) = (self.core.views.load(), self.core.runtime.mono());
                 continue;
             }
             // Success and STALE are final. Any other error may be resolved by retrying under a newer view.
@@ -115,7 +117,7 @@ impl Coordinator {
                 return result;
             }
             let Some(next) = layout_retry.next(&view, &executor.retry_reasons).await else { return result };
-            view = next;
+            (view, started) = (next, self.core.runtime.mono());
         }
     }
 
@@ -162,10 +164,9 @@ impl<'a> ReadExecutor<'a> {
         target: RequestTarget,
         key: &'a Key,
         purpose: ReadPurpose,
-        deadline: MonoTime,
+        Range { start: started, end: deadline }: Range<MonoTime>,
     ) -> ReadExecutor<'a> {
         let core = &*coordinator.core;
-        let started = core.runtime.mono();
         ReadExecutor {
             coordinator,
             core,

@@ -187,7 +187,8 @@ impl Coordinator {
             let target =
                 RequestTarget::of_read_before_write(Arc::clone(&view), table, target.token, read.level);
             let purpose = ReadPurpose::BeforeWrite(read.wanted(&view));
-            let mut executor = ReadExecutor::new(self, target, &write.key, purpose, deadline);
+            let mut executor =
+                ReadExecutor::new(self, target, &write.key, purpose, self.core.runtime.mono()..deadline);
             let result = match executor.run(read.covering).await {
                 // No replica has the versions that the context names: they were purged, or lost before an
                 // fsync.
