@@ -20,8 +20,10 @@ mod overload;
 mod partitions;
 mod report;
 mod restart;
+mod rows;
 mod scaling;
 mod stages;
+mod statement_load;
 pub(crate) mod stats;
 mod steps;
 mod syscalls;
@@ -39,6 +41,7 @@ pub enum Benchmark {
     Scaling(scaling::ScalingBench),
     Cold(cold::ColdBench),
     Restart(restart::RestartBench),
+    Rows(rows::RowsBench),
     Partitions(partitions::PartitionsBench),
     Overload(overload::OverloadBench),
     Failures(failures::FailuresBench),
@@ -65,6 +68,7 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Scaling(bench) => bench.run(work),
         Benchmark::Cold(bench) => bench.run(work),
         Benchmark::Restart(bench) => bench.run(work),
+        Benchmark::Rows(bench) => bench.run(work),
         Benchmark::Partitions(bench) => bench.run(work),
         Benchmark::Overload(bench) => bench.run(work),
         Benchmark::Failures(bench) => bench.run(work),

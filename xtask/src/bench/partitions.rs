@@ -1,14 +1,16 @@
 //! Reads and repair in a wide partition, and queues.
 
+use super::statement_load::StatementTarget;
 use super::stats::table_header;
 use super::system::resident_mib;
 use crate::build;
 use crate::cluster::BenchCluster;
-use crate::process::{RunCommand, command};
+use crate::process::{RunCommand, command, sleep, timed};
+use crate::steps::StepFilter;
 use anyhow::{Context, Result};
 use rustix::process::Signal;
-use serde_json::Value;
-use std::path::{Path, PathBuf};
+use std::cell::RefCell;
+use std::path::Path;
 use std::time::Instant;
 
 /// The keyspace that the benchmark creates and drops.
@@ -44,50 +46,53 @@ pub struct PartitionsBench {
     /// Number of requests in flight when the rate is measured
     #[arg(long, default_value_t = 64)]
     clients: u32,
-    /// Measure the reads on this running Cassandra cluster instead, in the keyspace `bench_partitions`
+    /// Measure this running Cassandra cluster instead, in the keyspace `bench_partitions`
     #[arg(long, value_name = "ADDRESS")]
     cassandra: Option<String>,
     /// Replication factor on that cluster
     #[arg(long, default_value_t = 3, requires = "cassandra")]
     replicas: u32,
+    /// Command that runs Cassandra's nodetool, with {} for the node's number from 1 to 3; needed for the repairs
+    #[arg(long, value_name = "COMMAND", requires = "cassandra")]
+    nodetool: Option<String>,
+    #[command(flatten)]
+    steps: StepFilter,
 }
 
-/// The load generator, and the node that it connects to.
-struct StatementTarget {
-    program: PathBuf,
-    host: String,
-}
-
-impl StatementTarget {
-    fn run(&self, options: &str, statement: &str) -> Result<Value> {
-        command(&self.program, &format!("--host {} {options}", self.host)).arg(statement).read_json()
-    }
-
-    /// Writes rows with values of 100 bytes. `key` has the values of the columns `p` and `c`.
-    fn insert(&self, options: &str, table: &str, key: &str) -> Result<()> {
-        let value = "v".repeat(100);
-        self.run(options, &format!("INSERT INTO {KEYSPACE}.{table} (p, c, v) VALUES ({key}, '{value}')"))
-            .map(drop)
-    }
+/// Writes rows with values of 100 bytes. `key` has the values of the columns `p` and `c`.
+fn insert(target: &StatementTarget, options: &str, table: &str, key: &str) -> Result<()> {
+    let value = "v".repeat(100);
+    target
+        .run(options, &format!("INSERT INTO {KEYSPACE}.{table} (p, c, v) VALUES ({key}, '{value}')"))
+        .map(drop)
 }
 
 impl PartitionsBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
-        let program = build::load_generator("native-load")?.with_file_name("statement-load");
         if let Some(host) = self.cassandra.clone() {
-            let target = StatementTarget { program, host };
-            self.fill(&target)?;
-            self.reads(&target);
-            return target.run("", &format!("DROP KEYSPACE {KEYSPACE}")).map(drop);
+            let target = &StatementTarget::new(host)?;
+            return self.run_steps(target, &|| self.cassandra_repairs(target));
         }
         let settings = [("DUNLIN_REPAIR__INTERVAL_S", "0"), ("DUNLIN_CLUSTER__PARTITIONER", "murmur3")];
-        let mut cluster = BenchCluster::start_with_env(&build::release()?, work, 3, &settings)?;
-        let target = StatementTarget { program, host: cluster.ip(1) };
-        self.fill(&target)?;
-        self.reads(&target);
-        self.repairs(&mut cluster, &target)?;
-        cluster.remove()
+        let cluster = BenchCluster::start_with_env(&build::release()?, work, 3, &settings)?;
+        let (target, cluster) = (&StatementTarget::new(cluster.ip(1))?, RefCell::new(cluster));
+        self.run_steps(target, &|| self.repairs(&mut cluster.borrow_mut(), target))?;
+        cluster.into_inner().remove()
+    }
+
+    fn run_steps(&self, target: &StatementTarget, repairs: &dyn Fn() -> Result<()>) -> Result<()> {
+        let reads = || {
+            self.reads(target);
+            Ok(())
+        };
+        // The reads come last, when compaction has caught up.
+        self.steps.run(&[
+            ("fill", &|| self.fill(target)),
+            ("repairs", repairs),
+            ("reads", &reads),
+            ("drop", &|| target.run("", &format!("DROP KEYSPACE {KEYSPACE}")).map(drop)),
+        ])
     }
 
     fn fill(&self, target: &StatementTarget) -> Result<()> {
@@ -99,10 +104,10 @@ impl PartitionsBench {
             target.run("", &format!("CREATE TABLE {KEYSPACE}.{table} ({columns})"))?;
         }
         eprintln!("writing {} rows", keys + rows + 2 * (deleted + ROWS));
-        target.insert(&format!("--clients 64 --values {keys}"), "narrow", "?, 0")?;
-        target.insert(&format!("{BULK} --values {rows}"), "wide", "0, ?")?;
+        insert(target, &format!("--clients 64 --values {keys}"), "narrow", "?, 0")?;
+        insert(target, &format!("{BULK} --values {rows}"), "wide", "0, ?")?;
         for key in ["0, ?", "1, ?"] {
-            target.insert(&format!("{BULK} --values {}", deleted + ROWS), "queue", key)?;
+            insert(target, &format!("{BULK} --values {}", deleted + ROWS), "queue", key)?;
         }
         let delete = format!("DELETE FROM {KEYSPACE}.queue WHERE");
         target.run("", &format!("{delete} p = 0 AND c < {deleted}"))?;
@@ -153,14 +158,50 @@ impl PartitionsBench {
         statement: &str,
     ) -> Result<(f64, f64)> {
         let run = |clients: u32, seconds: u32, field: &str| {
-            let result =
-                target.run(&format!("{options} --clients {clients} --seconds {seconds}"), statement)?;
-            result[field].as_f64().with_context(|| format!("the load generator did not report {field}"))
+            target.measure(&format!("{options} --clients {clients} --seconds {seconds}"), statement, field)
         };
         if self.warm_up > 0 {
             run(clients, self.warm_up, "p50_ms")?;
         }
         Ok((run(clients, self.seconds, "operations_per_second")?, run(1, self.seconds, "p50_ms")?))
+    }
+
+    fn update_scattered_rows(&self, target: &StatementTarget) -> Result<()> {
+        insert(target, &format!("--values {ROWS} --step {}", self.rows / ROWS), "wide", "0, ?")
+    }
+
+    /// Measures both kinds of Cassandra's repair. The traffic is right only if all nodes run on this machine.
+    fn cassandra_repairs(&self, target: &StatementTarget) -> Result<()> {
+        let program = self.nodetool.as_ref().context("give --nodetool, or --skip repairs")?;
+        let nodetool = |node: usize, args: &str| {
+            command("sh", "-c")
+                .arg(format!("{} {args}", program.replace("{}", &node.to_string())))
+                .read()
+                .map(drop)
+        };
+        let traffic = || -> Result<f64> {
+            Ok(std::fs::read_to_string("/sys/class/net/lo/statistics/tx_bytes")?.trim().parse()?)
+        };
+        let repair = |name: &str, options: &str| -> Result<()> {
+            let before = traffic()?;
+            let seconds = timed(|| nodetool(NODE, &format!("repair {options} {KEYSPACE} wide")))?;
+            println!("| {name} | {seconds:.2} | {:.2} |", (traffic()? - before) / 1e6);
+            Ok(())
+        };
+        println!("{}", table_header("repair with both peers | seconds | loopback traffic (MB)"));
+        repair("first", "")?;
+        for (kind, options) in [("incremental", ""), ("full", "--full")] {
+            (1..NODE).try_for_each(|node| nodetool(node, "disablehandoff"))?;
+            ["disablebinary", "disablegossip"].iter().try_for_each(|args| nodetool(NODE, args))?;
+            let written = self.update_scattered_rows(target);
+            ["enablegossip", "enablebinary"].iter().try_for_each(|args| nodetool(NODE, args))?;
+            (1..NODE).try_for_each(|node| nodetool(node, "enablehandoff"))?;
+            written?;
+            // Lets gossip mark the node as up.
+            sleep(5.0);
+            repair(&format!("{ROWS} rows missed, {kind}"), options)?;
+        }
+        Ok(())
     }
 
     fn repairs(&self, cluster: &mut BenchCluster, target: &StatementTarget) -> Result<()> {
@@ -173,7 +214,7 @@ impl PartitionsBench {
         repair_wide(cluster, "second")?;
         cluster.stop_node(NODE, Signal::TERM)?;
         (1..NODE).try_for_each(|node| cluster.wait_for_members(node, 2))?;
-        target.insert(&format!("--values {ROWS} --step {}", self.rows / ROWS), "wide", "0, ?")?;
+        self.update_scattered_rows(target)?;
         for node in 1..NODE {
             cluster.nodetool(node, "hints pause").read()?;
         }

@@ -1,5 +1,5 @@
 //! Executes one prepared CQL statement many times at QUORUM, on Dunlin or Cassandra, for `cargo xtask bench
-//! partitions`. If the statement has a bind marker, it must be a `bigint`. Prints the measurements as JSON.
+//! partitions` and `rows`. Its bind markers must be of type `bigint`. Prints the measurements as JSON.
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
@@ -32,6 +32,9 @@ struct Args {
     /// Distance between two values.
     #[arg(long, default_value_t = 1)]
     step: u64,
+    /// Take the value of the first bind marker modulo this number.
+    #[arg(long, value_parser = clap::value_parser!(i64).range(1..))]
+    partitions: Option<i64>,
     /// Use scattered values for this long, instead of each value once.
     #[arg(long)]
     seconds: Option<u64>,
@@ -99,7 +102,12 @@ impl StatementLoad {
     }
 
     fn bound(&self, number: u64) -> Vec<i64> {
-        vec![(number * self.args.step).cast_signed(); self.statement.get_variable_col_specs().len()]
+        let mut values =
+            vec![(number * self.args.step).cast_signed(); self.statement.get_variable_col_specs().len()];
+        if let Some((first, partitions)) = values.first_mut().zip(self.args.partitions) {
+            *first %= partitions;
+        }
+        values
     }
 
     /// Executes the statement, and fetches all its pages.
