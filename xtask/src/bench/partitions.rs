@@ -133,20 +133,11 @@ impl PartitionsBench {
         report(&format!("slice of {ROWS} rows"), "wide WHERE p = 0 AND c >= ?", rows - ROWS, ROWS, clients);
         let reversed = format!("wide WHERE p = 0 AND c < (bigint) ? + {ROWS} ORDER BY c DESC");
         report("the same, reversed", &reversed, rows - ROWS, ROWS, clients);
-        report(
-            &format!("queue head behind a range deletion of {deleted} rows"),
-            "queue WHERE p = 0",
-            1,
-            1,
-            clients,
-        );
-        report(
-            &format!("queue head behind {deleted} row deletions, one client"),
-            "queue WHERE p = 1",
-            1,
-            1,
-            1,
-        );
+        // A queue has one consumer. Many would overload Cassandra, and spoil the measurements that follow.
+        for (partition, deletions) in ["one range deletion", "row deletions"].iter().enumerate() {
+            let name = format!("queue head behind {deleted} rows under {deletions}, one client");
+            report(&name, &format!("queue WHERE p = {partition}"), 1, 1, 1);
+        }
     }
 
     /// Returns the rate of a read with `clients` requests in flight, and its median latency with one.
