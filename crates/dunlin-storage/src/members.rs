@@ -23,6 +23,11 @@ pub(crate) fn split_member(key: &[u8]) -> Option<(&[u8], &[u8])> {
     key::split(key).filter(|(prefix, suffix)| prefix.len() > 2 && matches!(suffix, [..key::END, ..]))
 }
 
+/// Returns whether a key has the form of a row's, other than the static row's.
+pub(crate) fn is_row(key: &[u8]) -> bool {
+    split_member(key).is_some_and(|(_, suffix)| key::is_row(suffix))
+}
+
 /// Returns whether a key has the form of a partition's prefix.
 pub(crate) fn is_prefix(key: &[u8]) -> bool {
     matches!(key::split(key), Some(([_, _, _, ..], [])))

@@ -71,6 +71,9 @@ impl<'a> PartitionHead<'a> {
     }
 
     pub(super) fn add_memtable(&mut self, entries: &TokenEntries<'_>) -> Result<(), EngineError> {
+        if entries.has_only_rows() {
+            return Ok(());
+        }
         self.add(entries.cursor(self.prefix, Direction::Ascending))
     }
 
@@ -104,6 +107,9 @@ impl<'a> PartitionHead<'a> {
 
     /// Returns the filter for the partition's rows.
     pub(super) fn filter(&self) -> RangeFilter {
+        if self.periods.is_empty() {
+            return RangeFilter::new(self.prefix, RangeTombstones::default());
+        }
         let deleted = RangeTombstones::union(&Vec::from_iter(self.periods.values()));
         RangeFilter::new(self.prefix, deleted)
     }

@@ -8,6 +8,7 @@
 //! key the four bytes after the prefix that all share (Graefe and Larson, "B-tree Indexes and CPU Caches", 2001).
 
 use super::arena::{Arena, ArenaAddress};
+use crate::members::is_row;
 use dunlin_types::Hlc;
 use dunlin_types::raw_record::RecordView;
 use smallvec::SmallVec;
@@ -73,6 +74,8 @@ pub(super) struct KeyIndex {
     pub(super) written_min: Hlc,
     /// Latest write time that was merged into any entry.
     pub(super) written_max: Hlc,
+    /// Whether no entry is a static row or a record of range tombstones.
+    pub(super) has_only_rows: bool,
 }
 
 /// Place at which a key is, or would be inserted.
@@ -90,7 +93,8 @@ impl KeyIndex {
 
     pub(super) fn new(arena: &Arena, first: ArenaAddress, record: &RecordView) -> KeyIndex {
         let RecordView { written_min, written_max, .. } = *record;
-        KeyIndex { leaves: vec![KeyLeaf::new(arena, vec![first], written_max)], written_min, written_max }
+        let leaves = vec![KeyLeaf::new(arena, vec![first], written_max)];
+        KeyIndex { leaves, written_min, written_max, has_only_rows: is_row(arena.key(first)) }
     }
 
     pub(super) fn find(&self, arena: &Arena, key: &[u8]) -> KeySlot {
@@ -110,6 +114,7 @@ impl KeyIndex {
     pub(super) fn put(&mut self, arena: &Arena, slot: KeySlot, at: ArenaAddress, record: &RecordView) {
         self.written_min = self.written_min.min(record.written_min);
         self.written_max = self.written_max.max(record.written_max);
+        self.has_only_rows &= is_row(arena.key(at));
         if slot.offset == LEAF_ENTRIES_MAX {
             // An append leaves the full leaf as it is.
             self.leaves.push(KeyLeaf::new(arena, vec![at], record.written_max));

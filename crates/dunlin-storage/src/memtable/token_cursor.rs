@@ -35,6 +35,11 @@ impl<'a> TokenEntries<'a> {
         Some((self.arena.record(at, &header), header.position))
     }
 
+    /// Returns whether it is known without a search that there is no static row and no range tombstone.
+    pub(crate) fn has_only_rows(&self) -> bool {
+        matches!(self.keys, TokenKeys::Many(index) if index.has_only_rows)
+    }
+
     /// Returns a range that contains all write times of the entries.
     pub(crate) fn written(&self) -> RangeInclusive<Hlc> {
         match self.keys {
