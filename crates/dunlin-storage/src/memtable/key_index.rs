@@ -136,9 +136,9 @@ impl KeyIndex {
 
 #[cfg(test)]
 mod tests {
+    use super::super::arena::ChunkPool;
     use super::*;
     use crate::LogPosition;
-    use crate::memtable::arena::ChunkPool;
     use dunlin_types::Record;
     use proptest::collection::vec;
     use proptest::prelude::*;
