@@ -11,6 +11,7 @@ mod encoding;
 mod options;
 pub mod role;
 mod table;
+mod table_id;
 
 use crate::host::HostId;
 use crate::time::Hlc;
@@ -23,7 +24,8 @@ use std::sync::Arc;
 pub use column::{COLUMNS_MAX, ColumnDef, ColumnError, ColumnId, ColumnKind, Columns, SortOrder};
 pub use column_type::{ColumnType, DATE_EPOCH_DAYS};
 pub use options::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption};
-pub use table::{TableDef, TableId};
+pub use table::TableDef;
+pub use table_id::TableId;
 
 /// Replication strategy of a keyspace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

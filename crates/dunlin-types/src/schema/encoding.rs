@@ -7,7 +7,8 @@
 use super::column::{ColumnDef, ColumnError, ColumnKind, Columns};
 use super::column_type::ColumnType;
 use super::options::{Compaction, Compression, ConflictMode, KeptOption};
-use super::table::{TableDef, TableId};
+use super::table::TableDef;
+use super::table_id::TableId;
 use crate::time::Micros;
 use crate::trim::ValueKind;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};

@@ -3,33 +3,15 @@
 use super::column::{ColumnDef, ColumnId, ColumnKind, Columns};
 use super::column_type::ColumnType;
 use super::options::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption, merge_option};
+use super::table_id::TableId;
 use crate::key::{Key, KeyLengthError};
 use crate::partition::key;
 use crate::time::Micros;
 use crate::trim::ValueKind;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fmt;
 
 /// Number of dropped columns that a table lists. It bounds the size of the schema.
 const DROPPED_COLUMNS_MAX: usize = 256;
-
-/// Unique id of a table, generated randomly when the table is created or truncated, so that a later table
-/// with the same name never sees the old data.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct TableId(pub u64);
-
-impl fmt::Display for TableId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
-
-impl fmt::Debug for TableId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
 
 /// Definition of a table: its columns and options.
 #[derive(Clone, PartialEq, Eq, Debug)]
