@@ -308,8 +308,9 @@ fn internode_types_have_no_serde_attributes_that_break_bincode() {
         if is_toml || !crates.iter().any(|name| place.starts_with(&format!("dunlin-{name}/"))) {
             continue;
         }
-        // `JsonTable` is read only from JSON.
-        for item in text.split("\n\n").filter(|item| !item.contains("enum JsonTable {")) {
+        let is_only_json =
+            |item: &str| item.contains("enum JsonTable {") || item.contains("struct CurrentTable {");
+        for item in text.split("\n\n").filter(|item| !is_only_json(item)) {
             let attributes = item.lines().filter(|line| line.trim_start().starts_with("#[serde("));
             let is_read_through_another =
                 item.contains("#[serde(from = ") || item.contains("#[serde(try_from = ");
