@@ -161,9 +161,14 @@ class Generator:
     def token_range(self):
         key = self.table.partition_key
         operators = ["="] if self.chance(0.1) else [side + "=" * self.chance(0.5) for side in self.some(["<", ">"], 0)]
-        return [f"token({names(key)}) {operator} " + (self.term(integer("bigint", self.rng.randrange(-2**63, 2**63))) if self.chance(0.4)
-                                                     else f"token({', '.join(self.term(self.value(column)) for column in key)})")
-                for operator in operators]
+        return [f"token({names(key)}) {operator} {self.token_bound(operator)}" for operator in operators]
+
+    def token_bound(self, operator):
+        values = [self.value(column) for column in self.table.partition_key]
+        # An empty key has the minimum token, which Cassandra takes for the end of the ring if it is an upper bound.
+        if self.chance(0.4) or not operator.startswith(">") and [value.data for value in values] == [b""]:
+            return self.term(integer("bigint", self.rng.randrange(-2**63, 2**63)))
+        return f"token({', '.join(map(self.term, values))})"
 
     def order_by(self):
         reverse, clustering = self.chance(0.7), self.table.clustering
@@ -184,7 +189,8 @@ class Generator:
             items = ", ".join(selector(self.rng, table, not self.has_siblings) for _ in range(self.rng.randint(1, 4)))
         relations = self.token_range() if is_scan else self.equalities(table.partition_key)
         if not is_scan and self.chance(0.03):
-            relations += self.token_range()
+            # Beside a named key, Cassandra lets two bounds wrap around (findings/cassandra-token-wrap.sh).
+            relations += self.token_range()[:1]
         if self.chance(0.03 if is_scan or is_distinct else 0.7):
             relations += self.row_range()
         text = f"SELECT {'JSON ' * self.chance(0.08)}{items} FROM t{self.where(relations)}"

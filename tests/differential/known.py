@@ -31,12 +31,21 @@ def reason_to_skip(step):
     return None
 
 
+def names_key_between_tokens(cql):
+    bounds = re.findall(r'token\(("?\w+"?)[^)]*\) [<>]', cql)
+    return len(bounds) == 2 and re.search(f" {bounds[0]} (=|IN) ", cql)
+
+
 def explain(step, actual, actual_message):
     """Returns why Dunlin's response differs from the one recorded in `step`, or None."""
     expected = step["expected"]
     is_empty = any(lines and lines[-1].startswith("columns ") for lines in (expected, actual))
     if is_empty and "floor" in step.get("message", "") + actual_message:
         return "only one server evaluates floor() for an empty result"
+    if actual_message.startswith("key length must be") and "message" not in step and re.search(r"WHERE.*token\(", step.get("cql", "")):
+        return "Cassandra accepts an empty partition key that a condition on token() excludes"
+    if actual and actual[-1].startswith("columns ") and "message" not in step and names_key_between_tokens(step["cql"]):
+        return "Cassandra lets contradictory bounds on token() wrap around beside a named key"
     if is_empty and re.search("cannot be paged|Cannot page", step.get("message", "") + actual_message):
         return "only one server rejects a paged ORDER BY with IN that can match nothing"
     if re.search("only whole rows can be deleted by range|from_json", actual_message) and re.search(r"IN (\(\)|[?:])", str(step)):
