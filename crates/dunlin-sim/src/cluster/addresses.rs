@@ -44,14 +44,14 @@ impl SimCluster {
         Arc::new(SimResolver { cluster: Arc::downgrade(self), world: self.world.clone(), number })
     }
 
-    /// Stops a joining node if no other node is left at any of its seed addresses, so that it restarts with the
-    /// current ones. The members may not know of it yet, and would then never contact it.
-    pub(super) fn stop_joiner_without_seeds(&self, number: u32) {
+    /// Stops a node that is not ready if no other node is left at any of its seed addresses, so that it restarts
+    /// with the current ones. The members may not know its address, and would then never contact it.
+    pub(super) fn stop_node_without_seeds(&self, number: u32) {
         let Some(running) = self.running(number) else { return };
         let seeds = &running.node.config.cluster.seeds;
         let is_seed = |other: &u32| *other != number && seeds.contains(&self.address(*other).to_string());
-        let is_joining = running.node.readiness.summary().is_some_and(|why| why.starts_with("joining"));
-        if is_joining && *seeds != self.seeds(number) && !self.active_machines().iter().any(is_seed) {
+        let is_waiting = running.node.readiness.summary().is_some();
+        if is_waiting && *seeds != self.seeds(number) && !self.active_machines().iter().any(is_seed) {
             drop(running);
             self.crash(number, false);
         }

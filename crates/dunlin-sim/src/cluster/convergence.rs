@@ -50,7 +50,7 @@ impl SimCluster {
         for number in self.active_machines() {
             self.restart_read_only(number);
             self.restart_aborted_joiner(number);
-            self.stop_joiner_without_seeds(number);
+            self.stop_node_without_seeds(number);
             self.start_later(number, MILLISECOND);
         }
     }
