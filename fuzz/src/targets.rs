@@ -10,6 +10,9 @@ use dunlin_native::FrameCompression;
 use dunlin_native::frame::{self, FrameFormat, NativeFrameError};
 use dunlin_native::request::DecodedRequest;
 use dunlin_replication::hints::segment::{HEADER_BYTES, HintSegmentReader, header, put_hint};
+use dunlin_replication::message::scan::{
+    ScanBatch, ScanFilter, ScanOutput, ScanSource, ScanStepReply, ScanStepRequest,
+};
 use dunlin_replication::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRequest,
     ReplicaResponse, RequestIdLookup, ScanReplicaRequest, WriteMark,
@@ -19,6 +22,8 @@ use dunlin_ring::{Fence, LayoutChain};
 use dunlin_storage::{TableObserver, fuzzing};
 use dunlin_testkit::engine_fuzzing;
 use dunlin_testkit::fs::MemFs;
+use dunlin_types::filter::{ColumnFilter, Comparison, ValueTest};
+use dunlin_types::partition::{KeyRange, KeyRanges};
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::schema::{ColumnType, Schema};
@@ -156,11 +161,49 @@ fn layout_chain(data: &[u8]) {
 fn replica_message(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     if let Ok(envelope) = Envelope::decode(&bytes) {
+        if let ReplicaRequest::ScanStep(step) = &envelope.request
+            && let ScanOutput::Filtered(filter) = &step.output
+        {
+            // A replica does not validate the operands of conditions.
+            let list = ColumnType::List(ColumnType::Varint.into());
+            for ty in [ColumnType::Int, ColumnType::Double, ColumnType::Decimal, ColumnType::Uuid, list] {
+                for condition in &filter.conditions {
+                    dunlin_cql::filter::matches(&ty, &condition.test, Some(&[0, 0, 0, 1, 0, 0, 0, 1, 7]));
+                }
+            }
+        }
         assert_eq!(Envelope::decode(&envelope.encode()), Ok(envelope));
     }
     if let Ok(response) = ReplicaResponse::decode(&bytes) {
         assert_eq!(ReplicaResponse::decode(&response.encode()), Ok(response));
     }
+}
+
+fn scan_steps(table: TableId, token: Token, key: &Key) -> [ReplicaRequest; 2] {
+    let (value, ranges) = (|| Bytes::from_static(&[0, 0, 0, 7]), KeyRanges::from([KeyRange::rows()]));
+    let tests = [
+        ValueTest::Compare(Comparison::Less, value()),
+        ValueTest::In(vec![value()]),
+        ValueTest::Contains(value()),
+    ];
+    let conditions = tests.map(|test| ColumnFilter { column: 1, test }).into();
+    let filter = ScanFilter {
+        columns_digest: [1; 32],
+        now: Micros(5),
+        rows: Some(ranges.clone()),
+        conditions,
+        counts: true,
+    };
+    [
+        (
+            ScanSource::Tokens { range: TokenRange::ALL, after: Some((token, key.clone())) },
+            ScanOutput::Filtered(filter.into()),
+        ),
+        (ScanSource::Partition { token, prefix: key.clone(), ranges, reversed: true }, ScanOutput::Digest),
+    ]
+    .map(|(source, output)| {
+        ReplicaRequest::ScanStep(ScanStepRequest { table, source, records: 10, bytes: 1000, output }.into())
+    })
 }
 
 fn message_seeds() -> Vec<Vec<u8>> {
@@ -194,6 +237,7 @@ fn message_seeds() -> Vec<Vec<u8>> {
         at: KeyAddress { table, token, key: key() },
         id: [4; 16],
     }));
+    requests.extend(scan_steps(table, token, &key()));
     let envelope = |request| Envelope { from: HostId([1; 16]), fence: Fence::default(), request };
     let mut seeds: Vec<_> = requests.into_iter().map(|r| envelope(r).encode().to_vec()).collect();
     seeds.extend(
@@ -201,6 +245,8 @@ fn message_seeds() -> Vec<Vec<u8>> {
             .into_iter()
             .map(|r| ReplicaResponse::Record(Some(RecordBytes::from_record(&r))).encode().to_vec()),
     );
+    let batch = Some(ScanBatch { last: Some((token, key())), more: true, ..ScanBatch::default() });
+    seeds.push(ReplicaResponse::ScanStep(ScanStepReply { digest: [7; 32], batch }.into()).encode().to_vec());
     seeds.push(ReplicaResponse::Digest(Some([7; 16])).encode().to_vec());
     seeds
 }

@@ -1,6 +1,7 @@
 //! State shared by the coordinator, replica, hint delivery and repair: a node's I/O interfaces and settings.
 
 use crate::config::ReplicationConfig;
+use crate::folded_rows::FoldedRows;
 use crate::foreground::ForegroundLoad;
 use crate::incomplete_ranges::IncompleteRanges;
 use crate::large_siblings::LargeSiblingSets;
@@ -47,6 +48,12 @@ pub struct RequestStats {
     pub speculative_reads: AtomicU64,
     /// Reads that found differing replicas and ran read repair.
     pub read_repairs: AtomicU64,
+    /// Records that the scans coordinated by this node have examined.
+    pub scan_records_examined: AtomicU64,
+    /// Those of them that no replica left out or counted.
+    pub scan_records_returned: AtomicU64,
+    /// Steps of scans that were repeated without filtering, because the replicas differed.
+    pub scan_digest_mismatches: AtomicU64,
     /// Writes coordinated by this node.
     pub writes: AtomicU64,
     /// Writes to `siblings` tables that were forwarded to a replica.
@@ -57,6 +64,8 @@ pub struct RequestStats {
     pub unavailable: AtomicU64,
     /// Requests that timed out.
     pub timeouts: AtomicU64,
+    /// Rows whose collections this node has folded.
+    pub rows_folded: AtomicU64,
 }
 
 /// A worker's I/O interfaces, settings and counters, shared by all replication components on that worker.
@@ -87,6 +96,7 @@ pub struct ReplicationCore {
     pub incomplete_ranges: Arc<IncompleteRanges>,
     /// Keys with many or large siblings.
     pub large_siblings: Arc<LargeSiblingSets>,
+    pub(crate) folded_rows: Arc<FoldedRows>,
     /// Recent traces that native protocol clients requested from this node.
     pub traces: Arc<TraceSessions>,
 }
@@ -109,6 +119,7 @@ impl ReplicationCore {
             foreground: Arc::default(),
             incomplete_ranges: Arc::default(),
             large_siblings: Arc::default(),
+            folded_rows: Arc::default(),
             traces: Arc::default(),
         })
     }
@@ -135,6 +146,7 @@ impl ReplicationCore {
             foreground: Arc::new(self.foreground.for_worker()),
             incomplete_ranges: self.incomplete_ranges.clone(),
             large_siblings: self.large_siblings.clone(),
+            folded_rows: self.folded_rows.clone(),
             traces: self.traces.clone(),
         })
     }

@@ -1,13 +1,16 @@
 //! The local replica as used by both coordinator and replica: the store combined with the hybrid clock.
 
 use crate::message::ScanReplicaRequest;
+use crate::message::scan::{ScanStepReply, ScanStepRequest};
 use crate::store::{ClientWrite, PinGuard, RecordPage, ReplicaStore, StoreError};
 use crate::trace::local_span;
-use dunlin_types::partition::Slice;
-use dunlin_types::raw_record::RecordView;
+use dunlin_types::partition::{RawBundle, Slice};
+use dunlin_types::raw_record::{LwwView, RecordView};
+use dunlin_types::row::RawRow;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
-use dunlin_types::{Durability, Hlc, HlcClock, KeyRef, RecordBytes, TokenRange};
+use dunlin_types::{Durability, Hlc, HlcClock, KeyRef, RecordBytes, TableDef, TableId, TokenRange};
 use futures::FutureExt;
+use futures::future::try_join_all;
 use std::sync::Arc;
 
 /// The local store, wrapped to advance the hybrid clock on writes and to record trace spans.
@@ -69,13 +72,29 @@ impl LocalReplica {
     /// Reads a page of a range for a client. Fails if the range has lost data that was not refetched yet.
     pub(crate) async fn scan(&self, request: ScanReplicaRequest) -> Result<RecordPage, StoreError> {
         let ScanReplicaRequest { table, range, after, limit, bytes } = request;
+        let read = || self.store.scan(table, range, after, limit.max(1) as usize, bytes as usize);
+        self.read_range(table, range, read).await
+    }
+
+    /// Executes a step of a client's scan. Fails like [`LocalReplica::scan`].
+    pub(crate) async fn scan_step(
+        &self,
+        table: Arc<TableDef>,
+        request: ScanStepRequest,
+    ) -> Result<ScanStepReply, StoreError> {
+        self.read_range(request.table, request.source.tokens(), || self.store.scan_step(table, request)).await
+    }
+
+    async fn read_range<T: Send + 'static>(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        read: impl FnOnce() -> BoxFuture<'static, Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
         self.store.check_readable(table, range)?;
         self.runtime.preemption_point("local_scan");
-        let page = local_span("storage scan", || {
-            self.store.scan(table, range, after, limit.max(1) as usize, bytes as usize)
-        })
-        .await;
-        self.store.check_readable(table, range).and(page)
+        let found = local_span("storage scan", read).await;
+        self.store.check_readable(table, range).and(found)
     }
 
     /// Merges a record created by another coordinator (or by this one, in `last_write_wins` tables), and
@@ -99,6 +118,36 @@ impl LocalReplica {
         local_span("commit log write", || self.store.merge(at, record, durability))
     }
 
+    /// Like [`LocalReplica::merge`] for a client's write with elements, but fails, and applies nothing, if that
+    /// adds any to a row which is too large.
+    pub(crate) fn merge_elements(
+        &self,
+        at: KeyRef<'_>,
+        record: &RecordBytes,
+        durability: Durability,
+    ) -> BoxFuture<'static, Result<(), StoreError>> {
+        let mut checks = Vec::new();
+        let mut check = |key: &[u8]| match self.store.check_row_size(KeyRef { key, ..at }) {
+            MaybeReady::Ready(result) if result.clone().into_inner().is_ok() => {}
+            other => checks.push(other),
+        };
+        if adds_elements(record.as_slice()) {
+            check(at.key);
+        } else if let Ok(bundle) = RawBundle::parse(record.as_slice()) {
+            let rows = bundle.members.iter().filter(|(_, member)| adds_elements(member));
+            rows.for_each(|(suffix, _)| check(&[at.key, suffix].concat()));
+        }
+        if checks.is_empty() {
+            return self.merge(at, record, durability);
+        }
+        let (local, record, table, token, key) =
+            (self.clone(), record.clone(), at.table, at.token, at.key.to_vec());
+        Box::pin(async move {
+            try_join_all(checks).await?;
+            local.merge(KeyRef { table, token, key: &key }, &record, durability).await
+        })
+    }
+
     /// Checks that the disk has enough free space to accept `record` as a client write.
     pub(crate) fn check_space_for(&self, record: &RecordView) -> Result<(), StoreError> {
         self.store.check_client_write(if record.tombstone {
@@ -114,6 +163,11 @@ impl LocalReplica {
             self.clock.observe(written, self.runtime.wall());
         }
     }
+}
+
+fn adds_elements(record: &[u8]) -> bool {
+    let Ok(Some(LwwView { value, is_row: true })) = LwwView::parse(record) else { return false };
+    RawRow::open(value).and_then(RawRow::adds_elements) == Ok(true)
 }
 
 /// Interprets the result of [`ReplicaStore::written_since`] for a write. A record that is corrupt counts as

@@ -8,6 +8,7 @@ pub mod hints;
 mod rejection;
 pub mod repair;
 pub mod rows;
+pub mod scan;
 pub mod trace;
 
 pub use rejection::ReplicaRejection;
@@ -30,10 +31,13 @@ use std::sync::{Arc, LazyLock};
 
 /// Revision of the internode protocol, including membership messages. Existing messages never change. A new
 /// variant increments the revision, and is sent only once [`crate::view::View::revision`] has reached it.
-pub const REVISION: u32 = 5;
+pub const REVISION: u32 = 6;
 
 /// First [`REVISION`] with composite keys, clustering columns and changes to a table's columns.
 pub const PARTITIONS_REVISION: u32 = 5;
+
+/// First protocol revision with collections, user types, vectors and filtering on replicas.
+pub const COLLECTIONS_REVISION: u32 = 6;
 
 /// An internode request with its sender and the ring layouts under which it was sent.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -80,6 +84,8 @@ pub enum ReplicaRequest {
     TraceSession(trace::TraceId),
     /// Changes the batch log. Since protocol revision 5.
     BatchLog(batch::BatchLogRequest),
+    /// Executes one step of a client's scan. Since protocol revision 6.
+    ScanStep(Box<scan::ScanStepRequest>),
 }
 
 /// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
@@ -302,6 +308,8 @@ pub enum ReplicaResponse {
     TraceSession(Option<Arc<trace::TraceSession>>),
     /// Response to `BatchLog`: the batch is stored durably, or removed.
     BatchLogged,
+    /// Response to `ScanStep`.
+    ScanStep(Box<scan::ScanStepReply>),
 }
 
 /// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the

@@ -21,7 +21,7 @@ use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_transport::{Incoming, Lane};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, boxed};
-use dunlin_types::{Hlc, HostId, Key, Record, RecordBytes, TableDef, TableId, Token, runtime};
+use dunlin_types::{Hlc, HostId, Key, Record, RecordBytes, TableDef, TableId, Token, TokenRange, runtime};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -218,7 +218,18 @@ impl Replica {
             }
             ReplicaRequest::TraceSession(id) => Ok(ReplicaResponse::TraceSession(self.core.traces.get(id))),
             ReplicaRequest::Ping => serving().map(|()| ReplicaResponse::Pong),
-            ReplicaRequest::Scan(request) => self.scan(from, fence, request, timeout).await,
+            ReplicaRequest::Scan(request) => {
+                let range = (request.table, request.range);
+                self.scan((from, fence), range, timeout, |_| self.core.local.scan(request))
+                    .await
+                    .map(Into::into)
+            }
+            ReplicaRequest::ScanStep(step) if step.is_valid() => {
+                let range = (step.table, step.source.tokens());
+                let reply =
+                    self.scan((from, fence), range, timeout, |table| self.core.local.scan_step(table, *step));
+                Ok(ReplicaResponse::ScanStep(Box::new(reply.await?)))
+            }
             ReplicaRequest::LookupRequestId(request) => lookup(request, Vec::new()).await,
             ReplicaRequest::LookupRows(request, rows) => lookup(request, rows).await,
             ReplicaRequest::Hints(request) => {
@@ -239,6 +250,7 @@ impl Replica {
             ReplicaRequest::Traced(_)
             | ReplicaRequest::Merge(_)
             | ReplicaRequest::Read(_)
+            | ReplicaRequest::ScanStep(_)
             | ReplicaRequest::Slice(..) => Err(ReplicaRejection::Malformed),
         }
     }
@@ -282,7 +294,10 @@ impl Replica {
         if reason != MergeReason::Repair {
             local.check_space_for(&times).map_err(|error| self.store_rejection(error))?;
         }
-        let merged = local.merge(at.borrowed(), &record, durability);
+        let merged = match times.has_elements && reason != MergeReason::Repair {
+            true => local.merge_elements(at.borrowed(), &record, durability),
+            false => local.merge(at.borrowed(), &record, durability),
+        };
         let idempotent = idempotent.map(|write| Box::new((write, at.key)));
         Ok(StartedRequest::Merge(PendingMerge {
             merged,
@@ -388,24 +403,25 @@ impl Replica {
         }
     }
 
-    async fn scan(
+    /// Runs `read` with the table's definition, if this node may serve the range to the sender.
+    async fn scan<T, F: Future<Output = Result<T, StoreError>> + Send>(
         &self,
-        from: HostId,
-        fence: Fence,
-        request: ScanReplicaRequest,
+        (from, fence): (HostId, Fence),
+        (table, range): (TableId, TokenRange),
         timeout: Duration,
-    ) -> Result<ReplicaResponse, ReplicaRejection> {
+        read: impl FnOnce(Arc<TableDef>) -> F,
+    ) -> Result<T, ReplicaRejection> {
         let view = self.core.views.load();
         // The range may span several vnodes. Checking its ends suffices, because the coordinator groups
         // vnodes by owners.
-        self.check_read(&view, from, fence, request.table, &[request.range.first, request.range.last])?;
-        let page = self.core.local.scan(request);
+        self.check_read(&view, from, fence, table, &[range.first, range.last])?;
+        let page = read(Arc::clone(&view.table(table).ok_or(ReplicaRejection::UnknownTable)?.def));
         // The store reads ranges one at a time, so a scan whose sender has timed out must leave the queue.
         let page = runtime::timeout(&*self.core.runtime, timeout, page).await;
         let page = page.ok_or_else(|| ReplicaRejection::Failed("the scan timed out".into()))?;
         let page = page.map_err(|error| self.store_rejection(error))?;
         self.finish_read(fence.read)?;
-        Ok(page.into())
+        Ok(page)
     }
 
     /// Checks that the sender of a read uses ring layouts compatible with this node's, and that this node
@@ -456,6 +472,7 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         | ReplicaRequest::Read(ReadRequest { at, .. })
         | ReplicaRequest::Slice(ReadRequest { at, .. }, _) => (Some(at.table), None),
         ReplicaRequest::Scan(request) => (Some(request.table), None),
+        ReplicaRequest::ScanStep(request) => (Some(request.table), None),
         ReplicaRequest::Hints(request) => (None, Some(&request.hints)),
         ReplicaRequest::BatchLog(BatchLogRequest::Store(batch)) => (None, Some(&batch.writes)),
         ReplicaRequest::LookupRequestId(_)

@@ -3,6 +3,10 @@
 //! In production, commits run on a dedicated thread with group commit. The simulator runs them inline in
 //! virtual time. Both are built on `dunlin_storage::Engine`.
 
+pub(crate) use crate::record_page::all_decodable;
+pub use crate::record_page::{RecordPage, ScannedRecord};
+
+use crate::message::scan::{ScanStepReply, ScanStepRequest};
 use bytes::Bytes;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::error::{ErrorCode, WriteApplied};
@@ -11,7 +15,8 @@ use dunlin_types::partition::Bundle;
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
 use dunlin_types::{
-    ClusterError, Durability, Hlc, Key, KeyRef, Micros, Record, RecordBytes, TableId, Token, TokenRange,
+    ClusterError, Durability, Hlc, Key, KeyRef, Micros, Record, RecordBytes, TableDef, TableId, Token,
+    TokenRange,
 };
 use std::sync::Arc;
 
@@ -53,6 +58,9 @@ pub enum StoreError {
     /// An update needs a record that is not in memory. Call [`ReplicaStore::pin`], then repeat the update.
     #[error("the record is not in memory")]
     NotInMemory,
+    /// A row is too large for a client to add elements to it.
+    #[error("the row is too large")]
+    RowTooLarge,
     /// The update function rejected the write; nothing was written.
     #[error("the update was rejected: {0:?}")]
     Rejected(Box<ClusterError>),
@@ -62,41 +70,6 @@ pub enum StoreError {
 impl From<DecodeError> for StoreError {
     fn from(error: DecodeError) -> StoreError {
         StoreError::Corrupt(error.to_string())
-    }
-}
-
-/// A record with its token and key, as returned by scans.
-#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
-pub struct ScannedRecord {
-    /// Token of the key.
-    pub token: Token,
-    /// Key of the record.
-    pub key: Key,
-    /// Encoded record as stored, including tombstones.
-    pub record: RecordBytes,
-}
-
-/// Returns whether all records received from a peer can be decoded.
-pub(crate) fn all_decodable(entries: &[ScannedRecord]) -> bool {
-    entries.iter().all(|entry| entry.record.view().is_ok())
-}
-
-/// One page of records from a range scan.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct RecordPage {
-    /// Records in (token, key) order.
-    pub entries: Vec<ScannedRecord>,
-    /// Whether more records may follow [`RecordPage::last_position`].
-    pub more: bool,
-    /// Last position examined, if that is beyond the last entry because range tombstones cover the rows in
-    /// between. The page may then have no entries.
-    pub resume: Option<(Token, Key)>,
-}
-
-impl RecordPage {
-    /// Returns the position after which the next page starts.
-    pub fn last_position(&self) -> Option<(Token, Key)> {
-        self.resume.clone().or_else(|| self.entries.last().map(|last| (last.token, last.key.clone())))
     }
 }
 
@@ -308,6 +281,15 @@ pub trait ReplicaStore: Send + Sync {
         Ok(())
     }
 
+    /// Checks that a client may add elements to a `last_write_wins` row. Must be fast unless the row is large.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row has reached [`dunlin_types::limits::ROW_BYTES_MAX`], or too many reads are waiting.
+    fn check_row_size(&self, _at: KeyRef<'_>) -> MaybeReady<Result<(), StoreError>> {
+        MaybeReady::ready(Ok(()))
+    }
+
     /// Checks that a range may be read for clients. Repair can read the range regardless.
     ///
     /// # Errors
@@ -333,6 +315,19 @@ pub trait ReplicaStore: Send + Sync {
         limit: usize,
         bytes: usize,
     ) -> BoxFuture<'static, Result<RecordPage, StoreError>>;
+
+    /// Executes one step of a client's scan with a [`StepBuilder`](crate::scan_step::StepBuilder), as a
+    /// background read like [`ReplicaStore::scan`]. `table` is this node's definition of the table. A store
+    /// may ignore the filter.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table is unknown or the records cannot be read.
+    fn scan_step(
+        &self,
+        table: Arc<TableDef>,
+        request: ScanStepRequest,
+    ) -> BoxFuture<'static, Result<ScanStepReply, StoreError>>;
 
     /// Returns the records of each of the given tokens, in one background read like [`ReplicaStore::scan`].
     /// It may stop after any token but the first, and stops before the keys and records exceed about `bytes`

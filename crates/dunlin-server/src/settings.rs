@@ -80,6 +80,8 @@ pub(crate) fn replication(config: &Config, mode: StoreMode) -> ReplicationConfig
         defaults.tombstone_period_bits = 21;
         defaults.repair.chunk_bits = 1;
         defaults.repair.page_records = 16;
+        defaults.scan_page_bytes = 1024;
+        defaults.fold_elements_min = 1;
     }
     ReplicationConfig {
         speculative_after: Duration::from_millis(config.replication.speculative_after_ms),

@@ -90,6 +90,8 @@ bugs! {
     ForwardedAtOne => 5,
     /// Replicas omit the last record of a scan page.
     ScanEndsEarly => 5,
+    /// A scan uses what the coordinator's own replica has filtered, whatever the other replicas hold.
+    SilentReplicaUnasked => 18,
     /// Values without a time to live expire.
     ExpiresWithoutTtl => 5,
     /// A replica's page of a slice counts as complete although it stopped at a limit.
@@ -171,6 +173,8 @@ bugs! {
     BundleTruncated => 16,
     /// A logged batch is applied without being written to the batch log.
     BatchNotLogged => 16,
+    /// A coordinator folds collections up to the present, from its own copy of the row alone.
+    FoldedWithoutProof => 17,
 }
 
 impl Bug {

@@ -19,7 +19,7 @@ pub(crate) const UPDATE_REORDERED: &str = "update reordered";
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the runs of the regression seeds.
-pub const BUGGIFY_POINTS: [&str; 19] = [
+pub const BUGGIFY_POINTS: [&str; 21] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
@@ -36,6 +36,10 @@ pub const BUGGIFY_POINTS: [&str; 19] = [
     "read_early_speculation",
     // Reverses the order in which replicas are read.
     "read_order_reversed",
+    // Limits a step of a scan to three records.
+    "scan_short_step",
+    // Merges a step of a scan on the coordinator without comparing digests first.
+    "scan_unfiltered",
     // Limits a gossip digest to four nodes.
     "small_digests",
     // Delays broadcasting a ring change.

@@ -2,6 +2,8 @@
 
 use super::partition::read_slice;
 use bytes::Bytes;
+use dunlin_replication::message::scan::{ScanSource, ScanStepReply, ScanStepRequest};
+use dunlin_replication::scan_step::{RowVerdict, StepBuilder};
 use dunlin_replication::store::{
     ClientWrite, PinGuard, RecordPage, ReplicaStore, ScannedRecord, StoreError, UpdateFn, Updated,
     WriteObserver, read_for_update,
@@ -10,7 +12,7 @@ use dunlin_storage::TableObserver;
 use dunlin_types::partition::{BundleMember, RangeTombstones, Slice, key};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::{
-    Durability, Hlc, Key, KeyAddress, KeyRef, Record, RecordBytes, TableId, Token, TokenRange,
+    Durability, Hlc, Key, KeyAddress, KeyRef, Record, RecordBytes, TableDef, TableId, Token, TokenRange,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -104,6 +106,11 @@ impl MemoryStore {
     pub fn peek(&self, key: &Key) -> Option<Record> {
         let records = self.records.lock();
         records.iter().find(|(at, _)| at.key == *key).map(|(_, record)| record.clone())
+    }
+
+    fn sliced(&self, at: KeyRef<'_>, slice: &Slice) -> Option<RecordBytes> {
+        let records = with_prefix(&self.records.lock(), at).map(|(suffix, r)| (suffix, r.clone())).collect();
+        read_slice(records, slice)
     }
 
     /// Returns all records of a table.
@@ -293,8 +300,7 @@ impl ReplicaStore for MemoryStore {
     }
 
     fn slice(&self, at: KeyRef<'_>, slice: &Slice) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        let records = with_prefix(&self.records.lock(), at).map(|(suffix, r)| (suffix, r.clone())).collect();
-        self.finish_read(at, read_slice(records, slice))
+        self.finish_read(at, self.sliced(at, slice))
     }
 
     fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
@@ -401,6 +407,31 @@ impl ReplicaStore for MemoryStore {
         }
         self.scanned.fetch_add(page.entries.len() as u64, Ordering::Relaxed);
         self.after(&self.scan_ms, self.readable().map(|()| page))
+    }
+
+    fn scan_step(
+        &self,
+        table: Arc<TableDef>,
+        request: ScanStepRequest,
+    ) -> BoxFuture<'static, Result<ScanStepReply, StoreError>> {
+        let mut step = StepBuilder::new(&request, |_, _| RowVerdict::Return);
+        let read = self.readable().and_then(|()| match &request.source {
+            ScanSource::Tokens { range, after } => {
+                let page = self.page(table.id, *range, after.clone(), usize::MAX, usize::MAX);
+                let _ = page
+                    .entries
+                    .iter()
+                    .try_for_each(|e| step.add(e.token, e.key.as_bytes(), Some(e.record.as_slice())));
+                Ok(())
+            }
+            ScanSource::Partition { token, prefix, ranges, reversed } => {
+                step.add_partition((*token, prefix), ranges, *reversed, |slice| {
+                    let found = self.sliced(KeyRef::new(table.id, *token, prefix), slice);
+                    Ok(found.map(|record| record.bytes().clone()))
+                })
+            }
+        });
+        self.after(&self.scan_ms, read.and_then(|()| step.finish()))
     }
 
     fn scan_keys(

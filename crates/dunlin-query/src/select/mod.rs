@@ -2,16 +2,19 @@
 //!
 //! [`keys`] reads named partitions and [`scan`] a token range. Both pass each partition to [`partition`], which
 //! reads it in slices until the [`page`] is full. [`row`] decodes records, and [`cursor`] encodes the position
-//! at which the next page begins.
+//! at which the next page begins. Aggregates collect their rows in a [`group`].
 
 mod buffer;
 mod cursor;
+mod group;
 mod keys;
 mod page;
 mod partition;
+mod partition_scan;
 mod row;
 mod scan;
 mod source;
+mod step;
 
 pub use cursor::fuzz_page;
 

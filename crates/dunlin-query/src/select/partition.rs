@@ -2,8 +2,8 @@
 
 use super::cursor::ReadPosition;
 use super::page::ResultPage;
-use super::row::{DecodedRow, RowDecoder, corrupt_record};
-use super::source::PartitionSource;
+use super::row::{DecodedRow, LiveCells, RowDecoder, corrupt_record};
+use super::source::{PartitionSource, VersionSource};
 use crate::error::QueryError;
 use crate::services::ClientServices;
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use dunlin_cql::operation::{SelectOperation, SiblingRows};
 use dunlin_replication::coordinator::GetRequest;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::partition::{Cut, KeyRange, KeyRanges, RawBundle, Slice};
+use dunlin_types::runtime::boxed;
 use dunlin_types::schema::ColumnKind;
 use dunlin_types::{Context, ErrorCode, Key, RecordBytes, Token};
 use std::cmp::Reverse;
@@ -88,8 +89,7 @@ impl<'a> PartitionReader<'a> {
     /// Returns the number of rows that the partition may still contribute.
     fn wanted(&self) -> u64 {
         let request = self.request;
-        let sorted_limit =
-            request.limit.filter(|_| request.sorts_partitions && !request.projection.is_aggregate());
+        let sorted_limit = request.limit.filter(|_| request.sorts_partitions && !request.is_total());
         let limits = [request.per_partition_limit, request.distinct.then_some(1), sorted_limit];
         limits.into_iter().flatten().min().unwrap_or(u64::MAX).saturating_sub(self.returned)
     }
@@ -98,12 +98,19 @@ impl<'a> PartitionReader<'a> {
     pub async fn fill(&mut self, page: &mut ResultPage<'_>) -> Result<(), QueryError> {
         let mut rows: u64 = 0;
         while !self.is_done() {
+            // Most partitions end with their first slice, which is cheaper to read through the caches.
+            if matches!(self.progress, PartitionProgress::UpTo(_))
+                && page.reads_ahead()
+                && boxed(self.fill_filtered(page)).await?
+            {
+                break;
+            }
             let Some(timeout) = page.next_timeout()? else { break };
             if rows > 0 {
                 // The local replica may respond without waiting.
                 page.services.runtime().yield_now().await;
             }
-            // Dead rows count against a slice's limit, so it grows quickly when there are many.
+            // Dead and non-matching rows count against a slice's limit, so it grows quickly when there are many.
             rows = page.wanted().min(self.wanted()).max(rows.saturating_mul(8));
             let fetched = self.fetch(page.services, rows, timeout).await;
             let Some(record) = page.unless_timed_out(fetched)? else { break };
@@ -128,9 +135,21 @@ impl<'a> PartitionReader<'a> {
         rows: u64,
         timeout: Duration,
     ) -> Result<Option<RecordBytes>, QueryError> {
+        let get = self.get_request(services, rows, timeout)?;
+        services.coordinator.get(&get).await.map_err(|error| QueryError::from_cluster(*error, |_| None))
+    }
+
+    /// Returns the request for up to `rows` of the remaining rows.
+    #[inline]
+    pub fn get_request(
+        &self,
+        services: &ClientServices,
+        rows: u64,
+        timeout: Duration,
+    ) -> Result<GetRequest, QueryError> {
         let SelectOperation { table, reversed, consistency, after, .. } = self.request;
         let rows = u32::try_from(rows).unwrap_or(u32::MAX).clamp(1, Slice::ROWS_MAX);
-        let get = GetRequest {
+        Ok(GetRequest {
             table: Arc::clone(table),
             key: self.key.clone(),
             slice: table.is_clustered().then(|| Slice {
@@ -141,8 +160,7 @@ impl<'a> PartitionReader<'a> {
             consistency: *consistency,
             timeout,
             after: after.as_ref().map(|token| self.open_context(services, token)).transpose()?,
-        };
-        services.coordinator.get(&get).await.map_err(|error| QueryError::from_cluster(*error, |_| None))
+        })
     }
 
     fn ranges(&self) -> KeyRanges {
@@ -198,11 +216,11 @@ impl<'a> PartitionReader<'a> {
         let decode_statics = |decoder: RowDecoder<'_>| {
             static_record.map_or_else(
                 || Ok(DecodedRow::default()),
-                |row| decoder.decode(row.buffer, row.record).map_err(corrupt_record),
+                |row| decoder.decode(row.buffer, row.record, |_| true).map_err(corrupt_record),
             )
         };
         let (statics, values) =
-            (decode_statics(RowDecoder { reduces: true, ..page.decoder })?, self.key_values()?);
+            (decode_statics(RowDecoder { reduces: true, ..page.decoder })?, self.key_values(page)?);
         let source = PartitionSource {
             services: page.services,
             table,
@@ -212,25 +230,44 @@ impl<'a> PartitionReader<'a> {
             statics: &statics,
         };
         let has_statics = !statics.versions.is_empty() && !request.restricts_rows;
+        page.has_advanced = true;
+        if !request.filters.is_empty() && !partition_matches(page, &source) {
+            // A static cell may have changed since the partition's previous slice.
+            return self.skip_to(page, None);
+        }
         let (mut added, cut) = match request.distinct && has_statics {
             true => (0, None),
             false => self.add_rows(page, &source, rows).map(|(added, stop)| (added, stop.or(cut)))?,
         };
         let cut = cut.filter(|cut| !cut.remaining(&request.rows).is_empty());
+        added += u64::from(cut.is_none() && page.end_group(None)?);
         if self.returned == 0 && added == 0 && cut.is_none() && has_statics {
-            // On their own, static cells are a row like any other, with all its siblings.
-            page.add(&source, &[STATICS], &[], &decode_statics(page.decoder)?)?;
+            // On their own, static cells are a row like any other, with all its siblings, unless they were filtered.
+            let is_filtered =
+                page.filters.reads(|kind| kind == ColumnKind::Static) && !page.decoder.needs_context;
+            let decoder = RowDecoder { reduces: page.decoder.reduces || is_filtered, ..page.decoder };
+            page.add(&source, &[STATICS], &[], &decode_statics(decoder)?)?;
+            page.end_group(None)?;
             added = 1;
         } else if added > 0 && statics.reduced > 0 && self.selects(|kind| kind == ColumnKind::Static) {
             page.count_conflict(&statics);
         }
-        page.has_advanced = true;
         self.returned += added;
         self.progress = cut.map_or(PartitionProgress::Done, PartitionProgress::UpTo);
         Ok(())
     }
 
-    /// Adds the live ones of `rows`. Returns their number, and the cut if a limit was reached before the last.
+    /// Passes over the rows up to `cut`, or all remaining ones, because none of them matches.
+    pub fn skip_to(&mut self, page: &mut ResultPage<'_>, cut: Option<Cut>) -> Result<(), QueryError> {
+        let cut = cut.filter(|cut| !cut.remaining(&self.request.rows).is_empty());
+        self.returned += u64::from(cut.is_none() && page.end_group(None)?);
+        self.progress = cut.map_or(PartitionProgress::Done, PartitionProgress::UpTo);
+        page.has_advanced = true;
+        Ok(())
+    }
+
+    /// Adds the live and matching ones of `rows`. Returns their number, or that of the groups that ended, and the
+    /// cut if a limit was reached before the last row.
     fn add_rows<'b>(
         &self,
         page: &mut ResultPage<'_>,
@@ -238,14 +275,28 @@ impl<'a> PartitionReader<'a> {
         mut rows: impl DoubleEndedIterator<Item = EncodedRow<'b>> + ExactSizeIterator,
     ) -> Result<(u64, Option<Cut>), QueryError> {
         let (request, wanted, mut added) = (self.request, self.wanted(), 0);
-        let needs_clustering =
-            request.sorts_partitions || self.selects(|kind| matches!(kind, ColumnKind::Clustering(_)));
+        let is_clustering = |kind| matches!(kind, ColumnKind::Clustering(_));
+        let needs_clustering = request.sorts_partitions
+            || self.selects(is_clustering)
+            || page.filters.reads(is_clustering)
+            || request.grouping.as_ref().is_some_and(|by| by.columns > 0 || by.function.is_some());
         if rows.len() == 0 {
             self.report_context(page, source, &DecodedRow::default());
         }
         while let Some(encoded) = if request.reversed { rows.next_back() } else { rows.next() } {
             let EncodedRow { suffix, key_buffer, record, buffer } = encoded;
-            let mut row = page.decoder.decode(buffer, record).map_err(corrupt_record)?;
+            let clustering = &match needs_clustering {
+                true => {
+                    clustering_values(source.table, &key_buffer.slice_ref(suffix)).map_err(corrupt_record)?
+                }
+                false => KeyValues::new(),
+            };
+            let matches = |cells: &LiveCells| {
+                let version =
+                    VersionSource { partition: source, suffix, clustering, row: source.statics, cells };
+                page.filters.accepts(|kind| !is_of_partition(kind), &version)
+            };
+            let mut row = page.decoder.decode(buffer, record, matches).map_err(corrupt_record)?;
             self.report_context(page, source, &row);
             if row.versions.is_empty() {
                 page.dead += 1;
@@ -257,14 +308,16 @@ impl<'a> PartitionReader<'a> {
             } else if page.is_newest_first() {
                 row.versions.sort_by_key(|cells| Reverse(cells.written_max()));
             }
-            let clustering = match needs_clustering {
-                true => {
-                    clustering_values(source.table, &key_buffer.slice_ref(suffix)).map_err(corrupt_record)?
+            let next =
+                VersionSource { partition: source, suffix, clustering, row: &row, cells: &row.versions[0] };
+            if page.end_group(Some(&next))? {
+                added += 1;
+                if added == wanted || page.wanted() == 0 {
+                    return Ok((added, Some(Cut::before_row(suffix, request.reversed))));
                 }
-                false => KeyValues::new(),
-            };
-            page.add(source, suffix, &clustering, &row)?;
-            added += 1;
+            }
+            added += page.add(source, suffix, clustering, &row)?;
+            added += u64::from(request.distinct && page.end_group(None)?);
             if rows.len() > 0 && (added == wanted || page.wanted() == 0) {
                 return Ok((added, Some(Cut::after_row(suffix, request.reversed))));
             }
@@ -280,8 +333,9 @@ impl<'a> PartitionReader<'a> {
         }
     }
 
-    fn key_values(&self) -> Result<KeyValues, QueryError> {
-        if !self.selects(|kind| kind == ColumnKind::PartitionKey) {
+    fn key_values(&self, page: &ResultPage<'_>) -> Result<KeyValues, QueryError> {
+        let is_key = |kind| kind == ColumnKind::PartitionKey;
+        if !self.selects(is_key) && !page.filters.reads(is_key) {
             return Ok(KeyValues::new());
         }
         let (table, key) = (&self.request.table, self.key.bytes());
@@ -291,6 +345,20 @@ impl<'a> PartitionReader<'a> {
     fn selects(&self, is_kind: impl Fn(ColumnKind) -> bool) -> bool {
         self.request.projection.selected().iter().any(|column| is_kind(column.kind))
     }
+}
+
+fn is_of_partition(kind: ColumnKind) -> bool {
+    matches!(kind, ColumnKind::PartitionKey | ColumnKind::Static)
+}
+
+/// Tests the filters on the partition key and on the latest values of the static columns.
+fn partition_matches(page: &ResultPage<'_>, partition: &PartitionSource<'_>) -> bool {
+    let (row, no_cells) = (partition.statics, LiveCells::default());
+    let cells = row.versions.first().unwrap_or(&no_cells);
+    page.filters.accepts(
+        is_of_partition,
+        &VersionSource { partition, suffix: &[STATICS], clustering: &[], row, cells },
+    )
 }
 
 fn key_too_long(error: impl std::fmt::Display) -> QueryError {

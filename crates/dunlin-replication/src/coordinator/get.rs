@@ -123,7 +123,11 @@ impl Coordinator {
 
     /// Resolves the replicas of a client read under `view`. Fails if the table is unknown or too few replicas
     /// are up.
-    fn read_target(&self, view: Arc<View>, request: &GetRequest) -> Result<RequestTarget, Box<ClusterError>> {
+    pub(super) fn read_target(
+        &self,
+        view: Arc<View>,
+        request: &GetRequest,
+    ) -> Result<RequestTarget, Box<ClusterError>> {
         let table = self.table_view(&view, &request.table)?;
         let Some(token) = view.newest_layout().map(|layout| layout.token(&table.def, &request.key)) else {
             return Err(Box::new(ClusterError::new(
@@ -515,7 +519,7 @@ impl<'a> ReadExecutor<'a> {
 
     /// Runs read repair with the merged record. At monotonic levels such as QUORUM, returns the record only
     /// once enough replicas store it for later reads at that level to see it.
-    async fn reconcile(
+    pub(super) async fn reconcile(
         &mut self,
         merged: Option<RecordBytes>,
     ) -> Result<Option<RecordBytes>, Box<ClusterError>> {

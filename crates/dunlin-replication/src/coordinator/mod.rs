@@ -12,6 +12,7 @@ mod coordinate;
 mod dedup;
 mod errors;
 mod fallback_replicas;
+mod fold;
 pub mod get;
 mod idempotency_cache;
 #[cfg(test)]
@@ -32,6 +33,8 @@ mod replicate;
 mod restore;
 mod row_update;
 pub mod scan;
+mod scan_calls;
+mod scan_merge;
 mod sibling_write;
 mod sloppy_quorum;
 mod stale_layout;
@@ -54,6 +57,7 @@ pub use update_queue::UpdateQueue;
 use crate::core::ReplicationCore;
 use crate::hints::HintStore;
 use crate::message::RequestId;
+use crate::message::scan::ScanFilter;
 use crate::repair::observer::RepairObserver;
 use crate::view::{TableView, View};
 use dunlin_types::mutation::Mutation;
@@ -140,10 +144,13 @@ pub struct ScanRequest {
     pub table: Arc<TableDef>,
     /// Token range to scan.
     pub range: TokenRange,
-    /// Exclusive start position, for paging.
+    /// Exclusive start position, for paging. Unless it is between two partitions, the first partition lacks
+    /// its static row, and range tombstones apply only to the rows of their own replica.
     pub after: Option<(Token, Key)>,
-    /// Maximum number of entries in the page, including tombstones.
-    pub limit: usize,
+    /// Approximate number of records to examine, including tombstones.
+    pub limit: u32,
+    /// Conditions by which replicas may leave out rows.
+    pub filter: Option<Arc<ScanFilter>>,
     /// Consistency level: the number of replicas of each vnode that must respond.
     pub consistency: Consistency,
     /// Timeout for the whole request.

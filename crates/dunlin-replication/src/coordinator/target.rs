@@ -60,19 +60,6 @@ impl RequestTarget {
         target
     }
 
-    /// Returns the quorum requirements of a scan of `replicas`, the owners in the ring layout that serves
-    /// reads.
-    pub fn of_scan(
-        view: Arc<View>,
-        table: TableView,
-        token: Token,
-        level: Consistency,
-        replicas: ReplicaSet,
-    ) -> RequestTarget {
-        let needs = view.needs(&table, &replicas, CountedLayouts::Read, level);
-        RequestTarget { view, table, token, level, replicas, needs, fallbacks: FallbackReplicas::default() }
-    }
-
     /// Recomputes the replicas and quorum requirements of this write for another cluster view. Returns `None`
     /// if the table does not exist there.
     pub fn with_view(&self, view: Arc<View>) -> Option<RequestTarget> {

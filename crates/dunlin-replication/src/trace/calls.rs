@@ -110,7 +110,7 @@ fn name_of(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::Read(read) if read.wanted == ReplicaReadKind::Digest => "digest read",
         ReplicaRequest::Read(_) => "read",
         ReplicaRequest::Slice(..) => "slice",
-        ReplicaRequest::Scan(_) => "scan",
+        ReplicaRequest::Scan(_) | ReplicaRequest::ScanStep(_) => "scan",
         ReplicaRequest::Hints(_) => "hint",
         ReplicaRequest::LookupRequestId(_) | ReplicaRequest::LookupRows(..) => "request id lookup",
         ReplicaRequest::BatchLog(_) => "batch log",

@@ -3,7 +3,7 @@
 use crate::net::LinkState;
 use crate::{RequestTestCluster, key};
 use dunlin_replication::coordinator::ScanRequest;
-use dunlin_replication::store::RecordPage;
+use dunlin_replication::message::scan::ScanBatch;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, Token, TokenRange};
 use std::sync::Arc;
@@ -14,13 +14,14 @@ async fn scan(
     node: usize,
     level: Consistency,
     after: Option<(Token, Key)>,
-    limit: usize,
-) -> Result<RecordPage, Box<ClusterError>> {
+    limit: u32,
+) -> Result<ScanBatch, Box<ClusterError>> {
     let request = ScanRequest {
         table: Arc::clone(&cluster.siblings),
         range: TokenRange::ALL,
         after,
         limit,
+        filter: None,
         consistency: level,
         timeout: Duration::from_secs(2),
     };
@@ -28,24 +29,19 @@ async fn scan(
     page.await
 }
 
-pub async fn scan_all(
-    cluster: &RequestTestCluster,
-    node: usize,
-    level: Consistency,
-    limit: usize,
-) -> Vec<Key> {
+pub async fn scan_all(cluster: &RequestTestCluster, node: usize, level: Consistency, limit: u32) -> Vec<Key> {
     let mut after = None;
     let mut keys = Vec::new();
     loop {
         let page = scan(cluster, node, level, after, limit).await.unwrap();
-        assert!(page.entries.len() <= limit);
+        assert!(page.examined <= 4 * limit, "each of three replicas may add a page to one that is not full");
         assert!(page.entries.is_sorted_by(|a, b| (a.token, &a.key) < (b.token, &b.key)));
-        after = page.entries.last().map(|e| (e.token, e.key.clone()));
+        after = page.last;
         keys.extend(page.entries.into_iter().map(|e| e.key));
         if !page.more {
             return keys;
         }
-        assert!(after.is_some(), "a page that is not the last has at least one entry");
+        assert!(after.is_some(), "a page that is not the last says where it ended");
     }
 }
 
@@ -71,7 +67,11 @@ fn every_key_is_returned_once_for_any_page_size() {
 }
 
 #[test]
-fn replicas_that_differ_are_merged() {
+fn replicas_that_differ_are_merged_and_repaired() {
+    [1, 4, 50].into_iter().for_each(scan_disjoint_replicas);
+}
+
+fn scan_disjoint_replicas(limit: u32) {
     let cluster = RequestTestCluster::new(3, 3);
     cluster.sim.run(async {
         for i in 0..30 {
@@ -80,8 +80,13 @@ fn replicas_that_differ_are_merged() {
             cluster.put(node, cluster.write(&key(&format!("k{i}")), "v", Consistency::One)).await.unwrap();
             cluster.mark_down(node, &[]);
         }
-        for limit in [1, 4, 50] {
-            assert_eq!(scan_all(&cluster, 0, Consistency::All, limit).await.len(), 30);
+        assert_eq!(scan_all(&cluster, 0, Consistency::All, limit).await.len(), 30);
+        for node in 0..3 {
+            assert_eq!(
+                scan_all(&cluster, node, Consistency::One, limit).await.len(),
+                30,
+                "after read repair"
+            );
         }
     });
 }

@@ -3,6 +3,7 @@
 
 use super::commit_queue::CommitQueue;
 use super::{BacklogMonitor, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore, StoreMode};
+use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
 use dunlin_replication::store::{
     ClientWrite, PinGuard, RecordPage, ReplicaStore, ScannedRecord, SnapshotRequest, StoreError, UpdateFn,
     Updated, WriteObserver,
@@ -10,7 +11,7 @@ use dunlin_replication::store::{
 use dunlin_storage::Engine;
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime, TaskHandle, blocking};
-use dunlin_types::{Durability, Hlc, Key, KeyRef, Record, RecordBytes, TableId, Token, TokenRange};
+use dunlin_types::{Durability, Hlc, Key, KeyRef, Record, RecordBytes, TableDef, TableId, Token, TokenRange};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -155,6 +156,10 @@ impl ReplicaStore for StoreHandle {
         self.core.written_since(at, since)
     }
 
+    fn check_row_size(&self, at: KeyRef<'_>) -> MaybeReady<Result<(), StoreError>> {
+        self.core.row_sizes.check(&self.core.engine, &self.core.reads, at)
+    }
+
     fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
         let (pinned, runtime) = (self.core.pin(at), &self.core.runtime);
         if !runtime.buggify("store_slow_pin") {
@@ -208,6 +213,15 @@ impl ReplicaStore for StoreHandle {
     ) -> BoxFuture<'static, Result<RecordPage, StoreError>> {
         let (core, queue) = (Arc::clone(&self.core), Arc::clone(&self.queue));
         Box::pin(async move { core.scan(table, range, after, limit, bytes, &queue).await })
+    }
+
+    fn scan_step(
+        &self,
+        table: Arc<TableDef>,
+        request: ScanStepRequest,
+    ) -> BoxFuture<'static, Result<ScanStepReply, StoreError>> {
+        let (core, queue) = (Arc::clone(&self.core), Arc::clone(&self.queue));
+        Box::pin(async move { core.scan_step(table, request, &queue).await })
     }
 
     fn scan_keys(

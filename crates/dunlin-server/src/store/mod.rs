@@ -26,6 +26,9 @@ mod read_pool_tests;
 mod read_threads;
 #[cfg(test)]
 mod read_threads_tests;
+mod row_filter;
+mod row_sizes;
+mod scan_step;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -42,6 +45,7 @@ use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::Compaction;
 use dunlin_types::{Durability, Hlc, KeyRef, Record, RecordBytes, TableDef, TableId, Token};
 use meters::Average;
+use row_sizes::RowSizes;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
@@ -168,6 +172,7 @@ struct StoreCore {
     queues: ArcSwap<Vec<Arc<CommitQueue>>>,
     meters: Meters,
     large: LargeRecords,
+    row_sizes: RowSizes,
     backlog: BacklogMonitor,
     /// Moving average of recent commit log sync durations.
     sync_time: Average,
@@ -188,6 +193,7 @@ impl StoreCore {
     ) -> StoreCore {
         StoreCore {
             reads: ReadPool::new(Arc::clone(&engine), runtime.clone(), thread_source, read_threads),
+            row_sizes: RowSizes::new(runtime.clone()),
             engine,
             runtime,
             lost,
@@ -316,7 +322,11 @@ impl StoreCore {
         let mut locked = self.engine.lock(at.token);
         self.before_write(at.table, at.token, oldest_deletion);
         let merged = locked.merge_bytes(at.table, at.key, record.as_slice(), durability);
-        merged.inspect(|_| self.after_write(at.table, at.token, oldest_deletion)).map_err(store_error)
+        let position = merged.map_err(store_error)?;
+        self.after_write(at.table, at.token, oldest_deletion);
+        drop(locked);
+        self.row_sizes.note_write(at, record.length());
+        Ok(position)
     }
 
     /// Signals the queues in which the commit log has reached the position of a request. Takes no lock of a

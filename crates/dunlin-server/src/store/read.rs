@@ -125,7 +125,7 @@ impl StoreCore {
         Ok(found)
     }
 
-    fn note_reads(&self, table: TableId, entries: &[ScannedRecord]) {
+    pub(super) fn note_reads(&self, table: TableId, entries: &[ScannedRecord]) {
         for ScannedRecord { token, key, record } in entries {
             self.large.note_read(KeyRef::new(table, *token, key), record);
         }

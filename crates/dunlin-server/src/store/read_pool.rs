@@ -51,6 +51,9 @@ pub(super) type ReadWork = Box<dyn FnOnce() + Send>;
 pub(super) trait ThreadSource: Send + Sync {
     /// Runs `work` on a thread that may wait for the disk. Does not wait for it.
     fn execute(&self, work: ReadWork);
+
+    /// Offers the core of the calling thread, which is one of this source's, to other threads.
+    fn yield_now(&self) {}
 }
 
 /// Runs reads as the runtime's blocking work, which takes virtual time in the simulator.
@@ -157,6 +160,17 @@ impl ReadPool {
         });
         self.submit(priority, read);
         async move { receiver.await.unwrap_or(Err(StoreError::Stopping)) }
+    }
+
+    /// Returns a function with which a long read lets a worker that waits for its core run first.
+    pub(super) fn yielder(&self) -> impl Fn() + Send + use<> {
+        // A queued read must not keep its own pool alive.
+        let pool = Arc::downgrade(&self.0);
+        move || {
+            if let Some(pool) = pool.upgrade() {
+                pool.thread_source.yield_now();
+            }
+        }
     }
 
     fn submit(&self, priority: ReadPriority, read: Read) {

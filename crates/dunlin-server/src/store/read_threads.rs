@@ -58,6 +58,10 @@ impl ThreadSource for ReadThreads {
         state.queue.push_back(work);
         self.0.unlock_and_wake(state);
     }
+
+    fn yield_now(&self) {
+        thread::yield_now();
+    }
 }
 
 impl Drop for ReadThreads {

@@ -16,6 +16,9 @@ mod read_pool {
 
     pub trait ThreadSource {
         fn execute(&self, work: ReadWork);
+
+        #[allow(dead_code, reason = "only scans yield")]
+        fn yield_now(&self);
     }
 }
 
@@ -29,6 +32,7 @@ fn setpriority_process(_: Option<()>, _: i32) -> io::Result<()> {
 }
 
 mod thread {
+    pub use loom::thread::yield_now;
     use std::cell::Cell;
     use std::io;
 

@@ -111,7 +111,7 @@ async fn check_slices(nodes: &[Arc<Node>], model: &[Vec<ModelRow>], page_rows: u
     }
 }
 
-async fn check_diverged_replicas(conflicts: &str) {
+async fn check_diverged_replicas(conflicts: &str, scans_first: bool) {
     let hub = Arc::new(Hub::default());
     let start_node = |i| {
         let mut config = config(i, 3);
@@ -132,9 +132,11 @@ async fn check_diverged_replicas(conflicts: &str) {
         hub.cut(absent, false);
     }
     let model: Vec<_> = model.iter().enumerate().map(|(k, partition)| partition.read(k)).collect();
-    // A scan in one page repairs nothing, so the replicas still differ for the first slices.
-    check_scans(&nodes, &model, 1000).await;
-    for page_rows in [2, 1, 20] {
+    // Reads repair what they see, so only the first ones meet replicas that differ.
+    if scans_first {
+        check_scans(&nodes, &model, 3).await;
+    }
+    for page_rows in [2, 1, 1000] {
         check_slices(&nodes, &model, page_rows).await;
         check_scans(&nodes, &model, page_rows).await;
     }
@@ -151,10 +153,14 @@ async fn check_diverged_replicas(conflicts: &str) {
 
 #[test]
 fn reads_merge_diverged_last_write_wins_partitions() {
-    run(check_diverged_replicas("last_write_wins"));
+    for scans_first in [false, true] {
+        run(check_diverged_replicas("last_write_wins", scans_first));
+    }
 }
 
 #[test]
 fn reads_merge_diverged_partitions_with_siblings() {
-    run(check_diverged_replicas("siblings"));
+    for scans_first in [false, true] {
+        run(check_diverged_replicas("siblings", scans_first));
+    }
 }

@@ -113,7 +113,7 @@ fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
     }
 }
 
-/// Like [`options`], for the bugs in partitions and batches. Returns `drawn` for any other bug.
+/// Like [`options`], for the bugs in partitions, batches and collections. Returns `drawn` for any other bug.
 fn partition_options(drawn: SimOptions, bug: Bug) -> SimOptions {
     let under = |table, names: &[&str]| SimOptions {
         table,
@@ -154,8 +154,15 @@ fn partition_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             faults: 20,
             ..with_fast_purge(under(reinserts, &["restore", "compact"]))
         },
+        _ if matches!(bug.oracle(), 17 | 18) => collection_options(under(drawn.table, &["isolate", "split"])),
         _ => drawn,
     }
+}
+
+/// Adjusts run options so that only collections are used, and replicas that missed writes stay stale for seconds.
+fn collection_options(options: SimOptions) -> SimOptions {
+    let options = SimOptions { faults: 12, wants_rows: false, ..with_fast_purge(options) };
+    SimOptions { clients: 0, ..options.with_collections() }
 }
 
 /// Adjusts run options so that only the named kinds of fault are injected.

@@ -56,7 +56,9 @@ pub fn alter_response(bug: Bug, response: &mut ReplicaResponse) {
 /// Returns whether the bug makes a peer seem to have the caller's data. The caller then executes the request
 /// itself too, for [`mix_responses`].
 pub fn needs_own_response(bug: Bug, request: &ReplicaRequest) -> bool {
-    let ReplicaRequest::Repair(request) = request else { return false };
+    let ReplicaRequest::Repair(request) = request else {
+        return matches!((bug, request), (Bug::SilentReplicaUnasked, ReplicaRequest::ScanStep(_)));
+    };
     matches!(
         (bug, request),
         (Bug::ChunkSumsEqual, RepairRequest::Chunks { .. })
@@ -64,8 +66,12 @@ pub fn needs_own_response(bug: Bug, request: &ReplicaRequest) -> bool {
     )
 }
 
-/// Replaces the peer's chunks with the caller's own, or adds the caller's cells to the rows that the peer has.
+/// Replaces the peer's chunks or scan digest with the caller's own, or adds the caller's cells to the rows that
+/// the peer has.
 pub fn mix_responses(theirs: &mut ReplicaResponse, own: ReplicaResponse) {
+    if let (ReplicaResponse::ScanStep(theirs), ReplicaResponse::ScanStep(own)) = (&mut *theirs, &own) {
+        theirs.digest = own.digest;
+    }
     let (ReplicaResponse::Repair(theirs), ReplicaResponse::Repair(own)) = (theirs, own) else { return };
     match (theirs, own) {
         (RepairResponse::Chunks(theirs), RepairResponse::Chunks(own)) => *theirs = own,

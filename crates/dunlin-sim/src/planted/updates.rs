@@ -3,6 +3,7 @@
 
 use crate::bug::Bug;
 use bytes::Bytes;
+use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
 use dunlin_replication::message::{Envelope, ReplicaRequest};
 use dunlin_replication::replica::Replica;
 use dunlin_replication::store::{
@@ -12,7 +13,9 @@ use dunlin_server::Node;
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
-use dunlin_types::{ClusterError, Durability, Key, KeyRef, Record, RecordBytes, TableId, Token, TokenRange};
+use dunlin_types::{
+    ClusterError, Durability, Key, KeyRef, Record, RecordBytes, TableDef, TableId, Token, TokenRange,
+};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -151,6 +154,14 @@ impl ReplicaStore for ColdStore {
         bytes: usize,
     ) -> BoxFuture<'static, Result<RecordPage, StoreError>> {
         self.inner.scan(table, range, after, limit, bytes)
+    }
+
+    fn scan_step(
+        &self,
+        table: Arc<TableDef>,
+        request: ScanStepRequest,
+    ) -> BoxFuture<'static, Result<ScanStepReply, StoreError>> {
+        self.inner.scan_step(table, request)
     }
 
     fn scan_keys(

@@ -7,10 +7,13 @@ use bytes::Bytes;
 use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
 use dunlin_replication::message::hints::{HintOutcome, HintsPurpose, HintsResponse};
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
-use dunlin_replication::message::{Envelope, MergeReason, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
+use dunlin_replication::message::{
+    Envelope, MergeReason, MergeRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse,
+};
 use dunlin_replication::replica::Replica;
 use dunlin_server::Node;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
+use dunlin_types::fold::FoldRule;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Consistency, Context, Durability, Record, RecordBytes};
 use std::net::SocketAddr;
@@ -63,6 +66,11 @@ impl Transport for BuggyTransport {
             }
             alter_request(bug, &mut envelope.request);
             partitions::alter_request(bug, &mut envelope.request);
+            if let (Bug::FoldedWithoutProof, ReplicaRequest::Merge(merge), Some(node)) =
+                (bug, &mut envelope.request, node())
+            {
+                add_local_fold(&node, merge).await;
+            }
             let send = || inner.call(to, lane, envelope.encode(), timeout);
             if let (Bug::ForwardedTwice, ReplicaRequest::Coordinate(_)) = (bug, &envelope.request) {
                 send().await?;
@@ -106,6 +114,14 @@ fn without_reports(body: Bytes) -> Bytes {
         }
         _ => body,
     }
+}
+
+/// Adds to a write the result of folding the local copy of its row up to the present.
+async fn add_local_fold(node: &Node, merge: &mut MergeRequest) -> Option<()> {
+    let (view, record) = (node.view(), node.store.get(merge.at.borrowed()).await.ok()??);
+    let table = &view.table(merge.at.table)?.def;
+    let rule = FoldRule { table, before: node.runtime.wall(), elements_min: 1, retention_us: u64::MAX };
+    merge.record.join(&RecordBytes::from_record(&rule.fold(&record)?)).ok()
 }
 
 /// Returns a fake response if the planted bug suppresses this request.
@@ -177,6 +193,9 @@ fn alter_response(bug: Bug, request: &ReplicaRequest, mut response: DecodedCallR
         }
         (Bug::ScanOmitsTombstones, _, Ok(ReplicaResponse::Entries { entries, truncated: false })) => {
             entries.retain(|entry| !is_deleted(&entry.record));
+        }
+        (Bug::ScanEndsEarly, _, Ok(ReplicaResponse::ScanStep(reply))) => {
+            drop(reply.batch.as_mut().and_then(|batch| batch.entries.pop()))
         }
         (Bug::ScanEndsEarly, _, Ok(ReplicaResponse::Entries { entries, truncated: false })) => {
             drop(entries.pop())

@@ -178,7 +178,11 @@ impl Engine {
     }
 
     /// Like [`Engine::visit_with`], but also reports, without a record, the covered rows that were not skipped.
-    fn examine(
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Engine::visit_with`].
+    pub fn examine(
         &self,
         table: TableId,
         range: TokenRange,

@@ -59,6 +59,12 @@ impl KeyRange {
         self.start[..] <= *suffix && *suffix < self.end[..]
     }
 
+    /// Returns whether one of `ranges`, which are disjoint and ascending, contains `suffix`.
+    pub fn any_contains(ranges: &[KeyRange], suffix: &[u8]) -> bool {
+        let first = ranges.partition_point(|range| range.end[..] <= *suffix);
+        ranges.get(first).is_some_and(|range| range.contains(suffix))
+    }
+
     /// Returns the part that both ranges contain; `None` if there is none.
     pub fn intersection(&self, other: &KeyRange) -> Option<KeyRange> {
         let (start, end) = ((&self.start).max(&other.start), (&self.end).min(&other.end));
@@ -79,6 +85,11 @@ impl Cut {
     /// Returns the cut of a read whose last row was `suffix`.
     pub fn after_row(suffix: &[u8], reversed: bool) -> Cut {
         if reversed { Cut::From(Bytes::copy_from_slice(suffix)) } else { Cut::Before(key::successor(suffix)) }
+    }
+
+    /// Returns the cut of a read whose next row is `suffix`.
+    pub fn before_row(suffix: &[u8], reversed: bool) -> Cut {
+        if reversed { Cut::From(key::successor(suffix)) } else { Cut::Before(Bytes::copy_from_slice(suffix)) }
     }
 
     /// Returns whether the read is complete for `suffix`. It always is for range tombstones and the static row.

@@ -1,4 +1,4 @@
-//! Recreates keyspaces, tables and roles from their definitions in a snapshot or backup.
+//! Recreates keyspaces, user types, tables and roles from their definitions in a snapshot or backup.
 
 use super::work::{is_flag_set, required_param};
 use crate::admin::{AdminError, Params};
@@ -6,11 +6,15 @@ use crate::maintenance::snapshot_metadata::import_role;
 use crate::node::Node;
 use dunlin_admin::DefineResponse;
 use dunlin_cluster::schema::{check_data_centers, too_few_nodes};
-use dunlin_cql::operation::{RoleChange, SchemaChange};
-use dunlin_cql::{Operation, SessionState, describe};
+use dunlin_cql::operation::{RoleChange, SchemaChange, TypeChange};
+use dunlin_cql::statement::{CreateTable, CreateType, SchemaStatement};
+use dunlin_cql::type_name::TypeName;
+use dunlin_cql::{Operation, SessionState, Statement, describe};
 use dunlin_replication::coordinator::ScanRequest;
+use dunlin_types::schema::{FieldDef, Schema, UserType};
 use dunlin_types::trim::ValueKind;
-use dunlin_types::{Consistency, KeyspaceDef, TableDef, TokenRange};
+use dunlin_types::{Consistency, KeyspaceDef, Micros, TableDef, TokenRange};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,16 +23,19 @@ const SCHEMA_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for one scan page when checking whether a table has rows.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of entries per scan page when checking whether a table has rows.
-const SCAN_PAGE_ENTRIES: usize = 1000;
+const SCAN_PAGE_ENTRIES: u32 = 1000;
 
-/// Handles `define`: runs the `CREATE KEYSPACE` or `CREATE TABLE` in `statement=`, as printed by `DESCRIBE`,
-/// unless the object exists.
+/// Handles `define`: runs the `CREATE KEYSPACE`, `CREATE TYPE` or `CREATE TABLE` in `statement=`, as stored in
+/// a snapshot, unless the object exists.
 ///
 /// With `for_rows=true`, rejects a keyspace that has more replicas than the cluster has nodes, because no row
 /// could then be written to all replicas.
 pub(super) async fn define(node: &Arc<Node>, params: &Params) -> Result<DefineResponse, AdminError> {
     let statement = required_param(params, "statement")?;
-    match plan_definition(node, statement)? {
+    match plan_definition(&node.view().schema, statement)? {
+        create @ SchemaChange::Type(_) => {
+            Ok(DefineResponse { warning: change(node, create).await?, ..DefineResponse::default() })
+        }
         SchemaChange::CreateKeyspace(requested) => {
             keyspace(node, requested, is_flag_set(params, "for_rows")).await
         }
@@ -43,7 +50,7 @@ pub(super) async fn define(node: &Arc<Node>, params: &Params) -> Result<DefineRe
 
 /// Returns the table for a `CREATE TABLE` definition, creating it if it does not exist.
 pub(super) async fn table(node: &Arc<Node>, definition: &str) -> Result<Arc<TableDef>, AdminError> {
-    match plan_definition(node, definition)? {
+    match plan_definition(&node.view().schema, definition)? {
         SchemaChange::CreateTable(requested) => Ok(create_table(node, requested).await?.0),
         _ => Err(not_a_definition(definition)),
     }
@@ -60,19 +67,47 @@ pub(super) async fn role(node: &Arc<Node>, body: &[u8]) -> Result<DefineResponse
 }
 
 fn not_a_definition(text: &str) -> AdminError {
-    AdminError::BadRequest(format!("not a CREATE TABLE or CREATE KEYSPACE statement: {text}"))
+    AdminError::BadRequest(format!("not a CREATE TABLE, CREATE TYPE or CREATE KEYSPACE statement: {text}"))
 }
 
-fn plan_definition(node: &Node, definition: &str) -> Result<SchemaChange, AdminError> {
-    let if_needed = ["CREATE TABLE", "CREATE KEYSPACE"].into_iter().find_map(|create| {
-        definition.strip_prefix(create).map(|rest| format!("{create} IF NOT EXISTS{rest}"))
-    });
-    let text = if_needed.ok_or_else(|| not_a_definition(definition))?;
-    let statement = dunlin_cql::parse_definition(&text)
+/// Plans the first statement of `definition` with `IF NOT EXISTS`. Any others are the user types of a table,
+/// which it gets as they were then, whatever `schema` has under their names.
+fn plan_definition(schema: &Schema, definition: &str) -> Result<SchemaChange, AdminError> {
+    let mut statements = dunlin_cql::parse_definition(definition)
         .map_err(|e| AdminError::BadRequest(format!("{definition}: {e}")))?;
-    match dunlin_cql::plan(statement, &node.view().schema, &SessionState::default()) {
-        Ok(Operation::SchemaIfNeeded(change)) => Ok(change),
-        Ok(_) => Err(not_a_definition(definition)),
+    let (mut schema, mut session) = (schema.clone(), SessionState::default());
+    let first = statements.remove(0);
+    if let Statement::Schema(SchemaStatement::CreateTable(create)) = &first {
+        session.keyspace = create.table.keyspace.clone().unwrap_or(session.keyspace);
+    }
+    for statement in statements {
+        let Some(SchemaChange::Type(TypeChange::Create(def))) = plan_create(statement, &schema, &session)?
+        else {
+            return Err(not_a_definition(definition));
+        };
+        let (time, host) = schema.version();
+        schema.set_user_type(&def.keyspace, &def.name, (Micros(time.0 + 1), host), Some(def.clone()));
+    }
+    plan_create(first, &schema, &session)?.ok_or_else(|| not_a_definition(definition))
+}
+
+/// Plans a statement with `IF NOT EXISTS`. Returns `None` unless it creates a keyspace, type or table.
+fn plan_create(
+    mut statement: Statement,
+    schema: &Schema,
+    session: &SessionState,
+) -> Result<Option<SchemaChange>, AdminError> {
+    match &mut statement {
+        Statement::Schema(
+            SchemaStatement::CreateKeyspace { if_not_exists, .. }
+            | SchemaStatement::CreateType(CreateType { if_not_exists, .. })
+            | SchemaStatement::CreateTable(CreateTable { if_not_exists, .. }),
+        ) => *if_not_exists = true,
+        _ => return Ok(None),
+    }
+    match dunlin_cql::plan(statement, schema, session) {
+        Ok(Operation::SchemaIfNeeded(change)) => Ok(Some(change)),
+        Ok(_) => Ok(None),
         Err(error) => {
             Err(AdminError::Conflict(format!("{}: create it first, then restore again", error.message)))
         }
@@ -115,14 +150,21 @@ async fn keyspace(
     Ok(DefineResponse { warning, ..DefineResponse::default() })
 }
 
-/// Creates a table if it does not exist. If it exists with other options, the returned warning lists the
-/// differences.
+/// Creates a table and its user types if they do not exist. If they exist with other options or fields, the
+/// returned warning lists the differences.
 async fn create_table(
     node: &Arc<Node>,
     requested: TableDef,
 ) -> Result<(Arc<TableDef>, Option<String>), AdminError> {
-    let warning = change(node, SchemaChange::CreateTable(requested.clone())).await?;
+    check_types(&node.view().schema, &requested)?;
+    let mut warnings = Vec::new();
+    for def in describe::types_of_table(&requested) {
+        warnings.extend(change(node, SchemaChange::Type(TypeChange::Create(Arc::new(def.clone())))).await?);
+    }
+    warnings.extend(change(node, SchemaChange::CreateTable(requested.clone())).await?);
     let view = node.view();
+    // Another client may have created one of the types meanwhile.
+    check_types(&view.schema, &requested)?;
     let present = view.schema.shared_table(&requested.keyspace, &requested.name);
     let present = present
         .ok_or_else(|| AdminError::Conflict("the table was dropped right after it was created".to_owned()))?;
@@ -137,7 +179,35 @@ async fn create_table(
             requested.keyspace, requested.name
         )));
     }
-    Ok((present.clone(), warning))
+    Ok((present.clone(), (!warnings.is_empty()).then(|| warnings.join("; "))))
+}
+
+/// Checks that values of the user types of `source` mean the same under the definitions that `schema` has.
+fn check_types(schema: &Schema, source: &TableDef) -> Result<(), AdminError> {
+    for def in describe::types_of_table(source) {
+        let Some(present) = schema.user_type(&def.keyspace, &def.name) else { continue };
+        let may_grow = !source.partition_key().iter().any(|column| column.ty.uses_type(&def.name));
+        if !extends(present, def) || (!may_grow && present.fields.len() > def.fields.len()) {
+            return Err(AdminError::Conflict(format!(
+                "type {}.{} exists with an incompatible definition ({}): alter or drop it, or restore into \
+                 another keyspace",
+                def.keyspace,
+                def.name,
+                describe::type_difference(present, def).unwrap_or_default()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether `present` is `source` with fields appended or renamed, but none moved.
+fn extends(present: &UserType, source: &UserType) -> bool {
+    let names: BTreeSet<_> = present.fields.iter().map(|field| &field.name).collect();
+    let is_same = |(now, then): (&FieldDef, &FieldDef)| {
+        TypeName::of(&now.ty, false) == TypeName::of(&then.ty, false)
+            && (now.name == then.name || !names.contains(&then.name))
+    };
+    present.fields.len() >= source.fields.len() && present.fields.iter().zip(&source.fields).all(is_same)
 }
 
 /// Returns whether records that were written under the definition `source` mean the same in `table`. Since
@@ -152,7 +222,7 @@ fn can_hold(table: &TableDef, source: &TableDef) -> bool {
             .filter(|column| column.kind.is_key() || column.id <= source.columns.last_id());
         let columns = columns.map(|column| {
             let name = (!ignores_names && !column.kind.is_key()).then(|| column.name.clone());
-            (column.id, column.kind, column.ty.clone(), name)
+            (column.id, column.kind, TypeName::of(&column.ty, column.is_multi_cell), name)
         });
         (columns.collect::<Vec<_>>(), def.value_kind, def.conflicts)
     };
@@ -167,6 +237,7 @@ async fn holds_rows(node: &Node, table: Arc<TableDef>) -> Result<bool, AdminErro
             range: TokenRange::ALL,
             after,
             limit: SCAN_PAGE_ENTRIES,
+            filter: None,
             consistency: Consistency::Quorum,
             timeout: SCAN_TIMEOUT,
         };
@@ -178,7 +249,7 @@ async fn holds_rows(node: &Node, table: Arc<TableDef>) -> Result<bool, AdminErro
                 return Ok(true);
             }
         }
-        match page.last_position().filter(|_| page.more) {
+        match page.last.filter(|_| page.more) {
             Some(last) => after = Some(last),
             None => return Ok(false),
         }
@@ -188,7 +259,31 @@ async fn holds_rows(node: &Node, table: Arc<TableDef>) -> Result<bool, AdminErro
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_types::HostId;
     use dunlin_types::schema::{ColumnKind, ColumnType, ConflictMode, TableId};
+
+    #[test]
+    fn an_existing_type_may_have_more_fields_or_other_names() {
+        let mut schema = dunlin_cluster::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
+        let present = plan_definition(&schema, "CREATE TYPE item (a int, b int)");
+        let Ok(SchemaChange::Type(TypeChange::Create(present))) = present else { panic!("not a type") };
+        schema.set_user_type("dunlin", "item", (Micros(2), HostId([1; 16])), Some(present));
+        for (key, fields, is_compatible) in [
+            ("int", "old int", true),
+            ("frozen<item>", "a int, old int", true),
+            ("frozen<item>", "a int", false),
+            ("int", "b int, a int", false),
+            ("int", "a float", false),
+            ("int", "a int, b int, c int", false),
+        ] {
+            let stored =
+                format!("CREATE TABLE t (k {key} PRIMARY KEY, v item); CREATE TYPE item ({fields});");
+            let Ok(SchemaChange::CreateTable(source)) = plan_definition(&schema, &stored) else {
+                panic!("{stored}")
+            };
+            assert_eq!(check_types(&schema, &source).is_ok(), is_compatible, "{stored}");
+        }
+    }
 
     #[test]
     fn a_table_holds_older_records_unless_a_column_id_changed_its_meaning() {

@@ -352,6 +352,22 @@ fn requests(node: &Node, all: &mut Vec<MetricSample>) {
             total(|stats| &stats.speculative_reads),
         ),
         ("read_repairs", "Reads whose replicas returned different data", total(|stats| &stats.read_repairs)),
+        (
+            "rows_folded",
+            "Rows whose deleted and expired collection elements were folded",
+            total(|stats| &stats.rows_folded),
+        ),
+        (
+            "scan_digest_mismatches",
+            "Scan steps whose replicas differed",
+            total(|s| &s.scan_digest_mismatches),
+        ),
+        ("scan_records_examined", "Records that scans examined", total(|s| &s.scan_records_examined)),
+        (
+            "scan_records_returned",
+            "Scanned records left after filtering",
+            total(|s| &s.scan_records_returned),
+        ),
         ("stale_layouts", "Requests rejected because of a stale layout", total(|stats| &stats.stale_layouts)),
         ("unavailable", "Requests with too few live replicas", total(|stats| &stats.unavailable)),
         ("timeouts", "Requests that timed out", total(|stats| &stats.timeouts)),

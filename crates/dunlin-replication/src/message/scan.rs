@@ -1,0 +1,151 @@
+//! Steps of a client's scan: all replicas hash the same bounded run of records, and one also filters it.
+
+use crate::record_page::ScannedRecord;
+use dunlin_transport::codec;
+use dunlin_types::filter::ColumnFilter;
+use dunlin_types::partition::{KeyRanges, Slice, key};
+use dunlin_types::{Key, Micros, TableDef, TableId, Token, TokenRange};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// Request to execute one step of a scan.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ScanStepRequest {
+    /// Table to scan.
+    pub table: TableId,
+    /// Records to examine.
+    pub source: ScanSource,
+    /// Maximum number of records to examine, from 1 to [`ScanStepRequest::RECORDS_MAX`].
+    pub records: u32,
+    /// Maximum number of bytes to examine, up to [`ScanStepRequest::BYTES_MAX`]. The first record may exceed it.
+    pub bytes: u32,
+    /// What to return.
+    pub output: ScanOutput,
+}
+
+/// The records that a step examines.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum ScanSource {
+    /// The records of a token range.
+    Tokens {
+        /// Token range to scan.
+        range: TokenRange,
+        /// Exclusive start position, which must be between two partitions.
+        after: Option<(Token, Key)>,
+    },
+    /// The static row and rows of one partition.
+    Partition {
+        /// Token of the partition.
+        token: Token,
+        /// Prefix of the partition's storage keys.
+        prefix: Key,
+        /// Rows to read.
+        ranges: KeyRanges,
+        /// Whether to begin with the last row.
+        reversed: bool,
+    },
+}
+
+/// What a replica returns for a step. It affects neither the digest nor where the step ends.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum ScanOutput {
+    /// Only the digest.
+    Digest,
+    /// The digest and all records.
+    All,
+    /// The digest and at least the records that the filter needs.
+    Filtered(Arc<ScanFilter>),
+}
+
+/// Conditions by which a replica may leave out rows.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ScanFilter {
+    /// Result of [`ScanFilter::columns_digest`] on the coordinator. A replica with other columns does not filter.
+    pub columns_digest: [u8; 32],
+    /// Time at which cells are checked for expiry.
+    pub now: Micros,
+    /// Ranges that must contain a row's key suffix, if the statement restricts them.
+    pub rows: Option<KeyRanges>,
+    /// Conditions that must all hold.
+    pub conditions: Vec<ColumnFilter>,
+    /// Whether a live row that meets all conditions may be counted instead of returned.
+    pub counts: bool,
+}
+
+/// A replica's response to a step.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ScanStepReply {
+    /// Hash of all examined records, and of where the step ended.
+    pub digest: [u8; 32],
+    /// The result, unless only the digest was requested.
+    pub batch: Option<ScanBatch>,
+}
+
+/// Result of a step.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ScanBatch {
+    /// Records in the order of the scan, each partition's static row first. Range tombstones have been applied
+    /// and are left out. Rows may be deleted, expired or fail the filter.
+    pub entries: Vec<ScannedRecord>,
+    /// Number of matching rows that were counted instead of returned.
+    pub counted: u32,
+    /// Number of records examined.
+    pub examined: u32,
+    /// Last position examined. Never `None` if `more` is set.
+    pub last: Option<(Token, Key)>,
+    /// Whether more records may follow `last`.
+    pub more: bool,
+}
+
+impl ScanStepRequest {
+    /// Maximum number of records that a step examines: about a millisecond of work.
+    pub const RECORDS_MAX: u32 = 8192;
+    /// Maximum number of bytes that a step examines.
+    pub const BYTES_MAX: u32 = 1 << 20;
+
+    /// Returns whether the limits are within their bounds and the source is well-formed.
+    pub(crate) fn is_valid(&self) -> bool {
+        (1..=Self::RECORDS_MAX).contains(&self.records)
+            && self.bytes <= Self::BYTES_MAX
+            && match &self.source {
+                ScanSource::Tokens { range, .. } => range.first <= range.last,
+                ScanSource::Partition { prefix, ranges, .. } => {
+                    matches!(key::split(prefix.as_bytes()), Some((_, [])))
+                        && Slice::new(ranges.clone()).is_valid()
+                }
+            }
+    }
+}
+
+impl ScanSource {
+    /// Returns the tokens that the records may have.
+    pub(crate) fn tokens(&self) -> TokenRange {
+        match *self {
+            ScanSource::Tokens { range, .. } => range,
+            ScanSource::Partition { token, .. } => TokenRange { first: token, last: token },
+        }
+    }
+}
+
+impl ScanFilter {
+    /// Returns a hash of the table's columns and their types.
+    pub fn columns_digest(table: &TableDef) -> [u8; 32] {
+        blake3::hash(&codec::encode(&table.columns)).into()
+    }
+}
+
+impl ScanBatch {
+    /// Returns the size of the keys and records in bytes.
+    pub fn bytes(&self) -> usize {
+        self.entries.iter().map(|entry| entry.key.as_bytes().len() + entry.record.length()).sum()
+    }
+
+    /// Appends the result for the records that follow.
+    pub(crate) fn append(&mut self, next: ScanBatch) {
+        self.entries.extend(next.entries);
+        self.counted = self.counted.saturating_add(next.counted);
+        self.examined = self.examined.saturating_add(next.examined);
+        self.last = next.last.or(self.last.take());
+        self.more = next.more;
+    }
+}
