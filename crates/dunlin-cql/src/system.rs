@@ -1,10 +1,6 @@
 //! Read-only tables of the `system` keyspace. The server supplies the rows; this module defines the table
 //! names and columns.
 
-use crate::lexer::{Lexer, TokenKind};
-use crate::name::Quoted;
-use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, SortOrder};
-
 /// The keyspace of the system tables.
 pub const KEYSPACE: &str = "system";
 
@@ -91,60 +87,5 @@ impl SystemTable {
                 "columns",
             ],
         }
-    }
-}
-
-/// Formats the cell `columns` of `system.tables`: the name, type and kind of each column, as in
-/// `room text partition_key, at timestamp desc, topic text static, body text regular`.
-pub fn column_list(columns: &[ColumnDef]) -> String {
-    let entry =
-        |column: &ColumnDef| format!("{} {} {}", Quoted(&column.name), column.ty, kind_name(column.kind));
-    columns.iter().map(entry).collect::<Vec<_>>().join(", ")
-}
-
-/// Parses the output of [`column_list`]. Returns `None` if it is malformed or has an unknown type.
-pub fn parse_column_list(list: &str) -> Option<Vec<(String, ColumnType, ColumnKind)>> {
-    use ColumnKind::{Clustering, PartitionKey, Regular, Static};
-    let kinds =
-        [PartitionKey, Clustering(SortOrder::Ascending), Clustering(SortOrder::Descending), Static, Regular];
-    let (mut lexer, mut columns) = (Lexer::new(list), Vec::new());
-    let mut next = || lexer.next_token().ok().map(|token| token.kind);
-    loop {
-        let name = match next()? {
-            TokenKind::Word(name) => name.to_owned(),
-            TokenKind::QuotedName(name) => name.into_owned(),
-            _ => return None,
-        };
-        let (TokenKind::Word(ty), TokenKind::Word(kind)) = (next()?, next()?) else { return None };
-        let kind = kinds.into_iter().find(|known| kind_name(*known) == kind)?;
-        columns.push((name, ColumnType::from_name(ty)?, kind));
-        match next()? {
-            TokenKind::Symbol(",") => {}
-            TokenKind::End => return Some(columns),
-            _ => return None,
-        }
-    }
-}
-
-fn kind_name(kind: ColumnKind) -> &'static str {
-    match kind {
-        ColumnKind::Clustering(SortOrder::Ascending) => "asc",
-        ColumnKind::Clustering(SortOrder::Descending) => "desc",
-        kind => kind.name(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn column_list_round_trips() {
-        let list =
-            r#""a, ""b" int partition_key, c time asc, d uuid desc, "select" text static, v blob regular"#;
-        let columns = parse_column_list(list).unwrap().into_iter();
-        let columns: Vec<_> = columns.map(|(name, ty, kind)| ColumnDef { id: 1, name, ty, kind }).collect();
-        assert_eq!(columns[0].name, "a, \"b");
-        assert_eq!(column_list(&columns), list);
     }
 }

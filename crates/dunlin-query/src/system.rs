@@ -1,7 +1,8 @@
 //! Rows of the tables in the `system` keyspace.
 
 use crate::services::ClientServices;
-use dunlin_cql::system::{SystemTable, column_list};
+use dunlin_cql::column_list;
+use dunlin_cql::system::SystemTable;
 use dunlin_cql::{ReplyCell, describe};
 use dunlin_replication::view::View;
 use dunlin_types::NotReadyReason;
@@ -105,7 +106,7 @@ fn tables(view: &View) -> Vec<Vec<ReplyCell>> {
                 ReplyCell::text(def.compression.name()),
                 ReplyCell::text(&def.speculative_retry),
                 ReplyCell::text(&def.comment),
-                ReplyCell::text(column_list(def.columns())),
+                ReplyCell::text(column_list::format(def.columns())),
             ]
         })
         .collect()

@@ -1,9 +1,10 @@
 //! Keys as operators type and read them.
 
 use bytes::Bytes;
+use dunlin_cql::cell_text::parse_cell;
 use dunlin_cql::key::{clustering_values, encode_clustering, partition_key, partition_values};
 use dunlin_cql::key_text;
-use dunlin_cql::value::{value_bytes, value_literal, value_literal_from_text, value_text};
+use dunlin_cql::value::{value_literal, value_text};
 use dunlin_types::partition::key::{ROW, prefix, split};
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::schema::ColumnDef;
@@ -24,9 +25,7 @@ impl KeyArgument {
     /// Trailing clustering values may be left out. The error is a message for the operator.
     pub(crate) fn parse(table: &TableDef, columns: &[ColumnDef], text: &str) -> Result<KeyArgument, String> {
         let value = |(column, text): (&ColumnDef, String)| {
-            value_literal_from_text(&column.ty, &text)
-                .and_then(|literal| value_bytes(&column.ty, literal))
-                .map_err(|error| format!("{}: {error}", column.name))
+            parse_cell(&column.ty, &text).map_err(|error| format!("{}: {error}", column.name))
         };
         let values = columns.iter().zip(key_text::split(text, columns.len())).map(value);
         let values = values.collect::<Result<Vec<_>, _>>()?;
@@ -35,7 +34,7 @@ impl KeyArgument {
             return Err(format!("the partition key has several columns: give it as {}", names.join(":")));
         };
         let key = partition_key(table, partition).map_err(|error| error.message)?;
-        let literals = literals(table, &values).unwrap_or_default();
+        let literals = literals(table, &values);
         if !table.is_clustered() {
             return Ok(KeyArgument { key, slice: None, literals });
         }
@@ -63,12 +62,15 @@ pub(crate) fn storage_key_literals(table: &TableDef, key: &Key) -> Option<String
     if let Some((_, suffix @ [ROW, ..])) = split(key).filter(|_| table.is_clustered()) {
         values.extend(clustering_values(table, &key.slice_ref(suffix)).ok()?);
     }
-    literals(table, &values)
+    Some(literals(table, &values))
 }
 
 /// Formats the first values of a primary key as one literal or a tuple.
-fn literals(table: &TableDef, values: &[Bytes]) -> Option<String> {
-    let literal = |(column, value): (&ColumnDef, &Bytes)| Some(value_literal(&column.ty, value)?.to_string());
-    let list = table.columns().iter().zip(values).map(literal).collect::<Option<Vec<_>>>()?.join(", ");
-    Some(if values.len() == 1 { list } else { format!("({list})") })
+fn literals(table: &TableDef, values: &[Bytes]) -> String {
+    let literal = |(column, value): (&ColumnDef, &Bytes)| match value_literal(&column.ty, value) {
+        Some(scalar) => scalar.to_string(),
+        None => value_text(&column.ty, value).into(),
+    };
+    let list = table.columns().iter().zip(values).map(literal).collect::<Vec<_>>().join(", ");
+    if values.len() == 1 { list } else { format!("({list})") }
 }
