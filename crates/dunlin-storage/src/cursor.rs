@@ -30,6 +30,10 @@ pub(crate) trait Cursor: Send {
     fn key(&self) -> &[u8];
     /// Returns the current entry's record in canonical encoding.
     fn record(&self) -> &[u8];
+    /// Returns the kind byte of the current entry's record. Unlike [`Cursor::record`], it merges no operands.
+    fn kind(&self) -> Option<u8> {
+        self.record().first().copied()
+    }
     /// Returns the log position of the current entry's last synced write, or zero if the entry is in an
     /// SSTable.
     fn position(&self) -> LogPosition {

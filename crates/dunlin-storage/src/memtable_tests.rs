@@ -4,6 +4,7 @@ use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::memtable::{ChunkPool, Memtable, MemtableCursor};
 use dunlin_types::record::LwwRecord;
+use dunlin_types::row::{Row, RowCell};
 use dunlin_types::{HostId, Micros, Record, RecordValue, Token};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -70,4 +71,72 @@ fn growing_large_record_does_not_leak_memory() {
         memtable.bytes() == grown && grown < 3_200_000,
         "{grown} bytes used for a 2,000,000-byte record plus spare capacity"
     );
+}
+
+/// Returns a write that adds elements to a set, after clearing it if `clears` is set.
+fn set_write(written: u64, elements: std::ops::Range<u64>, clears: bool) -> Record {
+    let cell = |path: Vec<u8>, written| {
+        let data = (!path.is_empty()).then(Default::default);
+        let value = RecordValue { written: Micros(written), expires: None, data };
+        RowCell { column: 2, path: path.into(), latest: LwwRecord::new(HostId([1; 16]), value) }
+    };
+    let added = elements.map(|element| cell(element.to_le_bytes().to_vec(), written));
+    let row: Row = added.chain(clears.then(|| cell(Vec::new(), written - 1))).collect();
+    Record::Latest(LwwRecord { is_row: true, ..row.to_record() })
+}
+
+fn merge(memtable: &Memtable, record: &Record) -> u64 {
+    memtable.merge(Token(5), b"k", &record.to_bytes(), LogPosition(0), LogPosition(1)).unwrap()
+}
+
+proptest! {
+    #[test]
+    fn operands_read_as_the_merged_row(steps in prop::collection::vec((0..20u8, 1..50u64, 0..60u64), 1..60)) {
+        let memtable = Arc::new(Memtable::new(&Arc::new(ChunkPool::new(0))));
+        let mut expected = set_write(25, 0..30, false);
+        let mut grown = merge(&memtable, &expected);
+        for (kind, written, element) in steps {
+            let write = match kind {
+                0 => Record::decode_slice(&record(written)).unwrap(),
+                _ => set_write(written, element..element + 1, kind == 1),
+            };
+            grown += merge(&memtable, &write);
+            expected.merge(&write);
+            let latest = memtable.lock(Token(5)).unwrap().entries(Token(5)).unwrap().written_max(b"k");
+            prop_assert_eq!(latest, Ok(Some(expected.written_max())));
+            if kind == 2 {
+                prop_assert_eq!(memtable.get(Token(5), b"k", |found, _| found.to_vec()).unwrap(), expected.to_bytes());
+            }
+        }
+        prop_assert_eq!(memtable.bytes(), grown);
+        let mut cursor = MemtableCursor::new(memtable, SeekPosition::start_of(Token(0)), Token(9), 1);
+        prop_assert!(cursor.advance().unwrap());
+        prop_assert_eq!(cursor.record(), expected.to_bytes());
+    }
+}
+
+#[test]
+fn additions_rewrite_a_constant_number_of_bytes_on_average() {
+    let memtable = Memtable::new(&Arc::new(ChunkPool::new(0)));
+    let (mut size, mut written, mut rewritten) = (0, 0, 0);
+    for n in 1..10_000 {
+        let write = set_write(n, n..n + 1, false);
+        merge(&memtable, &write);
+        let bytes = write.to_bytes().len();
+        let now = memtable.lock(Token(5)).unwrap().entries(Token(5)).unwrap().unmerged_bytes(b"k").unwrap();
+        rewritten += if now < size + bytes { now } else { 0 };
+        (size, written) = (now, written + bytes);
+    }
+    assert!(rewritten < 2 * written, "{rewritten} bytes rewritten for {written}");
+    assert!((size as u64..4 * written as u64).contains(&memtable.bytes()));
+}
+
+#[test]
+fn overwrites_of_a_collection_leave_nothing_behind() {
+    let memtable = Memtable::new(&Arc::new(ChunkPool::new(0)));
+    merge(&memtable, &set_write(1, 0..100, false));
+    let overwrite = |n| set_write(n, n..n + 2, true);
+    let grown: u64 = (2..=5000).map(|n| merge(&memtable, &overwrite(n))).sum();
+    assert!(grown < 16 << 10, "{grown}");
+    assert_eq!(memtable.get(Token(5), b"k", |found, _| found.to_vec()).unwrap(), overwrite(5000).to_bytes());
 }

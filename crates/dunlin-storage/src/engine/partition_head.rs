@@ -79,9 +79,9 @@ impl<'a> PartitionHead<'a> {
 
     fn add(&mut self, mut cursor: impl Cursor) -> Result<(), EngineError> {
         while cursor.advance()? {
-            match (cursor.key().strip_prefix(self.prefix), cursor.record()) {
-                (Some(suffix), record @ [Record::RANGE_TOMBSTONES, ..]) => {
-                    let all = RangeTombstones::decode(record).map_err(corrupt_record)?;
+            match cursor.key().strip_prefix(self.prefix) {
+                Some(suffix) if cursor.kind() == Some(Record::RANGE_TOMBSTONES) => {
+                    let all = RangeTombstones::decode(cursor.record()).map_err(corrupt_record)?;
                     let needed = self.rows.map(|rows| all.clipped(rows)).unwrap_or(all);
                     // Merged even if it is empty, or the local deletion time would depend on what was compacted.
                     let is_empty = needed.is_empty();
@@ -90,8 +90,8 @@ impl<'a> PartitionHead<'a> {
                         continue;
                     }
                 }
-                (Some([key::STATICS]), record) if self.rows.is_some() => {
-                    self.statics.add(record, MERGE_SOURCE)?
+                Some([key::STATICS]) if self.rows.is_some() => {
+                    self.statics.add(cursor.record(), MERGE_SOURCE)?
                 }
                 _ => break,
             }

@@ -1,8 +1,8 @@
 //! Lookup of a key's latest write timestamp, by which a `last_write_wins` write learns that it is superseded.
 
 use super::Engine;
-use super::merged_record::MEMTABLE;
 use super::partition_head::PartitionHead;
+use crate::entry::corrupt_record;
 use crate::error::EngineError;
 use crate::members::{is_prefix, split_member};
 use crate::memtable::TokenEntries;
@@ -74,7 +74,7 @@ fn latest_in_memtable(
     if is_prefix(key) {
         return Ok(Some(*entries.written().end()));
     }
-    let written = entries.get(key).map(|(record, _)| written_max(record, MEMTABLE)).transpose()?;
+    let written = entries.written_max(key).map_err(corrupt_record)?;
     Ok(written.max(deleted_at(token, key, |head| head.add_memtable(entries))?))
 }
 

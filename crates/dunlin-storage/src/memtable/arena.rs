@@ -4,7 +4,9 @@
 //! so a lookup costs one cache miss after the tree search. Addresses are 32 bits, which keeps the tree nodes
 //! small.
 
+use super::operands::OperandRow;
 use crate::LogPosition;
+use dunlin_types::raw_record::RecordView;
 use parking_lot::Mutex;
 
 /// Size of an arena's first chunk. Each further chunk doubles in size.
@@ -43,6 +45,8 @@ pub(super) struct ArenaEntryHeader {
 }
 
 const HEADER_BYTES: usize = 18;
+/// Capacity that marks an entry whose record is the [`OperandRow`] with the index `record_bytes`.
+const HAS_OPERANDS: u32 = u32::MAX;
 
 impl ArenaEntryHeader {
     fn write(&self, out: &mut [u8]) {
@@ -99,6 +103,7 @@ pub(super) struct Arena {
     chunks: Vec<Vec<u8>>,
     /// Chunk that receives the next entry, unless that entry needs a dedicated chunk.
     open: Option<usize>,
+    operand_rows: Vec<OperandRow>,
     bytes: u64,
 }
 
@@ -182,7 +187,32 @@ impl Arena {
         &self.chunks[at.chunk()][at.offset() + HEADER_BYTES..][..self.header(at).key_bytes as usize]
     }
 
+    #[inline]
+    pub(super) fn operand_row(&self, header: &ArenaEntryHeader) -> Option<&OperandRow> {
+        (header.capacity == HAS_OPERANDS).then(|| &self.operand_rows[header.record_bytes as usize])
+    }
+
+    /// Makes `row` the record of the entry with this header, which the caller must then store.
+    pub(super) fn attach(&mut self, header: &mut ArenaEntryHeader, row: OperandRow) {
+        let index = u32::try_from(self.operand_rows.len()).expect("entries have 32-bit addresses");
+        (header.capacity, header.record_bytes) = (HAS_OPERANDS, index);
+        self.operand_rows.push(row);
+    }
+
+    /// Adds an operand to an entry that has an [`OperandRow`].
+    pub(super) fn push_operand(&mut self, header: &ArenaEntryHeader, record: &[u8], view: &RecordView) {
+        let row = &mut self.operand_rows[header.record_bytes as usize];
+        let before = row.peak_bytes;
+        row.push(record, view);
+        self.bytes += (row.peak_bytes - before) as u64;
+    }
+
+    /// Returns an entry's record, after merging its operands if it has any.
+    #[inline]
     pub(super) fn record(&self, at: ArenaAddress, header: &ArenaEntryHeader) -> &[u8] {
+        if let Some(row) = self.operand_row(header) {
+            return row.record();
+        }
         let from = at.offset() + HEADER_BYTES + header.key_bytes as usize;
         &self.chunks[at.chunk()][from..][..header.record_bytes as usize]
     }

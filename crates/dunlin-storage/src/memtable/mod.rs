@@ -3,12 +3,14 @@
 //! It is sharded by the token's top bits, so iterating over the shards in order gives token order. Each shard
 //! is a B-tree keyed only by the integer token, with keys and records in a separate arena: a skip list would
 //! cost one cache miss per level. A token with several keys has an ordered index of its own. Records are
-//! merged in place; one that outgrows its slot moves to the end of the arena.
+//! merged in place; one that outgrows its slot moves to the end of the arena. Large collections are
+//! merged lazily instead ([`operands`]).
 
 mod arena;
 mod batch;
 mod cursor;
 mod key_index;
+mod operands;
 mod shard;
 mod token_cursor;
 

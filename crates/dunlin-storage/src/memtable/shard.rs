@@ -2,12 +2,13 @@
 
 use super::arena::{Arena, ArenaAddress, CHUNK_BYTES_MAX, ChunkPool};
 use super::key_index::KeyIndex;
+use super::operands::OperandRow;
 use super::token_cursor::{TokenEntries, TokenKeys};
 use crate::LogPosition;
 use crate::error::EngineError;
-use dunlin_types::Token;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::raw_record::{JoinResult, RecordView, join};
+use dunlin_types::{Record, Token};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -17,6 +18,8 @@ const TREE_BYTES: u64 = ((size_of::<u64>() + size_of::<TokenSlot>()) * 3 / 2 + 4
 /// Size above which a thread's merge buffer is freed, after the next merge whose result is no larger than
 /// this.
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
+/// Size of a row in bytes from which writes of elements are kept as operands.
+const OPERANDS_FROM_BYTES: usize = 192;
 /// Name used in place of a file path in errors about memtable data.
 const NAME: &str = "the memtable";
 
@@ -119,6 +122,15 @@ fn corrupt(error: DecodeError) -> EngineError {
     EngineError::corrupt(NAME, error.offset as u64, error.what)
 }
 
+/// Returns whether `stored` is a large row, and it or `record` has elements.
+fn needs_operands(stored: &[u8], record: &[u8]) -> bool {
+    let has_elements = |record| RecordView::parse(record).is_ok_and(|view| view.has_elements);
+    // A record of similar size costs no more to merge than to write.
+    stored.len() >= OPERANDS_FROM_BYTES.max(2 * record.len())
+        && stored[0] == Record::ROW
+        && (has_elements(record) || has_elements(stored))
+}
+
 /// Merges a record into an existing entry. Returns the entry's address, which changes if it is relocated.
 fn merge_entry(
     arena: &mut Arena,
@@ -130,10 +142,20 @@ fn merge_entry(
     scratch: &mut Vec<u8>,
 ) -> Result<ArenaAddress, EngineError> {
     let mut header = arena.header(at);
-    let outcome = join(arena.record(at, &header), record, scratch).map_err(corrupt)?;
     // Raised even if the stored record wins the merge, and never lowered by a buffered write: readers must
     // wait for every synced write that the entry covers.
     header.position = header.position.max(visible);
+    if arena.operand_row(&header).is_none() && needs_operands(arena.record(at, &header), record) {
+        let base = arena.record(at, &header);
+        let row = OperandRow::new(base, &RecordView::parse(base).map_err(corrupt)?);
+        arena.attach(&mut header, row);
+    }
+    if arena.operand_row(&header).is_some() {
+        arena.push_operand(&header, record, &RecordView::parse(record).map_err(corrupt)?);
+        arena.set_header(at, &header);
+        return Ok(at);
+    }
+    let outcome = join(arena.record(at, &header), record, scratch).map_err(corrupt)?;
     let new: &[u8] = match outcome {
         JoinResult::First => {
             arena.set_header(at, &header);

@@ -1,12 +1,14 @@
 //! Access to the entries of one token, borrowed from a locked shard.
 
-use super::arena::{Arena, ArenaAddress};
+use super::arena::{Arena, ArenaAddress, ArenaEntryHeader};
 use super::key_index::{KeyIndex, KeyLeaf, KeySlot};
+use super::operands::OperandRow;
 use crate::LogPosition;
 use crate::cursor::{ANY_TIME, Cursor, Direction};
 use crate::error::EngineError;
+use dunlin_types::codec::DecodeError;
 use dunlin_types::raw_record::RecordView;
-use dunlin_types::{Hlc, Token};
+use dunlin_types::{Hlc, Record, Token};
 use std::ops::RangeInclusive;
 
 /// The entries of one token in one memtable.
@@ -27,12 +29,36 @@ impl<'a> TokenEntries<'a> {
     /// Returns a key's encoded record and log position.
     #[inline]
     pub(crate) fn get(&self, key: &[u8]) -> Option<(&'a [u8], LogPosition)> {
+        self.find(key).map(|(at, header)| (self.arena.record(at, &header), header.position))
+    }
+
+    /// Returns the size of a key's record and operands in bytes, without merging them.
+    pub(crate) fn unmerged_bytes(&self, key: &[u8]) -> Option<usize> {
+        let (_, header) = self.find(key)?;
+        Some(self.arena.operand_row(&header).map_or(header.record_bytes as usize, OperandRow::unmerged_bytes))
+    }
+
+    /// Returns a key's latest write time, without merging operands. Fails if the record is malformed.
+    pub(crate) fn written_max(&self, key: &[u8]) -> Result<Option<Hlc>, DecodeError> {
+        self.find(key).map(|(at, _)| Ok(*self.written_at(at)?.end())).transpose()
+    }
+
+    fn written_at(&self, at: ArenaAddress) -> Result<RangeInclusive<Hlc>, DecodeError> {
+        let header = self.arena.header(at);
+        match self.arena.operand_row(&header) {
+            Some(row) => Ok(row.written.clone()),
+            None => RecordView::parse(self.arena.record(at, &header))
+                .map(|view| view.written_min..=view.written_max),
+        }
+    }
+
+    #[inline]
+    fn find(&self, key: &[u8]) -> Option<(ArenaAddress, ArenaEntryHeader)> {
         let at = match self.keys {
             TokenKeys::One(at) => Some(*at).filter(|at| self.arena.key(*at) == key)?,
             TokenKeys::Many(index) => index.find(self.arena, key).found?,
         };
-        let header = self.arena.header(at);
-        Some((self.arena.record(at, &header), header.position))
+        Some((at, self.arena.header(at)))
     }
 
     /// Returns whether it is known without a search that there is no static row and no range tombstone.
@@ -43,8 +69,7 @@ impl<'a> TokenEntries<'a> {
     /// Returns a range that contains all write times of the entries.
     pub(crate) fn written(&self) -> RangeInclusive<Hlc> {
         match self.keys {
-            TokenKeys::One(&at) => RecordView::parse(self.arena.record(at, &self.arena.header(at)))
-                .map_or(Hlc::default()..=ANY_TIME, |view| view.written_min..=view.written_max),
+            TokenKeys::One(&at) => self.written_at(at).unwrap_or(Hlc::default()..=ANY_TIME),
             TokenKeys::Many(index) => index.written_min..=index.written_max,
         }
     }
@@ -77,6 +102,7 @@ impl<'a> TokenEntries<'a> {
             leaves,
             key: &[],
             record: &[],
+            operand_row: None,
             position: LogPosition::default(),
         }
     }
@@ -96,6 +122,8 @@ pub(crate) struct TokenCursor<'a> {
     leaves: &'a [KeyLeaf],
     key: &'a [u8],
     record: &'a [u8],
+    /// Takes the place of `record`, so that operands are merged only if the record is read.
+    operand_row: Option<&'a OperandRow>,
     position: LogPosition,
 }
 
@@ -108,7 +136,10 @@ impl TokenCursor<'_> {
         }
         let Some(&at) = self.direction.take(&mut self.entries) else { return false };
         let header = self.arena.header(at);
-        (self.key, self.record) = (self.arena.key(at), self.arena.record(at, &header));
+        (self.key, self.operand_row) = (self.arena.key(at), self.arena.operand_row(&header));
+        if self.operand_row.is_none() {
+            self.record = self.arena.record(at, &header);
+        }
         self.position = header.position;
         true
     }
@@ -163,7 +194,11 @@ impl Cursor for TokenCursor<'_> {
     }
 
     fn record(&self) -> &[u8] {
-        self.record
+        self.operand_row.map_or(self.record, OperandRow::record)
+    }
+
+    fn kind(&self) -> Option<u8> {
+        self.operand_row.map_or(self.record.first().copied(), |_| Some(Record::ROW))
     }
 
     fn position(&self) -> LogPosition {
