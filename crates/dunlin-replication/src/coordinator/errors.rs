@@ -7,7 +7,8 @@ use crate::hot_keys::KeyAccess;
 use crate::message::ReplicaRejection;
 use crate::store::StoreError;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, NotReadyReason, ReplicaOutcome};
+use dunlin_types::limits::ROW_BYTES_MAX;
+use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, NotReadyReason, ReplicaOutcome, TableDef};
 use smallvec::SmallVec;
 
 /// First internode protocol revision in which a replica that reports overload has certainly not applied the
@@ -151,6 +152,16 @@ pub(super) fn not_started_error(level: Consistency) -> Box<ClusterError> {
     not_applied(ErrorCode::WriteTimeout, "the write timed out before it was started", level)
 }
 
+/// Returns the error for a write that adds elements to a row of [`ROW_BYTES_MAX`] or more.
+pub(super) fn row_too_large(table: &TableDef, level: Consistency) -> Box<ClusterError> {
+    let message = format!(
+        "a row of {}.{} has reached {ROW_BYTES_MAX} bytes, including the tombstones of removed elements, so no \
+         element can be added: overwrite or delete a collection, or store its elements as rows",
+        table.keyspace, table.name
+    );
+    not_applied(ErrorCode::TooLarge, message, level)
+}
+
 /// Returns a write error with `applied=no`.
 pub(crate) fn not_applied(
     code: ErrorCode,
@@ -180,6 +191,7 @@ pub(crate) fn rejection_error(
         | ReplicaRejection::Behind(_)
         | ReplicaRejection::NotOwner(_) => ErrorCode::NotReady,
         ReplicaRejection::UnknownTable => ErrorCode::Invalid,
+        ReplicaRejection::RowTooLarge => ErrorCode::TooLarge,
         ReplicaRejection::Failed(_)
         | ReplicaRejection::Malformed
         | ReplicaRejection::ReadOnly(_)
@@ -200,6 +212,7 @@ pub(crate) fn rejection_of(error: StoreError, retry_after_ms: u32) -> ReplicaRej
     match error {
         StoreError::UnknownTable(_) => ReplicaRejection::UnknownTable,
         StoreError::DiskFull(_) => ReplicaRejection::DiskFull,
+        StoreError::RowTooLarge => ReplicaRejection::RowTooLarge,
         StoreError::Overloaded => ReplicaRejection::Overloaded { retry_after_ms },
         StoreError::Stopping => ReplicaRejection::NotServing(NotReadyReason::Draining),
         StoreError::ReadOnly(why) => ReplicaRejection::ReadOnly(why),

@@ -3,7 +3,7 @@
 //! repeated if the layout changes during the write.
 
 use super::calls::ReplicaCalls;
-use super::errors::ReplicaOutcomes;
+use super::errors::{ReplicaOutcomes, row_too_large};
 use super::stale_layout::{LayoutRetry, RetryReasons};
 use super::target::RequestTarget;
 use super::tracker::{QuorumProgress, QuorumTally};
@@ -14,7 +14,7 @@ use crate::core::{ReplicationCore, count};
 use crate::hints::{HintDurability, HintStore};
 use crate::hot_keys::KeyAccess;
 use crate::message::hints::Hint;
-use crate::message::{MergeReason, MergeRequest, RequestRef};
+use crate::message::{MergeReason, MergeRequest, ReplicaRejection, RequestRef};
 use crate::store::StoreError;
 use crate::view::{ReplicaSet, View};
 use bytes::Bytes;
@@ -60,6 +60,8 @@ struct WriteRound {
     /// Latest timestamp that a replica reported in this round as superseding a `last_write_wins` write
     /// ([`WriteResponseSummary::superseded_by`]).
     superseded_by: Option<Hlc>,
+    /// Number of replicas at which the row is too large for the write.
+    too_large: u32,
 }
 
 impl<'a> WriteFanout<'a> {
@@ -201,15 +203,29 @@ impl<'a> WriteFanout<'a> {
         if let Some(index) = local_index {
             calls.push(WriteCall::local(index, durable.unwrap_or_else(|| self.merge_locally())));
         }
-        WriteRound { tally, outcomes, calls, retry_reasons: RetryReasons::default(), superseded_by: None }
+        WriteRound {
+            tally,
+            outcomes,
+            calls,
+            retry_reasons: RetryReasons::default(),
+            superseded_by: None,
+            too_large: 0,
+        }
     }
 
-    /// Merges the record into the local replica, unless the disk is too full for it.
+    /// Merges the record into the local replica, unless the disk is too full or the row too large for it.
     fn merge_locally(&self) -> LocalWriteFuture {
-        let (local, MergeRequest { at, record, durability, .. }) =
+        let (local, MergeRequest { at, record, durability, reason, .. }) =
             (&self.coordinator.core.local, &self.write);
-        match record.view().map_err(StoreError::from).and_then(|view| local.check_space_for(&view)) {
-            Ok(()) => local.merge(at.borrowed(), record, *durability),
+        match record
+            .view()
+            .map_err(StoreError::from)
+            .and_then(|view| local.check_space_for(&view).map(|()| view))
+        {
+            Ok(view) if view.has_elements && *reason != MergeReason::Repair => {
+                local.merge_elements(at.borrowed(), record, *durability)
+            }
+            Ok(_) => local.merge(at.borrowed(), record, *durability),
             Err(error) => Box::pin(std::future::ready(Err(error))),
         }
     }
@@ -283,6 +299,16 @@ impl<'a> WriteFanout<'a> {
     /// instead.
     async fn handle_failure(&mut self, round: WriteRound) -> Result<(), Box<ClusterError>> {
         let RequestTarget { replicas, level, .. } = &*self.target;
+        if round.too_large > 0 {
+            // No hints: they would bypass the limit.
+            let mut error = row_too_large(&self.target.table.def, *level);
+            if self.maybe_applied
+                || round.too_large < (replicas.alive | self.target.fallbacks.mask()).count_ones()
+            {
+                error.applied = Some(WriteApplied::Maybe);
+            }
+            return Err(error);
+        }
         let error = self.target.failure(&round.tally, &round.outcomes).failed(KeyAccess::Write);
         if *level == Consistency::Any {
             let missing: Vec<HostId> = hosts(replicas, replicas.all() & !round.tally.done()).collect();
@@ -372,6 +398,7 @@ impl WriteRound {
         let WriteResponseSummary { outcome, rejection, superseded_by } = response.summarize();
         self.superseded_by = self.superseded_by.max(superseded_by);
         if let Some(rejection) = rejection {
+            self.too_large += u32::from(rejection == ReplicaRejection::RowTooLarge);
             self.retry_reasons.record(&target.view, target.replicas.hosts[index], &rejection);
         }
         self.outcomes[index] = Some(outcome);

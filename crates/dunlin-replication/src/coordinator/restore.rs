@@ -4,6 +4,7 @@
 use super::Coordinator;
 use super::errors::ReplicaOutcomes;
 use super::replicate::WriteFanout;
+use crate::message::MergeReason;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::{ClusterError, Consistency, Durability, Key, Record, TableDef};
 use std::time::Duration;
@@ -32,6 +33,11 @@ impl Coordinator {
                 .unavailable(Some(WriteApplied::No)));
         }
         let deadline = core.runtime.mono().after(timeout);
-        WriteFanout::new(self, target, (&key, &record), Durability::Synced, deadline).run().await.map(drop)
+        let mut fanout = WriteFanout::new(self, target, (&key, &record), Durability::Synced, deadline);
+        // The elements are not new, so the limit on the size of a row does not apply.
+        if fanout.write.record.view().is_ok_and(|view| view.has_elements) {
+            fanout.write.reason = MergeReason::Repair;
+        }
+        fanout.run().await.map(drop)
     }
 }

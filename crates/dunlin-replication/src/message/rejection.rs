@@ -47,4 +47,7 @@ pub enum ReplicaRejection {
     /// The replica's data is unreadable or incomplete.
     #[error("the replica's data is corrupt: {0}")]
     Corrupt(String),
+    /// The write adds elements to a row that has reached its size limit. Since protocol revision 6.
+    #[error("the row is too large")]
+    RowTooLarge,
 }

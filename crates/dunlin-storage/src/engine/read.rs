@@ -94,6 +94,23 @@ impl Engine {
         Ok(EngineRead { record, visible_at: self.visible_at(position) })
     }
 
+    /// Returns an estimate of the size of a last-write-wins row with elements, in bytes, without reading it. It errs
+    /// on the high side: versions are added up, and each SSTable counts with its largest such row.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table does not exist.
+    pub fn estimate_row_bytes(&self, KeyRef { table, token, key }: KeyRef<'_>) -> Result<u64, EngineError> {
+        let tables = self.tables.load();
+        let state = tables.get(&table).ok_or(EngineError::UnknownTable(table))?.peek_state();
+        let in_memtables = state
+            .memtables()
+            .filter_map(|memtable| memtable.lock(token)?.entries(token)?.unmerged_bytes(key));
+        let in_sstables =
+            state.sstables.covering(token).map(|sstable| sstable.statistics().collection_bytes_max);
+        Ok(in_sstables.fold(in_memtables.sum::<usize>() as u64, u64::saturating_add))
+    }
+
     pub(super) fn visible_at(&self, position: LogPosition) -> LogPosition {
         if position <= self.log.durable() { LogPosition::default() } else { position }
     }

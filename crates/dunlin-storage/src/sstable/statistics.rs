@@ -40,9 +40,11 @@ pub(crate) struct SstStatistics {
     /// Number of last-write-wins rows. If it is zero, a later plain value replaces any record in the SSTable.
     /// Zero before version 4, when no table had both.
     pub(crate) lww_rows: u64,
+    /// Size of the largest last-write-wins row with elements, in bytes. Counted as a field only if there is one.
+    pub(crate) collection_bytes_max: u64,
 }
 
-const FIELDS: usize = 16;
+const FIELDS: usize = 17;
 /// Number of fields before version 4.
 const FIELDS_MIN: usize = 13;
 /// Size of the encoded statistics in the footer.
@@ -69,6 +71,7 @@ impl SstStatistics {
             range_tombstones: 0,
             static_rows: 0,
             lww_rows: 0,
+            collection_bytes_max: 0,
         }
     }
 
@@ -116,6 +119,9 @@ impl SstStatistics {
         self.range_tombstones += u64::from(record.first() == Some(&Record::RANGE_TOMBSTONES));
         self.static_rows += u64::from(matches!(split_member(key), Some((_, [STATICS]))));
         self.lww_rows += u64::from(record.first() == Some(&Record::ROW));
+        if view.has_elements {
+            self.collection_bytes_max = self.collection_bytes_max.max(record.len() as u64);
+        }
         Ok(view.written_max)
     }
 
@@ -144,8 +150,10 @@ impl SstStatistics {
             self.range_tombstones,
             self.static_rows,
             self.lww_rows,
+            self.collection_bytes_max,
         ];
-        out.extend_from_slice(&(FIELDS as u32).to_le_bytes());
+        let count = FIELDS as u32 - u32::from(self.collection_bytes_max == 0);
+        out.extend_from_slice(&count.to_le_bytes());
         fields.iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
     }
 
@@ -173,6 +181,7 @@ impl SstStatistics {
             range_tombstones: field(13)?,
             static_rows: field(14)?,
             lww_rows: field(15)?,
+            collection_bytes_max: field(16)?,
         })
     }
 }
