@@ -19,6 +19,8 @@ pub struct ReplicationConfig {
     pub retry_after: Duration,
     /// Length of the period whose range tombstones share a record, as a power of two of microseconds.
     pub tombstone_period_bits: u32,
+    /// Minimum number of deleted or expired elements for which a collection is folded.
+    pub fold_elements_min: usize,
     /// Repair and range transfer settings.
     pub repair: RepairConfig,
 }
@@ -32,6 +34,7 @@ impl Default for ReplicationConfig {
             scan_page_bytes: 1 << 20,
             retry_after: Duration::from_millis(100),
             tombstone_period_bits: dunlin_types::partition::key::PERIOD_BITS,
+            fold_elements_min: 64,
             repair: RepairConfig::default(),
         }
     }

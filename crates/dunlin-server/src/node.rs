@@ -13,6 +13,7 @@ use crate::handler::NodeHandler;
 use crate::maintenance::archive::Archiver;
 use crate::maintenance::auto_snapshot;
 use crate::maintenance::cleanup::CleanupTask;
+use crate::maintenance::fold;
 use crate::maintenance::purge::TombstonePurger;
 use crate::maintenance::resync::Resync;
 use crate::maintenance::tree_checkpoints;
@@ -175,6 +176,7 @@ impl Node {
         tasks.push(self.runtime.spawn("save-trees", Box::pin(checkpoints)));
         let other_workers = self.workers.iter().skip(1).map(|worker| worker.runtime.clone()).collect();
         tasks.push(self.runtime.spawn("purge", Box::pin(self.purge.clone().run(other_workers))));
+        tasks.push(self.runtime.spawn("fold", Box::pin(fold::run(self.coordinator().clone()))));
         tasks.push(self.runtime.spawn("cleanup", Box::pin(cleanup)));
         let resync = Resync {
             fs: self.fs.clone(),

@@ -34,6 +34,8 @@ pub struct RecordView {
     pub dead_at: Option<Micros>,
     /// Earliest write time of a tombstone or expiring value; see [`Record::oldest_deletion`].
     pub oldest_deletion: Option<Hlc>,
+    /// Whether the record has a last_write_wins row with elements, live or not.
+    pub has_elements: bool,
 }
 
 /// Borrowed view of one value in an encoded record.
@@ -105,6 +107,7 @@ impl RecordView {
             expires_min: None,
             dead_at: Some(Micros(0)),
             oldest_deletion: None,
+            has_elements: false,
         };
         match reader.u8("record kind")? {
             Record::SIBLINGS => {
@@ -123,7 +126,8 @@ impl RecordView {
                 view.add(&value);
                 // A corrupt row is ignored here and reported when it is read.
                 let row = RawRow::open(RawValue { host, written, expires, data });
-                if let Ok((earliest, local_deletion)) = row.and_then(RawRow::times) {
+                if let Ok((earliest, local_deletion, has_elements)) = row.and_then(RawRow::times) {
+                    view.has_elements = has_elements;
                     view.written_min = view.written_min.min(earliest);
                     view.dead_at = view.dead_at.map(|at| at.max(local_deletion));
                 }
@@ -161,6 +165,7 @@ impl RecordView {
         self.written_min = self.written_min.min(member.written_min);
         self.written_max = self.written_max.max(member.written_max);
         self.tombstone &= member.tombstone;
+        self.has_elements |= member.has_elements;
         self.expires_min = [self.expires_min, member.expires_min].into_iter().flatten().min();
         self.dead_at = self.dead_at.zip(member.dead_at).map(|(a, b)| a.max(b));
         self.oldest_deletion = [self.oldest_deletion, member.oldest_deletion].into_iter().flatten().min();

@@ -4,18 +4,30 @@
 //! to different columns do not conflict. A row tombstone deletes all cells whose timestamp is not later than
 //! its own. The row is encoded as the payload of the record's value; cells omit the timestamp, host and
 //! expiry when they equal those of the record.
+//!
+//! A collection or user type that is not frozen is a *multi-cell column*: it has a cell for each element or field,
+//! identified by a path. Its cell with the empty path is a *collection tombstone*, which deletes the elements that
+//! are not later. Merging removes what tombstones cover, so a reader only has to test whether a cell is live.
 
+mod encode;
+mod folded;
+mod merge;
 mod raw;
 mod siblings;
+mod write;
 
-pub use raw::{RawRow, RawValue};
+pub use merge::merge_rows;
+pub use raw::{RawCell, RawColumn, RawElements, RawRow, RawValue};
 pub use siblings::sibling_rows;
 
 use crate::codec::{DecodeError, put_bytes, put_varint};
 use crate::host::HostId;
-use crate::record::{LwwRecord, RecordValue, rank};
+use crate::record::{LwwRecord, RecordValue};
 use crate::time::{Hlc, Micros};
 use bytes::Bytes;
+use encode::{AsRawCell, encode_record, encode_value};
+use folded::FoldedRanges;
+use merge::{apply_folded, reconcile, sort_unique};
 use raw::flags;
 
 /// Column number of the row marker, a cell that keeps a row alive when it has no other cells. `INSERT` writes
@@ -25,11 +37,13 @@ pub const MARKER: u16 = 0;
 /// Column of a plain value, which is the compact encoding of a write of the row marker and this column.
 pub const PLAIN_COLUMN: u16 = 1;
 
-/// One column's value or tombstone within a row.
+/// The value or tombstone of a column, or of one of its elements.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RowCell {
     /// Column number, starting at 1; 0 is the row [`MARKER`].
     pub column: u16,
+    /// Identifies an element within its column; empty for a simple cell and a collection tombstone.
+    pub path: Bytes,
     /// The cell's value and the node that coordinated its write.
     pub latest: LwwRecord,
 }
@@ -39,8 +53,10 @@ pub struct RowCell {
 pub struct Row {
     /// Latest row tombstone. All cells are newer than it, except those written by a concurrent sibling.
     deleted: Option<(Hlc, HostId)>,
-    /// Cells, sorted by column number.
+    /// Cells, sorted by column and path.
     cells: Vec<RowCell>,
+    /// Deletions that replace the dead elements of folded collections. Siblings have none.
+    folded: FoldedRanges,
 }
 
 impl Row {
@@ -70,47 +86,40 @@ impl Row {
     ///
     /// Fails if the payload is not a valid row.
     pub fn decode(host: HostId, value: &RecordValue) -> Result<Row, DecodeError> {
-        let RecordValue { written, expires, data: payload } = value;
-        let mut raw =
-            RawRow::open(RawValue { host, written: *written, expires: *expires, data: payload.as_deref() })?;
+        let mut raw = RawRow::open(RawValue::new(host, value))?;
         let mut cells = Vec::with_capacity(raw.remaining());
-        while let Some((column, RawValue { host, written, expires, data })) = raw.next_cell()? {
-            let data = payload.as_ref().zip(data).map(|(payload, data)| payload.slice_ref(data));
-            cells.push(RowCell {
-                column,
-                latest: LwwRecord::new(host, RecordValue { written, expires, data }),
-            });
+        let share = |part| value.data.as_ref().map_or_else(Bytes::new, |payload| payload.slice_ref(part));
+        while let Some(RawCell { column, path, value }) = raw.next_cell()? {
+            let RawValue { host, written, expires, data } = value;
+            let latest = LwwRecord::new(host, RecordValue { written, expires, data: data.map(share) });
+            cells.push(RowCell { column, path: share(path), latest });
         }
-        Ok(Row { deleted: raw.deleted, cells })
+        let mut folded = FoldedRanges::default();
+        folded.merge_encoded(raw.unread())?;
+        Ok(Row { deleted: raw.deleted, cells, folded })
     }
 
     /// Returns the row that a plain value stands for: a write of the marker and [`PLAIN_COLUMN`]. A plain
     /// tombstone deletes just these two cells, so that merging before or after the conversion is the same.
     pub fn from_plain(host: HostId, value: &RecordValue) -> Row {
-        let cell =
-            |column, data| RowCell { column, latest: LwwRecord::new(host, RecordValue { data, ..*value }) };
+        let cell = |column, data| RowCell {
+            column,
+            path: Bytes::new(),
+            latest: LwwRecord::new(host, RecordValue { data, ..*value }),
+        };
         let marker = value.data.as_ref().map(|_| Bytes::new());
-        Row { deleted: None, cells: vec![cell(MARKER, marker), cell(PLAIN_COLUMN, value.data.clone())] }
+        Row { cells: vec![cell(MARKER, marker), cell(PLAIN_COLUMN, value.data.clone())], ..Row::default() }
     }
 
-    /// Returns the cells and cell tombstones, sorted by column.
+    /// Returns the cells and cell tombstones, sorted by column and path.
     pub fn cells(&self) -> &[RowCell] {
         &self.cells
     }
 
-    /// Returns the row that one write sets. `cells` must be in ascending order of column; `None` deletes a cell.
-    pub fn from_cells(
-        host: HostId,
-        written: Hlc,
-        expires: Option<Micros>,
-        cells: &[(u16, Option<Bytes>)],
-    ) -> Row {
-        let cell = |(column, data): &(u16, Option<Bytes>)| {
-            let value =
-                RecordValue { written, expires: expires.filter(|_| data.is_some()), data: data.clone() };
-            RowCell { column: *column, latest: LwwRecord::new(host, value) }
-        };
-        Row { deleted: None, cells: cells.iter().map(cell).collect() }
+    /// Returns the cell or tombstone at a path, which is empty for a simple cell.
+    pub fn find(&self, column: u16, path: &[u8]) -> Option<&RecordValue> {
+        let at = self.cells.binary_search_by_key(&(column, path), |cell| (cell.column, &cell.path)).ok()?;
+        Some(&self.cells[at].latest.value)
     }
 
     /// Gives the cell tombstones of a client's write a [local deletion time](HostId::from_local_deletion_time).
@@ -120,9 +129,9 @@ impl Row {
         }
     }
 
-    /// Removes the cells of the columns for which `keep` returns `false`.
-    pub fn retain_columns(&mut self, keep: impl Fn(u16) -> bool) {
-        self.cells.retain(|cell| keep(cell.column));
+    /// Removes the cells for which `keep` returns `false`.
+    pub fn retain(&mut self, keep: impl FnMut(&RowCell) -> bool) {
+        self.cells.retain(keep);
     }
 
     /// Returns the number of cells that hold a value, excluding the row marker.
@@ -134,111 +143,49 @@ impl Row {
     /// Merges another replica's row, cell by cell. Commutative, associative and idempotent.
     pub fn merge(&mut self, other: Row) {
         self.deleted = self.deleted.max(other.deleted);
-        for cell in other.cells {
-            match self.cells.binary_search_by_key(&cell.column, |mine| mine.column) {
-                Ok(at) => {
-                    if rank_of(&self.cells[at]) < rank_of(&cell) {
-                        self.cells[at] = cell;
-                    }
-                }
-                Err(at) => self.cells.insert(at, cell),
-            }
-        }
-        if let Some((deleted, _)) = self.deleted {
-            self.cells.retain(|cell| cell.latest.value.written > deleted);
-        }
+        self.cells.extend(other.cells);
+        self.folded.0.merge(&other.folded.0);
+        reconcile(&mut self.cells, self.deleted);
+        apply_folded(&mut self.cells, self.deleted, &mut self.folded);
+    }
+
+    /// Returns the row that deletes the `dead` elements of one column of this row, and the paths between them,
+    /// but no element of `kept`. Both must be in ascending order.
+    pub(crate) fn deletion_of(&self, column: u16, dead: &[&RowCell], kept: &[&RowCell]) -> Row {
+        // Not before an earlier fold, whose ranges then merge with the new ones.
+        let times = dead.iter().map(|cell| cell.latest.value.written).chain(self.folded.written_max(column));
+        let written = times.max().unwrap_or_default();
+        let kept = kept.iter().filter(|cell| cell.latest.value.written <= written).map(|cell| &cell.path[..]);
+        Row { folded: FoldedRanges::around(column, kept, written), ..Row::default() }
     }
 
     /// Inherits the deletion time of an earlier row, and its cells that this row does not have. The cells of
     /// this row must have been written later than everything in `earlier`.
     pub fn fill_from(&mut self, earlier: Row) {
         self.deleted = self.deleted.max(earlier.deleted);
-        for cell in earlier.cells {
-            if let Err(at) = self.cells.binary_search_by_key(&cell.column, |mine| mine.column) {
-                self.cells.insert(at, cell);
-            }
-        }
+        self.cells.extend(earlier.cells);
+        sort_unique(&mut self.cells, |_, _| false);
     }
 
     /// Encodes the row canonically as a record value with its host. The value expires when the last cell
     /// does, and is a tombstone if the row has no cells.
     pub fn to_record(&self) -> LwwRecord {
-        let of_cells = self.cells.iter().map(|cell| (cell.latest.value.written, cell.latest.host));
-        let (written, host) = of_cells.chain(self.deleted).max().unwrap_or((Micros(0), HostId([0; 16])));
-        if self.cells.is_empty() {
-            return LwwRecord::new(host, RecordValue { written, expires: None, data: None });
-        }
-        // The values that were written with a backdated tombstone then need no time and host of their own.
-        let host = if host.local_deletion_time() > Micros(0) { HostId::NONE } else { host };
-        let expires = self.expires();
-        let sizes = self.cells.iter().map(|cell| 8 + cell.latest.value.data.as_ref().map_or(0, Bytes::len));
-        let mut out = Vec::with_capacity(32 + sizes.sum::<usize>());
-        match self.deleted {
-            None => put_varint(&mut out, 0),
-            Some((at, host)) => {
-                // Stored plus one, because zero means that there is no row tombstone.
-                put_varint(&mut out, at.0 + 1);
-                out.extend_from_slice(&host.0);
-            }
-        }
-        put_varint(&mut out, self.cells.len() as u64);
-        for RowCell { column, latest } in &self.cells {
-            let value = &latest.value;
-            let bit = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
-            let is_own = (value.written, latest.host) != (written, host);
-            let own_expiry = value.expires.filter(|at| Some(*at) != expires);
-            put_varint(&mut out, (*column).into());
-            out.push(
-                bit(value.data.is_some(), flags::DATA)
-                    | bit(is_own, flags::OWN_WRITE)
-                    | bit(value.expires.is_some(), flags::EXPIRES)
-                    | bit(own_expiry.is_some(), flags::OWN_EXPIRY),
-            );
-            if is_own {
-                put_varint(&mut out, value.written.0);
-                out.extend_from_slice(&latest.host.0);
-            }
-            if let Some(at) = own_expiry {
-                put_varint(&mut out, at.0);
-            }
-            if let Some(data) = &value.data {
-                put_bytes(&mut out, data);
-            }
-        }
-        LwwRecord::new(host, RecordValue { written, expires, data: Some(out.into()) })
+        encode_record(&self.cells, self.deleted, &self.folded)
     }
 
-    /// Returns the time from which no cell is visible, or `None` if some cell never expires. Cell tombstones
-    /// are never visible.
-    fn expires(&self) -> Option<Micros> {
-        let with_data = self.cells.iter().filter(|cell| cell.latest.value.data.is_some());
-        let last = with_data.map(|cell| cell.latest.value.expires.unwrap_or(Micros(u64::MAX))).max();
-        match last {
-            None => Some(Micros(0)),
-            Some(Micros(u64::MAX)) => None,
-            last => last,
-        }
+    /// Encodes the row as a sibling that was written through `host`. The value is never a tombstone.
+    pub fn to_value(&self, written: Hlc, host: HostId) -> RecordValue {
+        encode_value(&self.cells, self.deleted, &self.folded, written, host)
     }
 
     /// Returns a column's value at `now`, or `None` if it was never written, was deleted, or has expired.
     pub fn cell(&self, column: u16, now: Micros) -> Option<&RecordValue> {
-        let at = self.cells.binary_search_by_key(&column, |cell| cell.column).ok()?;
-        let value = &self.cells[at].latest.value;
-        value.visible(now).map(|_| value)
+        self.find(column, &[]).filter(|value| value.visible(now).is_some())
     }
 
     /// Returns whether the row has any live cell at `now`.
     pub fn is_visible(&self, now: Micros) -> bool {
         self.cells.iter().any(|cell| cell.latest.value.visible(now).is_some())
-    }
-
-    /// Returns whether both rows have the same visible cells at `now`.
-    pub fn has_same_visible_cells(&self, other: &Row, now: Micros) -> bool {
-        let visible_cells = |row: &Row| -> Vec<(u16, Bytes)> {
-            let cells = row.cells.iter();
-            cells.filter_map(|cell| Some((cell.column, cell.latest.value.visible(now)?.clone()))).collect()
-        };
-        visible_cells(self) == visible_cells(other)
     }
 
     /// Returns mutable references to the cell values; their column numbers cannot be changed.
@@ -250,13 +197,29 @@ impl Row {
     pub(crate) fn retain_after(&mut self, deleted: Hlc) -> bool {
         self.deleted = self.deleted.filter(|(at, _)| *at > deleted);
         self.cells.retain(|cell| cell.latest.value.written > deleted);
-        self.deleted.is_some() || !self.cells.is_empty()
+        self.folded.retain_after(|_| Some(deleted));
+        self.deleted.is_some() || !self.cells.is_empty() || !self.folded.0.is_empty()
     }
 }
 
-fn rank_of(cell: &RowCell) -> impl Ord + '_ {
-    let LwwRecord { host, value, .. } = &cell.latest;
-    rank(value.written, *host, value.data.as_deref(), value.expires)
+/// Merges cells that are given in any order.
+impl FromIterator<RowCell> for Row {
+    fn from_iter<I: IntoIterator<Item = RowCell>>(cells: I) -> Row {
+        let mut cells = Vec::from_iter(cells);
+        reconcile(&mut cells, None);
+        Row { cells, ..Row::default() }
+    }
+}
+
+impl AsRawCell for RowCell {
+    #[inline]
+    fn as_raw(&self) -> RawCell<'_> {
+        RawCell {
+            column: self.column,
+            path: &self.path,
+            value: RawValue::new(self.latest.host, &self.latest.value),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use super::idempotency_cache::IdempotencyCache;
 use super::local_range::LocalRangeState;
 use super::row_update::{PriorState, RowUpdate};
 use super::sibling_write::PerRow;
+use crate::folded_rows::FoldedRows;
 use crate::large_siblings::LargeSiblingSets;
 use crate::message::{KnownWrite, SiblingWrite, WriteMark};
 use dunlin_types::record::SiblingSet;
@@ -64,6 +65,8 @@ pub(super) struct VersionAssignment<'a, C> {
     pub detach_threshold_bytes: usize,
     /// List of keys with many or large siblings, updated with this key's sibling count and size.
     pub large_siblings: &'a LargeSiblingSets,
+    /// Rows whose old dead elements are not inherited.
+    pub folded_rows: &'a FoldedRows,
     /// State of the local replica for the key's token.
     pub local: C,
 }
@@ -115,11 +118,12 @@ impl<C: LocalRangeState> VersionAssignment<'_, C> {
         let complete = self.local.is_complete();
         let dot = Dot { actor: if complete { actor } else { actor.non_replica_actor() }, counter };
         for ((row, set), prior) in write.rows.iter().zip(&mut sets).zip(priors) {
-            let mut update = RowUpdate::new(table, row, set, dot, written);
+            let mut update =
+                RowUpdate::new(table, row, set, dot, written, self.folded_rows.get(table, &row.key));
             if let PriorState::Versions(versions) = prior {
                 update.supersedes.join(versions.seen());
             }
-            let surviving = update.check_limits(write, row, set, self.large_siblings)?;
+            let surviving = update.check_limits(table, write, row, set, self.large_siblings)?;
             let of_actor = set.seen().dots().iter().filter(|other| other.actor == dot.actor).count();
             if surviving.siblings > 0
                 && surviving.bytes >= self.detach_threshold_bytes
@@ -226,6 +230,7 @@ mod tests {
                 observed: &Observed::Rows([PriorState::Nothing].into()),
                 detach_threshold_bytes: usize::MAX,
                 large_siblings: &LargeSiblingSets::default(),
+                folded_rows: &FoldedRows::default(),
                 local: StubRange(complete),
             };
             let value = RecordValue { written: Hlc::default(), expires: None, data: Some("old".into()) };

@@ -171,10 +171,17 @@ impl Coordinator {
         let (None, Some((write, rows))) = (&part.known, &part.siblings) else {
             return Ok(self.stamp(part.request, part.known.clone(), batch.time, batch.revision));
         };
-        let (dot, mut sets) = (batch.open.id, PerRow::new());
+        let (table, dot, mut sets) = (&part.target.table.def, batch.open.id, PerRow::new());
         for (row, ReadRow { set, is_complete }) in write.rows.iter().zip(rows) {
-            let mut update = RowUpdate::new(&part.target.table.def, row, set, dot, batch.time.written);
-            update.check_limits(write, row, set, &self.core.large_siblings)?;
+            let mut update = RowUpdate::new(
+                table,
+                row,
+                set,
+                dot,
+                batch.time.written,
+                is_complete.then(|| self.core.folded_rows.get(table, &row.key)).flatten(),
+            );
+            update.check_limits(table, write, row, set, &self.core.large_siblings)?;
             if *is_complete {
                 // Every finished batch that wrote this row was read. So a vector entry that ends before the first
                 // surviving one covers no version that is still needed.

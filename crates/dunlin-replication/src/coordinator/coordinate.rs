@@ -149,7 +149,8 @@ impl Coordinator {
         // would cover its dot and supersede it unseen.
         let dot = Dot { actor: core.actor.non_replica_actor(), counter };
         let detached = |row| {
-            let mut update = RowUpdate::new(&target.table.def, row, &SiblingSet::default(), dot, written);
+            let mut update =
+                RowUpdate::new(&target.table.def, row, &SiblingSet::default(), dot, written, None);
             // A partial row write inherits the cells it does not set, which are unavailable here. It therefore
             // supersedes nothing.
             if row.omits_columns(&target.table.def) {

@@ -69,6 +69,7 @@ impl RecordUpdate for AssignmentAttempt<'_> {
             observed,
             detach_threshold_bytes: if detaches { 0 } else { DETACH_THRESHOLD_BYTES },
             large_siblings: &core.large_siblings,
+            folded_rows: &core.folded_rows,
             local: LocalRange { core, observer: &coordinator.observer, table, token },
         };
         let (record, version) = assignment.run(present)?;

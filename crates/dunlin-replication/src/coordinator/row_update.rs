@@ -1,14 +1,16 @@
 //! The effect of a write on the siblings of one row: what it supersedes, and which cells it inherits.
 
+use super::errors::row_too_large;
 use crate::large_siblings::{LargeSiblingSets, SiblingSetSize};
 use crate::message::SiblingWrite;
 use crate::message::rows::RowWrite;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
+use dunlin_types::fold::fold_new_sibling;
+use dunlin_types::limits::{ROW_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use dunlin_types::record::{LwwRecord, SiblingSet};
-use dunlin_types::row::{Row, sibling_rows};
+use dunlin_types::row::{RawRow, RawValue, Row, sibling_rows};
 use dunlin_types::trim::ValueKind;
-use dunlin_types::{ClusterError, Context, Dot, ErrorCode, Hlc, RecordValue, TableDef};
+use dunlin_types::{ClusterError, Context, Dot, ErrorCode, Hlc, Micros, RecordValue, TableDef};
 
 /// State of a row on other replicas, as read before a write.
 pub(super) enum PriorState {
@@ -54,7 +56,15 @@ pub(super) struct RowUpdate {
 impl RowUpdate {
     /// Returns the version that `write` adds to `set`. `written` must be later than every sibling: write times
     /// distinguish a row's own cells from inherited ones, and order deletions after the cells they remove.
-    pub fn new(table: &TableDef, write: &RowWrite, set: &SiblingSet, dot: Dot, written: Hlc) -> RowUpdate {
+    /// Elements that were dead before `folded` are not inherited.
+    pub fn new(
+        table: &TableDef,
+        write: &RowWrite,
+        set: &SiblingSet,
+        dot: Dot,
+        written: Hlc,
+        folded: Option<Micros>,
+    ) -> RowUpdate {
         let supersedes = write.context.as_ref().unwrap_or(set.seen()).clone();
         let value = RecordValue { written, expires: write.expires, data: write.value.clone() };
         let is_row = write.is_row || write.omits_columns(table) || write.omits_added_cells(set, table);
@@ -63,22 +73,37 @@ impl RowUpdate {
         }
         let own = LwwRecord { host: dot.actor.host, value, is_row: write.is_row };
         let value = own.to_row().map_or(own.value, |mut row| {
-            row.fill_from(inherited_cells(table, set, &supersedes, written));
-            row.to_record().value
+            let (earlier, is_read) = inherited_cells(table, set, &supersedes, written);
+            let is_multi_cell = |id| table.column_by_id(id).is_some_and(|column| column.is_multi_cell);
+            row.inherit(earlier, dot.actor.host, is_read, is_multi_cell);
+            if let Some(before) = folded {
+                fold_new_sibling(&mut row, set, table.value_kind, before);
+            }
+            row.to_value(written, dot.actor.host)
         });
         RowUpdate { supersedes, dot, value, is_tagged: table.value_kind == ValueKind::Plain }
     }
 
     /// Returns the size of the siblings in `set` that survive the update of `row`, and reports the row's new
-    /// size to `large`. Fails with TOO_MANY_SIBLINGS if it would exceed the limit on count or total size.
+    /// size to `large`. Fails with TOO_MANY_SIBLINGS if it would exceed the limit on count or total size,
+    /// and with TOO_LARGE if it adds elements to a row that is too large.
     pub fn check_limits(
         &self,
+        table: &TableDef,
         write: &SiblingWrite,
         row: &RowWrite,
         set: &SiblingSet,
         large: &LargeSiblingSets,
     ) -> Result<SiblingSetSize, Box<ClusterError>> {
         let size = |value: &RecordValue| value.data.as_ref().map_or(0, |data| data.len());
+        if size(&self.value) > ROW_BYTES_MAX && row.is_row {
+            let own =
+                RawValue { data: row.value.as_deref(), ..RawValue::new(self.dot.actor.host, &self.value) };
+            let stored: usize = set.values().iter().map(|(_, value)| size(value)).sum();
+            if stored >= ROW_BYTES_MAX && RawRow::open(own).and_then(RawRow::adds_elements) == Ok(true) {
+                return Err(row_too_large(table, write.consistency));
+            }
+        }
         let surviving = set.values().iter().filter(|(dot, _)| !self.supersedes.covers(*dot));
         let (siblings, bytes) = surviving.fold((0, 0), |(n, sum), (_, left)| (n + 1, sum + size(left)));
         let all = SiblingSetSize { siblings: siblings + 1, bytes: bytes + size(&self.value) };
@@ -113,18 +138,15 @@ impl RowUpdate {
 }
 
 /// Returns the cells that complete a partial write: those of the siblings covered by `seen`, or of all current
-/// siblings if the covered ones have since been replaced.
-fn inherited_cells(table: &TableDef, set: &SiblingSet, seen: &Context, now: Hlc) -> Row {
+/// siblings if the covered ones have since been replaced. The flag is set in the first case.
+fn inherited_cells(table: &TableDef, set: &SiblingSet, seen: &Context, now: Hlc) -> (Row, bool) {
     let has_seen_sibling = set.values().iter().any(|(dot, _)| seen.covers(*dot));
-    let mut before = Row::default();
-    for ((dot, _), sibling) in set.values().iter().zip(sibling_rows(set, table.value_kind, now)) {
-        if !has_seen_sibling || seen.covers(*dot) {
-            before.combine(sibling, now);
-        }
-    }
+    let siblings = set.values().iter().zip(sibling_rows(set, table.value_kind, now));
+    let sources = siblings.filter(|((dot, _), _)| !has_seen_sibling || seen.covers(*dot));
+    let mut before = Row::combine(sources.map(|(_, row)| row), now);
     // A column that this node does not know is kept: it was added more recently.
-    before.retain_columns(|id| !table.columns.is_dropped(id));
-    before
+    before.retain(|cell| !table.columns.is_dropped(cell.column));
+    (before, has_seen_sibling)
 }
 
 fn too_many_siblings(set: &SiblingSet) -> Box<ClusterError> {

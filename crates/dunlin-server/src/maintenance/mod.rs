@@ -1,9 +1,10 @@
 //! Background maintenance of a node's data: tombstone purging, cleanup, refetching of lost ranges, commit log
-//! archiving, automatic snapshots and checkpoints of the Merkle trees.
+//! archiving, folding of collections, automatic snapshots and checkpoints of the Merkle trees.
 
 pub(crate) mod archive;
 pub(crate) mod auto_snapshot;
 pub(crate) mod cleanup;
+pub(crate) mod fold;
 mod held_ranges;
 pub(crate) mod purge;
 pub(crate) mod resync;

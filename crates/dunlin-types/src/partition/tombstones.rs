@@ -111,6 +111,10 @@ impl RangeTombstones {
         }
     }
 
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&KeyRange, Hlc) -> bool) {
+        self.intervals.retain(|(range, written)| keep(range, *written));
+    }
+
     fn ending_after(&self, suffix: &[u8]) -> &[(KeyRange, Hlc)] {
         &self.intervals[self.intervals.partition_point(|(range, _)| range.end[..] <= *suffix)..]
     }
@@ -155,6 +159,17 @@ impl RangeTombstones {
         }
         let tombstones = RangeTombstones::read(&mut reader)?;
         reader.finish("end of record").map(|()| tombstones)
+    }
+
+    /// Returns the earliest deletion time in an encoded record, without allocating.
+    pub(crate) fn written_min_of(bytes: &[u8]) -> Result<Hlc, DecodeError> {
+        let mut reader = ByteReader::from_slice(bytes);
+        reader.u8("record kind")?;
+        (0..reader.count(3, "range tombstones")?).try_fold(Micros(u64::MAX), |earliest, _| {
+            reader.slice("range start")?;
+            reader.slice("range end")?;
+            Ok(earliest.min(Micros(reader.varint("deletion time")?)))
+        })
     }
 
     /// Decodes the bytes after the kind byte, up to the end of the input.

@@ -2,6 +2,8 @@
 
 use crate::codec::{ByteReader, DecodeError};
 use crate::host::HostId;
+use crate::partition::{RangeTombstones, TOMBSTONES_KIND};
+use crate::record::{RecordValue, rank};
 use crate::time::{Hlc, Micros};
 
 /// Flag bits of an encoded cell.
@@ -12,8 +14,23 @@ pub(super) mod flags {
     pub const EXPIRES: u8 = 4;
     /// The cell stores its own expiry time, because it differs from the record's.
     pub const OWN_EXPIRY: u8 = 8;
-    pub const ALL: u8 = 15;
+    /// All flags of a simple cell.
+    pub const CELL: u8 = DATA | OWN_WRITE | EXPIRES | OWN_EXPIRY;
+    /// Not a cell, but the block of a column's elements. No other flag is set.
+    pub const BLOCK: u8 = 16;
+    /// The element's timestamp differs from that of the previous one.
+    pub const NEW_TIME: u8 = 32;
+    /// The element's host differs from that of the previous one.
+    pub const NEW_HOST: u8 = 64;
+    /// All flags of an element.
+    pub const ELEMENT: u8 = DATA | EXPIRES | OWN_EXPIRY | NEW_TIME | NEW_HOST;
 }
+
+/// Host reference of an element that is followed by the host id. A reference other than this and
+/// [`HOST_OF_RECORD`] is the offset of an earlier host id in the block.
+pub(super) const HOST_FOLLOWS: usize = 0;
+/// Host reference of an element that has the host of the record.
+pub(super) const HOST_OF_RECORD: usize = 1;
 
 /// Borrowed view of a written value or tombstone: a cell, or the value of a whole record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,12 +45,127 @@ pub struct RawValue<'a> {
     pub data: Option<&'a [u8]>,
 }
 
-impl RawValue<'_> {
+impl<'a> RawValue<'a> {
+    /// Borrows a value that was written through `host`.
+    #[inline]
+    pub fn new(host: HostId, value: &'a RecordValue) -> RawValue<'a> {
+        RawValue { host, written: value.written, expires: value.expires, data: value.data.as_deref() }
+    }
+
+    /// Returns the key by which the greater of two versions wins a merge.
+    pub(crate) fn rank(self) -> impl Ord + 'a {
+        rank(self.written, self.host, self.data, self.expires)
+    }
+
     /// Returns whether the value is neither a tombstone nor expired at `now`.
     #[inline]
     pub fn is_live(&self, now: Micros) -> bool {
         self.data.is_some() && self.expires.is_none_or(|at| at > now)
     }
+}
+
+/// Borrowed view of a cell.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RawCell<'a> {
+    /// Column id.
+    pub column: u16,
+    /// Identifies an element within its column; empty for a simple cell.
+    pub path: &'a [u8],
+    /// Value or tombstone.
+    pub value: RawValue<'a>,
+}
+
+impl<'a> RawCell<'a> {
+    /// Returns the key by which the cells of a row are sorted.
+    #[inline]
+    pub(super) fn key(&self) -> (u16, &'a [u8]) {
+        (self.column, self.path)
+    }
+}
+
+/// An entry of an encoded row. A multi-cell column can have both: its tombstone, and then its elements.
+#[derive(Clone, Copy, Debug)]
+pub enum RawColumn<'a> {
+    /// The cell with the empty path.
+    Cell(RawValue<'a>),
+    /// The block of elements, with the host, timestamp and expiry of the record; see [`RawElements`].
+    Elements(RawValue<'a>),
+}
+
+/// Cursor over the elements of one column, including deleted and expired ones.
+#[derive(Clone, Debug)]
+pub struct RawElements<'a> {
+    block: RawValue<'a>,
+    reader: ByteReader<'a>,
+    /// Path, timestamp and host of the previous element.
+    path: &'a [u8],
+    written: Hlc,
+    host: HostId,
+}
+
+impl<'a> RawElements<'a> {
+    /// Opens the block of a [`RawColumn::Elements`].
+    #[inline]
+    pub fn new(block: RawValue<'a>) -> RawElements<'a> {
+        let reader = ByteReader::from_slice(block.data.unwrap_or_default());
+        RawElements { block, reader, path: &[], written: block.written, host: block.host }
+    }
+
+    /// Returns the next element with its path, in ascending order; `None` at the end of the block.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the element is malformed or out of order.
+    #[inline(always)]
+    pub fn next_element(&mut self) -> Result<Option<(&'a [u8], RawValue<'a>)>, DecodeError> {
+        if self.reader.remaining() == 0 {
+            return Ok(None);
+        }
+        let (bits, path) = (self.reader.u8("element flags")?, self.reader.slice("path")?);
+        if bits & !flags::ELEMENT != 0 || path <= self.path {
+            return Err(self.reader.error("element: out of order or with unknown flags"));
+        }
+        self.path = path;
+        if bits & flags::NEW_TIME != 0 {
+            let zigzag = self.reader.varint("write time")?;
+            self.written.0 = self.written.0.wrapping_add((zigzag >> 1) ^ (zigzag & 1).wrapping_neg());
+        }
+        if bits & flags::NEW_HOST != 0 {
+            self.host = self.read_host()?;
+        }
+        let write = RawValue { host: self.host, written: self.written, ..self.block };
+        Ok(Some((path, read_content(&mut self.reader, bits, write)?)))
+    }
+
+    fn read_host(&mut self) -> Result<HostId, DecodeError> {
+        let bad = self.reader.error("host reference");
+        match usize::try_from(self.reader.varint("host reference")?) {
+            Ok(HOST_FOLLOWS) => self.reader.array("host").map(HostId),
+            Ok(HOST_OF_RECORD) => Ok(self.block.host),
+            offset => offset
+                .ok()
+                .and_then(|at| self.block.data?.get(at..)?.first_chunk().copied())
+                .map(HostId)
+                .ok_or(bad),
+        }
+    }
+}
+
+/// Reads the expiry and data of a cell. `write` has its host and timestamp, and the expiry of the record.
+#[inline(always)]
+fn read_content<'a>(
+    reader: &mut ByteReader<'a>,
+    bits: u8,
+    write: RawValue<'a>,
+) -> Result<RawValue<'a>, DecodeError> {
+    let has = |bit: u8| bits & bit != 0;
+    let expires = match (has(flags::EXPIRES), has(flags::OWN_EXPIRY)) {
+        (false, _) => None,
+        (true, true) => Some(Micros(reader.varint("expiry")?)),
+        (true, false) => write.expires,
+    };
+    let data = if has(flags::DATA) { Some(reader.slice("cell")?) } else { None };
+    Ok(RawValue { expires, data, ..write })
 }
 
 /// Cursor over the cells of an encoded row.
@@ -44,7 +176,10 @@ pub struct RawRow<'a> {
     record: RawValue<'a>,
     reader: ByteReader<'a>,
     remaining: usize,
-    previous: Option<u16>,
+    /// Column of the previous entry, and whether that was a block.
+    previous: Option<(u16, bool)>,
+    /// Block that [`RawRow::next_cell`] is reading.
+    elements: Option<(u16, RawElements<'a>)>,
 }
 
 impl<'a> RawRow<'a> {
@@ -64,69 +199,126 @@ impl<'a> RawRow<'a> {
             };
             remaining = reader.count(2, "cells")?;
         }
-        Ok(RawRow { deleted, record, reader, remaining, previous: None })
+        Ok(RawRow { deleted, record, reader, remaining, previous: None, elements: None })
     }
 
-    /// Returns the number of cells that have not been read.
+    /// Returns the number of simple cells and blocks of elements that have not been read.
     pub fn remaining(&self) -> usize {
         self.remaining
     }
 
-    /// Returns the next cell with its column id, in ascending order; `None` at the end of the row.
+    /// Returns the next entry with its column id, without reading the elements of a block; `None` at the end.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the entry is malformed or out of order, or if bytes follow the last one.
+    #[inline]
+    pub fn next_column(&mut self) -> Result<Option<(u16, RawColumn<'a>)>, DecodeError> {
+        let reader = &mut self.reader;
+        if self.remaining == 0 {
+            return match self.unread() {
+                [] | [TOMBSTONES_KIND, ..] => Ok(None),
+                _ => Err(self.reader.error("end of row")),
+            };
+        }
+        let bad = reader.error("cell: out of order or with unknown flags");
+        let column = u16::try_from(reader.varint("column")?).ok();
+        let bits = reader.u8("cell flags")?;
+        let is_block = bits == flags::BLOCK;
+        let is_known = is_block || bits & !flags::CELL == 0;
+        let column =
+            column.filter(|column| is_known && self.previous < Some((*column, is_block))).ok_or(bad)?;
+        (self.previous, self.remaining) = (Some((column, is_block)), self.remaining - 1);
+        let mut write = self.record;
+        if is_block {
+            write.data = Some(reader.slice("elements")?);
+            return Ok(Some((column, RawColumn::Elements(write))));
+        }
+        if bits & flags::OWN_WRITE != 0 {
+            (write.written, write.host) =
+                (Micros(reader.varint("write time")?), HostId(reader.array("host")?));
+        }
+        Ok(Some((column, RawColumn::Cell(read_content(reader, bits, write)?))))
+    }
+
+    /// Returns the next cell in order of column and path; `None` at the end of the row.
     ///
     /// # Errors
     ///
     /// Fails if the cell is malformed or out of order, or if bytes follow the last one.
     #[inline]
-    pub fn next_cell(&mut self) -> Result<Option<(u16, RawValue<'a>)>, DecodeError> {
-        let reader = &mut self.reader;
-        if self.remaining == 0 {
-            return if reader.remaining() == 0 { Ok(None) } else { Err(reader.error("end of row")) };
+    pub fn next_cell(&mut self) -> Result<Option<RawCell<'a>>, DecodeError> {
+        loop {
+            if let Some((column, elements)) = &mut self.elements
+                && let Some((path, value)) = elements.next_element()?
+            {
+                return Ok(Some(RawCell { column: *column, path, value }));
+            }
+            match self.next_column()? {
+                None => return Ok(None),
+                Some((column, RawColumn::Cell(value))) => {
+                    return Ok(Some(RawCell { column, path: &[], value }));
+                }
+                Some((column, RawColumn::Elements(block))) => {
+                    self.elements = Some((column, RawElements::new(block)))
+                }
+            }
         }
-        let bad = reader.error("cell: out of order or with unknown flags");
-        let column = u16::try_from(reader.varint("column")?).ok();
-        let bits = reader.u8("cell flags")?;
-        let column = column.filter(|_| bits <= flags::ALL && self.previous < column).ok_or(bad)?;
-        (self.previous, self.remaining) = (Some(column), self.remaining - 1);
-        let has = |bit: u8| bits & bit != 0;
-        let (written, host) = match has(flags::OWN_WRITE) {
-            true => (Micros(reader.varint("write time")?), HostId(reader.array("host")?)),
-            false => (self.record.written, self.record.host),
-        };
-        let expires = match (has(flags::EXPIRES), has(flags::OWN_EXPIRY)) {
-            (false, _) => None,
-            (true, true) => Some(Micros(reader.varint("expiry")?)),
-            (true, false) => self.record.expires,
-        };
-        let data = if has(flags::DATA) { Some(reader.slice("cell")?) } else { None };
-        Ok(Some((column, RawValue { host, written, expires, data })))
     }
 
-    /// Returns the earliest time of a cell or of the row tombstone, and the latest local deletion time.
-    pub(crate) fn times(mut self) -> Result<(Hlc, Micros), DecodeError> {
+    /// Returns the bytes that have not been read. After the last cell, these are the folded ranges.
+    #[inline]
+    pub(super) fn unread(&self) -> &'a [u8] {
+        let payload = self.record.data.unwrap_or_default();
+        &payload[payload.len() - self.reader.remaining()..]
+    }
+
+    /// Returns whether the row, as a client's write, sets an element of a column that it does not overwrite.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a cell is malformed.
+    pub fn adds_elements(mut self) -> Result<bool, DecodeError> {
+        let mut cleared = None;
+        while let Some(RawCell { column, path, value }) = self.next_cell()? {
+            if path.is_empty() {
+                cleared = Some(column);
+            } else if value.data.is_some() && cleared != Some(column) {
+                return Ok(self.deleted.is_none());
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the earliest time of a cell or tombstone, the latest local deletion time, and whether there are
+    /// elements.
+    pub(crate) fn times(mut self) -> Result<(Hlc, Micros, bool), DecodeError> {
         let mut local_deletion = self.deleted.map_or(Micros(0), |(_, host)| host.local_deletion_time());
         let mut earliest = self.deleted.map_or(self.record.written, |(at, _)| at);
-        while let Some((_, cell)) = self.next_cell()? {
+        while let Some(RawCell { value: cell, .. }) = self.next_cell()? {
             earliest = earliest.min(cell.written);
             if cell.data.is_none() {
                 local_deletion = local_deletion.max(cell.host.local_deletion_time());
             }
         }
-        Ok((earliest, local_deletion))
+        if let folded @ [_, ..] = self.unread() {
+            earliest = earliest.min(RangeTombstones::written_min_of(folded)?);
+        }
+        Ok((earliest, local_deletion, self.elements.is_some()))
     }
 
     /// Returns whether this row has a later cell for every cell of `older`, and at least its row tombstone,
     /// so that merging the two yields this row.
     pub(crate) fn overwrites(mut self, mut older: RawRow<'_>) -> Result<bool, DecodeError> {
-        while let Some((column, old)) = older.next_cell()? {
+        while let Some(old) = older.next_cell()? {
             loop {
                 match self.next_cell()? {
-                    Some((other, _)) if other < column => {}
-                    Some((other, new)) if other == column && new.written > old.written => break,
+                    Some(new) if new.key() < old.key() => {}
+                    Some(new) if new.key() == old.key() && new.value.written > old.value.written => break,
                     _ => return Ok(false),
                 }
             }
         }
-        Ok(self.deleted >= older.deleted)
+        Ok(self.deleted >= older.deleted && older.unread().is_empty())
     }
 }

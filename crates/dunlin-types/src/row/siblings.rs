@@ -4,45 +4,112 @@
 //! earlier write time than the sibling that holds it. If a concurrent write deleted the cell, the copy does
 //! not count, so an update never restores a deleted cell. A cell that a sibling set itself is never lost to a
 //! concurrent deletion.
+//!
+//! The same holds for each element of a collection. Overwriting or deleting a collection deletes the elements that
+//! the write has read, one by one, as in an observed-remove set (Shapiro et al. 2011, "A comprehensive study of
+//! convergent and commutative replicated data types").
 
-use super::{Row, RowCell, rank_of};
+use super::merge::sort_unique;
+use super::{Row, RowCell};
+use crate::host::HostId;
 use crate::record::{RecordValue, SiblingSet, ValueKind};
 use crate::time::{Hlc, Micros};
 use crate::version::Dot;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// Number of earlier element tombstones that overwriting a collection keeps. A collection tombstone replaces the
+/// older ones, so that repeated overwrites do not grow the row.
+const KEPT_TOMBSTONES_MAX: usize = 128;
 
 impl Row {
-    /// Combines this row with a concurrent one: each column gets its latest cell that is live at `now`, else
-    /// its latest tombstone. Unlike [`Row::merge`], no deletion removes a live cell.
-    pub fn combine(&mut self, sibling: Row, now: Micros) {
-        let is_live = |cell: &RowCell| cell.latest.value.visible(now).is_some();
-        self.deleted = self.deleted.max(sibling.deleted);
-        for cell in sibling.cells {
-            match self.cells.binary_search_by_key(&cell.column, |mine| mine.column) {
-                Ok(at) => {
-                    if (is_live(&self.cells[at]), rank_of(&self.cells[at])) < (is_live(&cell), rank_of(&cell))
-                    {
-                        self.cells[at] = cell;
-                    }
-                }
-                Err(at) => self.cells.insert(at, cell),
+    /// Combines concurrent rows: each cell gets its latest version that is live at `now`, else its latest
+    /// tombstone. Unlike [`Row::merge`], no deletion removes a live cell.
+    pub fn combine(siblings: impl IntoIterator<Item = Row>, now: Micros) -> Row {
+        let mut siblings = siblings.into_iter();
+        let mut all = siblings.next().unwrap_or_default();
+        for sibling in siblings {
+            all.deleted = all.deleted.max(sibling.deleted);
+            all.cells.extend(sibling.cells);
+        }
+        sort_unique(&mut all.cells, |new, old| {
+            (new.is_live(now), new.rank()) > (old.is_live(now), old.rank())
+        });
+        all
+    }
+
+    /// Completes a [write](Row::from_writes) through `host` with the cells of the `earlier` row.
+    ///
+    /// `is_read` says whether the writer has read `earlier`. If not, overwriting a collection leaves its elements
+    /// in the sibling that holds them.
+    pub fn inherit(
+        &mut self,
+        mut earlier: Row,
+        host: HostId,
+        is_read: bool,
+        is_multi_cell: impl Fn(u16) -> bool,
+    ) {
+        self.place_list_elements(host);
+        let mut cleared = BTreeMap::new();
+        for RowCell { column, path, latest } in &self.cells {
+            // This node's schema may lack a column that was just added.
+            let has_elements =
+                |row: &Row| row.column(*column).last().is_some_and(|cell| !cell.path.is_empty());
+            let is_tombstone = path.is_empty() && latest.value.data.is_none();
+            if is_tombstone && (is_multi_cell(*column) || has_elements(self) || has_elements(&earlier)) {
+                cleared.insert(*column, (latest.clone(), excess_tombstone(earlier.column(*column))));
             }
         }
+        if !cleared.is_empty() {
+            self.cells.retain(|cell| !cell.path.is_empty() || !cleared.contains_key(&cell.column));
+            earlier.cells.retain_mut(|cell| match cleared.get(&cell.column) {
+                None => true,
+                Some((tombstone, _)) if cell.latest.value.data.is_some() => {
+                    cell.latest = tombstone.clone();
+                    is_read
+                }
+                Some((_, excess)) => excess
+                    .as_ref()
+                    .is_none_or(|excess| cell.latest.value.written > excess.latest.value.written),
+            });
+            earlier.cells.extend(cleared.into_values().filter_map(|(_, excess)| excess));
+        }
+        self.fill_from(earlier);
+    }
+
+    fn column(&self, column: u16) -> &[RowCell] {
+        let rest = &self.cells[self.cells.partition_point(|cell| cell.column < column)..];
+        &rest[..rest.partition_point(|cell| cell.column == column)]
     }
 
     /// Removes the cells that were inherited (written before `written`, the time of this row's own write) and
-    /// that `sibling` has deleted since, or replaced by a cell that has expired at `now`.
-    fn drop_inherited(&mut self, written: Hlc, sibling: &Row, now: Micros) {
-        // Ignore a row tombstone that this row already includes: its remaining cells have survived that
-        // deletion.
-        let row_deleted = sibling.deleted.filter(|_| sibling.deleted > self.deleted).map(|(at, _)| at);
-        self.cells.retain(|cell| {
-            let at = cell.latest.value.written;
-            let theirs = sibling.cells.iter().find(|other| other.column == cell.column);
-            let gone = theirs.map(|other| &other.latest.value).filter(|value| value.visible(now).is_none());
-            let deleted = gone.map(|value| value.written).max(row_deleted);
-            at >= written || deleted.is_none_or(|deleted| deleted <= at)
+    /// that a sibling has deleted since. `dead` has the latest tombstone or expired version of each cell.
+    fn drop_inherited(&mut self, written: Hlc, dead: &Row) {
+        // Ignore a row or collection tombstone that this row already includes: its remaining cells have survived
+        // that deletion.
+        let row_deleted = dead.deleted.filter(|_| dead.deleted > self.deleted).map(|(at, _)| at);
+        let deleted_at = |column, path: &[u8]| dead.find(column, path).map(|value| value.written);
+        let mut own_tombstone = None;
+        self.cells.retain(|RowCell { column, path, latest }| {
+            let at = latest.value.written;
+            if path.is_empty() {
+                own_tombstone = Some((*column, at));
+            }
+            let cleared =
+                deleted_at(*column, &[]).filter(|cleared| Some((*column, *cleared)) > own_tombstone);
+            at >= written || deleted_at(*column, path).max(cleared).max(row_deleted) <= Some(at)
         });
     }
+}
+
+/// Returns the collection tombstone that replaces all but the latest [`KEPT_TOMBSTONES_MAX`] of a column's
+/// tombstones, if there are more.
+fn excess_tombstone(cells: &[RowCell]) -> Option<RowCell> {
+    let mut dead: Vec<_> = cells.iter().filter(|cell| cell.latest.value.data.is_none()).collect();
+    let last = dead.len().checked_sub(KEPT_TOMBSTONES_MAX + 1)?;
+    let (_, cell, _) =
+        dead.select_nth_unstable_by_key(last, |cell| (cell.latest.value.written, cell.latest.host));
+    Some(RowCell { path: Bytes::new(), ..(*cell).clone() })
 }
 
 /// Returns the rows of `set` in the order of its values, without the inherited cells that another sibling has
@@ -55,13 +122,16 @@ pub fn sibling_rows(set: &SiblingSet, kind: ValueKind, now: Micros) -> Vec<Row> 
         true => Row::decode(dot.actor.host, value).unwrap_or_default(),
         false => Row::from_plain(dot.actor.host, value),
     };
-    let stored: Vec<Row> = set.values().iter().map(open).collect();
-    if stored.len() == 1 {
-        return stored;
-    }
-    let mut rows = stored.clone();
-    for (row, (_, value)) in rows.iter_mut().zip(set.values()) {
-        stored.iter().for_each(|sibling| row.drop_inherited(value.written, sibling, now));
+    let mut rows: Vec<Row> = set.values().iter().map(open).collect();
+    if rows.len() > 1 {
+        let dead_cells = |row: &Row| {
+            let cells = row.cells.iter().filter(|cell| cell.latest.value.visible(now).is_none());
+            Row { deleted: row.deleted, cells: cells.cloned().collect(), ..Row::default() }
+        };
+        let dead = Row::combine(rows.iter().map(dead_cells), now);
+        rows.iter_mut()
+            .zip(set.values())
+            .for_each(|(row, (_, value))| row.drop_inherited(value.written, &dead));
     }
     rows
 }
@@ -69,8 +139,7 @@ pub fn sibling_rows(set: &SiblingSet, kind: ValueKind, now: Micros) -> Vec<Row> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Actor, Context, Generation, HostId};
-    use bytes::Bytes;
+    use crate::{Actor, Context, Generation};
 
     const HOST: HostId = HostId([1; 16]);
     const NOW: Micros = Micros(9);
@@ -97,10 +166,7 @@ mod tests {
 
     /// Returns the value that `write` stores when it supersedes `earlier`.
     fn over(earlier: &[&RecordValue], write: RecordValue) -> RecordValue {
-        let mut before = Row::default();
-        sibling_rows(&siblings(earlier), ValueKind::Row, NOW)
-            .into_iter()
-            .for_each(|row| before.combine(row, NOW));
+        let before = Row::combine(sibling_rows(&siblings(earlier), ValueKind::Row, NOW), NOW);
         let mut row = Row::decode(HOST, &write).unwrap();
         row.fill_from(before);
         row.to_record().value

@@ -5,6 +5,7 @@ use super::column_type::ColumnType;
 use super::options::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption, merge_option};
 use super::table_id::TableId;
 use crate::key::{Key, KeyLengthError};
+use crate::limits::TYPE_SIZE_MAX;
 use crate::partition::key;
 use crate::time::Micros;
 use crate::trim::ValueKind;
@@ -24,8 +25,9 @@ pub struct TableDef {
     pub name: String,
     /// The table's columns.
     pub columns: Columns,
-    /// [`ValueKind::Plain`] if the table was created with no clustering columns and one regular column. Such
-    /// a table may store the row marker and cell 1 as a plain value. Never changes.
+    /// [`ValueKind::Plain`] if the table was created with no clustering columns and one regular column,
+    /// which has a single cell. Such a table may store the row marker and cell 1 as a plain value. Never
+    /// changes.
     pub value_kind: ValueKind,
     /// Policy for resolving concurrent writes.
     pub conflicts: ConflictMode,
@@ -56,7 +58,8 @@ impl TableDef {
         columns: Columns,
         conflicts: ConflictMode,
     ) -> TableDef {
-        let is_plain = columns.clustering().is_empty() && columns.regulars().len() == 1;
+        let is_plain =
+            columns.clustering().is_empty() && matches!(columns.regulars(), [only] if !only.is_multi_cell);
         TableDef {
             id,
             keyspace: keyspace.to_owned(),
@@ -124,6 +127,11 @@ impl TableDef {
         self.columns.by_name(name)
     }
 
+    /// Returns whether the table has a collection or user type that is not frozen.
+    pub fn has_multi_cell_columns(&self) -> bool {
+        self.columns.all().iter().any(|column| column.is_multi_cell)
+    }
+
     /// Returns the column with the given id, unless it was dropped.
     pub fn column_by_id(&self, id: ColumnId) -> Option<&ColumnDef> {
         self.columns.by_id(id)
@@ -165,6 +173,9 @@ impl TableDef {
             dropped_columns.retain(|(earlier, _)| earlier.name != column.name);
             dropped_columns.push((column.clone(), now));
             dropped_columns.drain(..dropped_columns.len().saturating_sub(DROPPED_COLUMNS_MAX));
+        }
+        while dropped_columns.iter().flat_map(|(column, _)| column.ty.walk()).nth(TYPE_SIZE_MAX).is_some() {
+            dropped_columns.remove(0);
         }
         TableDef { columns, dropped_columns, ..self.clone() }
     }

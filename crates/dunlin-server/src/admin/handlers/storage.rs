@@ -4,7 +4,7 @@ use super::tasks::{OperatorTasks, Sizes, TaskBody};
 use super::work;
 use crate::admin::{AdminError, Params};
 use crate::maintenance::cleanup::CleanupPlan;
-use crate::maintenance::{auto_snapshot, snapshot_metadata};
+use crate::maintenance::{auto_snapshot, fold, snapshot_metadata};
 use crate::node::Node;
 use dunlin_admin::{
     ClusterSnapshot, CorruptRegionInfo, NodeSnapshot, ScrubResult, ScrubbedTable, SnapshotList,
@@ -54,7 +54,9 @@ pub(super) async fn start(
     let start = async {
         let tables = tables(node, params)?;
         let sizes = sizes(node, &tables).await?;
-        tasks.start(node, endpoint, sizes, work(node, tables)?)
+        let folded = if endpoint == "compact" { with_elements(node, &tables) } else { Vec::new() };
+        let fold = Box::pin(fold::fold_tables(node.coordinator().clone(), folded));
+        tasks.start_after(fold, node, endpoint, sizes, work(node, tables)?)
     };
     Some(start.await)
 }
@@ -65,8 +67,22 @@ async fn sizes(node: &Arc<Node>, tables: &NamedTables) -> Result<Sizes, AdminErr
     Ok(tables.iter().map(|(id, name)| (name.clone(), all.get(id).copied().unwrap_or_default())).collect())
 }
 
-fn compact(_: &Arc<Node>, tables: NamedTables) -> Result<TaskBody, AdminError> {
+/// Returns the tables that may store elements: those with a multi-cell column or a dropped column.
+fn with_elements(node: &Node, tables: &NamedTables) -> Vec<TableId> {
+    let view = node.view();
+    let defs = tables.iter().filter_map(|(id, _)| view.schema.table_by_id(*id));
+    defs.filter(|def| {
+        def.has_multi_cell_columns() || (1..=def.columns.last_id()).any(|id| def.columns.is_dropped(id))
+    })
+    .map(|def| def.id)
+    .collect()
+}
+
+fn compact(node: &Arc<Node>, tables: NamedTables) -> Result<TaskBody, AdminError> {
+    let folded = with_elements(node, &tables);
     Ok(Box::new(move |engine, report| {
+        // The rows that were just folded are in the memtables.
+        folded.into_iter().try_for_each(|table| engine.flush(Some(table)))?;
         for (table, name) in &tables {
             engine.compact_with_progress(Some(*table), &mut |step| report(name, step))?;
         }

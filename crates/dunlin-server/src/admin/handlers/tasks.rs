@@ -5,7 +5,9 @@ use super::work;
 use crate::admin::{AdminError, Params};
 use crate::node::Node;
 use dunlin_admin::TaskStatus;
+use dunlin_replication::store::StoreError;
 use dunlin_storage::{Engine, EngineError, EngineProgress};
+use dunlin_types::runtime::{BoxFuture, timeout};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -18,6 +20,8 @@ use std::time::Duration;
 const TASKS_MAX: usize = 64;
 /// Maximum number of running and queued tasks.
 const RUNNING_MAX: usize = 8;
+/// Interval at which a task checks for cancellation during its preparation.
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Progress callback of a task. It returns [`ControlFlow::Break`] if the task was cancelled or the node is
 /// shutting down.
@@ -61,15 +65,25 @@ impl OperatorTasks {
         sizes: Sizes,
         work: TaskBody,
     ) -> Result<TaskStatus, AdminError> {
+        self.start_after(Box::pin(async {}), node, operation, sizes, work)
+    }
+
+    /// Like [`OperatorTasks::start`], but runs `preparation` on the worker before the task is queued.
+    pub(super) fn start_after(
+        self: &Arc<Self>,
+        mut preparation: BoxFuture<'static, ()>,
+        node: &Arc<Node>,
+        operation: &'static str,
+        sizes: Sizes,
+        work: TaskBody,
+    ) -> Result<TaskStatus, AdminError> {
         let first = self.add(operation)?;
         let id = first.id;
         let (tasks, store) = (Arc::clone(self), Arc::downgrade(&node.store));
         let runtime = node.runtime.clone();
         let job = Box::new(move |engine: &Engine| {
             let began = runtime.mono();
-            // `cancel` signals a cancellation by setting the task's error.
-            let is_cancelled = || tasks.with(id, |state| state.error.is_some()) != Some(false);
-            if is_cancelled() {
+            if tasks.is_cancelled(id) {
                 return Err(EngineError::Interrupted);
             }
             let mut report = |table: &str, step: EngineProgress| {
@@ -80,7 +94,7 @@ impl OperatorTasks {
                     (state.file, state.bytes_done, state.bytes_total) =
                         (step.file, step.bytes_done, step.bytes_total);
                 });
-                match is_cancelled() || store.upgrade().is_none_or(|store| store.stopping()) {
+                match tasks.is_cancelled(id) || store.upgrade().is_none_or(|store| store.stopping()) {
                     true => ControlFlow::Break(()),
                     false => ControlFlow::Continue(()),
                 }
@@ -89,10 +103,14 @@ impl OperatorTasks {
             tasks.with(id, |state| (state.result, state.share) = (result, 1.0));
             Ok(())
         });
-        let done = node.store.run_long(job);
-        let tasks = Arc::clone(self);
+        let (tasks, store, runtime) = (Arc::clone(self), Arc::downgrade(&node.store), node.runtime.clone());
         let task = async move {
-            let error = done.await.err().map(work::reason);
+            while timeout(&*runtime, CANCEL_CHECK_INTERVAL, &mut preparation).await.is_none()
+                && !tasks.is_cancelled(id)
+            {}
+            drop(preparation);
+            let queued = store.upgrade().map(|store| store.run_long(job));
+            let error = async { queued.ok_or(StoreError::Stopping)?.await }.await.err().map(work::reason);
             tasks.with(id, |state| {
                 // If the task succeeded anyway, the cancellation came too late and its error is cleared.
                 state.error = error.map(|error| state.error.take().unwrap_or(error));
@@ -117,6 +135,11 @@ impl OperatorTasks {
         let task = TaskStatus { id, verb: operation.to_owned(), running: true, ..TaskStatus::default() };
         states.insert(id, task.clone());
         Ok(task)
+    }
+
+    /// `cancel` signals a cancellation by setting the task's error.
+    fn is_cancelled(&self, id: u64) -> bool {
+        self.with(id, |state| state.error.is_some()) != Some(false)
     }
 
     fn with<T>(&self, id: u64, change: impl FnOnce(&mut TaskStatus) -> T) -> Option<T> {

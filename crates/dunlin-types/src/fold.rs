@@ -1,0 +1,125 @@
+//! Folding: removal of the deleted and expired elements of a row's collections (`docs/decisions/folding.md`).
+//!
+//! Live elements never change. A folded record wins the merge with the record that it was made from, so it
+//! replicates like any other write.
+
+use crate::record::{LwwRecord, Record, RecordValue, SiblingSet, ValueKind};
+use crate::row::{Row, RowCell};
+use crate::schema::TableDef;
+use crate::time::{Hlc, Micros};
+use crate::trim::trim_expired;
+use std::collections::BTreeSet;
+
+/// Timestamp (September 2001) below which it is taken to be a version number, or a time in another unit.
+const CLOCK_TIME_MIN: Hlc = Micros(1_000_000_000_000_000);
+
+/// Rule for which elements to fold.
+#[derive(Clone, Copy, Debug)]
+pub struct FoldRule<'a> {
+    /// Table of the records.
+    pub table: &'a TableDef,
+    /// Time before which an element must have been deleted or have expired.
+    pub before: Micros,
+    /// Minimum number of such elements in a collection. They must also be at least half of its elements.
+    pub elements_min: usize,
+    /// Time for which tombstones are kept, in microseconds.
+    pub retention_us: u64,
+}
+
+impl FoldRule<'_> {
+    /// Returns whether a record has a collection that should be folded.
+    pub fn is_due(&self, record: &Record) -> bool {
+        let is_due = |row: Row| self.due_collections(&row).next().is_some();
+        match record {
+            Record::Latest(latest) => latest.to_row().is_ok_and(is_due),
+            Record::Siblings(set) => stored_rows(set, self.table.value_kind).any(is_due),
+            Record::RangeTombstones(_) | Record::Bundle(_) => false,
+        }
+    }
+
+    /// Returns the folded record, or `None` if nothing can be folded. `record` must include every write from
+    /// before [`FoldRule::before`] that any replica has or can still receive.
+    pub fn fold(&self, record: &Record) -> Option<Record> {
+        match record {
+            Record::Latest(latest) => self.fold_latest(latest.to_row().ok()?),
+            Record::Siblings(set) if set.values().len() == 1 => self.fold_only_sibling(set.clone()),
+            _ => None,
+        }
+    }
+
+    fn fold_latest(&self, mut row: Row) -> Option<Record> {
+        let deletions =
+            self.due_collections(&row).map(|(column, dead, kept)| row.deletion_of(column, &dead, &kept));
+        let deletion = deletions.reduce(|mut all, next| {
+            all.merge(next);
+            all
+        })?;
+        row.merge(deletion);
+        Some(Record::Latest(LwwRecord { is_row: true, ..row.to_record() }))
+    }
+
+    fn fold_only_sibling(&self, mut set: SiblingSet) -> Option<Record> {
+        let (kind, stored) = (self.table.value_kind, Record::Siblings(set.clone()).to_bytes());
+        let mut row = stored_rows(&set, kind).next()?;
+        row.retain(|cell| cell.path.is_empty() || !self.is_garbage(cell));
+        let host = set.values()[0].0.actor.host;
+        set.values_mut().for_each(|(value, _)| *value = row.to_value(value.written, host));
+        // The smaller copy of a sibling wins a merge. That must be this one, however far the other is trimmed.
+        let trimmed = trim_expired(&stored, kind, Micros(u64::MAX)).ok()?.record.unwrap_or(stored);
+        Some(Record::Siblings(set)).filter(|folded| folded.with_bytes(<[u8]>::len) < trimmed.len())
+    }
+
+    /// Returns the column, the elements to remove and the other elements of each collection that is due.
+    fn due_collections<'r>(
+        &self,
+        row: &'r Row,
+    ) -> impl Iterator<Item = (u16, Vec<&'r RowCell>, Vec<&'r RowCell>)> {
+        row.cells().chunk_by(|a, b| a.column == b.column).filter_map(|cells| {
+            let elements = cells.iter().filter(|cell| !cell.path.is_empty());
+            let (dead, kept): (Vec<_>, Vec<_>) = elements.partition(|cell| self.is_garbage(cell));
+            let is_due = dead.len() >= self.elements_min.max(kept.len()).max(1);
+            (is_due && !cells.iter().any(|cell| self.is_backdated(cell))).then_some((
+                cells[0].column,
+                dead,
+                kept,
+            ))
+        })
+    }
+
+    fn is_garbage(&self, cell: &RowCell) -> bool {
+        is_dead_before(cell, self.before)
+            || (cell.latest.value.written < self.before && self.table.columns.is_dropped(cell.column))
+    }
+
+    /// Returns whether a cell shows that its writer uses timestamps from before the purge horizon. Folded ranges
+    /// could cover the elements that such a writer adds later.
+    fn is_backdated(&self, cell: &RowCell) -> bool {
+        let written = cell.latest.value.written;
+        written < CLOCK_TIME_MIN
+            || cell.latest.host.local_deletion_time().0.saturating_sub(written.0) > self.retention_us
+    }
+}
+
+/// Removes from `row`, a new version that is derived from `set`, the elements that were dead before `before`. Keeps
+/// those of which a sibling has a copy that they may have to hide.
+pub fn fold_new_sibling(row: &mut Row, set: &SiblingSet, kind: ValueKind, before: Micros) {
+    let siblings: Vec<Row> =
+        if set.values().len() > 1 { stored_rows(set, kind).collect() } else { Vec::new() };
+    let copies = siblings.iter().flat_map(Row::cells).filter(|cell| !is_dead_before(cell, before));
+    let copies: BTreeSet<_> = copies.map(|cell| (cell.column, &cell.path)).collect();
+    row.retain(|cell| {
+        cell.path.is_empty() || !is_dead_before(cell, before) || copies.contains(&(cell.column, &cell.path))
+    });
+}
+
+fn is_dead_before(cell: &RowCell, before: Micros) -> bool {
+    let RecordValue { written, expires, data } = &cell.latest.value;
+    let dead_at = if data.is_some() { *expires } else { Some(cell.latest.host.local_deletion_time()) };
+    dead_at.is_some_and(|at| at.max(*written) < before)
+}
+
+/// Returns the siblings that are rows, with all their cells.
+fn stored_rows(set: &SiblingSet, kind: ValueKind) -> impl Iterator<Item = Row> {
+    let rows = set.values().iter().filter(move |(dot, _)| kind == ValueKind::Row || set.is_tagged(*dot));
+    rows.filter_map(|(dot, value)| Row::decode(dot.actor.host, value).ok())
+}
