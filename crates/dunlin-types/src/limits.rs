@@ -44,6 +44,21 @@ pub const MUTATION_BYTES_MAX: usize = 32 << 20;
 pub const RANGE_TOMBSTONES_MAX: usize = 16_384;
 /// Total size in bytes of a partition's deleted ranges beyond which a client cannot add another.
 pub const RANGE_TOMBSTONES_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of collections, tuples, vectors and user types that are nested in each other.
+pub const TYPE_DEPTH_MAX: usize = 16;
+/// Maximum expanded size of a type, and of all columns of a table together; see
+/// [`ColumnType::expanded_size`](crate::schema::ColumnType::expanded_size).
+pub const TYPE_SIZE_MAX: usize = 8192;
+/// Maximum expanded size of the element type of a vector. The native protocol describes it in one string of
+/// at most 65,535 bytes.
+pub const VECTOR_ELEMENT_SIZE_MAX: usize = 48;
+/// Maximum number of elements in a collection or vector that a client sends.
+pub const COLLECTION_ELEMENTS_MAX: usize = 1 << 20;
+/// Maximum number of elements that the list operations of one statement or batch examine. Each operation by index
+/// or by value counts the cells of its row.
+pub const LIST_ELEMENTS_SEARCHED_MAX: usize = 1 << 21;
+/// Stored size of a row in bytes beyond which a client cannot add elements to its collections.
+pub const ROW_BYTES_MAX: usize = 16 << 20;
 
 // The merged siblings must fit in one record even if every possible replica concurrently accepted a
 // maximum-size set.

@@ -1,4 +1,4 @@
-//! Schema: definitions of keyspaces, tables and roles, and incremental schema sync.
+//! Schema: definitions of keyspaces, tables, user types and roles, and incremental schema sync.
 //!
 //! A majority of the members agrees on each change in turn, so all committed schemas form one linear history.
 //! Each definition is a register tagged with the stamp of the change that set it; a drop leaves a register
@@ -8,6 +8,7 @@
 mod column;
 mod column_type;
 mod encoding;
+mod nesting;
 mod options;
 pub mod role;
 mod table;
@@ -17,12 +18,13 @@ use crate::host::HostId;
 use crate::time::Hlc;
 use options::merge_option;
 use role::{Resource, RoleDef};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use column::{COLUMNS_MAX, ColumnDef, ColumnError, ColumnId, ColumnKind, Columns, SortOrder};
-pub use column_type::{ColumnType, DATE_EPOCH_DAYS};
+pub use column_type::{ColumnType, DATE_EPOCH_DAYS, FieldDef, UserType};
+pub use nesting::NestingError;
 pub use options::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption};
 pub use table::TableDef;
 pub use table_id::TableId;
@@ -80,34 +82,58 @@ pub struct Register<T> {
     pub value: Option<T>,
 }
 
-/// The cluster schema: every keyspace, table and role ever defined, including markers for dropped ones.
+/// The cluster schema: every keyspace, table, user type and role ever defined, including markers for dropped
+/// ones. Binary formats hold only a schema that [has a legacy form](Schema::has_legacy_form).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Registers")]
 pub struct Schema {
     keyspaces: RegisterMap<KeyspaceDef>,
-    tables: TableRegisters,
+    tables: KeyspaceRegisters<TableDef>,
     roles: RegisterMap<RoleDef>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    types: KeyspaceRegisters<UserType>,
     /// Cached schema version: the timestamp and host of the latest change.
     #[serde(skip)]
     latest: Option<SchemaStamp>,
 }
 
-/// Table definitions with the stamps of their last changes, indexed by keyspace name and then table name.
-type TableRegisters = BTreeMap<String, RegisterMap<Arc<TableDef>>>;
+/// Definitions with the stamps of their last changes, indexed by keyspace name and then by their own name.
+type KeyspaceRegisters<T> = BTreeMap<String, RegisterMap<Arc<T>>>;
 
-/// Serialised form of a [`Schema`].
+/// Serialised form of a [`Schema`]. The derived code reads JSON.
 #[derive(Deserialize)]
+#[serde(remote = "Self")]
 struct Registers {
     keyspaces: RegisterMap<KeyspaceDef>,
-    tables: TableRegisters,
+    tables: KeyspaceRegisters<TableDef>,
     /// Role definitions by name. Empty in schemas saved before roles existed.
     #[serde(default)]
     roles: RegisterMap<RoleDef>,
+    #[serde(default)]
+    types: KeyspaceRegisters<UserType>,
+}
+
+/// Binary form of a [`Schema`]. It is part of internode messages, so it can never change.
+#[derive(Deserialize)]
+struct LegacyRegisters {
+    keyspaces: RegisterMap<KeyspaceDef>,
+    tables: KeyspaceRegisters<TableDef>,
+    roles: RegisterMap<RoleDef>,
+}
+
+impl<'de> Deserialize<'de> for Registers {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Registers, D::Error> {
+        if deserializer.is_human_readable() {
+            return Registers::deserialize(deserializer);
+        }
+        let LegacyRegisters { keyspaces, tables, roles } = LegacyRegisters::deserialize(deserializer)?;
+        Ok(Registers { keyspaces, tables, roles, types: BTreeMap::new() })
+    }
 }
 
 impl From<Registers> for Schema {
-    fn from(Registers { keyspaces, tables, roles }: Registers) -> Schema {
-        let mut schema = Schema { keyspaces, tables, roles, latest: None };
+    fn from(Registers { keyspaces, tables, roles, types }: Registers) -> Schema {
+        let mut schema = Schema { keyspaces, tables, roles, types, latest: None };
         schema.latest = schema.stamps().max();
         schema
     }
@@ -139,6 +165,16 @@ impl Schema {
     /// Returns whether this schema has an entry for the table name, including a dropped one.
     pub fn has_table_entry(&self, keyspace: &str, name: &str) -> bool {
         self.tables.get(keyspace).is_some_and(|tables| tables.contains_key(name))
+    }
+
+    /// Returns the user type with the given name, unless it was dropped.
+    pub fn user_type(&self, keyspace: &str, name: &str) -> Option<&Arc<UserType>> {
+        self.types.get(keyspace)?.get(name)?.value.as_ref()
+    }
+
+    /// Returns the existing user types, sorted by keyspace and name.
+    pub fn user_types(&self) -> impl Iterator<Item = &Arc<UserType>> {
+        self.types.values().flat_map(BTreeMap::values).filter_map(|r| r.value.as_ref())
     }
 
     /// Returns the role with the given name, unless it was dropped.
@@ -184,15 +220,12 @@ impl Schema {
     }
 
     /// Sets a keyspace definition, or drops it if `value` is `None`. A drop also drops the keyspace's tables
-    /// and revokes the grants on it.
+    /// and user types, and revokes the grants on it.
     pub fn set_keyspace(&mut self, name: &str, stamp: SchemaStamp, value: Option<KeyspaceDef>) {
         if value.is_none() {
             self.revoke_all(&Resource::Keyspace(name.to_owned()), stamp);
-            for register in self.tables.get_mut(name).into_iter().flat_map(BTreeMap::values_mut) {
-                if register.value.is_some() && register.stamp < stamp {
-                    *register = Register { stamp, value: None };
-                }
-            }
+            drop_all(&mut self.tables, name, stamp);
+            drop_all(&mut self.types, name, stamp);
         }
         self.latest = self.latest.max(Some(stamp));
         set(&mut self.keyspaces, name.to_owned(), Register { stamp, value });
@@ -207,6 +240,18 @@ impl Schema {
         let value = value.map(Arc::new);
         self.latest = self.latest.max(Some(stamp));
         set(self.tables.entry(keyspace.to_owned()).or_default(), name.to_owned(), Register { stamp, value });
+    }
+
+    /// Sets a user type, or drops it if `value` is `None`. The caller updates whatever uses the type.
+    pub fn set_user_type(
+        &mut self,
+        keyspace: &str,
+        name: &str,
+        stamp: SchemaStamp,
+        value: Option<Arc<UserType>>,
+    ) {
+        self.latest = self.latest.max(Some(stamp));
+        set(self.types.entry(keyspace.to_owned()).or_default(), name.to_owned(), Register { stamp, value });
     }
 
     /// Sets a role definition, or drops it if `value` is `None`.
@@ -236,24 +281,35 @@ impl Schema {
             .flat_map(|(keyspace, tables)| tables.keys().map(move |name| (keyspace.as_str(), name.as_str())))
     }
 
-    /// Returns whether [`TableDef::has_legacy_form`] holds for all tables of this schema or delta.
+    /// Returns whether this schema or delta has no user types, and [`TableDef::has_legacy_form`] holds for all
+    /// its tables.
     pub fn has_legacy_form(&self) -> bool {
-        let registers = self.tables.values().flat_map(BTreeMap::values);
-        registers.filter_map(|register| register.value.as_deref()).all(TableDef::has_legacy_form)
+        self.types.is_empty() && self.table_definitions().all(TableDef::has_legacy_form)
+    }
+
+    /// Returns whether this schema or delta mentions a collection, tuple, vector or user type, even a dropped
+    /// one. Nodes before protocol revision 6 cannot represent these.
+    pub fn has_nested_types(&self) -> bool {
+        let mut columns = self
+            .table_definitions()
+            .flat_map(|def| def.columns().iter().chain(def.dropped_columns.iter().map(|(column, _)| column)));
+        !self.types.is_empty() || columns.any(|column| !column.ty.is_scalar())
+    }
+
+    /// Like [`Schema::tables`], but also for a delta, which may lack their keyspaces.
+    fn table_definitions(&self) -> impl Iterator<Item = &TableDef> {
+        self.tables.values().flat_map(BTreeMap::values).filter_map(|register| register.value.as_deref())
     }
 
     /// Returns a schema delta with only the definitions that were set or dropped after `version`.
     pub fn since(&self, version: SchemaStamp) -> Schema {
-        let mut delta = Schema {
+        Schema {
             keyspaces: set_since(&self.keyspaces, version),
+            tables: set_since_by_keyspace(&self.tables, version),
             roles: set_since(&self.roles, version),
-            ..Schema::default()
-        };
-        let tables =
-            self.tables.iter().map(|(keyspace, tables)| (keyspace.clone(), set_since(tables, version)));
-        delta.tables = tables.filter(|(_, tables)| !tables.is_empty()).collect();
-        delta.latest = self.latest.filter(|latest| *latest > version);
-        delta
+            types: set_since_by_keyspace(&self.types, version),
+            latest: self.latest.filter(|latest| *latest > version),
+        }
     }
 
     /// Merges another schema or delta into this one. Commutative, associative and idempotent.
@@ -261,6 +317,9 @@ impl Schema {
         self.latest = self.latest.max(other.latest);
         join(&mut self.keyspaces, &other.keyspaces);
         join(&mut self.roles, &other.roles);
+        for (keyspace, types) in &other.types {
+            join(self.types.entry(keyspace.clone()).or_default(), types);
+        }
         for (keyspace, tables) in &other.tables {
             join(self.tables.entry(keyspace.clone()).or_default(), tables);
         }
@@ -283,11 +342,12 @@ impl Schema {
         self.stamps().any(|stamp| stamp == change)
     }
 
-    /// Returns the stamp of the last change to each keyspace, table and role, including dropped ones.
+    /// Returns the stamp of the last change to each definition, including dropped ones.
     fn stamps(&self) -> impl Iterator<Item = SchemaStamp> {
         let tables = self.tables.values().flat_map(BTreeMap::values).map(|r| r.stamp);
+        let types = self.types.values().flat_map(BTreeMap::values).map(|r| r.stamp);
         let roles = self.roles.values().map(|r| r.stamp);
-        self.keyspaces.values().map(|r| r.stamp).chain(tables).chain(roles)
+        self.keyspaces.values().map(|r| r.stamp).chain(tables).chain(types).chain(roles)
     }
 }
 
@@ -297,6 +357,21 @@ type RegisterMap<T> = BTreeMap<String, Register<T>>;
 fn set_since<T: Clone>(registers: &RegisterMap<T>, version: SchemaStamp) -> RegisterMap<T> {
     let later = registers.iter().filter(|(_, register)| register.stamp > version);
     later.map(|(name, register)| (name.clone(), register.clone())).collect()
+}
+
+/// Like [`set_since`], for each keyspace that has such definitions.
+fn set_since_by_keyspace<T>(registers: &KeyspaceRegisters<T>, version: SchemaStamp) -> KeyspaceRegisters<T> {
+    let later = registers.iter().map(|(keyspace, named)| (keyspace.clone(), set_since(named, version)));
+    later.filter(|(_, named)| !named.is_empty()).collect()
+}
+
+/// Drops the definitions of `keyspace` that were set before `stamp`.
+fn drop_all<T>(registers: &mut KeyspaceRegisters<T>, keyspace: &str, stamp: SchemaStamp) {
+    for register in registers.get_mut(keyspace).into_iter().flat_map(BTreeMap::values_mut) {
+        if register.value.is_some() && register.stamp < stamp {
+            *register = Register { stamp, value: None };
+        }
+    }
 }
 
 /// Merges `others` into `registers`, keeping the newer register for each name.

@@ -1,6 +1,8 @@
 //! The columns of a table: their ids, kinds and order.
 
 use super::column_type::ColumnType;
+use super::nesting::NestingError;
+use crate::limits::TYPE_SIZE_MAX;
 use serde::{Deserialize, Serialize};
 
 /// Id under which the cells of a column are stored. 0 is the row marker. A table never reuses an id, so a
@@ -64,7 +66,7 @@ impl ColumnKind {
     }
 }
 
-/// Definition of a column.
+/// Definition of a column. It is serialised only as JSON.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ColumnDef {
     /// Id of the column, which a rename does not change.
@@ -75,6 +77,37 @@ pub struct ColumnDef {
     pub ty: ColumnType,
     /// Role of the column.
     pub kind: ColumnKind,
+    /// Whether the column is a collection or user type that is not frozen, and so has a cell for each element.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_multi_cell: bool,
+}
+
+impl<N: Into<String>> From<(N, ColumnType, ColumnKind)> for ColumnDef {
+    /// Defines a single-cell column. Its id is 0 until it is added to [`Columns`].
+    fn from((name, ty, kind): (N, ColumnType, ColumnKind)) -> ColumnDef {
+        ColumnDef { id: 0, name: name.into(), ty, kind, is_multi_cell: false }
+    }
+}
+
+impl ColumnDef {
+    /// Checks that a column of this kind can have this type.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the type must be frozen here, or a key column contains a duration.
+    pub fn check_type(&self) -> Result<(), ColumnError> {
+        let error = match &self.ty {
+            _ if self.kind.is_key() && self.is_multi_cell => ColumnError::MultiCellKey,
+            ty if self.kind.is_key() && ty.has_duration() => ColumnError::DurationKey,
+            ColumnType::User(def)
+                if self.is_multi_cell && def.fields.iter().any(|field| field.is_multi_cell) =>
+            {
+                ColumnError::MultiCellField
+            }
+            _ => return Ok(()),
+        };
+        Err(error(self.name.clone()))
+    }
 }
 
 /// Reason why a list of columns, or a change to one, is invalid.
@@ -104,6 +137,18 @@ pub enum ColumnError {
     /// Explicit column ids are missing, repeated or out of range.
     #[error("each column needs an id of its own, from 1 to the last id")]
     InvalidIds,
+    /// This primary key column is not frozen.
+    #[error("primary key column {0} must be frozen: put frozen<...> around its type")]
+    MultiCellKey(String),
+    /// This primary key column is or contains a duration.
+    #[error("primary key column {0} cannot be a duration or contain one, because durations have no order")]
+    DurationKey(String),
+    /// Neither this column nor a collection in its user type is frozen.
+    #[error("column {0} must be frozen, because its type has a collection that is not")]
+    MultiCellField(String),
+    /// The types of the columns exceed a limit.
+    #[error(transparent)]
+    Nesting(#[from] NestingError),
 }
 
 /// The columns of a table. There is at least one partition key column, and names are unique.
@@ -136,6 +181,10 @@ impl TryFrom<ColumnList> for Columns {
         if live.len() > COLUMNS_MAX {
             return Err(ColumnError::TooMany);
         }
+        if live.iter().flat_map(|column| column.ty.walk()).nth(TYPE_SIZE_MAX).is_some() {
+            return Err(NestingError::TooLarge.into());
+        }
+        live.iter().try_for_each(|column| column.ty.check_limits())?;
         let mut names = std::collections::BTreeSet::new();
         if let Some(repeated) = live.iter().find(|column| !names.insert(&column.name)) {
             return Err(ColumnError::Duplicate(repeated.name.clone()));
@@ -174,12 +223,11 @@ impl Columns {
     ///
     /// Fails if there is no partition key, a name is repeated, there are too many columns, or a table without
     /// clustering columns has a static one.
-    pub fn new<N: Into<String>>(
-        columns: impl IntoIterator<Item = (N, ColumnType, ColumnKind)>,
-    ) -> Result<Columns, ColumnError> {
-        let (keys, values): (Vec<_>, Vec<_>) = columns.into_iter().partition(|(.., kind)| kind.is_key());
+    pub fn new(columns: impl IntoIterator<Item = impl Into<ColumnDef>>) -> Result<Columns, ColumnError> {
+        let (keys, values): (Vec<ColumnDef>, Vec<_>) =
+            columns.into_iter().map(Into::into).partition(|column| column.kind.is_key());
         let numbered = (1..=ColumnId::MAX).zip(values.into_iter().chain(keys));
-        let live = numbered.map(|(id, (name, ty, kind))| ColumnDef { id, name: name.into(), ty, kind });
+        let live = numbered.map(|(id, column)| ColumnDef { id, ..column });
         let live: Vec<_> = live.collect();
         ColumnList { last_id: live.last().map_or(0, |column| column.id), live }.try_into()
     }
@@ -191,15 +239,15 @@ impl Columns {
     /// Fails like [`Columns::new`], if a new column is a key column, or if no id is left.
     pub fn with_added(
         &self,
-        columns: impl IntoIterator<Item = (String, ColumnType, ColumnKind)>,
+        columns: impl IntoIterator<Item = impl Into<ColumnDef>>,
     ) -> Result<Columns, ColumnError> {
         let mut list = self.list();
-        for (name, ty, kind) in columns {
-            if kind.is_key() {
-                return Err(ColumnError::PrimaryKey(name));
+        for column in columns.into_iter().map(Into::into) {
+            if column.kind.is_key() {
+                return Err(ColumnError::PrimaryKey(column.name));
             }
             list.last_id = list.last_id.checked_add(1).ok_or(ColumnError::IdsExhausted)?;
-            list.live.push(ColumnDef { id: list.last_id, name, ty, kind });
+            list.live.push(ColumnDef { id: list.last_id, ..column });
         }
         list.try_into()
     }
@@ -247,6 +295,19 @@ impl Columns {
         }
         let live = self.live.iter().zip(ids).map(|(column, id)| ColumnDef { id: *id, ..column.clone() });
         ColumnList { live: live.collect(), last_id }.try_into()
+    }
+
+    /// Returns these columns with each type replaced by the result of `map`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the new types exceed a limit or fail [`ColumnDef::check_type`].
+    pub fn with_types(&self, map: impl Fn(&ColumnType) -> ColumnType) -> Result<Columns, ColumnError> {
+        let mut list = self.list();
+        list.live.iter_mut().for_each(|column| column.ty = map(&column.ty));
+        let columns = Columns::try_from(list)?;
+        columns.live.iter().try_for_each(ColumnDef::check_type)?;
+        Ok(columns)
     }
 
     /// Returns the highest id that the table has ever used.

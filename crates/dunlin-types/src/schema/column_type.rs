@@ -8,7 +8,9 @@ use std::sync::Arc;
 /// by 2^31.
 pub const DATE_EPOCH_DAYS: u32 = 1 << 31;
 
-/// A CQL type. `Display` prints it in CQL syntax. Schemas store the variant names, which must not change.
+/// The CQL type of a value. Nested values are always frozen; whether a column is frozen is part of its
+/// definition. `Display` prints the type without `frozen`. Schemas store the variant names, which must not
+/// change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ColumnType {
     /// UTF-8 string.
@@ -57,6 +59,34 @@ pub enum ColumnType {
     Map(Arc<(ColumnType, ColumnType)>),
     /// `tuple<A, B, ...>`.
     Tuple(Arc<Vec<ColumnType>>),
+    /// A user-defined type.
+    User(Arc<UserType>),
+    /// `vector<T, n>`: exactly `n` elements, at least one.
+    Vector(Arc<(ColumnType, usize)>),
+}
+
+/// Definition of a user-defined type. Tables and other types contain the definitions of the types that they
+/// use, and a schema change updates all of these copies together.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UserType {
+    /// Name of the keyspace that contains the type and everything that uses it.
+    pub keyspace: String,
+    /// Type name.
+    pub name: String,
+    /// The fields, which are stored by position. They can be renamed and appended, but not removed.
+    pub fields: Vec<FieldDef>,
+}
+
+/// Field of a user-defined type.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FieldDef {
+    /// Field name.
+    pub name: String,
+    /// Field type.
+    pub ty: ColumnType,
+    /// Whether the field is a collection that was declared without `frozen`. A type with such a field can only
+    /// be used frozen.
+    pub is_multi_cell: bool,
 }
 
 impl ColumnType {
@@ -130,14 +160,17 @@ impl ColumnType {
             ColumnType::Set(_) => "set",
             ColumnType::Map(_) => "map",
             ColumnType::Tuple(_) => "tuple",
+            ColumnType::User(_) => "user type",
+            ColumnType::Vector(_) => "vector",
         }
     }
 }
 
 impl fmt::Display for ColumnType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())?;
+        f.write_str(if let ColumnType::User(def) = self { &def.name } else { self.name() })?;
         match self {
+            ColumnType::Vector(vector) => write!(f, "<{}, {}>", vector.0, vector.1),
             ColumnType::List(element) | ColumnType::Set(element) => write!(f, "<{element}>"),
             ColumnType::Map(entry) => write!(f, "<{}, {}>", entry.0, entry.1),
             ColumnType::Tuple(fields) => {
