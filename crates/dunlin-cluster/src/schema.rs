@@ -7,6 +7,7 @@ pub(crate) mod acceptor;
 mod outcome;
 mod roles;
 pub(crate) mod sink;
+mod user_types;
 
 pub use outcome::SchemaOutcome;
 
@@ -16,6 +17,7 @@ use dunlin_ring::Layout;
 use dunlin_types::limits::REPLICATION_FACTORS_SUM_MAX;
 use dunlin_types::schema::{Replication, Schema, SchemaStamp};
 use dunlin_types::{ConflictMode, ErrorCode, KeyspaceDef, TableDef, TableId};
+use outcome::{already_exists, no_longer_exists};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -136,11 +138,16 @@ pub fn expand_replication(change: &mut SchemaChange, layout: &Layout) -> Result<
     }
 }
 
-/// Returns whether `schema` shows the effect of a change to columns. A proposer that retries needs this,
-/// because a concurrent change to the same table overwrites the stamp of its earlier attempt.
-pub(crate) fn has_column_change(schema: &Schema, change: &SchemaChange) -> bool {
-    let SchemaChange::AlterColumns { table, change, .. } = change else { return false };
-    schema.table(&table.keyspace, &table.name).is_some_and(|present| change.is_applied(table, present))
+/// Returns whether `schema` shows the effect of a change to columns or fields. A proposer that retries needs
+/// this, because a concurrent change to the same table or type overwrites the stamp of its earlier attempt.
+pub(crate) fn is_applied(schema: &Schema, change: &SchemaChange) -> bool {
+    match change {
+        SchemaChange::AlterColumns { table, change, .. } => schema
+            .table(&table.keyspace, &table.name)
+            .is_some_and(|present| change.is_applied(table, present)),
+        SchemaChange::Type(change) => user_types::is_applied(schema, change),
+        _ => false,
+    }
 }
 
 /// Applies a change that was planned against an earlier schema, rechecking whatever may have changed since.
@@ -162,6 +169,7 @@ pub fn apply(
     let mut next = schema.clone();
     match change {
         SchemaChange::Role(change) => return roles::apply(next, change, if_needed, stamp, id),
+        SchemaChange::Type(change) => return user_types::apply(schema, &change, if_needed, stamp),
         SchemaChange::CreatedBy(role, change) => {
             let created = roles::created_resource(&change);
             let applied = apply(schema, *change, if_needed, stamp, id)?;
@@ -200,7 +208,9 @@ pub fn apply(
             };
             let invalid =
                 |error| (ErrorCode::Invalid, format!("cannot alter {}: {error}", table_label(&table)));
-            let altered = present.with_columns(change.apply(present, skips).map_err(invalid)?, stamp.0);
+            let columns = change.apply(present, skips).map_err(|error| invalid(error.to_string()))?;
+            let altered =
+                user_types::refresh_table(schema, present.with_columns(columns, stamp.0)).map_err(invalid)?;
             if altered == *present {
                 return Ok(SchemaOutcome::Unchanged(None));
             }
@@ -228,6 +238,7 @@ fn create_table(
     if let Some(present) = schema.table(&def.keyspace, &def.name) {
         return already_exists(table_label(&def), describe::table_differences(present, &def), if_needed);
     }
+    let def = user_types::refresh_table(&schema, def).map_err(|message| (ErrorCode::Invalid, message))?;
     schema.set_table(&def.keyspace.clone(), &def.name.clone(), stamp, Some(def));
     Ok(SchemaOutcome::Changed(schema))
 }
@@ -254,29 +265,6 @@ fn current<'a>(schema: &'a Schema, planned: &TableDef) -> Option<&'a TableDef> {
 
 fn table_label(def: &TableDef) -> String {
     format!("table {}.{}", def.keyspace, def.name)
-}
-
-/// Returns the result of a `CREATE` of a keyspace or table (`what`) that exists: an error or, with
-/// `IF NOT EXISTS`, no change and a warning if `differs` lists differences between the two definitions.
-fn already_exists(
-    what: String,
-    differs: Vec<String>,
-    if_needed: bool,
-) -> Result<SchemaOutcome, (ErrorCode, String)> {
-    if !if_needed {
-        return Err((ErrorCode::AlreadyExists, format!("{what} already exists")));
-    }
-    let warning = (!differs.is_empty()).then(|| format!("{what} already exists, and {}", differs.join("; ")));
-    Ok(SchemaOutcome::Unchanged(warning))
-}
-
-/// Returns the result of changing a keyspace or table (`what`) that has been dropped: an error or, with
-/// `IF EXISTS`, no change.
-fn no_longer_exists(what: String, if_needed: bool) -> Result<SchemaOutcome, (ErrorCode, String)> {
-    if !if_needed {
-        return Err((ErrorCode::Invalid, format!("{what} no longer exists")));
-    }
-    Ok(SchemaOutcome::Unchanged(None))
 }
 
 #[cfg(test)]

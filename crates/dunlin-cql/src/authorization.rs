@@ -1,7 +1,7 @@
 //! Authorization requirements of statements. They are derived here for all protocols; the server enforces
 //! them.
 
-use crate::operation::{Operation, RoleChange, SchemaChange, SetRole, WriteOperation};
+use crate::operation::{Operation, RoleChange, SchemaChange, SetRole, TypeChange, WriteOperation};
 use dunlin_types::TableDef;
 use dunlin_types::schema::role::{Permission, Resource};
 
@@ -82,6 +82,14 @@ fn schema_change_requirements(change: &SchemaChange) -> Vec<AuthRequirement> {
         }
         SchemaChange::DropTable(def) => (Permission::Drop, table(def)),
         SchemaChange::Truncate(def) => (Permission::Modify, table(def)),
+        SchemaChange::Type(change) => {
+            let permission = match change {
+                TypeChange::Create(_) => Permission::Create,
+                TypeChange::Alter { .. } => Permission::Alter,
+                TypeChange::Drop(_) => Permission::Drop,
+            };
+            (permission, Resource::Keyspace(change.planned().keyspace.clone()))
+        }
         SchemaChange::CreatedBy(_, change) => return schema_change_requirements(change),
         SchemaChange::Role(RoleChange::Set(_) | RoleChange::Drop(_) | RoleChange::Restore(_)) => {
             return vec![AuthRequirement::Superuser];

@@ -1,10 +1,12 @@
 //! Formats schema definitions as the statements that recreate them, for `DESCRIBE`.
 
 pub(crate) mod options;
+mod user_types;
 
 use crate::literal::write_string;
 use crate::name::{Quoted, TableName};
 use crate::statement::{ColumnDeclaration, PrimaryKey};
+use crate::type_name::TypeName;
 use dunlin_types::schema::{
     ColumnDef, ColumnKind, Columns, ConflictMode, KeptOption, KeyspaceDef, Replication, Schema, TableDef,
 };
@@ -12,6 +14,7 @@ use dunlin_types::trim::ValueKind;
 use std::fmt::Write;
 
 pub use options::cassandra_options;
+pub use user_types::{cassandra_type, type_difference, types_of_keyspace, types_of_table, user_type};
 
 /// Keyspace and table created at cluster bootstrap. They already exist when `DESCRIBE` output is replayed.
 const DEFAULT_TABLE: (&str, &str) = ("dunlin", "kv");
@@ -72,8 +75,11 @@ pub fn table(def: &TableDef) -> String {
 
 /// Returns the `CREATE TABLE` statement to store with a table's data. Cells are stored under column ids, so
 /// if `ALTER TABLE` has left other ids than a new table would get, the option `storage_layout` lists them.
+///
+/// The statements for its user types follow. They name no keyspace, so only the table's name has to change to
+/// restore it elsewhere.
 pub fn stored_table(def: &TableDef) -> String {
-    let fresh = Columns::new(declared(def).map(|column| (&column.name, column.ty.clone(), column.kind)));
+    let fresh = Columns::new(declared(def).cloned());
     let layout = (fresh.as_ref() != Ok(&def.columns)).then(|| {
         let ids: Vec<_> = def.columns().iter().map(|column| column.id.to_string()).collect();
         format!(
@@ -83,16 +89,20 @@ pub fn stored_table(def: &TableDef) -> String {
             if def.value_kind == ValueKind::Plain { "plain" } else { "rows" }
         )
     });
-    create_table("CREATE TABLE", def, layout)
+    let types = types_of_table(def).into_iter().map(user_types::unqualified);
+    let statements = [create_table("CREATE TABLE", def, layout)].into_iter().chain(types);
+    statements.collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the `CREATE TABLE` statement for a table in Cassandra's layout, with all of Cassandra's options.
 pub fn cassandra_table(def: &TableDef) -> String {
+    let mut values: Vec<_> = def.statics().iter().chain(def.regulars()).collect();
+    values.sort_by_key(|column| (column.kind == ColumnKind::Regular, column.is_multi_cell));
     let options = cassandra_options(def).into_iter().map(|(name, value)| option(name, &value));
     format!(
         "CREATE TABLE {} (\n    {}\n) WITH {};",
         name_of(def),
-        column_list(def, def.columns().iter()).join(",\n    "),
+        column_list(def, def.primary_key().iter().chain(values)).join(",\n    "),
         fixed_options(def).chain(options).collect::<Vec<_>>().join("\n    AND ")
     )
 }
@@ -114,7 +124,8 @@ fn declared(def: &TableDef) -> impl Iterator<Item = &ColumnDef> {
 
 fn column(column: &ColumnDef) -> String {
     let is_static = column.kind == ColumnKind::Static;
-    ColumnDeclaration { name: column.name.clone(), type_name: column.ty.to_string(), is_static }.to_string()
+    let type_name = TypeName::of(&column.ty, column.is_multi_cell);
+    ColumnDeclaration { name: column.name.clone(), type_name, is_static }.to_string()
 }
 
 /// Formats the definitions of `columns`, which start with the primary key, and the `PRIMARY KEY` itself.
@@ -223,7 +234,7 @@ fn differences<const N: usize>(existing: [(&str, String); N], requested: [(&str,
     both.map(|((what, existing), (_, requested))| format!("{what} is {existing}, not {requested}")).collect()
 }
 
-/// Returns the statements that recreate a keyspace and its tables.
+/// Returns the statements that recreate a keyspace with its user types and tables.
 ///
 /// They give the same result on an empty cluster and on a newly bootstrapped one: the default keyspace and
 /// table are created with `IF NOT EXISTS` and then altered.
@@ -238,6 +249,7 @@ pub fn keyspace_and_tables(schema: &Schema, name: &str) -> Vec<String> {
             statements.push(keyspace(def));
         }
     }
+    statements.extend(types_of_keyspace(schema, name).into_iter().map(user_type));
     for def in schema.tables().filter(|def| def.keyspace == name) {
         if is_default_table(def) {
             statements.push(create_table("CREATE TABLE IF NOT EXISTS", def, None));

@@ -14,6 +14,8 @@
 #[cfg(feature = "planner")]
 pub mod authorization;
 pub mod binds;
+pub mod cell_text;
+pub mod column_list;
 pub mod complete;
 #[cfg(feature = "planner")]
 pub mod describe;
@@ -22,6 +24,8 @@ pub mod duration;
 mod error;
 #[cfg(feature = "planner")]
 pub mod expression;
+#[cfg(feature = "planner")]
+pub mod filter;
 pub mod help;
 #[cfg(feature = "planner")]
 pub mod key;
@@ -29,6 +33,8 @@ pub mod key_text;
 pub mod lexer;
 pub mod limits;
 pub mod literal;
+#[cfg(feature = "planner")]
+pub mod multi_cell;
 pub mod name;
 #[cfg(feature = "planner")]
 pub mod operation;
@@ -44,16 +50,18 @@ pub mod statement;
 pub mod syntax;
 pub mod system;
 pub mod term;
+pub mod type_name;
 pub mod value;
+mod vint;
 
 pub use literal::Literal;
 #[cfg(feature = "planner")]
-pub use operation::Operation;
-pub use parser::{parse, parse_definition, parse_with_markers};
+pub use operation::{InMemoryQuery, Operation};
+pub use parser::{parse, parse_definition, parse_term, parse_with_markers};
 #[cfg(feature = "planner")]
 pub use plan::{
-    BatchBuilder, ClientProtocol, FunctionSources, InMemoryQuery, InMemorySelect, PlanError,
-    PreparedStatement, SessionState, plan,
+    BatchBuilder, ClientProtocol, FunctionSources, InMemorySelect, PlanError, PreparedStatement,
+    SessionState, plan,
 };
 pub use reply::{Body, CqlReply, ReplyCell};
 pub use splitter::Splitter;

@@ -8,8 +8,8 @@ pub const OPTIONS_MAX: usize = 64;
 pub const COLUMNS_MAX: usize = dunlin_types::schema::COLUMNS_MAX;
 /// Maximum number of items in one `SELECT`.
 pub const SELECT_ITEMS_MAX: usize = COLUMNS_MAX;
-/// Maximum nesting depth of `<...>` in a column type.
-pub const TYPE_NESTING_MAX: usize = 8;
+/// Maximum nesting depth of `<...>` in a type, with room for `frozen` at each level.
+pub const TYPE_NESTING_MAX: usize = 2 * dunlin_types::limits::TYPE_DEPTH_MAX;
 /// Maximum height of an expression's syntax tree.
 pub const TERM_NESTING_MAX: usize = 32;
 /// Maximum number of arguments of a function, or of fields of a tuple.
@@ -18,9 +18,14 @@ pub const ARGUMENTS_MAX: usize = 256;
 pub const MARKERS_MAX: usize = 65_535;
 /// Maximum total size of the values that functions or `SELECT JSON` compute for one row, in bytes.
 pub const COMPUTED_ROW_BYTES_MAX: usize = 64 << 20;
+/// Maximum length of the text of a value with elements, in bytes. Field names can make it much longer than the
+/// value.
+pub const VALUE_TEXT_BYTES_MAX: usize = 128 << 20;
+/// Maximum total number of fields that the literals of tuples and user-defined types in one statement omit.
+pub const OMITTED_FIELDS_MAX: usize = 1 << 20;
 /// Maximum length of a keyspace or table name, in bytes.
 pub const NAME_BYTES_MAX: usize = 48;
-/// Maximum length of a column name, in bytes.
+/// Maximum length of the name of a column, user type or field, in bytes.
 pub const COLUMN_NAME_BYTES_MAX: usize = 255;
 /// Maximum length of a password, in bytes.
 pub const PASSWORD_BYTES_MAX: usize = 1024;

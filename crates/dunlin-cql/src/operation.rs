@@ -1,20 +1,26 @@
 //! Planned operations: statements validated against the schema and the session, typed, with all defaults
 //! filled in.
 
+mod in_memory;
 mod read;
 mod schema;
 mod write;
 
+use crate::error::PlanError;
 use crate::reply::ReplyCell;
 use crate::system::SystemTable;
+use bytes::Bytes;
+use dunlin_types::schema::UserType;
 use dunlin_types::schema::role::{Permission, Resource, Secret};
 use dunlin_types::{Consistency, Key, KeyspaceDef, TableDef};
 use std::sync::Arc;
 
+pub(crate) use in_memory::InMemoryFilter;
+pub use in_memory::InMemoryQuery;
 pub(crate) use read::narrow;
-pub use read::{PartitionKeys, Partitions, SelectOperation, SiblingRows, TokenBounds};
-pub use schema::{ColumnChange, RoleChange, SchemaChange, SetRole};
-pub use write::{BatchOperation, WriteOperation, WriteOrigin};
+pub use read::{Grouping, PartitionKeys, Partitions, SelectOperation, SiblingRows, TokenBounds};
+pub use schema::{ColumnChange, FieldChange, RoleChange, SchemaChange, SetRole, TypeChange};
+pub use write::{BatchOperation, ListChange, ListOperation, WriteOperation, WriteOrigin};
 
 /// Validated statement, ready for execution.
 #[derive(Debug, Clone, PartialEq)]
@@ -127,12 +133,8 @@ pub enum Footprint<'a> {
 pub struct SystemSelect {
     /// System table to read.
     pub table: SystemTable,
-    /// Indexes of the columns to return; `None` for `COUNT(*)`.
-    pub columns: Option<Vec<usize>>,
-    /// Row filter: a column index and the text values that the column may have.
-    pub filter: Option<(usize, Vec<String>)>,
-    /// Maximum number of rows.
-    pub limit: Option<u64>,
+    /// The statement's clauses. All columns are `text`.
+    pub query: InMemoryQuery,
 }
 
 /// Resolved target of a `DESCRIBE` statement.
@@ -146,10 +148,14 @@ pub enum Describe {
     Cluster,
     /// Whole schema, as statements that recreate it.
     Schema,
-    /// A keyspace and its tables, as statements.
+    /// A keyspace with its user types and tables, as statements.
     Keyspace(String),
     /// A keyspace without its tables, as a statement.
     OnlyKeyspace(KeyspaceDef),
+    /// Names of the user types in one keyspace, or in all keyspaces if `None`.
+    Types(Option<String>),
+    /// A user type, as a statement.
+    Type(Arc<UserType>),
     /// An empty list of names.
     NoObjects,
     /// A table, as a statement.
@@ -157,24 +163,14 @@ pub enum Describe {
 }
 
 impl SystemSelect {
-    /// Applies the statement's filter, limit and projection to all rows of the system table. Returns the
-    /// column headings and the rows.
-    pub fn apply(&self, rows: Vec<Vec<ReplyCell>>) -> (Vec<String>, Vec<Vec<ReplyCell>>) {
-        let kept = rows.into_iter().filter(|row| match &self.filter {
-            Some((column, texts)) => {
-                let cell = row.get(*column).and_then(ReplyCell::to_text);
-                cell.is_some_and(|cell| texts.iter().any(|text| cell == **text))
-            }
-            None => true,
-        });
-        let limit = self.limit.map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
-        let kept: Vec<Vec<ReplyCell>> = kept.take(limit).collect();
-        let Some(columns) = &self.columns else {
-            return (vec!["count".to_owned()], vec![vec![ReplyCell::text(kept.len().to_string())]]);
-        };
-        let names = columns.iter().map(|i| self.table.columns()[*i].to_owned()).collect();
-        let pick =
-            |row: Vec<ReplyCell>| columns.iter().map(|i| row.get(*i).cloned().unwrap_or_default()).collect();
-        (names, kept.into_iter().map(pick).collect())
+    /// Applies the statement to all rows of the system table. Returns the column headings and the rows.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a selected function fails.
+    pub fn apply(&self, rows: &[Vec<ReplyCell>]) -> Result<(Vec<String>, Vec<Vec<ReplyCell>>), PlanError> {
+        let value = |cell: &ReplyCell| cell.to_text().map(|text| Bytes::copy_from_slice(text.as_bytes()));
+        let rows = self.query.apply(rows.iter().map(|row| row.iter().map(value).collect()))?;
+        Ok((self.query.projection.columns().iter().map(|column| column.name.clone()).collect(), rows))
     }
 }

@@ -7,6 +7,7 @@
 
 mod data;
 mod hints;
+mod nested;
 mod options;
 mod relation;
 mod role;
@@ -17,12 +18,14 @@ mod shell;
 mod term;
 #[cfg(test)]
 mod tests;
+mod type_name;
 
 use crate::lexer::{LexToken, Lexer, TokenKind, shorten};
 use crate::literal::Literal;
 use crate::name::{TableName, is_reserved};
 use crate::statement::{Bindable, Statement};
 use crate::syntax::{ExpectedSyntax, SyntaxError, join};
+use crate::term::Term;
 use dunlin_types::ErrorCode;
 
 type ParseResult<T> = Result<T, SyntaxError>;
@@ -57,16 +60,30 @@ fn parse_statement(text: &str, allows_markers: bool) -> ParseResult<Statement> {
     attempt(false).or_else(|_| attempt(true))
 }
 
-/// Parses a `CREATE` statement that was stored with a snapshot or backup. Earlier builds reserved fewer
+/// Parses an expression without columns and bind markers, such as the text of a collection.
+///
+/// # Errors
+///
+/// Fails if the text is not exactly one such expression.
+pub fn parse_term(text: &str) -> Result<Term, SyntaxError> {
+    let mut parser = StatementParser::new(text)?;
+    let term = parser.term()?;
+    if parser.current.kind == TokenKind::End { Ok(term) } else { parser.fail(ExpectedSyntax::End) }
+}
+
+/// Parses the `CREATE` statements that were stored with a snapshot or backup. Earlier builds reserved fewer
 /// keywords and did not quote the others, so these are accepted as names.
 ///
 /// # Errors
 ///
-/// Fails if the text is not exactly one valid statement.
-pub fn parse_definition(text: &str) -> Result<Statement, SyntaxError> {
+/// Fails unless the text is one or more valid statements, separated by `;`.
+pub fn parse_definition(text: &str) -> Result<Vec<Statement>, SyntaxError> {
     let mut parser = StatementParser { allows_reserved_names: true, ..StatementParser::new(text)? };
-    let statement = parser.statement()?;
-    parser.statement_end().map(|()| statement)
+    let mut statements = vec![parser.statement()?];
+    while parser.accept_symbol(";")? && parser.current.kind != TokenKind::End {
+        statements.push(parser.statement()?);
+    }
+    parser.statement_end().map(|()| statements)
 }
 
 /// Returns the syntax elements that may follow incomplete input; empty if there is a syntax error before the

@@ -1,7 +1,10 @@
 //! Planner: turns statements into operations and performs every check that does not need stored data.
 
+mod assignment;
 mod batch;
 mod changes;
+mod filters;
+mod grouping;
 mod in_memory;
 mod keys;
 mod lookup;
@@ -32,7 +35,7 @@ use lookup::Planner;
 pub use crate::expression::FunctionSources;
 pub use batch::BatchBuilder;
 pub use error::PlanError;
-pub use in_memory::{InMemoryQuery, InMemorySelect};
+pub use in_memory::InMemorySelect;
 pub use prepared::PreparedStatement;
 pub use session::{ClientProtocol, SessionState};
 
@@ -46,7 +49,7 @@ pub fn plan(statement: Statement, schema: &Schema, session: &SessionState) -> Re
     let lookup = Planner { schema, session };
     match statement {
         Statement::Select(select) if lookup.keyspace_of(&select.table) == system_tables::KEYSPACE => {
-            system::select(&select).map(Operation::System)
+            system::select(select, session).map(Operation::System)
         }
         Statement::Select(_) | Statement::Write(_) | Statement::Batch { .. } => {
             PreparedStatement::new(statement, schema, session)?.bind(&[], schema, session)
@@ -95,13 +98,13 @@ impl Planner<'_> {
     }
 
     fn describe(&self, what: DescribeStatement) -> PlanResult<Describe> {
+        let SessionState { protocol, keyspace, .. } = self.session;
+        let scope = (*protocol == ClientProtocol::Native && !keyspace.is_empty()).then(|| keyspace.clone());
         Ok(match what {
             DescribeStatement::Keyspaces => Describe::Keyspaces,
-            DescribeStatement::Tables => {
-                let SessionState { protocol, keyspace, .. } = self.session;
-                let is_scoped = *protocol == ClientProtocol::Native && !keyspace.is_empty();
-                Describe::Tables(is_scoped.then(|| keyspace.clone()))
-            }
+            DescribeStatement::Tables => Describe::Tables(scope),
+            DescribeStatement::Types => Describe::Types(scope),
+            DescribeStatement::Type(name) => Describe::Type(self.user_type(&name)?.clone()),
             DescribeStatement::Cluster => Describe::Cluster,
             DescribeStatement::Schema => Describe::Schema,
             DescribeStatement::Keyspace { name, only } => {

@@ -7,6 +7,7 @@ mod schema;
 use crate::literal::write_string;
 use crate::name::Quoted;
 use crate::statement::{DescribeStatement, OptionValue, Statement, WithOption};
+use crate::type_name::TypeName;
 use std::fmt::{Display, Formatter, Result};
 
 impl Display for Statement {
@@ -102,6 +103,8 @@ impl Display for DescribeStatement {
         match self {
             DescribeStatement::Keyspaces => f.write_str("DESCRIBE KEYSPACES"),
             DescribeStatement::Tables => f.write_str("DESCRIBE TABLES"),
+            DescribeStatement::Types => f.write_str("DESCRIBE TYPES"),
+            DescribeStatement::Type(name) => write!(f, "DESCRIBE TYPE {}", TypeName::User(name.clone())),
             DescribeStatement::Cluster => f.write_str("DESCRIBE CLUSTER"),
             DescribeStatement::Schema => f.write_str("DESCRIBE SCHEMA"),
             DescribeStatement::Keyspace { name, only } => {

@@ -11,16 +11,20 @@ use crate::name::TableName;
 use dunlin_types::Consistency;
 
 pub use data::{
-    Bindable, Comparison, Predicate, Relation, SelectStatement, UsingOptions, WriteAction, WriteStatement,
+    Bindable, ColumnPart, ColumnUpdate, Comparison, ElementPredicate, Predicate, Relation, SelectStatement,
+    UsingOptions, WriteAction, WriteStatement,
 };
 pub use option::{OptionValue, WithOption};
 pub use role::{RoleStatement, Scope};
-pub use schema::{ColumnDeclaration, CreateTable, PrimaryKey, SchemaStatement, TableAlteration};
+pub use schema::{
+    ColumnDeclaration, CreateTable, CreateType, FieldDeclaration, PrimaryKey, SchemaStatement,
+    TableAlteration, TypeAlteration,
+};
 
 /// Parsed CQL statement, not yet validated against the schema.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Statement {
-    /// Statement that changes a keyspace or table.
+    /// Statement that changes a keyspace, table or user type.
     Schema(SchemaStatement),
     /// Role or permission statement.
     Role(RoleStatement),
@@ -91,7 +95,11 @@ pub enum DescribeStatement {
         /// `ONLY`: without the tables.
         only: bool,
     },
-    /// Names of the `TYPES`, `FUNCTIONS` or `AGGREGATES`, of which there are none.
+    /// Names of user types.
+    Types,
+    /// A user type, as a statement.
+    Type(TableName),
+    /// Names of the `FUNCTIONS` or `AGGREGATES`, of which there are none.
     Unsupported(&'static str),
     /// A table, as a statement.
     Table(TableName),

@@ -21,6 +21,14 @@ pub(crate) fn describe(services: &ClientServices, what: Describe) -> QueryRows {
                 tables.map(|def| vec![ReplyCell::text(&def.keyspace), ReplyCell::text(&def.name)]).collect();
             QueryRows::new(vec!["keyspace".to_owned(), "table".to_owned()], rows)
         }
+        Describe::Types(keyspace) => {
+            let types =
+                schema.user_types().filter(|def| keyspace.as_ref().is_none_or(|name| def.keyspace == *name));
+            let rows =
+                types.map(|def| vec![ReplyCell::text(&def.keyspace), ReplyCell::text(&def.name)]).collect();
+            QueryRows::new(vec!["keyspace".to_owned(), "type".to_owned()], rows)
+        }
+        Describe::Type(def) => statements(vec![describe::user_type(&def)]),
         Describe::Schema => statements(describe::schema(schema)),
         Describe::Keyspace(name) => statements(describe::keyspace_and_tables(schema, &name)),
         Describe::OnlyKeyspace(def) => statements(vec![describe::keyspace(&def)]),

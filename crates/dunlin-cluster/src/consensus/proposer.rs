@@ -241,9 +241,7 @@ impl SchemaProposer {
             None => (latest, Ok(None)),
             // Another proposer found this change accepted and completed it.
             Some(_) if stamps.iter().any(|stamp| latest.contains_change(*stamp)) => (latest, Ok(None)),
-            Some(change) if !stamps.is_empty() && schema::has_column_change(&latest, change) => {
-                (latest, Ok(None))
-            }
+            Some(change) if !stamps.is_empty() && schema::is_applied(&latest, change) => (latest, Ok(None)),
             Some(change) => {
                 let id;
                 (id, recovered) = self.new_table_id(&latest, change);

@@ -1,10 +1,11 @@
-//! Planned changes to keyspaces, tables and roles.
+//! Planned changes to keyspaces, tables, user types and roles.
 
+use crate::type_name::TypeName;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef, Secret};
-use dunlin_types::schema::{ColumnError, ColumnKind, ColumnType, Columns, KeyspaceDef, TableDef};
+use dunlin_types::schema::{ColumnDef, ColumnError, Columns, FieldDef, KeyspaceDef, TableDef, UserType};
 use std::sync::Arc;
 
-/// Planned change to a keyspace, table or role.
+/// Planned change to a keyspace, table, user type or role.
 #[derive(Debug, Clone, PartialEq)]
 pub enum SchemaChange {
     /// Creates a keyspace.
@@ -44,6 +45,8 @@ pub enum SchemaChange {
     DropTable(Arc<TableDef>),
     /// Truncates a table by giving the same definition a new id.
     Truncate(Arc<TableDef>),
+    /// Changes a user type.
+    Type(TypeChange),
     /// Changes a role.
     Role(RoleChange),
     /// Creation of a keyspace or table by the named role, which receives all permissions on it.
@@ -63,8 +66,8 @@ impl SchemaChange {
 /// Planned change to the columns of a table.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ColumnChange {
-    /// Adds static or regular columns with these names, types and kinds.
-    Add(Vec<(String, ColumnType, ColumnKind)>),
+    /// Adds static or regular columns, which have no ids yet.
+    Add(Vec<ColumnDef>),
     /// Drops the named columns.
     Drop(Vec<String>),
     /// Renames primary key columns. Each pair holds a name that the table has and one that it does not have.
@@ -82,7 +85,7 @@ impl ColumnChange {
         match self {
             ColumnChange::Add(columns) => table
                 .columns
-                .with_added(columns.iter().filter(|(name, ..)| !if_needed || !exists(name)).cloned()),
+                .with_added(columns.iter().filter(|column| !if_needed || !exists(&column.name)).cloned()),
             ColumnChange::Drop(names) => table
                 .columns
                 .with_dropped(names.iter().map(String::as_str).filter(|name| !if_needed || exists(name))),
@@ -101,8 +104,10 @@ impl ColumnChange {
     pub fn is_applied(&self, planned: &TableDef, present: &TableDef) -> bool {
         let id = |table: &TableDef, name: &str| table.column(name).map(|column| column.id);
         match self {
-            ColumnChange::Add(columns) => columns.iter().all(|(name, ty, kind)| {
-                present.column(name).is_some_and(|column| column.ty == *ty && column.kind == *kind)
+            ColumnChange::Add(columns) => columns.iter().all(|added| {
+                let declared =
+                    |column: &ColumnDef| (TypeName::of(&column.ty, column.is_multi_cell), column.kind);
+                present.column(&added.name).map(declared) == Some(declared(added))
             }),
             ColumnChange::Drop(names) => {
                 names.iter().all(|name| id(planned, name).is_some_and(|id| present.columns.is_dropped(id)))
@@ -112,6 +117,41 @@ impl ColumnChange {
                 .all(|(from, to)| id(planned, from).is_some_and(|old| id(present, to) == Some(old))),
         }
     }
+}
+
+/// Planned change to a user type.
+#[derive(Debug, Clone, PartialEq)]
+pub enum TypeChange {
+    /// Creates a type.
+    Create(Arc<UserType>),
+    /// Changes the fields of a type, in every table and type that uses it.
+    Alter {
+        /// Definition at planning time.
+        def: Arc<UserType>,
+        /// Change to the fields.
+        change: FieldChange,
+        /// `IF [NOT] EXISTS`: skip a field to add that exists, and fields to rename that do not.
+        if_needed: bool,
+    },
+    /// Drops a type that nothing uses.
+    Drop(Arc<UserType>),
+}
+
+impl TypeChange {
+    /// Returns the definition at planning time.
+    pub fn planned(&self) -> &UserType {
+        let (TypeChange::Create(def) | TypeChange::Alter { def, .. } | TypeChange::Drop(def)) = self;
+        def
+    }
+}
+
+/// Planned change to the fields of a user type.
+#[derive(Debug, Clone, PartialEq)]
+pub enum FieldChange {
+    /// Appends a field.
+    Add(FieldDef),
+    /// Renames fields from the first name of each pair to the second, all at once.
+    Rename(Vec<(String, String)>),
 }
 
 /// Planned change to a role or its permissions.

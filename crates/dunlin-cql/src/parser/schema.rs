@@ -4,16 +4,16 @@ use super::{ParseResult, StatementParser};
 use crate::lexer::TokenKind;
 use crate::limits::{self, COLUMNS_MAX, OPTIONS_MAX};
 use crate::statement::{
-    ColumnDeclaration, CreateTable, PrimaryKey, SchemaStatement, Statement, TableAlteration, WithOption,
+    ColumnDeclaration, CreateTable, CreateType, FieldDeclaration, PrimaryKey, SchemaStatement, Statement,
+    TableAlteration, TypeAlteration, WithOption,
 };
 use crate::syntax::ExpectedSyntax;
-use dunlin_types::schema::{ColumnType, SortOrder};
+use dunlin_types::schema::SortOrder;
 
 /// Keywords after `CREATE`, `ALTER` or `DROP` that start an unsupported statement, with the missing feature.
-const UNSUPPORTED_OBJECTS: [(&str, &str); 9] = [
+const UNSUPPORTED_OBJECTS: [(&str, &str); 8] = [
     ("INDEX", "secondary indexes"),
     ("CUSTOM", "secondary indexes"),
-    ("TYPE", "user-defined types"),
     ("MATERIALIZED", "materialized views"),
     ("FUNCTION", "user-defined functions"),
     ("AGGREGATE", "user-defined aggregates"),
@@ -23,19 +23,21 @@ const UNSUPPORTED_OBJECTS: [(&str, &str); 9] = [
 ];
 
 /// The unsupported kinds of object that `DROP ... IF EXISTS` accepts.
-const DROPPABLE_OBJECTS: [&str; 5] = ["INDEX", "TYPE", "MATERIALIZED VIEW", "FUNCTION", "AGGREGATE"];
+const DROPPABLE_OBJECTS: [&str; 4] = ["INDEX", "MATERIALIZED VIEW", "FUNCTION", "AGGREGATE"];
 
 /// Kind of object that a `CREATE`, `ALTER` or `DROP` names.
 enum ObjectKind {
     Keyspace,
     Role,
     Table,
+    Type,
 }
 
 impl StatementParser<'_> {
     pub(super) fn create(&mut self) -> ParseResult<Statement> {
         Ok(Statement::Schema(match self.object_kind()? {
             ObjectKind::Role => return self.create_role(),
+            ObjectKind::Type => SchemaStatement::CreateType(self.create_type()?),
             ObjectKind::Table => SchemaStatement::CreateTable(self.create_table()?),
             ObjectKind::Keyspace => {
                 let (if_not_exists, name) = (self.if_not_exists()?, self.name(ExpectedSyntax::Keyspace)?);
@@ -48,6 +50,10 @@ impl StatementParser<'_> {
     pub(super) fn alter(&mut self) -> ParseResult<Statement> {
         Ok(Statement::Schema(match self.object_kind()? {
             ObjectKind::Role => return self.alter_role(),
+            ObjectKind::Type => {
+                let (if_exists, name) = (self.if_exists()?, self.user_type_name()?);
+                SchemaStatement::AlterType { if_exists, name, alteration: self.type_alteration()? }
+            }
             ObjectKind::Table => {
                 let (if_exists, table) = (self.if_exists()?, self.table()?);
                 SchemaStatement::AlterTable { if_exists, table, alteration: self.alteration()? }
@@ -70,6 +76,9 @@ impl StatementParser<'_> {
         }
         Ok(Statement::Schema(match self.object_kind()? {
             ObjectKind::Role => return self.drop_role(),
+            ObjectKind::Type => {
+                SchemaStatement::DropType { if_exists: self.if_exists()?, name: self.user_type_name()? }
+            }
             ObjectKind::Table => {
                 SchemaStatement::DropTable { if_exists: self.if_exists()?, table: self.table()? }
             }
@@ -89,9 +98,7 @@ impl StatementParser<'_> {
         }
         let name = self.table()?;
         if matches!(kind, "FUNCTION" | "AGGREGATE") && self.accept_symbol("(")? && !self.accept_symbol(")")? {
-            self.list(limits::ARGUMENTS_MAX, "arguments", |parser| {
-                parser.column_type(&mut String::new(), 0)
-            })?;
+            self.list(limits::ARGUMENTS_MAX, "arguments", Self::type_name)?;
         }
         Ok(SchemaStatement::DropUnsupported { kind, name })
     }
@@ -113,6 +120,9 @@ impl StatementParser<'_> {
         }
         if self.accept_either("TABLE", "COLUMNFAMILY")? {
             return Ok(ObjectKind::Table);
+        }
+        if self.accept_keyword("TYPE")? {
+            return Ok(ObjectKind::Type);
         }
         self.reject_unsupported_object()?;
         self.fail(ExpectedSyntax::Keyword("TABLE"))
@@ -201,8 +211,7 @@ impl StatementParser<'_> {
 
     fn column_definition(&mut self) -> ParseResult<ColumnDeclaration> {
         let name = self.name(ExpectedSyntax::Column)?;
-        let mut type_name = String::new();
-        self.column_type(&mut type_name, 0)?;
+        let type_name = self.type_name()?;
         let is_static = self.accept_keyword("STATIC")?;
         if self.is_unlisted_keyword("MASKED") {
             return Err(self.unsupported("masked columns"));
@@ -210,42 +219,34 @@ impl StatementParser<'_> {
         Ok(ColumnDeclaration { name, type_name, is_static })
     }
 
-    /// Parses `name` or `name<type, ...>`. Parameterised types are parsed in full so that the planner can
-    /// report them as unsupported.
-    fn column_type(&mut self, out: &mut String, depth: usize) -> ParseResult<()> {
-        if depth > limits::TYPE_NESTING_MAX {
-            return Err(self.error("the column type is nested too deeply"));
-        }
-        // `SET` is the only reserved keyword that is also a type name.
-        if self.is_unlisted_keyword("SET") {
-            self.advance()?;
-            out.push_str("set");
-        } else if let TokenKind::Text(class) = &self.current.kind {
-            out.push_str(type_of_class(class).ok_or_else(|| self.unsupported("custom types"))?.name());
-            self.advance()?;
-        } else if depth > 0 && matches!(self.current.kind, TokenKind::Integer(_)) {
-            out.push_str(&self.integer()?.to_string());
-        } else {
-            out.push_str(&self.name(ExpectedSyntax::Type)?);
-            if self.current.kind == TokenKind::Symbol(".") {
-                return Err(self.unsupported("user-defined types"));
+    fn create_type(&mut self) -> ParseResult<CreateType> {
+        let (if_not_exists, name) = (self.if_not_exists()?, self.user_type_name()?);
+        let mut fields = Vec::new();
+        self.expect_symbol("(")?;
+        self.list(COLUMNS_MAX, "fields", |parser| {
+            // As in a table, stray commas are allowed.
+            if fields.is_empty() || !matches!(parser.current.kind, TokenKind::Symbol("," | ")")) {
+                fields.push(parser.field_definition()?);
             }
+            Ok(())
+        })?;
+        Ok(CreateType { if_not_exists, name, fields })
+    }
+
+    fn field_definition(&mut self) -> ParseResult<FieldDeclaration> {
+        Ok(FieldDeclaration { name: self.name(ExpectedSyntax::Column)?, type_name: self.type_name()? })
+    }
+
+    fn type_alteration(&mut self) -> ParseResult<TypeAlteration> {
+        if self.accept_keyword("ADD")? {
+            return Ok(TypeAlteration::Add {
+                if_not_exists: self.if_not_exists()?,
+                field: self.field_definition()?,
+            });
         }
-        if self.current.kind != TokenKind::Symbol("<") {
-            return Ok(());
-        }
-        self.advance()?;
-        out.push('<');
-        loop {
-            self.column_type(out, depth + 1)?;
-            if self.accept_symbol(",")? {
-                out.push(',');
-            } else {
-                self.expect_symbol(">")?;
-                out.push('>');
-                return Ok(());
-            }
-        }
+        self.reject_keyword("ALTER", "changes to the type of a field")?;
+        self.expect_keyword("RENAME")?;
+        Ok(TypeAlteration::Rename { if_exists: self.if_exists()?, fields: self.renames()? })
     }
 
     /// Parses `(a, b)` or `((a, b), c)`.
@@ -311,23 +312,5 @@ impl StatementParser<'_> {
             }
         }
         Err(self.error(format!("more than {OPTIONS_MAX} columns to rename")))
-    }
-}
-
-/// Returns the scalar type that one of Cassandra's Java classes implements.
-fn type_of_class(class: &str) -> Option<ColumnType> {
-    match class.trim_start_matches("org.apache.cassandra.db.marshal.").strip_suffix("Type")? {
-        "Byte" => Some(ColumnType::Tinyint),
-        "Bytes" => Some(ColumnType::Blob),
-        "InetAddress" => Some(ColumnType::Inet),
-        "Int32" => Some(ColumnType::Int),
-        "Integer" => Some(ColumnType::Varint),
-        "Long" => Some(ColumnType::Bigint),
-        "Short" => Some(ColumnType::Smallint),
-        "SimpleDate" => Some(ColumnType::Date),
-        "UTF8" => Some(ColumnType::Text),
-        // An obsolete form of `timestamp`, with another order.
-        "Date" => None,
-        name => ColumnType::from_name(&name.to_ascii_lowercase()),
     }
 }

@@ -113,8 +113,15 @@ impl StatementParser<'_> {
             self.record_expected(ExpectedSyntax::Keyspace);
             let name = if self.is_end() { None } else { Some(self.name(ExpectedSyntax::Keyspace)?) };
             DescribeStatement::Keyspace { name, only }
+        } else if self.accept_keyword("TYPES")? {
+            DescribeStatement::Types
+        } else if self.is_keyword("TYPE")
+            && matches!(self.peek(), TokenKind::Word(_) | TokenKind::QuotedName(_))
+        {
+            self.advance()?;
+            DescribeStatement::Type(self.user_type_name()?)
         } else if let Some(kind) =
-            ["TYPES", "FUNCTIONS", "AGGREGATES"].into_iter().find(|kind| self.is_unlisted_keyword(kind))
+            ["FUNCTIONS", "AGGREGATES"].into_iter().find(|kind| self.is_unlisted_keyword(kind))
         {
             self.advance()?;
             DescribeStatement::Unsupported(kind)

@@ -2,6 +2,8 @@ use super::*;
 use crate::name::TableName;
 use crate::statement::*;
 use crate::term::{Selector, Term};
+use crate::type_name::TypeName;
+use dunlin_types::schema::ColumnType;
 use dunlin_types::schema::SortOrder;
 use dunlin_types::schema::role::Permission;
 use dunlin_types::{Consistency, Durability};
@@ -163,12 +165,7 @@ fn errors_suggest_likely_fixes() {
 fn unsupported_features_are_rejected_by_name() {
     for (text, feature) in [
         ("INSERT INTO t (k) VALUES (1) IF NOT EXISTS USING TTL 1", "lightweight transactions"),
-        ("UPDATE t SET c = c + 1 WHERE k = 1", "counters"),
-        ("UPDATE t SET l = [1] + l WHERE k = 1", "collections"),
-        ("UPDATE t SET u.f = 1 WHERE k = 1", "user-defined types"),
-        ("DELETE m['a'] FROM t WHERE k = 1", "collections"),
-        ("SELECT * FROM t WHERE s CONTAINS 1", "collections"),
-        ("SELECT * FROM t GROUP BY k", "GROUP BY"),
+        ("SELECT * FROM t WHERE m[1] > 1", "comparisons of a map entry"),
         ("BEGIN COUNTER BATCH APPLY BATCH", "counters"),
     ] {
         let error = parse(text).unwrap_err();
@@ -256,8 +253,14 @@ fn relations(min: usize) -> BoxedStrategy<Vec<Relation>> {
     };
     let names = || prop::collection::vec(name(), 1..3);
     let tuple = prop::collection::vec(value(), 1..3).prop_map(Term::Tuple).boxed();
+    let element = prop_oneof![
+        value().prop_map(ElementPredicate::Contains),
+        value().prop_map(ElementPredicate::ContainsKey),
+        (value(), value()).prop_map(|(key, value)| ElementPredicate::Entry(key, value)),
+    ];
     let relation = prop_oneof![
         (name(), predicate(value())).prop_map(|(name, predicate)| Relation::Column(name, predicate)),
+        (name(), element).prop_map(|(name, predicate)| Relation::Elements(name, predicate)),
         (names(), predicate(tuple)).prop_map(|(names, predicate)| Relation::Columns(names, predicate)),
         (names(), comparison(), value()).prop_map(|(key, operator, to)| Relation::Token(key, operator, to)),
     ];
@@ -266,6 +269,14 @@ fn relations(min: usize) -> BoxedStrategy<Vec<Relation>> {
 
 fn write() -> BoxedStrategy<WriteStatement> {
     let cells = || prop::collection::btree_map(name(), value(), 1..4).prop_map(Vec::from_iter);
+    let part = || prop_oneof![value().prop_map(ColumnPart::Element), name().prop_map(ColumnPart::Field)];
+    let update = prop_oneof![
+        value().prop_map(ColumnUpdate::Set),
+        value().prop_map(ColumnUpdate::Add),
+        value().prop_map(ColumnUpdate::Subtract),
+        value().prop_map(ColumnUpdate::Prepend),
+        (part(), value()).prop_map(|(part, value)| ColumnUpdate::SetPart(part, value)),
+    ];
     let action = prop_oneof![
         cells().prop_map(|cells| {
             let (columns, values) = cells.into_iter().unzip();
@@ -273,9 +284,9 @@ fn write() -> BoxedStrategy<WriteStatement> {
         }),
         (text().prop_map(Bindable::Given), any::<bool>())
             .prop_map(|(document, default_unset)| WriteAction::InsertJson { document, default_unset }),
-        (cells(), relations(1))
+        (prop::collection::btree_map(name(), update, 1..4).prop_map(Vec::from_iter), relations(1))
             .prop_map(|(assignments, relations)| WriteAction::Update { assignments, relations }),
-        (prop::collection::vec(name(), 0..3), relations(1))
+        (prop::collection::vec((name(), prop::option::of(part())), 0..3), relations(1))
             .prop_map(|(columns, relations)| WriteAction::Delete { columns, relations }),
     ];
     (table(), action, using())
@@ -291,23 +302,27 @@ fn select() -> BoxedStrategy<SelectStatement> {
     let item = (term, prop::option::of(name())).prop_map(|(term, alias)| Selector { term, alias });
     let direction = prop::sample::select(&[SortOrder::Ascending, SortOrder::Descending][..]);
     let order = prop::collection::vec((name(), direction), 0..3);
+    let by = (prop::collection::vec(name().prop_map(Term::Column), 0..3), order);
     let limits = any::<[Option<i128>; 2]>().prop_map(|limits| limits.map(|limit| limit.map(Bindable::Given)));
-    (prop::collection::vec(item, 0..4), table(), relations(0), order, limits, any::<[bool; 3]>(), using())
-        .prop_map(|(items, table, relations, order, [per_partition_limit, limit], flags, using)| {
-            let [json, distinct, allow_filtering] = flags;
-            SelectStatement {
-                json,
-                distinct,
-                items,
-                table,
-                relations,
-                order,
-                per_partition_limit,
-                limit,
-                allow_filtering,
-                using,
-            }
-        })
+    (prop::collection::vec(item, 0..4), table(), relations(0), by, limits, any::<[bool; 3]>(), using())
+        .prop_map(
+            |(items, table, relations, (group_by, order), [per_partition_limit, limit], flags, using)| {
+                let [json, distinct, allow_filtering] = flags;
+                SelectStatement {
+                    json,
+                    distinct,
+                    items,
+                    table,
+                    relations,
+                    group_by,
+                    order,
+                    per_partition_limit,
+                    limit,
+                    allow_filtering,
+                    using,
+                }
+            },
+        )
         .boxed()
 }
 
@@ -318,14 +333,22 @@ fn options(min: usize) -> BoxedStrategy<Vec<WithOption>> {
         .boxed()
 }
 
+fn type_name() -> BoxedStrategy<TypeName> {
+    let scalar = prop::sample::select(ColumnType::SCALARS.to_vec()).prop_map(TypeName::Scalar);
+    let nest = |inner: BoxedStrategy<TypeName>| {
+        prop_oneof![
+            inner.clone().prop_map(|ty| TypeName::Frozen(TypeName::Set(ty.into()).into())),
+            inner.clone().prop_map(|ty| TypeName::Vector(TypeName::List(ty.into()).into(), 3)),
+            (inner.clone(), inner.clone()).prop_map(|(key, value)| TypeName::Map(key.into(), value.into())),
+            prop::collection::vec(inner, 1..3).prop_map(TypeName::Tuple),
+        ]
+    };
+    prop_oneof![scalar, table().prop_map(TypeName::User)].prop_recursive(3, 8, 2, nest).boxed()
+}
+
 fn column() -> BoxedStrategy<ColumnDeclaration> {
-    let type_name = prop::sample::select(&["text", "uuid", "map<text,list<int>>"][..]);
-    (name(), type_name, any::<bool>())
-        .prop_map(|(name, type_name, is_static)| ColumnDeclaration {
-            name,
-            type_name: type_name.into(),
-            is_static,
-        })
+    (name(), type_name(), any::<bool>())
+        .prop_map(|(name, type_name, is_static)| ColumnDeclaration { name, type_name, is_static })
         .boxed()
 }
 
@@ -422,7 +445,8 @@ fn session() -> BoxedStrategy<Statement> {
         Just(DescribeStatement::Tables),
         Just(DescribeStatement::Cluster),
         Just(DescribeStatement::Schema),
-        Just(DescribeStatement::Unsupported("TYPES")),
+        Just(DescribeStatement::Unsupported("FUNCTIONS")),
+        table().prop_map(DescribeStatement::Type),
         table().prop_map(DescribeStatement::Named),
         (prop::option::of(name()), any::<bool>())
             .prop_map(|(name, only)| DescribeStatement::Keyspace { name, only }),

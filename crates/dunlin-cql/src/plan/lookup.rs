@@ -2,10 +2,11 @@
 
 use super::session::SessionState;
 use crate::error::{PlanResult, hint, invalid, unknown_column};
+use crate::lexer::shorten;
 use crate::name::{Quoted, TableName};
 use crate::system;
 use dunlin_types::TableDef;
-use dunlin_types::schema::{ColumnDef, KeyspaceDef, Schema};
+use dunlin_types::schema::{ColumnDef, KeyspaceDef, Schema, UserType};
 use std::sync::Arc;
 
 /// Planning context for one statement: the schema and the session.
@@ -36,6 +37,16 @@ impl<'a> Planner<'a> {
         'a: 'n,
     {
         name.keyspace.as_deref().unwrap_or(&self.session.keyspace)
+    }
+
+    pub fn user_type(&self, name: &TableName) -> PlanResult<&'a Arc<UserType>> {
+        let keyspace = &self.keyspace(self.keyspace_of(name))?.name;
+        self.schema.user_type(keyspace, &name.table).ok_or_else(|| {
+            let name = shorten(&name.table);
+            let defined = self.schema.user_types().filter(|def| def.keyspace == *keyspace);
+            let hint = hint(&name, defined.map(|def| def.name.as_str()));
+            invalid(format!("type {} does not exist in keyspace {}{hint}", Quoted(&name), Quoted(keyspace)))
+        })
     }
 
     pub fn table(&self, name: &TableName) -> PlanResult<&'a Arc<TableDef>> {

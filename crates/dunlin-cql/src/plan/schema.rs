@@ -3,6 +3,7 @@
 mod columns;
 mod keyspace_options;
 mod table_options;
+mod user_type;
 pub(super) mod with;
 
 use super::lookup::Planner;
@@ -10,11 +11,11 @@ use super::session::ClientProtocol;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::limits::NAME_BYTES_MAX;
 use crate::name::{Quoted, TableName};
-use crate::operation::{ColumnChange, Operation, SchemaChange};
+use crate::operation::{ColumnChange, Operation, SchemaChange, TypeChange};
 use crate::statement::{CreateTable, OptionValue, SchemaStatement, TableAlteration, WithOption};
 use crate::system;
 use dunlin_types::ErrorCode;
-use dunlin_types::schema::{ConflictMode, KeyspaceDef, Replication, TableDef, TableId};
+use dunlin_types::schema::{ConflictMode, KeyspaceDef, Replication, Schema, TableDef, TableId};
 use keyspace_options::set_keyspace_options;
 use std::sync::Arc;
 use table_options::set_table_options;
@@ -30,7 +31,7 @@ impl Planner<'_> {
             }
             SchemaStatement::AlterTable { if_exists: true, table, .. }
             | SchemaStatement::DropTable { if_exists: true, table }
-                if self.is_missing(&table) =>
+                if self.is_missing(&table, Schema::table) =>
             {
                 Ok(Operation::Nothing)
             }
@@ -54,10 +55,23 @@ impl Planner<'_> {
             }
             SchemaStatement::CreateTable(create) => self.create_table(create),
             SchemaStatement::AlterTable { if_exists, table, alteration } => {
-                Ok(change(if_exists, alter_table(self.table(&table)?.clone(), alteration)?))
+                Ok(change(if_exists, alter_table(self.schema, self.table(&table)?.clone(), alteration)?))
             }
             SchemaStatement::DropTable { if_exists, table } => {
                 Ok(change(if_exists, SchemaChange::DropTable(self.table(&table)?.clone())))
+            }
+            SchemaStatement::CreateType(create) => self.create_type(&create),
+            SchemaStatement::AlterType { if_exists: true, name, .. }
+            | SchemaStatement::DropType { if_exists: true, name }
+                if self.is_missing(&name, Schema::user_type) =>
+            {
+                Ok(Operation::Nothing)
+            }
+            SchemaStatement::AlterType { if_exists, name, alteration } => {
+                Ok(change(if_exists, SchemaChange::Type(self.alter_type(&name, alteration)?)))
+            }
+            SchemaStatement::DropType { if_exists, name } => {
+                Ok(change(if_exists, SchemaChange::Type(TypeChange::Drop(self.user_type(&name)?.clone()))))
             }
             SchemaStatement::DropUnsupported { .. } => Ok(Operation::Nothing),
             SchemaStatement::Truncate { table } => {
@@ -66,12 +80,16 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns whether `name` could name a user's table, but does not.
-    fn is_missing(&self, name: &TableName) -> bool {
+    /// Returns whether `name` could name a user's table or type, but `find` finds none.
+    fn is_missing<T>(
+        &self,
+        name: &TableName,
+        find: for<'s> fn(&'s Schema, &str, &str) -> Option<&'s T>,
+    ) -> bool {
         let keyspace = self.keyspace_of(name);
         !keyspace.is_empty()
             && keyspace != system::KEYSPACE
-            && self.schema.table(keyspace, &name.table).is_none()
+            && find(self.schema, keyspace, &name.table).is_none()
     }
 
     fn create_keyspace(
@@ -111,11 +129,13 @@ impl Planner<'_> {
     fn create_table(&self, create: CreateTable) -> PlanResult<Operation> {
         let keyspace = &self.keyspace(self.keyspace_of(&create.table))?.name;
         check_name(&create.table.table, "table").map_err(|error| with::config(error.message))?;
-        let columns = columns::of_new_table(&create)?;
+        let columns = columns::of_new_table(&create, self.schema, keyspace)?;
         let mut def =
             TableDef::new(TableId(0), keyspace, &create.table.table, columns, ConflictMode::Siblings);
         // Applications written for Cassandra rely on timestamps, cheap range deletions and one row per key.
-        if def.is_clustered() || self.session.protocol == ClientProtocol::Native {
+        // Concurrent changes to a collection merge by element, and need no siblings.
+        let has_elements = def.columns().iter().any(|column| column.is_multi_cell);
+        if def.is_clustered() || has_elements || self.session.protocol == ClientProtocol::Native {
             def.conflicts = ConflictMode::LastWriteWins;
         }
         set_table_options(&mut def, create.options, true)?;
@@ -132,7 +152,11 @@ impl Planner<'_> {
 }
 
 /// Plans an `ALTER TABLE`. Whether columns exist is checked when the change is applied to the latest schema.
-fn alter_table(table: Arc<TableDef>, alteration: TableAlteration) -> PlanResult<SchemaChange> {
+fn alter_table(
+    schema: &Schema,
+    table: Arc<TableDef>,
+    alteration: TableAlteration,
+) -> PlanResult<SchemaChange> {
     let (change, if_needed) = match alteration {
         TableAlteration::Options(options) => {
             let mut to = TableDef::clone(&table);
@@ -140,10 +164,13 @@ fn alter_table(table: Arc<TableDef>, alteration: TableAlteration) -> PlanResult<
             return Ok(SchemaChange::AlterTable { from: table, to });
         }
         TableAlteration::Add { if_not_exists, columns } => {
-            let columns = columns.iter().map(columns::value_column).collect::<PlanResult<_>>()?;
+            let columns = columns::value_columns(&columns, schema, &table.keyspace)?;
             (ColumnChange::Add(columns), if_not_exists)
         }
-        TableAlteration::Drop { if_exists, columns } => (ColumnChange::Drop(columns), if_exists),
+        TableAlteration::Drop { if_exists, columns } => {
+            columns.iter().try_for_each(|name| columns::check_drop(&table, name))?;
+            (ColumnChange::Drop(columns), if_exists)
+        }
         TableAlteration::Rename { if_exists, columns } => {
             columns.iter().try_for_each(|(from, to)| columns::check_rename(&table, from, to))?;
             (ColumnChange::Rename(columns), if_exists)

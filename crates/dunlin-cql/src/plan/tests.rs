@@ -5,8 +5,7 @@ mod partitions;
 mod roles;
 
 use super::*;
-use crate::operation::{Partitions, SchemaChange, SelectOperation, SystemSelect, WriteOperation};
-use crate::system::SystemTable;
+use crate::operation::{Partitions, SchemaChange, SelectOperation, WriteOperation};
 use crate::{describe, parse};
 use bytes::Bytes;
 use dunlin_types::mutation::{Change, ChangeKind, Mutation};
@@ -85,8 +84,10 @@ fn key(text: &str) -> Key {
 fn writes_take_their_defaults_from_session_table_and_keyspace() {
     let mutation = |kind: ChangeKind, ttl_s| Mutation::single(key("alice"), Change { ttl_s, ..kind.into() });
     let cells = [(0, Some(Bytes::new())), (1, Some(Bytes::from_static(b"3 apples")))];
-    let write = |cells: &[_]| ChangeKind::Write { row: Bytes::new(), cells: cells.into() };
+    let write =
+        |cells: &[_]| ChangeKind::Write { row: Bytes::new(), cells: cells.into(), elements: Vec::new() };
     let expected = WriteOperation {
+        lists: Vec::new(),
         table: kv(),
         mutation: mutation(write(&cells), 0),
         contexts: Vec::new(),
@@ -198,7 +199,8 @@ fn invalid_statements_get_descriptive_errors() {
     check_invalid("SELECT val FROM kv", "table kv has no column val; available: key, value");
     check_invalid(
         "DELETE FROM kv WHERE value = 'x'",
-        "value is not part of the primary key (key); filtering (ALLOW FILTERING) is not supported",
+        "value is not part of the primary key (key); the query may read far more rows than it returns: \
+         to run it anyway, use ALLOW FILTERING",
     );
     check_invalid(
         "UPDATE kv SET key = 'x' WHERE key = 'y'",
@@ -246,15 +248,13 @@ fn invalid_statements_get_descriptive_errors() {
         "TIMEOUT must be greater than 0 and at most 120 s",
     );
     check_invalid("EXPLAIN SELECT * FROM kv", "EXPLAIN requires a single-key read: WHERE k = key");
-    let types = "supported types: text, blob, bigint, double, boolean, uuid, int, smallint, tinyint, float, timestamp, date, time, \
-                 inet, timeuuid, varint, decimal, ascii, duration";
     check_invalid(
         "CREATE TABLE t (k integer PRIMARY KEY, v text)",
-        &format!("unknown type integer; {types}; did you mean int?"),
+        "unknown type integer; did you mean int?",
     );
     check_invalid(
         "CREATE TABLE t (k text PRIMARY KEY, v map<text, list<text>>)",
-        "map columns are not supported",
+        "a collection or user type inside a collection must be frozen: use frozen<list<text>>",
     );
     check_invalid(
         "INSERT INTO lww (k, v) VALUES (1, 1e999)",
@@ -337,7 +337,7 @@ fn every_language_limit_is_enforced() {
     check(4096, "more than 4096 columns", |n| format!("INSERT INTO kv ({}) VALUES ('a')", many(n, "key")));
     check(4096, "more than 4096 values", |n| format!("INSERT INTO kv (key) VALUES ({})", many(n, "'a'")));
     check(4096, "more than 4096 items", |n| format!("SELECT {} FROM kv", many(n, "key")));
-    check(8, "nested too deeply", |n| format!("CREATE TABLE t (k {}text)", "list<".repeat(n)));
+    check(32, "nested too deeply", |n| format!("CREATE TABLE t (k {}text)", "list<".repeat(n)));
     check(48, "1 to 48 letters", |n| format!("CREATE TABLE {} (k text PRIMARY KEY, v text)", "t".repeat(n)));
     check(48, "1 to 48 letters", |n| {
         format!(
@@ -431,22 +431,21 @@ fn batch_options_are_defaults_for_its_statements() {
 
 #[test]
 fn system_table_reads_filter_and_project_rows() {
-    let operation = planned("SELECT name, is_up FROM system.peers WHERE rack = 'r1' LIMIT 1").unwrap();
-    let select = SystemSelect {
-        table: SystemTable::Peers,
-        columns: Some(vec![0, 5]),
-        filter: Some((3, vec!["r1".into()])),
-        limit: Some(1),
-    };
-    assert_eq!(operation, Operation::System(select.clone()));
-    let row = |name: &str, rack: &str| -> Vec<crate::ReplyCell> {
+    let row = |(name, rack)| {
         [name, "id", "dc", rack, "normal", "true", "a", "b", "c"].map(crate::ReplyCell::text).to_vec()
     };
-    let encode = |(columns, rows)| crate::CqlReply::rows(columns, rows).to_bytes();
-    let selected = select.apply(vec![row("n1", "r2"), row("n2", "r1"), row("n3", "r1")]);
-    assert_eq!(encode(selected), b"COLUMNS\tname\tis_up\nROW\tn2\ttrue\nEND\trows=1\n");
-    let Ok(Operation::System(select)) = planned("SELECT COUNT(*) FROM system.peers") else { panic!() };
-    assert_eq!(encode(select.apply(vec![row("n1", "r2")])), b"COLUMNS\tcount\nROW\t1\nEND\trows=1\n");
+    let check = |items: &str, clauses: &str, expected: &str| {
+        let Ok(Operation::System(select)) = planned(&format!("SELECT {items} FROM system.peers {clauses}"))
+        else {
+            panic!("{clauses}")
+        };
+        let (_, rows) = select.apply(&[("n1", "r2"), ("n2", "r1"), ("n3", "r2")].map(row)).unwrap();
+        let cells: Vec<_> = rows.concat().iter().map(|cell| cell.to_text().unwrap().to_string()).collect();
+        assert_eq!(cells.join(" "), expected);
+    };
+    check("name, is_up", "WHERE rack = 'r2' LIMIT 1", "n1 true");
+    check("COUNT(*)", "WHERE is_up = true AND (rack, name) < ('r2', 'n3')", "2");
+    check("rack, COUNT(*), max(name)", "GROUP BY rack", "r2 2 n3 r1 1 n2");
     check_invalid(
         "SELECT * FROM system.peer",
         "table peer does not exist in keyspace system; did you mean peers?",

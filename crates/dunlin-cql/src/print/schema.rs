@@ -1,8 +1,12 @@
-//! Formats the statements that change keyspaces and tables.
+//! Formats the statements that change keyspaces, tables and user types.
 
 use super::{exists, not_exists, write_list, write_names, write_with};
 use crate::name::Quoted;
-use crate::statement::{ColumnDeclaration, CreateTable, PrimaryKey, SchemaStatement, TableAlteration};
+use crate::statement::{
+    ColumnDeclaration, CreateTable, CreateType, FieldDeclaration, PrimaryKey, SchemaStatement,
+    TableAlteration, TypeAlteration,
+};
+use crate::type_name::TypeName;
 use std::fmt::{Display, Formatter, Result};
 
 impl Display for SchemaStatement {
@@ -26,6 +30,23 @@ impl Display for SchemaStatement {
             }
             SchemaStatement::DropTable { if_exists, table } => {
                 write!(f, "DROP TABLE {}{table}", exists(*if_exists))
+            }
+            SchemaStatement::CreateType(CreateType { if_not_exists, name, fields }) => {
+                write!(f, "CREATE TYPE {}{} (", not_exists(*if_not_exists), TypeName::User(name.clone()))?;
+                write_list(f, fields)?;
+                f.write_str(")")
+            }
+            SchemaStatement::AlterType { if_exists, name, alteration } => {
+                write!(f, "ALTER TYPE {}{}", exists(*if_exists), TypeName::User(name.clone()))?;
+                match alteration {
+                    TypeAlteration::Add { if_not_exists, field } => {
+                        write!(f, " ADD {}{field}", not_exists(*if_not_exists))
+                    }
+                    TypeAlteration::Rename { if_exists, fields } => write_renames(f, *if_exists, fields),
+                }
+            }
+            SchemaStatement::DropType { if_exists, name } => {
+                write!(f, "DROP TYPE {}{}", exists(*if_exists), TypeName::User(name.clone()))
             }
             SchemaStatement::DropUnsupported { kind, name } => write!(f, "DROP {kind} IF EXISTS {name}"),
             SchemaStatement::Truncate { table } => write!(f, "TRUNCATE {table}"),
@@ -55,6 +76,12 @@ impl Display for ColumnDeclaration {
     }
 }
 
+impl Display for FieldDeclaration {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        write!(f, "{} {}", Quoted(&self.name), self.type_name)
+    }
+}
+
 impl Display for PrimaryKey {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let (open, close) = if self.partition.len() > 1 { ("(", ")") } else { ("", "") };
@@ -79,10 +106,12 @@ fn write_alteration(f: &mut Formatter<'_>, alteration: &TableAlteration) -> Resu
             write_names(f, columns)?;
             f.write_str(")")
         }
-        TableAlteration::Rename { if_exists, columns } => {
-            let pairs: Vec<_> =
-                columns.iter().map(|(from, to)| format!("{} TO {}", Quoted(from), Quoted(to))).collect();
-            write!(f, " RENAME {}{}", exists(*if_exists), pairs.join(" AND "))
-        }
+        TableAlteration::Rename { if_exists, columns } => write_renames(f, *if_exists, columns),
     }
+}
+
+fn write_renames(f: &mut Formatter<'_>, if_exists: bool, pairs: &[(String, String)]) -> Result {
+    let pairs: Vec<_> =
+        pairs.iter().map(|(from, to)| format!("{} TO {}", Quoted(from), Quoted(to))).collect();
+    write!(f, " RENAME {}{}", exists(if_exists), pairs.join(" AND "))
 }

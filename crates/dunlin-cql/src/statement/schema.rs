@@ -1,10 +1,11 @@
-//! Syntax tree of the statements that change keyspaces and tables.
+//! Syntax tree of the statements that change keyspaces, tables and user types.
 
 use super::option::WithOption;
 use crate::name::TableName;
+use crate::type_name::TypeName;
 use dunlin_types::schema::SortOrder;
 
-/// Parsed `CREATE`, `ALTER`, `DROP` or `TRUNCATE` of a keyspace or table.
+/// Parsed `CREATE`, `ALTER`, `DROP` or `TRUNCATE` of a keyspace, table or user type.
 #[derive(Debug, Clone, PartialEq)]
 pub enum SchemaStatement {
     /// `CREATE KEYSPACE`.
@@ -50,6 +51,24 @@ pub enum SchemaStatement {
         /// Table name.
         table: TableName,
     },
+    /// `CREATE TYPE`.
+    CreateType(CreateType),
+    /// `ALTER TYPE`.
+    AlterType {
+        /// `IF EXISTS`: do nothing if the type does not exist.
+        if_exists: bool,
+        /// Type name.
+        name: TableName,
+        /// What to change.
+        alteration: TypeAlteration,
+    },
+    /// `DROP TYPE`.
+    DropType {
+        /// `IF EXISTS`: do nothing if the type does not exist.
+        if_exists: bool,
+        /// Type name.
+        name: TableName,
+    },
     /// `DROP ... IF EXISTS` of a kind of object that Dunlin does not have, which therefore does nothing.
     DropUnsupported {
         /// Keywords of the kind, such as `MATERIALIZED VIEW`.
@@ -86,8 +105,8 @@ pub struct CreateTable {
 pub struct ColumnDeclaration {
     /// Column name.
     pub name: String,
-    /// Type as written, in lower case and without whitespace.
-    pub type_name: String,
+    /// Type as written.
+    pub type_name: TypeName,
     /// Whether the column is `STATIC`.
     pub is_static: bool,
 }
@@ -126,5 +145,44 @@ pub enum TableAlteration {
         if_exists: bool,
         /// Old and new name of each column.
         columns: Vec<(String, String)>,
+    },
+}
+
+/// Parsed `CREATE TYPE` statement.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreateType {
+    /// `IF NOT EXISTS`: do nothing if the type exists.
+    pub if_not_exists: bool,
+    /// Type name.
+    pub name: TableName,
+    /// Field definitions; at least one.
+    pub fields: Vec<FieldDeclaration>,
+}
+
+/// Field definition in `CREATE TYPE` or `ALTER TYPE ... ADD`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FieldDeclaration {
+    /// Field name.
+    pub name: String,
+    /// Type as written.
+    pub type_name: TypeName,
+}
+
+/// The part of an `ALTER TYPE` statement after the type name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TypeAlteration {
+    /// `ADD`.
+    Add {
+        /// `IF NOT EXISTS`: do nothing if the field exists.
+        if_not_exists: bool,
+        /// Field to append.
+        field: FieldDeclaration,
+    },
+    /// `RENAME a TO b AND ...`.
+    Rename {
+        /// `IF EXISTS`: skip fields that do not exist.
+        if_exists: bool,
+        /// Old and new name of each field.
+        fields: Vec<(String, String)>,
     },
 }

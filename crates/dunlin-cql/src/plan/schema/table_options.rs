@@ -317,9 +317,11 @@ fn set_storage_layout(def: &mut TableDef, options: &SubOptions) -> PlanResult<()
         let ids =
             options.get("column_ids")?.split(' ').map(|id| id.parse().ok()).collect::<Option<Vec<_>>>()?;
         let columns = def.columns.with_ids(&ids, options.get("last_column_id")?.parse().ok()?).ok()?;
-        let keys_skip_cell_1 = !ids[..def.primary_key().len()].contains(&1);
+        let mut numbered = def.columns().iter().zip(&ids);
+        let cell_1_is_simple =
+            numbered.all(|(column, id)| *id != 1 || !(column.kind.is_key() || column.is_multi_cell));
         match options.get("values")?.as_str() {
-            "plain" if !def.is_clustered() && keys_skip_cell_1 => Some((columns, ValueKind::Plain)),
+            "plain" if !def.is_clustered() && cell_1_is_simple => Some((columns, ValueKind::Plain)),
             "rows" => Some((columns, ValueKind::Row)),
             _ => None,
         }

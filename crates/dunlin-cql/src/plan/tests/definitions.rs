@@ -5,6 +5,7 @@ use crate::operation::{Operation, SchemaChange};
 use crate::{SessionState, describe, parse, parse_definition, plan};
 use dunlin_types::ErrorCode::{self, Config, Invalid, Syntax};
 use dunlin_types::schema::{Compaction, Compression, ConflictMode, TableDef};
+use dunlin_types::trim::ValueKind;
 use dunlin_types::{HostId, Micros};
 
 /// Returns the table that the statements create and then alter.
@@ -63,8 +64,13 @@ fn invalid_definitions_name_the_problem() {
         ("(a int)", "add PRIMARY KEY after the key column's type"),
         ("(a duration PRIMARY KEY)", "cannot be a duration"),
         ("(a int, b int, c int, PRIMARY KEY (a, b, c)) WITH CLUSTERING ORDER BY (c ASC)", "out of order"),
-        ("(a int PRIMARY KEY, b vector<float, 3>)", "vector columns are not supported"),
-        ("(a int PRIMARY KEY, b frozen<address>)", "user-defined types are not supported"),
+        ("(a int PRIMARY KEY, b vector<float, -1>)", "1 to 1048576 dimensions"),
+        ("(a int PRIMARY KEY, b frozen<address>)", "unknown type address"),
+        ("(a int PRIMARY KEY, b other.address)", "belongs to another keyspace"),
+        ("(a int PRIMARY KEY, b list<counter>)", "counter columns are not supported"),
+        ("(a int PRIMARY KEY, b frozen<map<duration, int>>)", "cannot be a duration"),
+        ("(a tuple<list<duration>> PRIMARY KEY)", "cannot be a duration"),
+        ("(a int, b set<int>, PRIMARY KEY (a, b))", "b must be frozen"),
         ("(a int PRIMARY KEY) WITH COMPACT STORAGE", "COMPACT STORAGE"),
     ] {
         check_rejected(&[&format!("CREATE TABLE t {rest}")], Invalid, part);
@@ -76,7 +82,7 @@ fn invalid_definitions_name_the_problem() {
     check_rejected(&[keyspace], Config, "between 1 and 16");
     check_rejected(&["DROP INDEX i"], Invalid, "secondary indexes are not supported");
     check_rejected(&["DESCRIBE TABLE t WITH INTERNALS"], Invalid, "WITH INTERNALS are not supported");
-    check_rejected(&["DESCRIBE TYPE address"], Invalid, "user-defined types are not supported");
+    check_rejected(&["DESCRIBE TYPE address"], Invalid, "type address does not exist");
     check_rejected(&["CREATE INDEX ON t (v)"], Invalid, "secondary indexes are not supported");
 }
 
@@ -169,5 +175,27 @@ fn invalid_options_have_cassandras_error_classes() {
 #[test]
 fn stored_definitions_may_use_keywords_that_were_not_reserved_then() {
     let stored = parse_definition("CREATE TABLE ks.order (token text PRIMARY KEY, desc text)").unwrap();
-    assert_eq!(Ok(stored), parse(r#"CREATE TABLE ks."order" ("token" text PRIMARY KEY, "desc" text)"#));
+    assert_eq!(
+        Ok(stored),
+        parse(r#"CREATE TABLE ks."order" ("token" text PRIMARY KEY, "desc" text)"#).map(|one| vec![one])
+    );
+}
+
+#[test]
+fn only_multi_cell_columns_need_rows_and_default_to_last_write_wins() {
+    for (written, described, is_multi_cell) in [
+        ("SET<varchar>", "set<text>", true),
+        ("map<int, tuple<list<int>>>", "map<int, frozen<tuple<frozen<list<int>>>>>", true),
+        ("frozen<frozen<list<set<int>>>>", "frozen<list<frozen<set<int>>>>", false),
+        ("frozen<vector<float,3>>", "vector<float, 3>", false),
+    ] {
+        let def = table_after(&[&format!("CREATE TABLE t (k int PRIMARY KEY, v {written})")]).unwrap();
+        assert!(describe::table(&def).contains(&format!("v {described})")), "{written}");
+        assert_eq!(def.value_kind == ValueKind::Row, is_multi_cell);
+        assert_eq!(def.conflicts == ConflictMode::LastWriteWins, is_multi_cell);
+        assert!(!def.has_legacy_form());
+    }
+    let as_plain = "CREATE TABLE t (k int PRIMARY KEY, v set<int>) \
+        WITH storage_layout = {'column_ids': '2 1', 'last_column_id': 2, 'values': 'plain'}";
+    check_rejected(&[as_plain], Config, "does not match");
 }
