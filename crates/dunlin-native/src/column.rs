@@ -1,6 +1,7 @@
 //! Columns of results and of bind markers, and their types (section 4.2.5.2 of the native protocol
 //! specification).
 
+use crate::column_type::put_type;
 use crate::version::ProtocolVersion;
 use crate::wire::{put_int, put_short, put_string};
 
@@ -19,70 +20,6 @@ impl Column {
     /// Creates a column.
     pub fn new(name: impl Into<String>, column_type: ColumnType) -> Column {
         Column { name: name.into(), column_type }
-    }
-}
-
-fn type_id(ty: &ColumnType) -> u16 {
-    match ty {
-        ColumnType::Ascii => 0x01,
-        ColumnType::Bigint => 0x02,
-        ColumnType::Blob => 0x03,
-        ColumnType::Boolean => 0x04,
-        ColumnType::Decimal => 0x06,
-        ColumnType::Double => 0x07,
-        ColumnType::Float => 0x08,
-        ColumnType::Int => 0x09,
-        ColumnType::Timestamp => 0x0b,
-        ColumnType::Uuid => 0x0c,
-        ColumnType::Text => 0x0d,
-        ColumnType::Varint => 0x0e,
-        ColumnType::Timeuuid => 0x0f,
-        ColumnType::Inet => 0x10,
-        ColumnType::Date => 0x11,
-        ColumnType::Time => 0x12,
-        ColumnType::Smallint => 0x13,
-        ColumnType::Tinyint => 0x14,
-        ColumnType::Duration => 0x15,
-        ColumnType::List(_) => 0x20,
-        ColumnType::Map(_) => 0x21,
-        ColumnType::Set(_) => 0x22,
-        ColumnType::Tuple(_) => 0x31,
-    }
-}
-
-/// Returns the name of Cassandra's class for a type that has no id in `version`, and is sent as a custom type.
-fn custom_class(ty: &ColumnType, version: ProtocolVersion) -> Option<&'static str> {
-    Some(match (ty, version) {
-        (ColumnType::Duration, _) => "org.apache.cassandra.db.marshal.DurationType",
-        (ColumnType::Date, ProtocolVersion::V3) => "org.apache.cassandra.db.marshal.SimpleDateType",
-        (ColumnType::Time, ProtocolVersion::V3) => "org.apache.cassandra.db.marshal.TimeType",
-        (ColumnType::Smallint, ProtocolVersion::V3) => "org.apache.cassandra.db.marshal.ShortType",
-        (ColumnType::Tinyint, ProtocolVersion::V3) => "org.apache.cassandra.db.marshal.ByteType",
-        _ => return None,
-    })
-}
-
-/// Appends a type in the native protocol's `[option]` encoding.
-fn put_type(out: &mut Vec<u8>, ty: &ColumnType, version: ProtocolVersion) {
-    if let Some(class) = custom_class(ty, version) {
-        put_short(out, 0);
-        return put_string(out, class);
-    }
-    put_short(out, type_id(ty));
-    match ty {
-        ColumnType::List(element) | ColumnType::Set(element) => put_type(out, element, version),
-        ColumnType::Map(entry) => {
-            put_type(out, &entry.0, version);
-            put_type(out, &entry.1, version);
-        }
-        ColumnType::Tuple(fields) => {
-            put_short(
-                out,
-                u16::try_from(fields.len()).expect("a tuple has no more fields than a table has columns"),
-            );
-            fields.iter().for_each(|field| put_type(out, field, version));
-        }
-        _ => {}
     }
 }
 

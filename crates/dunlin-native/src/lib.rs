@@ -5,6 +5,7 @@
 //! [`response`].
 
 pub mod column;
+mod column_type;
 pub mod compression;
 pub mod frame;
 pub mod request;

@@ -79,11 +79,11 @@ pub struct PreparedResult {
 /// Type of a schema change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SchemaChangeType {
-    /// The keyspace or table was created.
+    /// The object was created.
     Created,
-    /// The keyspace or table was altered.
+    /// The object was altered.
     Updated,
-    /// The keyspace or table was dropped.
+    /// The object was dropped.
     Dropped,
 }
 
@@ -92,10 +92,21 @@ pub enum SchemaChangeType {
 pub struct SchemaChangeNotice {
     /// Type of the change.
     pub change_type: SchemaChangeType,
-    /// The changed keyspace, or the keyspace of the changed table.
+    /// The changed keyspace, or the keyspace of the changed table or type.
     pub keyspace: String,
-    /// The changed table, or `None` if the keyspace itself changed.
-    pub table: Option<String>,
+    /// The changed object.
+    pub target: SchemaChangeTarget,
+}
+
+/// Object of a schema change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SchemaChangeTarget {
+    /// The keyspace itself.
+    Keyspace,
+    /// The table with this name.
+    Table(String),
+    /// The user type with this name.
+    Type(String),
 }
 
 /// A cluster event pushed to registered clients. Do not add event types: some drivers drop the connection on
@@ -315,10 +326,15 @@ impl SchemaChangeNotice {
                 SchemaChangeType::Dropped => "DROPPED",
             },
         );
-        put_string(out, if self.table.is_some() { "TABLE" } else { "KEYSPACE" });
+        let (target, name) = match &self.target {
+            SchemaChangeTarget::Keyspace => ("KEYSPACE", None),
+            SchemaChangeTarget::Table(name) => ("TABLE", Some(name)),
+            SchemaChangeTarget::Type(name) => ("TYPE", Some(name)),
+        };
+        put_string(out, target);
         put_string(out, &self.keyspace);
-        if let Some(table) = &self.table {
-            put_string(out, table);
+        if let Some(name) = name {
+            put_string(out, name);
         }
     }
 }

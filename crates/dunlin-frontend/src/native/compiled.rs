@@ -4,11 +4,15 @@ use super::reply::context_column;
 use super::tables::{VirtualTable, table_of};
 use dunlin_cql::expression::ColumnSpec;
 use dunlin_cql::{InMemorySelect, PreparedStatement, SessionState, Statement, parse_with_markers};
-use dunlin_native::column::{Column, ColumnSpecs};
+use dunlin_native::column::{Column, ColumnSpecs, ColumnType};
 use dunlin_query::QueryError;
 use dunlin_types::schema::Schema;
 use dunlin_types::{ErrorCode, TableDef};
 use std::sync::Arc;
+
+/// Maximum number of types in the bind markers and result columns of a statement. Responses spell out each use
+/// of a user type, so a short statement could otherwise have gigabytes of metadata.
+const METADATA_TYPES_MAX: usize = 1 << 18;
 
 /// A statement without its bound values.
 pub(super) struct CompiledStatement {
@@ -46,6 +50,13 @@ impl CompiledStatement {
             });
         }
         let prepared = PreparedStatement::new(statement, schema, state)?;
+        let described = prepared.markers().iter().chain(prepared.columns().unwrap_or_default());
+        let nested = described.flat_map(|column| column.ty.children());
+        if nested.flat_map(ColumnType::walk).nth(METADATA_TYPES_MAX).is_some() {
+            let message =
+                format!("the bind markers and result columns contain more than {METADATA_TYPES_MAX} types");
+            return Err(QueryError::new(ErrorCode::TooLarge, message));
+        }
         let columns = match prepared.tables().next().zip(prepared.columns()) {
             Some((table, columns)) => Some(Arc::new(specs(&table.keyspace, &table.name, columns))),
             None => prepared.has_context().then(context_column),

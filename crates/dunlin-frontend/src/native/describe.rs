@@ -1,10 +1,12 @@
 //! Server-side `DESCRIBE` for `cqlsh`, with the result columns of Cassandra 4.
 
 use dunlin_cql::describe;
+use dunlin_cql::name::Quoted;
 use dunlin_cql::operation::Describe;
 use dunlin_native::column::{Column, ColumnSpecs, ColumnType};
 use dunlin_native::response::RowsResult;
 use dunlin_replication::view::View;
+use dunlin_types::schema::UserType;
 use std::sync::Arc;
 
 /// Returns the result rows of a `DESCRIBE` statement.
@@ -29,6 +31,14 @@ pub(super) fn rows(view: &View, what: &Describe) -> RowsResult {
             };
             (&LISTED, tables.map(row).collect())
         }
+        Describe::Types(keyspace) => {
+            let types =
+                schema.user_types().filter(|def| keyspace.as_ref().is_none_or(|name| def.keyspace == *name));
+            let mut types: Vec<_> = types.collect();
+            types.sort_by_key(|def| (&def.keyspace, def.name.to_lowercase()));
+            (&LISTED, types.into_iter().map(|def| user_type(def)[..LISTED.len()].to_vec()).collect())
+        }
+        Describe::Type(def) => (&DESCRIBED, vec![user_type(def)]),
         Describe::Schema => {
             let names = schema.keyspaces().map(|def| def.name.clone());
             (&DESCRIBED, names.flat_map(|name| keyspace(view, &name)).collect())
@@ -49,15 +59,25 @@ pub(super) fn rows(view: &View, what: &Describe) -> RowsResult {
 const LISTED: [&str; 3] = ["keyspace_name", "type", "name"];
 const DESCRIBED: [&str; 4] = ["keyspace_name", "type", "name", "create_statement"];
 
-/// Returns the rows that describe a keyspace and its tables.
+/// Returns the rows that describe a keyspace with its user types and tables.
 fn keyspace(view: &View, name: &str) -> Vec<Vec<String>> {
     let of_keyspace = view.schema.keyspace(name).map(only_keyspace);
     let tables = view.schema.tables().filter(|def| def.keyspace == name).map(table);
-    of_keyspace.into_iter().chain(tables).collect()
+    let types = describe::types_of_keyspace(&view.schema, name).into_iter().map(user_type);
+    of_keyspace.into_iter().chain(types).chain(tables).collect()
 }
 
 fn only_keyspace(def: &dunlin_types::KeyspaceDef) -> Vec<String> {
     vec![def.name.clone(), "keyspace".to_owned(), def.name.clone(), describe::cassandra_keyspace(def)]
+}
+
+fn user_type(def: &UserType) -> Vec<String> {
+    vec![
+        def.keyspace.clone(),
+        "type".to_owned(),
+        Quoted(&def.name).to_string(),
+        describe::cassandra_type(def),
+    ]
 }
 
 fn table(def: &dunlin_types::TableDef) -> Vec<String> {

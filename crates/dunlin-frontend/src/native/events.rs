@@ -1,7 +1,8 @@
 //! Pushes topology, status and schema events to registered connections. Drivers rely on them to discover new
 //! nodes.
 
-use dunlin_native::response::{NativeEvent, SchemaChangeNotice, SchemaChangeType};
+use dunlin_cql::describe::types_of_keyspace;
+use dunlin_native::response::{NativeEvent, SchemaChangeNotice, SchemaChangeTarget, SchemaChangeType};
 use dunlin_query::ClientServices;
 use dunlin_replication::view::View;
 use dunlin_types::HostId;
@@ -125,33 +126,45 @@ impl AnnouncedNodes {
     }
 }
 
+/// Lists the differences between two schemas. An object is created after those that it uses.
 fn schema_changes(before: &Schema, now: &Schema) -> Vec<SchemaChangeNotice> {
+    use SchemaChangeTarget::{Keyspace, Table, Type};
     let mut changes = Vec::new();
-    let mut note = |changed, keyspace: &str, table: Option<&str>| {
-        let table = table.map(str::to_owned);
-        changes.push(SchemaChangeNotice { change_type: changed, keyspace: keyspace.to_owned(), table });
+    let mut note = |change: Option<SchemaChangeType>, keyspace: &str, target| {
+        changes.extend(change.map(|change_type| SchemaChangeNotice {
+            change_type,
+            keyspace: keyspace.to_owned(),
+            target,
+        }));
     };
     for def in now.keyspaces() {
-        match before.keyspace(&def.name) {
-            None => note(SchemaChangeType::Created, &def.name, None),
-            Some(old) if old != def => note(SchemaChangeType::Updated, &def.name, None),
-            Some(_) => {}
-        }
+        note(change_of(before.keyspace(&def.name), def), &def.name, Keyspace);
+    }
+    for def in now.keyspaces().flat_map(|keyspace| types_of_keyspace(now, &keyspace.name)) {
+        let old = before.user_type(&def.keyspace, &def.name).map(Arc::as_ref);
+        note(change_of(old, def), &def.keyspace, Type(def.name.clone()));
     }
     for def in now.tables() {
-        match before.table(&def.keyspace, &def.name) {
-            None => note(SchemaChangeType::Created, &def.keyspace, Some(&def.name)),
-            Some(old) if old != def => note(SchemaChangeType::Updated, &def.keyspace, Some(&def.name)),
-            Some(_) => {}
-        }
+        note(change_of(before.table(&def.keyspace, &def.name), def), &def.keyspace, Table(def.name.clone()));
     }
+    let dropped = Some(SchemaChangeType::Dropped);
     for def in before.tables().filter(|def| now.table(&def.keyspace, &def.name).is_none()) {
-        note(SchemaChangeType::Dropped, &def.keyspace, Some(&def.name));
+        note(dropped, &def.keyspace, Table(def.name.clone()));
+    }
+    for def in before.user_types().filter(|def| now.user_type(&def.keyspace, &def.name).is_none()) {
+        note(dropped, &def.keyspace, Type(def.name.clone()));
     }
     for def in before.keyspaces().filter(|def| now.keyspace(&def.name).is_none()) {
-        note(SchemaChangeType::Dropped, &def.name, None);
+        note(dropped, &def.name, Keyspace);
     }
     changes
+}
+
+fn change_of<T: PartialEq>(before: Option<&T>, now: &T) -> Option<SchemaChangeType> {
+    match before {
+        None => Some(SchemaChangeType::Created),
+        Some(before) => (before != now).then_some(SchemaChangeType::Updated),
+    }
 }
 
 #[cfg(test)]

@@ -5,19 +5,19 @@ use super::prepared::CachedStatement;
 use super::reply::ResponseFormat;
 use super::tables::{VirtualSelect, is_virtual};
 use dunlin_cql::binds::BoundValue;
-use dunlin_cql::operation::{Describe, SchemaChange, WriteOperation};
+use dunlin_cql::operation::{Describe, SchemaChange, TypeChange, WriteOperation};
 use dunlin_cql::statement::Statement as Parsed;
 use dunlin_cql::statement::{CreateTable, SchemaStatement};
 use dunlin_cql::{Operation, PreparedStatement, SessionState, plan};
 use dunlin_native::column::{Column, ColumnSpecs};
 use dunlin_native::request::Parameters;
-use dunlin_native::response::{self, SchemaChangeType};
+use dunlin_native::response::{self, SchemaChangeTarget, SchemaChangeType};
 use dunlin_query::QueryError;
 use dunlin_query::error::ErrorDetail;
 use dunlin_query::roles;
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::row::{MARKER, Row};
-use dunlin_types::schema::Schema;
+use dunlin_types::schema::{Schema, UserType};
 use dunlin_types::trim::ValueKind;
 use dunlin_types::{ConflictMode, ErrorCode, Micros, TableDef};
 use std::sync::Arc;
@@ -181,6 +181,7 @@ fn stamp_write(write: &mut WriteOperation, micros: i64, index: u32) {
             for change in &write.mutation.changes {
                 hash_change(&mut hasher, &write.table, &change.kind);
             }
+            write.lists.iter().for_each(|list| list.hash_with(|bytes| _ = hasher.update(bytes)));
             let hash = hasher.finalize();
             let id = hash.as_bytes()[..16].try_into().expect("a BLAKE3 hash has 32 bytes");
             write.request = Some(uuid::Builder::from_custom_bytes(id).into_uuid());
@@ -193,7 +194,7 @@ fn stamp_write(write: &mut WriteOperation, micros: i64, index: u32) {
 fn hash_change(hasher: &mut blake3::Hasher, table: &TableDef, change: &ChangeKind) {
     match change {
         ChangeKind::DeleteRow { row } => hasher.update(&[0]).update(row),
-        ChangeKind::Write { row, cells } => match (table.value_kind, &cells[..]) {
+        ChangeKind::Write { row, cells, .. } => match (table.value_kind, &cells[..]) {
             (ValueKind::Plain, [(MARKER, _), (1, Some(value))] | [(1, Some(value))]) => {
                 hasher.update(&[1]).update(value)
             }
@@ -201,27 +202,38 @@ fn hash_change(hasher: &mut blake3::Hasher, table: &TableDef, change: &ChangeKin
         },
         ChangeKind::DeleteRange(range) => hasher.update(&[2]).update(&range.start).update(&range.end),
     };
+    for element in change.elements() {
+        let (path, data) = element.parts();
+        let header =
+            [element.column.into(), path.len() as u64, data.map_or(u64::MAX, |data| data.len() as u64)];
+        hasher
+            .update(header.map(u64::to_le_bytes).as_flattened())
+            .update(path)
+            .update(data.unwrap_or_default());
+    }
 }
 
 /// Converts a schema change to its native protocol result. Returns `None` for `TRUNCATE` and role changes.
 fn schema_change_notice(change: &SchemaChange) -> Option<response::SchemaChangeNotice> {
-    let (changed, keyspace, table) = match change.inner() {
-        SchemaChange::CreateKeyspace(def) => (SchemaChangeType::Created, &def.name, None),
-        SchemaChange::AlterKeyspace { to, .. } => (SchemaChangeType::Updated, &to.name, None),
-        SchemaChange::DropKeyspace(name) => (SchemaChangeType::Dropped, name, None),
-        SchemaChange::CreateTable(def) => (SchemaChangeType::Created, &def.keyspace, Some(&def.name)),
-        SchemaChange::AlterTable { to, .. } => (SchemaChangeType::Updated, &to.keyspace, Some(&to.name)),
-        SchemaChange::AlterColumns { table, .. } => {
-            (SchemaChangeType::Updated, &table.keyspace, Some(&table.name))
+    use SchemaChangeType::{Created, Dropped, Updated};
+    let keyspace = |name: &String| (name.clone(), SchemaChangeTarget::Keyspace);
+    let table = |def: &TableDef| (def.keyspace.clone(), SchemaChangeTarget::Table(def.name.clone()));
+    let user_type = |def: &UserType| (def.keyspace.clone(), SchemaChangeTarget::Type(def.name.clone()));
+    let (change_type, (keyspace, target)) = match change.inner() {
+        SchemaChange::CreateKeyspace(def) => (Created, keyspace(&def.name)),
+        SchemaChange::AlterKeyspace { to, .. } => (Updated, keyspace(&to.name)),
+        SchemaChange::DropKeyspace(name) => (Dropped, keyspace(name)),
+        SchemaChange::CreateTable(def) => (Created, table(def)),
+        SchemaChange::AlterTable { from: def, .. } | SchemaChange::AlterColumns { table: def, .. } => {
+            (Updated, table(def))
         }
-        SchemaChange::DropTable(def) => (SchemaChangeType::Dropped, &def.keyspace, Some(&def.name)),
+        SchemaChange::DropTable(def) => (Dropped, table(def)),
+        SchemaChange::Type(TypeChange::Create(def)) => (Created, user_type(def)),
+        SchemaChange::Type(TypeChange::Alter { def, .. }) => (Updated, user_type(def)),
+        SchemaChange::Type(TypeChange::Drop(def)) => (Dropped, user_type(def)),
         SchemaChange::Truncate(_) | SchemaChange::Role(_) | SchemaChange::CreatedBy(..) => return None,
     };
-    Some(response::SchemaChangeNotice {
-        change_type: changed,
-        keyspace: keyspace.clone(),
-        table: table.cloned(),
-    })
+    Some(response::SchemaChangeNotice { change_type, keyspace, target })
 }
 
 /// Prepares a statement. Returns it with the column specs of its bind markers and the indexes of the markers

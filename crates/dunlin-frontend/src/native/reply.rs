@@ -140,7 +140,10 @@ impl ResponseFormat {
             }
             ErrorCode::AlreadyExists => {
                 let (keyspace, table) = match (&self.schema, error.detail.as_deref()) {
-                    (Some(change), _) => (change.keyspace.clone(), change.table.clone().unwrap_or_default()),
+                    (Some(change), _) => match &change.target {
+                        response::SchemaChangeTarget::Table(name) => (change.keyspace.clone(), name.clone()),
+                        _ => (change.keyspace.clone(), String::new()),
+                    },
                     (None, Some(ErrorDetail::Object { keyspace, table })) => {
                         (keyspace.clone(), table.clone())
                     }

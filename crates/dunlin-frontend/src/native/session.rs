@@ -6,7 +6,7 @@ use super::order::Access;
 use super::plan::{self, NativePlan};
 use super::prepared::{CachedStatement, TABLE_REPLACED};
 use super::reply::{ResponseEnvelope, ResponseFormat, error_response, failure};
-use super::statement_id::{StatementAliases, id_of};
+use super::statement_id::{StatementAliases, accepts_values_of, id_of};
 use super::tables::VirtualTableSource;
 use super::{NativeServices, describe, traces};
 use bytes::Bytes;
@@ -361,10 +361,11 @@ impl NativeSession {
         match prepared {
             Ok((statement, markers, keys)) => {
                 let id = id_of(&statement, &markers);
-                let result = statement.compiled.columns.clone();
+                let (result, keyspace) = (statement.compiled.columns.clone(), statement.keyspace.clone());
                 self.native.statements.add(self.services.worker, id.clone(), statement);
                 let revision = self.services.coordinator.core().views.peek().revision;
-                let id = self.aliases.on_prepared(&id, revision == TEXT_ONLY_IDS_REVISION);
+                let accepts = |earlier: &[u8]| accepts_values_of(earlier, &keyspace, &markers);
+                let id = self.aliases.on_prepared(&id, revision == TEXT_ONLY_IDS_REVISION, accepts);
                 NativeResponse::Prepared(Ready { id, markers, keys, result }).into()
             }
             Err(error) => self.rejection_response(error),
@@ -410,6 +411,7 @@ impl NativeSession {
         let run = NativeExecution {
             started,
             session: self.number,
+            client: Arc::clone(&self.client),
             user: self.user.get().cloned(),
             tracing,
             bytes,
@@ -519,6 +521,7 @@ fn stopping() -> ResponseEnvelope {
 struct NativeExecution {
     started: MonoTime,
     session: u64,
+    client: Arc<ConnectedClient>,
     user: Option<Arc<AuthenticatedUser>>,
     tracing: bool,
     /// Request size in bytes.
@@ -536,14 +539,14 @@ impl NativeExecution {
         shape: ResponseFormat,
         text: String,
     ) -> impl Future<Output = ResponseEnvelope> {
-        let NativeExecution { started, session, user, tracing, held, .. } = self;
+        let NativeExecution { started, session, client, user, tracing, held, .. } = self;
         // The native protocol has no retry-after delay: many drivers send a rejected request straight to the
         // next node, and tools abort. So queue for up to half the write timeout, leaving the rest for
         // execution.
         let wait = services.settings.write_timeout.get() / 2;
         let name = user.as_ref().filter(|_| tracing).map(|user| user.name.clone());
         let mut prepared =
-            PlannedStatement { operation, started, session, wait, _reservation: held, login: user };
+            PlannedStatement { operation, started, session, wait, _reservation: held, client, login: user };
         async move {
             let mut executed = execute::run(&services, &mut prepared, tracing).await;
             let lines = std::mem::take(&mut executed.trace);

@@ -9,13 +9,19 @@
 //! Most drivers fail permanently if preparing again returns a different id. If the marker types are
 //! unchanged, that failure is unnecessary, so the driver gets its existing id back, as an alias on its own
 //! connection.
+//!
+//! `ALTER TYPE` must not cause that failure either: values with fewer or differently named fields remain
+//! valid. So the marker hash omits field names, and the id ends with the number of fields of each user type.
+//! From these numbers, any node can compute the hash that the markers had when the driver got its id.
 
 use super::prepared::CachedStatement;
 use bytes::Bytes;
 use dunlin_cluster::schema::DEFAULT_KEYSPACE;
+use dunlin_cql::describe;
 use dunlin_native::ColumnSpecs;
+use dunlin_types::schema::ColumnType;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Length of the part of a prepared statement id that hashes the statement text. Before internode protocol
 /// revision 3, it was the whole id.
@@ -23,6 +29,10 @@ const TEXT_BYTES: usize = 16;
 /// Length of each of the other two parts of a prepared statement id: the hash of the bind marker types and
 /// that of the result columns.
 const TYPES_BYTES: usize = 8;
+/// Length of the three hashes of a prepared statement id.
+const HASHES_BYTES: usize = TEXT_BYTES + 2 * TYPES_BYTES;
+/// Maximum length of a prepared statement id, with the field counts of 64 user types.
+const ID_BYTES_MAX: usize = HASHES_BYTES + 2 * 64;
 /// Maximum number of outdated prepared statement ids per connection that are mapped to current ones.
 const ALIASES_MAX: usize = 1024;
 
@@ -31,15 +41,65 @@ pub(super) fn id_of(statement: &CachedStatement, markers: &ColumnSpecs) -> Bytes
     let keyspace = statement.keyspace.as_str();
     // Until revision 3 every session began in the default keyspace.
     let text = [if keyspace.is_empty() { DEFAULT_KEYSPACE } else { keyspace }, &statement.text];
-    let marker_types = markers.columns.iter().map(|column| column.column_type.to_string());
-    let result = statement.compiled.columns.iter().flat_map(|result| &result.columns);
-    let result = result.flat_map(|column| [column.name.clone(), column.column_type.to_string()]);
+    let markers = MarkerSignature::new(keyspace, markers, &[]);
+    let result = statement.compiled.columns.iter().flat_map(|result| &result.columns).flat_map(|column| {
+        let fields = column.column_type.user_types().map(|def| describe::user_type(def));
+        [column.name.clone(), column.column_type.to_string()].into_iter().chain(fields)
+    });
     let parts = [
         &hash(text)[..TEXT_BYTES],
-        &hash([keyspace.to_owned()].into_iter().chain(marker_types))[..TYPES_BYTES],
+        &hash(markers.parts)[..TYPES_BYTES],
         &hash(result)[..TYPES_BYTES],
+        markers.field_counts.as_flattened(),
     ];
-    parts.concat().into()
+    parts.concat().into_iter().take(ID_BYTES_MAX).collect()
+}
+
+/// Returns whether the bind markers of `earlier_id` differ from `markers` at most by `ALTER TYPE`.
+pub(super) fn accepts_values_of(earlier_id: &[u8], keyspace: &str, markers: &ColumnSpecs) -> bool {
+    earlier_id.split_at_checked(HASHES_BYTES).is_some_and(|(hashes, counts)| {
+        let earlier = MarkerSignature::new(keyspace, markers, counts.as_chunks().0);
+        hashes[TEXT_BYTES..].starts_with(&hash(earlier.parts)[..TYPES_BYTES])
+    })
+}
+
+/// What determines the encoding of a statement's bound values.
+#[derive(Default)]
+struct MarkerSignature<'a> {
+    parts: Vec<String>,
+    /// Number of fields of each distinct user type, big-endian, in order of appearance.
+    field_counts: Vec<[u8; 2]>,
+    seen: BTreeSet<(&'a str, &'a str)>,
+}
+
+impl<'a> MarkerSignature<'a> {
+    /// Describes `markers` as if their first user types had only `field_counts` fields.
+    fn new(keyspace: &str, markers: &'a ColumnSpecs, field_counts: &[[u8; 2]]) -> MarkerSignature<'a> {
+        let mut signature =
+            MarkerSignature { parts: vec![keyspace.to_owned()], ..MarkerSignature::default() };
+        for column in &markers.columns {
+            signature.parts.push(column.column_type.to_string());
+            signature.add_fields(&column.column_type, field_counts);
+        }
+        signature
+    }
+
+    fn add_fields(&mut self, ty: &'a ColumnType, field_counts: &[[u8; 2]]) {
+        let ColumnType::User(def) = ty else {
+            return ty.children().for_each(|child| self.add_fields(child, field_counts));
+        };
+        if !self.seen.insert((&def.keyspace, &def.name)) {
+            return;
+        }
+        let all = u16::try_from(def.fields.len()).unwrap_or(u16::MAX);
+        let count = field_counts.get(self.field_counts.len()).copied().map_or(all, u16::from_be_bytes);
+        self.field_counts.push(count.to_be_bytes());
+        self.parts.push(count.to_string());
+        for field in def.fields.iter().take(count.into()) {
+            self.parts.push(field.ty.to_string());
+            self.add_fields(&field.ty, field_counts);
+        }
+    }
 }
 
 /// Hashes the parts with zero bytes between them.
@@ -78,7 +138,7 @@ impl StatementAliases {
     /// can return the same id. Returns false if that is known not to help, because the bind marker types have
     /// changed.
     pub fn note_unknown(&self, id: &[u8]) -> bool {
-        let Some(text) = id.first_chunk().filter(|_| id.len() <= TEXT_BYTES + 2 * TYPES_BYTES) else {
+        let Some(text) = id.first_chunk().filter(|_| id.len() <= ID_BYTES_MAX) else {
             return true;
         };
         let mut aliases = self.0.lock();
@@ -97,8 +157,8 @@ impl StatementAliases {
     /// Returns the id to give the driver for the statement that was just prepared as `id`.
     ///
     /// `has_older_nodes` means that the driver may send the id to a node that identifies statements by their
-    /// text alone.
-    pub fn on_prepared(&self, id: &Bytes, has_older_nodes: bool) -> Bytes {
+    /// text alone. `accepts` is [`accepts_values_of`] for the statement.
+    pub fn on_prepared(&self, id: &Bytes, has_older_nodes: bool, accepts: impl Fn(&[u8]) -> bool) -> Bytes {
         let Some(text) = id.first_chunk::<TEXT_BYTES>() else { return id.clone() };
         if has_older_nodes && !self.0.lock().contains_key(text) {
             self.note_unknown(text);
@@ -107,7 +167,7 @@ impl StatementAliases {
         let Some(alias) = aliases.get_mut(text) else { return id.clone() };
         // An id of an older build is a prefix of every id of its text, until it has been given a target.
         let markers = &alias.target[..alias.target.len().min(TEXT_BYTES + TYPES_BYTES)];
-        alias.is_obsolete = !id.starts_with(markers);
+        alias.is_obsolete = !id.starts_with(markers) && !accepts(&alias.target);
         if alias.is_obsolete {
             return id.clone();
         }
@@ -133,13 +193,13 @@ mod tests {
     fn legacy_ids_work_across_upgrade_until_types_change() {
         let short = id(1).slice(..TEXT_BYTES);
         let (during, after) = (StatementAliases::default(), StatementAliases::default());
-        assert_eq!(during.on_prepared(&id(1), true), short);
+        assert_eq!(during.on_prepared(&id(1), true, |_| false), short);
         assert!(after.note_unknown(&short));
-        assert_eq!(after.on_prepared(&id(1), false), short);
+        assert_eq!(after.on_prepared(&id(1), false, |_| false), short);
         for aliases in [during, after] {
             assert_eq!(aliases.resolve(&short), id(1));
             assert!(aliases.note_unknown(&short));
-            assert_eq!(aliases.on_prepared(&id(2), false), id(2));
+            assert_eq!(aliases.on_prepared(&id(2), false, |_| false), id(2));
             assert_eq!(aliases.resolve(&short), id(1));
         }
     }

@@ -6,7 +6,7 @@ use dunlin_query::ClientServices;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_replication::message::trace::TraceSession;
 use dunlin_replication::view::View;
-use dunlin_types::schema::{ColumnKind, Columns, ConflictMode, SortOrder, TableDef, TableId};
+use dunlin_types::schema::{ColumnDef, ColumnKind, Columns, ConflictMode, SortOrder, TableDef, TableId};
 use std::sync::Arc;
 
 /// Node state from which the rows of virtual tables are generated.
@@ -38,7 +38,11 @@ impl VirtualTable {
             _ if at < self.key_columns => ColumnKind::Clustering(SortOrder::Ascending),
             _ => ColumnKind::Regular,
         };
-        let columns = self.columns.iter().enumerate().map(|(at, (name, ty))| (*name, ty.clone(), kind(at)));
+        let columns = self.columns.iter().enumerate().map(|(at, (name, ty))| {
+            // As in Cassandra, only the schema tables have frozen collections.
+            let is_multi_cell = !ty.is_scalar() && self.keyspace != "system_schema";
+            ColumnDef { is_multi_cell, ..(*name, ty.clone(), kind(at)).into() }
+        });
         let columns = Columns::new(columns).expect("the columns of a virtual table have distinct names");
         TableDef::new(id, self.keyspace, self.name, columns, ConflictMode::LastWriteWins)
     }

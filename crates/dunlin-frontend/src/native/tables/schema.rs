@@ -1,14 +1,15 @@
-//! `system_schema` and `system_virtual_schema`: keyspaces, tables and columns.
+//! `system_schema` and `system_virtual_schema`: keyspaces, tables, columns and user types.
 
 use super::cells::{
     BOOLEAN, DOUBLE, INT, TEXT, UUID, VirtualCell, boolean, double, int, text, text_map, text_map_type, texts,
 };
 use super::definition::{VirtualTable, VirtualTableSource};
 use dunlin_cql::describe::cassandra_options;
+use dunlin_cql::type_name::TypeName;
 use dunlin_native::column::ColumnType;
 use dunlin_types::TableDef;
-use dunlin_types::schema::{ColumnKind, KeptOption, Replication, Schema, TableId};
-use std::sync::LazyLock;
+use dunlin_types::schema::{ColumnKind, KeptOption, Replication, Schema, TableId, UserType};
+use std::sync::{Arc, LazyLock};
 
 /// System keyspaces that `system_schema` describes, as in Cassandra.
 const LISTED_KEYSPACES: [&str; 3] = ["system", "system_schema", "system_traces"];
@@ -112,6 +113,18 @@ pub(super) fn definitions() -> Vec<VirtualTable> {
             .concat(),
             rows: dropped_columns,
         },
+        VirtualTable {
+            keyspace: "system_schema",
+            name: "types",
+            key_columns: 2,
+            columns: vec![
+                ("keyspace_name", TEXT),
+                ("type_name", TEXT),
+                ("field_names", ColumnType::list(TEXT)),
+                ("field_types", ColumnType::list(TEXT)),
+            ],
+            rows: types,
+        },
         empty("system_virtual_schema", "keyspaces", 1, vec![("keyspace_name", TEXT)]),
         empty(
             "system_virtual_schema",
@@ -140,17 +153,6 @@ fn object_tables() -> Vec<VirtualTable> {
                     ("where_clause", TEXT),
                 ],
             ),
-        ),
-        empty(
-            "system_schema",
-            "types",
-            2,
-            vec![
-                ("keyspace_name", TEXT),
-                ("type_name", TEXT),
-                ("field_names", ColumnType::list(TEXT)),
-                ("field_types", ColumnType::list(TEXT)),
-            ],
         ),
         empty(
             "system_schema",
@@ -295,6 +297,20 @@ fn option_cell(value: &KeptOption, ty: &ColumnType) -> VirtualCell {
     }
 }
 
+fn types(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
+    let row = |def: &Arc<UserType>| {
+        let names = def.fields.iter().map(|field| field.name.clone());
+        let types = def.fields.iter().map(|field| TypeName::of(&field.ty, field.is_multi_cell).to_string());
+        vec![text(&def.keyspace), text(&def.name), texts(names), texts(types)]
+    };
+    source.view.schema.user_types().map(row).collect()
+}
+
+/// Stands in for the user type of a dropped column, which may itself have been dropped.
+fn as_tuple(def: UserType) -> ColumnType {
+    ColumnType::Tuple(Arc::new(def.fields.into_iter().map(|field| field.ty).collect()))
+}
+
 fn dropped_columns(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
     let mut rows = Vec::new();
     for def in source.view.schema.tables() {
@@ -305,7 +321,7 @@ fn dropped_columns(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
                 text(&column.name),
                 Some((dropped.0 / 1000).to_be_bytes().to_vec()),
                 text(column.kind.name()),
-                text(column.ty.to_string()),
+                text(TypeName::of(&column.ty.map_user_types(&as_tuple), column.is_multi_cell).to_string()),
             ]
         }));
     }
@@ -334,7 +350,7 @@ fn columns_of(def: &TableDef) -> impl Iterator<Item = Vec<VirtualCell>> {
             text(&column.name),
             text(column.kind.name()),
             int(position),
-            text(column.ty.to_string()),
+            text(TypeName::of(&column.ty, column.is_multi_cell).to_string()),
         ]
     })
 }

@@ -194,8 +194,7 @@ fn unsupported_features_are_named_in_errors() {
         let mut client = NativeTestClient::new(&node, &Arc::default()).await;
         client.query("CREATE TABLE t (k int PRIMARY KEY, a text, b int)", TestParameters::default()).await;
         for (statement, expected) in [
-            ("SELECT * FROM t WHERE b = 3", "filtering (ALLOW FILTERING) is not supported"),
-            ("CREATE TABLE u (k int PRIMARY KEY, v set<text>)", "set columns are not supported"),
+            ("SELECT * FROM t WHERE b = 3", "use ALLOW FILTERING"),
             ("CREATE TABLE u (k int PRIMARY KEY, v counter)", "counter columns are not supported"),
             ("UPDATE t SET a = 'x' WHERE k = 1 IF EXISTS", "lightweight transactions"),
             ("ALTER TABLE t WITH comment = ?", "a bind marker is not supported here"),

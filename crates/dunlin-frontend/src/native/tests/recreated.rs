@@ -122,3 +122,35 @@ fn prepared_statements_follow_altered_columns() {
         assert_eq!(cells(&rows)[1..], [None, VALUE[0].map(Into::into)]);
     });
 }
+
+#[test]
+fn prepared_statements_keep_their_ids_when_a_type_is_altered_but_not_replaced() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = NativeTestClient::new(&node, &Arc::default()).await;
+        client.query("CREATE TYPE item (a int)", TestParameters::default()).await;
+        recreate(&mut client, "frozen<item>").await;
+        let old = client.prepare(INSERT).await.id;
+        let with = TestParameters { values: &[Some(&[0, 0, 0, 4, 0, 0, 0, 7])], ..TestParameters::default() };
+        for (script, is_kept) in [
+            ("CREATE TYPE tag (t text); ALTER TYPE item ADD b frozen<tag>", true),
+            ("ALTER TYPE tag ADD u int", true),
+            ("ALTER TYPE item RENAME a TO c", true),
+            ("DROP TABLE t; DROP TYPE item; CREATE TYPE item (a float)", false),
+        ] {
+            for text in script.split(';') {
+                let changed = client.query(text, TestParameters::default()).await;
+                assert!(matches!(changed.message, NativeResponse::SchemaChange(_)), "{changed:?}");
+            }
+            if !is_kept {
+                recreate(&mut client, "frozen<item>").await;
+            }
+            for client in [&mut client, &mut NativeTestClient::new(&node, &Arc::default()).await] {
+                let unprepared = NativeErrorKind::Unprepared(old.clone());
+                assert_eq!(failure(client.execute(&old, with.clone()).await).0, unprepared);
+                assert_eq!(client.prepare(INSERT).await.id == old, is_kept, "{script}");
+                assert_eq!(client.execute(&old, with.clone()).await.message == NativeResponse::Void, is_kept);
+            }
+        }
+    });
+}

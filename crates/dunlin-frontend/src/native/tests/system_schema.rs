@@ -25,3 +25,26 @@ fn keys_options_and_system_tables_are_listed() {
         assert!(select("column_name, kind", "columns", "peers_v2").await.contains("peer_port clustering"));
     });
 }
+
+#[test]
+fn user_types_are_listed_as_declared_and_as_tuples_in_dropped_columns() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = NativeTestClient::new(&node, &Arc::default()).await;
+        for statement in [
+            "CREATE TYPE item (a int, b set<int>)",
+            "CREATE TABLE t (k frozen<item> PRIMARY KEY, s set<int>, v list<frozen<item>>)",
+            "ALTER TABLE t DROP v",
+        ] {
+            client.query(statement, TestParameters::default()).await;
+        }
+        for (select, expected) in [
+            ("type_name, toJson(field_types) FROM system_schema.types", r#"item ["int", "set<int>"]"#),
+            ("type FROM system_schema.columns WHERE table_name = 't'", "frozen<item> set<int>"),
+            ("type FROM system_schema.dropped_columns", "list<frozen<tuple<int, frozen<set<int>>>>>"),
+        ] {
+            let rows = client.rows(&format!("SELECT {select}"), TestParameters::default()).await;
+            assert_eq!(cells(&rows).iter().map(text).collect::<Vec<_>>().join(" "), expected);
+        }
+    });
+}
