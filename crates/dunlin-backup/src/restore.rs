@@ -78,14 +78,7 @@ pub async fn restore(
         snapshot_times
             .extend(forward.logs.iter().map(|(host, log)| (format!("log of {host}"), log.reached_us)));
     }
-    for (keyspace, definition) in &schema.keyspaces {
-        let tables = || tables.iter().filter(|table| table.name.split('.').next() == Some(keyspace));
-        if options.table.is_none() || tables().next().is_some() {
-            // A keyspace without rows may require more replicas than this cluster has nodes.
-            let has_rows = tables().any(|table| !table.files.is_empty());
-            define(&mut connection, definition, has_rows, out).await?;
-        }
-    }
+    define_keyspaces(&mut connection, options, schema, &tables, out).await?;
     // Create all tables first, so that a rejected table is detected before any row is written.
     let mut checkpoints = Vec::new();
     for table in &tables {
@@ -112,6 +105,29 @@ pub async fn restore(
     // table for holding rows.
     remove_tree(&*store.fs, &sorted).with_context(|| format!("cannot remove {sorted}"))?;
     tables.iter().try_for_each(|table| store.remove(&table.checkpoint_path))
+}
+
+/// Creates the keyspaces and user types of the backup or, for a single table, only its keyspace.
+async fn define_keyspaces(
+    connection: &mut RestoreConnection,
+    options: &RestoreOptions,
+    schema: &SnapshotMetadata,
+    tables: &[RestoreTable],
+    out: &dyn BackupOutput,
+) -> anyhow::Result<()> {
+    for (keyspace, definition) in &schema.keyspaces {
+        let tables = || tables.iter().filter(|table| table.name.split('.').next() == Some(keyspace));
+        if options.table.is_none() || tables().next().is_some() {
+            // A keyspace without rows may require more replicas than this cluster has nodes.
+            let has_rows = tables().any(|table| !table.files.is_empty());
+            define(connection, definition, has_rows, out).await?;
+        }
+    }
+    // The definition of a single table includes the types that it needs.
+    for definition in schema.types.iter().filter(|_| options.table.is_none()) {
+        define(connection, definition, false, out).await?;
+    }
+    Ok(())
 }
 
 /// Loads the rows of each table into the cluster, resuming at the table's checkpoint. Returns whether

@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real time and files")]
 
+mod collections;
 mod object_storage;
 mod partitions;
 

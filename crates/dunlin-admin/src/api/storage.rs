@@ -77,6 +77,9 @@ pub struct SnapshotMetadata {
     pub schema_version: Option<String>,
     /// `CREATE KEYSPACE` statement of each keyspace.
     pub keyspaces: BTreeMap<String, String>,
+    /// `CREATE TYPE` statement of each user type, after those that it uses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub types: Vec<String>,
     /// Tables by `KEYSPACE.TABLE`.
     pub tables: BTreeMap<String, SnapshotTableDef>,
     /// Roles, with their password hashes and grants.
@@ -144,7 +147,7 @@ pub struct SnapshotMember {
 pub struct SnapshotTableDef {
     /// Table id, as 16 hexadecimal digits.
     pub id: String,
-    /// `CREATE TABLE` statement of the table.
+    /// `CREATE TABLE` statement of the table, followed by `CREATE TYPE` for each user type in it.
     pub definition: String,
     /// Minimum lifetime of a tombstone, in seconds: `gc_grace_seconds` plus `repair.purge_margin_s`.
     pub tombstone_life_s: Option<u64>,

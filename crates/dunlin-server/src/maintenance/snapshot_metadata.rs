@@ -27,6 +27,7 @@ pub(crate) fn metadata_by_member(view: &View, config: &Config) -> Vec<(HostId, S
         (format!("{}.{}", def.keyspace, def.name), table)
     };
     let (changed_at, changed_by) = view.schema.version();
+    let types = view.schema.keyspaces().flat_map(|def| describe::types_of_keyspace(&view.schema, &def.name));
     let mut metadata = SnapshotMetadata {
         schema_version: Some(format!("{:020}-{changed_by}", changed_at.0)),
         roles: view.schema.roles().map(export_role).collect(),
@@ -34,6 +35,7 @@ pub(crate) fn metadata_by_member(view: &View, config: &Config) -> Vec<(HostId, S
         node: config.node.name.clone(),
         host_id: view.me.to_string(),
         keyspaces: view.schema.keyspaces().map(|def| (def.name.clone(), describe::keyspace(def))).collect(),
+        types: types.map(describe::user_type).collect(),
         tables: view.schema.tables().map(table).collect(),
         ..SnapshotMetadata::default()
     };
