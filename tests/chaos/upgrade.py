@@ -17,7 +17,7 @@ from checker import Step, check
 from cluster import TIMEOUT, Cluster, Failed, add_workers_option, binaries, isolate, wait_until
 
 NUMBERS = itertools.count()
-CLUSTERED = "CREATE TABLE events (k text, c int, v text, PRIMARY KEY (k, c))"
+NESTED = ["CREATE TYPE item (name text)", "ALTER TABLE kv ADD extra set<int>"]
 
 
 def switch(cluster, node, bin, environment, note):
@@ -37,34 +37,37 @@ def operate(cluster, old, new, note):
     for here, there in (old, new), (new, old):
         note(f"schema change, scan, repair and snapshot through {here}")
         name = f"mixed{next(NUMBERS)}"
-        here.execute(f"CREATE TABLE {name} (k text PRIMARY KEY, a text, b int)")
+        here.execute(f"CREATE TABLE {name} (k text, a text, b int, PRIMARY KEY (k, b))")
         there.execute(f"TRACING ON; INSERT INTO {name} (k, a, b) VALUES ('k', 'written', 1) USING CONSISTENCY ALL")
         if "written" not in here.execute(f"SELECT * FROM {name} USING CONSISTENCY ALL"):
             raise Failed(f"{here} does not read what {there} wrote")
+        if "written" not in new.execute(f"CONSISTENCY ALL; SELECT max(a) FROM {name} WHERE a > 'w' ALLOW FILTERING"):
+            raise Failed(f"{new} cannot filter the rows of both builds")
         here.nodetool("repair")
         here.nodetool("snapshot", "--cluster", "--name", name)
 
 
-def reject_partitions(old, new, note):
-    note("a clustered table is rejected while a node of the previous build remains")
-    try:
-        new.execute(CLUSTERED)
-    except Failed as error:
-        if re.search(f"upgrade or start .*{old}", str(error)):
-            return
-        raise
-    raise Failed(f"{new} created a table that {old} cannot represent")
+def reject_collections(old, new, note):
+    note("collections and user types are rejected while a node of the previous build remains")
+    for statement in NESTED:
+        try:
+            new.execute(statement)
+        except Failed as error:
+            if re.search(f"upgrade or start .*{old}", str(error)):
+                continue
+            raise
+        raise Failed(f"{new} accepted what {old} cannot represent: {statement}")
 
 
 def finish(cluster, previous):
-    """Checks that the upgraded cluster has partitions, and that the previous build cannot join it."""
-    cluster.nodes[0].execute(f"{CLUSTERED}; ALTER TABLE kv ADD extra int; UPDATE kv SET extra = 7 WHERE key = 'key1'")
+    """Checks that the upgraded cluster has collections, and that the previous build cannot join it."""
+    cluster.nodes[0].execute("; ".join([*NESTED, "UPDATE kv SET extra = extra + {7} WHERE key = 'key1'"]))
     if "value1" not in cluster.nodes[1].execute("SELECT value, extra FROM kv WHERE key = 'key1'"):
         raise Failed("a value of the previous build was lost when its row got another column")
     late = cluster.add()
     late.bin = previous
     late.start()
-    wait_until("the previous build is rejected", lambda: "requires protocol revision 5" in late.log.read_text())
+    wait_until("the previous build is rejected", lambda: "requires protocol revision 6" in late.log.read_text())
 
 
 def data_format(node):
@@ -112,7 +115,7 @@ def main():
         n1.execute(f"COPY kv FROM '{rows}'")
         upgrades = [Step("upgrade", 4, partial(switch, cluster, node, binaries(), workers)) for node in cluster.nodes]
         mixed = [Step("operate", 5, partial(operate, cluster, n2, n1)), Step("join", 6, partial(join, cluster, workers)),
-                 Step("roll-back", 4, partial(roll_back, cluster, n1, n2)), Step("reject", 1, partial(reject_partitions, n2, n1))]
+                 Step("roll-back", 4, partial(roll_back, cluster, n1, n2)), Step("reject", 1, partial(reject_collections, n2, n1))]
         check(cluster, [upgrades[0], *mixed, *upgrades], seed=1, clients=4, flags=["--older-builds"])
         print(n3.dunlin("verify", rows, "--consistency", "ALL"), n3.nodetool("version", "--all"), sep="")
         for node in cluster.nodes:

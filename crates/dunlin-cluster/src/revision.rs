@@ -1,34 +1,47 @@
 //! Protocol revision negotiation: finds the highest revision that all members support. Newer messages must
 //! not be sent (docs/upgrade.md).
 //!
-//! Once all members have announced [`PARTITIONS_REVISION`], the cluster stores data that older builds would
-//! misread. Each node records that it is *upgraded*, and from then on rejects such builds.
+//! Once all members have announced one of the [`DATA_REVISIONS`], the cluster stores data that older builds
+//! would misread. Each node records that revision as *required*, and from then on rejects such builds.
 
 use crate::system_file;
-use dunlin_replication::message::PARTITIONS_REVISION;
+use dunlin_replication::message::{COLLECTIONS_REVISION, PARTITIONS_REVISION};
 use dunlin_storage::fs::Fs;
 use dunlin_types::ClusterId;
+use dunlin_types::schema::Schema;
 use std::io;
 
 const FILE: &str = "system/revision";
 const HEAD: &str = "dunlin revision 1\n";
 
-/// Reason with which an upgraded cluster rejects an older build. Joining nodes recognise this text and then
-/// state their revision, so it must not change.
+/// The revisions that introduced new kinds of schemas and records.
+pub(crate) const DATA_REVISIONS: [u32; 2] = [PARTITIONS_REVISION, COLLECTIONS_REVISION];
+
+/// Reason for rejecting a build before [`PARTITIONS_REVISION`]. Joining nodes recognise this text and then state
+/// their revision, so it must not change.
 pub(crate) const BUILD_TOO_OLD: &str = "this cluster requires protocol revision 5 or later: upgrade the node";
 
-fn record(cluster: ClusterId) -> String {
-    format!("{cluster} {PARTITIONS_REVISION}")
+/// Returns the lowest revision that can represent `schema`.
+pub(crate) fn required_by(schema: &Schema) -> u32 {
+    if schema.has_nested_types() {
+        COLLECTIONS_REVISION
+    } else if schema.has_legacy_form() {
+        1
+    } else {
+        PARTITIONS_REVISION
+    }
 }
 
-/// Returns whether `cluster` is recorded as upgraded. If the record is unreadable, gossip restores it.
-pub(crate) fn load_upgraded(fs: &dyn Fs, cluster: ClusterId) -> bool {
-    matches!(system_file::read(fs, FILE, HEAD), Ok(Some(content)) if content == record(cluster))
+/// Returns the revision that is recorded as required in `cluster`. If the record is unreadable, gossip restores
+/// it.
+pub(crate) fn load_required(fs: &dyn Fs, cluster: ClusterId) -> Option<u32> {
+    let content = system_file::read(fs, FILE, HEAD).ok()??;
+    str::from_utf8(&content).ok()?.strip_prefix(&format!("{cluster} "))?.parse().ok()
 }
 
-/// Durably records that `cluster` is upgraded.
-pub(crate) fn save_upgraded(fs: &dyn Fs, cluster: ClusterId) -> io::Result<()> {
-    system_file::write(fs, FILE, HEAD, record(cluster).as_bytes())
+/// Durably records that `cluster` requires `revision`.
+pub(crate) fn save_required(fs: &dyn Fs, cluster: ClusterId, revision: u32) -> io::Result<()> {
+    system_file::write(fs, FILE, HEAD, format!("{cluster} {revision}").as_bytes())
 }
 
 /// Parses a node's gossiped protocol revision. Defaults to 1, because builds that predate revisions announce

@@ -93,7 +93,7 @@ pub(crate) struct MembershipCore {
     pub(crate) broadcast_now: Notify,
     /// Signalled when the ring layouts or staged topology changes were modified and must be saved.
     pub(crate) save_now: Notify,
-    /// Signalled when the cluster has become upgraded.
+    /// Signalled when the required revision has risen.
     upgraded: Notify,
     /// Held while this node stores the cluster that it has created or discovered; see
     /// [`MembershipCore::enter_cluster`].
@@ -135,9 +135,10 @@ impl MembershipCore {
             syncing: None,
             down_peers: BTreeMap::new(),
             stopping: false,
-            is_upgraded: chain
+            required_revision: chain
                 .as_ref()
-                .is_some_and(|chain| revision::load_upgraded(&*parts.fs, chain.cluster())),
+                .and_then(|chain| revision::load_required(&*parts.fs, chain.cluster()))
+                .unwrap_or(1),
             readiness: readiness.clone(),
             not_ready: None,
             startup_sync: StartupSync::new(acceptor.undecided_vote().is_some()),
@@ -232,13 +233,16 @@ impl MembershipCore {
         result
     }
 
-    /// Waits until the cluster becomes upgraded, and records that on disk.
+    /// Saves the required revision whenever it rises. Never returns.
     pub(crate) async fn record_upgrade(self: Arc<Self>) {
-        self.upgraded.notified().await;
-        let (fs, Some(cluster)) = (self.fs.clone(), self.cluster()) else { return };
-        let save = move || revision::save_upgraded(&*fs, cluster).map_err(|e| e.to_string());
-        if let Err(error) = self.run_blocking(save).await {
-            tracing::debug!(error, "cannot write system/revision; the next start tries again");
+        loop {
+            self.upgraded.notified().await;
+            let (fs, Some(cluster)) = (self.fs.clone(), self.cluster()) else { continue };
+            let required = self.state.lock().required_revision;
+            let save = move || revision::save_required(&*fs, cluster, required).map_err(|e| e.to_string());
+            if let Err(error) = self.run_blocking(save).await {
+                tracing::debug!(error, "cannot write system/revision; the next start tries again");
+            }
         }
     }
 

@@ -12,6 +12,9 @@ use std::process::Command;
 const SUPERUSER: &str = "the-password-of-the-superuser";
 /// A grace period of twenty years, so that neither the hints nor the tombstones in the golden data expire.
 const GRACE: &str = "gc_grace_seconds = 630720000";
+/// The conflict modes, which are also the names of the tables with collections.
+const MODES: [&str; 2] = ["last_write_wins", "siblings"];
+const NESTED_KEY: &str = "k = 1 AND c = ({a: -1}, {'c'})";
 
 fn start(dir: &Path) -> LocalCluster {
     let file = dir.join("superuser");
@@ -36,7 +39,8 @@ fn session(cluster: &LocalCluster, user: &str, password: &str) -> impl FnMut(&st
 }
 
 /// Creates a schema with a role, rows in SSTables and in the commit log, siblings, a tombstone, a snapshot
-/// and hints. Since format 2, also an altered table with a partition, range tombstones and a batch.
+/// and hints. Since format 2, also an altered table with a partition, range tombstones and a batch. Since format
+/// 3, also collections and a user type.
 fn populate(dir: &Path) {
     // Some files are written only by a clean shutdown.
     drop(start(dir));
@@ -60,7 +64,21 @@ fn populate(dir: &Path) {
     ask("ALTER TABLE events ADD v text");
     ask("UPDATE events SET v = 'flushed' WHERE a = 1 AND b = 'b' AND c IN (1, 2, 3, 4)");
     ask("DELETE FROM events WHERE a = 1 AND b = 'b' AND c < 2");
+    ask("CREATE TYPE item (a int)");
+    for mode in MODES {
+        ask(&format!(
+            "CREATE TABLE {mode} (k int, c tuple<item, set<text>>, l list<int>, m map<decimal, text>, \
+             s set<frozen<item>>, u item, v vector<int, 2>, PRIMARY KEY (k, c)) \
+             WITH conflicts = '{mode}' AND {GRACE}"
+        ));
+        let values = "l = [2], m = {1.50: 'x'}, s = {{a: 1}, {a: 2}}, u = {a: 3}, v = [4, 5]";
+        ask(&format!("UPDATE {mode} SET {values} WHERE {NESTED_KEY}"));
+    }
     cluster.nodetool_json(1, &["snapshot", "--cluster", "--name", "golden"]);
+    ask("ALTER TYPE item ADD b int");
+    for mode in MODES {
+        ask(&format!("UPDATE {mode} SET l = [3] + l, s = s - {{{{a: 1}}}}, u.b = 6 WHERE {NESTED_KEY}"));
+    }
     ask("UPDATE wide SET a = 'logged' WHERE k = 7");
     ask("BEGIN BATCH DELETE FROM events WHERE a = 1 AND b = 'b' AND c < 3; \
          UPDATE events SET v = 'logged' WHERE a = 1 AND b = 'b' AND c = 4; APPLY BATCH");
@@ -156,6 +174,9 @@ fn directories_of_every_format_are_readable() {
         if format >= 2 {
             check_partition(&cluster);
         }
+        if format >= 3 {
+            check_collections(&cluster);
+        }
         let node = std::fs::read_to_string(dir.path().join("n1/data/node.toml")).unwrap();
         assert!(node.starts_with(&format!("format = {FORMAT}\nwritten_by = ")), "{node}");
     }
@@ -173,6 +194,24 @@ fn check_partition(cluster: &LocalCluster) {
     ask("DROP TABLE events");
     cluster.nodetool_json(1, &["restore", "golden", "--table", "dunlin.events"]);
     assert_eq!(rows(ask(select)), "4\tstatic\tflushed, 3\tstatic\tflushed, 2\tstatic\tflushed");
+}
+
+/// Reads the tables with collections, then recreates one and its user type from the snapshot.
+fn check_collections(cluster: &LocalCluster) {
+    let mut ask = session(cluster, "admin", SUPERUSER);
+    let select = |table| format!("SELECT l, m, s, u, v FROM {table} WHERE {NESTED_KEY}");
+    for table in MODES {
+        let reply = ask(&select(table));
+        assert!(
+            reply.contains("ROW\t[3, 2]\t{1.50: 'x'}\t{{a: 2, b: null}}\t{a: 3, b: 6}\t[4, 5]"),
+            "{reply}"
+        );
+        ask(&format!("DROP TABLE {table}"));
+    }
+    ask("DROP TYPE item");
+    cluster.nodetool_json(1, &["restore", "golden", "--table", "dunlin.siblings"]);
+    let reply = ask(&select("siblings"));
+    assert!(reply.contains("ROW\t[2]\t{1.50: 'x'}\t{{a: 1}, {a: 2}}\t{a: 3}\t[4, 5]"), "{reply}");
 }
 
 #[test]

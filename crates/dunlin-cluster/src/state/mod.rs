@@ -27,7 +27,6 @@ use crate::seeds::Seeds;
 use bytes::Bytes;
 use down_log::DownPeer;
 use dunlin_gossip::{Gossip, PeerView, key};
-use dunlin_replication::message::PARTITIONS_REVISION;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{Layout, LayoutChain, LayoutDigest, Member};
@@ -69,8 +68,8 @@ pub(crate) struct MembershipState {
     /// Peers that went down since startup.
     pub(crate) down_peers: BTreeMap<HostId, DownPeer>,
     pub(crate) stopping: bool,
-    /// Whether all members have announced [`PARTITIONS_REVISION`] at some time. Never reset.
-    pub(crate) is_upgraded: bool,
+    /// Highest of the [`revision::DATA_REVISIONS`] that all members have announced at some time, or 1.
+    pub(crate) required_revision: u32,
     /// Readiness state of this node.
     pub(crate) readiness: Arc<Readiness>,
     /// Whether this node is not ready because it is starting, is joining or has left.
@@ -199,8 +198,7 @@ impl MembershipState {
         };
         let mut view = View::build(parts, Some(previous));
         let announced = view.peers.keys().chain([&me]).map(|host| self.gossip.text(*host, key::REVISION));
-        view.revision =
-            revision::common(announced).max(if self.is_upgraded { PARTITIONS_REVISION } else { 1 });
+        view.revision = revision::common(announced).max(self.required_revision);
         view
     }
 

@@ -27,7 +27,7 @@ pub(crate) struct Effects {
     /// Change to the task that streams data for a topology change: `Some(Some(layout))` starts it for that
     /// ring layout, and `Some(None)` stops it.
     pub(crate) sync: Option<Option<Arc<Layout>>>,
-    /// Whether the cluster has just become upgraded, which must be saved.
+    /// Whether the required revision has just risen, which must be saved.
     pub(crate) upgraded: bool,
     /// Peers that went down or came up, to be logged.
     pub(crate) liveness_changes: Vec<LivenessChange>,
