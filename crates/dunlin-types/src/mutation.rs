@@ -41,8 +41,10 @@ pub enum ChangeKind {
     Write {
         /// Suffix of the row.
         row: Bytes,
-        /// Cells to set or delete.
+        /// Cells to set or delete. Deleting a multi-cell column also deletes the elements of the same timestamp.
         cells: Cells,
+        /// Changes within multi-cell columns, in any order.
+        elements: Vec<ElementChange>,
     },
     /// Deletes one row.
     DeleteRow {
@@ -51,6 +53,60 @@ pub enum ChangeKind {
     },
     /// Deletes a range of rows; [`KeyRange::partition`] deletes the whole partition.
     DeleteRange(KeyRange),
+}
+
+/// A change within a collection or user type that is not frozen.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ElementChange {
+    /// Column id.
+    pub column: u16,
+    /// What happens to the column.
+    pub operation: ElementOperation,
+}
+
+/// What an [`ElementChange`] does. Paths are never empty.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ElementOperation {
+    /// Deletes the elements from before this write.
+    Clear,
+    /// Sets or deletes one element.
+    Set {
+        /// Path of the element's cell.
+        path: Bytes,
+        /// Data of the cell; `None` deletes it.
+        data: Option<Bytes>,
+    },
+    /// Adds an element to a [list](crate::list), at the place that the write's timestamp determines.
+    AddToList {
+        /// Path of the element's cell.
+        path: Bytes,
+        /// The element.
+        value: Bytes,
+    },
+}
+
+impl ElementChange {
+    /// Returns the path, which is empty for [`ElementOperation::Clear`], and the data unless it is a deletion.
+    pub fn parts(&self) -> (&[u8], Option<&[u8]>) {
+        match &self.operation {
+            ElementOperation::Clear => (&[], None),
+            ElementOperation::Set { path, data } => (path, data.as_deref()),
+            ElementOperation::AddToList { path, value } => (path, Some(value)),
+        }
+    }
+
+    /// Returns the size of the path and the data, in bytes.
+    pub fn size(&self) -> usize {
+        let (path, data) = self.parts();
+        path.len() + data.map_or(0, <[u8]>::len)
+    }
+}
+
+impl ChangeKind {
+    /// Returns the changes within multi-cell columns.
+    pub fn elements(&self) -> &[ElementChange] {
+        if let ChangeKind::Write { elements, .. } = self { elements } else { &[] }
+    }
 }
 
 impl Mutation {

@@ -15,7 +15,7 @@ use crate::TableId;
 use crate::codec::{ByteReader, DecodeError, put_varint};
 use crate::host::{Actor, HostId};
 use crate::partition::{BUNDLE_KIND, Bundle, BundleMember, RangeTombstones, RawBundle, TOMBSTONES_KIND};
-use crate::row::Row;
+use crate::row::{RawValue, Row, merge_rows};
 use crate::time::{Hlc, Micros};
 use crate::version::{Context, DOT_BYTES_MIN, Dot, put_dot, read_dot};
 use bytes::Bytes;
@@ -272,12 +272,23 @@ impl LwwRecord {
         }
     }
 
+    /// Merges several records of one key in one pass. The result is a row, even if they are plain values.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a payload is not a valid row.
+    pub fn merge_as_rows<'a>(
+        records: impl Iterator<Item = &'a LwwRecord> + Clone,
+    ) -> Result<LwwRecord, DecodeError> {
+        let plain = records.clone().filter(|record| !record.is_row).max_by_key(|record| record.rank());
+        let plain = plain.map(|record| Row::from_plain(record.host, &record.value).to_record());
+        let rows = records.filter(|record| record.is_row).map(|row| RawValue::new(row.host, &row.value));
+        merge_rows(rows.chain(plain.as_ref().map(|row| RawValue::new(row.host, &row.value))))
+    }
+
     fn merge_row(&mut self, other: &LwwRecord) {
-        match (self.to_row(), other.to_row()) {
-            (Ok(mut row), Ok(theirs)) => {
-                row.merge(theirs);
-                *self = LwwRecord { is_row: true, ..row.to_record() };
-            }
+        match LwwRecord::merge_as_rows([&*self, other].into_iter()) {
+            Ok(merged) => *self = merged,
             // If either row is corrupt, keep the higher-ranked record.
             _ if self.rank() >= other.rank() => {}
             _ => *self = other.clone(),

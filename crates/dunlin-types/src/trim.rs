@@ -53,7 +53,7 @@ pub fn trim_expired(bytes: &[u8], kind: ValueKind, before: Micros) -> Result<Tri
         Record::RangeTombstones(_) | Record::Bundle(_) => {}
         Record::Latest(latest) => {
             if let Some(row) = trimmed.trim_row(latest.host, &latest.value, before) {
-                *latest = LwwRecord { is_row: true, ..row };
+                *latest = LwwRecord { is_row: true, ..row.to_record() };
             }
         }
         Record::Siblings(set) => {
@@ -62,10 +62,11 @@ pub fn trim_expired(bytes: &[u8], kind: ValueKind, before: Micros) -> Result<Tri
                     trimmed.trim_value(value, before);
                     continue;
                 }
-                // A sibling stores no host of its own. With the highest one, cells that inherit the sibling's write
+                // A sibling stores no host of its own. With an unused one, cells that inherit the sibling's write
                 // time still do so afterwards, and the encoding only shrinks.
-                if let Some(row) = trimmed.trim_row(HostId([u8::MAX; 16]), value, before) {
-                    *value = RecordValue { written: value.written, ..row.value };
+                let host = HostId([u8::MAX; 16]);
+                if let Some(row) = trimmed.trim_row(host, value, before) {
+                    *value = row.to_value(value.written, host);
                 }
             }
         }
@@ -89,13 +90,13 @@ impl Trimmed {
 
     /// Returns the row without its expired cells; `None` if it has none. A corrupt row is left for reads to
     /// report.
-    fn trim_row(&mut self, host: HostId, value: &RecordValue, before: Micros) -> Option<LwwRecord> {
+    fn trim_row(&mut self, host: HostId, value: &RecordValue, before: Micros) -> Option<Row> {
         let mut row = Row::decode(host, value).ok()?;
         let mut changed = false;
         for cell in row.values_mut() {
             changed |= self.trim_value(cell, before);
         }
-        changed.then(|| row.to_record())
+        changed.then_some(row)
     }
 }
 

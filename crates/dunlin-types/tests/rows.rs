@@ -30,10 +30,8 @@ fn marker_and_cell_tombstones_are_not_counted_as_values() {
 fn fill_from_ignores_timestamps() {
     let mut later = row(1, &[(1, Some("new"))]);
     later.fill_from(row(9, &[(1, Some("old")), (2, Some("kept"))]));
-    assert!(
-        later.has_same_visible_cells(&row(5, &[(1, Some("new")), (2, Some("kept")), (3, None)]), Micros(0))
-    );
-    assert!(!later.has_same_visible_cells(&row(1, &[(1, Some("new"))]), Micros(0)));
+    let data = |column| later.cell(column, Micros(0)).and_then(|value| value.data.clone());
+    assert_eq!([1, 2].map(data), [Some("new".into()), Some("kept".into())]);
 }
 
 #[test]
