@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dunlin_types::limits::{
     KEY_BYTES_MAX, MUTATION_BYTES_MAX, MUTATION_CHANGES_MAX, TIMESTAMP_AHEAD_MAX_US, VALUE_BYTES_MAX,
 };
-use dunlin_types::mutation::{Change, ChangeKind};
+use dunlin_types::mutation::{Change, ChangeKind, ElementChange};
 use dunlin_types::partition::{KeyRange, key};
 use dunlin_types::row::{MARKER, PLAIN_COLUMN};
 use dunlin_types::schema::ConflictMode;
@@ -83,7 +83,7 @@ impl PutRequest {
     pub(super) fn plain_value(&self, change: &Change, revision: u32) -> Option<Option<Bytes>> {
         let cells = if let ChangeKind::Write { cells, .. } = &change.kind { &cells[..] } else { &[] };
         match cells {
-            _ if self.table.value_kind == ValueKind::Row => None,
+            _ if self.table.value_kind == ValueKind::Row || !change.kind.elements().is_empty() => None,
             [(MARKER, Some(_)), (PLAIN_COLUMN, value @ Some(_))] => Some(value.clone()),
             _ => self.is_plain_only(revision).then(|| cells.last().and_then(|(_, value)| value.clone())),
         }
@@ -99,8 +99,9 @@ impl PutRequest {
                 return Err(not_applied(ErrorCode::Invalid, reason, self.consistency));
             }
             let (suffix, value) = match &change.kind {
-                ChangeKind::Write { row, cells } => {
-                    (row.len(), cells.iter().flat_map(|cell| &cell.1).map(Bytes::len).sum())
+                ChangeKind::Write { row, cells, elements } => {
+                    let values = cells.iter().flat_map(|cell| &cell.1).map(Bytes::len);
+                    (row.len(), values.chain(elements.iter().map(ElementChange::size)).sum())
                 }
                 ChangeKind::DeleteRow { row } => (row.len(), 0),
                 ChangeKind::DeleteRange(range) => {
@@ -125,7 +126,7 @@ impl PutRequest {
         let reason = match &change.kind {
             ChangeKind::DeleteRange(_) if !self.table.is_clustered() => "a range needs clustering columns",
             ChangeKind::DeleteRange(_) if change.context.is_some() => "a context belongs to a single row",
-            ChangeKind::Write { cells, .. } => match &cells[..] {
+            ChangeKind::Write { cells, elements, .. } if elements.is_empty() => match &cells[..] {
                 [] => "a write must set or delete a column",
                 [(MARKER, _)] | [(MARKER, _), (_, None)] if self.is_plain_only(revision) => {
                     "a row without a value cannot be inserted until every node is upgraded"

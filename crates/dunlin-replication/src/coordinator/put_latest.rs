@@ -8,6 +8,7 @@ use super::{Coordinator, PutRequest, WriteTime};
 use crate::core::count;
 use crate::local::later_write;
 use crate::message::{IdempotentWrite, KnownWrite, MergeReason, PARTITIONS_REVISION, WriteMark};
+use bytes::Bytes;
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::partition::{Bundle, RangeTombstones, key};
 use dunlin_types::record::LwwRecord;
@@ -38,6 +39,17 @@ impl PutRequest {
     pub(super) fn needs_timestamp(&self) -> bool {
         self.mutation.changes.iter().any(|change| change.timestamp.is_none())
     }
+}
+
+/// Merges the writes of a batch to one row. Rows are merged all at once, because each may add elements.
+fn merge_writes<'a>(writes: impl ExactSizeIterator<Item = &'a LwwRecord> + Clone) -> Option<Record> {
+    if writes.len() > 1 && writes.clone().any(|write| write.is_row) {
+        return Some(Record::Latest(LwwRecord::merge_as_rows(writes).expect("this node encoded the rows")));
+    }
+    writes.cloned().map(Record::Latest).reduce(|mut all, next| {
+        all.merge(&next);
+        all
+    })
 }
 
 impl Coordinator {
@@ -138,7 +150,12 @@ impl Coordinator {
         revision: u32,
     ) -> VersionedWrite {
         if let Some(mut known) = known {
-            if let (WriteMark::Time(written), Record::Bundle(_)) = (known.mark, &known.record) {
+            // A later timestamp in the stored row does not prove that it has the elements of this write.
+            let has_elements =
+                request.mutation.changes.iter().any(|change| !change.kind.elements().is_empty());
+            if let WriteMark::Time(written) = known.mark
+                && (has_elements || matches!(known.record, Record::Bundle(_)))
+            {
                 known.record = self.latest_record(request, WriteTime { written, ..time }, revision);
             }
             return known.into();
@@ -153,18 +170,23 @@ impl Coordinator {
 
     /// Merges the changes of a request into the record of their only row, or into a bundle.
     fn latest_record(&self, request: &PutRequest, time: WriteTime, revision: u32) -> Record {
-        let changes = request.mutation.changes.iter();
-        let record_of = |change| Record::Latest(self.latest_row(request, change, time, revision));
-        let merge = |mut all: Record, next| {
-            all.merge(&next);
-            all
+        let changes = &request.mutation.changes;
+        let record_of = |change| self.latest_row(request, change, time, revision);
+        if let ([change], Some(_)) = (&changes[..], request.only_row()) {
+            return Record::Latest(record_of(change));
+        }
+        let mut rows: Vec<_> =
+            changes.iter().filter_map(|change| Some((row_of(change)?, record_of(change)))).collect();
+        rows.sort_by_key(|(row, _)| *row);
+        let merge = |of_row: &[(&Bytes, LwwRecord)]| {
+            Some((of_row[0].0.clone(), merge_writes(of_row.iter().map(|(_, write)| write))?))
         };
-        if let Some(record) = request.only_row().and_then(|_| changes.clone().map(record_of).reduce(merge)) {
+        let mut members: Vec<_> = rows.chunk_by(|a, b| a.0 == b.0).filter_map(merge).collect();
+        if let Some((_, record)) = request.only_row().and_then(|_| members.pop()) {
             return record;
         }
-        let (mut members, mut by_period) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut by_period = BTreeMap::<_, Vec<_>>::new();
         for change in changes {
-            members.extend(row_of(change).map(|row| (row.clone(), record_of(change))));
             if let ChangeKind::DeleteRange(range) = &change.kind
                 && !range.is_empty()
             {
@@ -191,8 +213,9 @@ impl Coordinator {
             (Some(data), _) => {
                 LwwRecord::new(host, RecordValue { written, expires: data.as_ref().and(expires), data })
             }
-            (None, ChangeKind::Write { cells, .. }) => {
+            (None, ChangeKind::Write { cells, elements, .. }) => {
                 let mut row = Row::from_cells(host, written, expires, cells);
+                row.add_elements(host, written, expires, elements);
                 if let Some(time) = local_deletion() {
                     row.set_local_deletion_time(time);
                 }

@@ -10,10 +10,12 @@ use super::{Coordinator, GetRequest, PutRequest, WriteTime};
 use crate::message::rows::RowWrite;
 use crate::message::{PARTITIONS_REVISION, SiblingWrite};
 use crate::quorum::is_local;
+use dunlin_types::codec::DecodeError;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{RANGE_TOMBSTONES_BYTES_MAX, RANGE_TOMBSTONES_MAX};
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::partition::{BundleMember, KeyRange, RangeTombstones, Slice};
+use dunlin_types::row::{Row, sibling_rows};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, Key, MonoTime, Record};
 use std::sync::Arc;
 
@@ -116,7 +118,38 @@ impl<'a> RangeReader<'a> {
     }
 }
 
+fn corrupt(write: &PutRequest, error: &DecodeError) -> Box<ClusterError> {
+    not_applied(
+        ErrorCode::WriteFailure,
+        format!("the read before the write failed: {error}"),
+        write.consistency,
+    )
+}
+
 impl Coordinator {
+    /// Reads the row with this key suffix at the level of a write that depends on it. Siblings are combined.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Coordinator::get`], but with a write error that says `applied=no`.
+    pub async fn read_row_for(&self, write: &PutRequest, suffix: &[u8]) -> Result<Row, Box<ClusterError>> {
+        // A slice includes the range tombstones that only some replicas have.
+        let slice = write.table.is_clustered().then(|| {
+            Slice::new(KeyRange::single(suffix).intersection(&KeyRange::rows()).into_iter().collect())
+        });
+        let found = self.read_for(write, &write.read_of(&write.key_of(&[])?, slice)).await?;
+        let record =
+            if let Some(Record::Bundle(bundle)) = &found { bundle.get(suffix) } else { found.as_ref() };
+        let now = self.core.runtime.wall();
+        match record {
+            Some(Record::Siblings(set)) => {
+                Ok(Row::combine(sibling_rows(set, write.table.value_kind, now), now))
+            }
+            Some(Record::Latest(latest)) => latest.to_row().map_err(|error| corrupt(write, &error)),
+            _ => Ok(Row::default()),
+        }
+    }
+
     /// Performs a client read on behalf of a write, and reports its failure as that of the write.
     pub(super) async fn read_for(
         &self,
@@ -124,13 +157,7 @@ impl Coordinator {
         read: &GetRequest,
     ) -> Result<Option<Record>, Box<ClusterError>> {
         let found = self.get(read).await.map_err(|error| as_write_error(error, write.consistency))?;
-        found.map(|found| found.decode()).transpose().map_err(|error| {
-            not_applied(
-                ErrorCode::WriteFailure,
-                format!("the read before the write failed: {error}"),
-                write.consistency,
-            )
-        })
+        found.map(|found| found.decode()).transpose().map_err(|error| corrupt(write, &error))
     }
 
     /// Applies a request that deletes ranges of a `siblings` table. Each page is one atomic write; the last one

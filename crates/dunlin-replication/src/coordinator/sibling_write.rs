@@ -85,7 +85,7 @@ impl PutRequest {
         {
             Some(value) => (write.expires, write.value) = (value.as_ref().and(expiry(last, wall)), value),
             None => {
-                let row = combine(&self.table, suffix, changes, wall).to_record().value;
+                let row = combine(&self.table, suffix, changes, wall).to_value(Micros(0), HostId::NONE);
                 (write.value, write.expires, write.is_row) = (row.data, row.expires, true);
             }
         }
@@ -96,20 +96,17 @@ impl PutRequest {
 /// Returns the cells that successive changes leave in a row. They all have one write time, which is therefore
 /// not encoded, and becomes that of the version.
 fn combine(table: &TableDef, suffix: &[u8], changes: &[&Change], wall: Micros) -> Row {
-    let mut row = Row::default();
-    for change in changes.iter().rev() {
-        let row_of = |cells| Row::from_cells(HostId::NONE, Micros(0), expiry(change, wall), cells);
-        let ChangeKind::Write { cells, .. } = &change.kind else {
-            let columns = if suffix == [key::STATICS] { table.statics() } else { table.regulars() };
-            let mut deleted: Vec<_> =
-                columns.iter().map(|column| (column.id, None)).chain([(MARKER, None)]).collect();
-            deleted.sort_unstable();
-            row.fill_from(row_of(&deleted));
-            break;
-        };
-        row.fill_from(row_of(cells));
+    let writes = changes.iter().rev().map_while(|change| match &change.kind {
+        ChangeKind::Write { cells, elements, .. } => Some((&cells[..], &elements[..], expiry(change, wall))),
+        _ => None,
+    });
+    let mut deleted = Vec::new();
+    if writes.clone().count() < changes.len() {
+        let columns = if suffix == [key::STATICS] { table.statics() } else { table.regulars() };
+        deleted.extend(columns.iter().map(|column| (column.id, None)).chain([(MARKER, None)]));
+        deleted.sort_unstable();
     }
-    row
+    Row::from_writes(writes.chain((!deleted.is_empty()).then_some((&deleted[..], &[][..], None))))
 }
 
 impl SiblingWrite {

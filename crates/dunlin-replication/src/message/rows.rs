@@ -33,10 +33,13 @@ impl RowWrite {
         plain.chain(columns_of(self.value.as_deref().filter(|_| self.is_row)))
     }
 
-    /// Returns whether the write leaves a value column of the row as it is.
+    /// Returns whether the write leaves a value column of the row as it is. A multi-cell column always counts,
+    /// because even overwriting it depends on the elements that it has.
     pub(crate) fn omits_columns(&self, table: &TableDef) -> bool {
         let all = if self.is_static(table) { table.statics() } else { table.regulars() };
-        let is_value = |id: &ColumnId| table.column_by_id(*id).is_some_and(|column| !column.kind.is_key());
+        let is_value = |id: &ColumnId| {
+            table.column_by_id(*id).is_some_and(|column| !column.kind.is_key() && !column.is_multi_cell)
+        };
         self.value.is_some() && (self.is_partial || self.columns().filter(is_value).count() < all.len())
     }
 
@@ -89,5 +92,5 @@ fn is_added(table: &TableDef, id: ColumnId) -> bool {
 /// Returns the columns of an encoded row, as far as it is well-formed.
 fn columns_of(data: Option<&[u8]>) -> impl Iterator<Item = ColumnId> {
     let mut row = RawRow::open(RawValue { host: HostId::NONE, written: Micros(0), expires: None, data }).ok();
-    std::iter::from_fn(move || Some(row.as_mut()?.next_cell().ok()??.0))
+    std::iter::from_fn(move || Some(row.as_mut()?.next_column().ok()??.0))
 }

@@ -55,18 +55,17 @@ fn cell_tombstones(mine: &LwwRecord, theirs: Option<&Record>, horizon: Micros) -
         Some(Record::Latest(theirs)) => theirs.to_row().ok()?,
         _ => Row::default(),
     };
-    let tombstones = row.cells().iter().filter_map(|&RowCell { column, ref latest }| {
-        // At time zero no cell has expired.
-        let written = row.cell(column, Micros(0))?.written;
-        (written < horizon && known.cell(column, Micros(0)).is_none()).then(|| {
-            let data = Some(Row::encode_write([(column, None)].into_iter()));
-            Record::Latest(LwwRecord::row(latest.host, &RecordValue { written, expires: None, data }))
-        })
-    });
-    tombstones.reduce(|mut all, next| {
-        all.merge(&next);
-        all
-    })
+    let is_purged = |RowCell { column, path, latest }: &&RowCell| {
+        let is_known = known.find(*column, path).is_some_and(|value| value.data.is_some());
+        latest.value.data.is_some() && latest.value.written < horizon && !is_known
+    };
+    let delete = |mut cell: RowCell| {
+        (cell.latest.value.expires, cell.latest.value.data) = (None, None);
+        cell
+    };
+    let tombstones: Row = row.cells().iter().filter(is_purged).cloned().map(delete).collect();
+    (!tombstones.cells().is_empty())
+        .then(|| Record::Latest(LwwRecord { is_row: true, ..tombstones.to_record() }))
 }
 
 #[cfg(test)]
@@ -114,6 +113,20 @@ mod tests {
         let shown: Vec<u8> = after.visible(Micros(300)).iter().map(|v| v.data.as_ref().unwrap()[0]).collect();
         assert_eq!(shown.into_iter().collect::<std::collections::BTreeSet<_>>(), [2, 3, 4].into());
         assert!(resynced(&[deleted], &[]).is_tombstone());
+    }
+
+    #[test]
+    fn old_elements_are_deleted_one_by_one() {
+        let element = |path: &'static str, written| {
+            let value = RecordValue { written: Micros(written), expires: None, data: Some("".into()) };
+            let cell = RowCell { column: 1, path: path.into(), latest: LwwRecord::new(HostId::NONE, value) };
+            Record::Latest(LwwRecord { is_row: true, ..Row::from_iter([cell]).to_record() })
+        };
+        let mine = [element("kept", 5), element("purged", 6), element("new", 150)];
+        let Record::Latest(after) = resynced(&mine, &mine[..1]) else { panic!("not a row") };
+        let mut row = after.to_row().unwrap();
+        row.retain(|cell| cell.latest.value.data.is_some());
+        assert_eq!(row.cells().iter().map(|cell| &cell.path).collect::<Vec<_>>(), ["kept", "new"]);
     }
 
     #[test]

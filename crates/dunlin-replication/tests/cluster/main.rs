@@ -10,6 +10,7 @@ mod get;
 mod handoff;
 mod hints;
 mod layouts;
+mod lists;
 mod mutations;
 mod net;
 mod overload;
@@ -414,7 +415,11 @@ pub fn context(outcome: PutOutcome) -> Context {
 
 /// Returns the insertion of a value into a table with one value column.
 pub fn insert(value: Bytes) -> ChangeKind {
-    ChangeKind::Write { row: Bytes::new(), cells: [(0, Some(Bytes::new())), (1, Some(value))].into() }
+    ChangeKind::Write {
+        row: Bytes::new(),
+        cells: [(0, Some(Bytes::new())), (1, Some(value))].into(),
+        elements: Vec::new(),
+    }
 }
 
 /// Access to the first change of a write.

@@ -216,7 +216,7 @@ fn rows_too_large_to_rewrite_together_can_still_be_deleted_by_range() {
 
 #[test]
 fn grace_period_of_a_backdated_deletion_counts_from_its_arrival() {
-    let null = ChangeKind::Write { row: suffix(1), cells: vec![(1, None)].into() };
+    let null = ChangeKind::Write { row: suffix(1), cells: vec![(1, None)].into(), elements: Vec::new() };
     let (row, all) =
         (ChangeKind::DeleteRow { row: suffix(1) }, ChangeKind::DeleteRange(KeyRange::partition()));
     for change in [null.into(), row.into(), delete(0..2), all.into()] {

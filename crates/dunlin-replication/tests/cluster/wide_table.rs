@@ -24,7 +24,12 @@ pub fn set(row: u16, column: u16, value: &str) -> Change {
 }
 
 pub fn set_in(row: Bytes, column: u16, value: &str) -> Change {
-    ChangeKind::Write { row, cells: vec![(column, Some(value.to_owned().into()))].into() }.into()
+    ChangeKind::Write {
+        row,
+        cells: vec![(column, Some(value.to_owned().into()))].into(),
+        elements: Vec::new(),
+    }
+    .into()
 }
 
 pub fn delete(rows: std::ops::Range<u16>) -> Change {

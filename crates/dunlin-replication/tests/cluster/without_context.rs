@@ -38,7 +38,7 @@ impl RequestTestCluster {
     fn set(&self, cells: &[(u16, Option<&'static str>)], level: Consistency) -> PutRequest {
         let cells = cells.iter().map(|(column, data)| (*column, data.map(Bytes::from))).collect();
         let mut write = PutRequest { table: Arc::clone(&self.rows), ..self.delete(level) };
-        write.change().kind = ChangeKind::Write { row: Bytes::new(), cells };
+        write.change().kind = ChangeKind::Write { row: Bytes::new(), cells, elements: Vec::new() };
         write
     }
 
