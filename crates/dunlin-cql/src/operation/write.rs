@@ -1,6 +1,8 @@
 //! Planned writes and batches.
 
+use bytes::Bytes;
 use dunlin_types::mutation::Mutation;
+use dunlin_types::schema::ColumnId;
 use dunlin_types::{Consistency, Durability, TableDef};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +18,9 @@ pub struct WriteOperation {
     pub mutation: Mutation,
     /// Causal context tokens from `USING CONTEXT`, not yet decoded, each with the index of its change.
     pub contexts: Vec<(usize, String)>,
+    /// Changes to lists, whose cells are determined during execution. They are sorted by change and column, and
+    /// then in statement order.
+    pub lists: Vec<ListChange>,
     /// Id from `USING REQUEST`, by which retries of this write are deduplicated.
     pub request: Option<Uuid>,
     /// Consistency level from the statement, the enclosing batch or the session, in that order.
@@ -24,6 +29,86 @@ pub struct WriteOperation {
     pub timeout: Option<Duration>,
     /// Durability from the statement, or else from the keyspace's `durable_writes` option.
     pub durability: Durability,
+}
+
+/// A change to a list that is not frozen.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ListChange {
+    /// Index of the change in the mutation that names the row, and receives the cells.
+    pub change: usize,
+    /// Column of the list.
+    pub column: ColumnId,
+    /// What happens to the list.
+    pub operation: ListOperation,
+}
+
+/// What a [`ListChange`] does. Indexes start at 0.
+#[derive(Debug, Clone, PartialEq)]
+pub enum ListOperation {
+    /// Adds values at the end.
+    Append(Vec<Bytes>),
+    /// Adds values at the start.
+    Prepend(Vec<Bytes>),
+    /// Deletes all elements that equal one of the values.
+    Remove(Vec<Bytes>),
+    /// Replaces an element. Without a value, because it is unset, only the index is checked.
+    SetAt(i32, Option<Bytes>),
+    /// Deletes an element.
+    DeleteAt(i32),
+    /// Hides the elements from later operations, because the statement deletes the column.
+    DeleteAll,
+}
+
+impl ListChange {
+    /// Returns the values that the change adds, sets or looks for.
+    pub fn values(&self) -> &[Bytes] {
+        match &self.operation {
+            ListOperation::Append(values)
+            | ListOperation::Prepend(values)
+            | ListOperation::Remove(values) => values,
+            ListOperation::SetAt(_, value) => value.as_slice(),
+            ListOperation::DeleteAt(_) | ListOperation::DeleteAll => &[],
+        }
+    }
+
+    /// Returns whether the effect depends on the elements that the list has.
+    pub fn needs_read(&self) -> bool {
+        matches!(
+            self.operation,
+            ListOperation::Remove(_) | ListOperation::SetAt(..) | ListOperation::DeleteAt(_)
+        )
+    }
+
+    /// Passes an unambiguous encoding of the change to a hash function. It is the same on every node.
+    pub fn hash_with(&self, mut update: impl FnMut(&[u8])) {
+        let (kind, index) = match self.operation {
+            ListOperation::Append(_) => (0, 0),
+            ListOperation::Prepend(_) => (1, 0),
+            ListOperation::Remove(_) => (2, 0),
+            ListOperation::SetAt(index, _) => (3, index),
+            ListOperation::DeleteAt(index) => (4, index),
+            ListOperation::DeleteAll => (5, 0),
+        };
+        let header = [
+            self.change as u64,
+            self.column.into(),
+            kind,
+            index.cast_unsigned().into(),
+            self.values().len() as u64,
+        ];
+        update(header.map(u64::to_le_bytes).as_flattened());
+        for value in self.values() {
+            update(&(value.len() as u64).to_le_bytes());
+            update(value);
+        }
+    }
+
+    /// Returns the approximate size in memory, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        size_of::<ListChange>()
+            + size_of_val(self.values())
+            + self.values().iter().map(Bytes::len).sum::<usize>()
+    }
 }
 
 /// Planned batch, or a statement that writes to several partitions with `IN`.

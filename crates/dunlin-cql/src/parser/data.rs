@@ -1,15 +1,23 @@
 //! Parsing of `INSERT`, `UPDATE`, `DELETE` and `BEGIN BATCH`.
 
+use super::term::{TermPosition, is_name};
 use super::{ParseResult, StatementParser};
 use crate::lexer::TokenKind;
 use crate::limits::COLUMNS_MAX;
 use crate::name::Quoted;
-use crate::statement::{Statement, WriteAction, WriteStatement};
+use crate::statement::{ColumnPart, ColumnUpdate, Statement, WriteAction, WriteStatement};
 use crate::syntax::{ExpectedSyntax, SyntaxError};
-use crate::term::Term;
+use crate::term::{Operator, Term};
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 
-const IN_PLACE_UPDATES: &str = "counters and collections (SET c = c + ...)";
+/// Returns whether one statement cannot make both changes to a column.
+fn conflict(a: &ColumnUpdate, b: &ColumnUpdate) -> bool {
+    use ColumnUpdate::{Set, SetPart};
+    match (a, b) {
+        (SetPart(ColumnPart::Field(a), _), SetPart(ColumnPart::Field(b), _)) => a == b,
+        both => matches!(both, (Set(_), _) | (_, Set(_))),
+    }
+}
 
 impl StatementParser<'_> {
     /// Parses an `INSERT`, `UPDATE` or `DELETE`, starting at its keyword.
@@ -52,8 +60,8 @@ impl StatementParser<'_> {
         self.expect_keyword("SET")?;
         let start = self.current.start;
         let assignments = self.separated(COLUMNS_MAX, "columns", Self::assignment)?;
-        for (at, (column, _)) in assignments.iter().enumerate() {
-            if assignments[..at].iter().any(|(earlier, _)| earlier == column) {
+        for (at, (column, update)) in assignments.iter().enumerate() {
+            if assignments[..at].iter().any(|earlier| earlier.0 == *column && conflict(&earlier.1, update)) {
                 let message = format!("column {} is specified more than once", Quoted(column));
                 return Err(SyntaxError::at(self.text, start, message));
             }
@@ -63,27 +71,74 @@ impl StatementParser<'_> {
         Ok(WriteStatement { table, action, using })
     }
 
-    fn assignment(&mut self) -> ParseResult<(String, Term)> {
-        let column = self.whole_column()?;
-        if matches!(self.current.kind, TokenKind::Symbol("+=" | "-=")) {
-            return Err(self.unsupported(IN_PLACE_UPDATES));
-        }
-        self.expect_symbol("=")?;
-        match self.term() {
-            Ok(value) => Ok((column, value)),
-            Err(_) if self.is_name(&column) => Err(self.unsupported(IN_PLACE_UPDATES)),
-            Err(error) => Err(error),
-        }
+    fn assignment(&mut self) -> ParseResult<(String, ColumnUpdate)> {
+        let (column, part) = self.column_with_part()?;
+        let update = if let (None, &TokenKind::Symbol(symbol @ ("+=" | "-="))) = (&part, &self.current.kind) {
+            self.advance()?;
+            if symbol == "+=" {
+                ColumnUpdate::Add(self.term()?)
+            } else {
+                ColumnUpdate::Subtract(self.term()?)
+            }
+        } else {
+            self.expect_symbol("=")?;
+            match part {
+                Some(part) => ColumnUpdate::SetPart(part, self.term()?),
+                None => self.assigned_value(&column)?,
+            }
+        };
+        Ok((column, update))
     }
 
-    /// Returns whether the current token is this name.
-    fn is_name(&self, name: &str) -> bool {
-        self.is_unlisted_keyword(name) || self.current.kind == TokenKind::QuotedName(name.into())
+    /// Parses what follows `column =`: a sum whose first or last operand may be the column itself.
+    fn assigned_value(&mut self, column: &str) -> ParseResult<ColumnUpdate> {
+        let (operators, position) =
+            ([Operator::Add, Operator::Subtract], TermPosition { allows_columns: false, depth: 0 });
+        if self.is_column(column) {
+            self.advance()?;
+            return match self.arithmetic_operator(&operators)? {
+                Some(Operator::Add) => self.term().map(ColumnUpdate::Add),
+                Some(_) => self.term().map(ColumnUpdate::Subtract),
+                None => self.fail(ExpectedSyntax::Symbol("+")),
+            };
+        }
+        let mut sum = self.arithmetic(1, position)?;
+        while let Some(operator) = self.arithmetic_operator(&operators)? {
+            if operator == Operator::Add && self.is_column(column) {
+                self.advance()?;
+                return Ok(ColumnUpdate::Prepend(sum));
+            }
+            sum = Term::Arithmetic(Box::new(sum), operator, Box::new(self.arithmetic(1, position)?));
+            self.check_nesting(sum.height())?;
+        }
+        Ok(ColumnUpdate::Set(sum))
+    }
+
+    /// Returns whether the current token refers to this column, and not to a function or constant.
+    fn is_column(&self, name: &str) -> bool {
+        let has_name = match &self.current.kind {
+            TokenKind::Word(word) => word.to_ascii_lowercase() == name,
+            token => *token == TokenKind::QuotedName(name.into()),
+        };
+        has_name && is_name(&self.current.kind) && !matches!(self.peek(), TokenKind::Symbol("(" | "."))
+    }
+
+    /// Parses `column`, `column[key]` or `column.field`.
+    fn column_with_part(&mut self) -> ParseResult<(String, Option<ColumnPart>)> {
+        let column = self.name(ExpectedSyntax::Column)?;
+        let TokenKind::Symbol(symbol @ ("[" | ".")) = self.current.kind else { return Ok((column, None)) };
+        self.advance()?;
+        if symbol == "." {
+            return Ok((column, Some(ColumnPart::Field(self.name(ExpectedSyntax::Column)?))));
+        }
+        let key = self.term()?;
+        self.expect_symbol("]")?;
+        Ok((column, Some(ColumnPart::Element(key))))
     }
 
     fn delete(&mut self) -> ParseResult<WriteStatement> {
         let columns = match self.is_column_to_delete() {
-            true => self.separated(COLUMNS_MAX, "columns", Self::whole_column)?,
+            true => self.separated(COLUMNS_MAX, "columns", Self::column_with_part)?,
             false => Vec::new(),
         };
         self.expect_keyword("FROM")?;

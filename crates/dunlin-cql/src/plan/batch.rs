@@ -6,9 +6,9 @@ use super::session::ClientProtocol;
 use super::write::PreparedWrite;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::{ColumnSpec, Typer};
-use crate::operation::{BatchOperation, WriteOperation, WriteOrigin};
+use crate::operation::{BatchOperation, ListChange, WriteOperation, WriteOrigin};
 use crate::statement::{UsingOptions, WriteStatement};
-use dunlin_types::mutation::{Change, ChangeKind};
+use dunlin_types::mutation::{Change, ChangeKind, ElementChange};
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::{Durability, Key, TableId};
 use std::collections::BTreeMap;
@@ -84,6 +84,7 @@ impl BatchBuilder {
             |change: &Change| matches!(&change.kind, ChangeKind::Write { row, .. } if row[..] == [STATICS]);
         self.rows += changes.iter().filter(|change| !is_static(change)).count().max(1);
         self.bytes += partition.as_bytes().len() + changes.iter().map(size).sum::<usize>();
+        self.bytes += write.lists.iter().map(ListChange::size).sum::<usize>();
         check_expansion(self.rows, self.bytes)?;
         let index = *self.partitions.entry((write.table.id, partition.clone())).or_insert(self.writes.len());
         if let Some(earlier) = self.writes.get_mut(index) {
@@ -105,9 +106,10 @@ impl BatchBuilder {
 /// Returns the approximate size of a change in bytes.
 fn size(change: &Change) -> usize {
     match &change.kind {
-        ChangeKind::Write { row, cells } => {
+        ChangeKind::Write { row, cells, elements } => {
             let values = cells.iter().filter_map(|(_, value)| value.as_ref()).map(|value| value.len());
-            row.len() + size_of_val(&cells[..]) + values.sum::<usize>()
+            let data: usize = values.chain(elements.iter().map(ElementChange::size)).sum();
+            row.len() + size_of_val(&cells[..]) + size_of_val(&elements[..]) + data
         }
         ChangeKind::DeleteRow { row } => row.len(),
         ChangeKind::DeleteRange(range) => range.start.len() + range.end.len(),
@@ -133,6 +135,9 @@ fn combine(write: &mut WriteOperation, next: WriteOperation) -> PlanResult<()> {
     }
     let offset = write.mutation.changes.len();
     write.contexts.extend(next.contexts.into_iter().map(|(index, token)| (offset + index, token)));
+    write
+        .lists
+        .extend(next.lists.into_iter().map(|list| ListChange { change: offset + list.change, ..list }));
     write.mutation.changes.extend(next.mutation.changes);
     Ok(())
 }

@@ -1,22 +1,23 @@
 //! Binding of a validated write: turns its values into one mutation for each partition.
 
+use super::assignment::RowChanges;
 use super::keys::{check_expansion, extend_key};
 use super::lookup::Planner;
 use super::operand::missing_value;
 use super::using::{text, token};
-use super::write::{Assignment, PreparedWrite, WriteEffect};
+use super::write::{PreparedWrite, WriteEffect};
 use crate::binds::BoundValue;
 use crate::error::{PlanResult, invalid, too_large};
 use crate::expression::{Environment, json_row};
 use crate::key::{KeyValues, needs_cell, partition_key};
-use crate::operation::{PartitionKeys, WriteOperation};
+use crate::operation::{ListChange, PartitionKeys, WriteOperation};
 use bytes::Bytes;
 use dunlin_types::limits::{KEY_BYTES_MAX, RECORD_BYTES_MAX};
-use dunlin_types::mutation::{Cells, Change, ChangeKind, Mutation};
+use dunlin_types::mutation::{Change, ChangeKind, Mutation};
 use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::{ROW, STATICS};
 use dunlin_types::row::MARKER;
-use dunlin_types::schema::{ColumnDef, ColumnId, ColumnKind};
+use dunlin_types::schema::{ColumnDef, ColumnKind};
 use dunlin_types::{ConflictMode, Durability, Key, Micros, TableDef};
 use smallvec::{SmallVec, smallvec};
 use std::collections::BTreeMap;
@@ -35,27 +36,29 @@ impl PreparedWrite {
         let PreparedWrite { table, using, .. } = self;
         let mut builder = ChangeBuilder {
             table,
-            value_bytes_max: planner.session.value_bytes_max,
             timestamp: using.bind_timestamp(values)?,
             ttl_s: using.bind_ttl(table, values)?,
-            statics: Cells::new(),
-            cells: Cells::new(),
+            statics: empty_row(table, table.statics(), planner.session.value_bytes_max),
+            regulars: empty_row(table, table.regulars(), planner.session.value_bytes_max),
+            lists: Vec::new(),
             changes: SmallVec::new(),
         };
         let keys = self.build(&mut builder, values, environment)?;
-        let (changes, request) = (builder.changes, using.bind_request(values)?);
+        let request = using.bind_request(values)?;
         let mut context = token(using.context.as_ref(), "CONTEXT", values)?;
         let durability = using.durability.unwrap_or_else(|| {
             let is_durable = planner.schema.keyspace(&table.keyspace).is_none_or(|def| def.durable_writes);
             if is_durable { Durability::Synced } else { Durability::Buffered }
         });
-        for (changes, partition) in repeat_n(changes, keys.len()).zip(keys) {
+        for ((changes, lists), partition) in repeat_n((builder.changes, builder.lists), keys.len()).zip(keys)
+        {
             check_key_lengths(table, &partition, &changes)?;
             emit(WriteOperation {
                 table: Arc::clone(table),
                 // If a statement writes both statics and a row, its context is that of the row, which is last.
                 contexts: changes.len().checked_sub(1).zip(context.take()).into_iter().collect(),
                 mutation: Mutation { partition, changes },
+                lists,
                 request,
                 consistency: using.consistency.unwrap_or(planner.session.consistency),
                 timeout: using.timeout,
@@ -82,14 +85,10 @@ impl PreparedWrite {
             }
             WriteEffect::Insert(assignments) | WriteEffect::Update(assignments) => {
                 if names_rows && matches!(effect, WriteEffect::Insert(_)) {
-                    builder.set(MARKER, false, Some(Bytes::new()))?;
+                    builder.regulars.cells.push((MARKER, Some(Bytes::new())));
                 }
-                for Assignment { column, is_static, value } in assignments {
-                    match value.evaluate(environment)? {
-                        BoundValue::Value(value) => builder.set(*column, *is_static, Some(value))?,
-                        BoundValue::Null => builder.set(*column, *is_static, None)?,
-                        BoundValue::Unset => {}
-                    }
+                for assignment in assignments {
+                    assignment.apply(environment, builder.row_of(&assignment.column))?;
                 }
                 builder.write(&restrictions.prefixes(table, environment)?)?;
             }
@@ -112,57 +111,37 @@ impl PreparedWrite {
 /// Collects the changes that one statement makes in each of its partitions.
 struct ChangeBuilder<'a> {
     table: &'a TableDef,
-    value_bytes_max: usize,
     timestamp: Option<Micros>,
     ttl_s: u32,
-    statics: Cells,
-    cells: Cells,
+    statics: RowChanges,
+    regulars: RowChanges,
+    lists: Vec<ListChange>,
     changes: SmallVec<[Change; 1]>,
 }
 
 impl ChangeBuilder<'_> {
-    /// Adds a cell; `None` deletes it. Cells must be added in the order of their column ids.
-    ///
-    /// The size limit of a row is divided evenly among its columns, so that the row stays within it in
-    /// whatever order writes are merged. A record may hold many siblings, so each is limited like one value.
-    fn set(&mut self, column: ColumnId, is_static: bool, value: Option<Bytes>) -> PlanResult<()> {
-        let (cells, columns) = match is_static {
-            true => (&mut self.statics, self.table.statics().len()),
-            false => (&mut self.cells, self.table.regulars().len()),
-        };
-        let length = value.as_ref().map_or(0, Bytes::len);
-        let row_bytes_max = match self.table.conflicts {
-            ConflictMode::Siblings => self.value_bytes_max,
-            ConflictMode::LastWriteWins => RECORD_BYTES_MAX / 2,
-        };
-        let max = self.value_bytes_max.min(row_bytes_max / columns.max(1));
-        if length > max {
-            return Err(too_large(format!("value too large: {length} bytes, the maximum is {max}")));
-        }
-        cells.push((column, value));
-        Ok(())
+    fn row_of(&mut self, column: &ColumnDef) -> &mut RowChanges {
+        if column.kind == ColumnKind::Static { &mut self.statics } else { &mut self.regulars }
     }
 
     /// Writes the collected static cells once, and the other cells to the rows with these clustering values.
     fn write(&mut self, rows: &[KeyValues]) -> PlanResult<()> {
         if !self.statics.is_empty() && !rows.is_empty() {
-            let cells = std::mem::take(&mut self.statics);
-            self.push(ChangeKind::Write { row: Bytes::from_static(&[STATICS]), cells });
+            let statics = std::mem::take(&mut self.statics);
+            self.push_write(Bytes::from_static(&[STATICS]), statics);
         }
-        if self.cells.is_empty() {
+        if self.regulars.is_empty() {
             return Ok(());
         }
-        check_expansion(rows.len(), rows.len() * size_of_val(&self.cells[..]))?;
-        for (mut cells, values) in repeat_n(std::mem::take(&mut self.cells), rows.len()).zip(rows) {
+        check_expansion(rows.len(), rows.len().saturating_sub(1) * self.regulars.size())?;
+        for (mut row, values) in repeat_n(std::mem::take(&mut self.regulars), rows.len()).zip(rows) {
             for (column, value) in self.table.clustering().iter().zip(values) {
-                if needs_cell(column) && has_value(&cells) {
-                    cells.insert(
-                        cells.partition_point(|(id, _)| *id < column.id),
-                        (column.id, Some(value.clone())),
-                    );
+                if needs_cell(column) && row.has_value() {
+                    let at = row.cells.partition_point(|(id, _)| *id < column.id);
+                    row.cells.insert(at, (column.id, Some(value.clone())));
                 }
             }
-            self.push(ChangeKind::Write { row: row_key(self.table, values)?, cells });
+            self.push_write(row_key(self.table, values)?, row);
         }
         Ok(())
     }
@@ -173,7 +152,7 @@ impl ChangeBuilder<'_> {
         let omitted = table.columns().iter().filter(|_| !default_unset).map(|column| (column, None));
         let mut row = BTreeMap::new();
         for (column, value) in omitted.chain(json_row(table, document.as_bytes())?) {
-            row.insert(column.id, (column.kind, value));
+            row.insert(column.id, (column, value));
         }
         let mut take = |key: &[ColumnDef]| -> PlanResult<KeyValues> {
             let value = |column: &ColumnDef| {
@@ -182,22 +161,42 @@ impl ChangeBuilder<'_> {
             key.iter().map(value).collect()
         };
         let (partition, clustering) = (take(table.partition_key())?, take(table.clustering())?);
-        self.set(MARKER, false, Some(Bytes::new()))?;
-        row.into_iter()
-            .try_for_each(|(id, (kind, value))| self.set(id, kind == ColumnKind::Static, value))?;
+        self.regulars.cells.push((MARKER, Some(Bytes::new())));
+        for (column, value) in row.into_values() {
+            let changes = self.row_of(column);
+            changes.check_size(value.as_ref())?;
+            changes.set(column, value)?;
+        }
         self.write(&[clustering])?;
         partition_key(table, &partition)
     }
 
     fn push(&mut self, kind: ChangeKind) {
-        let expires = matches!(&kind, ChangeKind::Write { cells, .. } if has_value(cells));
-        let ttl_s = if expires { self.ttl_s } else { 0 };
+        self.changes.push(Change { timestamp: self.timestamp, ..kind.into() });
+    }
+
+    fn push_write(&mut self, row: Bytes, changes: RowChanges) {
+        let (ttl_s, change) = (if changes.has_value() { self.ttl_s } else { 0 }, self.changes.len());
+        let RowChanges { cells, elements, lists, .. } = changes;
+        self.lists.extend(lists.into_iter().map(|list| ListChange { change, ..list }));
+        let kind = ChangeKind::Write { row, cells, elements };
         self.changes.push(Change { kind, timestamp: self.timestamp, ttl_s, context: None });
     }
 }
 
-fn has_value(cells: &Cells) -> bool {
-    cells.iter().any(|(_, value)| value.is_some())
+/// Starts the changes to a row with these value columns.
+///
+/// The size limit of a row is divided evenly among its columns, so that its simple cells stay within it in
+/// whatever order writes are merged. A record may hold many siblings, so each is limited like one value.
+fn empty_row(table: &TableDef, columns: &[ColumnDef], value_bytes_max: usize) -> RowChanges {
+    let row_bytes_max = match table.conflicts {
+        ConflictMode::Siblings => value_bytes_max,
+        ConflictMode::LastWriteWins => RECORD_BYTES_MAX / 2,
+    };
+    RowChanges {
+        value_bytes_max: value_bytes_max.min(row_bytes_max / columns.len().max(1)),
+        ..RowChanges::default()
+    }
 }
 
 /// Returns the key suffix of the row with these clustering values.

@@ -1,16 +1,18 @@
 //! Validation of `INSERT`, `UPDATE` and `DELETE`.
 
+use super::assignment::Assignment;
 use super::lookup::{Planner, column};
 use super::restrictions::Restrictions;
 use super::using::declare;
 use crate::error::{PlanResult, invalid};
-use crate::expression::{ColumnSpec, Expression, Typer};
-use crate::literal::Literal;
+use crate::expression::{ColumnSpec, Typer};
 use crate::name::Quoted;
-use crate::statement::{Bindable, Comparison, Predicate, UsingOptions, WriteAction, WriteStatement};
+use crate::statement::{
+    Bindable, ColumnPart, ColumnUpdate, Comparison, Predicate, UsingOptions, WriteAction, WriteStatement,
+};
 use crate::term::Term;
 use dunlin_types::TableDef;
-use dunlin_types::schema::{ColumnDef, ColumnId, ColumnKind, ColumnType};
+use dunlin_types::schema::{ColumnKind, ColumnType};
 use std::sync::Arc;
 
 /// A validated write that lacks only its bound values.
@@ -38,14 +40,6 @@ pub(super) enum WriteEffect {
     Delete,
 }
 
-/// New value of a static or regular column.
-#[derive(Debug)]
-pub(super) struct Assignment {
-    pub column: ColumnId,
-    pub is_static: bool,
-    pub value: Expression,
-}
-
 impl Planner<'_> {
     /// Validates a write, and adds its bind markers to `markers`.
     pub fn write(
@@ -55,7 +49,7 @@ impl Planner<'_> {
     ) -> PlanResult<PreparedWrite> {
         let WriteStatement { table, action, using } = statement;
         let (table, protocol) = (self.table(&table)?, self.session.protocol);
-        let mut typer = Typer::new(table);
+        let mut typer = Typer::new(self.schema, table);
         let (effect, restrictions) = match action {
             WriteAction::Insert { columns, values } => insert(table, &mut typer, &columns, values)?,
             WriteAction::InsertJson { document, default_unset } => {
@@ -63,11 +57,11 @@ impl Planner<'_> {
                 (WriteEffect::InsertJson { document, default_unset }, Restrictions::default())
             }
             WriteAction::Update { assignments, relations } => (
-                update(table, &mut typer, assignments)?,
+                update(table, &mut typer, &assignments)?,
                 Restrictions::new(table, &mut typer, &relations, protocol)?,
             ),
             WriteAction::Delete { columns, relations } => (
-                delete(table, &mut typer, columns)?,
+                delete(table, &mut typer, &columns)?,
                 Restrictions::new(table, &mut typer, &relations, protocol)?,
             ),
         };
@@ -94,7 +88,9 @@ fn insert(
     for (name, value) in names.iter().zip(values) {
         let column = column(table, name)?;
         match column.kind {
-            ColumnKind::Static | ColumnKind::Regular => assignments.push(assignment(typer, column, &value)?),
+            ColumnKind::Static | ColumnKind::Regular => {
+                assignments.push(Assignment::update(typer, column, &ColumnUpdate::Set(value))?)
+            }
             _ => restrictions.add(table, typer, column, &Predicate::Compare(Comparison::Equal, value))?,
         }
     }
@@ -103,51 +99,45 @@ fn insert(
     if let Some(missing) = key.find(|column| !names.contains(&column.name)) {
         return Err(invalid(format!("INSERT must include the key column {}", Quoted(&missing.name))));
     }
-    Ok((WriteEffect::Insert(sorted(table, assignments)?), restrictions.finish(table)?))
+    let assignments = sorted(assignments);
+    if let Some(pair) = assignments.windows(2).find(|pair| pair[0].column.id == pair[1].column.id) {
+        return Err(invalid(format!("column {} is specified more than once", Quoted(&pair[0].column.name))));
+    }
+    Ok((WriteEffect::Insert(assignments), restrictions.finish(table)?))
 }
 
 fn update(
     table: &TableDef,
     typer: &mut Typer<'_>,
-    values: impl IntoIterator<Item = (String, Term)>,
+    updates: &[(String, ColumnUpdate)],
 ) -> PlanResult<WriteEffect> {
     let assignments =
-        values.into_iter().map(|(name, value)| assignment(typer, column(table, &name)?, &value));
-    sorted(table, assignments.collect::<PlanResult<_>>()?).map(WriteEffect::Update)
+        updates.iter().map(|(name, update)| Assignment::update(typer, column(table, name)?, update));
+    Ok(WriteEffect::Update(sorted(assignments.collect::<PlanResult<_>>()?)))
 }
 
-fn delete(table: &TableDef, typer: &mut Typer<'_>, mut columns: Vec<String>) -> PlanResult<WriteEffect> {
+fn delete(
+    table: &TableDef,
+    typer: &mut Typer<'_>,
+    columns: &[(String, Option<ColumnPart>)],
+) -> PlanResult<WriteEffect> {
     if columns.is_empty() {
         return Ok(WriteEffect::Delete);
     }
-    columns.sort_unstable();
-    columns.dedup();
-    update(table, typer, columns.into_iter().map(|column| (column, Literal::Null.into())))
+    let assignments =
+        columns.iter().map(|(name, part)| Assignment::delete(typer, column(table, name)?, part.as_ref()));
+    Ok(WriteEffect::Update(sorted(assignments.collect::<PlanResult<_>>()?)))
 }
 
-fn assignment(typer: &mut Typer<'_>, column: &ColumnDef, value: &Term) -> PlanResult<Assignment> {
-    if !matches!(column.kind, ColumnKind::Static | ColumnKind::Regular) {
-        return Err(invalid(format!(
-            "{} is part of the primary key, so it cannot be set or deleted",
-            Quoted(&column.name)
-        )));
-    }
-    let value = typer.value(value, &column.name, &column.ty)?;
-    Ok(Assignment { column: column.id, is_static: column.kind == ColumnKind::Static, value })
-}
-
-/// Sorts assignments by column id, and rejects a repeated column.
-fn sorted(table: &TableDef, mut assignments: Vec<Assignment>) -> PlanResult<Vec<Assignment>> {
-    assignments.sort_unstable_by_key(|assignment| assignment.column);
-    let repeated = assignments.windows(2).find(|pair| pair[0].column == pair[1].column);
-    match repeated.and_then(|pair| table.column_by_id(pair[0].column)) {
-        Some(column) => Err(invalid(format!("column {} is specified more than once", Quoted(&column.name)))),
-        None => Ok(assignments),
-    }
+/// Sorts assignments by column id. Those of one column stay in statement order.
+fn sorted(mut assignments: Vec<Assignment>) -> Vec<Assignment> {
+    assignments.sort_by_key(|assignment| assignment.column.id);
+    assignments
 }
 
 fn only_statics(assignments: &[Assignment]) -> bool {
-    !assignments.is_empty() && assignments.iter().all(|assignment| assignment.is_static)
+    !assignments.is_empty()
+        && assignments.iter().all(|assignment| assignment.column.kind == ColumnKind::Static)
 }
 
 impl PreparedWrite {
@@ -164,6 +154,12 @@ impl PreparedWrite {
         }
         let unrestricted = table.clustering().get(restrictions.prefix_length());
         if let WriteEffect::Update(assignments) = effect {
+            if using.request.is_some() && assignments.iter().any(Assignment::has_list_index) {
+                return Err(invalid(
+                    "REQUEST cannot deduplicate a change by list index, because a retry may find another element \
+                     there: remove by value, or use a map",
+                ));
+            }
             if only_statics(assignments) && restrictions.restricts_rows() {
                 return Err(invalid(
                     "clustering columns cannot be restricted when only static columns are written",

@@ -3,7 +3,8 @@
 use super::{StringLiteral, write_list, write_names};
 use crate::name::Quoted;
 use crate::statement::{
-    Bindable, Predicate, Relation, SelectStatement, UsingOptions, WriteAction, WriteStatement,
+    Bindable, ColumnPart, ColumnUpdate, ElementPredicate, Predicate, Relation, SelectStatement, UsingOptions,
+    WriteAction, WriteStatement,
 };
 use dunlin_types::schema::SortOrder;
 use std::fmt::{Display, Formatter, Result};
@@ -27,17 +28,37 @@ impl Display for WriteStatement {
             }
             WriteAction::Update { assignments, relations } => {
                 write!(f, "UPDATE {table}{using} SET ")?;
-                for (i, (column, value)) in assignments.iter().enumerate() {
-                    write!(f, "{}{} = {value}", if i > 0 { ", " } else { "" }, Quoted(column))?;
+                for (i, (column, update)) in assignments.iter().enumerate() {
+                    let column = Quoted(column);
+                    write!(f, "{}{column}", if i > 0 { ", " } else { "" })?;
+                    match update {
+                        ColumnUpdate::Set(value) => write!(f, " = {value}"),
+                        ColumnUpdate::Add(value) => write!(f, " += {value}"),
+                        ColumnUpdate::Subtract(value) => write!(f, " -= {value}"),
+                        ColumnUpdate::Prepend(value) => write!(f, " = {value} + {column}"),
+                        ColumnUpdate::SetPart(part, value) => write!(f, "{part} = {value}"),
+                    }?;
                 }
                 write_where(f, relations)
             }
             WriteAction::Delete { columns, relations } => {
                 f.write_str("DELETE ")?;
-                write_names(f, columns)?;
+                for (i, (column, part)) in columns.iter().enumerate() {
+                    write!(f, "{}{}", if i > 0 { ", " } else { "" }, Quoted(column))?;
+                    part.iter().try_for_each(|part| part.fmt(f))?;
+                }
                 write!(f, "{}FROM {table}{using}", if columns.is_empty() { "" } else { " " })?;
                 write_where(f, relations)
             }
+        }
+    }
+}
+
+impl Display for ColumnPart {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            ColumnPart::Element(key) => write!(f, "[{key}]"),
+            ColumnPart::Field(name) => write!(f, ".{}", Quoted(name)),
         }
     }
 }
@@ -59,6 +80,10 @@ impl Display for SelectStatement {
         }
         write!(f, " FROM {}", self.table)?;
         write_where(f, &self.relations)?;
+        if !self.group_by.is_empty() {
+            f.write_str(" GROUP BY ")?;
+            write_list(f, &self.group_by)?;
+        }
         for (i, (column, order)) in self.order.iter().enumerate() {
             let order = if *order == SortOrder::Descending { "DESC" } else { "ASC" };
             write!(f, "{} {} {order}", if i > 0 { "," } else { " ORDER BY" }, Quoted(column))?;
@@ -99,6 +124,14 @@ impl Display for Relation {
                 f.write_str("(")?;
                 write_names(f, columns)?;
                 write!(f, ") {predicate}")
+            }
+            Relation::Elements(column, predicate) => {
+                let column = Quoted(column);
+                match predicate {
+                    ElementPredicate::Contains(value) => write!(f, "{column} CONTAINS {value}"),
+                    ElementPredicate::ContainsKey(key) => write!(f, "{column} CONTAINS KEY {key}"),
+                    ElementPredicate::Entry(key, value) => write!(f, "{column}[{key}] = {value}"),
+                }
             }
             Relation::Token(columns, comparison, value) => {
                 f.write_str("TOKEN(")?;

@@ -7,6 +7,8 @@ use dunlin_types::{Consistency, Durability};
 use std::time::Duration;
 use uuid::Uuid;
 
+pub use dunlin_types::filter::Comparison;
+
 /// Parsed `INSERT`, `UPDATE` or `DELETE` statement.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WriteStatement {
@@ -37,18 +39,42 @@ pub enum WriteAction {
     },
     /// `UPDATE t SET assignments WHERE relations`.
     Update {
-        /// Columns to set, with their new values.
-        assignments: Vec<(String, Term)>,
+        /// Columns with their changes, in statement order.
+        assignments: Vec<(String, ColumnUpdate)>,
         /// `WHERE` clause.
         relations: Vec<Relation>,
     },
     /// `DELETE columns FROM t WHERE relations`.
     Delete {
-        /// Columns to delete; empty means whole rows.
-        columns: Vec<String>,
+        /// Columns, elements and fields to delete; empty means whole rows.
+        columns: Vec<(String, Option<ColumnPart>)>,
         /// `WHERE` clause.
         relations: Vec<Relation>,
     },
+}
+
+/// One item of a `SET` clause, for a column `c`.
+#[derive(Debug, Clone, PartialEq)]
+pub enum ColumnUpdate {
+    /// `c = value`.
+    Set(Term),
+    /// `c = c + value` or `c += value`.
+    Add(Term),
+    /// `c = c - value` or `c -= value`.
+    Subtract(Term),
+    /// `c = value + c`.
+    Prepend(Term),
+    /// `c[key] = value` or `c.field = value`.
+    SetPart(ColumnPart, Term),
+}
+
+/// An element or field of a column.
+#[derive(Debug, Clone, PartialEq)]
+pub enum ColumnPart {
+    /// `[key]`: an index of a list, a key of a map or an element of a set.
+    Element(Term),
+    /// `.field`.
+    Field(String),
 }
 
 /// Parsed `SELECT` statement.
@@ -64,6 +90,8 @@ pub struct SelectStatement {
     pub table: TableName,
     /// `WHERE` clause; empty if there is none.
     pub relations: Vec<Relation>,
+    /// `GROUP BY` clause; empty if there is none.
+    pub group_by: Vec<Term>,
     /// `ORDER BY` clause; empty if there is none.
     pub order: Vec<(String, SortOrder)>,
     /// `PER PARTITION LIMIT`.
@@ -85,6 +113,7 @@ impl SelectStatement {
             items,
             table,
             relations: Vec::new(),
+            group_by: Vec::new(),
             order: Vec::new(),
             per_partition_limit: None,
             limit: None,
@@ -101,6 +130,8 @@ pub enum Relation {
     Column(String, Predicate),
     /// A condition on a tuple of columns: `(a, b) > (1, 2)`. Each value is a tuple or a bind marker.
     Columns(Vec<String>, Predicate),
+    /// A condition on the elements of a collection column.
+    Elements(String, ElementPredicate),
     /// `TOKEN(a, b) > value`.
     Token(Vec<String>, Comparison, Term),
 }
@@ -121,52 +152,15 @@ pub enum Predicate {
     In(Bindable<Vec<Term>>),
 }
 
-/// Comparison operator.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Comparison {
-    /// `=`
-    Equal,
-    /// `<`
-    Less,
-    /// `<=`
-    LessOrEqual,
-    /// `>`
-    Greater,
-    /// `>=`
-    GreaterOrEqual,
-}
-
-impl Comparison {
-    /// All operators.
-    pub const ALL: [Comparison; 5] = [
-        Comparison::Equal,
-        Comparison::Less,
-        Comparison::LessOrEqual,
-        Comparison::Greater,
-        Comparison::GreaterOrEqual,
-    ];
-
-    /// Returns the operator as written in CQL.
-    pub fn symbol(self) -> &'static str {
-        match self {
-            Comparison::Equal => "=",
-            Comparison::Less => "<",
-            Comparison::LessOrEqual => "<=",
-            Comparison::Greater => ">",
-            Comparison::GreaterOrEqual => ">=",
-        }
-    }
-
-    /// Returns whether a value satisfies the comparison, given its order relative to the right-hand side.
-    pub fn accepts(self, ordering: std::cmp::Ordering) -> bool {
-        match self {
-            Comparison::Equal => ordering.is_eq(),
-            Comparison::Less => ordering.is_lt(),
-            Comparison::LessOrEqual => ordering.is_le(),
-            Comparison::Greater => ordering.is_gt(),
-            Comparison::GreaterOrEqual => ordering.is_ge(),
-        }
-    }
+/// Condition that one element of a collection must satisfy.
+#[derive(Debug, Clone, PartialEq)]
+pub enum ElementPredicate {
+    /// `CONTAINS value`.
+    Contains(Term),
+    /// `CONTAINS KEY key`.
+    ContainsKey(Term),
+    /// `[key] = value`.
+    Entry(Term, Term),
 }
 
 /// A value that is either written in the statement or supplied for a bind marker.

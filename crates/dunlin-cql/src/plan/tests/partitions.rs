@@ -127,7 +127,19 @@ fn clauses_that_do_not_fit_the_primary_key_are_rejected() {
         ("SELECT * FROM t WHERE k = 1", "partition key column j must be restricted"),
         ("SELECT * FROM t WHERE a = 1", "partition key column k must be restricted"),
         ("SELECT * FROM t WHERE k = 1 AND j > 1", "j accepts only =, IN"),
-        ("SELECT * FROM t $ AND v = 1 ALLOW FILTERING", "filtering (ALLOW FILTERING) is not supported"),
+        ("SELECT * FROM t $ AND s = 1", "s is not part of the primary key"),
+        ("DELETE FROM t $ AND v = 1", "v is not part of the primary key"),
+        ("DELETE FROM t $ AND b = 1", "because it precedes b"),
+        ("SELECT * FROM t WHERE v = null ALLOW FILTERING", "v needs a value"),
+        ("SELECT * FROM t WHERE v > 1 AND v < 5 AND v <= 4 ALLOW FILTERING", "one upper bound"),
+        ("SELECT * FROM t WHERE (a, b) > (1, 1) AND b < 2 ALLOW FILTERING", "b is specified more than once"),
+        ("SELECT * FROM t WHERE (b, c) > (1, 1) ALLOW FILTERING", "starts at b accepts only ="),
+        ("SELECT * FROM t WHERE v CONTAINS 1 ALLOW FILTERING", "which column v is not"),
+        ("SELECT DISTINCT k, j FROM t WHERE v = 1 ALLOW FILTERING", "filters on regular columns"),
+        ("SELECT * FROM t GROUP BY k", "whole partition key"),
+        ("SELECT * FROM t $ GROUP BY b", "cannot group by b"),
+        ("SELECT * FROM t $ GROUP BY abs(a)", "cannot group by abs(a)"),
+        ("SELECT max(min(v)) FROM t", "another aggregate"),
         ("SELECT * FROM t $ AND a > 1 AND b = 1", "a must be restricted with = or IN, because it precedes b"),
         ("SELECT * FROM t $ AND a = 1 AND (a, b) > (1, 1)", "a is specified more than once"),
         ("SELECT * FROM t $ AND a > 1 AND a >= 2", "only one lower and one upper bound"),
@@ -167,8 +179,13 @@ fn writes_become_changes_to_rows_statics_and_ranges() {
         );
     };
     let (row, seven) = (row(&schema, [1, 2, 3]), Some(Bytes::from_static(&[0, 0, 0, 7])));
-    let write = |cells: &[_]| ChangeKind::Write { row: row.clone(), cells: cells.into() };
-    let statics = &ChangeKind::Write { row: vec![STATICS].into(), cells: vec![(1, seven.clone())].into() };
+    let write =
+        |cells: &[_]| ChangeKind::Write { row: row.clone(), cells: cells.into(), elements: Vec::new() };
+    let statics = &ChangeKind::Write {
+        row: vec![STATICS].into(),
+        cells: vec![(1, seven.clone())].into(),
+        elements: Vec::new(),
+    };
     let marker = || (0, Some(Bytes::new()));
     check("INSERT INTO t (k, j, s) VALUES (1, 1, 7)", &[statics]);
     check("INSERT INTO t (k, j, s, c, b, a) VALUES (1, 1, 7, 3, 2, 1)", &[statics, &write(&[marker()])]);
