@@ -14,7 +14,9 @@ mod diagnostics;
 pub mod error;
 pub mod execute;
 mod explain;
+mod lists;
 pub mod logins;
+mod long_read;
 mod passwords;
 pub mod quota;
 #[cfg(test)]

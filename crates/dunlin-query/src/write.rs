@@ -2,6 +2,7 @@
 
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::{BatchLogState, BatchProgress, QueryError};
+use crate::lists;
 use crate::result::QueryResult;
 use crate::services::ClientServices;
 use crate::yield_budget::KeyYieldBudget;
@@ -10,9 +11,12 @@ use dunlin_replication::coordinator::{BatchError, PutRequest, row_key};
 use dunlin_types::ClusterError;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::mutation::Mutation;
+use dunlin_types::runtime::boxed;
 use dunlin_types::schema::ConflictMode;
+use futures::future::try_join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 /// Shortest `gc_grace_seconds` that leaves time for several attempts to replay a logged batch.
 const REPLAY_GRACE_MIN_S: u32 = 60;
@@ -24,7 +28,10 @@ pub(crate) async fn put(
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryResult, QueryError> {
     let tokens = services.tokens().ok_or_else(QueryError::no_cluster)?;
-    let request = to_request(services, write)?;
+    let mut request = to_request(services, write)?;
+    if !write.lists.is_empty() {
+        boxed(lists::resolve(services, &mut request, &write.lists, &AtomicUsize::new(0))).await?;
+    }
     let outcome = services.coordinator.put(&request).await;
     let outcome = outcome.map_err(|error| write_error(services, &request, *error))?;
     diagnostics.trace(services, || format!("acknowledged at {}", write.consistency));
@@ -81,15 +88,40 @@ pub(crate) async fn batch(
     logged_batch(services, batch).await
 }
 
-async fn logged_batch(services: &ClientServices, batch: BatchOperation) -> Result<QueryResult, QueryError> {
+/// Converts all writes of a batch before any is applied, so that an invalid one leaves everything unchanged.
+async fn to_requests(
+    services: &ClientServices,
+    batch: &mut BatchOperation,
+) -> Result<Vec<PutRequest>, QueryError> {
     let (yield_budget, mut requests) = (KeyYieldBudget::default(), Vec::with_capacity(batch.writes.len()));
-    for (mut write, origin) in batch.writes.into_iter().zip(&batch.origins) {
+    let failed = |index: usize, error| batch_error(error, batch.origins[index].position - 1, 0, false);
+    for (index, write) in batch.writes.iter_mut().enumerate() {
         yield_budget.consume(&**services.runtime()).await;
-        requests.push(
-            to_request(services, &mut write)
-                .map_err(|error| batch_error(error, origin.position - 1, 0, false))?,
-        );
+        requests.push(to_request(services, write).map_err(|error| failed(index, error))?);
     }
+    let (searched, mut running) = (&AtomicUsize::new(0), Vec::new());
+    for (index, (request, write)) in requests.iter_mut().zip(&batch.writes).enumerate() {
+        if !write.lists.is_empty() {
+            yield_budget.consume(&**services.runtime()).await;
+            running.push(boxed(async move {
+                lists::resolve(services, request, &write.lists, searched)
+                    .await
+                    .map_err(|error| failed(index, error))
+            }));
+        }
+        if running.len() >= services.settings.keys_in_parallel {
+            try_join_all(std::mem::take(&mut running)).await?;
+        }
+    }
+    try_join_all(running).await?;
+    Ok(requests)
+}
+
+async fn logged_batch(
+    services: &ClientServices,
+    mut batch: BatchOperation,
+) -> Result<QueryResult, QueryError> {
+    let requests = to_requests(services, &mut batch).await?;
     let Err(BatchError { index, is_logged, error }) = services.coordinator.put_logged(&requests).await else {
         return Ok(QueryResult::Batch {
             applied: batch.origins.iter().map(|origin| origin.statements).sum(),
@@ -110,19 +142,22 @@ async fn logged_batch(services: &ClientServices, batch: BatchOperation) -> Resul
 
 /// Writes the partitions of a batch concurrently. After an error no more writes are started, and the error of
 /// the earliest failed statement is reported.
-async fn unlogged_batch(services: &ClientServices, batch: BatchOperation) -> Result<QueryResult, QueryError> {
+async fn unlogged_batch(
+    services: &ClientServices,
+    mut batch: BatchOperation,
+) -> Result<QueryResult, QueryError> {
+    let requests = to_requests(services, &mut batch).await?;
     let (yield_budget, time) = (&KeyYieldBudget::default(), services.coordinator.write_time());
-    let put = |mut write: WriteOperation| async move {
+    let put = |request: PutRequest| async move {
         yield_budget.consume(&**services.runtime()).await;
-        let request = to_request(services, &mut write)?;
         services
             .coordinator
             .put_at(&request, Some(time))
             .await
             .map_err(|error| write_error(services, &request, *error))
     };
-    let run = |(write, origin): (WriteOperation, WriteOrigin)| async move { (origin, put(write).await) };
-    let mut waiting = batch.writes.into_iter().zip(batch.origins);
+    let run = |(write, origin): (PutRequest, WriteOrigin)| async move { (origin, put(write).await) };
+    let mut waiting = requests.into_iter().zip(batch.origins);
     let mut running: FuturesUnordered<_> =
         waiting.by_ref().take(services.settings.keys_in_parallel).map(run).collect();
     let mut applied = 0u64;

@@ -5,6 +5,7 @@
 //! matter.
 
 use dunlin_cql::Operation;
+use dunlin_cql::operation::ListChange;
 use dunlin_query::statement::{key_hash, row_hash};
 use smallvec::SmallVec;
 use std::collections::btree_map::Entry;
@@ -50,8 +51,13 @@ impl Access {
             Operation::Batch(batch) => &batch.writes,
             _ => return None,
         };
-        let timestamped =
-            writes.iter().flat_map(|write| &write.mutation.changes).all(|change| change.timestamp.is_some());
+        // A write that reads a list first depends on the earlier writes, whatever its timestamp.
+        let reads = writes.iter().flat_map(|write| &write.lists).any(ListChange::needs_read);
+        let timestamped = !reads
+            && writes
+                .iter()
+                .flat_map(|write| &write.mutation.changes)
+                .all(|change| change.timestamp.is_some());
         let mut keys = AccessKeys::new();
         for write in writes {
             let partition = key_hash(&write.table, &write.mutation.partition);

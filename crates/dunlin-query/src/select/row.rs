@@ -2,14 +2,16 @@
 
 use crate::error::QueryError;
 use bytes::Bytes;
+use dunlin_cql::multi_cell::has_live_element;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::raw_record::{LwwView, only_sibling};
-use dunlin_types::row::{MARKER, PLAIN_COLUMN, RawRow, RawValue, Row, sibling_rows};
+use dunlin_types::row::{MARKER, PLAIN_COLUMN, RawColumn, RawRow, RawValue, Row, RowCell, sibling_rows};
 use dunlin_types::schema::ColumnId;
-use dunlin_types::{Context, ErrorCode, Hlc, Micros, Record, RecordValue, TableDef};
+use dunlin_types::{Context, ErrorCode, Hlc, HostId, Micros, Record, RecordValue, TableDef};
 use smallvec::SmallVec;
 
 /// The cells of one version of a row that are neither deleted nor expired, without the row marker.
+/// A multi-cell column with a live element has its [block](RawColumn::Elements), which is decoded only on demand.
 #[derive(Default)]
 pub(super) struct LiveCells(SmallVec<[(ColumnId, RecordValue); 2]>);
 
@@ -50,41 +52,75 @@ pub(super) struct RowDecoder<'a> {
 }
 
 impl RowDecoder<'_> {
-    /// Decodes `record`, which is a part of `buffer`.
-    pub fn decode(&self, buffer: &Bytes, record: &[u8]) -> Result<DecodedRow, DecodeError> {
+    /// Decodes `record`, which is a part of `buffer`, and keeps the siblings that `matches` accepts. A causal
+    /// context covers all siblings, so with one they are all kept if any matches.
+    pub fn decode(
+        &self,
+        buffer: &Bytes,
+        record: &[u8],
+        matches: impl Fn(&LiveCells) -> bool,
+    ) -> Result<DecodedRow, DecodeError> {
         // Only a context and several siblings need the whole record decoded.
         let single = match LwwView::parse(record)? {
             None if !self.needs_context => only_sibling(record, self.table.value_kind)?,
             view => view,
         };
-        let Some(view) = single else { return self.decode_siblings(&buffer.slice_ref(record)) };
+        let Some(view) = single else { return self.decode_siblings(&buffer.slice_ref(record), &matches) };
         let mut row = DecodedRow::default();
-        if let Some(cells) = self.cells_of_view(buffer, view)? {
+        if let Some(cells) = self.cells_of_view(buffer, view)?
+            && matches(&cells)
+        {
             row.versions.push(cells);
         }
         Ok(row)
     }
 
-    fn decode_siblings(&self, record: &Bytes) -> Result<DecodedRow, DecodeError> {
+    fn decode_siblings(
+        &self,
+        record: &Bytes,
+        matches: &dyn Fn(&LiveCells) -> bool,
+    ) -> Result<DecodedRow, DecodeError> {
         let Record::Siblings(set) = Record::decode(record)? else {
             return Err(DecodeError { what: "record kind", offset: 0 });
         };
-        let (mut row, mut latest) = (DecodedRow::default(), Row::default());
-        for sibling in sibling_rows(&set, self.table.value_kind, self.now) {
-            let Some(cells) = self.cells_of_row(&sibling) else { continue };
+        let (mut row, mut siblings) =
+            (DecodedRow::default(), sibling_rows(&set, self.table.value_kind, self.now));
+        let collections = self.combine_elements(&siblings)?;
+        siblings.retain(|sibling| {
+            let cells = self.cells_of_row(sibling, &collections);
+            let Some(cells) = cells.filter(|cells| self.needs_context || matches(cells)) else {
+                return false;
+            };
             if !row.versions.iter().any(|other| other.data().eq(cells.data())) {
                 row.versions.push(cells);
             }
-            if self.reduces {
-                latest.combine(sibling, self.now);
-            }
+            true
+        });
+        if self.needs_context && !row.versions.iter().any(matches) {
+            row.versions.clear();
         }
         if self.reduces && row.versions.len() > 1 {
             row.reduced = row.versions.len();
-            row.versions = self.cells_of_row(&latest).into_iter().collect();
+            row.versions =
+                self.cells_of_row(&Row::combine(siblings, self.now), &collections).into_iter().collect();
         }
         row.context = self.needs_context.then(|| Box::new(set.seen().clone()));
         Ok(row)
+    }
+
+    /// Returns the multi-cell columns of all siblings together. Concurrent changes of elements are no conflict, so
+    /// every sibling is shown with these.
+    fn combine_elements(&self, siblings: &[Row]) -> Result<LiveCells, DecodeError> {
+        let is_live_element =
+            |cell: &&RowCell| !cell.path.is_empty() && cell.latest.value.visible(self.now).is_some();
+        let elements: Row = siblings.iter().flat_map(Row::cells).filter(is_live_element).cloned().collect();
+        // Timestamp zero leaves the order of the siblings to their simple cells.
+        let value = (!elements.cells().is_empty()).then(|| elements.to_value(Micros(0), HostId::NONE));
+        let Some(value @ RecordValue { data: Some(buffer), .. }) = &value else {
+            return Ok(LiveCells::default());
+        };
+        let view = LwwView { value: RawValue::new(HostId::NONE, value), is_row: true };
+        Ok(self.cells_of_view(buffer, view)?.unwrap_or_default())
     }
 
     fn cells_of_view(&self, buffer: &Bytes, view: LwwView<'_>) -> Result<Option<LiveCells>, DecodeError> {
@@ -102,8 +138,12 @@ impl RowDecoder<'_> {
             return Ok(Some(cells));
         }
         let mut row = RawRow::open(view.value)?;
-        while let Some((column, cell)) = row.next_cell()? {
-            if cell.is_live(self.now) {
+        while let Some((column, entry)) = row.next_column()? {
+            let (cell, is_live) = match entry {
+                RawColumn::Cell(cell) => (cell, cell.is_live(self.now)),
+                RawColumn::Elements(block) => (block, has_live_element(block, self.now)?),
+            };
+            if is_live {
                 exists = exists || self.makes_row_exist(column);
                 if column != MARKER {
                     cells.0.push((column, owned(cell)));
@@ -113,12 +153,16 @@ impl RowDecoder<'_> {
         Ok(exists.then_some(cells))
     }
 
-    fn cells_of_row(&self, row: &Row) -> Option<LiveCells> {
+    fn cells_of_row(&self, row: &Row, collections: &LiveCells) -> Option<LiveCells> {
         let live = row.cells().iter().filter(|cell| cell.latest.value.visible(self.now).is_some());
         live.clone().any(|cell| self.makes_row_exist(cell.column)).then(|| {
             // Siblings that differ only in a dropped column must compare as equal.
-            let defined = live.filter(|cell| self.table.column_by_id(cell.column).is_some());
-            LiveCells(defined.map(|cell| (cell.column, cell.latest.value.clone())).collect())
+            let defined =
+                live.filter(|cell| cell.path.is_empty() && self.table.column_by_id(cell.column).is_some());
+            let simple = defined.map(|cell| (cell.column, cell.latest.value.clone()));
+            let mut cells = LiveCells(simple.chain(collections.0.iter().cloned()).collect());
+            cells.0.sort_by_key(|(column, _)| *column);
+            cells
         })
     }
 

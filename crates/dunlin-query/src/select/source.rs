@@ -3,10 +3,12 @@
 use super::row::{DecodedRow, LiveCells};
 use crate::services::ClientServices;
 use bytes::Bytes;
+use dunlin_cql::multi_cell::{assemble_block, ordered_cells};
 use dunlin_cql::projection::RowSource;
 use dunlin_types::partition::key::{self, STATICS};
+use dunlin_types::row::RawValue;
 use dunlin_types::schema::{ColumnDef, ColumnKind};
-use dunlin_types::{Context, Key, Micros, RecordValue, TableDef, Token};
+use dunlin_types::{Context, HostId, Key, Micros, RecordValue, TableDef, Token};
 
 /// What all result rows of one partition share.
 pub(super) struct PartitionSource<'a> {
@@ -39,6 +41,10 @@ pub(super) struct VersionSource<'a> {
 }
 
 impl VersionSource<'_> {
+    fn seconds_until(&self, expires: Option<Micros>) -> Option<u64> {
+        Some(expires?.0.saturating_sub(self.partition.now.0).div_ceil(1_000_000))
+    }
+
     fn cell(&self, column: &ColumnDef) -> Option<&RecordValue> {
         match column.kind {
             ColumnKind::Static if key::is_row(self.suffix) => {
@@ -59,7 +65,11 @@ impl RowSource for VersionSource<'_> {
     }
 
     fn value(&self, column: &ColumnDef) -> Option<Bytes> {
-        self.cell(column)?.data.clone()
+        let cell = self.cell(column)?;
+        match column.is_multi_cell {
+            true => assemble_block(&column.ty, RawValue::new(HostId::NONE, cell), self.partition.now),
+            false => cell.data.clone(),
+        }
     }
 
     fn write_time(&self, column: &ColumnDef) -> Option<Micros> {
@@ -67,7 +77,16 @@ impl RowSource for VersionSource<'_> {
     }
 
     fn ttl_s(&self, column: &ColumnDef) -> Option<u64> {
-        Some(self.cell(column)?.expires?.0.saturating_sub(self.partition.now.0).div_ceil(1_000_000))
+        self.seconds_until(self.cell(column)?.expires)
+    }
+
+    fn element_times(&self, column: &ColumnDef) -> Vec<Option<(Micros, Option<u64>)>> {
+        let Some(block) = self.cell(column) else { return Vec::new() };
+        let cells = ordered_cells(&column.ty, RawValue::new(HostId::NONE, block), self.partition.now);
+        cells
+            .into_iter()
+            .map(|cell| cell.map(|(_, cell)| (cell.written, self.seconds_until(cell.expires))))
+            .collect()
     }
 
     fn token(&self, partition: &Key) -> Option<Token> {

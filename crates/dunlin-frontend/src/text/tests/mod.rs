@@ -2,8 +2,10 @@
 #![allow(clippy::disallowed_methods)] // this file implements the tests' I/O traits: clock, timers, tasks
 
 mod admission;
+mod elements;
 mod limits;
 pub(crate) mod pipe;
+mod queries;
 mod roles;
 mod rows;
 mod scan;

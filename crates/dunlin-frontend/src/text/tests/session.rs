@@ -92,7 +92,9 @@ fn siblings_and_contexts() {
         let both = rows[0][1].to_text().unwrap().to_string();
         // The context returned by a write covers what it had seen and the write itself, but not the sibling.
         shell.context(&insert("c", &first)).await;
-        shell.check("SELECT COUNT(*) FROM kv WHERE key = 'k'", "COLUMNS·count\nROW·2\nEND·rows=1\n").await;
+        shell
+            .check("SELECT value FROM kv WHERE key = 'k'", "COLUMNS·value\nROW·b\nROW·c\nEND·rows=2\n")
+            .await;
         let after = shell.context(&format!("DELETE FROM kv USING CONTEXT '{both}' WHERE key = 'k'")).await;
         shell.check("SELECT value FROM kv WHERE key = 'k'", "COLUMNS·value\nROW·c\nEND·rows=1\n").await;
         let statement = format!("SELECT value FROM kv WHERE key = 'k' USING AFTER '{after}'");
@@ -206,10 +208,16 @@ fn batches() {
                      UPDATE kv SET value = '2' WHERE key = 'a'; APPLY BATCH;";
         shell.check(batch, "OK·applied=3\n").await;
         shell.check("SELECT value FROM kv WHERE key = 'a'", "COLUMNS·value\nROW·2\nEND·rows=1\n").await;
-        for (kind, count, applied) in [("", "0", "no"), ("UNLOGGED", "1", "maybe")] {
+        let bad_context = "kv USING CONTEXT 'x' WHERE key = 'c'";
+        let in_future = "lww USING TIMESTAMP 9000000000000000 WHERE k = 2";
+        for (kind, failing, count, applied) in [
+            ("", in_future, "0", "no"),
+            ("UNLOGGED", in_future, "1", "maybe"),
+            ("UNLOGGED", bad_context, "0", "no"),
+        ] {
             let batch = format!(
                 "BEGIN {kind} BATCH INSERT INTO kv (key, value) VALUES ('b', '1'); \
-                 DELETE FROM kv USING CONTEXT 'x' WHERE key = 'c'; APPLY BATCH"
+                 DELETE FROM {failing}; APPLY BATCH"
             );
             let reply = shell.reply(&batch).await;
             assert_eq!(reply.field("batch_applied"), Some(count));
