@@ -2,13 +2,14 @@
 
 use crate::time::Micros;
 use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
 macro_rules! id128 {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
         pub struct $name(pub [u8; 16]);
 
         impl $name {
@@ -23,6 +24,21 @@ macro_rules! id128 {
             /// Returns the first four bytes as a short tag for logs and trace hashes. The tag is not unique.
             pub fn short(&self) -> u64 {
                 u64::from(u32::from_be_bytes([self.0[0], self.0[1], self.0[2], self.0[3]]))
+            }
+        }
+
+        /// The order of the bytes, in one comparison.
+        impl Ord for $name {
+            #[inline]
+            fn cmp(&self, other: &Self) -> Ordering {
+                u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+            }
+        }
+
+        impl PartialOrd for $name {
+            #[inline]
+            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+                Some(self.cmp(other))
             }
         }
 

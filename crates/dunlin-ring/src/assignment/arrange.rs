@@ -121,7 +121,9 @@ impl<'a> Arrangement<'a> {
             let mut distance = 0;
             // Limit the scan to a few rounds of all data centres.
             for _ in 0..NODE_CLASH.len() * 2 * self.reach.len() {
-                position = if forward { (position + 1) % q } else { (position + q - 1) % q };
+                // Avoids a division in the innermost loop.
+                position += if forward { 1 } else { q - 1 };
+                position -= if position >= q { q } else { 0 };
                 if distance >= nodes.max(racks) || position == at {
                     break;
                 }
