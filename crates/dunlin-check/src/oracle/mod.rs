@@ -13,6 +13,7 @@ mod assumptions;
 mod batch;
 mod bits;
 mod check;
+mod elements;
 mod history;
 mod past;
 mod reach;
@@ -22,6 +23,10 @@ mod slice;
 pub use assumptions::CheckAssumptions;
 pub use batch::{AtomicBatch, BatchGuarantees};
 pub use check::{CheckCounts, FinalValues, check};
+pub use elements::{
+    ElementAddress, ElementAssumptions, ElementCondition, ElementEffect, ElementHistory, ElementRead,
+    ElementResult, ElementRow, ElementWrite, check_elements,
+};
 pub use history::{
     Basis, HistoryRead, HistoryWrite, KeyId, ObservedContext, RunHistory, TableMode, WriteId, WriteOutcome,
     value_of, write_of,

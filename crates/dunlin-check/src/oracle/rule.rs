@@ -83,6 +83,20 @@ pub enum Rule {
     BatchTorn,
     /// Only part of a logged batch was applied, after its acknowledgement or at the end of the run.
     LoggedBatchIncomplete,
+    /// An acknowledged element of a collection is missing, although no write can have removed it.
+    ElementLost,
+    /// An element of a collection was read after its removal had been acknowledged.
+    ElementResurrected,
+    /// A list has the element of one append twice.
+    ElementRepeated,
+    /// A filtered query omitted a row whose acknowledged cells match.
+    FilteredRowMissed,
+    /// A filtered query returned a row as it was before an acknowledged write.
+    FilteredRowStale,
+    /// A filtered query returned a row that does not match, or disagrees with a full scan of converged replicas.
+    FilterMismatch,
+    /// `count(*)` is below the number of rows that must match, or above the number that may.
+    WrongCount,
 }
 
 impl Rule {
@@ -114,6 +128,8 @@ impl Rule {
             | Rule::NodeHealth => 14,
             Rule::SliceOrder => 15,
             Rule::BatchTorn | Rule::LoggedBatchIncomplete => 16,
+            Rule::ElementLost | Rule::ElementResurrected | Rule::ElementRepeated => 17,
+            Rule::FilteredRowMissed | Rule::FilteredRowStale | Rule::FilterMismatch | Rule::WrongCount => 18,
         }
     }
 }
