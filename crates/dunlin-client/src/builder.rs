@@ -3,7 +3,7 @@
 use crate::address::{NodeAddress, ParseAddressError};
 use crate::client::Client;
 use crate::cluster::NodePool;
-use crate::connector::Connector;
+use crate::connector::{Connector, LONG_QUERY_TIMEOUT};
 use crate::dispatch::Dispatch;
 use crate::node::PoolSettings;
 use crate::tls::ClientTls;
@@ -68,7 +68,7 @@ impl Default for ClientBuilder {
     fn default() -> ClientBuilder {
         ClientBuilder {
             nodes: Vec::new(),
-            connector: Connector::new(TIMEOUT),
+            connector: Connector::new(TIMEOUT).with_long_query_timeout(LONG_QUERY_TIMEOUT),
             timeout: TIMEOUT,
             consistency: None,
             connections_per_node: 2,
@@ -114,9 +114,10 @@ impl ClientBuilder {
     }
 
     /// Sets the timeout of a call, including connecting and all retries. For a scan it applies to each page.
-    /// Default: 10 s.
+    /// Default: 10 s, and [`LONG_QUERY_TIMEOUT`] for a long query.
     pub fn timeout(mut self, timeout: Duration) -> ClientBuilder {
         self.timeout = timeout;
+        self.connector = self.connector.with_long_query_timeout(timeout);
         self
     }
 

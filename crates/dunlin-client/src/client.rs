@@ -10,6 +10,7 @@ use crate::row::CqlRow;
 use crate::schema::TableSchema;
 use crate::value::CqlValue;
 use dunlin_cql::name::TableName;
+use dunlin_cql::term::Operator;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
@@ -143,6 +144,47 @@ impl Client {
         WriteKeyCall::new(&self.dispatch, table, key.into(), KeyChange::Row(row))
     }
 
+    /// Adds elements to a set, entries to a map, or values to the end of a list. The column must not be frozen.
+    /// In a `last_write_wins` table, concurrent additions merge.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use dunlin_client::TableName;
+    /// # dunlin_tests::doctest::with_client(async |client, _| {
+    /// client.execute("CREATE TABLE dunlin.carts (owner text PRIMARY KEY, items set<text>)").await?;
+    /// let carts: TableName = "dunlin.carts".parse()?;
+    /// client.add_elements(&carts, "alice", "items", ["milk", "eggs"]).await?;
+    /// client.remove_elements(&carts, "alice", "items", ["eggs"]).await?;
+    ///
+    /// let items: Vec<String> = client.get(&carts, "alice").await?.values[0].to()?;
+    /// assert_eq!(items, ["milk"]);
+    /// # Ok(()) });
+    /// ```
+    pub fn add_elements<'a>(
+        &'a self,
+        table: &'a TableName,
+        key: impl Into<CqlKey>,
+        column: &str,
+        elements: impl Into<CqlValue>,
+    ) -> WriteKeyCall<'a> {
+        let change = KeyChange::Elements(column.to_owned(), Operator::Add, elements.into());
+        WriteKeyCall::new(&self.dispatch, table, key.into(), change)
+    }
+
+    /// Removes elements from a set, keys from a map, or all occurrences of values from a list. The column must not
+    /// be frozen.
+    pub fn remove_elements<'a>(
+        &'a self,
+        table: &'a TableName,
+        key: impl Into<CqlKey>,
+        column: &str,
+        elements: impl Into<CqlValue>,
+    ) -> WriteKeyCall<'a> {
+        let change = KeyChange::Elements(column.to_owned(), Operator::Subtract, elements.into());
+        WriteKeyCall::new(&self.dispatch, table, key.into(), change)
+    }
+
     /// Deletes a key. Without a causal context, it supersedes the values that the coordinating replica
     /// stores.
     pub fn delete<'a>(&'a self, table: &'a TableName, key: impl Into<CqlKey>) -> WriteKeyCall<'a> {
@@ -241,6 +283,10 @@ impl Client {
 
     /// Executes one raw statement. Session statements (`USE`, `CONSISTENCY`, ...) are rejected, because
     /// connections are shared.
+    ///
+    /// A SELECT returns its first page that has rows, or its last page. The timeout applies to each page. An
+    /// aggregate or a filter has a connection to itself and, unless a timeout was set,
+    /// [`crate::LONG_QUERY_TIMEOUT`]. Dropping the call cancels it.
     ///
     /// # Examples
     ///

@@ -219,6 +219,20 @@ impl Connection {
         Ok(self.receive().await??)
     }
 
+    /// Executes a statement with its own timeout. Dropping the connection then resets it, which makes the node stop
+    /// a long query at once; after an orderly close it would assume that the client still reads.
+    pub(crate) async fn execute_long_query(
+        &mut self,
+        statement: &str,
+        timeout: Duration,
+    ) -> Result<StatementReply, ClientError> {
+        self.stream.reset_on_drop();
+        let usual = std::mem::replace(&mut self.timeout, timeout);
+        let outcome = self.execute(statement).await;
+        self.timeout = usual;
+        outcome
+    }
+
     /// Returns the error for a broken connection. If the peer never replied, first checks whether it requires
     /// TLS.
     async fn broken(&mut self, source: io::Error) -> ClientError {

@@ -20,10 +20,15 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+/// Default timeout of a long query: a SELECT with an aggregate or `ALLOW FILTERING`, for which a node may scan a
+/// whole table before it replies.
+pub const LONG_QUERY_TIMEOUT: Duration = Duration::from_secs(3600);
+
 /// Opens connections with a common timeout, TLS configuration and login.
 #[derive(Clone)]
 pub struct Connector {
     timeout: Duration,
+    long_query_timeout: Option<Duration>,
     tls: Option<ClientTls>,
     login: Option<Arc<ConnectorLogin>>,
 }
@@ -48,7 +53,17 @@ impl Connector {
     /// Creates a connector for plain TCP without login. `timeout` applies to opening a connection and to each
     /// wait for a reply on it.
     pub fn new(timeout: Duration) -> Connector {
-        Connector { timeout, tls: None, login: None }
+        Connector { timeout, tls: None, login: None, long_query_timeout: None }
+    }
+
+    /// Gives the long queries of a [`crate::Client`] or [`crate::FailoverConnection`] a timeout of their own.
+    #[must_use]
+    pub fn with_long_query_timeout(self, timeout: Duration) -> Connector {
+        Connector { long_query_timeout: Some(timeout), ..self }
+    }
+
+    pub(crate) fn long_query_timeout(&self) -> Option<Duration> {
+        self.long_query_timeout
     }
 
     /// Returns the connect and reply timeout.

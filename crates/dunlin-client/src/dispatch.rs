@@ -58,6 +58,8 @@ pub(crate) struct CallDeadline {
     /// Maximum time that the call may hold up later replies on a shared connection before that connection is
     /// closed.
     stall_timeout: Duration,
+    /// Whether the statement is a long query, whose first attempt may use all the time.
+    is_long_query: bool,
 }
 
 impl Dispatch {
@@ -81,7 +83,17 @@ impl Dispatch {
     pub(crate) fn deadline(&self, timeout: Option<Duration>) -> CallDeadline {
         let timeout = timeout.unwrap_or(self.timeout);
         // A call with a short timeout must not cause a shared connection to be closed for the other calls.
-        CallDeadline { at: Instant::now() + timeout, stall_timeout: timeout.max(self.timeout) }
+        CallDeadline {
+            at: Instant::now() + timeout,
+            stall_timeout: timeout.max(self.timeout),
+            is_long_query: false,
+        }
+    }
+
+    /// Returns the deadline for a long query that starts now.
+    pub(crate) fn long_query_deadline(&self, timeout: Option<Duration>) -> CallDeadline {
+        let timeout = timeout.or(self.cluster.settings.connector.long_query_timeout());
+        CallDeadline { is_long_query: true, ..self.deadline(timeout) }
     }
 
     /// Executes a statement, retrying on other nodes where that is safe. The attempt limit is the number of
@@ -108,7 +120,11 @@ impl Dispatch {
                     self.cluster.update_from_peers(peers, &node);
                 }
             };
-            let outcome = node.attempt(&self.cluster.settings, &statement, limits, on_peers).await;
+            let outcome = match deadline.is_long_query {
+                // Boxed to keep the future of every other call small.
+                true => Box::pin(node.attempt_long_query(&self.cluster.settings, &statement, limits)).await,
+                false => node.attempt(&self.cluster.settings, &statement, limits, on_peers).await,
+            };
             node.record_outcome(outcome.as_ref(), began.elapsed());
             let error = match outcome {
                 Ok(reply) => return Ok(reply),
@@ -136,25 +152,27 @@ impl Dispatch {
         idempotence: Idempotence,
         is_last: bool,
     ) -> AttemptLimits {
-        let CallDeadline { at, stall_timeout } = deadline;
+        let CallDeadline { at, stall_timeout, is_long_query } = deadline;
         let can_retry = !is_last && self.cluster.len() > 1;
         let half = now + at.saturating_duration_since(now) / 2;
         // A statement that cannot be resent gains nothing from giving up early, so it gets all the time.
-        let response = if can_retry && idempotence != Idempotence::NotIdempotent { half } else { at };
+        let response =
+            if can_retry && !is_long_query && idempotence != Idempotence::NotIdempotent { half } else { at };
         let connect = if can_retry { half.min(now + CONNECT_MAX) } else { at };
         AttemptLimits { response, connect, stall_timeout }
     }
 
-    /// Builds a statement from the table's schema and executes it. If the columns do not match or a node
-    /// reports the statement as invalid, and the cached schema turns out to be stale, retries once with the new
-    /// one.
-    pub(crate) async fn with_schema(
+    /// Builds a statement from the table's schema, executes it and decodes the reply. If the columns or values do
+    /// not match or a node reports the statement as invalid, and the cached schema turns out to be stale, retries
+    /// once with the new one. `decode` must not fail for a write.
+    pub(crate) async fn with_schema<T>(
         self: &Arc<Self>,
         table: &TableName,
         idempotence: Idempotence,
         deadline: CallDeadline,
         statement: impl Fn(&TableSchema) -> Result<String, ClientError>,
-    ) -> Result<(StatementReply, Arc<TableSchema>), ClientError> {
+        decode: impl Fn(StatementReply, &TableSchema) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
         let cached = self.schemas.get(table);
         let schema = match &cached {
             Some(cached) => cached.clone(),
@@ -164,15 +182,16 @@ impl Dispatch {
             Ok(text) => self.run(text, idempotence, deadline).await,
             Err(error) => Err(error),
         };
-        let error = match outcome {
-            Ok(reply) => return Ok((reply, schema)),
+        let error = match outcome.and_then(|reply| decode(reply, &schema)) {
+            Ok(decoded) => return Ok(decoded),
             Err(error) => error,
         };
         let may_be_stale = match &error {
             ClientError::Failed(failure) => failure.kind() == Some(ErrorCode::Invalid),
             ClientError::NoColumn { .. }
             | ClientError::NotSingleValue { .. }
-            | ClientError::KeyLength { .. } => true,
+            | ClientError::KeyLength { .. }
+            | ClientError::Type(_) => true,
             _ => false,
         };
         // A schema fetched for this call is already fresh, so fetching it again would not help.
@@ -183,9 +202,9 @@ impl Dispatch {
         if fresh == schema {
             return Err(error);
         }
-        // Safe even if not idempotent: the first statement was either never sent or rejected as invalid.
+        // Safe even if not idempotent: a write was either never sent or rejected as invalid.
         let reply = self.run(text(statement(&fresh)?), idempotence, deadline).await?;
-        Ok((reply, fresh))
+        decode(reply, &fresh)
     }
 
     /// Fetches a table's current schema from the cluster and caches it.

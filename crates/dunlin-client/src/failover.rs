@@ -14,6 +14,7 @@ use crate::connector::Connector;
 use crate::error::ClientError;
 use crate::peers::listed_peers;
 use crate::reply::{ErrorReply, StatementReply};
+use crate::statement::is_long_query;
 use dunlin_types::ErrorCode;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -177,7 +178,7 @@ impl FailoverConnection {
         on_lost_reply: OnLostReply,
         mut on_event: impl FnMut(FailoverEvent<'_>),
     ) -> Result<StatementReply, FailoverError> {
-        let deadline = Instant::now() + self.connector.timeout();
+        let mut deadline = Instant::now() + self.connector.timeout();
         // The extra attempt lets a session with a single node resend after losing its connection.
         let mut attempts_left = self.nodes.len() + 1;
         loop {
@@ -188,7 +189,16 @@ impl FailoverConnection {
             let mut connection = self.take_connection(deadline, &mut on_event).await?;
             // Set before sending, because the future may be dropped once the statement is already on its way.
             self.was_sent = true;
-            let Ok(outcome) = timeout_at(deadline, connection.execute(statement)).await else {
+            let outcome = match self.connector.long_query_timeout().filter(|_| is_long_query(statement)) {
+                Some(timeout) => {
+                    let began = Instant::now();
+                    let outcome = connection.execute_long_query(statement, timeout).await;
+                    deadline += began.elapsed();
+                    Ok(outcome)
+                }
+                None => timeout_at(deadline, connection.execute(statement)).await,
+            };
+            let Ok(outcome) = outcome else {
                 return Err(FailoverError::TimedOut);
             };
             match outcome {

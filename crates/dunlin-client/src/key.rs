@@ -9,6 +9,8 @@ use std::ops::Deref;
 /// Convert it from a single value or a tuple, or collect it from values. It dereferences to a slice of its
 /// values, and [`fmt::Display`] separates them by colons.
 ///
+/// The outermost tuple always lists the columns, so the key of one `tuple` column is written `((1, 2),)`.
+///
 /// # Examples
 ///
 /// ```
@@ -43,7 +45,10 @@ impl FromIterator<CqlValue> for CqlKey {
 
 impl<T: Into<CqlValue>> From<T> for CqlKey {
     fn from(value: T) -> CqlKey {
-        CqlKey(vec![value.into()])
+        match value.into() {
+            CqlValue::Tuple(values) => CqlKey(values),
+            value => CqlKey(vec![value]),
+        }
     }
 }
 
@@ -52,19 +57,3 @@ impl From<&CqlKey> for CqlKey {
         key.clone()
     }
 }
-
-macro_rules! from_tuple {
-    ($($index:tt $ty:ident),*) => {
-        impl<$($ty: Into<CqlValue>),*> From<($($ty),*)> for CqlKey {
-            fn from(values: ($($ty),*)) -> CqlKey {
-                CqlKey(vec![$(values.$index.into()),*])
-            }
-        }
-    };
-}
-
-from_tuple!(0 A, 1 B);
-from_tuple!(0 A, 1 B, 2 C);
-from_tuple!(0 A, 1 B, 2 C, 3 D);
-from_tuple!(0 A, 1 B, 2 C, 3 D, 4 E);
-from_tuple!(0 A, 1 B, 2 C, 3 D, 4 E, 5 F);

@@ -23,6 +23,8 @@ use tokio::time::{Instant, timeout_at};
 
 /// Number of in-flight statements on every open connection at which another connection is opened.
 const BUSY_THRESHOLD: usize = 16;
+/// Maximum number of concurrent long queries on one node, each of which has a connection to itself.
+const LONG_QUERIES_MAX: usize = 16;
 /// Time for which a failed node is avoided; doubles with each consecutive failure.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_secs(1), max: Duration::from_secs(30) };
 /// Minimum wait for a timeout to count as a node failure. A shorter one says nothing about the node.
@@ -66,6 +68,9 @@ pub(crate) struct PooledNode {
     /// Socket address of the most recent connection.
     resolved_addr: Mutex<Option<SocketAddr>>,
     slots: Vec<ConnectionSlot>,
+    /// Connections of finished long queries, for reuse.
+    idle: Mutex<Vec<Connection>>,
+    long_queries: Semaphore,
     backoff: Mutex<NodeBackoff>,
 }
 
@@ -113,6 +118,8 @@ impl PooledNode {
             is_contact,
             resolved_addr: Mutex::new(None),
             slots: (0..settings.connections_per_node).map(|_| slot()).collect(),
+            idle: Mutex::default(),
+            long_queries: Semaphore::new(LONG_QUERIES_MAX),
             backoff: Mutex::default(),
         }
     }
@@ -201,6 +208,35 @@ impl PooledNode {
             "the node closed each new connection before the statement could be sent",
         );
         Err(ClientError::Connect { addr: self.addr.clone(), source })
+    }
+
+    /// Like [`Self::attempt`], but on a connection that no other call uses. Replies arrive in order, so a long
+    /// query would delay every call behind it. Dropping the future cancels the statement.
+    pub(crate) async fn attempt_long_query(
+        &self,
+        settings: &PoolSettings,
+        statement: &OutgoingStatement,
+        limits: AttemptLimits,
+    ) -> Result<StatementReply, ClientError> {
+        let permit = timeout_at(limits.response, self.long_queries.acquire()).await;
+        let _permit = permit.map_err(|_| ClientError::Busy { addr: self.addr.clone() })?;
+        let idle = || self.idle.lock().expect("the mutex of idle connections is not poisoned");
+        let reused = idle().pop().and_then(|mut connection| connection.is_usable().then_some(connection));
+        let mut connection = match reused {
+            Some(connection) => connection,
+            None => {
+                let opened = timeout_at(limits.connect, open_session(&self.addr, settings)).await;
+                opened.map_err(|_| ClientError::Connect { addr: self.addr.clone(), source: timed_out() })??.0
+            }
+        };
+        let timeout = limits.response.saturating_duration_since(Instant::now());
+        match connection.execute_long_query(&String::from_utf8_lossy(&statement.text), timeout).await {
+            Err(ClientError::Broken { source, .. }) => Err(self.no_response_error(source, statement)),
+            outcome => {
+                idle().push(connection);
+                outcome
+            }
+        }
     }
 
     fn no_response_error(&self, source: std::io::Error, statement: &OutgoingStatement) -> ClientError {

@@ -2,6 +2,7 @@
 
 use dunlin_cql::Body;
 use dunlin_cql::reply::{ReplyField, SharedText, TraceLine};
+use dunlin_cql::statement::{Bindable, SelectStatement};
 use dunlin_types::ErrorCode;
 use std::fmt;
 
@@ -93,6 +94,25 @@ impl StatementReply {
     /// Returns the index of the named column in each row.
     pub fn column(&self, name: &str) -> Option<usize> {
         self.columns.as_ref()?.iter().position(|column| column == name)
+    }
+
+    /// If this reply to `select` is an empty page that is not the last, makes `select` ask for the next page and
+    /// returns true.
+    pub fn skip_empty_page(&self, select: &mut SelectStatement) -> bool {
+        let next = self.field("page").map(|token| Bindable::Given(token.to_owned()));
+        let is_skipped = self.rows.is_empty() && next.is_some() && next != select.using.page;
+        if is_skipped {
+            select.using.page = next;
+        }
+        is_skipped
+    }
+
+    /// Replaces a skipped page with the next one. It keeps its warnings if the next has none.
+    pub fn continue_with(&mut self, next: StatementReply) {
+        let skipped = std::mem::replace(self, next);
+        if self.warnings.is_empty() {
+            self.warnings = skipped.warnings;
+        }
     }
 }
 

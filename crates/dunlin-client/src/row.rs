@@ -1,6 +1,8 @@
 //! Rows of tables with several value columns.
 
+use crate::convert::FromCqlValue;
 use crate::value::CqlValue;
+use dunlin_cql::value::TypeError;
 use std::sync::Arc;
 
 /// The cells of one key, by column name. The key itself is not a cell.
@@ -36,7 +38,7 @@ impl CqlRow {
     /// Sets a column's value, replacing any earlier one.
     #[must_use]
     pub fn set(self, column: &str, value: impl Into<CqlValue>) -> CqlRow {
-        self.with_cell(column, Some(value.into()))
+        self.with_cell(column, Some(value.into()).filter(|value| *value != CqlValue::Null))
     }
 
     /// Sets a column to null. Writing the row deletes that cell.
@@ -48,6 +50,17 @@ impl CqlRow {
     /// Returns a column's value, or `None` if it is null or not in this row.
     pub fn get(&self, column: &str) -> Option<&CqlValue> {
         self.cells().find(|(name, _)| *name == column)?.1
+    }
+
+    /// Converts a column's value to a Rust type. Null converts to `None` or an empty collection.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the column is not in this row, or its value does not fit `T`.
+    pub fn get_as<T: FromCqlValue>(&self, column: &str) -> Result<T, TypeError> {
+        let cell = self.cells().find(|(name, _)| *name == column);
+        let (_, value) = cell.ok_or_else(|| TypeError(format!("the row has no column {column}")))?;
+        value.unwrap_or(&CqlValue::Null).to().map_err(|error| TypeError(format!("{column}: {error}")))
     }
 
     /// Returns each column's name and value, in the order in which they were set or selected. `None` is null.

@@ -3,8 +3,8 @@
 use crate::error::ClientError;
 use crate::reply::StatementReply;
 use dunlin_cql::Literal;
+use dunlin_cql::column_list;
 use dunlin_cql::name::{Quoted, TableName};
-use dunlin_cql::system::parse_column_list;
 use dunlin_types::ConflictMode;
 use dunlin_types::schema::{ColumnKind, ColumnType};
 use std::fmt;
@@ -54,7 +54,7 @@ impl TableSchema {
         reply.rows.iter().filter_map(|row| {
             let cell = |name| row.get(reply.column(name)?)?.as_deref();
             let columns = match cell("columns") {
-                Some(list) => parse_column_list(list)?
+                Some(list) => column_list::parse(list)?
                     .into_iter()
                     .map(|(name, ty, kind)| ColumnSchema { name: name.into(), ty, kind })
                     .collect(),

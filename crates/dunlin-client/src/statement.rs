@@ -5,6 +5,7 @@
 //! sending, with the server's own splitter.
 
 use dunlin_cql::Splitter;
+use dunlin_cql::lexer::{Lexer, TokenKind};
 use dunlin_cql::splitter::{statements, without_comments};
 use std::fmt;
 
@@ -125,6 +126,28 @@ pub(crate) fn is_read_only(text: &str) -> bool {
     starts_with_keyword(text, &READ_KEYWORDS)
 }
 
+/// Returns whether a node may scan a whole table before it replies: the statement is a SELECT with an aggregate or
+/// a filter.
+pub(crate) fn is_long_query(text: &str) -> bool {
+    let is_among = |token: &TokenKind<'_>, words: &[&str]| {
+        let TokenKind::Word(word) = token else { return false };
+        words.iter().any(|known| known.eq_ignore_ascii_case(word))
+    };
+    let mut lexer = Lexer::new(text);
+    let mut tokens = std::iter::from_fn(|| Some(lexer.next_token().ok()?.kind));
+    let Some(mut previous) = tokens.next().filter(|first| is_among(first, &["SELECT"])) else { return false };
+    for token in tokens.take_while(|token| *token != TokenKind::End) {
+        let is_call = token == TokenKind::Symbol("(");
+        if is_call && is_among(&previous, &["COUNT", "MIN", "MAX", "SUM", "AVG"])
+            || is_among(&token, &["ALLOW"])
+        {
+            return true;
+        }
+        previous = token;
+    }
+    false
+}
+
 /// Returns whether the statement's first word is one of `keywords`.
 pub(crate) fn starts_with_keyword(text: &str, keywords: &[&str]) -> bool {
     let first = statements(text).next().and_then(|piece| split_tokens(piece.body).next());
@@ -222,6 +245,14 @@ mod tests {
         ] {
             assert_eq!(is_read_only(text), reads, "{text}");
         }
+    }
+
+    #[test]
+    fn long_queries_are_recognised() {
+        assert!(is_long_query("/* all */ select k, 1 + Max (v) FROM t"));
+        assert!(is_long_query("SELECT * FROM t WHERE v = 1 LIMIT 1 ALLOW FILTERING"));
+        assert!(!is_long_query("SELECT count, 'sum(', ttl(max) FROM t"));
+        assert!(!is_long_query("INSERT INTO count (k) VALUES (1)"));
     }
 
     proptest::proptest! {

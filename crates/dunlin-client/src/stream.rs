@@ -25,9 +25,19 @@ impl MaybeTlsStream {
 
     /// Returns the peer's socket address, if available.
     pub(crate) fn peer_addr(&self) -> Option<SocketAddr> {
+        self.socket().peer_addr().ok()
+    }
+
+    /// Makes dropping the stream reset the connection, if the socket allows it.
+    pub(crate) fn reset_on_drop(&self) {
+        // If this fails, the peer sees an orderly close instead.
+        let _ = self.socket().set_zero_linger();
+    }
+
+    fn socket(&self) -> &TcpStream {
         match self {
-            MaybeTlsStream::Plain(stream) => stream.peer_addr().ok(),
-            MaybeTlsStream::Tls(stream) => stream.get_ref().0.peer_addr().ok(),
+            MaybeTlsStream::Plain(stream) => stream,
+            MaybeTlsStream::Tls(stream) => stream.get_ref().0,
         }
     }
 

@@ -3,9 +3,14 @@
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use dunlin_cql::Literal;
+use dunlin_cql::cell_text::parse_cell;
 use dunlin_cql::duration::CqlDuration;
+use dunlin_cql::name::Quoted;
 use dunlin_cql::reply::SharedText;
-use dunlin_cql::value::{TypeError, value_bytes, value_literal_from_text, value_text};
+use dunlin_cql::term::Term;
+use dunlin_cql::value::{
+    TypeError, element_type, elements, value_bytes, value_literal_from_text, value_text,
+};
 use dunlin_types::schema::{ColumnType, DATE_EPOCH_DAYS};
 use std::fmt;
 use std::net::IpAddr;
@@ -18,6 +23,9 @@ use uuid::Uuid;
 /// `String` become text, which suits every column type that accepts a quoted string: `'2026-12-24'` is a
 /// valid `date`. [`Bytes`], `Vec<u8>` and `&[u8]` become bytes, which suit a `blob` column, or a `text`
 /// column if they are UTF-8. A value that does not fit its column is rejected before anything is sent.
+///
+/// Arrays, tuples and the standard collections convert too, and so do structs with [`crate::user_type!`].
+/// [`CqlValue::to`] converts back. Give byte literals their type: `vec![1_u8]` is a blob, but `vec![1]` a list.
 ///
 /// [`fmt::Display`] formats it as the text of a cell.
 ///
@@ -59,6 +67,18 @@ pub enum CqlValue {
     Inet(IpAddr),
     /// A `duration` value.
     Duration(CqlDuration),
+    /// A `list` or `vector` value. It can also be written to a `set`.
+    List(Vec<CqlValue>),
+    /// A `set` value. Reads return the elements in the order of their type.
+    Set(Vec<CqlValue>),
+    /// A `map` value. Reads return the entries in the order of their keys.
+    Map(Vec<(CqlValue, CqlValue)>),
+    /// A `tuple` value.
+    Tuple(Vec<CqlValue>),
+    /// A value of a user type: its fields by name. A field that is not listed is null.
+    User(Vec<(String, CqlValue)>),
+    /// Null. Reads return it only inside a tuple or user type.
+    Null,
 }
 
 impl CqlValue {
@@ -146,7 +166,7 @@ impl CqlValue {
     ///
     /// Fails if the text is not valid for the type.
     pub fn from_text(value_type: &ColumnType, text: &str) -> Result<CqlValue, TypeError> {
-        let bytes = value_bytes(value_type, value_literal_from_text(value_type, text)?)?;
+        let bytes = parse_cell(value_type, text)?;
         CqlValue::from_stored(value_type, &bytes)
             .ok_or_else(|| TypeError(format!("{text:?} is not a valid {}", value_type.name())))
     }
@@ -180,8 +200,18 @@ impl CqlValue {
                 CqlValue::Time(Duration::from_nanos(nanos.try_into().ok()?))
             }
             ColumnType::Duration => CqlValue::Duration(CqlDuration::from_bytes(stored)?),
-            ColumnType::List(_) | ColumnType::Set(_) | ColumnType::Map(_) | ColumnType::Tuple(_) => {
-                return None;
+            ColumnType::List(_) | ColumnType::Vector(_) => {
+                CqlValue::List(decode_elements(value_type, bytes)?)
+            }
+            ColumnType::Set(_) => CqlValue::Set(decode_elements(value_type, bytes)?),
+            ColumnType::Map(_) => {
+                let mut flat = decode_elements(value_type, bytes)?.into_iter();
+                CqlValue::Map(std::iter::from_fn(|| flat.next().zip(flat.next())).collect())
+            }
+            ColumnType::Tuple(_) => CqlValue::Tuple(decode_elements(value_type, bytes)?),
+            ColumnType::User(user) => {
+                let names = user.fields.iter().map(|field| field.name.clone());
+                CqlValue::User(names.zip(decode_elements(value_type, bytes)?).collect())
             }
             ColumnType::Inet => CqlValue::Inet(match <[u8; 4]>::try_from(stored) {
                 Ok(address) => address.into(),
@@ -212,8 +242,53 @@ impl CqlValue {
         }
     }
 
-    /// Converts the value to a statement literal for a column of the given type.
-    pub(crate) fn into_literal(self, value_type: &ColumnType) -> Result<Literal, TypeError> {
+    /// Converts the value to a statement's term for a column of the given type.
+    pub(crate) fn into_term(self, value_type: &ColumnType) -> Result<Term, TypeError> {
+        let element = |value: CqlValue, ty| match value {
+            CqlValue::Null => Err(TypeError(format!("a {value_type} cannot contain null"))),
+            value => value.into_term(ty),
+        };
+        let all = |values: Vec<CqlValue>, ty| -> Result<Vec<Term>, TypeError> {
+            values.into_iter().map(|value| element(value, ty)).collect()
+        };
+        match (value_type, self) {
+            (ColumnType::List(ty), CqlValue::List(values)) => all(values, ty).map(Term::List),
+            (ColumnType::Set(ty), CqlValue::Set(values) | CqlValue::List(values)) => {
+                all(values, ty).map(Term::Set)
+            }
+            (ColumnType::Vector(vector), CqlValue::List(values)) if values.len() == vector.1 => {
+                all(values, &vector.0).map(Term::List)
+            }
+            (ColumnType::Map(types), CqlValue::Map(entries)) => {
+                let entry = |(key, value)| Ok((element(key, &types.0)?, element(value, &types.1)?));
+                entries.into_iter().map(entry).collect::<Result<_, _>>().map(Term::Map)
+            }
+            (ColumnType::Tuple(types), CqlValue::Tuple(values)) if values.len() <= types.len() => {
+                let terms = values.into_iter().zip(types.iter()).map(|(value, ty)| value.into_term(ty));
+                terms.collect::<Result<_, _>>().map(Term::Tuple)
+            }
+            (ColumnType::User(user), CqlValue::User(fields)) => {
+                let field = |(name, value): (String, CqlValue)| match user
+                    .fields
+                    .iter()
+                    .find(|field| field.name == name)
+                {
+                    Some(field) => Ok((name, value.into_term(&field.ty)?)),
+                    None => Err(TypeError(format!("type {} has no field {name}", user.name))),
+                };
+                fields.into_iter().map(field).collect::<Result<_, _>>().map(Term::Fields)
+            }
+            (_, value) => value.into_literal(value_type).map(Term::Literal),
+        }
+    }
+
+    /// Creates the error for a value that is not what was `expected`.
+    pub(crate) fn mismatch(&self, expected: impl fmt::Display) -> TypeError {
+        let found = ElementText(self).to_string();
+        TypeError(format!("expected {expected}, found {}", dunlin_cql::lexer::shorten(&found)))
+    }
+
+    fn into_literal(self, value_type: &ColumnType) -> Result<Literal, TypeError> {
         if let Some(own) = self.own_type().filter(|own| own != value_type) {
             return Err(TypeError(format!(
                 "expected a value for {}, found a {}",
@@ -244,10 +319,36 @@ impl CqlValue {
                 _,
                 value @ (CqlValue::Timestamp(_) | CqlValue::Date(_) | CqlValue::Time(_) | CqlValue::Inet(_)),
             ) => Literal::Text(value.to_string()),
+            (_, CqlValue::Null) => return Ok(Literal::Null),
+            (_, nested) => return Err(nested.mismatch(value_type)),
         };
         value_bytes(value_type, literal.clone())?;
         Ok(literal)
     }
+}
+
+fn decode_elements(ty: &ColumnType, value: &Bytes) -> Option<Vec<CqlValue>> {
+    let decode = |(at, element): (usize, Option<Bytes>)| {
+        element.map_or(Some(CqlValue::Null), |bytes| CqlValue::from_stored(element_type(ty, at)?, &bytes))
+    };
+    elements(ty, value)?.into_iter().enumerate().map(decode).collect()
+}
+
+/// Formats a value inside another one, with the quotes that its literal needs.
+struct ElementText<'a>(&'a CqlValue);
+
+impl fmt::Display for ElementText<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        use CqlValue::{Date, Inet, Text, Time, Timestamp};
+        match self.0 {
+            Text(_) | Timestamp(_) | Date(_) | Time(_) | Inet(_) => Literal::Text(self.0.to_string()).fmt(f),
+            value => value.fmt(f),
+        }
+    }
+}
+
+fn listed(items: impl Iterator<Item = impl ToString>) -> String {
+    items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 impl fmt::Display for CqlValue {
@@ -271,6 +372,21 @@ impl fmt::Display for CqlValue {
             }
             CqlValue::Inet(address) => address.fmt(f),
             CqlValue::Duration(duration) => duration.fmt(f),
+            CqlValue::List(values) => write!(f, "[{}]", listed(values.iter().map(ElementText))),
+            CqlValue::Set(values) => write!(f, "{{{}}}", listed(values.iter().map(ElementText))),
+            CqlValue::Tuple(values) => write!(f, "({})", listed(values.iter().map(ElementText))),
+            CqlValue::Map(entries) => {
+                let texts = entries
+                    .iter()
+                    .map(|(key, value)| format!("{}: {}", ElementText(key), ElementText(value)));
+                write!(f, "{{{}}}", listed(texts))
+            }
+            CqlValue::User(fields) => {
+                let texts =
+                    fields.iter().map(|(name, value)| format!("{}: {}", Quoted(name), ElementText(value)));
+                write!(f, "{{{}}}", listed(texts))
+            }
+            CqlValue::Null => f.pad("null"),
         }
     }
 }
@@ -281,70 +397,6 @@ impl fmt::Debug for CqlValue {
             CqlValue::Text(text) => text.fmt(f),
             other => fmt::Display::fmt(other, f),
         }
-    }
-}
-
-macro_rules! from {
-    ($($from:ty => $variant:ident,)*) => {
-        $(impl From<$from> for CqlValue {
-            fn from(from: $from) -> CqlValue {
-                CqlValue::$variant(from.into())
-            }
-        })*
-    };
-}
-
-from! {
-    SharedText => Text,
-    String => Text,
-    &str => Text,
-    Bytes => Blob,
-    Vec<u8> => Blob,
-    i64 => Bigint,
-    i32 => Bigint,
-    i16 => Bigint,
-    i8 => Bigint,
-    u32 => Bigint,
-    f64 => Double,
-    f32 => Float,
-    bool => Boolean,
-    Uuid => Uuid,
-    IpAddr => Inet,
-    CqlDuration => Duration,
-}
-
-impl From<SystemTime> for CqlValue {
-    /// Converts to a `timestamp`, rounding down to a whole millisecond.
-    fn from(at: SystemTime) -> CqlValue {
-        let millis = match at.duration_since(SystemTime::UNIX_EPOCH) {
-            Ok(after) => i64::try_from(after.as_millis()),
-            Err(before) => i64::try_from(before.duration().as_nanos().div_ceil(1_000_000)).map(|n| -n),
-        };
-        CqlValue::Timestamp(millis.unwrap_or(i64::MAX))
-    }
-}
-
-impl From<&String> for CqlValue {
-    fn from(text: &String) -> CqlValue {
-        text.as_str().into()
-    }
-}
-
-impl From<&[u8]> for CqlValue {
-    fn from(bytes: &[u8]) -> CqlValue {
-        CqlValue::Blob(Bytes::copy_from_slice(bytes))
-    }
-}
-
-impl<const N: usize> From<&[u8; N]> for CqlValue {
-    fn from(bytes: &[u8; N]) -> CqlValue {
-        bytes.as_slice().into()
-    }
-}
-
-impl From<&CqlValue> for CqlValue {
-    fn from(value: &CqlValue) -> CqlValue {
-        value.clone()
     }
 }
 
@@ -369,7 +421,7 @@ mod tests {
         for (value_type, value, literal) in [
             (ColumnType::Text, CqlValue::from("it's"), "'it''s'"),
             (ColumnType::Text, CqlValue::from(b"bytes"), "'bytes'"),
-            (ColumnType::Blob, CqlValue::from(&[0xca, 0xfe][..]), "0xcafe"),
+            (ColumnType::Blob, CqlValue::from(&[0xca_u8, 0xfe][..]), "0xcafe"),
             (ColumnType::Blob, CqlValue::from("AZ"), "0x415a"),
             (ColumnType::Bigint, CqlValue::from(-5), "-5"),
             (ColumnType::Double, CqlValue::from(5), "5"),
@@ -403,7 +455,7 @@ mod tests {
     fn mismatched_values_give_descriptive_errors() {
         for (value_type, value, part) in [
             (ColumnType::Text, CqlValue::from(5), "a string such as 'abc'"),
-            (ColumnType::Text, CqlValue::from(&[0xff][..]), "expected text"),
+            (ColumnType::Text, CqlValue::from(&[0xff_u8][..]), "expected text"),
             (ColumnType::Bigint, CqlValue::from("5; DROP TABLE t"), "an integer such as 42"),
             (ColumnType::Bigint, CqlValue::from(1.5), "an integer such as 42"),
             (ColumnType::Boolean, CqlValue::from(1), "true or false"),
@@ -422,9 +474,9 @@ mod tests {
     fn cells_parse_as_values_and_fall_back_to_blob() {
         for (value_type, cell, value) in [
             (ColumnType::Text, "0x00", CqlValue::from("0x00")),
-            (ColumnType::Blob, "0x00ff", CqlValue::from(&[0x00, 0xff][..])),
+            (ColumnType::Blob, "0x00ff", CqlValue::from(&[0x00_u8, 0xff][..])),
             (ColumnType::Bigint, "-7", CqlValue::from(-7)),
-            (ColumnType::Bigint, "0x07", CqlValue::from(&[0x07][..])),
+            (ColumnType::Bigint, "0x07", CqlValue::from(&[0x07_u8][..])),
             (ColumnType::Double, "-Infinity", CqlValue::from(f64::NEG_INFINITY)),
             (ColumnType::Boolean, "false", CqlValue::from(false)),
             (ColumnType::Int, "-7", CqlValue::from(-7)),

@@ -69,7 +69,7 @@ pub(super) fn slice_condition(
     let columns = schema.primary_key();
     check_key(schema, prefix, schema.partition_key().len()..columns.len() + usize::from(bounds.is_empty()))?;
     let relation = |column: &ColumnSchema, operator: &str, value: &CqlValue| {
-        value.clone().into_literal(&column.ty).map(|literal| format!("{column} {operator} {literal}"))
+        value.clone().into_term(&column.ty).map(|term| format!("{column} {operator} {term}"))
     };
     let equal = columns.iter().zip(prefix.iter()).map(|(column, value)| relation(column, "=", value));
     let bounded = bounds.0.iter().map(|(operator, value)| relation(&columns[prefix.len()], operator, value));

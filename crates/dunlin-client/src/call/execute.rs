@@ -1,10 +1,11 @@
 //! Execution of a statement given as CQL text.
 
-use crate::dispatch::Dispatch;
+use crate::dispatch::{CallDeadline, Dispatch};
 use crate::error::ClientError;
 use crate::reply::StatementReply;
 use crate::retry::Idempotence;
 use crate::statement;
+use dunlin_cql::Statement;
 use futures::future::BoxFuture;
 use std::future::IntoFuture;
 use std::sync::Arc;
@@ -24,10 +25,30 @@ impl<'a> ExecuteCall<'a> {
         ExecuteCall { dispatch, statement, timeout: None }
     }
 
-    /// Overrides the client's timeout for this call.
+    /// Overrides the client's timeout for this call. It applies to each page of a SELECT.
     pub fn timeout(mut self, timeout: Duration) -> ExecuteCall<'a> {
         self.timeout = Some(timeout);
         self
+    }
+
+    fn deadline(&self) -> CallDeadline {
+        match statement::is_long_query(self.statement) {
+            true => self.dispatch.long_query_deadline(self.timeout),
+            false => self.dispatch.deadline(self.timeout),
+        }
+    }
+
+    /// Fetches the pages that follow an empty one, until one has rows or is the last.
+    async fn skip_empty_pages(&self, mut reply: StatementReply) -> Result<StatementReply, ClientError> {
+        if reply.field("page").is_some()
+            && let Ok(Statement::Select(mut select)) = dunlin_cql::parse(self.statement)
+        {
+            while reply.skip_empty_page(&mut select) {
+                let (text, deadline) = (format!("{select};\n"), self.deadline());
+                reply.continue_with(self.dispatch.run(text.into(), Idempotence::ReadOnly, deadline).await?);
+            }
+        }
+        Ok(reply)
     }
 }
 
@@ -37,7 +58,7 @@ impl<'a> IntoFuture for ExecuteCall<'a> {
 
     fn into_future(self) -> Self::IntoFuture {
         let dispatch = self.dispatch;
-        let deadline = dispatch.deadline(self.timeout);
+        let deadline = self.deadline();
         Box::pin(async move {
             let mut text = Vec::new();
             statement::append_shared(&mut text, self.statement)?;
@@ -49,7 +70,7 @@ impl<'a> IntoFuture for ExecuteCall<'a> {
             if statement::starts_with_keyword(self.statement, &["ALTER", "DROP"]) {
                 dispatch.schemas.clear();
             }
-            outcome
+            self.skip_empty_pages(outcome?).await
         })
     }
 }

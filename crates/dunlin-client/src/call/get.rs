@@ -123,13 +123,14 @@ impl<'a> GetCall<'a> {
     ) -> Result<GetResult<T>, ClientError> {
         self.using.timeout = server_timeout(self.timeout, Idempotence::ReadOnly);
         let statement = |schema: &TableSchema| self.statement(schema, &selection);
-        let (reply, schema) =
-            self.dispatch.with_schema(self.table, Idempotence::ReadOnly, deadline, statement).await?;
-        let columns = selection.resolve(&schema)?;
-        let context = context_of(&reply, &schema, columns.len());
-        let values =
-            reply.rows.into_iter().filter_map(|row| decode(&columns, &mut row.into_iter()).transpose());
-        Ok(GetResult { values: values.collect::<Result<_, _>>()?, context })
+        let decode = |reply: StatementReply, schema: &TableSchema| {
+            let columns = selection.resolve(schema)?;
+            let context = context_of(&reply, schema, columns.len());
+            let values =
+                reply.rows.into_iter().filter_map(|row| decode(&columns, &mut row.into_iter()).transpose());
+            Ok(GetResult { values: values.collect::<Result<_, _>>()?, context })
+        };
+        self.dispatch.with_schema(self.table, Idempotence::ReadOnly, deadline, statement, decode).await
     }
 
     fn statement(&self, schema: &TableSchema, selection: &ColumnSelection) -> Result<String, ClientError> {

@@ -7,6 +7,7 @@ use super::selection::{ColumnSelection, DecodeCells, decode_cell, decode_row, de
 use crate::dispatch::Dispatch;
 use crate::error::ClientError;
 use crate::key::CqlKey;
+use crate::reply::StatementReply;
 use crate::retry::Idempotence;
 use crate::row::CqlRow;
 use crate::schema::{ColumnSchema, TableSchema};
@@ -136,9 +137,17 @@ impl ScanCall {
     ) -> Result<FetchedPage<T>, ClientError> {
         let deadline = self.dispatch.deadline(self.timeout);
         let statement = |schema: &TableSchema| self.statement(schema, page.as_ref());
-        let read = self.dispatch.with_schema(&self.table, Idempotence::ReadOnly, deadline, statement);
-        let (reply, schema) = read.await?;
-        let columns = self.selection.resolve(&schema)?;
+        let decode = |reply, schema: &TableSchema| self.decode_page(reply, schema, decode);
+        self.dispatch.with_schema(&self.table, Idempotence::ReadOnly, deadline, statement, decode).await
+    }
+
+    fn decode_page<T>(
+        &self,
+        reply: StatementReply,
+        schema: &TableSchema,
+        decode: DecodeCells<T>,
+    ) -> Result<FetchedPage<T>, ClientError> {
+        let columns = self.selection.resolve(schema)?;
         let next = reply.field("page").map(PageToken::new);
         let mut rows = Vec::with_capacity(reply.rows.len());
         for row in reply.rows {

@@ -10,9 +10,9 @@ use crate::row::CqlRow;
 use crate::schema::{ColumnSchema, KEYSPACE, TableSchema};
 use crate::tokens::Context;
 use crate::value::CqlValue;
-use dunlin_cql::Literal;
 use dunlin_cql::name::TableName;
-use dunlin_types::schema::ColumnKind;
+use dunlin_cql::term::Operator;
+use dunlin_types::schema::{ColumnKind, ColumnType};
 use dunlin_types::{Consistency, Durability};
 use futures::future::BoxFuture;
 use std::future::IntoFuture;
@@ -35,6 +35,8 @@ pub(crate) enum KeyChange {
     Value(CqlValue),
     /// Writes some value columns by name.
     Row(CqlRow),
+    /// Adds elements to the named collection, or subtracts them.
+    Elements(String, Operator, CqlValue),
     Delete,
     /// Deletes the rows whose primary key starts with the key and continues within these bounds.
     DeleteRange(ClusteringBounds),
@@ -113,8 +115,7 @@ impl<'a> WriteKeyCall<'a> {
     /// affect the same row only if the path of one starts with that of the other.
     pub(super) fn path(&self) -> Vec<Vec<u8>> {
         let names = [self.table.keyspace.as_deref().unwrap_or(KEYSPACE), &self.table.table];
-        let bytes = |value: &CqlValue| value.as_bytes().map_or_else(|| value.to_string().into(), Vec::from);
-        names.into_iter().map(Vec::from).chain(self.key.iter().map(bytes)).collect()
+        names.into_iter().map(Vec::from).chain(self.key.iter().map(fingerprint)).collect()
     }
 
     pub(super) async fn run_until(mut self, deadline: CallDeadline) -> Result<WriteReceipt, ClientError> {
@@ -129,8 +130,11 @@ impl<'a> WriteKeyCall<'a> {
         };
         self.using.timeout = server_timeout(self.timeout, idempotence);
         let statement = |schema: &TableSchema| self.statement(schema);
-        let (reply, _) = dispatch.with_schema(self.table, idempotence, deadline, statement).await?;
-        Ok(WriteReceipt { context: reply.field("context").map(Context::new) })
+        dispatch
+            .with_schema(self.table, idempotence, deadline, statement, |reply, _| {
+                Ok(WriteReceipt { context: reply.field("context").map(Context::new) })
+            })
+            .await
     }
 
     fn statement(&self, schema: &TableSchema) -> Result<String, ClientError> {
@@ -142,9 +146,34 @@ impl<'a> WriteKeyCall<'a> {
                 let cells = row.cells().map(|(name, value)| Ok((schema.value_column(name)?, value)));
                 self.insert(schema, &cells.collect::<Result<Vec<_>, ClientError>>()?)
             }
+            KeyChange::Elements(name, operator, elements) => self.update(schema, name, *operator, elements),
             KeyChange::Delete => row_condition(schema, &self.key).map(delete),
             KeyChange::DeleteRange(bounds) => slice_condition(schema, &self.key, bounds).map(delete),
         }
+    }
+
+    /// Builds the statement that adds or subtracts elements of the collection `name`.
+    fn update(
+        &self,
+        schema: &TableSchema,
+        name: &str,
+        operator: Operator,
+        elements: &CqlValue,
+    ) -> Result<String, ClientError> {
+        let column = schema.value_column(name)?;
+        let term = elements.clone().into_term(&match (&column.ty, operator) {
+            (ColumnType::Map(entry), Operator::Subtract) => ColumnType::set(entry.0.clone()),
+            (ty, _) => ty.clone(),
+        })?;
+        let condition = match column.kind {
+            ColumnKind::Static => {
+                let partition = self.key.iter().take(schema.partition_key().len()).cloned().collect();
+                slice_condition(schema, &partition, &ClusteringBounds::default())?
+            }
+            _ => row_condition(schema, &self.key)?,
+        };
+        let (table, using, sign) = (self.table, &self.using, operator.symbol());
+        Ok(format!("UPDATE {table}{using} SET {column} = {column} {sign} {term} WHERE {condition}"))
     }
 
     /// Builds the statement that writes `cells`, in which `None` is null.
@@ -158,12 +187,29 @@ impl<'a> WriteKeyCall<'a> {
         check_key(schema, &self.key, required.len()..=schema.primary_key().len())?;
         let cells = schema.primary_key().iter().zip(self.key.iter().map(Some)).chain(cells.iter().copied());
         let names = joined(cells.clone().map(|(column, _)| column), ", ");
-        let literals = cells.map(|(column, value)| {
-            value.map_or(Ok(Literal::Null), |value| value.clone().into_literal(&column.ty))
-        });
+        let literals =
+            cells.map(|(column, value)| value.map_or(CqlValue::Null, Clone::clone).into_term(&column.ty));
         let literals = joined(literals.collect::<Result<Vec<_>, _>>()?, ", ");
         Ok(format!("INSERT INTO {} ({names}) VALUES ({literals}){}", self.table, self.using))
     }
+}
+
+/// Returns bytes that are the same for equal key values, even if they list their elements in different orders.
+fn fingerprint(value: &CqlValue) -> Vec<u8> {
+    let mut parts: Vec<_> = match value {
+        CqlValue::List(values) | CqlValue::Set(values) | CqlValue::Tuple(values) => {
+            values.iter().map(fingerprint).collect()
+        }
+        CqlValue::Map(entries) => {
+            entries.iter().flat_map(|(key, value)| [key, value].map(fingerprint)).collect()
+        }
+        CqlValue::User(fields) => fields.iter().map(|(_, value)| fingerprint(value)).collect(),
+        CqlValue::Null => Vec::new(),
+        scalar => return scalar.as_bytes().map_or_else(|| scalar.to_string().into(), Vec::from),
+    };
+    parts.sort();
+    parts.dedup();
+    parts.concat()
 }
 
 impl<'a> IntoFuture for WriteKeyCall<'a> {
