@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "CLI tool: reads files named by the user")]
 
 use crate::args::{DeleteArgs, Format, GetArgs, PutArgs, ScanArgs, TargetArgs};
-use crate::output::{self, CellType, object};
+use crate::output::{self, json_cell, object};
 use crate::settings::Settings;
 use anyhow::{Context as _, anyhow, ensure};
 use dunlin_client::call::WriteKeyCall;
@@ -149,7 +149,7 @@ fn members<'a>(
     values: impl Iterator<Item = Option<&'a CqlValue>>,
 ) -> impl Iterator<Item = (&'a str, Value)> {
     columns.iter().zip(values).map(|(column, value)| {
-        (&*column.name, value.map(|value| CellType::of(column.ty.name()).value(&value.to_string())).into())
+        (&*column.name, value.map(|value| json_cell(&column.ty, &value.to_string())).into())
     })
 }
 

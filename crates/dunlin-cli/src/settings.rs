@@ -31,6 +31,7 @@ pub struct Settings {
     pub nodes: Vec<NodeAddress>,
     /// Request timeout.
     pub timeout: Duration,
+    long_query_timeout: Duration,
     /// Consistency level of reads and writes.
     pub consistency: Consistency,
     tls: Option<ClientTls>,
@@ -63,11 +64,12 @@ impl Settings {
             },
             given => given.to_vec(),
         };
-        let timeout = sources.pick(options.timeout, "DUNLIN_TIMEOUT", "timeout")?.map_or(timeout, |s| s.0);
+        let chosen_timeout = sources.pick(options.timeout, "DUNLIN_TIMEOUT", "timeout")?.map(|s| s.0);
         let consistency = sources.pick(consistency, "DUNLIN_CONSISTENCY", "consistency")?;
         Ok(Settings {
             nodes,
-            timeout,
+            timeout: chosen_timeout.unwrap_or(timeout),
+            long_query_timeout: chosen_timeout.unwrap_or(dunlin_client::LONG_QUERY_TIMEOUT),
             consistency: consistency.unwrap_or(Consistency::Quorum),
             tls: tls(options, &sources)?,
             login: login(options, &sources)?,
@@ -91,7 +93,7 @@ impl Settings {
 
     /// Returns a connector that opens single connections with these TLS, login and timeout settings.
     pub fn connector(&self) -> Connector {
-        let mut connector = Connector::new(self.timeout);
+        let mut connector = Connector::new(self.timeout).with_long_query_timeout(self.long_query_timeout);
         if let Some(tls) = &self.tls {
             connector = connector.tls(tls.clone());
         }

@@ -478,3 +478,28 @@ fn partitions_round_trip_with_nulls_and_static_values() {
         check(&["verify", file], 1, "line 1200: 'a', 1, 0 is missing\nchecked: 1202, mismatches: 1 ");
     }
 }
+
+/// Uses a real node. The input is in the form that cqlsh 6.2 exports.
+#[test]
+fn nested_values_are_imported_exported_and_printed() {
+    const FROM_CQLSH: &str =
+        r#""(1, None)",[],"{'a\\n\\\\\"''b': [0xff]}","{At: '2026-12-24 10:00:00.123+0000', ok: True, n: }""#;
+    const EXPORTED: &str =
+        "\"(1, )\",[],\"{'a\n\\\"\"''b': [0xff]}\",\"{At: '2026-12-24 10:00:00.123+0000', ok: true, n: }\"\n";
+    let server = served::ServerProcess::plain();
+    let file = server.dir.path().join("t.csv");
+    let (host, file) = (server.host.as_str(), file.to_str().unwrap());
+    std::fs::write(file, FROM_CQLSH).unwrap();
+    let script = format!(
+        "CREATE TYPE u (\"At\" timestamp, ok boolean, n int); \
+         CREATE TABLE t (k tuple<int, int> PRIMARY KEY, e frozen<list<int>>, m map<text, frozen<list<blob>>>, u u); \
+         COPY t FROM '{file}' WITH source = 'cqlsh'; COPY t TO '{file}'; TRUNCATE t; COPY t FROM '{file}'"
+    );
+    scripted::check(&["shell", host, "-e", &script], 0, "", "");
+    assert_eq!(std::fs::read_to_string(file).unwrap(), EXPORTED);
+    scripted::check(&["verify", file, "--host", host, "--table", "t"], 0, "checked: 1, mismatches: 0", "");
+    scripted::check(&["get", "(1,null)", "--host", host, "--table", "t"], 0, "ok: true, n: null}", "");
+    let select = "SELECT k, m, u.ok AS ok, max(e) AS e FROM t";
+    let json = r#"{"k":[1,null],"m":{"a\n\\\"'b":["0xff"]},"ok":true,"e":[]}"#;
+    scripted::check(&["shell", host, "--format", "json", "-e", select], 0, json, "");
+}

@@ -91,6 +91,19 @@ fn paged() -> (String, ReceivedStatements) {
 }
 
 #[test]
+fn select_does_not_pause_at_an_empty_page() {
+    let dir = tempfile::tempdir().unwrap();
+    let host = node(|statement| {
+        let rest = if statement.contains("PAGE") { "ROW\tk1\nEND\trows=1" } else { "END\trows=0\tpage=a" };
+        internal_query_response(statement).or(Some(format!("COLUMNS\tkey\n{rest}\n")))
+    });
+    let mut session = shell(&host, &history_of(dir.path()), 80, &[]);
+    let shown = type_line(&mut session, "SELECT * FROM kv;");
+    assert!(shown.contains("k1") && shown.contains("(1 row)"), "{shown}");
+    exit_shell(session);
+}
+
+#[test]
 fn select_pauses_after_a_page_until_enter_or_more() {
     let dir = tempfile::tempdir().unwrap();
     let (host, received) = paged();

@@ -42,7 +42,8 @@ pub const STATEMENTS: [&str; 28] = [
 ];
 const USING_OPTIONS: [&str; 9] =
     ["AFTER", "CONSISTENCY", "CONTEXT", "DURABILITY", "PAGE", "REQUEST", "TIMEOUT", "TIMESTAMP", "TTL"];
-const COPY_OPTIONS: [&str; 6] = ["delimiter", "encoding", "escape", "header", "quote", "rejects"];
+const COPY_OPTIONS: [&str; 7] = ["delimiter", "encoding", "escape", "header", "quote", "rejects", "source"];
+const TYPE_CONSTRUCTORS: [&str; 6] = ["frozen", "list", "map", "set", "tuple", "vector"];
 const WITH_OPTIONS: [&str; 10] = [
     "comment",
     "compaction",
@@ -65,6 +66,8 @@ pub struct CompletionNames {
     pub tables: Vec<String>,
     /// Column names of the tables in the current keyspace.
     pub columns: Vec<String>,
+    /// Names of user types.
+    pub types: Vec<String>,
 }
 
 /// Completion result: the start of the text to replace, and the sorted candidates.
@@ -144,7 +147,11 @@ fn add_candidates(candidates: &mut Vec<String>, expected: ExpectedSyntax, names:
         ExpectedSyntax::BatchStatement => keywords(&["APPLY", "DELETE", "INSERT", "UPDATE"]),
         ExpectedSyntax::UsingOption => keywords(&USING_OPTIONS),
         ExpectedSyntax::Consistency => keywords(&Consistency::ALL.map(Consistency::name)),
-        ExpectedSyntax::Type => keywords(&ColumnType::SCALARS.map(|ty| ty.name())),
+        ExpectedSyntax::Type => {
+            keywords(&ColumnType::SCALARS.map(|ty| ty.name()));
+            keywords(&TYPE_CONSTRUCTORS);
+            add_names(candidates, &names.types);
+        }
         ExpectedSyntax::Option => keywords(&WITH_OPTIONS),
         ExpectedSyntax::CopyOption => keywords(&COPY_OPTIONS),
         ExpectedSyntax::Topic => candidates.extend(help::topics().map(str::to_uppercase)),
@@ -183,6 +190,7 @@ mod tests {
             keyspaces: vec!["dunlin".into()],
             tables: vec!["kv".into()],
             columns: vec!["key".into(), "value".into()],
+            types: vec!["address".into()],
         };
         let completion = complete(text, &names);
         assert_eq!(completion.candidates, expected, "{text}");
@@ -194,10 +202,10 @@ mod tests {
         check("USE d; sel", &["SELECT"]);
         check("SELECT * ", &["FROM"]);
         check("SELECT * FROM k", &["kv"]);
-        check("SELECT * FROM kv ", &["LIMIT", "ORDER", "PER", "USING", "WHERE"]);
+        check("SELECT * FROM kv ", &["ALLOW", "GROUP", "LIMIT", "ORDER", "PER", "USING", "WHERE"]);
         check("SELECT * FROM kv WHERE k", &["key"]);
         check("INSERT INTO kv (key, value) VALUES ('a', 'b') USING T", &["TIMEOUT", "TIMESTAMP", "TTL"]);
-        check("CREATE ", &["KEYSPACE", "ROLE", "TABLE"]);
+        check("CREATE ", &["KEYSPACE", "ROLE", "TABLE", "TYPE"]);
         check("CREATE TABLE t (k uu", &["uuid"]);
         check("CREATE TABLE t (k ti", &["time", "timestamp", "timeuuid", "tinyint"]);
         check("CONSISTENCY lo", &["LOCAL_ONE", "LOCAL_QUORUM"]);
@@ -206,7 +214,7 @@ mod tests {
         check("SELECT * FROM kv;", &STATEMENTS);
         check("-- x\n/* y */ SEL", &["SELECT"]);
         check("DESC", &["DESC", "DESCRIBE"]);
-        check("DESC T", &["TABLE", "TABLES"]);
+        check("DESC T", &["TABLE", "TABLES", "TYPE", "TYPES"]);
         check("TRACING ", &["OFF", "ON"]);
         check("PAGING o", &["OFF"]);
     }
@@ -222,6 +230,16 @@ mod tests {
         check("SELECT * FROM kv WHERE key = 1 AND v", &["value"]);
         check("SELECT * FROM kv ORDER BY key D", &["DESC"]);
         check("SELECT * FROM kv PER ", &["PARTITION"]);
+    }
+
+    #[test]
+    fn nested_types_and_filters_are_completed() {
+        check("CREATE TABLE t (k int, m map<int, fr", &["frozen"]);
+        check("CREATE TYPE t (f list<frozen<ad", &["address"]);
+        check("DROP TYPE ad", &["address"]);
+        check("SELECT * FROM kv WHERE value CO", &["CONTAINS"]);
+        check("SELECT * FROM kv GROUP BY k", &["key"]);
+        check("SELECT * FROM kv ALLOW ", &["FILTERING"]);
     }
 
     #[test]
@@ -259,7 +277,7 @@ mod tests {
     #[test]
     fn a_dot_is_followed_by_tables_only() {
         let names =
-            CompletionNames { keyspaces: vec!["ks".into()], tables: vec!["kv".into()], columns: Vec::new() };
+            CompletionNames { keyspaces: vec!["ks".into()], tables: vec!["kv".into()], ..Default::default() };
         assert_eq!(complete("SELECT * FROM ks.", &names).candidates, ["kv"]);
         assert!(complete("SELECT * FROM system.p", &names).candidates.contains(&"peers".to_owned()));
     }

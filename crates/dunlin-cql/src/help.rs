@@ -16,10 +16,11 @@ const OVERVIEW: &str = "\
 Dunlin stores tables of rows. Statements end with ;
 
   data       INSERT  UPDATE  DELETE  SELECT  BATCH
-  schema     CREATE KEYSPACE | TABLE  ALTER  DROP  TRUNCATE  DESCRIBE
+  schema     CREATE KEYSPACE | TABLE | TYPE  ALTER  DROP  TRUNCATE  DESCRIBE
   roles      CREATE ROLE  ALTER  DROP  GRANT  REVOKE  LIST
   session    USE  CONSISTENCY  PAGING  TRACING  LOGIN  SHOW  EXPLAIN  QUIT
-  reading    PARTITIONS  OPTIONS  CONFLICTS  TYPES  FUNCTIONS  SYSTEM  REPLIES
+  reading    PARTITIONS  TYPES  COLLECTIONS  FUNCTIONS  FILTERING  AGGREGATES
+             OPTIONS  CONFLICTS  SYSTEM  REPLIES
 
 Type HELP topic for details. To get started, use the default keyspace and table:
   INSERT INTO kv (key, value) VALUES ('alice', '3 apples');
@@ -40,6 +41,7 @@ INSERT INTO t JSON 'object' [DEFAULT NULL | UNSET] [USING option AND ...]
         "\
 UPDATE t [USING option AND ...] SET v = value [, ...] WHERE k = key [AND ...]
   Like INSERT, but a row that was only updated disappears with its last value. Give each key column with = or IN.
+  HELP COLLECTIONS shows how to change single elements.
   UPDATE kv USING CONSISTENCY ALL SET value = '4 apples' WHERE key = 'alice';",
     ),
     (
@@ -53,11 +55,12 @@ DELETE [v, ...] FROM t [USING option AND ...] WHERE k = key [AND ...]
     (
         &["select"],
         "\
-SELECT [JSON] [DISTINCT] * | item, ... FROM t [WHERE condition AND ...] [ORDER BY c ASC | DESC, ...]
-    [PER PARTITION LIMIT n] [LIMIT n] [USING option AND ...]
+SELECT [JSON] [DISTINCT] * | item, ... FROM t [WHERE condition AND ...] [GROUP BY k, ...] [ORDER BY c ASC | DESC, ...]
+    [PER PARTITION LIMIT n] [LIMIT n] [ALLOW FILTERING] [USING option AND ...]
   items        columns, functions, CONTEXT(v), TTL(v), WRITETIME(v), TOKEN(k), COUNT(*); AS name renames
   partitions   k = key | k IN (key, ...) | TOKEN(k) > n [AND TOKEN(k) <= m] | none: the whole table
   rows         = or IN on the first clustering columns, then a range: c >= value, or (c, d) < (value, value)
+  HELP FILTERING explains other conditions, and HELP AGGREGATES explains GROUP BY.
   Results come in pages: while END has page=..., repeat the statement with USING PAGE '...' for the next page.
   Limits count rows; the siblings of a row count as one and stay together.
   SELECT value, CONTEXT(value) FROM kv WHERE key = 'alice';",
@@ -79,6 +82,47 @@ PRIMARY KEY ((k, ...), c, ...)
   CREATE TABLE chat (room text, seq int, topic text STATIC, body text, PRIMARY KEY (room, seq));
   SELECT * FROM chat WHERE room = 'lobby' AND seq > 100 ORDER BY seq DESC LIMIT 20;
   DELETE FROM chat WHERE room = 'lobby' AND seq <= 100;",
+    ),
+    (
+        &["collections", "collection", "set", "map", "lists", "frozen"],
+        "\
+set<TYPE>  map<TYPE, TYPE>  list<TYPE>
+  Concurrent changes merge element by element. A collection without elements is null.
+  UPDATE ... SET   s = s + {1}        s = s - {1}
+                   m = m + {'a': 1}   m = m - {'a'}   m['a'] = 1
+                   l = l + [1]        l = l - [1]     l[0] = 1     l = [1] + l
+  DELETE           m['a']   l[0]
+  SELECT           m['a']   m['a'..'c']   s[1..]
+  frozen<...> is a single value that is replaced as a whole. Keys and nested collections must be frozen.
+  CREATE TABLE carts (owner text PRIMARY KEY, items set<text>);
+  UPDATE carts SET items = items + {'milk'} WHERE owner = 'alice';",
+    ),
+    (
+        &["create type", "alter type", "drop type", "type"],
+        "\
+CREATE TYPE [IF NOT EXISTS] [ks.]name (field TYPE, ...)
+ALTER TYPE name ADD field TYPE | RENAME field TO new_name
+DROP TYPE [IF EXISTS] name
+  Defines a user type. Select a field as column.field; unless the column is frozen, you can also set or delete it.
+  CREATE TYPE address (city text, zip int);",
+    ),
+    (
+        &["filtering", "allow filtering", "filters", "contains"],
+        "\
+SELECT ... WHERE condition AND ... ALLOW FILTERING
+  any column    = < <= > >= IN
+  collections   c CONTAINS value | m CONTAINS KEY key | m[key] = value
+  Reads every row of the selected partitions, or of the table, however few match. Pages can be short or empty.
+  SELECT owner FROM carts WHERE items CONTAINS 'milk' ALLOW FILTERING;",
+    ),
+    (
+        &["aggregates", "group by", "group", "count"],
+        "\
+SELECT COUNT(*) | COUNT(v) | MIN(v) | MAX(v) | SUM(v) | AVG(v), ... FROM t [WHERE ...] [GROUP BY k, c, ...]
+  Nulls are ignored. SUM and AVG have the type of their argument: use AVG(CAST(v AS double)) for a fraction.
+  GROUP BY takes the first columns of the primary key, and returns a row for each group.
+  The shell waits up to an hour for an aggregate, unless --timeout is set. Ctrl-C cancels it.
+  SELECT room, COUNT(*), MAX(seq) FROM chat GROUP BY room;",
     ),
     (
         &["options", "using"],
@@ -103,7 +147,7 @@ Nodes accept concurrent writes to the same key without coordinating with each ot
     Every write also returns a context, which the same client can use for its next write.
   conflicts = 'last_write_wins' keeps the value with the latest timestamp.
   Chosen with CREATE TABLE ... WITH conflicts = '...'. Default: siblings, or last_write_wins for tables that have
-  clustering columns or are created through Cassandra's native protocol.",
+  clustering columns or unfrozen collections, or are created through Cassandra's native protocol.",
     ),
     (
         &["consistency"],
@@ -180,6 +224,10 @@ Key and value types, with example literals
   inet                                 '127.0.0.1'   '::1'
   uuid  timeuuid                       550e8400-e29b-41d4-a716-446655440000
   blob                                 0xCAFE
+  list<int>  set<int>  map<text, int>  [2, 1, 2]   {1, 2}   {'a': 1}      HELP COLLECTIONS
+  tuple<int, text>                     (1, 'a')
+  vector<float, 3>                     [0.1, 0.5, 2]
+  a user type                          {city: 'Oslo', zip: 150}           HELP CREATE TYPE
 HELP FUNCTIONS lists the functions that can replace a literal.",
     ),
     (
@@ -193,6 +241,8 @@ Functions that can be used as a value or in the items of a SELECT
   textAsBlob('a')  blobAsText(0x61)                  likewise for every type
   minTimeuuid(t)  maxTimeuuid(t)       bounds for a range of timeuuids
   toJson(column)  fromJson('text')
+  map_keys(m)  map_values(m)  collection_count(c)    also collection_min, _max, _sum and _avg
+  similarity_cosine(a, b)              vectors; also similarity_euclidean and similarity_dot_product
   CAST(column AS type)                 in the items of a SELECT
   + - * / %                            numbers; also a timestamp or date plus or minus a duration
 All calls in a statement see the same time: the node's clock, in UTC.
@@ -214,8 +264,8 @@ TRUNCATE [TABLE] t
     (
         &["describe", "desc"],
         "\
-DESCRIBE KEYSPACES | TABLES | CLUSTER | SCHEMA | [ONLY] KEYSPACE [ks] | TABLE t | name
-  SCHEMA, KEYSPACE and TABLE print CREATE statements; the output of SCHEMA can be replayed on a new cluster.
+DESCRIBE KEYSPACES | TABLES | TYPES | CLUSTER | SCHEMA | [ONLY] KEYSPACE [ks] | TABLE t | TYPE name | name
+  SCHEMA, KEYSPACE, TABLE and TYPE print CREATE statements; the output of SCHEMA can be replayed on a new cluster.
   DESC is a synonym.",
     ),
     (
@@ -283,6 +333,7 @@ COPY [ks.]t [(column, ...)] TO 'file.csv' | STDOUT   [WITH option = value AND ..
   quote       quote character: '\"'
   escape      character that escapes a quote in a field; by default quotes are doubled
   encoding    only 'utf-8' is supported
+  source      'cqlsh': the file was exported by cqlsh
   rejects     file that receives rejected lines, with line number and reason
   An empty cell is null. The columns CONTEXT(v) and TTL(v) preserve siblings and expiry.
   COPY kv (key, value) FROM 'prices.csv' WITH header = true;",

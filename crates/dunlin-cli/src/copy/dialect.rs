@@ -12,11 +12,13 @@ pub struct CsvDialect {
     /// Character that escapes a literal quote or escape character. If it equals `quote`, quotes are escaped
     /// by doubling.
     pub escape: u8,
+    /// Whether cqlsh wrote the file, so that its text has a second layer of escapes.
+    pub is_from_cqlsh: bool,
 }
 
 impl Default for CsvDialect {
     fn default() -> CsvDialect {
-        CsvDialect { delimiter: b',', quote: b'"', escape: b'"' }
+        CsvDialect { delimiter: b',', quote: b'"', escape: b'"', is_from_cqlsh: false }
     }
 }
 
@@ -95,7 +97,7 @@ mod tests {
             "\"\",\" x\",\"a,b\",\"say \"\"hi\"\"\"\n"
         );
         assert_eq!(written(rfc, &["\u{feff}x", "a\rb", "a\nb"]), "\"\u{feff}x\",\"a\rb\",\"a\nb\"\n");
-        let other = CsvDialect { delimiter: b';', quote: b'\'', escape: b'\\' };
+        let other = CsvDialect { delimiter: b';', quote: b'\'', escape: b'\\', ..rfc };
         assert_eq!(written(other, &["it's", "a\\b", "a;b"]), "'it\\'s';'a\\\\b';'a;b'\n");
     }
 

@@ -9,6 +9,7 @@
 //! TO ([`unload`]): pages through the table into a file that appears atomically.
 
 mod atomic_file;
+mod cqlsh;
 pub mod dialect;
 mod load;
 pub mod mapping;

@@ -3,6 +3,7 @@
 //! Parsing is strict: a record with a misplaced quote is ambiguous and is rejected. Only its first line is
 //! skipped and parsing resumes on the next line, so an unclosed quote does not swallow the rest of the file.
 
+use super::cqlsh;
 use super::dialect::CsvDialect;
 use bytes::{Buf, Bytes, BytesMut};
 use memchr::{memchr, memchr_iter, memchr2, memchr3};
@@ -60,14 +61,15 @@ impl CsvCells {
         let describe = |bytes: &[u8], error: std::str::Utf8Error| {
             not_text(error.valid_up_to(), bytes[error.valid_up_to()])
         };
-        match self.dialect.unescape(&self.raw[self.spans[i].clone()]) {
+        let text = match self.dialect.unescape(&self.raw[self.spans[i].clone()]) {
             Cow::Borrowed(bytes) => {
                 std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| describe(bytes, error))
             }
             Cow::Owned(bytes) => String::from_utf8(bytes)
                 .map(Cow::Owned)
                 .map_err(|error| describe(error.as_bytes(), error.utf8_error())),
-        }
+        }?;
+        Ok(if self.dialect.is_from_cqlsh { cqlsh::unescape(text) } else { text })
     }
 }
 
@@ -276,7 +278,7 @@ impl RecordScanner {
 
     /// Continues scanning from the last position until the record ends, is malformed, or needs more input.
     fn resume(&mut self, bytes: &[u8], ended: bool, dialect: CsvDialect) -> ScanStep {
-        let CsvDialect { delimiter, quote, escape } = dialect;
+        let CsvDialect { delimiter, quote, escape, .. } = dialect;
         loop {
             let Some(&byte) = bytes.get(self.at) else {
                 if !ended {
@@ -408,7 +410,7 @@ fn line_end(bytes: &[u8], ended: bool) -> Option<usize> {
 mod tests {
     use super::*;
 
-    const RFC: CsvDialect = CsvDialect { delimiter: b',', quote: b'"', escape: b'"' };
+    const RFC: CsvDialect = CsvDialect { delimiter: b',', quote: b'"', escape: b'"', is_from_cqlsh: false };
     const CQLSH: CsvDialect = CsvDialect { escape: b'\\', ..RFC };
 
     /// Test reader that returns its bytes in chunks of the given size.
@@ -536,7 +538,7 @@ mod tests {
             quote in proptest::sample::select(vec![b'"', b'\'']),
             escape in proptest::sample::select(vec![None, Some(b'\\')]),
         ) {
-            let dialect = CsvDialect { delimiter, quote, escape: escape.unwrap_or(quote) };
+            let dialect = CsvDialect { delimiter, quote, escape: escape.unwrap_or(quote), ..RFC };
             let mut out = Vec::new();
             for (a, b) in &rows {
                 dialect.write_row(&mut out, [Some(a.as_str()), Some(b.as_str())]);

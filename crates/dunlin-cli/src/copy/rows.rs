@@ -2,10 +2,9 @@
 
 use super::mapping::{MappedColumns, Mapping, listed};
 use super::records::{CsvCells, CsvRecord};
-use super::values::{ParsedRecord, RecordValues};
+use super::values::{CellLiteral, ParsedRecord, RecordValues};
 use bytes::Bytes;
 use dunlin_client::ColumnSchema;
-use dunlin_cql::Literal;
 use dunlin_types::{ConflictMode, limits};
 use std::fmt::Write as _;
 use std::hash::{BuildHasher, RandomState};
@@ -211,7 +210,7 @@ impl RowBuilder {
         Ok(if self.mapping.context.is_some() { previous } else { self.finish() })
     }
 
-    fn single(&self, line: u64, key: &[Literal], statement: String, raw: Bytes) -> PendingRow {
+    fn single(&self, line: u64, key: &[CellLiteral], statement: String, raw: Bytes) -> PendingRow {
         // A batch combines the request ids of a partition's rows, so a row that is retried in another batch
         // would not be deduplicated.
         let schema = &self.mapping.schema;
@@ -223,7 +222,7 @@ impl RowBuilder {
         }
     }
 
-    fn hash(&self, key: &[Literal]) -> u64 {
+    fn hash(&self, key: &[CellLiteral]) -> u64 {
         self.hasher.hash_one(listed(key))
     }
 

@@ -89,7 +89,7 @@ const UNSUPPORTED_OPTIONS: [(&str, &str); 7] = [
     ("ttl", "add a column TTL(column) to the file, or set the table's default_time_to_live"),
 ];
 
-const OPTIONS: &str = "header, delimiter, quote, escape, encoding and rejects";
+const OPTIONS: &str = "header, delimiter, quote, escape, encoding, source and rejects";
 
 /// Parses a COPY statement without its trailing `;`.
 ///
@@ -201,7 +201,10 @@ impl<'t> CopyParser<'t> {
             self.option(copy, &keyword, &name, &value)?;
             given.push(keyword);
         }
-        let CsvDialect { delimiter, quote, escape } = copy.dialect;
+        if copy.dialect.is_from_cqlsh && !given.iter().any(|option| option == "escape") {
+            copy.dialect.escape = b'\\';
+        }
+        let CsvDialect { delimiter, quote, escape, .. } = copy.dialect;
         if delimiter == quote || delimiter == escape {
             let message = "the delimiter must differ from the quote and escape characters";
             return Err(SyntaxError::at(self.text, self.text.len(), message));
@@ -242,10 +245,12 @@ impl<'t> CopyParser<'t> {
                     return Err(self.error_at(value, message));
                 }
             }
-            "rejects" if copy.direction == CopyDirection::From => {
-                copy.rejects = Some(PathBuf::from(self.text_of(keyword, value)?));
+            "rejects" | "source" if copy.direction == CopyDirection::To => {
+                return Err(self.error_at(name, format!("{keyword} is an option of COPY FROM")));
             }
-            "rejects" => return Err(self.error_at(name, "rejects is an option of COPY FROM".to_owned())),
+            "rejects" => copy.rejects = Some(PathBuf::from(self.text_of(keyword, value)?)),
+            "source" if self.text_of(keyword, value)? == "cqlsh" => copy.dialect.is_from_cqlsh = true,
+            "source" => return Err(self.expected("source = 'cqlsh'", value)),
             _ => {
                 let hint =
                     UNSUPPORTED_OPTIONS.iter().find(|(known, _)| *known == keyword).map(|(_, hint)| *hint);
@@ -330,11 +335,17 @@ mod tests {
         assert_eq!(copy.columns, columns);
         assert_eq!((copy.direction, copy.header), (CopyDirection::From, true));
         assert_eq!(copy.file, Some("/tmp/it's.csv".into()));
-        assert_eq!(copy.dialect, CsvDialect { delimiter: b'\t', quote: b'"', escape: b'\\' });
+        assert_eq!(
+            copy.dialect,
+            CsvDialect { delimiter: b'\t', quote: b'"', escape: b'\\', is_from_cqlsh: false }
+        );
         assert_eq!(copy.rejects, Some("bad.csv".into()));
         let copy = parse("copy kv to stdout with quote = ''''").unwrap();
         assert_eq!((copy.direction, copy.file), (CopyDirection::To, None));
-        assert_eq!(copy.dialect, CsvDialect { delimiter: b',', quote: b'\'', escape: b'\'' });
+        assert_eq!(
+            copy.dialect,
+            CsvDialect { delimiter: b',', quote: b'\'', escape: b'\'', is_from_cqlsh: false }
+        );
     }
 
     #[test]

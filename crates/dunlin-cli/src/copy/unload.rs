@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: writes the user's file and uses real time")]
 
 use super::atomic_file::AtomicFile;
+use super::cqlsh;
 use super::mapping::{Mapping, listed};
 use super::progress::{CopyProgress, STALL_TIMEOUT};
 use super::statement::{CopyColumn, CopyStatement};
@@ -46,10 +47,10 @@ pub async fn unload(
     let mut progress = ProgressReporter::start();
     loop {
         let using = page.as_ref().map(|token| format!(" USING PAGE '{token}'")).unwrap_or_default();
-        let reply =
+        let mut reply =
             execute_with_retry(&mut failover, &format!("{select}{using}"), copy_progress, &mut progress)
                 .await?;
-        for row in &reply.rows {
+        for row in &mut reply.rows {
             if let Some(column) = context_needed {
                 let key: Vec<_> =
                     mapping.key.iter().filter_map(|(index, _)| row.get(*index)?.clone()).collect();
@@ -58,6 +59,7 @@ pub async fn unload(
                 }
                 last_key = key;
             }
+            export_cells(&mapping, row)?;
             copy.dialect.write_row(&mut bytes, row.iter().map(Option::as_deref));
             if bytes.len() >= 1 << 20 {
                 out.write(&bytes)?;
@@ -80,6 +82,22 @@ pub async fn unload(
         }
     }
     out.finish()
+}
+
+/// Rewrites the cells of a reply's row for the file. Fails on a TTL that COPY FROM could not restore.
+fn export_cells(mapping: &Mapping, row: &mut [Option<SharedText>]) -> anyhow::Result<()> {
+    let Mapping { key, statics, regulars, fields, .. } = mapping;
+    for (index, column) in key.iter().chain(&statics.columns).chain(&regulars.columns) {
+        if let Some(Some(cell)) = row.get_mut(*index) {
+            *cell = cqlsh::exported(&column.ty, cell);
+        }
+    }
+    for index in statics.ttl.into_iter().chain(regulars.ttl) {
+        if matches!(row.get(index), Some(Some(ttl)) if ttl.starts_with('[')) {
+            bail!("{} has a value for each element: list the TTL of another column", fields[index]);
+        }
+    }
+    Ok(())
 }
 
 fn siblings_error(key: &str, mapping: &Mapping, column: &ColumnSchema, out: &CopyOutput) -> String {

@@ -2,18 +2,38 @@
 
 use super::mapping::{MappedColumns, Mapping};
 use super::records::CsvCells;
-use dunlin_client::{ColumnSchema, ColumnType};
+use dunlin_client::{ColumnSchema, ColumnType, SharedText};
 use dunlin_cql::Literal;
-use dunlin_cql::value::value_literal_from_text;
+use dunlin_cql::cell_text::{brackets, parse_cell};
+use dunlin_cql::value::{value_literal_from_text, value_text};
 use dunlin_types::limits::VALUE_BYTES_MAX;
+use std::fmt;
+
+/// A validated cell. [`fmt::Display`] formats it for a statement.
+#[derive(Debug, Clone, PartialEq)]
+pub enum CellLiteral {
+    /// A scalar or null.
+    Scalar(Literal),
+    /// The canonical text of a collection, tuple, vector or user type, and its stored size in bytes.
+    Nested(SharedText, usize),
+}
+
+impl fmt::Display for CellLiteral {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CellLiteral::Scalar(literal) => literal.fmt(f),
+            CellLiteral::Nested(text, _) => text.fmt(f),
+        }
+    }
+}
 
 /// Values that one statement writes: the regular values of a row, or the static values of a partition.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RecordValues {
     /// The primary key; for static values, the partition key.
-    pub key: Vec<Literal>,
+    pub key: Vec<CellLiteral>,
     /// One value for each of the [`MappedColumns`].
-    pub values: Vec<Literal>,
+    pub values: Vec<CellLiteral>,
     /// Time to live in seconds.
     pub ttl: Option<u32>,
     /// Causal context from the file, or empty.
@@ -58,7 +78,7 @@ impl RecordValues {
         group: &MappedColumns,
         context: Option<usize>,
     ) -> Result<RecordValues, String> {
-        let literals = |columns: &[(usize, ColumnSchema)]| -> Result<Vec<Literal>, String> {
+        let literals = |columns: &[(usize, ColumnSchema)]| -> Result<Vec<CellLiteral>, String> {
             let cell = |index| (!cells.is_null(index)).then(|| cells.text(index)).transpose();
             columns.iter().map(|(index, column)| literal(column, cell(*index)?.as_deref())).collect()
         };
@@ -77,11 +97,12 @@ impl RecordValues {
         }
     }
 
-    /// Returns the total size of the text and blob values.
+    /// Returns the total size of the text, blob and nested values.
     pub fn bytes(&self) -> usize {
-        let bytes = |value: &Literal| match value {
-            Literal::Text(text) => text.len(),
-            Literal::Blob(bytes) => bytes.len(),
+        let bytes = |value: &CellLiteral| match value {
+            CellLiteral::Nested(_, bytes) => *bytes,
+            CellLiteral::Scalar(Literal::Text(text)) => text.len(),
+            CellLiteral::Scalar(Literal::Blob(bytes)) => bytes.len(),
             _ => 0,
         };
         self.values.iter().map(bytes).sum()
@@ -100,14 +121,17 @@ impl RecordValues {
 /// # Errors
 ///
 /// Fails if the cell is invalid for the column's type, or is null in a key column.
-pub fn literal(column: &ColumnSchema, cell: Option<&str>) -> Result<Literal, String> {
+pub fn literal(column: &ColumnSchema, cell: Option<&str>) -> Result<CellLiteral, String> {
     // Some programs quote every cell, including missing numbers.
     let is_text = matches!(column.ty, ColumnType::Text | ColumnType::Ascii);
-    match cell.filter(|text| is_text || !text.is_empty()) {
-        Some(text) => {
-            value_literal_from_text(&column.ty, text).map_err(|error| format!("{}: {error}", column.name))
+    let ty = &column.ty;
+    let parsed = match cell.filter(|text| is_text || !text.is_empty()) {
+        Some(text) if brackets(ty).is_some() => {
+            parse_cell(ty, text).map(|value| CellLiteral::Nested(value_text(ty, &value), value.len()))
         }
-        None if column.kind.is_key() => Err(format!("{}: a key must not be empty", column.name)),
-        None => Ok(Literal::Null),
-    }
+        Some(text) => value_literal_from_text(ty, text).map(CellLiteral::Scalar),
+        None if column.kind.is_key() => return Err(format!("{}: a key must not be empty", column.name)),
+        None => Ok(CellLiteral::Scalar(Literal::Null)),
+    };
+    parsed.map_err(|error| format!("{}: {error}", column.name))
 }

@@ -1,6 +1,9 @@
 //! Formats rows as JSON lines: one object per row, with members in column order.
 
-use dunlin_client::SharedText;
+use bytes::Bytes;
+use dunlin_client::{ColumnType, SharedText};
+use dunlin_cql::cell_text::{brackets, parse_cell};
+use dunlin_cql::value::{element_type, elements, value_text};
 use serde_json::{Number, Value};
 use std::fmt::Write as _;
 
@@ -8,53 +11,50 @@ use std::fmt::Write as _;
 /// integers are written as strings.
 const SAFE_INTEGER_MAX: u64 = 1 << 53;
 
-/// The JSON type used for a cell.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CellType {
-    /// A string: used for text, for types without a JSON equivalent, and for decimals, which would lose
-    /// digits.
-    Text,
-    /// An integer.
-    Integer,
-    /// A floating-point number.
-    Double,
-    /// `true` or `false`.
-    Boolean,
+/// Converts a cell's text to JSON. Maps and user types become objects, and other nested values arrays. Whatever
+/// JSON cannot represent exactly, such as a decimal, is a string.
+pub fn json_cell(ty: &ColumnType, text: &str) -> Value {
+    use ColumnType::{Bigint, Boolean, Double, Float, Int, Smallint, Tinyint, Varint};
+    let value = match ty {
+        Bigint | Int | Smallint | Tinyint | Varint => {
+            text.parse::<i64>().ok().filter(|n| n.unsigned_abs() <= SAFE_INTEGER_MAX).map(Value::from)
+        }
+        Double | Float => text.parse().ok().and_then(Number::from_f64).map(Value::Number),
+        Boolean => text.parse::<bool>().ok().map(Value::Bool),
+        _ if brackets(ty).is_some() => parse_cell(ty, text).ok().and_then(|value| json_stored(ty, &value)),
+        _ => None,
+    };
+    value.unwrap_or_else(|| text.into())
 }
 
-impl CellType {
-    /// Returns the JSON type for a CQL type name.
-    pub fn of(type_name: &str) -> CellType {
-        match type_name {
-            "bigint" | "int" | "smallint" | "tinyint" | "varint" => CellType::Integer,
-            "double" | "float" => CellType::Double,
-            "boolean" => CellType::Boolean,
-            _ => CellType::Text,
-        }
+fn json_stored(ty: &ColumnType, value: &Bytes) -> Option<Value> {
+    if brackets(ty).is_none() {
+        return Some(json_cell(ty, &value_text(ty, value)));
     }
-
-    /// Converts a cell's text to a JSON value of this type, falling back to a string if a JSON number could
-    /// not represent it exactly.
-    pub fn value(self, text: &str) -> Value {
-        let value = match self {
-            CellType::Text => None,
-            CellType::Integer => {
-                text.parse::<i64>().ok().filter(|n| n.unsigned_abs() <= SAFE_INTEGER_MAX).map(Value::from)
-            }
-            CellType::Double => text.parse().ok().and_then(Number::from_f64).map(Value::Number),
-            CellType::Boolean => text.parse::<bool>().ok().map(Value::Bool),
-        };
-        value.unwrap_or_else(|| text.into())
+    let elements = elements(ty, value)?;
+    let json = |at: usize| match elements.get(at) {
+        Some(Some(element)) => json_stored(element_type(ty, at)?, element),
+        _ => Some(Value::Null),
+    };
+    match ty {
+        ColumnType::Map(entry) => {
+            let key = |at: usize| Some(String::from(value_text(&entry.0, elements[at].as_ref()?)));
+            (0..elements.len()).step_by(2).map(|at| key(at).zip(json(at + 1))).collect()
+        }
+        ColumnType::User(user) => {
+            user.fields.iter().enumerate().map(|(at, field)| Some((&field.name, json(at)?))).collect()
+        }
+        _ => (0..elements.len()).map(json).collect(),
     }
 }
 
 /// Formats rows as one JSON object per line; columns without an entry in `types` are strings.
-pub fn lines(columns: &[String], rows: &[Vec<Option<SharedText>>], types: &[CellType]) -> String {
+pub fn lines(columns: &[String], rows: &[Vec<Option<SharedText>>], types: &[ColumnType]) -> String {
     let mut out = String::new();
     for row in rows {
         let cells = row.iter().enumerate().map(|(i, cell)| {
-            let of = types.get(i).copied().unwrap_or(CellType::Text);
-            cell.as_deref().map_or(Value::Null, |text| of.value(text))
+            let ty = types.get(i).unwrap_or(&ColumnType::Text);
+            cell.as_deref().map_or(Value::Null, |text| json_cell(ty, text))
         });
         out.push_str(&object(columns.iter().map(String::as_str).zip(cells)));
     }
@@ -102,7 +102,7 @@ mod tests {
             ("text", "5", "\"5\""),
             ("uuid", "x", "\"x\""),
         ] {
-            assert_eq!(CellType::of(of).value(text).to_string(), json);
+            assert_eq!(json_cell(&ColumnType::from_name(of).unwrap(), text).to_string(), json);
         }
     }
 

@@ -3,11 +3,11 @@
 mod json;
 mod table;
 
-pub use json::{CellType, object};
+pub use json::{json_cell, object};
 pub use table::{expanded, framed};
 
 use crate::args::RowFormat;
-use dunlin_client::{SharedText, StatementReply};
+use dunlin_client::{ColumnType, SharedText, StatementReply};
 use dunlin_terminal::printable;
 use std::fmt::Write as _;
 use std::io::IsTerminal;
@@ -23,7 +23,7 @@ pub fn rows(reply: &StatementReply, format: RowFormat) -> String {
 }
 
 /// Formats a reply's rows as JSON lines, using `types` for the columns whose types are known.
-pub fn typed_rows(reply: &StatementReply, types: &[CellType]) -> String {
+pub fn typed_rows(reply: &StatementReply, types: &[ColumnType]) -> String {
     reply.columns.as_ref().map_or_else(String::new, |columns| json::lines(columns, &reply.rows, types))
 }
 

@@ -51,7 +51,10 @@ impl StatementClass {
             Statement::Help(_) => true,
             Statement::Describe(target) => !matches!(
                 target,
-                DescribeStatement::Keyspaces | DescribeStatement::Tables | DescribeStatement::Cluster
+                DescribeStatement::Keyspaces
+                    | DescribeStatement::Tables
+                    | DescribeStatement::Types
+                    | DescribeStatement::Cluster
             ),
             _ => false,
         };

@@ -32,11 +32,13 @@ COPY table [(column, ...)] TO 'file.csv' | STDOUT [WITH option = value [AND ...]
   and "" is an empty string. TTL(column) is the time to live of the whole row or, for a static column, of all static
   values. With CONTEXT(column), consecutive rows with the same key and context are loaded as concurrent values; without
   it, TO fails on a row that has concurrent values.
+  Collections, tuples, vectors and user types are written like literals: "{'a': 1, 'b': 2}".
   Options:
     header = true         the first row names the columns, in any order
     delimiter = ';'       cell separator; '\t' is a tab
     quote = ''''          quote character, instead of "
     escape = '\'          escapes a quote inside quotes, as cqlsh does, instead of doubling it
+    source = 'cqlsh'      FROM: the file was exported by cqlsh, which also escapes backslashes and line breaks in text
     encoding = 'utf8'     the only supported encoding
     rejects = 'bad.csv'   FROM: saves the line number, reason and text of every rejected row
   With STDIN in a script or at the prompt, the rows follow the statement, up to a line with \. alone.

@@ -18,6 +18,7 @@ mod interrupts;
 mod origin;
 mod repl;
 mod response;
+mod result_types;
 mod select;
 mod session;
 mod state;

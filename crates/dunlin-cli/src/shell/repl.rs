@@ -119,21 +119,26 @@ async fn run_all(shell: &mut ShellState, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fetches all keyspace, table and column names for completion; returns `None` if the query fails or is
+/// Fetches all keyspace, table, column and type names for completion; returns `None` if the query fails or is
 /// interrupted.
 async fn names(shell: &mut ShellState) -> Option<CompletionNames> {
     let mut interrupted = pin!(shell.interrupts.next());
-    let reply = tokio::select! {
+    let both = async {
+        let tables = shell.session.query("SELECT * FROM system.tables;").await.ok()?;
+        Some((tables, shell.session.query("DESCRIBE TYPES;").await.unwrap_or_default()))
+    };
+    let (tables, types) = tokio::select! {
         biased;
         () = &mut interrupted => return None,
-        reply = shell.session.query("SELECT * FROM system.tables;") => reply.ok()?,
+        replies = both => replies?,
     };
     let mut names = CompletionNames::default();
-    for table in TableSchema::all(&reply) {
+    for table in TableSchema::all(&tables) {
         names.keyspaces.extend(table.name.keyspace);
         names.tables.push(table.name.table);
         names.columns.extend(table.columns.iter().map(|column| column.name.to_string()));
     }
+    names.types.extend(types.rows.iter().filter_map(|row| row.last()?.as_deref().map(str::to_owned)));
     for kind in [&mut names.keyspaces, &mut names.tables, &mut names.columns] {
         kind.sort();
         kind.dedup();

@@ -2,8 +2,8 @@
 
 use super::classify::StatementClass;
 use crate::args::RowFormat;
-use crate::output::{self, CellType};
-use dunlin_client::StatementReply;
+use crate::output::{self, json_cell};
+use dunlin_client::{ColumnType, StatementReply};
 use dunlin_terminal::{BufferedStdout, StdoutError, errln, outln, printable};
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ pub struct ResponsePrinter<'a> {
     style: Style,
     class: &'a StatementClass,
     /// Types of the columns, where known; used only for JSON output.
-    types: Vec<CellType>,
+    types: Vec<ColumnType>,
     warned: Vec<String>,
     rows: u64,
     is_truncated: bool,
@@ -32,7 +32,7 @@ impl<'a> ResponsePrinter<'a> {
     pub fn new(
         style: Style,
         class: &'a StatementClass,
-        types: Vec<CellType>,
+        types: Vec<ColumnType>,
         rows: u64,
     ) -> ResponsePrinter<'a> {
         ResponsePrinter { style, class, types, warned: Vec::new(), rows, is_truncated: false }
@@ -171,8 +171,8 @@ pub fn show_fields<'a>(
 
 fn show_object<'a>(fields: impl Iterator<Item = (&'a str, &'a str)>) -> Result<(), StdoutError> {
     let typed = fields.map(|(name, value)| {
-        let of = if ["rows", "applied"].contains(&name) { CellType::Integer } else { CellType::Text };
-        (name, of.value(value))
+        let ty = if ["rows", "applied"].contains(&name) { ColumnType::Bigint } else { ColumnType::Text };
+        (name, json_cell(&ty, value))
     });
     outln!("{}", output::object(typed.collect::<Vec<(&str, Value)>>().into_iter()).trim_end())
 }

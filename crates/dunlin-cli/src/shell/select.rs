@@ -6,14 +6,14 @@ use super::classify::StatementClass;
 use super::context::{ExecutionStatus, StatementContext};
 use super::failure::ShellError;
 use super::response::ResponsePrinter;
+use super::result_types::result_types;
 use super::session::StatementOutcome;
 use super::state::{PausedSelect, ShellState};
 use crate::args::RowFormat;
-use crate::output::CellType;
+use dunlin_client::{ColumnType, StatementReply, TableSchema};
 use dunlin_cql::Statement;
 use dunlin_cql::statement::{Bindable, SelectStatement};
 use dunlin_cql::statement::{CreateTable, SchemaStatement};
-use dunlin_cql::term::Term;
 use dunlin_terminal::errln;
 use std::time::Instant;
 
@@ -36,7 +36,11 @@ impl ShellState {
         let mut text = ctx.text.to_owned();
         loop {
             let started = Instant::now();
-            let reply = match self.exchange(&text, &class).await {
+            let fetched = match has_page_token {
+                true => self.exchange(&text, &class).await,
+                false => self.next_rows(&text, &mut select).await,
+            };
+            let reply = match fetched {
                 Ok(reply) => reply,
                 Err(outcome) => {
                     let status = self.report_failure(outcome, &class, ctx, body_ctx);
@@ -77,7 +81,7 @@ impl ShellState {
         let class = StatementClass::default();
         let started = Instant::now();
         let fetched = match self.types(&select).await {
-            Ok(types) => self.exchange(&text, &class).await.map(|reply| (types, reply)),
+            Ok(types) => self.next_rows(&text, &mut select).await.map(|reply| (types, reply)),
             Err(outcome) => Err(outcome),
         };
         let (types, reply) = match fetched {
@@ -99,39 +103,48 @@ impl ShellState {
         Ok(ExecutionStatus::Done)
     }
 
-    /// Returns the JSON types of a SELECT's columns, where known; empty unless the output format is JSON.
-    async fn types(&mut self, select: &SelectStatement) -> Result<Vec<CellType>, StatementOutcome> {
+    /// Sends `text`, which is the text of `select`, and skips the empty pages that a filter or GROUP BY returns
+    /// while it scans. The timeout applies to each page. Leaves the token of the returned page in `select`.
+    async fn next_rows(
+        &mut self,
+        text: &str,
+        select: &mut SelectStatement,
+    ) -> Result<StatementReply, StatementOutcome> {
+        let class = StatementClass::default();
+        let mut reply = self.exchange(text, &class).await?;
+        while reply.skip_empty_page(select) {
+            let next = self.exchange(&format!("{select};"), &class).await?;
+            reply.continue_with(next);
+        }
+        Ok(reply)
+    }
+
+    /// Returns the types of a SELECT's columns, where known; empty unless the output format is JSON.
+    async fn types(&mut self, select: &SelectStatement) -> Result<Vec<ColumnType>, StatementOutcome> {
         if self.style.format != RowFormat::Json || select.json {
             return Ok(Vec::new());
         }
-        let describe = format!("DESCRIBE TABLE {};", select.table);
-        let reply = match self.exchange(&describe, &StatementClass::default()).await {
-            Ok(reply) => reply,
+        match self.selected_table(select).await {
+            Ok(Some(schema)) => Ok(result_types(&schema, &select.items)),
             // Ignore the error: if it matters, the SELECT itself reports it.
-            Err(StatementOutcome::Rejected(_)) => return Ok(Vec::new()),
-            Err(outcome) => return Err(outcome),
-        };
+            Ok(None) | Err(StatementOutcome::Rejected(_)) => Ok(Vec::new()),
+            Err(outcome) => Err(outcome),
+        }
+    }
+
+    async fn selected_table(
+        &mut self,
+        select: &SelectStatement,
+    ) -> Result<Option<TableSchema>, StatementOutcome> {
+        let class = StatementClass::default();
+        // The definition qualifies the name with the session's keyspace.
+        let reply = self.exchange(&format!("DESCRIBE TABLE {};", select.table), &class).await?;
         let text = reply.rows.first().and_then(|row| row.first()?.as_deref()).unwrap_or_default();
-        let Ok(Statement::Schema(SchemaStatement::CreateTable(CreateTable { columns, .. }))) =
+        let Ok(Statement::Schema(SchemaStatement::CreateTable(CreateTable { table, .. }))) =
             dunlin_cql::parse(text)
         else {
-            return Ok(Vec::new());
+            return Ok(None);
         };
-        let of = |name: &str| {
-            let column = columns.iter().find(|column| column.name == name);
-            column.map_or(CellType::Text, |column| CellType::of(&column.type_name))
-        };
-        if select.items.is_empty() {
-            return Ok(columns.iter().map(|column| CellType::of(&column.type_name)).collect());
-        }
-        let items = select.items.iter().map(|item| match &item.term {
-            Term::Column(name) => of(name),
-            Term::Call { name, .. } if name == "ttl" || name == "count" => CellType::Integer,
-            Term::Cast(_, ty) => CellType::of(ty.name()),
-            Term::CountRows => CellType::Integer,
-            // Tokens are too large for a JSON number.
-            _ => CellType::Text,
-        });
-        Ok(items.collect())
+        Ok(TableSchema::find(&self.exchange(&TableSchema::query(&table), &class).await?, &table))
     }
 }
