@@ -212,11 +212,12 @@ def test_clients(ready, work, results, superuser):
     if superuser:
         (work / "superuser").write_text(superuser, encoding="utf-8")
         settings["client"] = {"superuser_file": work / "superuser"}
-    with Cluster(3, binaries("dev"), settings, free_network()) as cluster:
+    directory = binaries("dev")
+    with Cluster(3, directory, settings, free_network()) as cluster:
         cluster.start()
         failed_before = sum(map(len, results.values()))
         for client, (commands, environment) in ready.items():
-            environment = {**environment, "DUNLIN_SUPERUSER": superuser, "DUNLIN_PARTITIONER": partitioner}
+            environment = {**environment, "DUNLIN_SUPERUSER": superuser, "DUNLIN_PARTITIONER": partitioner, "DUNLIN_BIN_DIR": str(directory)}
             for command in commands[1:] if superuser else commands[:1]:
                 print(f"== {client}{' with authentication' if superuser else ''}", flush=True)
                 start = time.monotonic()

@@ -88,6 +88,37 @@ def partitioned():
     same(sorted(pathlib.Path("again.csv").read_text(encoding="utf-8").split()), sorted(rows))
 
 
+def dunlin(text):
+    command = [pathlib.Path(os.environ["DUNLIN_BIN_DIR"]) / "dunlin", "shell", NODE, "-e", text]
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=200, check=True).stdout
+
+
+def exchanged():
+    awkward, at = r"""'it''s "a", \n {b}: ü'""", "'2026-12-24T10:20:30.500Z'"
+    values = {
+        "text": awkward, "timestamp": at, "set<text>": f"{{'', 'null', {awkward}}}", "map<timestamp, blob>": f"{{{at}: 0x00ff}}",
+        "map<time, date>": "{'10:00:00': '2026-12-24'}", "map<inet, boolean>": "{'::1': true}", "frozen<set<int>>": "{}",
+        "list<frozen<map<int, double>>>": "[{}, {1: -0.25}]", "vector<float, 2>": "[0.5, 2]", "tuple<int, text>": "(1, 'a')",
+        "place": '{"Zip": 150}', "list<frozen<place>>": f"[{{city: {awkward}}}]",
+    }
+    names = [f"c{n}" for n in range(len(values))]
+    dunlin(f"""USE cqlsh; CREATE TYPE place ("Zip" int, city text);
+        CREATE TABLE nested (k frozen<list<int>> PRIMARY KEY, {', '.join(map(' '.join, zip(names, values)))});
+        INSERT INTO nested (k, {', '.join(names)}) VALUES ([1, 2], {', '.join(values.values())})""")
+    select, truncate = "SELECT * FROM cqlsh.nested", "TRUNCATE cqlsh.nested"
+    before = dunlin(select)
+    dunlin(f"COPY cqlsh.nested TO 'nested.csv' WITH escape = '\\'; {truncate}")
+    printed = cqlsh(f"CONSISTENCY QUORUM; COPY cqlsh.nested FROM 'nested.csv'; DESCRIBE TYPE cqlsh.place; {select}")
+    contains(printed, "CREATE TYPE cqlsh.place", "{Zip: 150, city: null}")
+    same(dunlin(select), before)
+    # cqlsh exports these values, but cannot import them.
+    dunlin("INSERT INTO cqlsh.nested (k, c0, c2, c9) VALUES ([], 'a\nb', {'\t\r\n\x01'}, (null, 'a'))")
+    before = dunlin(select)
+    cqlsh("CONSISTENCY QUORUM; COPY cqlsh.nested TO 'nested.csv'")
+    dunlin(f"{truncate}; COPY cqlsh.nested FROM 'nested.csv' WITH source = 'cqlsh'")
+    same(dunlin(select), before)
+
+
 def paged():
     printed = cqlsh("PAGING 1000; SELECT k FROM cqlsh.goods")
     contains(printed, f"({ROWS} rows)")
@@ -108,6 +139,7 @@ async def main():
         (f"COPY FROM and TO of {ROWS:,} rows", copied),
         (f"{ROWS:,} rows in pages", paged),
         ("COPY FROM and TO of partitions", partitioned),
+        ("nested values in files exchanged with dunlin shell", exchanged),
         ("TRACING", traced),
     ):
         async with step(name):

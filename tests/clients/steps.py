@@ -137,6 +137,33 @@ async def partitions(session):
         same((await session.run(f"SELECT * {partition}")).rows, [])
 
 
+async def collections(session):
+    for conflicts in ("siblings", "last_write_wins"):
+        table = f"{KEYSPACE}.carts_{conflicts}"
+        definition = "k int, c int, s set<int>, m map<text, int>, l list<text>, PRIMARY KEY (k, c)"
+        await session.run(f"CREATE TABLE {table} ({definition}) WITH conflicts = '{conflicts}'")
+        add = await session.prepare(f"UPDATE {table} SET s = s + ?, m = m + ?, l = l + ? WHERE k = 1 AND c = ?")
+        await asyncio.gather(*(session.run(add, [{n}, {str(n): n}, ["x"], n % 3]) for n in range(6)))
+        select = await session.prepare(f"SELECT s, m, l FROM {table} WHERE s CONTAINS ? ALLOW FILTERING")
+        same([(set(s), dict(m), l) for s, m, l in (await session.run(select, [5], page=1)).rows], [({2, 5}, {"2": 2, "5": 5}, ["x", "x"])])
+        same((await session.run(f"SELECT count(*), max(c) FROM {table} GROUP BY k", page=2)).rows, [(3, 2)])
+
+
+async def nested_values(session):
+    table, row = f"{KEYSPACE}.nested", ((1, None), ("Oslo", [2, 1]), [0.5, -1.0])
+    await session.run(f"CREATE TYPE {KEYSPACE}.place (city text, zips frozen<list<int>>)")
+    await session.run(f"CREATE TABLE {table} (k tuple<int, text> PRIMARY KEY, p place, v vector<float, 2>, l list<int>)")
+    same(session.cluster.metadata.keyspaces[KEYSPACE].user_types["place"].field_types, ["text", "frozen<list<int>>"])
+    await session.run(await session.prepare(f"INSERT INTO {table} (k, p, v) VALUES (?, ?, ?)"), row)
+    # A retry is the same request, with the same timestamp, on another node.
+    generator = session.cluster.timestamp_generator
+    session.cluster.timestamp_generator = lambda fixed=generator(): fixed
+    for host in session.cluster.metadata.all_hosts():
+        session.session.execute(f"UPDATE {table} USING CONSISTENCY ALL SET l = l + [7] WHERE k = (1, null)", host=host)
+    session.cluster.timestamp_generator = generator
+    same((await session.run(f"SELECT k, p, v, l FROM {table}")).rows, [(*row, [7])])
+
+
 async def version_3():
     """Version 3 has no ids for these types, and identifies them by class name."""
     session = await Cassandra.connect(NODES[0], protocol_version=3)
@@ -303,6 +330,7 @@ async def main():
         ("round trip of every type", types),
         ("several value columns, partially written", columns),
         ("slices and deletions in a partition", partitions),
+        ("collections, a filter and aggregates", collections),
         ("5,000 rows in pages", pages),
         ("a batch", batches),
         ("siblings created and resolved", siblings),
@@ -312,6 +340,8 @@ async def main():
     if DRIVER != "acsylla":
         async with step("contexts in custom payloads"):
             payloads(session.session)
+        async with step("a user type, a vector and a resent list append"):
+            await nested_values(session)
         async with step("protocol version 3"):
             await version_3()
     async with step("prepared statements on a recreated table"):

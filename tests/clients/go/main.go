@@ -129,6 +129,22 @@ func batch(session client) {
 	same(found, expected)
 }
 
+func collections(session client) {
+	type place struct {
+		City string `cql:"city"`
+	}
+	session.run("CREATE TYPE gocql.place (city text)")
+	session.run("CREATE TABLE gocql.carts (k int PRIMARY KEY, l list<frozen<place>>)")
+	// With a fixed timestamp, a repeated append is applied once.
+	add := session.Query("UPDATE gocql.carts SET l = l + ? WHERE k = 1", []place{{"Oslo"}}).WithTimestamp(time.Now().UnixMicro())
+	check(add.Exec())
+	check(add.Exec())
+	var found []place
+	check(session.Query("SELECT l FROM gocql.carts WHERE l CONTAINS ? ALLOW FILTERING", place{"Oslo"}).Scan(&found))
+	same(found, []place{{"Oslo"}})
+	same(session.rows("SELECT sum(k) FROM gocql.carts"), []string{"1"})
+}
+
 func siblings(session client) {
 	const write = "INSERT INTO gocql.plain (k, v) VALUES (?, ?) USING CONTEXT ?"
 	var context, value string
@@ -224,6 +240,7 @@ func main() {
 	step("round trip of every type", quiet(func() { everyType(session) }))
 	step("several value columns, partially written", quiet(func() { columns(session) }))
 	step("slices and deletions in a partition", quiet(func() { partitions(session) }))
+	step("collections, a user type, a filter and an aggregate", quiet(func() { collections(session) }))
 	step("5,000 rows in pages", quiet(func() { pages(session, other) }))
 	step("a batch", quiet(func() { batch(session) }))
 	step("siblings created and resolved", quiet(func() { siblings(session) }))

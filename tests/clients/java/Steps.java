@@ -7,6 +7,7 @@ import com.datastax.oss.driver.api.core.cql.BatchType;
 import com.datastax.oss.driver.api.core.cql.SimpleStatement;
 import com.datastax.oss.driver.api.core.cql.Statement;
 import com.datastax.oss.driver.api.core.data.CqlDuration;
+import com.datastax.oss.driver.api.core.data.CqlVector;
 import com.datastax.oss.driver.api.core.metadata.schema.ClusteringOrder;
 import com.datastax.oss.driver.api.core.metadata.schema.TableMetadata;
 import java.math.BigDecimal;
@@ -109,6 +110,18 @@ public class Steps extends Runner {
         same(IntStream.range(0, values.size()).mapToObj(row::getObject).toList(), values);
     }
 
+    static void collections() {
+        session.execute("CREATE TYPE java.place (city text, zip int)");
+        session.execute("CREATE TABLE java.carts (k int PRIMARY KEY, l list<frozen<place>>, v vector<float, 2>)");
+        var place = session.getMetadata().getKeyspace("java").orElseThrow().getUserDefinedType("place").orElseThrow();
+        var home = place.newValue("Oslo", 150);
+        var vector = CqlVector.newInstance(0.5f, 2f);
+        session.execute(session.prepare("UPDATE java.carts SET l = l + ?, v = ? WHERE k = 1").bind(List.of(home), vector));
+        var row = session.execute(session.prepare("SELECT l, v FROM java.carts WHERE l CONTAINS ? ALLOW FILTERING").bind(home)).one();
+        same(List.of(row.getObject(0), row.getObject(1)), List.of(List.of(home), vector));
+        same(firstColumn(SimpleStatement.newInstance("SELECT max(seq)" + PARTITION)), List.of(39));
+    }
+
     static void traces() {
         var traced = session.execute(SimpleStatement.newInstance("SELECT *" + PARTITION).setTracing(true)).getExecutionInfo();
         same(traced.getQueryTrace().getEvents().isEmpty(), false);
@@ -148,6 +161,7 @@ public class Steps extends Runner {
             step("a logged batch, a range deletion and paged slices", Steps::partitions);
             step("a prepared SELECT * after ALTER TABLE", Steps::addedColumn);
             step("round trip of times, decimals and durations", Steps::types);
+            step("collections, a user type, a vector, a filter and an aggregate", Steps::collections);
             step("protocol version 3 with Snappy", Steps::version3WithSnappy);
         } else {
             step("the token of a composite key matches the driver's", Steps::routingToken);

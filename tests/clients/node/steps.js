@@ -66,6 +66,16 @@ async function partitions() {
   same(await firstColumn('SELECT topic FROM node.chat PER PARTITION LIMIT 1'), ['tea']);
 }
 
+async function collections() {
+  await client.execute('CREATE TYPE node.place (city text, zip int)');
+  await client.execute('CREATE TABLE node.carts (k int PRIMARY KEY, m map<text, frozen<place>>, v vector<float, 2>)');
+  const home = { city: 'Oslo', zip: null };
+  await client.execute('UPDATE node.carts SET m[?] = ?, v = ? WHERE k = 1', ['home', home, new Float32Array([0.5, 2])], { prepare: true });
+  same(await firstColumn('SELECT m FROM node.carts WHERE m CONTAINS KEY ? ALLOW FILTERING', ['home']), [{ home }]);
+  same([...(await firstColumn('SELECT v FROM node.carts'))[0]], [0.5, 2]);
+  same(await firstColumn(`SELECT max(seq) ${PARTITION}`), [39]);
+}
+
 async function mapper() {
   const chat = new mapping.Mapper(client, { models: { Chat: { keyspace: 'node', tables: ['chat'] } } }).forModel('Chat');
   const [key, took] = [{ room: 'b', day: 1, seq: 1 }, types.Duration.fromString('2d3h')];
@@ -98,6 +108,7 @@ async function main() {
   if (!password) {
     await step('schema metadata', schema);
     await step('a batch, a range deletion and paged slices', partitions);
+    await step('collections, a user type, a vector, a filter and an aggregate', collections);
     await step('the object mapper', mapper);
     await step('traces of every node', traces);
     await step('protocol version 3', version3);
