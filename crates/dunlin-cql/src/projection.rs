@@ -2,14 +2,14 @@
 
 use crate::binds::BoundValue;
 use crate::error::{PlanError, PlanResult, too_large};
+use crate::expression::function::aggregate::Accumulator;
 use crate::expression::json::{object_key, to_json};
 use crate::expression::row::RowInput;
-use crate::expression::tree::{Evaluation, ExpressionNode};
+use crate::expression::tree::{AggregateCall, Evaluation, ExpressionNode};
 use crate::expression::{ColumnSpec, Environment, FunctionSources, Typer};
 use crate::limits::COMPUTED_ROW_BYTES_MAX;
-use crate::literal::Literal;
 use crate::reply::ReplyCell;
-use crate::term::{Selector, Term};
+use crate::term::Selector;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use std::sync::Arc;
 
@@ -31,8 +31,7 @@ struct SelectClause {
     /// The only result column of `SELECT JSON`.
     json: Option<ColumnSpec>,
     selected: Vec<ColumnDef>,
-    /// The argument of each `COUNT`; `None` for `COUNT(*)`.
-    counts: Vec<Option<ExpressionNode>>,
+    aggregates: Vec<AggregateCall>,
     is_wildcard: bool,
     shows_context: bool,
     needs_environment: bool,
@@ -50,7 +49,8 @@ impl Typer<'_> {
         let inputs = self.selection.take().unwrap_or_default();
         let (items, specs) = items?;
         let any = |test: fn(&ExpressionNode) -> bool| {
-            items.iter().chain(inputs.counts.iter().flatten()).any(|item| item.contains(&test))
+            let arguments = inputs.aggregates.iter().flat_map(|call| &call.argument);
+            items.iter().chain(arguments).any(|item| item.contains(&test))
         };
         let clause = SelectClause {
             shows_context: any(
@@ -60,7 +60,7 @@ impl Typer<'_> {
             is_wildcard: selectors.is_empty(),
             json: json.then(|| ColumnSpec { name: "[json]".to_owned(), ty: ColumnType::Text }),
             selected: if selectors.is_empty() { self.columns.to_vec() } else { inputs.columns },
-            counts: inputs.counts,
+            aggregates: inputs.aggregates,
             items,
             specs,
         };
@@ -82,38 +82,6 @@ impl Typer<'_> {
         };
         selectors.iter().map(item).collect()
     }
-
-    /// Returns the name that Cassandra gives the result column of a valid term.
-    fn heading(&self, term: &Term) -> String {
-        let list =
-            |terms: &[Term]| terms.iter().map(|term| self.heading(term)).collect::<Vec<_>>().join(", ");
-        match term {
-            Term::Column(name) => name.clone(),
-            Term::Literal(Literal::Null) => "NULL".to_owned(),
-            Term::Literal(Literal::Text(text)) => format!("'{text}'"),
-            Term::Literal(_) | Term::Collection(_) => term.to_string(),
-            Term::Marker(_) => "?".to_owned(),
-            Term::CountRows => "count".to_owned(),
-            Term::Call { name, arguments } => match name.as_str() {
-                "ttl" | "writetime" | "maxwritetime" | "context" => format!("{name}({})", list(arguments)),
-                _ => format!("system.{name}({})", list(arguments)),
-            },
-            Term::Cast(term, ty) if self.has_type(term, ty) => self.heading(term),
-            Term::Cast(term, ty) => format!("cast({} as {ty})", self.heading(term)),
-            Term::Hint(ty, term) => format!("({ty}){}", self.heading(term)),
-            Term::Negation(term) => format!("-{}", self.heading(term)),
-            Term::Arithmetic(left, operator, right) => {
-                format!("{} {} {}", self.heading(left), operator.symbol(), self.heading(right))
-            }
-            Term::Tuple(terms) => format!("({})", list(terms)),
-        }
-    }
-
-    fn has_type(&self, term: &Term, ty: &ColumnType) -> bool {
-        let mut typer = Typer::for_columns(self.columns);
-        typer.selection = Some(Default::default());
-        typer.infer_selected(term).is_ok_and(|(_, found)| found == *ty)
-    }
 }
 
 impl Projection {
@@ -127,7 +95,7 @@ impl Projection {
             return Ok(self.clone());
         }
         // Evaluating without a row reports a wrong value even if the result is empty.
-        let evaluation = Evaluation { environment, row: None, counts: &[] };
+        let evaluation = Evaluation { environment, row: None, aggregates: &[] };
         self.clause.items.iter().try_for_each(|item| item.evaluate(&evaluation).map(drop))?;
         let bound = (environment.values.to_vec(), environment.sources.cloned());
         Ok(Projection { clause: Arc::clone(&self.clause), bound: Some(Arc::new(bound)) })
@@ -160,14 +128,27 @@ impl Projection {
             && matches!(self.clause.items[..], [ExpressionNode::Row(_)])
     }
 
-    /// Returns whether the clause has a `COUNT`. Its result then comes from [`Projection::aggregation`].
+    /// Returns whether the clause has an aggregate function. Its result then comes from [`Projection::aggregation`].
     pub fn is_aggregate(&self) -> bool {
-        !self.clause.counts.is_empty()
+        !self.clause.aggregates.is_empty()
+    }
+
+    /// Returns whether every item is `COUNT(*)`, so that the result depends only on the number of rows.
+    pub fn counts_only(&self) -> bool {
+        self.clause.items.iter().all(|item| matches!(item, ExpressionNode::Aggregate(_)))
+            && self.clause.aggregates.iter().all(|call| call.argument.is_none())
     }
 
     /// Starts an aggregation over no rows.
-    pub fn aggregation(&self) -> Aggregation {
-        Aggregation { projection: self.clone(), counts: vec![0; self.clause.counts.len()], items: None }
+    pub fn aggregation(&self) -> Aggregation<'_> {
+        let accumulators =
+            self.clause.aggregates.iter().map(|call| Accumulator::new(call.function, &call.result));
+        Aggregation {
+            projection: self,
+            accumulators: accumulators.collect(),
+            cells: Vec::new(),
+            items: Vec::new(),
+        }
     }
 
     /// Returns the result row for a row of the table.
@@ -177,7 +158,7 @@ impl Projection {
     /// Fails if a function fails, or if the computed values are too large.
     pub fn row(&self, row: &impl RowSource) -> Result<Vec<ReplyCell>, PlanError> {
         let SelectClause { items, specs, json, .. } = &*self.clause;
-        let evaluation = Evaluation { environment: &self.environment(), row: Some(row), counts: &[] };
+        let evaluation = Evaluation { environment: &self.environment(), row: Some(row), aggregates: &[] };
         if json.is_some() {
             return self.json_row(items, &evaluation);
         }
@@ -186,12 +167,15 @@ impl Projection {
             // The protocols show write times and tokens differently, so these keep cell kinds of their own.
             let cell = match item {
                 ExpressionNode::Row(input) => match &**input {
-                    RowInput::Value(..) => {
+                    RowInput::Value(column, _) if !column.is_multi_cell => {
                         input.read(row).map(|value| ReplyCell::Value(spec.ty.clone(), value))
                     }
                     RowInput::WriteTime(column) => row.write_time(column).map(ReplyCell::WriteTime),
                     RowInput::Ttl(column) => row.ttl_s(column).map(ReplyCell::Seconds),
                     RowInput::Context(column) => row.context(column).map(ReplyCell::text),
+                    RowInput::Value(..) | RowInput::ElementTimes(..) => {
+                        Some(computed_cell(item, spec, &evaluation, &mut computed_bytes)?)
+                    }
                 },
                 ExpressionNode::Token(call) => call.evaluate(&evaluation)?.map(ReplyCell::Token),
                 _ => Some(computed_cell(item, spec, &evaluation, &mut computed_bytes)?),
@@ -211,7 +195,7 @@ impl Projection {
     fn json_row(&self, items: &[ExpressionNode], evaluation: &Evaluation<'_>) -> PlanResult<Vec<ReplyCell>> {
         let mut object = "{".to_owned();
         for (at, (item, spec)) in items.iter().zip(&self.clause.specs).enumerate() {
-            let value = to_json(&spec.ty, item.evaluate(evaluation)?.as_ref());
+            let value = to_json(&spec.ty, item.evaluate(evaluation)?.as_ref())?;
             object.extend([if at == 0 { "" } else { ", " }, &object_key(&spec.name), ": ", &value]);
             check_computed_size(object.len())?;
         }
@@ -241,17 +225,19 @@ fn check_computed_size(bytes: usize) -> PlanResult<()> {
     Ok(())
 }
 
-/// State of a `SELECT` with `COUNT`, whose result is one row. Columns outside `COUNT` show the first row, or
-/// null if there is none.
+/// State of one result row that is computed from a group of rows. Columns outside the aggregate functions show the
+/// first row, or null if there is none.
 #[derive(Debug)]
-pub struct Aggregation {
-    projection: Projection,
-    counts: Vec<u64>,
-    /// The items with the values of the first row filled in.
-    items: Option<Vec<ExpressionNode>>,
+pub struct Aggregation<'a> {
+    projection: &'a Projection,
+    accumulators: Vec<Accumulator>,
+    /// The result of the first row, with null for every aggregate.
+    cells: Vec<ReplyCell>,
+    /// The items with the values of the first row filled in; empty before that row.
+    items: Vec<ExpressionNode>,
 }
 
-impl Aggregation {
+impl Aggregation<'_> {
     /// Adds a row.
     ///
     /// # Errors
@@ -260,25 +246,30 @@ impl Aggregation {
     pub fn add(&mut self, row: &impl RowSource) -> Result<(), PlanError> {
         let clause = &self.projection.clause;
         let evaluation =
-            Evaluation { environment: &self.projection.environment(), row: Some(row), counts: &[] };
-        if self.items.is_none() {
-            // Enforces the size limit before the values are kept.
-            self.projection.row(row)?;
-            self.items = Some(
-                clause
-                    .items
-                    .iter()
-                    .map(|item| item.evaluate_partially(&evaluation))
-                    .collect::<PlanResult<_>>()?,
-            );
+            Evaluation { environment: &self.projection.environment(), row: Some(row), aggregates: &[] };
+        if self.items.is_empty() {
+            self.cells = self.projection.row(row)?;
+            self.items = clause
+                .items
+                .iter()
+                .map(|item| item.evaluate_partially(&evaluation))
+                .collect::<PlanResult<_>>()?;
         }
-        for (count, argument) in self.counts.iter_mut().zip(&clause.counts) {
-            *count += match argument {
-                Some(argument) => u64::from(argument.evaluate(&evaluation)?.is_some()),
-                None => 1,
-            };
+        let mut bytes = 0;
+        for (accumulator, call) in self.accumulators.iter_mut().zip(&clause.aggregates) {
+            match &call.argument {
+                Some(argument) => accumulator.add(argument.evaluate(&evaluation)?.as_ref())?,
+                None => accumulator.add_count(1),
+            }
+            bytes += accumulator.held_bytes();
+            check_computed_size(bytes)?;
         }
         Ok(())
+    }
+
+    /// Adds rows without their values. Requires [`Projection::counts_only`].
+    pub fn add_count(&mut self, rows: u64) {
+        self.accumulators.iter_mut().for_each(|accumulator| accumulator.add_count(rows));
     }
 
     /// Returns the result row.
@@ -288,17 +279,18 @@ impl Aggregation {
     /// Fails if a function fails, or if the computed values are too large.
     pub fn finish(self) -> Result<Vec<ReplyCell>, PlanError> {
         let clause = &self.projection.clause;
-        let items = self.items.as_ref().unwrap_or(&clause.items);
-        let evaluation =
-            Evaluation { environment: &self.projection.environment(), row: None, counts: &self.counts };
+        let items = if self.items.is_empty() { &clause.items } else { &self.items };
+        let aggregates =
+            &self.accumulators.into_iter().map(Accumulator::finish).collect::<PlanResult<Vec<_>>>()?;
+        let evaluation = Evaluation { environment: &self.projection.environment(), row: None, aggregates };
         if clause.json.is_some() {
             return self.projection.json_row(items, &evaluation);
         }
-        let mut bytes = 0;
-        items
-            .iter()
-            .zip(&clause.specs)
-            .map(|(item, spec)| computed_cell(item, spec, &evaluation, &mut bytes))
-            .collect()
+        let (mut first, mut bytes) = (self.cells.into_iter(), 0);
+        let cell = |(item, spec): (&ExpressionNode, _)| match first.next() {
+            Some(cell) if !item.is_aggregate() => Ok(cell),
+            _ => computed_cell(item, spec, &evaluation, &mut bytes),
+        };
+        items.iter().zip(&clause.specs).map(cell).collect()
     }
 }

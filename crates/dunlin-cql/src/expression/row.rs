@@ -1,8 +1,10 @@
 //! Access to the row from which an expression is selected.
 
 use crate::key::needs_cell;
+use crate::value::nested::entry_width;
+use crate::value::{elements, join_elements};
 use bytes::Bytes;
-use dunlin_types::schema::{ColumnDef, ColumnKind};
+use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType};
 use dunlin_types::{Key, Micros, Token};
 
 /// One row of a table, including the static columns of its partition. `None` means null.
@@ -11,12 +13,15 @@ pub trait RowSource {
     fn partition_value(&self, position: usize) -> Option<Bytes>;
     /// Returns the value of the clustering column at `position`; null in a partition that has only statics.
     fn clustering_value(&self, position: usize) -> Option<Bytes>;
-    /// Returns the value of a live cell.
+    /// Returns the value of a live cell, or the value that the live cells of a multi-cell column form.
     fn value(&self, column: &ColumnDef) -> Option<Bytes>;
     /// Returns the write timestamp of a live cell.
     fn write_time(&self, column: &ColumnDef) -> Option<Micros>;
     /// Returns the remaining time to live of a live cell, in seconds.
     fn ttl_s(&self, column: &ColumnDef) -> Option<u64>;
+    /// Returns the write timestamp and the remaining time to live in seconds of each entry of a multi-cell
+    /// collection, in the order of [`RowSource::value`], or of each field of a multi-cell user-defined type.
+    fn element_times(&self, column: &ColumnDef) -> Vec<Option<(Micros, Option<u64>)>>;
     /// Returns the token of a serialised partition key of the table, which need not be this row's.
     fn token(&self, partition: &Key) -> Option<Token>;
     /// Returns the causal context of the row, or of the statics if `column` is static.
@@ -31,28 +36,81 @@ pub(crate) enum RowInput {
     WriteTime(ColumnDef),
     Ttl(ColumnDef),
     Context(ColumnDef),
+    /// Times of the cells of a multi-cell column, as a value of the given type: a map from the keys of a set or
+    /// map, otherwise a list.
+    ElementTimes(ColumnDef, CellTime, ColumnType),
+}
+
+/// One of the two times of a cell.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CellTime {
+    WriteTime,
+    Ttl,
+}
+
+impl CellTime {
+    pub fn ty(self) -> ColumnType {
+        match self {
+            CellTime::WriteTime => ColumnType::Bigint,
+            CellTime::Ttl => ColumnType::Int,
+        }
+    }
 }
 
 impl RowInput {
     #[inline]
     pub fn read(&self, row: &(impl RowSource + ?Sized)) -> Option<Bytes> {
         match self {
-            RowInput::Value(column, position) => match column.kind {
-                ColumnKind::Static | ColumnKind::Regular => row.value(column),
-                ColumnKind::PartitionKey => row.partition_value(*position),
-                ColumnKind::Clustering(_) if needs_cell(column) => {
-                    row.value(column).or_else(|| row.clustering_value(*position))
-                }
-                ColumnKind::Clustering(_) => row.clustering_value(*position),
-            },
-            RowInput::WriteTime(column) => {
-                Some(Bytes::copy_from_slice(&row.write_time(column)?.0.to_be_bytes()))
-            }
-            RowInput::Ttl(column) => {
-                let seconds = i32::try_from(row.ttl_s(column)?).unwrap_or(i32::MAX);
-                Some(Bytes::copy_from_slice(&seconds.to_be_bytes()))
-            }
+            RowInput::Value(column, position) => column_value(row, column, *position),
+            RowInput::WriteTime(column) => row.write_time(column).map(write_time_bytes),
+            RowInput::Ttl(column) => row.ttl_s(column).map(ttl_bytes),
+            RowInput::ElementTimes(column, kind, ty) => element_times(row, column, *kind, ty),
             RowInput::Context(column) => row.context(column).map(Bytes::from),
         }
     }
+}
+
+/// Returns the value of a column. `position` is that of a key column in the partition key or the clustering key.
+#[inline]
+pub(crate) fn column_value(
+    row: &(impl RowSource + ?Sized),
+    column: &ColumnDef,
+    position: usize,
+) -> Option<Bytes> {
+    match column.kind {
+        ColumnKind::Static | ColumnKind::Regular => row.value(column),
+        ColumnKind::PartitionKey => row.partition_value(position),
+        ColumnKind::Clustering(_) if needs_cell(column) => {
+            row.value(column).or_else(|| row.clustering_value(position))
+        }
+        ColumnKind::Clustering(_) => row.clustering_value(position),
+    }
+}
+
+fn element_times(
+    row: &(impl RowSource + ?Sized),
+    column: &ColumnDef,
+    kind: CellTime,
+    ty: &ColumnType,
+) -> Option<Bytes> {
+    let value = row.value(column)?;
+    let times = row.element_times(column).into_iter().map(|times| match kind {
+        CellTime::WriteTime => Some(write_time_bytes(times?.0)),
+        CellTime::Ttl => times?.1.map(ttl_bytes),
+    });
+    let times: Vec<_> = if matches!(ty, ColumnType::Map(_)) {
+        let keys = elements(&column.ty, &value)?.into_iter().step_by(entry_width(&column.ty));
+        keys.zip(times).flat_map(<[_; 2]>::from).collect()
+    } else {
+        times.collect()
+    };
+    Some(join_elements(ty, &times))
+}
+
+fn write_time_bytes(at: Micros) -> Bytes {
+    Bytes::copy_from_slice(&at.0.to_be_bytes())
+}
+
+fn ttl_bytes(seconds: u64) -> Bytes {
+    Bytes::copy_from_slice(&i32::try_from(seconds).unwrap_or(i32::MAX).to_be_bytes())
 }

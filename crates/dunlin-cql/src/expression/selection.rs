@@ -1,13 +1,16 @@
-//! Type checking of the terms that refer to a table: columns, their metadata, `token()` and `COUNT`.
+//! Type checking of the terms that refer to a table: columns, their metadata, `token()` and aggregates.
 
+use super::function::aggregate::AggregateFunction;
 use super::row::RowInput;
-use super::tree::{Expression, ExpressionNode, TokenCall};
+use super::tree::{AggregateCall, Expression, ExpressionNode, TokenCall};
 use super::typer::{Typed, Typer, argument_name};
+use super::types::is_number;
 use crate::error::{PlanError, PlanResult, invalid, unknown_column};
+use crate::literal::Literal;
 use crate::name::Quoted;
 use crate::term::Term;
+use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType};
-use dunlin_types::{ConflictMode, TableDef};
 
 impl<'a> Typer<'a> {
     /// Checks the arguments of `token(...)` against the partition key. Returns `None` for any other term.
@@ -56,7 +59,7 @@ impl<'a> Typer<'a> {
     }
 
     /// Returns the index of a column, and records that it is read.
-    fn select_column(&mut self, name: &str) -> PlanResult<usize> {
+    pub(super) fn select_column(&mut self, name: &str) -> PlanResult<usize> {
         let at = self.columns.iter().position(|column| column.name == name);
         let at = at.ok_or_else(|| unknown_column(self.table, self.columns, name))?;
         let Some(selection) = &mut self.selection else {
@@ -80,44 +83,47 @@ impl<'a> Typer<'a> {
         (ExpressionNode::Row(Box::new(RowInput::Value(column.clone(), position))), column.ty.clone())
     }
 
-    /// Checks a call of `ttl`, `writetime`, `maxwritetime` or `context`.
-    pub(super) fn cell_metadata(&mut self, function: &str, arguments: &[Term]) -> PlanResult<Typed> {
-        let [Term::Column(name)] = arguments else {
-            return Err(invalid(format!("{function}() takes the name of a column")));
-        };
-        let column = self.columns[self.select_column(name)?].clone();
-        let (input, ty) = match function {
-            "context" if self.table.is_some_and(|table| table.conflicts == ConflictMode::Siblings) => {
-                (RowInput::Context(column), ColumnType::Text)
-            }
-            "context" => {
-                let table =
-                    self.table.map_or("this table".to_owned(), |table| Quoted(&table.name).to_string());
-                return Err(invalid(format!(
-                    "CONTEXT requires a siblings table, but {table} uses last_write_wins"
-                )));
-            }
-            _ if !matches!(column.kind, ColumnKind::Static | ColumnKind::Regular) => {
-                return Err(invalid(format!(
-                    "{function}() does not apply to the primary key column {}",
-                    Quoted(name)
-                )));
-            }
-            "ttl" => (RowInput::Ttl(column), ColumnType::Int),
-            _ => (RowInput::WriteTime(column), ColumnType::Bigint),
-        };
-        Ok((ExpressionNode::Row(Box::new(input)), ty))
+    /// Checks a call of an aggregate function other than `COUNT(*)`.
+    pub(super) fn aggregate(
+        &mut self,
+        name: &str,
+        function: AggregateFunction,
+        arguments: &[Term],
+    ) -> PlanResult<Typed> {
+        let [term] = arguments else { return Err(invalid(format!("{name}() takes one argument"))) };
+        let counts = function == AggregateFunction::Count;
+        // `count` takes any type, so it needs none for these.
+        let is_untyped = counts && matches!(term, Term::Literal(Literal::Null) | Term::Marker(_));
+        let (argument, ty) =
+            self.infer(term, &argument_name(0, name), is_untyped.then_some(&ColumnType::Blob))?;
+        if argument.is_aggregate() {
+            return Err(invalid(format!("the argument of {name}() must not contain another aggregate")));
+        }
+        if matches!(function, AggregateFunction::Sum | AggregateFunction::Avg) && !is_number(&ty) {
+            return Err(invalid(format!("{name}() takes a number, not a value of type {ty}")));
+        }
+        self.add_aggregate(AggregateCall {
+            function,
+            argument: Some(argument),
+            result: if counts { ColumnType::Bigint } else { ty },
+        })
     }
 
-    /// Checks `COUNT(argument)`, or `COUNT(*)` if there is no argument.
-    pub(super) fn count(&mut self, argument: Option<&Term>) -> PlanResult<Typed> {
-        let argument = argument.map(|term| self.infer_selected(term)).transpose()?.map(|(node, _)| node);
-        if argument.as_ref().is_some_and(ExpressionNode::is_aggregate) {
-            return Err(invalid("the argument of COUNT must not contain another aggregate"));
-        }
-        let selection =
-            self.selection.as_mut().ok_or_else(|| invalid("COUNT is allowed only in a SELECT clause"))?;
-        selection.counts.push(argument);
-        Ok((ExpressionNode::Count(selection.counts.len() - 1), ColumnType::Bigint))
+    pub(super) fn count_rows(&mut self) -> PlanResult<Typed> {
+        self.add_aggregate(AggregateCall {
+            function: AggregateFunction::Count,
+            argument: None,
+            result: ColumnType::Bigint,
+        })
+    }
+
+    fn add_aggregate(&mut self, call: AggregateCall) -> PlanResult<Typed> {
+        let selection = self
+            .selection
+            .as_mut()
+            .ok_or_else(|| invalid("aggregates are allowed only in a SELECT clause"))?;
+        let typed = (ExpressionNode::Aggregate(selection.aggregates.len()), call.result.clone());
+        selection.aggregates.push(call);
+        Ok(typed)
     }
 }

@@ -1,7 +1,9 @@
 //! The typed expression tree and its evaluation.
 
 use super::environment::Environment;
-use super::function::Overload;
+use super::function::aggregate::AggregateFunction;
+use super::function::collection::Accessor;
+use super::function::{NativeFunction, Overload};
 use super::row::{RowInput, RowSource};
 use crate::binds::BoundValue;
 use crate::error::{PlanError, PlanResult, invalid, too_large};
@@ -16,6 +18,8 @@ use smallvec::SmallVec;
 /// Maximum size of an argument of a call that is evaluated when it is prepared. It keeps the size of a prepared
 /// statement proportional to its text.
 const FOLDED_BYTES_MAX: usize = 256;
+/// Maximum size of the result of such a call, for the same reason.
+const FOLDED_RESULT_BYTES_MAX: usize = 4096;
 
 /// Name and type of a bind marker or of a result column.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +48,7 @@ impl Expression {
             {
                 return Ok(BoundValue::Unset);
             }
-            node => node.evaluate(&Evaluation { environment, row: None, counts: &[] })?,
+            node => node.evaluate(&Evaluation { environment, row: None, aggregates: &[] })?,
         };
         Ok(value.map_or(BoundValue::Null, BoundValue::Value))
     }
@@ -71,8 +75,8 @@ pub(crate) enum ExpressionNode {
     Call(Box<Overload>, Vec<ExpressionNode>),
     Row(Box<RowInput>),
     Token(Box<TokenCall>),
-    /// Result of the statement's `COUNT` with this index.
-    Count(usize),
+    /// Result of the statement's aggregate function with this index.
+    Aggregate(usize),
 }
 
 /// Call of `token()` in a `SELECT` clause.
@@ -83,12 +87,21 @@ pub(crate) struct TokenCall {
     pub arguments: Vec<ExpressionNode>,
 }
 
+/// Call of an aggregate function in a `SELECT` clause.
+#[derive(Debug, PartialEq)]
+pub(crate) struct AggregateCall {
+    pub function: AggregateFunction,
+    /// `None` for `COUNT(*)`.
+    pub argument: Option<ExpressionNode>,
+    pub result: ColumnType,
+}
+
 /// Everything that an expression can read.
 pub(crate) struct Evaluation<'a> {
     pub environment: &'a Environment<'a>,
     /// The current row. Without one, all columns are null.
     pub row: Option<&'a dyn RowSource>,
-    pub counts: &'a [u64],
+    pub aggregates: &'a [Option<Bytes>],
 }
 
 impl ExpressionNode {
@@ -108,8 +121,22 @@ impl ExpressionNode {
         matches!(self, ExpressionNode::Call(_, arguments) if arguments.is_empty())
     }
 
+    /// Returns whether this node is the value or the times of a multi-cell column, or a slice of them.
+    pub fn is_multi_cell(&self) -> bool {
+        match self {
+            ExpressionNode::Row(input) => {
+                matches!(&**input, RowInput::Value(column, _) | RowInput::ElementTimes(column, ..) if column.is_multi_cell)
+            }
+            ExpressionNode::Call(overload, _) => matches!(
+                overload.function,
+                NativeFunction::Access(Accessor::Slice { is_multi_cell: true, .. })
+            ),
+            _ => false,
+        }
+    }
+
     pub fn is_aggregate(&self) -> bool {
-        self.contains(&|node| matches!(node, ExpressionNode::Count(_)))
+        self.contains(&|node| matches!(node, ExpressionNode::Aggregate(_)))
     }
 
     pub fn evaluate(&self, evaluation: &Evaluation<'_>) -> PlanResult<Option<Bytes>> {
@@ -135,7 +162,7 @@ impl ExpressionNode {
             ExpressionNode::Token(call) => {
                 call.evaluate(evaluation)?.map(|token| bigint(token.0 ^ (1 << 63)))
             }
-            ExpressionNode::Count(index) => evaluation.counts.get(*index).copied().map(bigint),
+            ExpressionNode::Aggregate(index) => evaluation.aggregates.get(*index).cloned().flatten(),
         })
     }
 
@@ -146,8 +173,15 @@ impl ExpressionNode {
         if self.is_generator() || !arguments.iter().all(is_small_constant) {
             return Ok(self);
         }
-        self.evaluate(&Evaluation { environment: &Environment::new(&[], None), row: None, counts: &[] })
-            .map(ExpressionNode::Constant)
+        Ok(match self.evaluate_constant()? {
+            Some(value) if value.len() > FOLDED_RESULT_BYTES_MAX => self,
+            value => ExpressionNode::Constant(value),
+        })
+    }
+
+    /// Evaluates an expression that needs no row, bound value or clock.
+    pub fn evaluate_constant(&self) -> PlanResult<Option<Bytes>> {
+        self.evaluate(&Evaluation { environment: &Environment::new(&[], None), row: None, aggregates: &[] })
     }
 
     /// Returns a copy in which everything that does not depend on an aggregate is replaced by its value.
@@ -180,10 +214,13 @@ fn evaluate_arguments(
     let (mut values, mut bytes) = (SmallVec::new(), 0);
     for argument in arguments {
         let value = argument.evaluate(evaluation)?;
-        bytes += value.as_ref().map_or(0, Bytes::len);
+        // A collection can outgrow the limit through additions, and must remain selectable.
+        if !(values.is_empty() && argument.is_multi_cell()) {
+            bytes += value.as_ref().map_or(0, Bytes::len);
+        }
         if bytes > VALUE_BYTES_MAX {
             return Err(too_large(format!(
-                "the arguments of a function have more than {VALUE_BYTES_MAX} bytes"
+                "the arguments of a function or literal have more than {VALUE_BYTES_MAX} bytes"
             )));
         }
         values.push(value);

@@ -2,6 +2,7 @@
 
 use crate::projection::Projection;
 use crate::statement::Comparison;
+use dunlin_types::filter::ColumnFilter;
 use dunlin_types::partition::KeyRanges;
 use dunlin_types::{Consistency, Key, TableDef, Token, TokenRange};
 use smallvec::SmallVec;
@@ -20,8 +21,10 @@ pub struct SelectOperation {
     /// Rows to read in each partition: ascending, disjoint and non-empty ranges of key suffixes. Empty if no
     /// row can match, and for a table without clustering columns.
     pub rows: KeyRanges,
-    /// Whether a clustering column is restricted. A partition that has only static cells then yields no row.
+    /// Whether a clustering or regular column is restricted. Static cells alone then yield no row.
     pub restricts_rows: bool,
+    /// Conditions on single columns that `partitions` and `rows` do not express.
+    pub filters: Vec<ColumnFilter>,
     /// Whether rows are returned in the reverse of the table's clustering order.
     pub reversed: bool,
     /// Whether the rows of several partitions are merged by clustering order (`ORDER BY` with `IN`). The
@@ -32,6 +35,8 @@ pub struct SelectOperation {
     pub ordered_columns: usize,
     /// `DISTINCT`: one row for each partition.
     pub distinct: bool,
+    /// `GROUP BY`. Both limits and the page size then count groups.
+    pub grouping: Option<Box<Grouping>>,
     /// Columns to return.
     pub projection: Projection,
     /// Whether the result names its columns. The native protocol takes them from the prepared statement instead.
@@ -53,12 +58,28 @@ pub struct SelectOperation {
     /// Causal context token from `USING AFTER`, not yet decoded: the read must reflect the writes that it
     /// covers. Set only together with `is_single_row`.
     pub after: Option<String>,
-    /// Whether the statement names exactly one primary key. With clustering columns, the row's key suffix is
-    /// the start of the only range in `rows`.
+    /// Whether the statement names exactly one primary key and has no filter. With clustering columns, the
+    /// row's key suffix is the start of the only range in `rows`.
     pub is_single_row: bool,
 }
 
 impl SelectOperation {
+    /// Returns whether the statement aggregates all rows into one.
+    pub fn is_total(&self) -> bool {
+        self.projection.is_aggregate() && self.grouping.is_none()
+    }
+
+    /// Returns whether the statement has aggregates or `GROUP BY`.
+    pub fn combines_rows(&self) -> bool {
+        self.projection.is_aggregate() || self.grouping.is_some()
+    }
+
+    /// Returns whether the statement filters, aggregates or groups, so that a page may read any number of rows.
+    pub fn is_unbounded(&self) -> bool {
+        let skips_partitions = self.restricts_rows && matches!(self.partitions, Partitions::Tokens(_));
+        !self.is_single_row && (!self.filters.is_empty() || self.combines_rows() || skips_partitions)
+    }
+
     /// Returns the partition key if the statement names exactly one partition.
     pub fn single_partition(&self) -> Option<&Key> {
         match self.partitions.keys() {
@@ -66,6 +87,15 @@ impl SelectOperation {
             _ => None,
         }
     }
+}
+
+/// What the rows of a group have in common, besides their partition.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Grouping {
+    /// Number of leading clustering columns.
+    pub columns: usize,
+    /// A function of the next clustering column, such as `floor(at, 1h)`.
+    pub function: Option<Projection>,
 }
 
 /// Serialised partition keys, without duplicates, in the order of their values.

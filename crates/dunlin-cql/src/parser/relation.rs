@@ -3,7 +3,7 @@
 use super::{ParseResult, StatementParser};
 use crate::lexer::TokenKind;
 use crate::limits::COLUMNS_MAX;
-use crate::statement::{Comparison, Predicate, Relation};
+use crate::statement::{Comparison, ElementPredicate, Predicate, Relation};
 use crate::syntax::ExpectedSyntax;
 use crate::term::Term;
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
@@ -38,23 +38,39 @@ impl StatementParser<'_> {
             open -= 1;
             Relation::Columns(self.column_list()?, self.predicate(Self::tuple_or_marker)?)
         } else {
-            Relation::Column(self.whole_column()?, self.predicate(Self::term)?)
+            self.column_relation()?
         };
         (0..open).try_for_each(|_| self.expect_symbol(")"))?;
         Ok(relation)
+    }
+
+    fn column_relation(&mut self) -> ParseResult<Relation> {
+        let name = self.name(ExpectedSyntax::Column)?;
+        let predicate = if self.current.kind == TokenKind::Symbol("[") {
+            self.advance()?;
+            let key = self.term()?;
+            self.expect_symbol("]")?;
+            match self.comparison()? {
+                Some(Comparison::Equal) => ElementPredicate::Entry(key, self.term()?),
+                Some(_) => return Err(self.unsupported("comparisons of a map entry other than =")),
+                None => return self.fail(ExpectedSyntax::Symbol("=")),
+            }
+        } else if !self.accept_keyword("CONTAINS")? {
+            return Ok(Relation::Column(name, self.predicate(Self::term)?));
+        } else if self.accept_keyword("KEY")? {
+            ElementPredicate::ContainsKey(self.term()?)
+        } else {
+            ElementPredicate::Contains(self.term()?)
+        };
+        Ok(Relation::Elements(name, predicate))
     }
 
     fn predicate(&mut self, value: fn(&mut Self) -> ParseResult<Term>) -> ParseResult<Predicate> {
         if let Some(comparison) = self.comparison()? {
             return Ok(Predicate::Compare(comparison, value(self)?));
         }
-        for (keyword, feature) in [
-            ("CONTAINS", "collections (CONTAINS)"),
-            ("LIKE", "indexes (LIKE)"),
-            ("IS", "IS NOT NULL conditions"),
-        ] {
-            self.reject_keyword(keyword, feature)?;
-        }
+        self.reject_keyword("LIKE", "indexes (LIKE)")?;
+        self.reject_keyword("IS", "IS NOT NULL conditions")?;
         self.expect_keyword("IN")?;
         let values = self.bindable(|parser| {
             parser.expect_symbol("(")?;
@@ -89,15 +105,5 @@ impl StatementParser<'_> {
     /// Parses column names and the closing parenthesis. The caller has consumed the opening one.
     pub(super) fn column_list(&mut self) -> ParseResult<Vec<String>> {
         self.list(COLUMNS_MAX, "columns", |parser| parser.name(ExpectedSyntax::Column))
-    }
-
-    /// Parses a column name, and rejects a reference to one of its elements or fields.
-    pub(super) fn whole_column(&mut self) -> ParseResult<String> {
-        let name = self.name(ExpectedSyntax::Column)?;
-        match self.current.kind {
-            TokenKind::Symbol("[") => Err(self.unsupported("collections")),
-            TokenKind::Symbol(".") => Err(self.unsupported("user-defined types")),
-            _ => Ok(name),
-        }
     }
 }

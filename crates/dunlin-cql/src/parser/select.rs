@@ -20,7 +20,10 @@ impl StatementParser<'_> {
         if self.accept_keyword("WHERE")? {
             select.relations = self.relations()?;
         }
-        self.reject_keyword("GROUP", "GROUP BY clauses")?;
+        if self.accept_keyword("GROUP")? {
+            self.expect_keyword("BY")?;
+            select.group_by = self.separated(COLUMNS_MAX, "columns", Self::selectable)?;
+        }
         if self.accept_keyword("ORDER")? {
             self.expect_keyword("BY")?;
             select.order = self.separated(COLUMNS_MAX, "columns", Self::ordering)?;
@@ -33,7 +36,7 @@ impl StatementParser<'_> {
         if self.accept_keyword("LIMIT")? {
             select.limit = Some(self.bindable(Self::integer)?);
         }
-        if self.accept_unlisted_keyword("ALLOW")? {
+        if self.accept_keyword("ALLOW")? {
             self.expect_keyword("FILTERING")?;
             select.allow_filtering = true;
         }

@@ -34,7 +34,7 @@ fn errors_report_expected_syntax_and_position() {
         "SELECT *\n  FROM kv\n  WERE key = 'a'",
         3,
         3,
-        "expected WHERE, ORDER, PER, LIMIT, USING or the end of the statement, found WERE",
+        "expected WHERE, GROUP, ORDER, PER, LIMIT, ALLOW, USING or the end of the statement, found WERE",
     );
     check_error("SELECT * FROM kv WHERE key 5", 1, 28, "expected =, <, <=, >, >= or IN, found 5");
     check_error("SELECT * FROM kv WHERE TOKEN(key) IN (5)", 1, 35, "expected =, <, <=, > or >=, found IN");

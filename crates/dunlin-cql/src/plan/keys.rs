@@ -121,7 +121,7 @@ fn combinations(
     Ok(product)
 }
 
-pub(super) fn compare_tuples(columns: &[ColumnDef], a: &[Bytes], b: &[Bytes]) -> Ordering {
+fn compare_tuples(columns: &[ColumnDef], a: &[Bytes], b: &[Bytes]) -> Ordering {
     let mut orders = columns.iter().zip(a).zip(b).map(|((column, a), b)| compare(&column.ty, a, b));
     orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
 }

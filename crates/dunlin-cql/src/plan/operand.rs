@@ -167,7 +167,11 @@ impl Operand {
     }
 }
 
-fn required(expression: &Expression, column: &ColumnDef, environment: &Environment<'_>) -> PlanResult<Bytes> {
+pub(super) fn required(
+    expression: &Expression,
+    column: &ColumnDef,
+    environment: &Environment<'_>,
+) -> PlanResult<Bytes> {
     match expression.evaluate(environment)? {
         BoundValue::Value(value) => Ok(value),
         BoundValue::Null | BoundValue::Unset => Err(missing_value(column)),
@@ -187,10 +191,11 @@ fn fields(ty: &ColumnType, tuple: &Bytes, columns: &[ColumnDef]) -> PlanResult<K
 }
 
 pub(super) fn missing_value(column: &ColumnDef) -> PlanError {
-    invalid(format!("key column {} needs a value: it cannot be null or unset", Quoted(&column.name)))
+    let kind = if column.kind.is_key() { "key column" } else { "the condition on column" };
+    invalid(format!("{kind} {} needs a value: it cannot be null or unset", Quoted(&column.name)))
 }
 
-fn tuple_type(columns: &[ColumnDef]) -> ColumnType {
+pub(super) fn tuple_type(columns: &[ColumnDef]) -> ColumnType {
     ColumnType::Tuple(Arc::new(columns.iter().map(|column| column.ty.clone()).collect()))
 }
 

@@ -68,8 +68,8 @@ impl PreparedStatement {
     /// route the statement. Empty for a batch, and if a part of the key is not a bind marker.
     pub fn partition_markers(&self) -> Vec<usize> {
         match &self.kind {
-            PreparedKind::Select(select) => select.restrictions.partition_markers(),
-            PreparedKind::Write(write) => write.restrictions.partition_markers(),
+            PreparedKind::Select(select) => select.restrictions.partition_markers(&select.table),
+            PreparedKind::Write(write) => write.restrictions.partition_markers(&write.table),
             PreparedKind::Batch { .. } => Vec::new(),
         }
     }

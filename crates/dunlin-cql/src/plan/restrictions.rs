@@ -1,10 +1,11 @@
 //! Validation of a `WHERE` clause against the table's primary key.
 
+use super::filters::PreparedFilter;
 use super::lookup::{column, column_names};
 use super::operand::{Constraint, Operand};
 use super::session::ClientProtocol;
 use super::token::TokenRestriction;
-use crate::error::{PlanError, PlanResult, invalid};
+use crate::error::{PlanResult, invalid};
 use crate::expression::{Expression, Typer};
 use crate::name::Quoted;
 use crate::statement::{Comparison, Predicate, Relation};
@@ -12,6 +13,7 @@ use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnKind};
 use smallvec::SmallVec;
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// A constraint on consecutive columns of the partition key or of the clustering key.
@@ -33,11 +35,40 @@ pub(super) struct Restrictions {
     pub prefix: Vec<Restriction>,
     /// At most one lower and one upper bound, which start at the first column after that prefix.
     pub bounds: Vec<Restriction>,
+    /// All other relations. Only a `SELECT` with `ALLOW FILTERING` has any.
+    pub filters: Vec<PreparedFilter>,
 }
 
 impl Restrictions {
-    /// Validates the relations of a `WHERE` clause.
+    /// Validates the `WHERE` clause of a write.
     pub fn new(
+        table: &TableDef,
+        typer: &mut Typer<'_>,
+        relations: &[Relation],
+        protocol: ClientProtocol,
+    ) -> PlanResult<Restrictions> {
+        Restrictions::collect(table, typer, relations, protocol)?.finish(table)
+    }
+
+    /// Validates the `WHERE` clause of a `SELECT`.
+    pub fn for_select(
+        table: &TableDef,
+        typer: &mut Typer<'_>,
+        relations: &[Relation],
+        protocol: ClientProtocol,
+        allow_filtering: bool,
+    ) -> PlanResult<Restrictions> {
+        let mut restrictions = Restrictions::collect(table, typer, relations, protocol)?;
+        restrictions.arrange(table)?;
+        match restrictions.filtering_reason(table) {
+            Some(reason) if !allow_filtering => Err(invalid(format!(
+                "{reason}; the query may read far more rows than it returns: to run it anyway, use ALLOW FILTERING"
+            ))),
+            _ => Ok(restrictions),
+        }
+    }
+
+    fn collect(
         table: &TableDef,
         typer: &mut Typer<'_>,
         relations: &[Relation],
@@ -55,6 +86,13 @@ impl Restrictions {
                         Constraint::new(typer, &table.clustering()[columns.clone()], true, predicate)?;
                     restrictions.add_clustering(Restriction { columns, constraint });
                 }
+                Relation::Elements(name, predicate) => {
+                    restrictions.filters.push(PreparedFilter::on_elements(
+                        typer,
+                        column(table, name)?,
+                        predicate,
+                    )?);
+                }
                 Relation::Token(names, comparison, term) => {
                     restrictions.tokens.push(TokenRestriction::new(
                         table,
@@ -67,7 +105,7 @@ impl Restrictions {
                 }
             }
         }
-        restrictions.finish(table)
+        Ok(restrictions)
     }
 
     /// Adds a predicate on one column. [`Restrictions::finish`] must follow the last one.
@@ -78,23 +116,18 @@ impl Restrictions {
         column: &ColumnDef,
         predicate: &Predicate,
     ) -> PlanResult<()> {
-        let name = Quoted(&column.name);
+        let columns = std::slice::from_ref(column);
+        let constraint = Constraint::new(typer, columns, false, predicate)?;
         let is_partition_key = column.kind == ColumnKind::PartitionKey;
         let key = if is_partition_key { table.partition_key() } else { table.clustering() };
-        let Some(at) = key.iter().position(|part| part.id == column.id) else {
-            let key = column_names(table.partition_key().iter().chain(table.clustering()));
-            return Err(needs_filtering(format!("{name} is not part of the primary key ({key})")));
-        };
-        let constraint = Constraint::new(typer, &key[at..=at], false, predicate)?;
-        let restriction = Restriction { columns: at..at + 1, constraint };
-        if !is_partition_key {
-            self.add_clustering(restriction);
-        } else if restriction.constraint.comparison() == Comparison::Equal {
-            self.partition.push(restriction);
-        } else {
-            return Err(needs_filtering(format!(
-                "partition key column {name} accepts only =, IN and ranges of TOKEN()"
-            )));
+        match key.iter().position(|part| part.id == column.id) {
+            Some(at) if !is_partition_key => {
+                self.add_clustering(Restriction { columns: at..at + 1, constraint })
+            }
+            Some(at) if constraint.comparison() == Comparison::Equal => {
+                self.partition.push(Restriction { columns: at..at + 1, constraint });
+            }
+            _ => self.filters.push(PreparedFilter::on_values(columns, constraint)?),
         }
         Ok(())
     }
@@ -108,36 +141,106 @@ impl Restrictions {
 
     /// Sorts the restrictions into key order and checks that they can be served without filtering.
     pub fn finish(mut self, table: &TableDef) -> PlanResult<Restrictions> {
+        self.arrange(table)?;
+        self.filtering_reason(table).map_or(Ok(self), |reason| Err(invalid(reason)))
+    }
+
+    /// Sorts the restrictions into key order, and turns those that the key cannot serve into filters.
+    fn arrange(&mut self, table: &TableDef) -> PlanResult<()> {
         self.partition.sort_unstable_by_key(|restriction| restriction.columns.start);
         self.prefix.sort_unstable_by_key(|restriction| restriction.columns.start);
-        for (restrictions, key) in
-            [(&self.partition[..], table.partition_key()), (&self.prefix, table.clustering())]
-        {
-            let mut next = 0;
-            for restriction in restrictions {
-                restriction.check_starts_at(next, key)?;
-                next = restriction.columns.end;
+        if !self.partition.iter().map(|one| one.columns.start).eq(0..table.partition_key().len()) {
+            for Restriction { columns, constraint } in self.partition.drain(..) {
+                self.filters.push(PreparedFilter::on_values(&table.partition_key()[columns], constraint)?);
             }
         }
-        if let Some(missing) = table.partition_key().get(self.partition.len())
-            && (!self.partition.is_empty() || self.restricts_rows())
-        {
-            let name = Quoted(&missing.name);
-            return Err(needs_filtering(format!(
-                "partition key column {name} must be restricted with = or IN"
-            )));
+        let (mut served, mut next) = (0, 0);
+        while let Some(one) = self.prefix.get(served).filter(|one| one.columns.start == next) {
+            (served, next) = (served + 1, one.columns.end);
         }
-        self.bounds
-            .iter()
-            .try_for_each(|bound| bound.check_starts_at(self.prefix_length(), table.clustering()))?;
-        if !is_one_range(self.bounds.iter().map(|bound| bound.constraint.comparison())) {
-            let name = Quoted(&table.clustering()[self.prefix_length()].name);
-            return Err(invalid(format!("column {name} accepts only one lower and one upper bound")));
+        let later_bounds = self.bounds.extract_if(.., |bound| bound.columns.start != next);
+        for Restriction { columns, constraint } in self.prefix.drain(served..).chain(later_bounds) {
+            self.filters.push(PreparedFilter::on_values(&table.clustering()[columns], constraint)?);
+        }
+        // The other restrictions are on different columns by now.
+        if !self.filters.is_empty() || self.bounds.len() > 1 {
+            self.check_combinations(table)?;
         }
         if !is_one_range(self.tokens.iter().map(|bound| bound.comparison)) {
             return Err(invalid("TOKEN() accepts either = or one lower and one upper bound"));
         }
-        Ok(self)
+        self.filters.iter().try_for_each(PreparedFilter::check_separable)
+    }
+
+    /// Iterates over the columns and the constraint of each relation. One on elements has no constraint.
+    fn relations<'a>(
+        &'a self,
+        table: &'a TableDef,
+    ) -> impl Iterator<Item = (&'a [ColumnDef], Option<&'a Constraint>)> {
+        let of = |key: &'a [ColumnDef]| {
+            move |one: &'a Restriction| (&key[one.columns.clone()], Some(&one.constraint))
+        };
+        let clustering = self.prefix.iter().chain(&self.bounds).map(of(table.clustering()));
+        let filters = self.filters.iter().map(|filter| (&filter.columns[..], filter.constraint()));
+        self.partition.iter().map(of(table.partition_key())).chain(clustering).chain(filters)
+    }
+
+    /// Checks that relations share a column only if they are all on its elements, or the two ends of a range.
+    fn check_combinations(&self, table: &TableDef) -> PlanResult<()> {
+        let mut seen = BTreeMap::<_, Vec<_>>::new();
+        for (columns, constraint) in self.relations(table) {
+            let (first, comparison) = (columns[0].id, constraint.map(Constraint::comparison));
+            for column in columns {
+                let earlier = seen.entry(column.id).or_default();
+                for &(other_first, other) in &*earlier {
+                    let problem = match (other, comparison) {
+                        (None, None) => break,
+                        (Some(a), Some(b))
+                            if other_first == first && ![a, b].contains(&Comparison::Equal) =>
+                        {
+                            if is_one_range([a, b].into_iter()) {
+                                continue;
+                            }
+                            "accepts only one lower and one upper bound"
+                        }
+                        _ => "is specified more than once",
+                    };
+                    return Err(invalid(format!("column {} {problem}", Quoted(&column.name))));
+                }
+                earlier.push((first, comparison));
+            }
+        }
+        Ok(())
+    }
+
+    /// Explains why the primary key alone cannot serve the restrictions; `None` if it can.
+    fn filtering_reason(&self, table: &TableDef) -> Option<String> {
+        let (column, comparison) = match self.filters.first() {
+            Some(filter) => (&filter.columns[0], filter.constraint().map(Constraint::comparison)),
+            None if self.partition.is_empty() && self.restricts_rows() => {
+                (&table.clustering()[0], Some(Comparison::Equal))
+            }
+            None => return None,
+        };
+        let name = Quoted(&column.name);
+        Some(match (column.kind, comparison) {
+            (ColumnKind::Static | ColumnKind::Regular, _) => {
+                format!("{name} is not part of the primary key ({})", column_names(table.primary_key()))
+            }
+            (_, None) => format!("rows cannot be looked up by an element of key column {name}"),
+            (ColumnKind::PartitionKey, Some(comparison)) if comparison != Comparison::Equal => {
+                format!("partition key column {name} accepts only =, IN and ranges of TOKEN()")
+            }
+            _ if self.partition.is_empty() => {
+                let is_free = |part: &&ColumnDef| self.filters.iter().all(|one| one.columns[0].id != part.id);
+                let missing = Quoted(&table.partition_key().iter().find(is_free).unwrap_or(column).name);
+                format!("partition key column {missing} must be restricted with = or IN to look up {name}")
+            }
+            _ => {
+                let missing = Quoted(&table.clustering().get(self.prefix_length()).unwrap_or(column).name);
+                format!("key column {missing} must be restricted with = or IN, because it precedes {name}")
+            }
+        })
     }
 
     /// Returns the number of clustering columns that are restricted with `=` or `IN`.
@@ -145,14 +248,22 @@ impl Restrictions {
         self.prefix.last().map_or(0, |restriction| restriction.columns.end)
     }
 
-    /// Returns whether any clustering column is restricted.
+    /// Returns whether any clustering column is restricted other than by a filter.
     pub fn restricts_rows(&self) -> bool {
         !self.prefix.is_empty() || !self.bounds.is_empty()
     }
 
-    /// Returns whether the clustering column at this position is restricted with `=`.
-    pub fn is_fixed(&self, position: usize) -> bool {
-        self.prefix.iter().any(|one| one.columns.contains(&position) && one.constraint.equal_to().is_some())
+    /// Returns whether a column of the given kinds has a filter.
+    pub fn filters_on(&self, is_kind: impl Fn(ColumnKind) -> bool) -> bool {
+        self.filters.iter().any(|filter| is_kind(filter.columns[0].kind))
+    }
+
+    /// Returns whether a column is restricted with `=`.
+    pub fn is_fixed(&self, table: &TableDef, column: &ColumnDef) -> bool {
+        self.relations(table).any(|(columns, constraint)| {
+            constraint.and_then(Constraint::equal_to).is_some()
+                && columns.iter().any(|one| one.id == column.id)
+        })
     }
 
     /// Returns whether any key column is restricted with `IN`.
@@ -169,26 +280,18 @@ impl Restrictions {
     }
 
     /// Returns the index of a bind marker for each partition key column, or nothing if one of them has none.
-    /// Of several markers in an `IN`, the last counts, as in Cassandra.
-    pub fn partition_markers(&self) -> Vec<usize> {
-        let marker = |one: &Restriction| {
-            one.constraint.operands().iter().flat_map(Operand::expressions).rev().find_map(Expression::marker)
+    /// Of several markers for a column, the last counts, as in Cassandra.
+    pub fn partition_markers(&self, table: &TableDef) -> Vec<usize> {
+        let marker = |column: &ColumnDef| {
+            let constraints =
+                self.relations(table).filter(|one| one.0[0].id == column.id).filter_map(|one| one.1);
+            constraints
+                .flat_map(Constraint::operands)
+                .flat_map(Operand::expressions)
+                .filter_map(Expression::marker)
+                .max()
         };
-        self.partition.iter().map(marker).collect::<Option<_>>().unwrap_or_default()
-    }
-}
-
-impl Restriction {
-    fn check_starts_at(&self, position: usize, key: &[ColumnDef]) -> PlanResult<()> {
-        let name = Quoted(&key[self.columns.start].name);
-        match self.columns.start.cmp(&position) {
-            Ordering::Equal => Ok(()),
-            Ordering::Less => Err(invalid(format!("column {name} is specified more than once"))),
-            Ordering::Greater => Err(needs_filtering(format!(
-                "key column {} must be restricted with = or IN, because it precedes {name}",
-                Quoted(&key[position].name)
-            ))),
-        }
+        table.partition_key().iter().map(marker).collect::<Option<_>>().unwrap_or_default()
     }
 }
 
@@ -212,8 +315,4 @@ fn clustering_positions(table: &TableDef, names: &[String]) -> PlanResult<Range<
         invalid(format!("a tuple in WHERE must list consecutive columns of the clustering key ({key})"))
     })?;
     Ok(start..start + names.len())
-}
-
-fn needs_filtering(reason: String) -> PlanError {
-    invalid(reason + "; filtering (ALLOW FILTERING) is not supported")
 }

@@ -1,5 +1,6 @@
 //! Planning of `SELECT` from user tables.
 
+use super::grouping::grouping;
 use super::lookup::{Planner, column, column_names};
 use super::restrictions::{Restrictions, has_in};
 use super::session::{ClientProtocol, SessionState};
@@ -9,7 +10,7 @@ use crate::binds::BoundValue;
 use crate::error::{PlanResult, invalid};
 use crate::expression::{ColumnSpec, Environment, Typer};
 use crate::name::Quoted;
-use crate::operation::{Partitions, SelectOperation, SiblingRows};
+use crate::operation::{Grouping, Partitions, SelectOperation, SiblingRows};
 use crate::projection::Projection;
 use crate::statement::{Bindable, SelectStatement, UsingOptions};
 use dunlin_types::partition::KeyRanges;
@@ -23,6 +24,7 @@ pub(super) struct PreparedSelect {
     pub table: Arc<TableDef>,
     pub restrictions: Restrictions,
     pub projection: Projection,
+    grouping: Option<Box<Grouping>>,
     distinct: bool,
     reversed: bool,
     /// Whether the statement has both `ORDER BY` and `IN` on the partition key.
@@ -44,9 +46,16 @@ impl Planner<'_> {
         using.check_for_read()?;
         let table = self.table(&statement.table)?;
         using.check_conflict_mode(table)?;
-        let mut typer = Typer::new(table);
+        let mut typer = Typer::new(self.schema, table);
         let projection = typer.projection(&statement.items, statement.json)?;
-        let restrictions = Restrictions::new(table, &mut typer, &statement.relations, self.session.protocol)?;
+        let restrictions = Restrictions::for_select(
+            table,
+            &mut typer,
+            &statement.relations,
+            self.session.protocol,
+            statement.allow_filtering,
+        )?;
+        let grouping = grouping(table, &mut typer, &restrictions, &statement.group_by)?;
         declare(&mut typer, per_partition_limit.as_ref(), "[per_partition_limit]", &ColumnType::Int)?;
         declare(&mut typer, limit.as_ref(), "[limit]", &ColumnType::Int)?;
         using.prepare(&mut typer)?;
@@ -60,6 +69,7 @@ impl Planner<'_> {
             ordered_columns: table.clustering().iter().position(is_ordered).map_or(0, |last| last + 1),
             restrictions,
             projection,
+            grouping,
             distinct,
             limit,
             per_partition_limit,
@@ -71,10 +81,44 @@ impl Planner<'_> {
 }
 
 impl PreparedSelect {
+    fn restricts_clustering(&self) -> bool {
+        self.restrictions.restricts_rows()
+            || self.restrictions.filters_on(|kind| matches!(kind, ColumnKind::Clustering(_)))
+    }
+
+    /// Returns whether a clustering or regular column is restricted.
+    fn restricts_rows(&self) -> bool {
+        self.restricts_clustering() || self.restrictions.filters_on(|kind| kind == ColumnKind::Regular)
+    }
+
+    /// Returns how siblings are shown. Cassandra's clients expect one row per key, unless they ask for the causal
+    /// context, and aggregates take each key once.
+    fn siblings(&self, is_native: bool) -> SiblingRows {
+        let reduces = is_native && !self.projection.shows_context() || self.combines_rows();
+        if reduces { SiblingRows::Latest } else { SiblingRows::All }
+    }
+
+    fn combines_rows(&self) -> bool {
+        self.projection.is_aggregate() || self.grouping.is_some()
+    }
+
+    fn bind_grouping(&self, environment: &Environment<'_>) -> PlanResult<Option<Box<Grouping>>> {
+        let Some(Grouping { columns, function }) = self.grouping.as_deref() else { return Ok(None) };
+        let function = function.as_ref().map(|function| function.bind(environment)).transpose()?;
+        Ok(Some(Box::new(Grouping { columns: *columns, function })))
+    }
+
     /// Checks that the selected columns fit the other clauses.
     fn check_selection(&self) -> PlanResult<()> {
-        if self.per_partition_limit.is_some() && (self.distinct || self.projection.is_aggregate()) {
-            return Err(invalid("PER PARTITION LIMIT cannot be combined with DISTINCT or COUNT"));
+        if self.per_partition_limit.is_some()
+            && (self.distinct || self.projection.is_aggregate() && self.grouping.is_none())
+        {
+            return Err(invalid(
+                "PER PARTITION LIMIT cannot be combined with DISTINCT, or with aggregates without GROUP BY",
+            ));
+        }
+        if self.projection.shows_context() && self.combines_rows() {
+            return Err(invalid("CONTEXT cannot be combined with aggregates or GROUP BY"));
         }
         let selected = self.projection.selected();
         let of_row = selected
@@ -82,13 +126,20 @@ impl PreparedSelect {
             .find(|column| !matches!(column.kind, ColumnKind::PartitionKey | ColumnKind::Static));
         let only_statics =
             of_row.is_none() && selected.iter().any(|column| column.kind == ColumnKind::Static);
-        if self.restrictions.restricts_rows() && (self.distinct || only_statics) {
+        if self.restricts_clustering() && (self.distinct || only_statics) {
             return Err(invalid(
                 "clustering columns cannot be restricted with DISTINCT, or when only static columns are selected",
             ));
         }
         if !self.distinct {
             return Ok(());
+        }
+        if self.restricts_rows()
+            || self.grouping.as_ref().is_some_and(|by| by.columns > 0 || by.function.is_some())
+        {
+            return Err(invalid(
+                "DISTINCT cannot be combined with filters on regular columns, or GROUP BY clustering columns",
+            ));
         }
         if self.sorts_partitions {
             return Err(invalid("DISTINCT cannot be combined with ORDER BY on several partitions"));
@@ -124,12 +175,15 @@ impl PreparedSelect {
         } else {
             KeyRanges::new()
         };
+        let mut filters = Vec::new();
+        restrictions.filters.iter().try_for_each(|filter| filter.bind(environment, &mut filters))?;
         let is_single_row = partitions.keys().len() == 1
+            && filters.is_empty()
             && restrictions.prefix_length() == table.clustering().len()
             && rows.len() == usize::from(table.is_clustered());
         let is_native = session.protocol == ClientProtocol::Native;
         let sorts_partitions = self.sorts_partitions
-            && (self.projection.is_aggregate() || !partitions.keys().is_empty() && !rows.is_empty());
+            && (self.combines_rows() || !partitions.keys().is_empty() && !rows.is_empty());
         if sorts_partitions && (is_native && session.page_rows.is_some() || using.page.is_some()) {
             return Err(invalid(
                 "ORDER BY with IN on the partition key cannot be paged: turn paging off, or sort in the client",
@@ -157,19 +211,16 @@ impl PreparedSelect {
                 Some(Box::new(bounds()?))
             },
             rows,
-            restricts_rows: restrictions.restricts_rows(),
+            restricts_rows: self.restricts_rows(),
+            filters,
+            grouping: self.bind_grouping(environment)?,
             reversed: self.reversed,
             sorts_partitions,
             ordered_columns: self.ordered_columns,
             distinct: self.distinct,
             projection: self.projection.bind(environment)?,
             has_headings: !is_native,
-            // Cassandra's clients expect one row per key, unless they ask for the causal context.
-            siblings: if is_native && !self.projection.shows_context() {
-                SiblingRows::Latest
-            } else {
-                SiblingRows::All
-            },
+            siblings: self.siblings(is_native),
             limit: limit(self.limit.as_ref(), "LIMIT", values)?,
             per_partition_limit: limit(self.per_partition_limit.as_ref(), "PER PARTITION LIMIT", values)?,
             page_rows: session.page_rows.filter(|_| is_paged),
@@ -203,13 +254,13 @@ fn is_reversed(
     if !order.is_empty() && restrictions.partition.is_empty() {
         return Err(invalid("ORDER BY requires the partition key to be restricted with = or IN"));
     }
-    let mut remaining = table.clustering().iter().enumerate();
+    let mut remaining = table.clustering().iter();
     let mut reversed = None;
     for (name, direction) in order {
         let wanted = column(table, name)?;
         let is_wanted = |column: &ColumnDef| column.id == wanted.id;
-        let next = remaining.find(|(at, column)| is_wanted(column) || !restrictions.is_fixed(*at));
-        if !next.is_some_and(|(_, column)| is_wanted(column)) {
+        let next = remaining.find(|column| is_wanted(column) || !restrictions.is_fixed(table, column));
+        if !next.is_some_and(is_wanted) {
             return Err(invalid(format!(
                 "cannot order by {}: ORDER BY must follow the clustering key ({}), and may skip only columns \
                  that are restricted with =",

@@ -198,7 +198,7 @@ fn invalid_statements_get_descriptive_errors() {
     check_invalid("USE nowhere_near", "keyspace nowhere_near does not exist; available: dunlin, fast");
     check_invalid("SELECT val FROM kv", "table kv has no column val; available: key, value");
     check_invalid(
-        "DELETE FROM kv WHERE value = 'x'",
+        "SELECT * FROM kv WHERE value = 'x'",
         "value is not part of the primary key (key); the query may read far more rows than it returns: \
          to run it anyway, use ALLOW FILTERING",
     );

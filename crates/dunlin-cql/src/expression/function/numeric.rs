@@ -123,7 +123,7 @@ pub(super) fn low_bits(bytes: &[u8]) -> i64 {
     bytes.iter().fold(sign, |n, byte| (n << 8) | i64::from(*byte))
 }
 
-fn overflow() -> PlanError {
+pub(super) fn overflow() -> PlanError {
     function_failure(format!("the result is out of range: a number can have about {DIGITS_MAX} digits"))
 }
 

@@ -1,0 +1,162 @@
+//! Relations that the primary key cannot serve, so that every row must be tested.
+
+use super::operand::{Constraint, Operand, missing_value, required, tuple_type};
+use crate::binds::BoundValue;
+use crate::error::{PlanResult, invalid};
+use crate::expression::{Environment, Expression, Typer};
+use crate::filter::tested_value;
+use crate::key::compare;
+use crate::name::Quoted;
+use crate::statement::{Comparison, ElementPredicate};
+use bytes::Bytes;
+use dunlin_types::filter::{ColumnFilter, ValueTest};
+use dunlin_types::schema::{ColumnDef, ColumnType};
+
+/// A typed filter that lacks only its bound values.
+#[derive(Debug)]
+pub(super) struct PreparedFilter {
+    /// One column, unless the relation is on a tuple of columns.
+    pub columns: Vec<ColumnDef>,
+    condition: FilterCondition,
+}
+
+#[derive(Debug)]
+enum FilterCondition {
+    Value(Constraint),
+    Contains(Expression),
+    ContainsKey(Expression),
+    Entry(Expression, Expression),
+}
+
+impl PreparedFilter {
+    /// Creates a filter on the whole values of `columns`.
+    pub fn on_values(columns: &[ColumnDef], constraint: Constraint) -> PlanResult<PreparedFilter> {
+        let (column, name) = (&columns[0], Quoted(&columns[0].name));
+        if column.is_multi_cell {
+            let hint = if matches!(column.ty, ColumnType::User(_)) { "" } else { ": use CONTAINS" };
+            return Err(invalid(format!("column {name} is not frozen, so it cannot be compared{hint}")));
+        }
+        if constraint.comparison() != Comparison::Equal && column.ty.has_duration() {
+            return Err(invalid(format!(
+                "column {name} accepts only = and IN, because durations have no order"
+            )));
+        }
+        Ok(PreparedFilter { columns: columns.to_vec(), condition: FilterCondition::Value(constraint) })
+    }
+
+    /// Creates a filter on the elements of a collection.
+    pub fn on_elements(
+        typer: &mut Typer<'_>,
+        column: &ColumnDef,
+        predicate: &ElementPredicate,
+    ) -> PlanResult<PreparedFilter> {
+        let mut typed = |term, part, ty| typer.value(term, &format!("{part}({})", column.name), ty);
+        let needs = |what| Err(invalid(format!("{what}, which column {} is not", Quoted(&column.name))));
+        let condition = match (predicate, &column.ty) {
+            (ElementPredicate::Contains(value), ColumnType::List(ty) | ColumnType::Set(ty)) => {
+                FilterCondition::Contains(typed(value, "value", &**ty)?)
+            }
+            (ElementPredicate::Contains(value), ColumnType::Map(types)) => {
+                FilterCondition::Contains(typed(value, "value", &types.1)?)
+            }
+            (ElementPredicate::ContainsKey(key), ColumnType::Map(types)) => {
+                FilterCondition::ContainsKey(typed(key, "key", &types.0)?)
+            }
+            (ElementPredicate::Entry(key, value), ColumnType::Map(types)) if column.is_multi_cell => {
+                FilterCondition::Entry(typed(key, "key", &types.0)?, typed(value, "value", &types.1)?)
+            }
+            (ElementPredicate::Contains(_), _) => return needs("CONTAINS requires a list, set or map"),
+            (ElementPredicate::ContainsKey(_), _) => return needs("CONTAINS KEY requires a map"),
+            (ElementPredicate::Entry(..), _) => {
+                return needs("a condition on an entry requires a non-frozen map");
+            }
+        };
+        Ok(PreparedFilter { columns: vec![column.clone()], condition })
+    }
+
+    /// Returns the constraint, unless the filter is on elements.
+    pub fn constraint(&self) -> Option<&Constraint> {
+        if let FilterCondition::Value(constraint) = &self.condition { Some(constraint) } else { None }
+    }
+
+    /// Checks that the filter is a test of each column by itself, as [`Self::bind`] requires.
+    pub fn check_separable(&self) -> PlanResult<()> {
+        let is_separable = match self.constraint() {
+            None
+            | Some(Constraint::Compare(Comparison::Equal, _) | Constraint::Compare(_, Operand::Single(_))) => {
+                true
+            }
+            Some(Constraint::Compare(..)) => false,
+            Some(Constraint::In(_) | Constraint::InBound(..)) => self.columns.len() == 1,
+        };
+        if !is_separable {
+            return Err(invalid(format!(
+                "a tuple that starts at {} accepts only =, unless all clustering columns before it are \
+                 restricted with = or IN",
+                Quoted(&self.columns[0].name)
+            )));
+        }
+        Ok(())
+    }
+
+    /// Appends a filter for each column.
+    pub fn bind(&self, environment: &Environment<'_>, filters: &mut Vec<ColumnFilter>) -> PlanResult<()> {
+        let Some(operand) = self.constraint().and_then(Constraint::equal_to) else {
+            filters.push(ColumnFilter { column: self.columns[0].id, test: self.test(environment)? });
+            return Ok(());
+        };
+        for (column, value) in self.columns.iter().zip(operand.values(&self.columns, environment)?) {
+            filters
+                .push(ColumnFilter { column: column.id, test: ValueTest::Compare(Comparison::Equal, value) });
+        }
+        Ok(())
+    }
+
+    /// Returns the type of the tested value: that of the column, or a tuple of the columns.
+    pub fn tested_type(&self) -> ColumnType {
+        if let [column] = &self.columns[..] { column.ty.clone() } else { tuple_type(&self.columns) }
+    }
+
+    /// Returns the test for values of [`Self::tested_type`].
+    pub fn test(&self, environment: &Environment<'_>) -> PlanResult<ValueTest> {
+        let (ty, value) =
+            (self.tested_type(), |expression| required(expression, &self.columns[0], environment));
+        Ok(match &self.condition {
+            FilterCondition::Contains(element) => ValueTest::Contains(value(element)?),
+            FilterCondition::ContainsKey(key) => ValueTest::ContainsKey(value(key)?),
+            FilterCondition::Entry(key, element) => ValueTest::Entry(value(key)?, value(element)?),
+            FilterCondition::Value(Constraint::Compare(comparison, operand)) => ValueTest::Compare(
+                *comparison,
+                tested_value(&ty, &operand.values(&self.columns, environment)?),
+            ),
+            FilterCondition::Value(constraint) => {
+                let mut values = self.listed_values(constraint, &ty, environment)?;
+                values.sort_by(|a, b| compare(&ty, a, b));
+                values.dedup();
+                ValueTest::In(values)
+            }
+        })
+    }
+
+    /// Evaluates the values of `IN`. A null among those of a single column matches nothing.
+    fn listed_values(
+        &self,
+        constraint: &Constraint,
+        ty: &ColumnType,
+        environment: &Environment<'_>,
+    ) -> PlanResult<Vec<Bytes>> {
+        let operands @ [Operand::Single(_), ..] = constraint.operands() else {
+            let alternatives = constraint.alternatives(&self.columns, environment)?;
+            return Ok(alternatives.iter().map(|values| tested_value(ty, values)).collect());
+        };
+        let mut values = Vec::new();
+        for expression in operands.iter().flat_map(Operand::expressions) {
+            match expression.evaluate(environment)? {
+                BoundValue::Value(value) => values.push(value),
+                BoundValue::Null => {}
+                BoundValue::Unset => return Err(missing_value(&self.columns[0])),
+            }
+        }
+        Ok(values)
+    }
+}

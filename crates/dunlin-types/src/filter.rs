@@ -1,0 +1,79 @@
+//! Conditions on the values of a column, which coordinators send to replicas.
+//!
+//! All values are in the native protocol's encoding. `dunlin-cql` evaluates the conditions.
+
+use crate::schema::ColumnId;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// Condition on one column of any kind: partition key, clustering, static or regular.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ColumnFilter {
+    /// Column to test.
+    pub column: ColumnId,
+    /// Test that its value must pass.
+    pub test: ValueTest,
+}
+
+/// Test of a value. Null passes none.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ValueTest {
+    /// `column < value` or another comparison.
+    Compare(Comparison, Bytes),
+    /// `column IN (values)`. The values are sorted in the order of their type.
+    In(Vec<Bytes>),
+    /// `column CONTAINS value`: an element of a list or set, or a value of a map.
+    Contains(Bytes),
+    /// `column CONTAINS KEY key`.
+    ContainsKey(Bytes),
+    /// `column[key] = value`.
+    Entry(Bytes, Bytes),
+}
+
+/// Comparison operator.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Comparison {
+    /// `=`
+    Equal,
+    /// `<`
+    Less,
+    /// `<=`
+    LessOrEqual,
+    /// `>`
+    Greater,
+    /// `>=`
+    GreaterOrEqual,
+}
+
+impl Comparison {
+    /// All operators.
+    pub const ALL: [Comparison; 5] = [
+        Comparison::Equal,
+        Comparison::Less,
+        Comparison::LessOrEqual,
+        Comparison::Greater,
+        Comparison::GreaterOrEqual,
+    ];
+
+    /// Returns the operator as written in CQL.
+    pub fn symbol(self) -> &'static str {
+        match self {
+            Comparison::Equal => "=",
+            Comparison::Less => "<",
+            Comparison::LessOrEqual => "<=",
+            Comparison::Greater => ">",
+            Comparison::GreaterOrEqual => ">=",
+        }
+    }
+
+    /// Returns whether a value satisfies the comparison, given its order relative to the right-hand side.
+    pub fn accepts(self, ordering: std::cmp::Ordering) -> bool {
+        match self {
+            Comparison::Equal => ordering.is_eq(),
+            Comparison::Less => ordering.is_lt(),
+            Comparison::LessOrEqual => ordering.is_le(),
+            Comparison::Greater => ordering.is_gt(),
+            Comparison::GreaterOrEqual => ordering.is_ge(),
+        }
+    }
+}
