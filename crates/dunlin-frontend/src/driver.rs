@@ -15,6 +15,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
 /// A client connection that speaks the protocol of codec `C`.
@@ -68,6 +69,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
                 polled.map(io::Result::Ok)
             });
             if let Err(error) = woken.await {
+                self.set_client_gone(Duration::ZERO);
                 // A dropped write might still be applied, so started requests run to completion.
                 poll_fn(|context| self.codec.poll_discard(context)).await;
                 return Err(error);
@@ -135,6 +137,10 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
         self.poll_timeouts(context)
     }
 
+    fn set_client_gone(&self, delay: Duration) {
+        self.codec.client().set_gone(self.state.services.runtime().mono().after(delay));
+    }
+
     fn awaits_input(&self) -> bool {
         self.state.reading && self.state.starved && !self.state.closing
     }
@@ -162,6 +168,11 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
         let bytes = ready!(pin!(self.stream.read_buf(buffer)).poll(context))?;
         self.codec.on_read();
         self.state.reading = bytes > 0;
+        if bytes == 0 {
+            // Tools such as netcat close their side and still read, which looks the same as a disconnect.
+            let grace = self.state.services.settings.scan_timeout;
+            self.set_client_gone(if C::IS_INTERACTIVE { grace } else { Duration::ZERO });
+        }
         // A read that fills the buffer means that more data is already waiting, so no ACK is needed yet.
         self.unacknowledged = bytes > 0 && bytes < free;
         self.state.timeouts.restart_silence();

@@ -1,5 +1,6 @@
 //! Registry of open client connections, as shown to operators.
 
+use dunlin_types::MonoTime;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,6 +15,7 @@ const LABEL_CHARS_MAX: usize = 64;
 pub struct ConnectedClient {
     statements: AtomicU64,
     identity: Mutex<ReportedIdentity>,
+    gone_at: Mutex<Option<MonoTime>>,
 }
 
 /// User and driver reported by a client. Fields that it did not report are empty.
@@ -31,6 +33,15 @@ impl ConnectedClient {
     /// Counts a statement.
     pub fn count_statement(&self) {
         self.statements.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Records that the client no longer waits for responses from time `at` on, which cancels its long reads.
+    pub fn set_gone(&self, at: MonoTime) {
+        *self.gone_at.lock() = Some(at);
+    }
+
+    pub(crate) fn is_gone(&self, now: MonoTime) -> bool {
+        self.gone_at.lock().is_some_and(|at| at <= now)
     }
 
     /// Records the user that the client logged in as.

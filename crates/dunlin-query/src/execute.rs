@@ -7,7 +7,7 @@ use crate::logins::AuthenticatedUser;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
-use crate::{ddl, describe, explain, roles, select, spans, system, write};
+use crate::{ddl, describe, explain, long_read, roles, select, spans, system, write};
 use dunlin_cql::authorization::requirements;
 use dunlin_cql::operation::Partitions;
 use dunlin_cql::{Operation, ReplyCell};
@@ -93,6 +93,12 @@ async fn dispatch(
     let started = services.runtime().mono();
     let outcome = match operation {
         Operation::Write(write) => write::put(services, write, diagnostics).await,
+        Operation::Select(request) if request.is_unbounded() => {
+            let read = boxed(select::select(services, request, started, diagnostics));
+            return boxed(long_read::supervise(services, &prepared.client, permit, read))
+                .await
+                .map(QueryResult::Rows);
+        }
         Operation::Select(request) => {
             let outcome =
                 select::select(services, request, started, diagnostics).await.map(QueryResult::Rows);
@@ -175,7 +181,7 @@ async fn execute_other(
         }
         Operation::Nothing => return Ok(QueryResult::Done),
         Operation::System(select) => {
-            let (columns, rows) = select.apply(system::rows(services, select.table));
+            let (columns, rows) = select.apply(&system::rows(services, select.table))?;
             QueryRows::new(columns, rows)
         }
         Operation::ListRoles { of } => roles::roles(services, login, of),

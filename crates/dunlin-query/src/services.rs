@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::sync::Semaphore;
 
 /// The node's interface to client sessions.
 pub trait ClientBackend: Send + Sync {
@@ -170,6 +171,9 @@ pub struct FrontEndStats {
     pub bytes_out: AtomicU64,
 }
 
+/// Maximum number of long-running filters and aggregates that a node coordinates.
+const LONG_READS_MAX: usize = 256;
+
 /// State shared by the client sessions of one worker. The coordinator, the counters and admission control are
 /// the worker's own; the rest is common to all workers of the node.
 #[repr(align(128))]
@@ -196,6 +200,8 @@ pub struct ClientServices {
     pub work_budget: Arc<Budget>,
     /// Memory budget for responses that clients have not read yet.
     pub unsent_budget: Arc<Budget>,
+    /// Permits for long-running filters and aggregates.
+    pub long_reads: Arc<Semaphore>,
     /// The superuser's password. If it is set, clients must log in.
     pub superuser: Arc<OnceLock<FileSecret>>,
     pub(crate) passwords: Arc<Passwords>,
@@ -227,6 +233,7 @@ impl ClientServices {
             connection_closed: Notify::new(),
             work_budget,
             unsent_budget,
+            long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
             superuser: Arc::default(),
             passwords,
             tokens,
@@ -251,6 +258,7 @@ impl ClientServices {
             traces: self.traces.clone(),
             connection_closed: Notify::new(),
             work_budget: self.work_budget.clone(),
+            long_reads: self.long_reads.clone(),
             unsent_budget: self.unsent_budget.clone(),
             superuser: self.superuser.clone(),
             passwords: self.passwords.clone(),

@@ -1,6 +1,7 @@
 //! A planned statement, as the front ends pass it to the executor.
 
 use crate::budget::BudgetReservation;
+use crate::connected::ConnectedClient;
 use crate::logins::AuthenticatedUser;
 use dunlin_cql::Operation;
 use dunlin_cql::operation::Footprint;
@@ -22,6 +23,8 @@ pub struct PlannedStatement {
     pub wait: Duration,
     /// Reservation from the memory budget for large statements.
     pub _reservation: Option<BudgetReservation>,
+    /// The connection that sent the statement.
+    pub client: Arc<ConnectedClient>,
     /// The user who sent the statement.
     pub login: Option<Arc<AuthenticatedUser>>,
 }
@@ -30,6 +33,11 @@ impl PlannedStatement {
     /// Returns whether the statement may run concurrently with others, because it touches at most one partition.
     pub fn is_concurrent(&self) -> bool {
         self.operation.footprint().is_some()
+    }
+
+    /// Returns whether the statement is a read that may run for any length of time.
+    pub fn is_unbounded(&self) -> bool {
+        matches!(&self.operation, Operation::Select(select) if select.is_unbounded())
     }
 
     /// Returns the one partition that the statement touches, and the row if it writes just one.

@@ -65,8 +65,9 @@ pub(super) fn apply(
 /// Returns how a read with a custom payload reports siblings: one row each, plus the causal context if it
 /// selects columns of a single key in a siblings table.
 fn sibling_rows(read: &SelectOperation) -> SiblingRows {
-    let has_context = read.is_single_row
-        && read.table.conflicts == ConflictMode::Siblings
-        && !read.projection.is_aggregate();
+    if read.combines_rows() {
+        return read.siblings;
+    }
+    let has_context = read.is_single_row && read.table.conflicts == ConflictMode::Siblings;
     if has_context { SiblingRows::AllWithContext } else { SiblingRows::All }
 }

@@ -53,6 +53,7 @@ impl<S: ClientStream> TextConnection<S> {
             input: TextInput::new(services.settings.statement_bytes, receiving),
             pipeline: Pipeline::default(),
             blocked: None,
+            is_exclusive: false,
             foreign: None,
             draining: false,
         };
@@ -67,6 +68,8 @@ pub(crate) struct TextCodec {
     pipeline: Pipeline,
     /// A parsed statement that must wait for earlier statements to finish.
     blocked: Option<PlannedStatement>,
+    /// The pipeline has a statement that must run alone.
+    is_exclusive: bool,
     /// The protocol that the peer uses, if it is not the text protocol.
     foreign: Option<ForeignProtocol>,
     /// The node is stopping.
@@ -115,15 +118,21 @@ impl Codec for TextCodec {
         let Some(prepared) = prepared else { return RequestStart::Continue };
         // Earlier replies are flushed before a statement runs inline, because it may take a long time.
         let alone = self.pipeline.is_empty() && state.output.is_flushed();
-        let at_once = alone && self.input.is_empty();
+        // A long read never runs inline, where the driver could not notice a disconnect.
+        let at_once = alone && self.input.is_empty() && !prepared.is_unbounded();
+        self.is_exclusive &= !self.pipeline.is_empty();
         let touched = if at_once { None } else { prepared.touched() };
         match prepared.is_concurrent() {
             true if at_once => {
                 let reply = self.session.start(prepared).await;
                 admit_and_put(state, reply);
             }
-            true if !self.pipeline.conflicts(touched) => {
+            true if !self.is_exclusive && !self.pipeline.conflicts(touched) => {
                 self.pipeline.push_running(touched, Box::pin(self.session.start(prepared)));
+            }
+            false if alone && prepared.is_unbounded() => {
+                self.is_exclusive = true;
+                self.pipeline.push_running(None, Box::pin(self.session.start(prepared)));
             }
             false if alone => {
                 let reply = boxed(self.session.run(prepared)).await;

@@ -119,7 +119,15 @@ impl TextSession {
         };
         let operation = planned.map_err(|error| self.services.planning_error(error))?;
         let (wait, login) = (self.services.settings.admission.wait, self.login.clone());
-        Ok(PlannedStatement { operation, started, session: self.number, wait, _reservation: held, login })
+        Ok(PlannedStatement {
+            operation,
+            started,
+            session: self.number,
+            wait,
+            _reservation: held,
+            client: Arc::clone(&self.client),
+            login,
+        })
     }
 
     /// Rejects statements that reveal anything about the cluster, including its schema, unless the session

@@ -1,10 +1,8 @@
-//! The result rows of a page: kept in read order, sorted across partitions, or aggregated.
+//! The result rows of a page: kept in read order, or sorted across partitions.
 
-use super::source::VersionSource;
 use bytes::Bytes;
 use dunlin_cql::key::encode_clustering;
 use dunlin_cql::operation::SelectOperation;
-use dunlin_cql::projection::Aggregation;
 use dunlin_cql::{PlanError, ReplyCell};
 
 type ResultRow = Vec<ReplyCell>;
@@ -14,7 +12,6 @@ type SortEntry = (Vec<u8>, Vec<ResultRow>);
 enum BufferedRows {
     InReadOrder(Vec<ResultRow>),
     Unsorted(Vec<SortEntry>),
-    Aggregated(Box<Aggregation>),
 }
 
 /// Result rows with their size in memory.
@@ -28,9 +25,7 @@ pub(super) struct ResultBuffer<'a> {
 
 impl<'a> ResultBuffer<'a> {
     pub fn new(request: &'a SelectOperation) -> ResultBuffer<'a> {
-        let rows = if request.projection.is_aggregate() {
-            BufferedRows::Aggregated(Box::new(request.projection.aggregation()))
-        } else if request.sorts_partitions {
+        let rows = if request.sorts_partitions {
             BufferedRows::Unsorted(Vec::new())
         } else {
             BufferedRows::InReadOrder(Vec::new())
@@ -38,20 +33,19 @@ impl<'a> ResultBuffer<'a> {
         ResultBuffer { request, rows, bytes: 0, settled: (0, 0) }
     }
 
-    /// Returns the rows so far, unless they are sorted or aggregated.
+    /// Returns the rows so far, unless they are sorted.
     pub fn in_read_order(&self) -> Option<&[ResultRow]> {
         if let BufferedRows::InReadOrder(rows) = &self.rows { Some(rows) } else { None }
     }
 
     /// Adds the siblings of the row with the given clustering values.
-    pub fn add<'s>(
+    pub fn add(
         &mut self,
         clustering: &[Bytes],
-        mut siblings: impl Iterator<Item = VersionSource<'s>>,
+        siblings: impl Iterator<Item = Result<ResultRow, PlanError>>,
     ) -> Result<(), PlanError> {
-        let SelectOperation { table, projection, ordered_columns, .. } = self.request;
+        let SelectOperation { table, ordered_columns, .. } = self.request;
         let rows = match &mut self.rows {
-            BufferedRows::Aggregated(total) => return siblings.try_for_each(|sibling| total.add(&sibling)),
             BufferedRows::InReadOrder(rows) => rows,
             BufferedRows::Unsorted(entries) => {
                 let (key, rows) = entries.push_mut(SortEntry::default());
@@ -63,7 +57,7 @@ impl<'a> ResultBuffer<'a> {
             }
         };
         for sibling in siblings {
-            self.bytes += size_of_row(rows.push_mut(projection.row(&sibling)?));
+            self.bytes += size_of_row(rows.push_mut(sibling?));
         }
         Ok(())
     }
@@ -71,9 +65,10 @@ impl<'a> ResultBuffer<'a> {
     /// Frees memory after the rows of a slice were added. Their values are copied if they are a small part of
     /// the slice, which they would otherwise keep allocated, and sorted rows beyond the `LIMIT` are dropped.
     pub fn end_slice(&mut self, slice_bytes: usize) {
-        let (first, is_sparse) = (self.settled.0, slice_bytes > 4 * (self.bytes - self.settled.1));
+        let first = self.settled.0;
+        // Filtered or grouped rows may be all that is left of a larger or earlier buffer.
+        let is_sparse = slice_bytes > 4 * (self.bytes - self.settled.1) || self.request.is_unbounded();
         let length = match &mut self.rows {
-            BufferedRows::Aggregated(_) => 0,
             BufferedRows::InReadOrder(rows) => {
                 if is_sparse {
                     copy_values(&mut rows[first..]);
@@ -95,15 +90,14 @@ impl<'a> ResultBuffer<'a> {
         self.settled = (length, self.bytes);
     }
 
-    pub fn finish(self) -> Result<Vec<ResultRow>, PlanError> {
-        Ok(match self.rows {
+    pub fn finish(self) -> Vec<ResultRow> {
+        match self.rows {
             BufferedRows::InReadOrder(rows) => rows,
-            BufferedRows::Aggregated(total) => vec![total.finish()?],
             BufferedRows::Unsorted(mut entries) => {
                 sort_and_limit(self.request, &mut entries);
                 entries.into_iter().flat_map(|(_, rows)| rows).collect()
             }
-        })
+        }
     }
 }
 

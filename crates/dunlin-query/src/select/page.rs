@@ -2,6 +2,7 @@
 
 use super::buffer::ResultBuffer;
 use super::cursor::{PageCursor, ReadPosition};
+use super::group::RowGroup;
 use super::row::{DecodedRow, RowDecoder};
 use super::source::{PartitionSource, VersionSource};
 use crate::diagnostics::StatementDiagnostics;
@@ -10,26 +11,35 @@ use crate::result::QueryRows;
 use crate::services::ClientServices;
 use bytes::Bytes;
 use dunlin_cql::PlanError;
+use dunlin_cql::filter::ResolvedFilters;
 use dunlin_cql::operation::{Partitions, SelectOperation, SiblingRows};
 use dunlin_types::{ErrorCode, MonoTime};
 use std::time::Duration;
 
 /// Number of deleted or expired rows for each live one from which a read warns.
 const DEAD_ROWS_WARNING: u64 = 1000;
+/// Time after which a page of filtered or grouped rows ends, unless the statement sets a timeout. It is half of the
+/// 2 s for which Cassandra's Java driver waits by default.
+const FILTERED_PAGE_TIME: Duration = Duration::from_secs(1);
 
-/// One page of results. All counts of rows take the siblings of a row as one.
+/// One page of results. All counts of rows take the siblings of a row, and the rows of a group, as one.
 pub(super) struct ResultPage<'a> {
     pub services: &'a ClientServices,
     pub request: &'a SelectOperation,
     pub decoder: RowDecoder<'a>,
+    pub filters: ResolvedFilters<'a>,
     pub clock: ReadClock,
     /// Causal context token to return beside the rows.
     pub context: Option<String>,
-    /// Number of deleted or expired rows that were skipped.
+    /// Number of deleted, expired or non-matching rows that were skipped.
     pub dead: u64,
     /// Whether the read has advanced, so that ending the page now would not repeat it.
     pub has_advanced: bool,
     pub rows: ResultBuffer<'a>,
+    /// The group that may still get rows. A page never ends within a group.
+    group: Option<Box<RowGroup<'a>>>,
+    /// Whether a group has ended after the page's time was up.
+    is_late: bool,
     live: u64,
     /// Maximum number of rows in this page; `None` if the result is not paged.
     page_rows: Option<u64>,
@@ -69,7 +79,7 @@ impl<'a> ResultPage<'a> {
         let SelectOperation { projection, siblings, timeout, .. } = request;
         let rows = ResultBuffer::new(request);
         // An aggregate or a sort needs all rows, whatever the page size and the `LIMIT`.
-        let (page_rows, limit) = match rows.in_read_order() {
+        let (page_rows, limit) = match rows.in_read_order().filter(|_| !request.is_total()) {
             Some(_) => (request.page_rows.map(u64::from), left.into_iter().chain(request.limit).min()),
             None => (None, None),
         };
@@ -95,6 +105,9 @@ impl<'a> ResultPage<'a> {
             dead: 0,
             has_advanced: false,
             rows,
+            filters: ResolvedFilters::new(&request.table, &request.filters),
+            group: request.is_total().then(|| Box::new(RowGroup::of_all_rows(request))),
+            is_late: false,
             live: 0,
             page_rows,
             limit,
@@ -109,21 +122,37 @@ impl<'a> ResultPage<'a> {
 
     /// Returns the number of rows that the page can still take.
     pub fn wanted(&self) -> u64 {
-        if self.rows.bytes >= self.bytes_max() {
+        if self.is_late || self.rows.bytes >= self.bytes_max() {
             return 0;
         }
         self.page_rows.unwrap_or(u64::MAX).min(self.limit.unwrap_or(u64::MAX)) - self.live
     }
 
+    /// Returns whether the page may have to read many more rows than it takes.
+    pub fn reads_ahead(&self) -> bool {
+        self.request.is_unbounded()
+    }
+
+    /// Returns whether the result depends only on the number of matching rows.
+    pub fn counts_only(&self) -> bool {
+        self.request.is_total() && !self.request.distinct && self.request.projection.counts_only()
+    }
+
+    /// Adds matching rows that the replicas have counted. Requires [`Self::counts_only`].
+    pub fn add_count(&mut self, rows: u64) {
+        if let Some(group) = &mut self.group {
+            group.aggregation.add_count(rows);
+            self.live = self.live.saturating_add(rows);
+        }
+    }
+
     /// Returns the timeout of the next request to the replicas, or `None` if the page should end: because it
-    /// is full, or because half of its time has passed, so that a read over many tombstones still responds.
+    /// is full, or because its time is up, so that a read that skips many rows still responds.
     pub fn next_timeout(&self) -> Result<Option<Duration>, QueryError> {
         if !self.has_advanced && !self.clock.limit.is_zero() {
             return Ok(Some(self.clock.limit));
         }
-        if self.wanted() == 0
-            || self.may_end_early() && self.clock.elapsed(self.services) > self.clock.limit / 2
-        {
+        if self.wanted() == 0 || self.is_due() {
             return Ok(None);
         }
         match self.clock.remaining(self.services) {
@@ -140,15 +169,23 @@ impl<'a> ResultPage<'a> {
         }
     }
 
+    fn is_due(&self) -> bool {
+        let (half, is_capped) = (self.clock.limit / 2, self.reads_ahead() && !self.clock.is_total);
+        self.may_end_early()
+            && self.clock.elapsed(self.services) > if is_capped { half.min(FILTERED_PAGE_TIME) } else { half }
+    }
+
     /// An empty page is allowed only if the `LIMIT` spans several pages: otherwise clients expect just one.
     fn may_end_early(&self) -> bool {
         self.has_advanced
+            && self.group.is_none()
             && self.page_rows.is_some_and(|rows| self.live > 0 || self.limit.is_none_or(|limit| limit > rows))
     }
 
     fn timed_out(&self) -> QueryError {
+        let skipped = if self.request.filters.is_empty() { "deleted or expired" } else { "other" };
         let message = format!(
-            "read timed out after {} ms: found {} live rows and {} deleted or expired rows; raise the limit \
+            "read timed out after {} ms: found {} live rows and {} {skipped} rows; raise the limit \
              with USING TIMEOUT",
             self.clock.limit.as_millis(),
             self.live,
@@ -157,18 +194,50 @@ impl<'a> ResultPage<'a> {
         QueryError::not_applied(ErrorCode::ReadTimeout, message)
     }
 
-    /// Adds one result row for each version of a live row. The page must not be full.
+    /// Adds a live row to its group, or else one result row for each of its versions. The page must not be full.
+    /// Returns the number of rows that count against the limits: a group counts only when it ends.
     pub fn add(
         &mut self,
         partition: &PartitionSource<'_>,
         suffix: &[u8],
         clustering: &[Bytes],
         row: &DecodedRow,
-    ) -> Result<(), QueryError> {
-        self.live += 1;
+    ) -> Result<u64, QueryError> {
         self.count_conflict(row);
-        let source = |cells| VersionSource { partition, suffix, clustering, row, cells };
-        self.rows.add(clustering, row.versions.iter().map(source)).map_err(selector_failed)
+        let request = self.request;
+        let mut versions =
+            row.versions.iter().map(|cells| VersionSource { partition, suffix, clustering, row, cells });
+        match (&mut self.group, &request.grouping) {
+            (None, None) => self.rows.add(clustering, versions.map(|row| request.projection.row(&row))),
+            (Some(group), _) => versions.try_for_each(|row| group.aggregation.add(&row)),
+            (None, Some(by)) => {
+                let group = versions.next().map(|row| RowGroup::starting_with(request, by, &row)).transpose();
+                group.map(|group| self.group = group.map(Box::new))
+            }
+        }
+        .map_err(selector_failed)?;
+        let counted = u64::from(request.grouping.is_none());
+        self.live += counted;
+        Ok(counted)
+    }
+
+    /// Ends the current group of `GROUP BY` unless `next` belongs to it. `next` is the partition's next row, if it has
+    /// one. Returns whether a group has ended.
+    #[inline]
+    pub fn end_group(&mut self, next: Option<&VersionSource<'_>>) -> Result<bool, QueryError> {
+        let (Some(group), Some(by)) = (&self.group, &self.request.grouping) else { return Ok(false) };
+        if next.map_or(Ok(false), |row| group.includes(by, row)).map_err(selector_failed)? {
+            return Ok(false);
+        }
+        self.add_group()?;
+        self.live += 1;
+        self.is_late = self.is_due();
+        Ok(true)
+    }
+
+    fn add_group(&mut self) -> Result<(), QueryError> {
+        let Some(group) = self.group.take() else { return Ok(()) };
+        self.rows.add(&group.clustering, std::iter::once(group.aggregation.finish())).map_err(selector_failed)
     }
 
     /// Records for the client's warning that the siblings of `row` were reduced to one, if they were.
@@ -178,10 +247,11 @@ impl<'a> ResultPage<'a> {
 
     /// Builds the response. `next` is where the read stopped, unless it reached the end.
     pub fn finish(
-        self,
+        mut self,
         next: Option<ReadPosition>,
         diagnostics: &mut StatementDiagnostics,
     ) -> Result<QueryRows, QueryError> {
+        self.add_group()?;
         let (request, left) = (self.request, self.limit.map(|limit| limit - self.live));
         diagnostics.trace(self.services, || format!("read at {}: {} rows", request.consistency, self.live));
         self.warn(&mut diagnostics.warnings);
@@ -191,7 +261,7 @@ impl<'a> ResultPage<'a> {
         if self.page_rows.is_none() {
             self.check_unpaged_size(page.is_some(), &mut diagnostics.warnings)?;
         }
-        let rows = self.rows.finish().map_err(selector_failed)?;
+        let rows = self.rows.finish();
         let headings = if request.has_headings { request.projection.columns() } else { &[] };
         let columns = headings.iter().map(|column| column.name.clone()).collect();
         Ok(QueryRows { page, context: self.context, ..QueryRows::new(columns, rows) })
@@ -239,7 +309,10 @@ impl<'a> ResultPage<'a> {
                 rows.len()
             ));
         }
-        if request.table.is_clustered() && self.dead >= DEAD_ROWS_WARNING * self.live.max(1) {
+        if request.table.is_clustered()
+            && !self.reads_ahead()
+            && self.dead >= DEAD_ROWS_WARNING * self.live.max(1)
+        {
             warnings.push(format!(
                 "the read skipped {} deleted or expired rows to find {} live rows: restrict the clustering \
                  columns, delete by range, or lower gc_grace_seconds",
