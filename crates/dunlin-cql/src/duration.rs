@@ -1,5 +1,6 @@
 //! The `duration` type: its literals and its encoding.
 
+use crate::vint;
 use bytes::Bytes;
 use std::fmt;
 
@@ -129,11 +130,7 @@ impl CqlDuration {
     pub fn from_bytes(mut bytes: &[u8]) -> Option<CqlDuration> {
         let mut components = [0; 3];
         for component in &mut components {
-            let first = *bytes.split_off_first()?;
-            let extra = first.leading_ones();
-            let tail = bytes.split_off(..usize::try_from(extra).ok()?)?;
-            let zigzag =
-                tail.iter().fold(u64::from(first) & (0xff >> extra), |n, byte| (n << 8) | u64::from(*byte));
+            let zigzag = vint::read(&mut bytes)?;
             *component = i128::from(zigzag >> 1) ^ -i128::from(zigzag & 1);
         }
         CqlDuration::new(components).filter(|_| bytes.is_empty())
@@ -143,11 +140,7 @@ impl CqlDuration {
     pub fn to_bytes(self) -> Bytes {
         let mut out = Vec::new();
         for component in self.components() {
-            let zigzag = ((component << 1) ^ (component >> 63)).cast_unsigned();
-            // The first byte starts with a 1 bit for each byte that follows it.
-            let extra = (0..8_usize).find(|extra| zigzag >> (7 * (extra + 1)) == 0).unwrap_or(8);
-            let prefix = ((0xff00_u128 >> extra) & 0xff) << (8 * extra);
-            out.extend_from_slice(&(prefix | u128::from(zigzag)).to_be_bytes()[15 - extra..]);
+            vint::write(((component << 1) ^ (component >> 63)).cast_unsigned(), &mut out);
         }
         out.into()
     }

@@ -7,6 +7,7 @@ mod partition;
 #[cfg(test)]
 mod tests;
 
-pub use clustering::{clustering_values, compare, encode_clustering, needs_cell};
+pub use crate::value::ordered::{compare, decode_ordered, encode_ordered, is_lossy};
+pub use clustering::{clustering_values, encode_clustering, needs_cell};
 pub(crate) use partition::serialize_partition_key;
 pub use partition::{KeyValues, partition_key, partition_values};

@@ -11,35 +11,42 @@
 //! - `boolean`: one byte, 0 or 1. `inet`: 4 or 16 bytes. `uuid`, `timeuuid`: 16 bytes.
 //! - `duration`: months, days and nanoseconds as variable-length integers.
 //! - `text`, `ascii`, `blob`: the bytes themselves.
+//! - Collections, tuples, user-defined types and vectors: their [`elements`], each with its length.
 //!
-//! Encodings are canonical: there is a single NaN, and IPv4-mapped IPv6 addresses are stored as IPv4. Equal
-//! concurrent values therefore have equal bytes.
+//! Encodings are canonical: there is a single NaN, sets and maps are sorted, and IPv4-mapped IPv6 addresses are
+//! stored as IPv4. Equal concurrent values therefore have equal bytes.
 //!
 //! Most types also have an empty value, which has no bytes and differs from null. Its literal is `0x`,
 //! except for text.
 
+pub(crate) mod build;
 pub(crate) mod calendar;
 pub(crate) mod decimal;
-mod error;
+pub(crate) mod error;
 pub(crate) mod nested;
 pub(crate) mod number;
+pub mod ordered;
 #[cfg(test)]
 mod tests;
 pub(crate) mod time;
 pub(crate) mod validate;
 
 use crate::duration::CqlDuration;
+use crate::limits::VALUE_TEXT_BYTES_MAX;
 use crate::literal::Literal;
+use crate::name::Quoted;
 use crate::reply::SharedText;
 use bytes::Bytes;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use dunlin_types::schema::ColumnType;
 use error::{invalid_text, mismatch};
+use std::fmt::Write;
 use std::net::IpAddr;
 use uuid::{Uuid, Version};
 
+pub use build::build;
 pub use error::TypeError;
-pub use nested::elements;
+pub use nested::{element_type, elements, join_elements};
 pub use validate::validate;
 
 /// Encodes a literal as a stored value. The length is not checked.
@@ -83,15 +90,19 @@ pub fn value_bytes(value_type: &ColumnType, literal: Literal) -> Result<Bytes, T
 
 /// Returns whether `0x` stands for the empty value of a type, so that `COPY` can restore what it exported.
 fn has_empty_literal(ty: &ColumnType) -> bool {
-    !matches!(ty, ColumnType::Text | ColumnType::Ascii) && validate(ty, &Bytes::new()).is_ok()
+    !matches!(ty, ColumnType::Text | ColumnType::Ascii)
+        && ty.is_scalar()
+        && validate(ty, &Bytes::new()).is_ok()
 }
 
-/// Formats a stored value as text. Bytes that are invalid for the type are shown as a blob.
+/// Formats a stored value as text; a value with elements as its CQL literal. Bytes that are invalid for the type,
+/// or whose literal exceeds [`VALUE_TEXT_BYTES_MAX`], are shown as a blob.
 pub fn value_text(value_type: &ColumnType, bytes: &Bytes) -> SharedText {
     let text = match value_type {
         ColumnType::Text => SharedText::from_utf8(bytes.clone()).ok(),
-        ColumnType::List(_) | ColumnType::Set(_) | ColumnType::Map(_) | ColumnType::Tuple(_) => {
-            nested_text(value_type, bytes).map(SharedText::from)
+        _ if !value_type.is_scalar() => {
+            let mut text = String::new();
+            write_literal(value_type, bytes, &mut text).map(|()| text.into())
         }
         _ => value_literal(value_type, bytes).map(|literal| match literal {
             Literal::Text(text) | Literal::Number(text) => text.into(),
@@ -101,26 +112,37 @@ pub fn value_text(value_type: &ColumnType, bytes: &Bytes) -> SharedText {
     text.unwrap_or_else(|| format!("0x{}", HEXLOWER.encode(bytes)).into())
 }
 
-/// Formats a collection or tuple in CQL syntax.
-fn nested_text(ty: &ColumnType, bytes: &Bytes) -> Option<String> {
-    let mut out = String::new();
-    for (at, element) in elements(ty, bytes)?.iter().enumerate() {
-        let element_type = nested::element_type(ty, at)?;
-        out += nested::separator(ty, at);
-        match element.as_ref().map(|element| (element, value_literal(element_type, element))) {
-            Some((_, Some(literal))) => out += &literal.to_string(),
-            Some((element, None)) => out += &value_text(element_type, element),
-            None => out += "null",
+/// Appends a value in CQL syntax.
+fn write_literal(ty: &ColumnType, bytes: &[u8], out: &mut String) -> Option<()> {
+    let (open, close) = match ty {
+        ColumnType::List(_) | ColumnType::Vector(_) => ('[', ']'),
+        ColumnType::Set(_) | ColumnType::Map(_) | ColumnType::User(_) => ('{', '}'),
+        ColumnType::Tuple(_) => ('(', ')'),
+        _ => {
+            return write!(
+                out,
+                "{}",
+                value_literal(ty, bytes).unwrap_or_else(|| Literal::Blob(bytes.to_vec()))
+            )
+            .ok();
+        }
+    };
+    out.push(open);
+    for (at, element) in nested::with_all_fields(ty, nested::split(ty, bytes)?).into_iter().enumerate() {
+        *out += nested::separator(ty, at);
+        if let ColumnType::User(user) = ty {
+            write!(out, "{}: ", Quoted(&user.fields[at].name)).ok()?;
+        }
+        match element {
+            Some(element) => write_literal(element_type(ty, at)?, element, out)?,
+            None => *out += "null",
         }
     }
-    Some(match ty {
-        ColumnType::List(_) => format!("[{out}]"),
-        ColumnType::Tuple(_) => format!("({out})"),
-        _ => format!("{{{out}}}"),
-    })
+    out.push(close);
+    (out.len() <= VALUE_TEXT_BYTES_MAX).then_some(())
 }
 
-/// Decodes a stored value to a literal; `None` if the bytes are invalid for the type.
+/// Decodes a stored scalar to a literal; `None` for other types, or if the bytes are invalid for the type.
 pub fn value_literal(value_type: &ColumnType, bytes: &[u8]) -> Option<Literal> {
     Some(match value_type {
         ColumnType::Text => Literal::Text(std::str::from_utf8(bytes).ok()?.to_owned()),
@@ -150,7 +172,12 @@ pub fn value_literal(value_type: &ColumnType, bytes: &[u8]) -> Option<Literal> {
             Literal::Text(time::text(value_type, bytes)?)
         }
         ColumnType::Duration => Literal::Duration(CqlDuration::from_bytes(bytes)?.to_string()),
-        ColumnType::List(_) | ColumnType::Set(_) | ColumnType::Map(_) | ColumnType::Tuple(_) => return None,
+        ColumnType::List(_)
+        | ColumnType::Set(_)
+        | ColumnType::Map(_)
+        | ColumnType::Tuple(_)
+        | ColumnType::User(_)
+        | ColumnType::Vector(_) => return None,
         ColumnType::Inet => Literal::Text(match <[u8; 4]>::try_from(bytes) {
             Ok(address) => IpAddr::from(address).to_string(),
             Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_string(),
@@ -174,7 +201,9 @@ pub fn value_literal_from_text(value_type: &ColumnType, text: &str) -> Result<Li
             return bytes.map(Literal::Blob).ok_or_else(wrong);
         }
         _ if text == "0x" && has_empty_literal(value_type) => Literal::Blob(Vec::new()),
-        ColumnType::Boolean => return text.parse().map(Literal::Boolean).map_err(|_| wrong()),
+        ColumnType::Boolean => {
+            return text.to_ascii_lowercase().parse().map(Literal::Boolean).map_err(|_| wrong());
+        }
         ColumnType::Uuid | ColumnType::Timeuuid => Literal::Uuid(Uuid::parse_str(text).map_err(|_| wrong())?),
         ColumnType::Ascii
         | ColumnType::Timestamp

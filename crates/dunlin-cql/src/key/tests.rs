@@ -1,3 +1,5 @@
+mod nested;
+
 use super::*;
 use crate::Literal;
 use crate::value::decimal::Decimal;
@@ -150,6 +152,8 @@ fn clustering_format_does_not_change() {
     for (ty, value, key) in [
         (ColumnType::Text, "610062", "6100ff620000"),
         (ColumnType::Int, "", "00"),
+        (ColumnType::list(ColumnType::Text), "000000010000000161", "0261000000"),
+        (ColumnType::Tuple(vec![ColumnType::Text; 3].into()), "ffffffff00000000ffffffff", "0102000000"),
         (ColumnType::Int, "fffffffe", "017ffffffe"),
         (ColumnType::Float, "80000000", "017fffffff"),
         (ColumnType::Varint, "ff7f", "017ffeff7f"),

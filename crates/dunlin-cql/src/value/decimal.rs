@@ -12,7 +12,6 @@ pub const BYTES_MAX: usize = 513;
 pub const DIGITS_MAX: usize = 1236;
 /// Maximum number of trailing zeros that a `decimal` key stores explicitly, so that it prints as 100 instead
 /// of 1E+2.
-#[cfg(feature = "planner")]
 const ZEROS_MAX: i32 = 38;
 
 /// Arbitrary-precision decimal with the value `digits` / 10^`scale`.
@@ -24,7 +23,6 @@ pub struct Decimal {
 
 /// Returns 10^`exponent`; `None` if the exponent is negative, or beyond what any result within
 /// [`BYTES_MAX`] needs.
-#[cfg(feature = "planner")]
 pub fn power_of_ten(exponent: i64) -> Option<BigInt> {
     let exponent = u16::try_from(exponent).ok().filter(|n| usize::from(*n) <= 3 * DIGITS_MAX)?;
     Some(BigInt::from(10).pow(exponent.into()))
@@ -32,7 +30,6 @@ pub fn power_of_ten(exponent: i64) -> Option<BigInt> {
 
 impl Decimal {
     /// Creates `digits` / 10^`scale`; `None` if no 32-bit scale can express it.
-    #[cfg(feature = "planner")]
     pub fn new(digits: BigInt, scale: i64) -> Option<Decimal> {
         Some(match i32::try_from(scale) {
             Ok(scale) => Decimal { digits, scale },
@@ -68,7 +65,6 @@ impl Decimal {
 
     /// Removes trailing zeros from the digits, as long as the scale stays at or above `scale_min`. Zero gets
     /// the scale 0.
-    #[cfg(feature = "planner")]
     pub fn strip_zeros(self, scale_min: i32) -> Decimal {
         if self.digits.sign() == Sign::NoSign {
             return Decimal::default();
@@ -81,7 +77,6 @@ impl Decimal {
     }
 
     /// Returns the canonical form that all numerically equal decimals share.
-    #[cfg(feature = "planner")]
     pub fn normalize(self) -> Decimal {
         let Decimal { digits, scale } = self.strip_zeros(i32::MIN);
         if (-ZEROS_MAX..0).contains(&scale) {

@@ -2,6 +2,7 @@
 
 use crate::lexer::shorten;
 use crate::literal::Literal;
+use crate::name::Quoted;
 use dunlin_types::schema::ColumnType;
 
 /// Error for a literal or text that is not a valid value of the requested type; holds the message.
@@ -9,7 +10,21 @@ use dunlin_types::schema::ColumnType;
 #[error("{0}")]
 pub struct TypeError(pub String);
 
-fn sample(value_type: &ColumnType) -> &'static str {
+impl TypeError {
+    /// Adds to the message that the error is in element `at` of a value of type `ty`.
+    pub(crate) fn in_element(self, ty: &ColumnType, at: usize) -> TypeError {
+        TypeError(match ty {
+            ColumnType::User(user) if at < user.fields.len() => {
+                format!("field {}: {self}", Quoted(&user.fields[at].name))
+            }
+            ColumnType::Map(_) => format!("{} at index {}: {self}", ["key", "value"][at % 2], at / 2),
+            _ => format!("element at index {at}: {self}"),
+        })
+    }
+}
+
+/// Describes the literals of a type, for error messages.
+pub(crate) fn sample(value_type: &ColumnType) -> &'static str {
     match value_type {
         ColumnType::Text => "a string such as 'abc'",
         ColumnType::Ascii => "a string of ASCII characters such as 'abc'",
@@ -31,7 +46,11 @@ fn sample(value_type: &ColumnType) -> &'static str {
             "a duration such as 1h30m, without quotes and with its units in descending order"
         }
         ColumnType::Tuple(_) => "a tuple such as (1, 2)",
-        ColumnType::List(_) | ColumnType::Set(_) | ColumnType::Map(_) => "a collection",
+        ColumnType::List(_) => "a list such as [1, 2]",
+        ColumnType::Set(_) => "a set such as {1, 2}",
+        ColumnType::Map(_) => "a map such as {'a': 1}",
+        ColumnType::User(_) => "fields such as {name: 'a', size: 1}",
+        ColumnType::Vector(_) => "a vector such as [0.5, 1.5]",
     }
 }
 

@@ -1,9 +1,10 @@
 //! Validation of values that arrive as bytes.
 
+use super::build::{build, check_count, check_size};
 use super::calendar::DAY_NS;
 use super::decimal::{BYTES_MAX, Decimal};
 use super::error::TypeError;
-use super::nested::{element_type, elements, join_elements};
+use super::nested::{element_type, elements, field_count, read_count};
 use crate::duration::CqlDuration;
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;
@@ -14,8 +15,51 @@ use std::net::{IpAddr, Ipv6Addr};
 ///
 /// # Errors
 ///
-/// Fails if the bytes are not a value of the type.
+/// Fails if the bytes are not a value of the type, or if they violate a rule of [`build()`] at any level.
 pub fn validate(ty: &ColumnType, value: &Bytes) -> Result<Bytes, TypeError> {
+    if ty.is_scalar() { validate_scalar(ty, value) } else { validate_nested(ty, value, &mut value.len()) }
+}
+
+/// `total_bytes` is the size of the outermost value, including the missing fields that were added so far. The
+/// depth of the recursion is that of the type.
+fn validate_nested(ty: &ColumnType, value: &Bytes, total_bytes: &mut usize) -> Result<Bytes, TypeError> {
+    let malformed = || {
+        TypeError(format!(
+            "the {}-byte bound value is not a valid {ty}: its length does not match its elements",
+            value.len()
+        ))
+    };
+    check_size(*total_bytes)?;
+    if is_canonical_float_vector(ty, value) {
+        return Ok(value.clone());
+    }
+    check_count(ty, read_count(ty, &mut &value[..]).ok_or_else(malformed)?)?;
+    let mut elements = elements(ty, value).ok_or_else(malformed)?;
+    if let Some(fields) = field_count(ty) {
+        if 4 * elements.len() + elements.iter().flatten().map(Bytes::len).sum::<usize>() != value.len() {
+            return Err(TypeError(format!("the bound value has more than the {fields} fields of {ty}")));
+        }
+        *total_bytes += 4 * (fields - elements.len());
+    }
+    for (at, element) in elements.iter_mut().enumerate() {
+        let Some((inner, element)) = element_type(ty, at).zip(element.as_mut()) else { continue };
+        let valid = if inner.is_scalar() {
+            validate_scalar(inner, element)
+        } else {
+            validate_nested(inner, element, total_bytes)
+        };
+        *element = valid.map_err(|error| error.in_element(ty, at))?;
+    }
+    build(ty, elements)
+}
+
+/// Fast path for embeddings, which have thousands of elements.
+fn is_canonical_float_vector(ty: &ColumnType, value: &[u8]) -> bool {
+    let (ColumnType::Vector(vector), (floats, [])) = (ty, value.as_chunks()) else { return false };
+    **vector == (ColumnType::Float, floats.len()) && !floats.iter().any(|x| f32::from_be_bytes(*x).is_nan())
+}
+
+fn validate_scalar(ty: &ColumnType, value: &Bytes) -> Result<Bytes, TypeError> {
     canonical(ty, value).ok_or_else(|| {
         let why = match (ty, value.len()) {
             (ColumnType::Time, 8) => " of day: nanoseconds since midnight must be less than 86400000000000",
@@ -35,9 +79,6 @@ fn canonical(ty: &ColumnType, value: &Bytes) -> Option<Bytes> {
         (Type::Blob, _) => true,
         (Type::Text, _) => str::from_utf8(bytes).is_ok(),
         (Type::Ascii, _) => bytes.is_ascii(),
-        (Type::List(_) | Type::Set(_) | Type::Map(_) | Type::Tuple(_), _) => {
-            return canonical_elements(ty, value);
-        }
         // As in Cassandra, only the types that predate CQL have an empty value.
         (_, 0) => !matches!(ty, Type::Tinyint | Type::Smallint | Type::Date | Type::Time | Type::Duration),
         (Type::Boolean, 1) => return Some(Bytes::from_static(if bytes[0] == 0 { &[0] } else { &[1] })),
@@ -63,16 +104,6 @@ fn canonical(ty: &ColumnType, value: &Bytes) -> Option<Bytes> {
         _ => false,
     };
     is_valid.then(|| value.clone())
-}
-
-fn canonical_elements(ty: &ColumnType, value: &Bytes) -> Option<Bytes> {
-    let mut elements = elements(ty, value)?;
-    for (at, element) in elements.iter_mut().enumerate() {
-        if let Some(element) = element {
-            *element = canonical(element_type(ty, at)?, element)?;
-        }
-    }
-    Some(join_elements(ty, &elements))
 }
 
 /// Encodes a `float`, with one bit pattern for every NaN.
