@@ -2,7 +2,7 @@
 
 use crate::lexer::shorten;
 use crate::name::Quoted;
-use dunlin_types::schema::ColumnDef;
+use dunlin_types::schema::{ColumnDef, UserType};
 use dunlin_types::{ErrorCode, TableDef};
 
 /// Error for a syntactically valid statement that cannot be executed. Nothing was applied.
@@ -35,6 +35,15 @@ pub(crate) fn unknown_column(table: Option<&TableDef>, columns: &[ColumnDef], na
     let name = shorten(name);
     let hint = hint(&name, columns.iter().map(|column| column.name.as_str()));
     invalid(format!("{table} has no column {}{hint}", Quoted(&name)))
+}
+
+/// Returns the position of a field of a user-defined type, or the error for an unknown name.
+pub(crate) fn field_position(user: &UserType, name: &str) -> PlanResult<usize> {
+    let names = || user.fields.iter().map(|field| field.name.as_str());
+    names().position(|field| field == name).ok_or_else(|| {
+        let name = shorten(name);
+        invalid(format!("type {} has no field {}{}", Quoted(&user.name), Quoted(&name), hint(&name, names())))
+    })
 }
 
 /// Returns an error message suffix for an unknown name: `; did you mean x?` if a similar name exists,

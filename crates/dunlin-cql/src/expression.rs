@@ -4,11 +4,16 @@
 //! prepared. The resulting [`Expression`] is evaluated at each execution, in an [`Environment`] that holds the
 //! bound values. All values are in the native protocol's encoding; see [`crate::value`].
 
+mod access;
 mod calls;
+mod collection_calls;
 mod environment;
 mod format;
-mod function;
+pub(crate) mod function;
+mod heading;
 pub(crate) mod json;
+mod literals;
+mod metadata;
 pub(crate) mod row;
 mod selection;
 #[cfg(test)]

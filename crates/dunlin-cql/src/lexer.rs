@@ -53,6 +53,7 @@ fn symbol_at(text: &[u8]) -> Option<&'static str> {
         [b'!', b'=', ..] => "!=",
         [b'+', b'=', ..] => "+=",
         [b'-', b'=', ..] => "-=",
+        [b'.', b'.', ..] => "..",
         [b'/', ..] => "/",
         [b'<', ..] => "<",
         [b'>', ..] => ">",
@@ -234,7 +235,8 @@ impl<'a> Lexer<'a> {
         }
         let sign = usize::from(bytes[0] == b'-');
         let mut end = sign + digits(sign);
-        if bytes.get(end) == Some(&b'.') {
+        // Exactly two dots are the operator of a slice: `1..2`.
+        if matches!(bytes[end..].iter().take(3).take_while(|b| **b == b'.').count(), 1 | 3) {
             end += 1 + digits(end + 1);
         }
         if matches!(bytes.get(end), Some(b'e' | b'E')) {

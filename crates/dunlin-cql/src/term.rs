@@ -2,6 +2,7 @@
 
 use crate::literal::Literal;
 use crate::name::Quoted;
+use crate::type_name::TypeName;
 use dunlin_types::schema::ColumnType;
 use std::fmt;
 
@@ -63,27 +64,51 @@ pub enum Term {
     /// `CAST(term AS type)`, which converts a value.
     Cast(Box<Term>, ColumnType),
     /// `(type) term`, which states the type of a literal or marker.
-    Hint(ColumnType, Box<Term>),
+    Hint(Box<TypeName>, Box<Term>),
     /// `-term`.
     Negation(Box<Term>),
     /// `left + right` and the other operators.
     Arithmetic(Box<Term>, Operator, Box<Term>),
     /// `(a, b)`. A single term in parentheses is a tuple only where a tuple is expected.
     Tuple(Vec<Term>),
-    /// Text of a literal, element or field of a collection or user-defined type, which the planner rejects.
-    Collection(String),
+    /// `[a, b]`: a list or a vector.
+    List(Vec<Term>),
+    /// `{a, b}`. Without elements it is also the empty map.
+    Set(Vec<Term>),
+    /// `{key: value}`, with at least one entry.
+    Map(Vec<(Term, Term)>),
+    /// `{name: value}`: a value of a user-defined type.
+    Fields(Vec<(String, Term)>),
+    /// `collection[key]`.
+    Element(Box<Term>, Box<Term>),
+    /// `collection[first..last]`. The bounds are inclusive, and one may be omitted.
+    Slice(Box<Term>, Option<Box<Term>>, Option<Box<Term>>),
+    /// `value.name`.
+    Field(Box<Term>, String),
 }
 
 impl Term {
     /// Returns the height of the tree; 1 for a leaf.
     pub(crate) fn height(&self) -> usize {
         1 + match self {
-            Term::Call { arguments: terms, .. } | Term::Tuple(terms) => {
-                terms.iter().map(Term::height).max().unwrap_or(0)
+            Term::Call { arguments: terms, .. }
+            | Term::Tuple(terms)
+            | Term::List(terms)
+            | Term::Set(terms) => terms.iter().map(Term::height).max().unwrap_or(0),
+            Term::Cast(term, _) | Term::Hint(_, term) | Term::Negation(term) | Term::Field(term, _) => {
+                term.height()
             }
-            Term::Cast(term, _) | Term::Hint(_, term) | Term::Negation(term) => term.height(),
-            Term::Arithmetic(left, _, right) => left.height().max(right.height()),
-            Term::Literal(_) | Term::Marker(_) | Term::Column(_) | Term::CountRows | Term::Collection(_) => 0,
+            Term::Map(entries) => {
+                entries.iter().map(|(key, value)| key.height().max(value.height())).max().unwrap_or(0)
+            }
+            Term::Fields(fields) => fields.iter().map(|(_, term)| term.height()).max().unwrap_or(0),
+            Term::Slice(term, first, last) => {
+                first.iter().chain(last).map(|bound| bound.height()).fold(term.height(), usize::max)
+            }
+            Term::Arithmetic(left, _, right) | Term::Element(left, right) => {
+                left.height().max(right.height())
+            }
+            Term::Literal(_) | Term::Marker(_) | Term::Column(_) | Term::CountRows => 0,
         }
     }
 }
@@ -121,7 +146,7 @@ impl fmt::Display for Term {
             Term::Call { name, arguments } => {
                 // The only function whose name is a keyword.
                 if name == "token" { f.write_str(name) } else { Quoted(name).fmt(f) }?;
-                write_list(f, arguments)
+                write_list(f, "(", arguments, ")")
             }
             Term::CountRows => f.write_str("COUNT(*)"),
             Term::Cast(term, ty) => write!(f, "CAST({term} AS {ty})"),
@@ -132,19 +157,41 @@ impl fmt::Display for Term {
             Term::Tuple(terms) => match &terms[..] {
                 // Without the quotes, this would be a type hint.
                 [Term::Column(name)] if ColumnType::from_name(name).is_some() => write!(f, "(\"{name}\")"),
-                _ => write_list(f, terms),
+                _ => write_list(f, "(", terms, ")"),
             },
-            Term::Collection(text) => f.write_str(text),
+            Term::List(terms) => write_list(f, "[", terms, "]"),
+            Term::Set(terms) => write_list(f, "{", terms, "}"),
+            Term::Map(entries) => {
+                write_list(f, "{", entries.iter().map(|(key, value)| format!("{key}: {value}")), "}")
+            }
+            Term::Fields(fields) => write_list(
+                f,
+                "{",
+                fields.iter().map(|(name, value)| format!("{}: {value}", Quoted(name))),
+                "}",
+            ),
+            Term::Element(term, key) => write!(f, "{term}[{key}]"),
+            Term::Slice(term, first, last) => {
+                let [first, last] =
+                    [first, last].map(|bound| bound.as_deref().map(Term::to_string).unwrap_or_default());
+                write!(f, "{term}[{first}..{last}]")
+            }
+            Term::Field(term, name) => write!(f, "{term}.{}", Quoted(name)),
         }
     }
 }
 
-fn write_list(f: &mut fmt::Formatter<'_>, terms: &[Term]) -> fmt::Result {
-    f.write_str("(")?;
-    for (at, term) in terms.iter().enumerate() {
-        write!(f, "{}{term}", if at == 0 { "" } else { ", " })?;
+fn write_list(
+    f: &mut fmt::Formatter<'_>,
+    open: &str,
+    items: impl IntoIterator<Item: fmt::Display>,
+    close: &str,
+) -> fmt::Result {
+    f.write_str(open)?;
+    for (at, item) in items.into_iter().enumerate() {
+        write!(f, "{}{item}", if at == 0 { "" } else { ", " })?;
     }
-    f.write_str(")")
+    f.write_str(close)
 }
 
 impl fmt::Display for Selector {

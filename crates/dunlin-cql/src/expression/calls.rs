@@ -1,5 +1,7 @@
 //! The signatures of the native functions, and type checking of calls.
 
+use super::collection_calls::{COLLECTION_FUNCTIONS, SIMILARITIES};
+use super::function::aggregate::AggregateFunction;
 use super::function::{MathFunction, NativeFunction as Function};
 use super::tree::ExpressionNode;
 use super::typer::{Typed, Typer, apply, argument_name, assign, unknown_type};
@@ -50,7 +52,8 @@ static TIMEUUID: [Parameter; 1] = [Exactly(Type::Timeuuid)];
 static PARTIAL_MASK: [Parameter; 4] =
     [OneOf(&[Type::Text, Type::Ascii]), Exactly(Type::Int), Exactly(Type::Int), Exactly(Type::Text)];
 
-/// All native functions except the blob conversions. Each name may also be written without its underscores.
+/// The functions that a [`Signature`] describes, except the blob conversions. Each name may also be written
+/// without its underscores.
 static FUNCTIONS: [(&str, Signature<'_>); 27] = [
     ("uuid", generator(Function::RandomUuid, Type::Uuid)),
     ("now", generator(Function::Now, Type::Timeuuid)),
@@ -113,12 +116,19 @@ impl Typer<'_> {
     ) -> PlanResult<Typed> {
         match (name, arguments) {
             ("token", _) => return self.token(arguments),
-            ("ttl" | "writetime" | "maxwritetime" | "context", _) => {
-                return self.cell_metadata(name, arguments);
-            }
-            ("count", [argument]) => return self.count(Some(argument)),
-            ("count", _) => return Err(invalid("COUNT takes one argument, or *")),
+            ("ttl" | "writetime" | "maxwritetime", _) => return self.cell_times(name, arguments),
+            ("context", _) => return self.context(arguments),
+            ("count_rows", []) => return self.count_rows(),
             _ => {}
+        }
+        if let Some(function) = AggregateFunction::from_name(name) {
+            return self.aggregate(name, function, arguments);
+        }
+        if let Some((_, function)) = COLLECTION_FUNCTIONS.iter().find(|(known, _)| *known == name) {
+            return self.collection_call(name, *function, arguments);
+        }
+        if let Some((_, function)) = SIMILARITIES.iter().find(|(known, _)| *known == name) {
+            return self.similarity_call(name, *function, arguments);
         }
         if let Some((from, to)) = blob_conversion(name) {
             return self.native_call(
@@ -236,19 +246,14 @@ fn blob_conversion(name: &str) -> Option<(Type, Type)> {
 
 fn unknown_function(name: &str) -> PlanError {
     let name = shorten(name);
-    let feature = match &*name {
-        "min" | "max" | "sum" | "avg" => "aggregates other than COUNT",
-        name if name.starts_with("collection_") || name.starts_with("map_") => "collection functions",
-        name if name.starts_with("similarity_") => "vector functions",
-        name => match nearest(
-            name,
-            FUNCTIONS.iter().map(|(known, _)| *known).chain(["writetime", "context", "token"]),
-        ) {
-            Some(known) => return invalid(format!("unknown function {name}; did you mean {known}?")),
-            None => {
-                return invalid(format!("unknown function {name}; user-defined functions are not supported"));
-            }
-        },
-    };
-    invalid(format!("{feature} are not supported: {name}()"))
+    let names = FUNCTIONS
+        .iter()
+        .map(|(known, _)| *known)
+        .chain(COLLECTION_FUNCTIONS.map(|(known, _)| known))
+        .chain(SIMILARITIES.map(|(known, _)| known))
+        .chain(["writetime", "context", "token"]);
+    invalid(match nearest(&name, names) {
+        Some(known) => format!("unknown function {name}; did you mean {known}?"),
+        None => format!("unknown function {name}; user-defined functions are not supported"),
+    })
 }

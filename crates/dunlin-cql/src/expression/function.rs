@@ -1,8 +1,11 @@
 //! Evaluation of native functions, operators and casts.
 
+pub(crate) mod aggregate;
+pub(super) mod collection;
 mod decimal;
 mod mask;
 mod numeric;
+pub(super) mod similarity;
 mod time;
 
 use super::environment::Environment;
@@ -11,11 +14,12 @@ use super::json;
 use super::types::{is_meaningless, is_number, is_text};
 use crate::error::{PlanResult, function_failure, invalid};
 use crate::term::Operator;
-use crate::value::nested::join_elements;
-use crate::value::validate;
+use crate::value::{build, join_elements, validate};
 use bytes::Bytes;
+use collection::{Accessor, CollectionFunction};
 use dunlin_types::schema::ColumnType;
 use numeric::Number;
+use similarity::Similarity;
 
 pub(super) use numeric::MathFunction;
 
@@ -35,7 +39,17 @@ pub(crate) enum NativeFunction {
     Arithmetic(Operator),
     Negate,
     Math(MathFunction),
-    Tuple,
+    /// Builds a value of the result type from its elements.
+    Build,
+    /// Builds a list that may contain nulls, which only a result can.
+    Join,
+    Access(Accessor),
+    /// Takes a part of a frozen value and a time of its cell. Returns the time if the part exists.
+    TimeOfPart {
+        is_slice: bool,
+    },
+    Collection(CollectionFunction),
+    Similarity(Similarity),
     ToJson,
     FromJson,
     MaskNull,
@@ -50,6 +64,7 @@ pub(crate) enum NativeFunction {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Overload {
     pub function: NativeFunction,
+    /// Empty for `Build` and `Join`, whose result type determines them.
     pub parameters: Vec<ColumnType>,
     pub result: ColumnType,
 }
@@ -68,13 +83,21 @@ impl Overload {
                 uuid::Builder::from_random_bytes(environment.random()?).as_uuid().as_bytes(),
             ),
             (Function::Now, _) => time::now(result, environment)?,
-            (Function::Tuple, _) => join_elements(result, arguments),
+            (Function::Build, _) => build(result, arguments.to_vec()).map_err(|error| invalid(error.0))?,
+            (Function::Join, _) => join_elements(result, arguments),
+            (Function::Access(accessor), [value, keys @ ..]) => {
+                return accessor.apply(&parameters[0], value.as_ref(), keys);
+            }
+            (Function::TimeOfPart { is_slice: true }, [Some(slice), _]) if slice[..] == [0; 4] => {
+                return Ok(None);
+            }
+            (Function::TimeOfPart { .. }, [Some(_), Some(time)]) => time.clone(),
             (Function::ToJson, [value]) => json::to_json(
                 &parameters[0],
                 value.as_ref().filter(|value| !is_meaningless(&parameters[0], value)),
-            )
+            )?
             .into(),
-            (Function::MaskDefault, _) => mask::default_value(result),
+            (Function::MaskDefault, _) => mask::default_value(result)?,
             (Function::MaskReplace, [_, replacement]) => return Ok(replacement.clone()),
             (Function::MaskInner | Function::MaskOuter, [Some(text), options @ ..]) => {
                 mask::partial(result, text, options, *function == Function::MaskInner)?
@@ -89,7 +112,15 @@ impl Overload {
             (Function::Reinterpret, [Some(value)]) => validate(result, value).map_err(|_| {
                 invalid(format!("the {}-byte {} is not a valid {result}", value.len(), parameters[0]))
             })?,
-            // The remaining functions return null if an argument is null, or is empty and not text.
+            _ => return self.apply_strict(arguments),
+        }))
+    }
+
+    /// Calls a function that returns null if an argument is null, or is empty and not text.
+    fn apply_strict(&self, arguments: &[Option<Bytes>]) -> PlanResult<Option<Bytes>> {
+        use NativeFunction as Function;
+        let Overload { function, parameters, result } = self;
+        Ok(Some(match (*function, arguments) {
             _ if arguments
                 .iter()
                 .zip(parameters)
@@ -97,6 +128,10 @@ impl Overload {
             {
                 return Ok(None);
             }
+            (Function::Collection(function), [Some(value)]) => {
+                return function.apply(&parameters[0], value, result);
+            }
+            (Function::Similarity(function), [Some(a), Some(b)]) => function.apply(a, b)?,
             (Function::MinTimeuuid, [Some(at)]) => time::min_timeuuid(at)?,
             (Function::MaxTimeuuid, [Some(at)]) => time::max_timeuuid(at)?,
             (Function::Floor, [Some(at), Some(step), start @ ..]) => {

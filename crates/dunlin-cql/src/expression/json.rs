@@ -2,16 +2,19 @@
 
 use super::format::cassandra_text;
 use super::types::{is_meaningless, is_number};
-use crate::error::{PlanError, invalid, unknown_column};
+use crate::error::{PlanError, PlanResult, field_position, invalid, too_large, unknown_column};
 use crate::lexer::shorten;
+use crate::limits::COMPUTED_ROW_BYTES_MAX;
 use crate::literal::Literal;
 use crate::name::Quoted;
-use crate::value::nested::{element_type, separator};
+use crate::value::build::{check_count, check_elements, check_size};
+use crate::value::nested::{element_type, join_elements, separator, with_all_fields};
 use crate::value::{TypeError, elements, validate, value_bytes, value_literal_from_text};
 use bytes::Bytes;
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use serde_json::value::RawValue;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -34,11 +37,10 @@ pub fn json_row<'a>(
         })?;
     let mut row = BTreeMap::new();
     for (key, value) in object {
-        let quoted = key.strip_prefix('"').and_then(|key| key.strip_suffix('"'));
-        let name = quoted.map_or_else(|| key.to_lowercase(), str::to_owned);
+        let name = name_of_key(&key);
         let column =
             table.column(&name).ok_or_else(|| unknown_column(Some(table), table.columns(), &name))?;
-        let value = scalar(&column.ty, value.get()).map_err(|error| {
+        let value = canonical_value(&column.ty, value.get()).map_err(|error| {
             invalid(format!("invalid JSON value for column {} of type {}: {error}", Quoted(&name), column.ty))
         })?;
         // As in Cassandra, a key that is spelled like the column yields to any other spelling of it.
@@ -51,7 +53,7 @@ pub fn json_row<'a>(
 
 /// Parses a JSON document as a value of type `ty`.
 pub(super) fn from_json(ty: &ColumnType, json: &[u8]) -> Result<Option<Bytes>, TypeError> {
-    scalar(ty, first_value(json).map_err(malformed)?.get())
+    canonical_value(ty, first_value(json).map_err(malformed)?.get())
 }
 
 /// Returns the first value of a document. As in Cassandra, any text after it is ignored.
@@ -62,11 +64,74 @@ fn first_value(json: &[u8]) -> serde_json::Result<&RawValue> {
         .unwrap_or_else(|| serde_json::from_slice(json))
 }
 
+/// Returns the name of the column or field that a key of an object stands for.
+fn name_of_key(key: &str) -> String {
+    let quoted = key.strip_prefix('"').and_then(|key| key.strip_suffix('"'));
+    quoted.map_or_else(|| key.to_lowercase(), str::to_owned)
+}
+
 fn malformed(error: serde_json::Error) -> TypeError {
     TypeError(format!("invalid JSON: {error}"))
 }
 
 /// Converts one well-formed JSON value. A value of any type may be given as a string.
+fn canonical_value(ty: &ColumnType, json: &str) -> Result<Option<Bytes>, TypeError> {
+    match unsorted_value(ty, json)? {
+        Some(value) if !ty.is_scalar() => validate(ty, &value).map(Some),
+        value => Ok(value),
+    }
+}
+
+/// Like [`canonical_value`], but keeps duplicates, so that the limit on the size also limits the work.
+fn unsorted_value(ty: &ColumnType, json: &str) -> Result<Option<Bytes>, TypeError> {
+    if ty.is_scalar() || json == "null" {
+        return scalar(ty, json);
+    }
+    let unquoted: Option<String> =
+        json.starts_with('"').then(|| serde_json::from_str(json)).transpose().map_err(malformed)?;
+    let (mut elements, mut bytes) = (Vec::new(), 0);
+    for (at, json) in element_texts(ty, unquoted.as_deref().unwrap_or(json))?.iter().enumerate() {
+        let element = unsorted_value(element_type(ty, at).unwrap_or(&ColumnType::Blob), json)
+            .map_err(|error| error.in_element(ty, at))?;
+        bytes += element.as_ref().map_or(0, Bytes::len);
+        check_size(bytes)?;
+        elements.push(element);
+    }
+    check_elements(ty, &elements)?;
+    Ok(Some(join_elements(ty, &elements)))
+}
+
+/// Splits an array or object into the JSON of each element of a value of type `ty`.
+fn element_texts<'a>(ty: &ColumnType, json: &'a str) -> Result<Vec<Cow<'a, str>>, TypeError> {
+    let expected = |what| TypeError(format!("expected a JSON {what}, found {}", shorten(json)));
+    let object = || serde_json::from_str::<BTreeMap<String, &RawValue>>(json).map_err(|_| expected("object"));
+    match ty {
+        ColumnType::Map(_) => Ok(object()?
+            .into_iter()
+            .flat_map(|(key, value)| [string(&key).into(), value.get().into()])
+            .collect()),
+        ColumnType::User(user) => {
+            let mut fields = vec![Cow::from("null"); user.fields.len()];
+            for (key, value) in object()? {
+                let at =
+                    field_position(user, &name_of_key(&key)).map_err(|error| TypeError(error.message))?;
+                fields[at] = value.get().into();
+            }
+            Ok(fields)
+        }
+        _ => {
+            let array: Vec<&RawValue> = serde_json::from_str(json).map_err(|_| expected("array"))?;
+            if let ColumnType::Tuple(fields) = ty
+                && fields.len() != array.len()
+            {
+                return Err(TypeError(format!("expected {} fields, found {}", fields.len(), array.len())));
+            }
+            check_count(ty, array.len())?;
+            Ok(array.into_iter().map(|element| element.get().into()).collect())
+        }
+    }
+}
+
 fn scalar(ty: &ColumnType, json: &str) -> Result<Option<Bytes>, TypeError> {
     let literal = match json.bytes().next() {
         Some(b'n') => return Ok(None),
@@ -97,14 +162,19 @@ fn scalar(ty: &ColumnType, json: &str) -> Result<Option<Bytes>, TypeError> {
 /// The duration that is an empty string in JSON.
 const ZERO_DURATION: &str = "0s";
 
-/// Formats a value as JSON.
-pub(crate) fn to_json(ty: &ColumnType, value: Option<&Bytes>) -> String {
-    let Some(value) = value else { return "null".to_owned() };
+/// Formats a value as JSON. Fails if the result is too large: each level of map keys can double it, by escaping
+/// the escapes.
+pub(crate) fn to_json(ty: &ColumnType, value: Option<&Bytes>) -> PlanResult<String> {
+    let Some(value) = value else { return Ok("null".to_owned()) };
+    match elements(ty, value) {
+        Some(elements) => nested_json(ty, &with_all_fields(ty, elements)),
+        None => Ok(scalar_json(ty, value)),
+    }
+}
+
+fn scalar_json(ty: &ColumnType, value: &Bytes) -> String {
     if is_meaningless(ty, value) {
         return string("");
-    }
-    if let Some(elements) = elements(ty, value) {
-        return nested(ty, &elements);
     }
     let text = cassandra_text(ty, value);
     match ty {
@@ -117,19 +187,25 @@ pub(crate) fn to_json(ty: &ColumnType, value: Option<&Bytes>) -> String {
     }
 }
 
-fn nested(ty: &ColumnType, elements: &[Option<Bytes>]) -> String {
+fn nested_json(ty: &ColumnType, elements: &[Option<Bytes>]) -> PlanResult<String> {
     let is_map = matches!(ty, ColumnType::Map(_));
     let mut out = String::new();
     for (at, element) in elements.iter().enumerate() {
-        let json = to_json(element_type(ty, at).unwrap_or(&ColumnType::Blob), element.as_ref());
+        let json = to_json(element_type(ty, at).unwrap_or(&ColumnType::Blob), element.as_ref())?;
         out += separator(ty, at);
+        if let ColumnType::User(user) = ty {
+            out.extend([&object_key(&user.fields[at].name), ": "]);
+        }
         // The keys of a JSON object must be strings.
         out += &if is_map && at % 2 == 0 && !json.starts_with('"') { string(&json) } else { json };
+        if out.len() > COMPUTED_ROW_BYTES_MAX {
+            return Err(too_large(format!("the JSON of a value exceeds {COMPUTED_ROW_BYTES_MAX} bytes")));
+        }
     }
-    if is_map { format!("{{{out}}}") } else { format!("[{out}]") }
+    Ok(if is_map || matches!(ty, ColumnType::User(_)) { format!("{{{out}}}") } else { format!("[{out}]") })
 }
 
-/// Returns the key of a result column in a row of `SELECT JSON`.
+/// Returns the key of a result column in a row of `SELECT JSON`, or that of a field.
 pub(crate) fn object_key(name: &str) -> String {
     if name.to_lowercase() == name { string(name) } else { string(&format!("\"{name}\"")) }
 }

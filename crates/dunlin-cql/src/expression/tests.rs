@@ -1,6 +1,8 @@
 //! Tests of what a comparison with Cassandra (`tests/differential`) cannot cover: clocks, messages, limits and
 //! deliberate differences.
 
+mod nested;
+
 use super::{Environment, FunctionSources, Typer};
 use crate::binds::BoundValue;
 use crate::term::Term;
@@ -137,10 +139,10 @@ fn errors_say_what_to_change() {
     );
     assert_eq!(message(Type::Int, "blobAsInt(0x00)"), "the 1-byte blob is not a valid int");
     assert_eq!(message(Type::Date, "to_dat(0)"), "unknown function to_dat; did you mean to_date?");
-    assert_eq!(message(Type::Int, "max(1)"), "aggregates other than COUNT are not supported: max()");
+    assert_eq!(message(Type::Int, "max(1)"), "aggregates are allowed only in a SELECT clause");
     assert_eq!(
         message(Type::Int, "{1: [2]}"),
-        "collections and user-defined types are not supported: {1: [2]}"
+        "invalid value for v of type int: expected an integer such as 42, found {1: [2]}"
     );
 }
 

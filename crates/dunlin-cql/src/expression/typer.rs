@@ -5,21 +5,28 @@
 //! receiver's.
 
 use super::function::{NativeFunction, Overload};
-use super::tree::{ColumnSpec, Expression, ExpressionNode, invalid_value};
-use super::types::{accepts_literal, arithmetic_type, default_type, is_assignable, is_castable, is_number};
+use super::tree::{AggregateCall, ColumnSpec, Expression, ExpressionNode, invalid_value};
+use super::types::{
+    accepts_literal, arithmetic_type, default_type, has_own_type, is_assignable, is_castable, is_number,
+};
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::lexer::shorten;
 use crate::literal::Literal;
 use crate::term::{BindMarker, Operator, Term};
+use crate::type_name::TypeName;
 use crate::value::value_bytes;
 use dunlin_types::TableDef;
-use dunlin_types::schema::{ColumnDef, ColumnType};
+use dunlin_types::schema::{ColumnDef, ColumnType, Schema};
 
 /// Type checker for the terms of one statement on one table. It collects the statement's bind markers.
 #[derive(Debug)]
 pub struct Typer<'a> {
     /// `None` for a system table.
     pub(super) table: Option<&'a TableDef>,
+    /// Source of the user-defined types in type hints; `None` for a system table.
+    pub(super) schema: Option<&'a Schema>,
+    /// Number of fields that the literals so far have omitted.
+    pub(super) omitted_fields: usize,
     pub(crate) columns: &'a [ColumnDef],
     markers: Vec<(usize, ColumnSpec)>,
     /// Present while a `SELECT` clause is checked.
@@ -30,8 +37,7 @@ pub struct Typer<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct SelectionInputs {
     pub columns: Vec<ColumnDef>,
-    /// The argument of each `COUNT`; `None` for `COUNT(*)`.
-    pub counts: Vec<Option<ExpressionNode>>,
+    pub aggregates: Vec<AggregateCall>,
 }
 
 /// Expression with its type.
@@ -39,13 +45,13 @@ pub(crate) type Typed = (ExpressionNode, ColumnType);
 
 impl<'a> Typer<'a> {
     /// Creates a type checker for a statement on `table`.
-    pub fn new(table: &'a TableDef) -> Typer<'a> {
-        Typer { table: Some(table), ..Typer::for_columns(table.columns()) }
+    pub fn new(schema: &'a Schema, table: &'a TableDef) -> Typer<'a> {
+        Typer { table: Some(table), schema: Some(schema), ..Typer::for_columns(table.columns()) }
     }
 
     /// Creates a type checker for a system table, given its columns in the order of `SELECT *`.
     pub fn for_columns(columns: &'a [ColumnDef]) -> Typer<'a> {
-        Typer { table: None, columns, markers: Vec::new(), selection: None }
+        Typer { table: None, schema: None, omitted_fields: 0, columns, markers: Vec::new(), selection: None }
     }
 
     /// Checks a term whose value goes to the column or option `receiver`, which also names a `?` marker.
@@ -104,9 +110,12 @@ impl<'a> Typer<'a> {
             }
             Term::Column(name) => self.column_value(name),
             Term::Call { name, arguments } => self.call(name, arguments, expected),
-            Term::CountRows => self.count(None),
+            Term::CountRows => self.count_rows(),
             Term::Cast(term, ty) => self.cast(term, ty),
-            Term::Hint(ty, term) => Ok((self.check(term, receiver, ty)?, ty.clone())),
+            Term::Hint(name, term) => {
+                let ty = self.resolve(name)?;
+                Ok((self.check(term, receiver, &ty)?, ty))
+            }
             Term::Negation(term) => {
                 match self.infer(term, &argument_name(0, "_negate"), self.operand_type(expected))? {
                     (node, ty) if is_number(&ty) => {
@@ -116,21 +125,31 @@ impl<'a> Typer<'a> {
                 }
             }
             Term::Arithmetic(left, operator, right) => self.arithmetic(left, *operator, right, expected),
-            Term::Tuple(terms) => self.tuple(terms, receiver, expected),
-            Term::Collection(text) => Err(invalid(format!(
-                "collections and user-defined types are not supported: {}",
-                shorten(text)
-            ))),
+            Term::Tuple(terms) if terms.len() == 1 && !matches!(expected, Some(ColumnType::Tuple(_))) => {
+                self.infer(&terms[0], receiver, expected)
+            }
+            Term::Tuple(_) | Term::List(_) | Term::Set(_) | Term::Map(_) | Term::Fields(_) => {
+                match expected {
+                    Some(ty) => Ok((self.nested_literal(term, receiver, ty)?, ty.clone())),
+                    None => self.infer_nested_literal(term, receiver),
+                }
+            }
+            Term::Element(collection, key) => self.element(collection, key),
+            Term::Slice(collection, first, last) => self.slice(collection, first.as_deref(), last.as_deref()),
+            Term::Field(value, name) => self.field(value, name),
         }?;
         Ok((node.fold()?, ty))
     }
 
     /// Finds the type of a term that must not be a bare literal.
     pub(crate) fn infer_selected(&mut self, term: &Term) -> PlanResult<Typed> {
-        if matches!(term, Term::Literal(_)) {
-            Err(unknown_type(term))
-        } else {
-            self.infer(term, SELECTION, None)
+        if has_own_type(term) { self.infer(term, SELECTION, None) } else { Err(unknown_type(term)) }
+    }
+
+    fn resolve(&self, name: &TypeName) -> PlanResult<ColumnType> {
+        match self.schema.zip(self.table) {
+            Some((schema, table)) => name.resolve(schema, &table.keyspace),
+            None => name.resolve(&Schema::default(), crate::system::KEYSPACE),
         }
     }
 
@@ -196,19 +215,6 @@ impl<'a> Typer<'a> {
         })?;
         Ok(apply(NativeFunction::Arithmetic(operator), vec![left, right], result))
     }
-
-    fn tuple(&mut self, terms: &[Term], receiver: &str, expected: Option<&ColumnType>) -> PlanResult<Typed> {
-        let fields: Vec<Typed> = match (terms, expected) {
-            (_, Some(ColumnType::Tuple(types))) if types.len() == terms.len() => {
-                let check = |(term, ty): (_, &ColumnType)| Ok((self.check(term, receiver, ty)?, ty.clone()));
-                terms.iter().zip(types.iter()).map(check).collect::<PlanResult<_>>()?
-            }
-            ([term], _) => return self.infer(term, receiver, expected),
-            _ => terms.iter().map(|term| self.infer(term, receiver, None)).collect::<PlanResult<_>>()?,
-        };
-        let types: Vec<_> = fields.iter().map(|(_, ty)| ty.clone()).collect();
-        Ok(apply(NativeFunction::Tuple, fields, ColumnType::Tuple(types.into())))
-    }
 }
 
 /// Name of an anonymous bind marker in a `SELECT` clause.
@@ -241,6 +247,17 @@ pub(super) fn argument_name(position: usize, function: &str) -> String {
 }
 
 pub(super) fn unknown_type(term: &Term) -> PlanError {
+    let example = match term {
+        Term::List(_) => "list<int>",
+        Term::Set(_) => "set<int>",
+        Term::Map(_) => "map<text, int>",
+        Term::Fields(_) => "type_name",
+        Term::Tuple(terms) if terms.len() > 1 => "tuple<int, text>",
+        _ => "int",
+    };
     let term = term.to_string();
-    invalid(format!("cannot infer the type of {0}: put the type before it, as in (int) {0}", shorten(&term)))
+    invalid(format!(
+        "cannot infer the type of {0}: put the type before it, as in ({example}) {0}",
+        shorten(&term)
+    ))
 }

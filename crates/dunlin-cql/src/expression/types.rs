@@ -1,7 +1,7 @@
 //! Cassandra's rules for the types of literals, assignments, arithmetic and casts.
 
 use crate::literal::Literal;
-use crate::term::Operator;
+use crate::term::{Operator, Term};
 use crate::value::number::{is_integer, parse_decimal};
 use dunlin_types::schema::ColumnType as Type;
 
@@ -31,6 +31,14 @@ pub(super) fn is_meaningless(ty: &Type, value: &[u8]) -> bool {
 
 /// Returns whether the bytes of a value of type `from` may be used as a value of type `to`.
 pub(super) fn is_assignable(from: &Type, to: &Type) -> bool {
+    if let (Type::List(_), Type::List(_))
+    | (Type::Set(_), Type::Set(_))
+    | (Type::Map(_), Type::Map(_))
+    | (Type::Tuple(_), Type::Tuple(_)) = (from, to)
+    {
+        let mut targets = to.children();
+        return from.children().all(|from| targets.next().is_some_and(|to| is_assignable(from, to)));
+    }
     from == to
         || matches!(
             (from, to),
@@ -41,6 +49,16 @@ pub(super) fn is_assignable(from: &Type, to: &Type) -> bool {
                 | (Type::Bigint, Type::Varint | Type::Timestamp | Type::Time)
                 | (Type::Timestamp, Type::Bigint | Type::Varint)
         )
+}
+
+/// Returns whether a term has a type that depends neither on its receiver nor on the default types of literals.
+pub(super) fn has_own_type(term: &Term) -> bool {
+    match term {
+        Term::Literal(_) | Term::Marker(_) | Term::Map(_) | Term::Fields(_) => false,
+        Term::List(terms) | Term::Set(terms) => terms.iter().any(has_own_type),
+        Term::Tuple(terms) => terms.iter().all(has_own_type),
+        _ => true,
+    }
 }
 
 /// Returns the type of a literal whose context gives it none; `None` for null.

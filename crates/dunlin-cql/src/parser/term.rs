@@ -4,6 +4,7 @@ use super::{ParseResult, StatementParser};
 use crate::lexer::TokenKind;
 use crate::limits::{ARGUMENTS_MAX, MARKERS_MAX, TERM_NESTING_MAX};
 use crate::literal::Literal;
+use crate::name::is_reserved;
 use crate::syntax::{ExpectedSyntax, SyntaxError};
 use crate::term::{BindMarker, Operator, Selector, Term};
 use dunlin_types::schema::ColumnType;
@@ -14,9 +15,21 @@ const PRECEDENCE: [&[Operator]; 2] =
 
 /// Context of the term being parsed.
 #[derive(Clone, Copy)]
-struct TermPosition {
-    allows_columns: bool,
-    depth: usize,
+pub(super) struct TermPosition {
+    pub allows_columns: bool,
+    pub depth: usize,
+}
+
+/// Returns whether a token can be the name of a column, field, function or type.
+pub(super) fn is_name(token: &TokenKind<'_>) -> bool {
+    match token {
+        TokenKind::Word(word) => !is_one_of(word, &["true", "false", "null", "infinity", "nan"]),
+        token => matches!(token, TokenKind::QuotedName(_)),
+    }
+}
+
+fn is_one_of(word: &str, words: &[&str]) -> bool {
+    words.iter().any(|one| one.eq_ignore_ascii_case(word))
 }
 
 impl StatementParser<'_> {
@@ -56,7 +69,7 @@ impl StatementParser<'_> {
     }
 
     /// Parses operands joined by operators of precedence `level` or higher.
-    fn arithmetic(&mut self, level: usize, position: TermPosition) -> ParseResult<Term> {
+    pub(super) fn arithmetic(&mut self, level: usize, position: TermPosition) -> ParseResult<Term> {
         let Some(operators) = PRECEDENCE.get(level) else { return self.operand(position) };
         let mut left = self.arithmetic(level + 1, position)?;
         while let Some(operator) = self.arithmetic_operator(operators)? {
@@ -68,7 +81,7 @@ impl StatementParser<'_> {
     }
 
     /// Consumes one of `operators`, if it follows.
-    fn arithmetic_operator(&mut self, operators: &[Operator]) -> ParseResult<Option<Operator>> {
+    pub(super) fn arithmetic_operator(&mut self, operators: &[Operator]) -> ParseResult<Option<Operator>> {
         let (before, rest) = self.text.split_at(self.current.start);
         let symbol = match self.current.kind {
             TokenKind::Symbol(symbol) => symbol,
@@ -89,7 +102,7 @@ impl StatementParser<'_> {
         Ok(operator)
     }
 
-    fn check_nesting(&self, depth: usize) -> ParseResult<()> {
+    pub(super) fn check_nesting(&self, depth: usize) -> ParseResult<()> {
         if depth > TERM_NESTING_MAX {
             return Err(
                 self.error(format!("the expression is nested more than {TERM_NESTING_MAX} levels deep"))
@@ -99,15 +112,21 @@ impl StatementParser<'_> {
     }
 
     fn operand(&mut self, position: TermPosition) -> ParseResult<Term> {
+        let term = self.primary(position)?;
+        if position.allows_columns { self.selections(term, position) } else { Ok(term) }
+    }
+
+    /// Parses an operand without the selections that follow it.
+    fn primary(&mut self, position: TermPosition) -> ParseResult<Term> {
         let position = TermPosition { depth: position.depth + 1, ..position };
         self.check_nesting(position.depth)?;
         if let Some(marker) = self.bind_marker()? {
             return Ok(Term::Marker(marker));
         }
-        let is_one_of = |word: &str, words: &[&str]| words.iter().any(|one| one.eq_ignore_ascii_case(word));
         match self.current.kind {
             TokenKind::Symbol("(") => self.parenthesized(position),
-            TokenKind::Symbol("[" | "{") => self.collection_text(self.current.start),
+            TokenKind::Symbol("[") => self.bracketed(position),
+            TokenKind::Symbol("{") => self.braced(position),
             TokenKind::Symbol("-") => {
                 if matches!(self.peek(), TokenKind::Word(word) if is_one_of(word, &["infinity", "nan"])) {
                     return self.literal().map(Term::Literal);
@@ -115,9 +134,7 @@ impl StatementParser<'_> {
                 self.advance()?;
                 Ok(Term::Negation(Box::new(self.operand(position)?)))
             }
-            TokenKind::Word(word) if is_one_of(word, &["true", "false", "null", "infinity", "nan"]) => {
-                self.literal().map(Term::Literal)
-            }
+            TokenKind::Word(_) if !is_name(&self.current.kind) => self.literal().map(Term::Literal),
             TokenKind::Word(_) | TokenKind::QuotedName(_)
                 if position.allows_columns || matches!(self.peek(), TokenKind::Symbol("(" | ".")) =>
             {
@@ -133,18 +150,35 @@ impl StatementParser<'_> {
     /// Parses a type hint with its operand, or terms in parentheses.
     fn parenthesized(&mut self, position: TermPosition) -> ParseResult<Term> {
         self.advance()?;
-        if let TokenKind::Word(word) = self.current.kind
-            && let Some(ty) = ColumnType::from_name(&word.to_ascii_lowercase())
-            && self.peek() == TokenKind::Symbol(")")
-        {
-            self.advance()?;
-            self.advance()?;
-            return Ok(Term::Hint(ty, Box::new(self.operand(position)?)));
-        }
-        if self.peek() == TokenKind::Symbol("<") {
-            return Err(self.unsupported("collection and tuple types"));
+        if self.is_type_hint(position) {
+            let ty = self.type_name()?;
+            self.expect_symbol(")")?;
+            return Ok(Term::Hint(Box::new(ty), Box::new(self.primary(position)?)));
         }
         self.list(ARGUMENTS_MAX, "values", |parser| parser.arithmetic(0, position)).map(Term::Tuple)
+    }
+
+    /// Returns whether a type follows the opening parenthesis. Where columns are allowed, `(name)` is a
+    /// user-defined type only if an operand follows it.
+    fn is_type_hint(&self, position: TermPosition) -> bool {
+        use TokenKind::{QuotedName, Symbol, Word};
+        if !is_name(&self.current.kind) {
+            return false;
+        }
+        let is_scalar = matches!(self.current.kind, Word(word) if ColumnType::from_name(&word.to_ascii_lowercase()).is_some());
+        let mut lexer = self.lexer.clone();
+        match [(); 4].map(|()| lexer.next_token().map_or(TokenKind::End, |token| token.kind)) {
+            [Symbol("<"), ..] => true,
+            [Symbol(")"), ..] if is_scalar => true,
+            [Symbol(")"), next, ..] | [Symbol("."), _, Symbol(")"), next] => match next {
+                Symbol("{" | "[" | "(" | "?") | QuotedName(_) => true,
+                Symbol(":") => !position.allows_columns,
+                Word(word) if is_one_of(word, &["null"]) => true,
+                Word(word) => !is_one_of(word, &["as", "per"]) && !is_reserved(&word.to_ascii_lowercase()),
+                _ => false,
+            },
+            _ => false,
+        }
     }
 
     fn column_or_call(&mut self, position: TermPosition) -> ParseResult<Term> {
@@ -152,10 +186,9 @@ impl StatementParser<'_> {
         let mut name = self.column_or_function_name()?;
         if self.current.kind == TokenKind::Symbol(".") {
             self.advance()?;
-            let end = self.current.end;
             let member = self.column_or_function_name()?;
             if self.current.kind != TokenKind::Symbol("(") && position.allows_columns {
-                return Ok(Term::Collection(self.text[start..end].to_owned()));
+                return Ok(Term::Field(Box::new(Term::Column(name)), member));
             }
             name = if name == crate::system::KEYSPACE { member } else { format!("{name}.{member}") };
         }
@@ -166,7 +199,6 @@ impl StatementParser<'_> {
                 start,
                 "expected a constant, found a name; strings use single quotes",
             )),
-            TokenKind::Symbol("[") => self.collection_text(start),
             _ => Ok(Term::Column(name)),
         }
     }
@@ -192,7 +224,8 @@ impl StatementParser<'_> {
             "ttl" | "writetime" | "maxwritetime" | "context" if position.allows_columns => {
                 let position = TermPosition { depth: position.depth + 1, ..position };
                 self.check_nesting(position.depth)?;
-                Term::Call { name, arguments: vec![self.column_or_call(position)?] }
+                let column = self.column_or_call(position)?;
+                Term::Call { name, arguments: vec![self.selections(column, position)?] }
             }
             _ if self.current.kind == TokenKind::Symbol(")") => Term::Call { name, arguments: Vec::new() },
             _ => {
@@ -218,23 +251,5 @@ impl StatementParser<'_> {
             return Ok(ty);
         }
         self.fail(ExpectedSyntax::Type)
-    }
-
-    /// Skips from an opening bracket or brace to its match, and returns the text from offset `start` to there.
-    fn collection_text(&mut self, start: usize) -> ParseResult<Term> {
-        let closing = if self.current.kind == TokenKind::Symbol("[") { "]" } else { "}" };
-        let mut open = 0_usize;
-        loop {
-            match self.current.kind {
-                TokenKind::Symbol("[" | "{") => open += 1,
-                TokenKind::Symbol("]" | "}") => open -= 1,
-                TokenKind::End | TokenKind::Symbol(";") => return self.fail(ExpectedSyntax::Symbol(closing)),
-                _ => {}
-            }
-            let end = self.advance()?.end;
-            if open == 0 {
-                return Ok(Term::Collection(self.text[start..end].to_owned()));
-            }
-        }
     }
 }

@@ -2,17 +2,20 @@
 
 use super::numeric::low_bits;
 use super::time::timeuuid_bound;
-use crate::error::{PlanResult, invalid};
+use crate::error::{PlanResult, invalid, too_large};
 use crate::lexer::shorten;
 use crate::value::nested::join_elements;
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;
 use sha2::Digest;
 
+/// Maximum size of a result of `mask_default`. Nested vectors multiply it.
+const DEFAULT_BYTES_MAX: usize = 64 << 10;
+
 /// Returns the value of `mask_default` for a type.
-pub(super) fn default_value(ty: &ColumnType) -> Bytes {
+pub(super) fn default_value(ty: &ColumnType) -> PlanResult<Bytes> {
     use ColumnType as Type;
-    Bytes::from_static(match ty {
+    Ok(Bytes::from_static(match ty {
         Type::Text | Type::Ascii => b"****",
         Type::Blob => &[],
         Type::Boolean | Type::Tinyint | Type::Varint => &[0],
@@ -23,11 +26,25 @@ pub(super) fn default_value(ty: &ColumnType) -> Bytes {
         Type::Decimal => &[0; 5],
         Type::Bigint | Type::Double | Type::Timestamp | Type::Time => &[0; 8],
         Type::Uuid => &[0; 16],
-        Type::Timeuuid => return timeuuid_bound(0, 0, i8::MIN),
-        Type::Tuple(fields) => {
-            return join_elements(ty, &fields.iter().map(default_value).map(Some).collect::<Vec<_>>());
+        Type::Timeuuid => return Ok(timeuuid_bound(0, 0, i8::MIN)),
+        Type::Tuple(_) | Type::User(_) => return join_defaults(ty, ty.children().map(default_value)),
+        Type::Vector(vector) => {
+            return join_defaults(ty, std::iter::repeat_n(default_value(&vector.0), vector.1));
         }
-    })
+    }))
+}
+
+fn join_defaults(ty: &ColumnType, defaults: impl Iterator<Item = PlanResult<Bytes>>) -> PlanResult<Bytes> {
+    let (mut elements, mut bytes) = (Vec::new(), 0);
+    for element in defaults {
+        let element = element?;
+        bytes += element.len().max(1);
+        if bytes > DEFAULT_BYTES_MAX {
+            return Err(too_large(format!("the result of mask_default() exceeds {DEFAULT_BYTES_MAX} bytes")));
+        }
+        elements.push(Some(element));
+    }
+    Ok(join_elements(ty, &elements))
 }
 
 /// Replaces the inner or the outer characters of a text. `options` are the numbers of outer characters at the

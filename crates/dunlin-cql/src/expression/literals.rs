@@ -1,0 +1,168 @@
+//! Type checking of the literals of collections, tuples, user-defined types and vectors.
+
+use super::function::{NativeFunction, Overload};
+use super::tree::{ExpressionNode, invalid_value};
+use super::typer::{Typed, Typer, unknown_type};
+use super::types::{has_own_type, is_text};
+use crate::error::{PlanResult, field_position, invalid, too_large};
+use crate::lexer::shorten;
+use crate::limits::OMITTED_FIELDS_MAX;
+use crate::term::Term;
+use crate::value::build::check_count;
+use crate::value::error::sample;
+use crate::value::nested::field_count;
+use dunlin_types::schema::ColumnType as Type;
+
+const NULL: ExpressionNode = ExpressionNode::Constant(None);
+
+impl Typer<'_> {
+    /// Checks a literal with elements that must have type `ty`.
+    pub(super) fn nested_literal(
+        &mut self,
+        term: &Term,
+        receiver: &str,
+        ty: &Type,
+    ) -> PlanResult<ExpressionNode> {
+        let wrong = |error| invalid_value(receiver, ty, error);
+        let elements = match (term, ty) {
+            (Term::List(terms), Type::List(element)) | (Term::Set(terms), Type::Set(element)) => {
+                self.check_each(terms, &format!("value({receiver})"), element)?
+            }
+            (Term::List(terms), Type::Vector(vector)) => {
+                check_count(ty, terms.len()).map_err(wrong)?;
+                self.check_each(terms, &format!("value({receiver})"), &vector.0)?
+            }
+            (Term::Set(terms), Type::Map(_)) if terms.is_empty() => Vec::new(),
+            (Term::Map(entries), Type::Map(entry)) => interleave(
+                self.check_each(entries.iter().map(|(key, _)| key), &format!("key({receiver})"), &entry.0)?,
+                self.check_each(
+                    entries.iter().map(|(_, value)| value),
+                    &format!("value({receiver})"),
+                    &entry.1,
+                )?,
+            ),
+            // The parser cannot tell fields from keys that are columns.
+            (Term::Fields(fields), Type::Map(_)) if self.selection.is_some() => {
+                let entries = fields.iter().map(|(name, value)| (Term::Column(name.clone()), value.clone()));
+                return self.nested_literal(&Term::Map(entries.collect()), receiver, ty);
+            }
+            (Term::Tuple(terms), Type::Tuple(types)) => {
+                check_count(ty, terms.len()).map_err(wrong)?;
+                let mut fields = self.null_fields(ty, terms.len())?;
+                for (at, term) in terms.iter().enumerate() {
+                    fields[at] = self.check(term, &format!("{receiver}[{at}]"), &types[at])?;
+                }
+                fields
+            }
+            (Term::Fields(terms), Type::User(user)) => {
+                let mut fields = self.null_fields(ty, terms.len())?;
+                for (name, term) in terms {
+                    let at = field_position(user, name)?;
+                    fields[at] = self.check(term, &format!("{receiver}.{name}"), &user.fields[at].ty)?;
+                }
+                fields
+            }
+            _ => {
+                let why = format!("expected {}, found {}", sample(ty), shorten(&term.to_string()));
+                return Err(invalid_value(receiver, ty, why));
+            }
+        };
+        self.constructor(elements, receiver, ty)
+    }
+
+    /// Finds the type of a literal from its elements.
+    pub(super) fn infer_nested_literal(&mut self, term: &Term, receiver: &str) -> PlanResult<Typed> {
+        let mut common =
+            |terms: Vec<&Term>| self.infer_common(&terms, receiver)?.ok_or_else(|| unknown_type(term));
+        let (elements, ty) = match term {
+            Term::List(terms) => common(terms.iter().collect()).map(|(nodes, ty)| (nodes, Type::list(ty)))?,
+            Term::Set(terms) => common(terms.iter().collect()).map(|(nodes, ty)| (nodes, Type::set(ty)))?,
+            Term::Map(entries) => {
+                let (keys, key_type) = common(entries.iter().map(|(key, _)| key).collect())?;
+                let (values, value_type) = common(entries.iter().map(|(_, value)| value).collect())?;
+                (interleave(keys, values), Type::map(key_type, value_type))
+            }
+            Term::Tuple(terms) => {
+                let (nodes, types): (_, Vec<_>) = terms
+                    .iter()
+                    .map(|term| self.infer(term, receiver, None))
+                    .collect::<PlanResult<(Vec<_>, _)>>()?;
+                (nodes, Type::Tuple(types.into()))
+            }
+            _ => return Err(unknown_type(term)),
+        };
+        ty.check_limits()
+            .map_err(|error| invalid(format!("invalid literal {}: {error}", shorten(&term.to_string()))))?;
+        Ok((self.constructor(elements, receiver, &ty)?, ty))
+    }
+
+    /// Gives all terms one type: that of the first term with a type of its own, or else their default type.
+    /// Returns `None` if there is no such type.
+    fn infer_common(
+        &mut self,
+        terms: &[&Term],
+        receiver: &str,
+    ) -> PlanResult<Option<(Vec<ExpressionNode>, Type)>> {
+        if let Some(at) = terms.iter().position(|term| has_own_type(term)) {
+            let (node, ty) = self.infer(terms[at], receiver, None)?;
+            let mut nodes =
+                self.check_each(terms[..at].iter().chain(&terms[at + 1..]).copied(), receiver, &ty)?;
+            nodes.insert(at, node);
+            return Ok(Some((nodes, ty)));
+        }
+        let (nodes, types): (Vec<_>, Vec<_>) =
+            terms.iter().map(|term| self.infer(term, receiver, None)).collect::<PlanResult<_>>()?;
+        Ok(match types.first() {
+            Some(first) if types.iter().all(|ty| ty == first) => Some((nodes, first.clone())),
+            Some(_) if types.iter().all(is_text) => Some((nodes, Type::Text)),
+            _ => None,
+        })
+    }
+
+    fn check_each<'t>(
+        &mut self,
+        terms: impl IntoIterator<Item = &'t Term>,
+        receiver: &str,
+        ty: &Type,
+    ) -> PlanResult<Vec<ExpressionNode>> {
+        terms.into_iter().map(|term| self.check(term, receiver, ty)).collect()
+    }
+
+    /// Returns a null for each field of `ty`, for a literal that has `given` fields.
+    fn null_fields(&mut self, ty: &Type, given: usize) -> PlanResult<Vec<ExpressionNode>> {
+        let count = field_count(ty).unwrap_or(0);
+        self.omitted_fields += count.saturating_sub(given);
+        if self.omitted_fields > OMITTED_FIELDS_MAX {
+            return Err(too_large(format!(
+                "the literals omit more than {OMITTED_FIELDS_MAX} fields: split the statement"
+            )));
+        }
+        Ok(vec![NULL; count])
+    }
+
+    /// Returns the expression that builds a value from `elements`; a constant if they all are.
+    fn constructor(
+        &self,
+        elements: Vec<ExpressionNode>,
+        receiver: &str,
+        ty: &Type,
+    ) -> PlanResult<ExpressionNode> {
+        let allows_nulls = self.selection.is_some() && matches!(ty, Type::List(_));
+        let function = if allows_nulls { NativeFunction::Join } else { NativeFunction::Build };
+        let is_constant = elements.iter().all(|node| matches!(node, ExpressionNode::Constant(_)));
+        let call = ExpressionNode::Call(
+            Box::new(Overload { function, parameters: Vec::new(), result: ty.clone() }),
+            elements,
+        );
+        if !is_constant {
+            return Ok(call);
+        }
+        call.evaluate_constant()
+            .map(ExpressionNode::Constant)
+            .map_err(|error| invalid_value(receiver, ty, error.message))
+    }
+}
+
+fn interleave(keys: Vec<ExpressionNode>, values: Vec<ExpressionNode>) -> Vec<ExpressionNode> {
+    keys.into_iter().zip(values).flat_map(<[_; 2]>::from).collect()
+}
