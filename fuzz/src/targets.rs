@@ -1,6 +1,10 @@
 //! Fuzz targets for every decoder of data from disk, network or users. No decoder may panic on any input, and
 //! accepted input must round-trip.
 
+// The path is explicit because `tests/tests/fuzz.rs` also includes this file.
+#[path = "values.rs"]
+mod values;
+
 use bytes::{Bytes, BytesMut};
 use dunlin_cluster::message::MembershipMessage;
 use dunlin_cql::reply::{CqlReply, ReplyReader};
@@ -72,6 +76,9 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "language", run: language, seeds: language_seeds },
     FuzzTarget { name: "client_reply", run: client_reply, seeds: reply_seeds },
     FuzzTarget { name: "native_request", run: native_request, seeds: native_seeds },
+    FuzzTarget { name: "nested_value", run: values::nested_value, seeds: values::nested_value_seeds },
+    FuzzTarget { name: "ordered_key", run: values::ordered_key, seeds: values::ordered_key_seeds },
+    FuzzTarget { name: "json_value", run: values::json_value, seeds: values::json_value_seeds },
     FuzzTarget { name: "bound_value", run: bound_value, seeds: Vec::new },
     FuzzTarget { name: "page", run: dunlin_query::fuzz_page, seeds: Vec::new },
 ];
@@ -291,6 +298,8 @@ fn language_seeds() -> Vec<Vec<u8>> {
         "CREATE TABLE IF NOT EXISTS ks.t (k text PRIMARY KEY, v blob) WITH conflicts = 'siblings' AND gc_grace = 864000;",
         "CREATE KEYSPACE ks WITH replication_factor = 3; /* more */ DESCRIBE ks;",
         "SELECT * FROM ks.t WHERE k IN ('a', 'b') LIMIT 10;",
+        "SELECT m[1..2], s[..'a'], u.f[0].g, ttl(m[1]), (list<int>) [k, 1], (ks.p) {x: k} FROM t;",
+        "INSERT INTO t (k, v) VALUES ({1, 2}, {'a': [(1, null)], 'b': [{x: {}}]});",
         "BEGIN BATCH INSERT INTO t (k, v) VALUES ('a', 'b'); APPLY BATCH;",
         "INSERT INTO t (k, v) VALUES (uuid(), toTimestamp(now())); UPDATE t SET v = -1.50E+9 WHERE k = textAsBlob('a');",
     ]
