@@ -36,7 +36,7 @@ fn errors_report_expected_syntax_and_position() {
         3,
         "expected WHERE, GROUP, ORDER, PER, LIMIT, ALLOW, USING or the end of the statement, found WERE",
     );
-    check_error("SELECT * FROM kv WHERE key 5", 1, 28, "expected =, <, <=, >, >= or IN, found 5");
+    check_error("SELECT * FROM kv WHERE key 5", 1, 28, "expected CONTAINS, =, <, <=, >, >= or IN, found 5");
     check_error("SELECT * FROM kv WHERE TOKEN(key) IN (5)", 1, 35, "expected =, <, <=, > or >=, found IN");
     check_error("SELECT * FROM kv WHERE (a) = 5", 1, 30, "expected (, found 5");
     check_error("UPDATE t SET v = 1, v = 2 WHERE k = 1", 1, 14, "column v is specified more than once");
