@@ -43,7 +43,7 @@ fn errors_report_expected_syntax_and_position() {
     check_error("DELETE FROM t USING TTL 5", 1, 15, "TTL applies only to INSERT and UPDATE, not to DELETE");
     check_error("SELECT * FROM kv; SELECT", 1, 19, "expected the end of the statement, found SELECT");
     check_error("INSERT INTO kv (key value) VALUES ('a')", 1, 21, "expected , or ), found value");
-    check_error("CREATE TABEL", 1, 8, "expected KEYSPACE, ROLE or TABLE, found TABEL");
+    check_error("CREATE TABEL", 1, 8, "expected KEYSPACE, ROLE, TABLE or TYPE, found TABEL");
     check_error(
         "GRANT ann TO bob",
         1,
