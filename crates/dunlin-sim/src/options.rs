@@ -7,7 +7,7 @@ use crate::fault::{KINDS, WORKER_PORTS};
 use crate::network::NetworkConditions;
 use crate::oracle::{ReplicationFactors, TableMode};
 use crate::random::{RandomPurpose, SeededRng};
-use crate::table_options::SimTableOptions;
+use crate::table_options::{SimCollections, SimTableOptions};
 use dunlin_ring::Partitioner;
 use dunlin_types::Consistency;
 use std::ops::RangeInclusive;
@@ -47,6 +47,8 @@ pub struct SimOptions {
     pub mode: TableMode,
     /// Features of the data model that the workload uses.
     pub table: SimTableOptions,
+    /// The table with collections, if the run has one.
+    pub collections: Option<SimCollections>,
     /// Number of vnodes in the ring.
     pub vnodes: u32,
     /// Interval in which anti-entropy repair covers all data once, in seconds; 0 disables it.
@@ -148,7 +150,7 @@ const SEED_LISTS: [SeedLists; 4] =
     [SeedLists::Same, SeedLists::OwnFirst, SeedLists::Neighbours, SeedLists::OneName];
 
 impl SimOptions {
-    /// Derives the options of a run from its seed.
+    /// Derives the options of a run without collections from its seed.
     pub fn draw(seed: u64, planted: Option<Bug>) -> SimOptions {
         let table = if planted.is_none() { SimTableOptions::draw(seed) } else { SimTableOptions::default() };
         SimOptions::draw_for_table(seed, planted, table)
@@ -179,6 +181,7 @@ impl SimOptions {
             replicas: copies,
             mode,
             table,
+            collections: None,
             vnodes: rng.pick(&[16, 32, 64]),
             repair_interval_s: rng.pick(&[5, 10, 20]) * u64::from(!hints_only),
             clients: rng.between(2, 7) as u32,
@@ -221,6 +224,26 @@ impl SimOptions {
                 planted.is_none() && copies[0] + copies[1] >= 3 && rng.chance(0.3),
             ),
         }
+    }
+
+    /// Adds a table with collections. It replaces the optional tables and some clients of the main table, so that
+    /// the run costs about the same.
+    #[must_use]
+    pub fn with_collections(mut self) -> SimOptions {
+        let mut rng = SeededRng::new(self.seed, RandomPurpose::Collections);
+        let folds = self.purges_tombstones();
+        self.collections = Some(SimCollections { partition_rows: rng.pick(&[1, 3]), folds });
+        self.table = SimTableOptions { clustering: self.table.clustering, ..SimTableOptions::default() };
+        self.clients = self.clients.saturating_sub(SimCollections::CLIENTS).max(1);
+        if folds {
+            self.fault_kinds.retain(|kind| !KINDS[*kind].starts_with("clock-"));
+            self.repair_interval_s = 5;
+            // Only in this mode does a fold delete ranges of elements.
+            if rng.chance(0.5) {
+                self.mode = TableMode::LastWriteWins;
+            }
+        }
+        self
     }
 
     /// Returns options for five idle nodes with the default repair interval, no clients and no faults.
@@ -318,7 +341,7 @@ impl SimOptions {
         let cold = if self.cold_data { ", cold data" } else { "" };
         let kinds: Vec<&str> = self.fault_kinds.iter().map(|kind| KINDS[*kind]).collect();
         format!(
-            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}, {} faults of [{}], {:?}",
+            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}, {} faults of [{}], {:?}, collections {:?}",
             self.nodes,
             self.joiners,
             self.workers,
@@ -334,7 +357,8 @@ impl SimOptions {
             self.duration / SECOND,
             self.faults,
             kinds.join(" "),
-            self.table
+            self.table,
+            self.collections
         )
     }
 }

@@ -44,6 +44,10 @@ pub enum RandomPurpose {
     TableOptions,
     /// Number, width and order of the main table's partitions.
     Clustering,
+    /// Decision whether the run has a table with collections.
+    HasCollections,
+    /// Options of a run with collections.
+    Collections,
 }
 
 impl From<RandomPurpose> for u64 {
@@ -68,6 +72,8 @@ impl From<RandomPurpose> for u64 {
             RandomPurpose::PageCache(n) => (39, n),
             RandomPurpose::TableOptions => (40, 0),
             RandomPurpose::Clustering => (41, 0),
+            RandomPurpose::HasCollections => (42, 0),
+            RandomPurpose::Collections => (43, 0),
         };
         kind << 32 | u64::from(number)
     }

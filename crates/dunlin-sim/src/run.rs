@@ -7,11 +7,15 @@ use crate::final_state::{ConvergedTable, check_other_tables};
 use crate::log_check::WarningCollector;
 use crate::network::NetworkStatistics;
 use crate::options::SimOptions;
-use crate::oracle::{CheckAssumptions, CheckCounts, FinalValues, KeyId, Rule, Violation, check};
+use crate::oracle::{
+    CheckAssumptions, CheckCounts, ElementAssumptions, FinalValues, KeyId, Rule, Violation, check,
+    check_elements,
+};
 use crate::repair_cost;
 use crate::runtime::UPDATE_REORDERED;
-use crate::table_options::TablePreset;
-use crate::workload::{KEYSPACE, SimClient, TABLE, Workload, unpadded};
+use crate::table_options::{SimCollections, TablePreset};
+use crate::workload::{COLLECTIONS_TABLE, KEYSPACE, SimClient, TABLE, Workload, unpadded};
+use dunlin_types::consistency::majority;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,12 +46,17 @@ pub struct SimPlan {
 impl SimPlan {
     /// Derives a plan from a seed, with no planted bug.
     pub fn from_seed(seed: u64) -> SimPlan {
-        SimPlan::from_options(SimOptions::draw(seed, None))
+        SimPlan::from_preset(seed, TablePreset::draw(seed))
     }
 
     /// Like [`SimPlan::from_seed`], with the features of the data model that `preset` selects.
     pub fn from_preset(seed: u64, preset: TablePreset) -> SimPlan {
-        SimPlan::from_options(SimOptions::draw_for_table(seed, None, preset.options(seed)))
+        let options = SimOptions::draw_for_table(seed, None, preset.options(seed));
+        SimPlan::from_options(if preset == TablePreset::Collections {
+            options.with_collections()
+        } else {
+            options
+        })
     }
 
     /// Creates a plan from the given options, generating its faults.
@@ -137,7 +146,7 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
         hash: world.trace().hash(),
         simulated: world.now(),
         polls: world.polls(),
-        coverage: world.trace().coverage().clone(),
+        coverage: world.trace().coverage(),
         branches: world.trace().branches().clone(),
         preemptions: world.preemptions(),
         network: cluster.network.statistics(),
@@ -156,7 +165,8 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
         |kind: &str| report.coverage.keys().any(|what| what.strip_prefix("fault ") == Some(kind));
     violations.extend(warnings.violations(was_injected, cluster.healed_at()));
     let workload: Option<Arc<Workload>> = workload.lock().take();
-    let mut history = workload.map(|w| w.with_history(|history| history.clone())).unwrap_or_default();
+    let mut history =
+        workload.as_ref().map(|w| w.with_history(|history| history.clone())).unwrap_or_default();
     // Reads may be stale while a rollback is undetected, so exclude those that overlap such a period.
     for window in cluster.undetected_rollbacks() {
         history.reads.retain(|read| read.completed < window.start || read.invoked > window.end);
@@ -174,6 +184,7 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
     };
     let (found, checked) = check(&history, terms, end.as_ref());
     violations.extend(found);
+    violations.extend(workload.iter().flat_map(|workload| check_collections(&cluster, workload, terms)));
     violations.extend(cluster.disk_waits_on_workers());
     cluster.close();
     report.healed_in = healed_in;
@@ -182,6 +193,29 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
     report.writes = history.outcomes();
     report.reads = [history.reads.len() as u64, history.reads_failed];
     report
+}
+
+/// Checks the history of the table with collections, given the assumptions for the main table.
+fn check_collections(cluster: &SimCluster, workload: &Workload, main: CheckAssumptions) -> Vec<Violation> {
+    let Some(table) = cluster.options.collections else { return Vec::new() };
+    let mut history = workload.take_elements();
+    for window in cluster.undetected_rollbacks() {
+        history
+            .reads
+            .retain(|read| read.is_converged || read.completed < window.start || read.invoked > window.end);
+    }
+    // A schema fault may remove a replica for a while, and one fallback node may stand in for several.
+    let replicas = main.copies.iter().sum::<usize>() - usize::from(cluster.options.has_fault("schema"));
+    let holders = if main.sloppy { 1 } else { majority(replicas) };
+    let terms = ElementAssumptions {
+        mode: main.mode,
+        is_durable: main.disks_lost < holders,
+        sloppy: main.sloppy,
+        in_real_time: main.in_real_time,
+        clocks_apart: if main.clocks_apart > HEALTHY_CLOCK_SKEW_MAX { Nanos::MAX } else { main.clocks_apart },
+        write_duration_max: table.write_duration_max(),
+    };
+    check_elements(&history, terms)
 }
 
 /// Returns the violations that the numbers of a run's events show.
@@ -241,6 +275,10 @@ impl Scenario {
             world.sleep(50 * MILLISECOND).await;
         }
         self.converge(&workload).await?;
+        if cluster.options.collections.is_some() {
+            ConvergedTable::wait_for(cluster, COLLECTIONS_TABLE).await?;
+            SimClient::new(cluster.clone(), workload.clone(), 0).compare_final_scans().await?;
+        }
         if cluster.options.extreme_changes {
             SimClient::new(cluster.clone(), workload.clone(), 0).change_topology().await?;
         }
@@ -268,6 +306,15 @@ impl Scenario {
         }
         if options.table.reinserts {
             self.cluster.world.spawn_client("reinserts", extra().reinsert_rows());
+        }
+        if let Some(table) = options.collections {
+            for _ in 0..SimCollections::CLIENTS {
+                self.start_client("elements", extra().change_elements(table));
+            }
+            if table.folds {
+                let compactions = self.cluster.clone().compact_in_turn((KEYSPACE, COLLECTIONS_TABLE));
+                self.cluster.world.spawn_on_driver("compactions", compactions);
+            }
         }
     }
 

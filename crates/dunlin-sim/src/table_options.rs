@@ -1,5 +1,6 @@
-//! Run parameters for the data model: clustering columns, logged batches and changes of columns.
+//! Run parameters for the data model: clustering columns, logged batches, changes of columns and collections.
 
+use crate::executor::{MILLISECOND, Nanos};
 use crate::oracle::KeyId;
 use crate::random::{RandomPurpose, SeededRng};
 use dunlin_types::schema::SortOrder;
@@ -45,20 +46,56 @@ impl SimTableOptions {
     }
 }
 
+/// The table with collections, which has clients of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SimCollections {
+    /// Number of rows in a partition: 3, or 1 for a table without a clustering column.
+    pub partition_rows: u32,
+    /// Whether the grace period is so short that dead elements are removed during the run. That requires correct
+    /// clocks and strict quorums.
+    pub folds: bool,
+}
+
+impl SimCollections {
+    /// Number of clients of the table.
+    pub const CLIENTS: u32 = 2;
+
+    /// Returns the table's `gc_grace_seconds`.
+    pub fn gc_grace_s(self) -> u64 {
+        if self.folds { 3 } else { 864_000 }
+    }
+
+    /// Returns how long a write may take without being older than a fold. That is half of the grace period.
+    pub fn write_duration_max(self) -> Nanos {
+        if self.folds { 1500 * MILLISECOND } else { Nanos::MAX }
+    }
+}
+
 /// Replacement for the [`SimTableOptions`] that a seed draws.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum TablePreset {
-    /// No clustering columns, logged batches or changes of columns.
+    /// No clustering columns, logged batches, changes of columns or collections.
     Basic,
-    /// A main table with a clustering column; the rest as the seed draws it.
+    /// A main table with a clustering column, and no collections; the rest as the seed draws it.
     Clustered,
+    /// No collections; the rest as the seed draws it.
+    Scalar,
+    /// A table with collections, and the main table that the seed draws.
+    Collections,
 }
 
 impl TablePreset {
+    /// Returns the preset that a seed has by default. One seed in three has collections.
+    pub fn draw(seed: u64) -> TablePreset {
+        let presets = [TablePreset::Scalar, TablePreset::Scalar, TablePreset::Collections];
+        SeededRng::new(seed, RandomPurpose::HasCollections).pick(&presets)
+    }
+
     /// Returns the options for a seed.
     pub fn options(self, seed: u64) -> SimTableOptions {
         match self {
             TablePreset::Basic => SimTableOptions::default(),
+            TablePreset::Scalar | TablePreset::Collections => SimTableOptions::draw(seed),
             TablePreset::Clustered => {
                 SimTableOptions { clustering: Some(SimClustering::draw(seed)), ..SimTableOptions::draw(seed) }
             }

@@ -80,4 +80,6 @@ caught! {
     detects_row_repeated_on_the_next_page: Bug::PageRepeatsRow,
     detects_torn_batch: Bug::BundleTruncated,
     detects_incomplete_logged_batch: Bug::BatchNotLogged,
+    detects_fold_of_a_stale_copy: Bug::FoldedWithoutProof,
+    detects_filter_on_one_replica_only: Bug::SilentReplicaUnasked,
 }

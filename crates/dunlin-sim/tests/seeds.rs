@@ -33,9 +33,10 @@ fn regression_seeds(section: &str) -> Vec<u64> {
 
 #[test]
 fn regression_seeds_have_no_violations() {
-    let (basic, drawn) =
-        include_str!("../seeds.txt").split_once("# With the tables that the seed draws:").unwrap();
+    let (basic, rest) = include_str!("../seeds.txt").split_once("# With --tables scalar:").unwrap();
+    let (scalar, drawn) = rest.split_once("# With the tables that the seed draws:").unwrap();
     assert_clean(regression_seeds(basic), |seed| SimPlan::from_preset(seed, TablePreset::Basic));
+    assert_clean(regression_seeds(scalar), |seed| SimPlan::from_preset(seed, TablePreset::Scalar));
     assert_clean(regression_seeds(drawn), SimPlan::from_seed);
 }
 

@@ -10,8 +10,8 @@ use crate::executor::SECOND;
 use crate::options::SimOptions;
 use crate::planted;
 use crate::run::{SimPlan, SimReport};
-use crate::table_options::{SimTableOptions, TablePreset};
-use clap::{Args, Parser, Subcommand};
+use crate::table_options::TablePreset;
+use clap::{Args, Parser, Subcommand, ValueEnum};
 use dunlin_check::real::JepsenFormat;
 use dunlin_terminal::ProgressReporter;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +39,7 @@ struct SeedOverrides {
 }
 
 impl SeedOverrides {
-    /// Returns the plan of a seed. The overrides do not change its faults.
+    /// Returns the plan of a seed.
     fn plan(self, seed: u64, planted: Option<Bug>) -> SimPlan {
         let mut plan = match (planted, self.tables) {
             (Some(bug), _) => SimPlan::from_options(planted::options(seed, bug)),
@@ -287,8 +287,13 @@ fn replay_command(options: &SimOptions) -> String {
     if options.workers.start() == options.workers.end() {
         command += &format!(" --workers {}", options.workers.end());
     }
-    if options.planted.is_none() && options.table != SimTableOptions::draw(options.seed) {
-        command += if options.table.clustering.is_some() { " --tables clustered" } else { " --tables basic" };
+    let fits = |preset: &&TablePreset| {
+        let drawn = SimPlan::from_preset(options.seed, **preset).options;
+        (drawn.table, drawn.collections) == (options.table, options.collections)
+    };
+    if options.planted.is_none() && !fits(&&TablePreset::draw(options.seed)) {
+        let preset = TablePreset::value_variants().iter().find(fits).and_then(TablePreset::to_possible_value);
+        command.extend(preset.map(|preset| format!(" --tables {}", preset.get_name())));
     }
     command
 }

@@ -8,6 +8,7 @@ use dunlin_server::AdminApi;
 use dunlin_server::admin::{AdminBackend, Params};
 use dunlin_storage::snapshot;
 use dunlin_storage::{EngineOptions, scrub_directory};
+use dunlin_types::TableId;
 use dunlin_types::{HostId as NodeId, Micros};
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,11 +139,11 @@ impl SimCluster {
         });
     }
 
-    /// Flushes and compacts all tables of a node, like `nodetool flush` followed by `nodetool compact`.
-    pub(super) fn compact(&self, machine: u32) {
+    /// Flushes and compacts one or all tables of a node, like `nodetool flush` followed by `nodetool compact`.
+    pub(super) fn compact(&self, machine: u32, table: Option<TableId>) {
         let Some(running) = self.running(machine) else { return };
         let engine = running.node.store.engine();
-        match engine.flush(None).and_then(|()| engine.compact(None)) {
+        match engine.flush(table).and_then(|()| engine.compact(table)) {
             Ok(()) => self.world.trace_event("compacted", &[u64::from(machine)]),
             Err(error) => tracing::info!(machine, %error, "flush or compaction failed"),
         }

@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 /// Interval at which the nodes take turns to flush their memtables, in runs with cold data.
 const FLUSH_INTERVAL: Nanos = SECOND / 5;
+/// Interval at which the nodes take turns to compact the table with collections.
+const COMPACTION_INTERVAL: Nanos = SECOND;
 
 impl SimCluster {
     /// Schedules the planned faults, each at its offset from now.
@@ -41,6 +43,19 @@ impl SimCluster {
                 tracing::info!(machine, %error, "flush failed");
             }
             self.world.sleep(FLUSH_INTERVAL).await;
+        }
+    }
+
+    /// Flushes and compacts a table on one node after another, until the faults end.
+    pub async fn compact_in_turn(self: Arc<Self>, (keyspace, table): (&str, &str)) {
+        for machine in (0..self.len()).cycle().take_while(|_| !self.is_healed()) {
+            let id = self
+                .running(machine)
+                .and_then(|running| Some(running.node.view().schema.table(keyspace, table)?.id));
+            if id.is_some() {
+                self.compact(machine, id);
+            }
+            self.world.sleep(COMPACTION_INTERVAL).await;
         }
     }
 
@@ -100,7 +115,7 @@ impl SimCluster {
             SimFault::FlipTable { machine, lasts } => self.flip_table(machine, lasts),
             SimFault::Compact { machines } => {
                 let chosen = (0..self.len()).filter(|machine| machines >> machine & 1 == 1);
-                chosen.for_each(|machine| self.compact(machine));
+                chosen.for_each(|machine| self.compact(machine, None));
             }
             // These faults are statements from extra clients and operators; see `crate::workload`.
             SimFault::Schema { .. } | SimFault::Burst { .. } | SimFault::Recreate { .. } => {

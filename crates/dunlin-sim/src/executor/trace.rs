@@ -9,7 +9,8 @@ const RECORDED_MAX: usize = 100_000;
 #[derive(Clone, Debug)]
 pub struct SimTrace {
     hash: u64,
-    coverage: BTreeMap<&'static str, u64>,
+    /// Counters by length and name; the length saves most comparisons of text.
+    coverage: BTreeMap<(usize, &'static str), u64>,
     branches: BTreeMap<&'static str, u64>,
     /// Events kept for the checkers to inspect: the name and two numeric arguments of each.
     recorded: Vec<(&'static str, u64, u64)>,
@@ -45,7 +46,7 @@ impl SimTrace {
 
     /// Increments the coverage counter of a named event.
     pub fn count(&mut self, what: &'static str) {
-        *self.coverage.entry(what).or_default() += 1;
+        *self.coverage.entry((what.len(), what)).or_default() += 1;
     }
 
     /// Counts one triggering of a buggify point, a hook in production code that forces a rare path.
@@ -78,7 +79,7 @@ impl SimTrace {
     }
 
     /// Returns how many times each named event occurred.
-    pub fn coverage(&self) -> &BTreeMap<&'static str, u64> {
-        &self.coverage
+    pub fn coverage(&self) -> BTreeMap<&'static str, u64> {
+        self.coverage.iter().map(|((_, what), times)| (*what, *times)).collect()
     }
 }

@@ -8,6 +8,9 @@ use dunlin_native::frame::flags;
 use dunlin_native::wire::{BodyReader, Malformed};
 use dunlin_types::ErrorCode;
 
+/// Type code of a `bigint` column.
+const BIGINT: u16 = 0x0002;
+
 #[derive(Debug, PartialEq)]
 pub(super) enum DriverResponse {
     /// READY or AUTH_SUCCESS.
@@ -66,24 +69,27 @@ impl DriverResponse {
     }
 }
 
-/// Decodes a rows result. All columns that the workload reads are text.
+/// Decodes a rows result. All columns that the workload reads are text, except counts.
 fn rows(reader: &mut BodyReader) -> DriverDecodeResult {
     let (bits, count) = (reader.int("flags")?, reader.int("columns")?);
     let page = if bits & 0x02 != 0 { reader.bytes("paging state")? } else { None };
     reader.string("keyspace")?;
     reader.string("table")?;
     let (mut columns, mut rows) = (Vec::new(), Vec::<Vec<ReplyCell>>::new());
+    let mut is_count = Vec::new();
     for _ in 0..count {
         columns.push(reader.string("column")?);
-        reader.short("type")?;
+        is_count.push(reader.short("type")? == BIGINT);
     }
     for _ in 0..reader.int("rows")? {
-        let cell = |_| {
-            Ok(reader
-                .bytes("cell")?
-                .map_or(ReplyCell::Null, |cell| ReplyCell::text(String::from_utf8_lossy(&cell))))
+        let cell = |is_count: &bool| {
+            let Some(cell) = reader.bytes("cell")? else { return Ok(ReplyCell::Null) };
+            Ok(match cell[..].try_into() {
+                Ok(bytes) if *is_count => ReplyCell::text(i64::from_be_bytes(bytes).to_string()),
+                _ => ReplyCell::text(String::from_utf8_lossy(&cell)),
+            })
         };
-        rows.push((0..count).map(cell).collect::<Result<_, _>>()?);
+        rows.push(is_count.iter().map(cell).collect::<Result<_, _>>()?);
     }
     Ok(match page {
         Some(state) => DriverResponse::Page(rows, state),

@@ -154,14 +154,20 @@ fn partition_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             faults: 20,
             ..with_fast_purge(under(reinserts, &["restore", "compact"]))
         },
-        _ if matches!(bug.oracle(), 17 | 18) => collection_options(under(drawn.table, &["isolate", "split"])),
+        _ if matches!(bug.oracle(), 17 | 18) => collection_options(under(drawn.table, &["cut", "loss"])),
         _ => drawn,
     }
 }
 
 /// Adjusts run options so that only collections are used, and replicas that missed writes stay stale for seconds.
 fn collection_options(options: SimOptions) -> SimOptions {
-    let options = SimOptions { faults: 12, wants_rows: false, ..with_fast_purge(options) };
+    let options = SimOptions {
+        nodes: 3,
+        faults: 12,
+        think_time: 20 * MILLISECOND,
+        wants_rows: false,
+        ..with_fast_purge(options)
+    };
     SimOptions { clients: 0, ..options.with_collections() }
 }
 

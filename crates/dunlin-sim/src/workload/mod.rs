@@ -5,6 +5,9 @@ mod alter;
 mod batches;
 mod cells;
 mod client;
+mod element_text;
+mod elements;
+mod filters;
 mod pipeline;
 mod ranges;
 mod recreate;
@@ -24,7 +27,7 @@ pub use statement::unpadded;
 use crate::executor::{MILLISECOND, Nanos, SECOND};
 use crate::native::Driver;
 use crate::options::SimOptions;
-use crate::oracle::{AtomicBatch, KeyId, RunHistory};
+use crate::oracle::{AtomicBatch, ElementHistory, KeyId, RunHistory};
 use dunlin_types::Key;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -46,12 +49,15 @@ pub const BATCHES_TABLE: &str = "batches";
 pub const ALTERED_TABLE: &str = "altered";
 /// Table whose rows are deleted and written again much later.
 pub const REINSERTED_TABLE: &str = "reinserted";
+/// Table with collections, which is also queried with filters.
+pub const COLLECTIONS_TABLE: &str = "collections";
 
 /// State shared by all clients of a run.
 pub struct Workload {
     pub(crate) options: SimOptions,
     driver: Driver,
     history: Mutex<RunHistory>,
+    elements: Mutex<ElementHistory>,
     timestamps: Mutex<BTreeSet<u64>>,
     recreated: Mutex<Vec<Recreated>>,
     batches: Mutex<Vec<AtomicBatch>>,
@@ -75,6 +81,7 @@ impl Workload {
             options,
             driver: Driver::default(),
             history: Mutex::default(),
+            elements: Mutex::default(),
             timestamps: Mutex::default(),
             recreated: Mutex::default(),
             batches: Mutex::default(),
@@ -117,6 +124,11 @@ impl Workload {
     /// Calls `f` with exclusive access to the history.
     pub fn with_history<R>(&self, f: impl FnOnce(&mut RunHistory) -> R) -> R {
         f(&mut self.history.lock())
+    }
+
+    /// Removes and returns the history of [`COLLECTIONS_TABLE`].
+    pub fn take_elements(&self) -> ElementHistory {
+        std::mem::take(&mut self.elements.lock())
     }
 
     fn note_recreated(&self, recreated: Recreated) {
@@ -170,6 +182,9 @@ impl Workload {
 pub(crate) const CLIENT_TIMEOUT: Nanos = 15 * SECOND;
 /// `USING TIMEOUT` values that clients choose from, in milliseconds.
 pub(crate) const TIMEOUTS_MS: [u64; 4] = [200, 1000, 3000, 5000];
+/// Timeouts for the table with collections. They keep its clients busy during faults, and a write stores its hints
+/// within the shortest purge margin.
+const SHORT_TIMEOUTS_MS: [u64; 3] = [200, 500, 1000];
 /// Delay before a client whose node is down tries another node.
 pub(crate) const RECONNECT: Nanos = 20 * MILLISECOND;
 

@@ -61,7 +61,7 @@ impl SimRow {
             SimRow::Static(k) => storage_key(k.as_bytes(), &[STATICS]),
             SimRow::Clustered(k, c, order) => {
                 let (kind, mut suffix) = (ColumnKind::Clustering(*order), vec![ROW]);
-                let column = ColumnDef { id: 0, name: String::new(), ty: ColumnType::Text, kind };
+                let column = ColumnDef::from(("", ColumnType::Text, kind));
                 dunlin_cql::key::encode_clustering(&column, c.as_bytes(), &mut suffix);
                 storage_key(k.as_bytes(), &suffix)
             }

@@ -1,5 +1,6 @@
 //! Statement text for the workload, and interpretation of the replies.
 
+use super::element_text;
 use super::rows::SimRow;
 use super::{
     ALTERED_TABLE, BATCHES_TABLE, CELLS_TABLE, KEYSPACE, PIPELINE_TABLE, REINSERTED_TABLE, SIDE_TABLE, TABLE,
@@ -110,6 +111,8 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
     statements
         .extend(options.table.reinserts.then(|| clustered(REINSERTED_TABLE, "old text, new text", grace)));
     statements.extend(options.table.alters.then(|| table(ALTERED_TABLE, "v text")));
+    statements
+        .extend(options.collections.into_iter().flat_map(|table| element_text::schema(table, conflicts)));
     statements
 }
 

@@ -58,18 +58,18 @@ impl SimCluster {
         &self,
         nodes: &[RunningNode],
         (keyspace, table): (&str, &str),
-        keys: &[Key],
+        keys: impl FnOnce() -> Vec<Key>,
     ) {
         if self.options.purges_tombstones() || self.options.buffered > 0.0 {
             return;
         }
-        let mut holdings = BTreeMap::new();
+        let (keys, mut holdings) = (keys(), BTreeMap::new());
         for running in nodes {
             let (view, engine) = (running.node.view(), running.node.store.engine());
             let (Some(layout), Some(def)) = (view.layouts.first(), view.schema.table(keyspace, table)) else {
                 continue;
             };
-            for key in keys {
+            for key in &keys {
                 let token = layout.token(def, key);
                 let found = engine.get(KeyRef::new(def.id, token, key)).ok().flatten();
                 if let Some(found) = found.filter(|found| found.visible_at <= engine.durable()) {
