@@ -226,8 +226,8 @@ impl SimOptions {
         }
     }
 
-    /// Adds a table with collections. It replaces the optional tables and some clients of the main table, so that
-    /// the run costs about the same.
+    /// Adds a table with collections. It replaces the optional tables and some clients of the main table, and the
+    /// run is a fifth shorter, so that it costs about the same.
     #[must_use]
     pub fn with_collections(mut self) -> SimOptions {
         let mut rng = SeededRng::new(self.seed, RandomPurpose::Collections);
@@ -235,6 +235,7 @@ impl SimOptions {
         self.collections = Some(SimCollections { partition_rows: rng.pick(&[1, 3]), folds });
         self.table = SimTableOptions { clustering: self.table.clustering, ..SimTableOptions::default() };
         self.clients = self.clients.saturating_sub(SimCollections::CLIENTS).max(1);
+        self.duration -= self.duration / 5;
         if folds {
             self.fault_kinds.retain(|kind| !KINDS[*kind].starts_with("clock-"));
             self.repair_interval_s = 5;

@@ -168,7 +168,7 @@ fn collection_options(options: SimOptions) -> SimOptions {
         wants_rows: false,
         ..with_fast_purge(options)
     };
-    SimOptions { clients: 0, ..options.with_collections() }
+    SimOptions { clients: 0, duration: options.duration, ..options.with_collections() }
 }
 
 /// Adjusts run options so that only the named kinds of fault are injected.
