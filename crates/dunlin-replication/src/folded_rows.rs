@@ -19,11 +19,25 @@ impl FoldedRows {
         table.has_multi_cell_columns().then(|| self.0.read().get(&(table.id, key.clone())).copied())?
     }
 
-    pub(crate) fn insert(&self, table: TableId, key: Key, before: Micros) {
+    pub(crate) fn insert(&self, table: TableId, key: &Key, before: Micros) {
+        // The key of a scanned record shares the buffer of its whole page.
+        let Ok(key) = Key::new(key.as_bytes().to_vec()) else { return };
         let mut rows = self.0.write();
         if rows.len() >= ROWS_MAX {
             rows.clear();
         }
         rows.insert((table, key), before);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remembered_key_does_not_keep_its_page_in_memory() {
+        let (rows, page) = (FoldedRows::default(), bytes::Bytes::from(vec![1; 100]));
+        rows.insert(TableId(1), &Key::new(page.slice(..4)).unwrap(), Micros(1));
+        assert!(page.is_unique());
     }
 }

@@ -3,15 +3,22 @@
 //! Live elements never change. A folded record wins the merge with the record that it was made from, so it
 //! replicates like any other write.
 
+use crate::RecordBytes;
 use crate::record::{LwwRecord, Record, RecordValue, SiblingSet, ValueKind};
 use crate::row::{Row, RowCell};
-use crate::schema::TableDef;
+use crate::schema::{ConflictMode, TableDef};
 use crate::time::{Hlc, Micros};
 use crate::trim::trim_expired;
 use std::collections::BTreeSet;
 
 /// Timestamp (September 2001) below which it is taken to be a version number, or a time in another unit.
 const CLOCK_TIME_MIN: Hlc = Micros(1_000_000_000_000_000);
+/// Size of dead elements in bytes from which they are folded, however few they are.
+const LARGE_GARBAGE_BYTES: usize = 1 << 20;
+/// Size of a folded range in bytes, without the two paths that bound it.
+const RANGE_OVERHEAD_BYTES: usize = 17;
+/// Number of bytes by which folded ranges may exceed the elements that they replace.
+const GROWTH_BYTES_MAX: usize = 1 << 10;
 
 /// Rule for which elements to fold.
 #[derive(Clone, Copy, Debug)]
@@ -20,13 +27,22 @@ pub struct FoldRule<'a> {
     pub table: &'a TableDef,
     /// Time before which an element must have been deleted or have expired.
     pub before: Micros,
-    /// Minimum number of such elements in a collection. They must also be at least half of its elements.
+    /// Minimum number of such elements in a collection. They must also be at least half of its elements. Neither
+    /// applies if they take a mebibyte.
     pub elements_min: usize,
     /// Time for which tombstones are kept, in microseconds.
     pub retention_us: u64,
 }
 
 impl FoldRule<'_> {
+    /// Returns whether a record is worth decoding: it is large enough, and compaction will not purge it whole.
+    pub fn is_candidate(&self, record: &RecordBytes) -> bool {
+        record.length() >= self.elements_min * (RowCell::OVERHEAD_BYTES_MIN + 1)
+            && record
+                .view()
+                .is_ok_and(|view| view.dead_at.is_none_or(|at| at.max(view.written_max) >= self.before))
+    }
+
     /// Returns whether a record has a collection that should be folded.
     pub fn is_due(&self, record: &Record) -> bool {
         let is_due = |row: Row| self.due_collections(&row).next().is_some();
@@ -77,13 +93,20 @@ impl FoldRule<'_> {
         row.cells().chunk_by(|a, b| a.column == b.column).filter_map(|cells| {
             let elements = cells.iter().filter(|cell| !cell.path.is_empty());
             let (dead, kept): (Vec<_>, Vec<_>) = elements.partition(|cell| self.is_garbage(cell));
-            let is_due = dead.len() >= self.elements_min.max(kept.len()).max(1);
-            (is_due && !cells.iter().any(|cell| self.is_backdated(cell))).then_some((
-                cells[0].column,
-                dead,
-                kept,
-            ))
+            let is_due =
+                self.is_worth_folding(&dead, &kept) && !cells.iter().any(|cell| self.is_backdated(cell));
+            is_due.then_some((cells[0].column, dead, kept))
         })
+    }
+
+    fn is_worth_folding(&self, dead: &[&RowCell], kept: &[&RowCell]) -> bool {
+        let dead_bytes: usize = dead.iter().map(|cell| cell.encoded_bytes_min()).sum();
+        // Each old element that stays ends one range and begins another.
+        let bounds = kept.iter().filter(|cell| cell.latest.value.written < self.before);
+        let range_bytes = bounds.map(|cell| 2 * cell.path.len() + RANGE_OVERHEAD_BYTES);
+        (dead.len() >= self.elements_min.max(kept.len()).max(1) || dead_bytes >= LARGE_GARBAGE_BYTES)
+            && (self.table.conflicts == ConflictMode::Siblings
+                || range_bytes.sum::<usize>() <= dead_bytes + GROWTH_BYTES_MAX)
     }
 
     fn is_garbage(&self, cell: &RowCell) -> bool {

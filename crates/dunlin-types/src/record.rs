@@ -172,8 +172,8 @@ impl<V: SiblingValue> SiblingSet<V> {
         let mut values = Vec::with_capacity(self.values.len().max(other.values.len()));
         for (dot, value) in &self.values {
             match other.get(*dot) {
-                // Values with the same dot differ only if expired data was trimmed from one. The smaller one
-                // wins, so that replicas converge on the trimmed form.
+                // Values with the same dot differ only if one was trimmed or folded. The smaller one wins, so
+                // that replicas converge on that form.
                 Some(theirs) if theirs.size() < value.size() => values.push((*dot, theirs.clone())),
                 // The other side has seen this write but no longer holds it, so it was superseded.
                 None if other.seen.covers(*dot) => {}

@@ -48,6 +48,16 @@ pub struct RowCell {
     pub latest: LwwRecord,
 }
 
+impl RowCell {
+    /// Minimum size of an encoded element without its path and data: the flags and the length of the path.
+    pub(crate) const OVERHEAD_BYTES_MIN: usize = 2;
+
+    /// Returns a lower bound of the cell's encoded size, in bytes.
+    pub(crate) fn encoded_bytes_min(&self) -> usize {
+        RowCell::OVERHEAD_BYTES_MIN + self.path.len() + self.latest.value.data.as_ref().map_or(0, Bytes::len)
+    }
+}
+
 /// Decoded row: its cells, cell tombstones and row tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Row {

@@ -8,7 +8,7 @@
 //!   records as trimmed at a common time, whatever each replica has compacted so far.
 //!
 //! A cell tombstone stays until its column is written or its row is purged: at most about 30 bytes per
-//! column.
+//! column. The tombstones of elements are [folded](crate::fold).
 
 use crate::codec::DecodeError;
 use crate::host::HostId;

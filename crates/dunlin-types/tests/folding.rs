@@ -156,3 +156,31 @@ fn sibling_keeps_the_tombstones_that_hide_inherited_elements() {
     let both = Record::Siblings(set);
     assert_eq!(fold(&both, 5), both);
 }
+
+#[test]
+fn folding_waits_until_the_ranges_are_smaller_than_the_tombstones() {
+    let with_live_every =
+        |step: u64| record((0..200 * step).map(|n| cell(&n.to_be_bytes(), 1, n.is_multiple_of(step))));
+    let growth = |row: Record| fold(&row, 5).to_bytes().len().cmp(&row.to_bytes().len());
+    assert!(growth(with_live_every(2)).is_eq());
+    assert!(growth(with_live_every(5)).is_lt());
+}
+
+#[test]
+fn few_large_elements_are_folded() {
+    let row = record([cell(b"a", 1, true), cell(b"b", 1, true), cell(&vec![7; 1 << 20], 2, false)]);
+    assert!(fold(&row, 5).to_bytes().len() < 200);
+}
+
+#[test]
+fn row_that_can_be_purged_is_left_to_compaction() {
+    let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins);
+    let mut expiring = cell(b"a", 1, true);
+    expiring.latest.value.expires = Some(at(7));
+    for last in [expiring, cell(b"a", 7, false)] {
+        let row = RecordBytes::from_record(&record([last, cell(b"b", 2, false)]));
+        let rule =
+            |before| FoldRule { table: &table, before: at(before), elements_min: 1, retention_us: 100 };
+        assert!(rule(6).is_candidate(&row) && !rule(8).is_candidate(&row));
+    }
+}

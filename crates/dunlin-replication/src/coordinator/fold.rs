@@ -11,15 +11,15 @@ use std::time::Duration;
 
 /// Timeout for reading or writing a row on all its replicas.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Minimum size of an encoded element: flags, the length of the path, and the path.
-const ELEMENT_BYTES_MIN: usize = 3;
+/// Maximum number of times that a vnode is searched while its purge horizon advances by the grace period.
+const SEARCHES_PER_GRACE_MAX: u64 = 8;
 
 impl Coordinator {
     /// Folds the collections in one of this node's vnodes up to its purge horizon, if that is later than `after`.
     /// Pauses after each page for `pause_factor` times as long as the page took. Cancel-safe.
     ///
-    /// Returns the `after` for the next call, up to which there is nothing more to fold. Returns `None` if the
-    /// vnode was not completed, as when a replica is down or the layout is changing.
+    /// Returns the `after` for the next call, which also retries the rows that could not be folded. Returns `None`
+    /// if the search was not completed, as when a replica is down or the layout is changing.
     pub async fn fold_vnode(
         &self,
         table: &TableDef,
@@ -39,11 +39,7 @@ impl Coordinator {
         if before <= after {
             return Some(after);
         }
-        let view = core.views.load();
-        let replicas = view.replicas(view.table(table.id)?, range.first);
-        if view.layouts.len() != 1 || replicas.alive != replicas.all() {
-            return None;
-        }
+        self.check_foldable(table, range)?;
         let rule = FoldRule { table, before, elements_min: core.config.fold_elements_min, retention_us };
         let (mut position, mut next) = (None, now);
         loop {
@@ -55,27 +51,34 @@ impl Coordinator {
                 .await
                 .ok()?;
             position = page.last_position();
-            let large = page
-                .entries
-                .into_iter()
-                .filter(|entry| entry.record.length() >= rule.elements_min * ELEMENT_BYTES_MIN);
+            let candidates = page.entries.into_iter().filter(|entry| rule.is_candidate(&entry.record));
             let mut due = Vec::new();
-            for ScannedRecord { token, key, record } in large {
-                let record = record.decode().ok()?;
+            for ScannedRecord { token, key, record } in candidates {
+                let Ok(record) = record.decode() else { continue };
                 if (FoldRule { before: now, ..rule }).is_due(&record) {
-                    next = before;
+                    next = Micros(before.0 + retention_us / SEARCHES_PER_GRACE_MAX);
                     due.extend(rule.is_due(&record).then_some(KeyAddress { table: table.id, token, key }));
                 }
             }
             let took = core.runtime.mono().since(started);
             for at in due {
-                self.fold_row(rule, at).await?;
+                // A row that always fails, such as one with a corrupt copy, must not block those after it.
+                if self.fold_row(rule, at).await.is_none() {
+                    self.check_foldable(table, range)?;
+                }
             }
             core.runtime.sleep(took * pause_factor).await;
             if !page.more {
                 return Some(next);
             }
         }
+    }
+
+    /// Returns `None` unless the layout is stable and all replicas of the vnode are up.
+    fn check_foldable(&self, table: &TableDef, range: TokenRange) -> Option<()> {
+        let view = self.core.views.load();
+        let replicas = view.replicas(view.table(table.id)?, range.first);
+        (view.layouts.len() == 1 && replicas.alive == replicas.all()).then_some(())
     }
 
     async fn fold_row(&self, rule: FoldRule<'_>, at: KeyAddress) -> Option<()> {
@@ -96,7 +99,7 @@ impl Coordinator {
             }
         }
         if has_siblings {
-            core.folded_rows.insert(at.table, at.key.clone(), rule.before);
+            core.folded_rows.insert(at.table, &at.key, rule.before);
         }
         Some(())
     }

@@ -6,6 +6,7 @@ mod alter;
 mod batch_log;
 mod cold_records;
 mod dedup;
+mod fold;
 mod get;
 mod handoff;
 mod hints;
