@@ -118,8 +118,8 @@ impl LocalReplica {
         local_span("commit log write", || self.store.merge(at, record, durability))
     }
 
-    /// Like [`LocalReplica::merge`] for a client's write with elements, but fails, and applies nothing, if that
-    /// adds any to a row which is too large.
+    /// Like [`LocalReplica::merge`] for a client's write with elements, but fails, and applies nothing, if a row
+    /// has reached the [size limit](RawRow::size_limit) for it.
     pub(crate) fn merge_elements(
         &self,
         at: KeyRef<'_>,
@@ -127,15 +127,16 @@ impl LocalReplica {
         durability: Durability,
     ) -> BoxFuture<'static, Result<(), StoreError>> {
         let mut checks = Vec::new();
-        let mut check = |key: &[u8]| match self.store.check_row_size(KeyRef { key, ..at }) {
+        let mut check = |key: &[u8], limit| match self.store.check_row_size(KeyRef { key, ..at }, limit) {
             MaybeReady::Ready(result) if result.clone().into_inner().is_ok() => {}
             other => checks.push(other),
         };
-        if adds_elements(record.as_slice()) {
-            check(at.key);
+        if let Some(limit) = size_limit(record.as_slice()) {
+            check(at.key, limit);
         } else if let Ok(bundle) = RawBundle::parse(record.as_slice()) {
-            let rows = bundle.members.iter().filter(|(_, member)| adds_elements(member));
-            rows.for_each(|(suffix, _)| check(&[at.key, suffix].concat()));
+            let rows =
+                bundle.members.iter().filter_map(|(suffix, member)| Some((suffix, size_limit(member)?)));
+            rows.for_each(|(suffix, limit)| check(&[at.key, suffix].concat(), limit));
         }
         if checks.is_empty() {
             return self.merge(at, record, durability);
@@ -165,9 +166,9 @@ impl LocalReplica {
     }
 }
 
-fn adds_elements(record: &[u8]) -> bool {
-    let Ok(Some(LwwView { value, is_row: true })) = LwwView::parse(record) else { return false };
-    RawRow::open(value).and_then(RawRow::adds_elements) == Ok(true)
+fn size_limit(record: &[u8]) -> Option<usize> {
+    let row = LwwView::parse(record).ok()?.filter(|view| view.is_row)?;
+    RawRow::open(row.value).ok()?.size_limit()
 }
 
 /// Interprets the result of [`ReplicaStore::written_since`] for a write. A record that is corrupt counts as

@@ -281,12 +281,12 @@ pub trait ReplicaStore: Send + Sync {
         Ok(())
     }
 
-    /// Checks that a client may add elements to a `last_write_wins` row. Must be fast unless the row is large.
+    /// Checks that a client may write elements to a `last_write_wins` row. Must be fast unless the row is large.
     ///
     /// # Errors
     ///
-    /// Fails if the row has reached [`dunlin_types::limits::ROW_BYTES_MAX`], or too many reads are waiting.
-    fn check_row_size(&self, _at: KeyRef<'_>) -> MaybeReady<Result<(), StoreError>> {
+    /// Fails if the row has reached `limit` bytes, or too many reads are waiting.
+    fn check_row_size(&self, _at: KeyRef<'_>, _limit: usize) -> MaybeReady<Result<(), StoreError>> {
         MaybeReady::ready(Ok(()))
     }
 

@@ -182,3 +182,17 @@ fn elements_store_time_differences_and_each_host_once() {
     ];
     assert_eq!(LwwRecord::merge_as_rows(writes.iter()).unwrap().value.data.unwrap(), expected.concat());
 }
+
+#[test]
+fn overwrite_of_a_sibling_frees_the_space_of_large_elements() {
+    let operation = ElementOperation::Set { path: vec![7; 1 << 20].into(), data: Some(Bytes::new()) };
+    let mut set = SiblingSet::default();
+    upsert(&mut set, 1, 1, &[add(1), ElementChange { column: 1, operation }]);
+    let mut concurrent = set.clone();
+    upsert(&mut concurrent, 2, 2, &[add(2)]);
+    upsert(&mut concurrent, 2, 3, &[add(3)]);
+    upsert(&mut set, 1, 9, &[CLEAR, add(9)]);
+    assert!(Record::Siblings(set.clone()).to_bytes().len() < 200);
+    set.merge(&concurrent);
+    assert_eq!(live(&combined(&set)), [2, 3, 9].into());
+}

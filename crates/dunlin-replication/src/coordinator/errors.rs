@@ -156,7 +156,8 @@ pub(super) fn not_started_error(level: Consistency) -> Box<ClusterError> {
 pub(super) fn row_too_large(table: &TableDef, level: Consistency) -> Box<ClusterError> {
     let message = format!(
         "a row of {}.{} has reached {ROW_BYTES_MAX} bytes, including the tombstones of removed elements, so no \
-         element can be added: overwrite or delete a collection, or store its elements as rows",
+         element can be added, and from twice that size none can be removed or overwritten: delete a \
+         collection, or store its elements as rows",
         table.keyspace, table.name
     );
     not_applied(ErrorCode::TooLarge, message, level)

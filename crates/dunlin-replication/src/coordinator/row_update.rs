@@ -100,7 +100,8 @@ impl RowUpdate {
             let own =
                 RawValue { data: row.value.as_deref(), ..RawValue::new(self.dot.actor.host, &self.value) };
             let stored: usize = set.values().iter().map(|(_, value)| size(value)).sum();
-            if stored >= ROW_BYTES_MAX && RawRow::open(own).and_then(RawRow::adds_elements) == Ok(true) {
+            let limit = RawRow::open(own).ok().and_then(RawRow::size_limit);
+            if limit.is_some_and(|limit| stored.min(size(&self.value)) >= limit) {
                 return Err(row_too_large(table, write.consistency));
             }
         }

@@ -156,8 +156,8 @@ impl ReplicaStore for StoreHandle {
         self.core.written_since(at, since)
     }
 
-    fn check_row_size(&self, at: KeyRef<'_>) -> MaybeReady<Result<(), StoreError>> {
-        self.core.row_sizes.check(&self.core.engine, &self.core.reads, at)
+    fn check_row_size(&self, at: KeyRef<'_>, limit: usize) -> MaybeReady<Result<(), StoreError>> {
+        self.core.row_sizes.check(&self.core.engine, &self.core.reads, at, limit)
     }
 
     fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {

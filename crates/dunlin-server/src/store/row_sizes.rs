@@ -1,4 +1,4 @@
-//! Enforcement of [`ROW_BYTES_MAX`] in `last_write_wins` tables, whose writes do not read the row.
+//! Enforcement of the limits on row size in `last_write_wins` tables, whose writes do not read the row.
 //!
 //! The engine's estimate clears almost every row. Any other row is read, and its size is remembered until enough
 //! has been written to its partition to change the outcome.
@@ -6,7 +6,6 @@
 use super::read_pool::{ReadPool, ReadPriority};
 use dunlin_replication::store::StoreError;
 use dunlin_storage::Engine;
-use dunlin_types::limits::ROW_BYTES_MAX;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::{KeyRef, MonoTime, TableId, Token};
 use futures::FutureExt;
@@ -69,37 +68,40 @@ impl RowSizes {
         }
     }
 
-    /// Fails if the row has reached the limit.
+    /// Fails if the row has reached `limit` bytes.
     pub(super) fn check(
         &self,
         engine: &Engine,
         reads: &ReadPool,
         at: KeyRef<'_>,
+        limit: usize,
     ) -> MaybeReady<Result<(), StoreError>> {
-        if !engine.estimate_row_bytes(at).is_ok_and(|bytes| bytes >= ROW_BYTES_MAX as u64) {
+        if !engine.estimate_row_bytes(at).is_ok_and(|bytes| bytes >= limit as u64) {
             return MaybeReady::ready(Ok(()));
         }
-        let check = |size: &Result<usize, StoreError>| match size {
-            Ok(ROW_BYTES_MAX..) => Err(StoreError::RowTooLarge),
+        let check = move |size: &Result<usize, StoreError>| match size {
+            Ok(bytes) if *bytes >= limit => Err(StoreError::RowTooLarge),
             // Reads report corruption; it does not stop writes.
             Ok(_) | Err(StoreError::Corrupt(_)) => Ok(()),
             Err(error) => Err(error.clone()),
         };
-        let read = self.row_size(reads, at);
+        let read = self.row_size(reads, at, limit);
         match read.peek() {
             Some(size) => MaybeReady::ready(check(size)),
             None => MaybeReady::Pending(Box::pin(read.map(move |size| check(&size)))),
         }
     }
 
-    fn row_size(&self, reads: &ReadPool, KeyRef { table, token, key }: KeyRef<'_>) -> SizeRead {
+    fn row_size(&self, reads: &ReadPool, KeyRef { table, token, key }: KeyRef<'_>, limit: usize) -> SizeRead {
         let (mut measured, now) = (self.measured.lock(), self.runtime.mono());
         if measured.expires <= now || measured.rows >= ROWS_MAX {
             *measured = MeasuredRows { expires: now.after(LIFETIME), ..MeasuredRows::default() };
             self.is_in_use.store(true, Ordering::SeqCst);
         }
         let MeasuredPartition { written, rows } = measured.partitions.entry((table, token)).or_default();
-        if let Some((read, _)) = rows.get(key).filter(|(read, before)| is_current(read, *written - before)) {
+        if let Some((read, _)) =
+            rows.get(key).filter(|(read, before)| is_current(read, *written - before, limit))
+        {
             return read.clone();
         }
         let owned = key.to_vec();
@@ -117,13 +119,13 @@ impl RowSizes {
 }
 
 /// Returns whether a size still decides the outcome after `written` more bytes.
-fn is_current(read: &SizeRead, written: usize) -> bool {
+fn is_current(read: &SizeRead, written: usize, limit: usize) -> bool {
     match read.peek() {
         None => true,
         Some(Err(_)) => false,
         // Any write may have been a deletion.
-        Some(Ok(ROW_BYTES_MAX..)) => written == 0,
+        Some(Ok(bytes)) if *bytes >= limit => written == 0,
         // Elements that shared a timestamp take more space once they are merged with others.
-        Some(Ok(bytes)) => written < ((ROW_BYTES_MAX - bytes) / 2).max(WRITTEN_BYTES_MIN),
+        Some(Ok(bytes)) => written < ((limit - bytes) / 2).max(WRITTEN_BYTES_MIN),
     }
 }

@@ -119,3 +119,26 @@ fn full_row_rejects_only_additions() {
         futures::future::join_all(nodes.into_iter().map(stop)).await;
     });
 }
+
+#[test]
+fn removals_cannot_grow_a_row_without_bound() {
+    run(async {
+        let (nodes, element) = (cluster(0).await, "x".repeat(11 << 20));
+        for mode in MODES {
+            create(&nodes, mode, "k int PRIMARY KEY, s set<text>").await;
+            let update = |value: &str| {
+                format!(
+                    "UPDATE dunlin.{mode} USING CONSISTENCY ALL AND TIMEOUT 60s SET s = {value} WHERE k = 1"
+                )
+            };
+            for n in 0..3 {
+                ok(&nodes[0], &update(&format!("s - {{'{n}{element}'}}"))).await;
+            }
+            let reply = nodes[0].session().execute(&update("s - {'a'}")).await;
+            assert_eq!(reply.code(), Some(ErrorCode::TooLarge), "{mode}");
+            ok(&nodes[0], &update("null")).await;
+            ok(&nodes[0], &update("s + {'a'}")).await;
+        }
+        futures::future::join_all(nodes.into_iter().map(stop)).await;
+    });
+}

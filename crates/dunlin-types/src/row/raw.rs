@@ -2,6 +2,7 @@
 
 use crate::codec::{ByteReader, DecodeError};
 use crate::host::HostId;
+use crate::limits::{ROW_BYTES_HARD_MAX, ROW_BYTES_MAX};
 use crate::partition::{RangeTombstones, TOMBSTONES_KIND};
 use crate::record::{RecordValue, rank};
 use crate::time::{Hlc, Micros};
@@ -273,21 +274,19 @@ impl<'a> RawRow<'a> {
         &payload[payload.len() - self.reader.remaining()..]
     }
 
-    /// Returns whether the row, as a client's write, sets an element of a column that it does not overwrite.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a cell is malformed.
-    pub fn adds_elements(mut self) -> Result<bool, DecodeError> {
+    /// Returns the stored size in bytes from which a row rejects this one as a client's write: [`ROW_BYTES_MAX`] if
+    /// it sets an element of a column that it does not overwrite, and otherwise [`ROW_BYTES_HARD_MAX`]. Returns
+    /// `None` if it has no elements or is malformed.
+    pub fn size_limit(mut self) -> Option<usize> {
         let mut cleared = None;
-        while let Some(RawCell { column, path, value }) = self.next_cell()? {
+        while let Some(RawCell { column, path, value }) = self.next_cell().ok()? {
             if path.is_empty() {
                 cleared = Some(column);
-            } else if value.data.is_some() && cleared != Some(column) {
-                return Ok(self.deleted.is_none());
+            } else if value.data.is_some() && cleared != Some(column) && self.deleted.is_none() {
+                return Some(ROW_BYTES_MAX);
             }
         }
-        Ok(false)
+        self.elements.map(|_| ROW_BYTES_HARD_MAX)
     }
 
     /// Returns the earliest time of a cell or tombstone, the latest local deletion time, and whether there are

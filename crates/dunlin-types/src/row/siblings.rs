@@ -12,7 +12,7 @@
 use super::merge::sort_unique;
 use super::{Row, RowCell};
 use crate::host::HostId;
-use crate::record::{RecordValue, SiblingSet, ValueKind};
+use crate::record::{LwwRecord, RecordValue, SiblingSet, ValueKind};
 use crate::time::{Hlc, Micros};
 use crate::version::Dot;
 use bytes::Bytes;
@@ -21,6 +21,9 @@ use std::collections::BTreeMap;
 /// Number of earlier element tombstones that overwriting a collection keeps. A collection tombstone replaces the
 /// older ones, so that repeated overwrites do not grow the row.
 const KEPT_TOMBSTONES_MAX: usize = 128;
+/// Maximum size in bytes of the element tombstones that an overwrite leaves. Beyond it, a collection tombstone
+/// replaces them all, so that an overwrite always frees a full row.
+const KEPT_TOMBSTONES_BYTES_MAX: usize = 1 << 20;
 
 impl Row {
     /// Combines concurrent rows: each cell gets its latest version that is live at `now`, else its latest
@@ -57,17 +60,21 @@ impl Row {
                 |row: &Row| row.column(*column).last().is_some_and(|cell| !cell.path.is_empty());
             let is_tombstone = path.is_empty() && latest.value.data.is_none();
             if is_tombstone && (is_multi_cell(*column) || has_elements(self) || has_elements(&earlier)) {
-                cleared.insert(*column, (latest.clone(), excess_tombstone(earlier.column(*column))));
+                let cells = earlier.column(*column);
+                let whole = tombstone_of_large(cells, host).filter(|_| is_read);
+                let of_each = (is_read && whole.is_none()).then(|| latest.clone());
+                cleared.insert(*column, (of_each, whole.or_else(|| excess_tombstone(cells))));
             }
         }
         if !cleared.is_empty() {
             self.cells.retain(|cell| !cell.path.is_empty() || !cleared.contains_key(&cell.column));
             earlier.cells.retain_mut(|cell| match cleared.get(&cell.column) {
                 None => true,
-                Some((tombstone, _)) if cell.latest.value.data.is_some() => {
+                Some((Some(tombstone), _)) if cell.latest.value.data.is_some() => {
                     cell.latest = tombstone.clone();
-                    is_read
+                    true
                 }
+                Some(_) if cell.latest.value.data.is_some() => false,
                 Some((_, excess)) => excess
                     .as_ref()
                     .is_none_or(|excess| cell.latest.value.written > excess.latest.value.written),
@@ -100,6 +107,16 @@ impl Row {
             at >= written || deleted_at(*column, path).max(cleared).max(row_deleted) <= Some(at)
         });
     }
+}
+
+/// Returns the earliest collection tombstone that hides all cells of a column, if one tombstone for each would
+/// exceed [`KEPT_TOMBSTONES_BYTES_MAX`].
+fn tombstone_of_large(cells: &[RowCell], host: HostId) -> Option<RowCell> {
+    let bytes: usize = cells.iter().map(|cell| RowCell::OVERHEAD_BYTES_MIN + cell.path.len()).sum();
+    let last = cells.iter().max_by_key(|cell| cell.latest.value.written)?;
+    let written = Micros(last.latest.value.written.0.saturating_add(1));
+    let latest = LwwRecord::new(host, RecordValue { written, expires: None, data: None });
+    (bytes > KEPT_TOMBSTONES_BYTES_MAX).then_some(RowCell { column: last.column, path: Bytes::new(), latest })
 }
 
 /// Returns the collection tombstone that replaces all but the latest [`KEPT_TOMBSTONES_MAX`] of a column's
