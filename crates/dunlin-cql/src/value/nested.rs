@@ -77,22 +77,29 @@ pub(crate) fn split<'a>(ty: &Type, mut value: &'a [u8]) -> Option<Vec<Option<&'a
     // The count may come from a client.
     let mut elements = Vec::with_capacity(count.min(value.len() / 4));
     while elements.len() < count && !value.is_empty() {
-        let length = match ty {
-            Type::Vector(vector) => {
-                Some(fixed_width(&vector.0).or_else(|| usize::try_from(vint::read(&mut value)?).ok())?)
-            }
-            _ => match value.try_get_i32().ok()? {
-                -1 => None,
-                length => Some(usize::try_from(length).ok()?),
-            },
-        };
-        elements.push(match length {
-            Some(length) => Some(value.split_off(..length)?),
-            None => None,
-        });
+        elements.push(next_element(ty, &mut value)?);
     }
     let is_complete = elements.len() == count || field_count(ty).is_some();
     (is_complete && (value.is_empty() || matches!(ty, Type::User(_)))).then_some(elements)
+}
+
+/// Removes one element from the front of `value`, which has no count. Returns `None` at the end, or if the value is
+/// malformed.
+#[inline]
+pub(super) fn next_element<'a>(ty: &Type, value: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+    let length = match ty {
+        Type::Vector(vector) => {
+            Some(fixed_width(&vector.0).or_else(|| usize::try_from(vint::read(value)?).ok())?)
+        }
+        _ => match value.try_get_i32().ok()? {
+            -1 => None,
+            length => Some(usize::try_from(length).ok()?),
+        },
+    };
+    Some(match length {
+        Some(length) => Some(value.split_off(..length)?),
+        None => None,
+    })
 }
 
 /// Appends a null for each field that is missing at the end of a tuple or user-defined type.

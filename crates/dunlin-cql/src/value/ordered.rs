@@ -21,7 +21,7 @@
 //! null, and `00` at the end. Nulls at the end are omitted, so `ALTER TYPE ... ADD` changes no key.
 
 use super::decimal::Decimal;
-use super::nested::{element_type, join, split, with_all_fields};
+use super::nested::{element_type, join, next_element, read_count, split, with_all_fields};
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;
 use num_bigint::{BigInt, Sign};
@@ -77,8 +77,27 @@ pub fn compare(ty: &ColumnType, a: &[u8], b: &[u8]) -> Ordering {
         KeyEncoding::Float(_) if x & y & SIGN_BIT != 0 => b.cmp(a),
         KeyEncoding::Signed(_) | KeyEncoding::Float(_) => (x ^ SIGN_BIT, a).cmp(&(y ^ SIGN_BIT, b)),
         KeyEncoding::Uuid(mask) => sortable_uuid(a, mask).cmp(&sortable_uuid(b, mask)),
-        KeyEncoding::Varint | KeyEncoding::Decimal | KeyEncoding::Nested => compare_encoded(ty, a, b),
+        KeyEncoding::Varint | KeyEncoding::Decimal => compare_encoded(ty, a, b),
+        KeyEncoding::Nested => compare_nested(ty, a, b),
     }
+}
+
+/// Stops at the first difference, so a large value is cheap to compare with many small ones. Missing elements
+/// compare as nulls.
+fn compare_nested(ty: &ColumnType, mut a: &[u8], mut b: &[u8]) -> Ordering {
+    read_count(ty, &mut a);
+    read_count(ty, &mut b);
+    for inner in (0..).map_while(|at| element_type(ty, at)) {
+        let order = match (next_element(ty, &mut a), next_element(ty, &mut b)) {
+            (None, None) => break,
+            (Some(Some(a)), Some(Some(b))) => compare(inner, a, b),
+            (a, b) => a.flatten().cmp(&b.flatten()),
+        };
+        if order.is_ne() {
+            return order;
+        }
+    }
+    Ordering::Equal
 }
 
 fn compare_encoded(ty: &ColumnType, a: &[u8], b: &[u8]) -> Ordering {
