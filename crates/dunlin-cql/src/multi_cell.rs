@@ -17,9 +17,14 @@ use dunlin_types::row::{RawElements, RawValue};
 use dunlin_types::schema::ColumnType;
 use dunlin_types::{Micros, list};
 
-/// A path omits the scale of a decimal, and `ALTER TYPE` can add a decimal to any user-defined type.
+/// Maximum number of fields of a tuple that is restored from its path. This is part of the storage format.
+const PATH_TUPLE_FIELDS_MAX: usize = 8;
+
+/// A path omits the scale of a decimal, and `ALTER TYPE` can add a decimal to any user-defined type. It also omits
+/// trailing nulls, so a collection of wide tuples could be hundreds of times as large as its row.
 fn keeps_key_in_data(key_type: &ColumnType) -> bool {
     matches!(key_type, ColumnType::Decimal | ColumnType::User(_))
+        || matches!(key_type, ColumnType::Tuple(fields) if fields.len() > PATH_TUPLE_FIELDS_MAX)
         || key_type.children().any(keeps_key_in_data)
 }
 
@@ -141,4 +146,16 @@ fn put_decoded(out: &mut Vec<u8>, ty: &ColumnType, path: &[u8]) -> Option<()> {
     let (length, element) = out[start..].split_first_chunk_mut()?;
     *length = i32::try_from(element.len()).ok()?.to_be_bytes();
     Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn null_fields_of_a_wide_tuple_count_towards_the_size_of_its_row() {
+        let (ty, nulls) = (ColumnType::Tuple(vec![ColumnType::Int; 256].into()), [0xff; 1024]);
+        let entry = set_entry(&ty, &nulls, Some(Bytes::new()));
+        assert!(matches!(entry, ElementOperation::Set { data: Some(data), .. } if data.ends_with(&nulls)));
+    }
 }
