@@ -40,6 +40,7 @@ impl CompiledStatement {
         {
             let table = table.map_err(|message| QueryError::new(ErrorCode::Invalid, message))?;
             let select = table.select(select)?;
+            check_metadata_size(select.markers(), select.columns())?;
             let columns = Some(Arc::new(specs(table.keyspace, table.name, select.columns())));
             return Ok(CompiledStatement { kind: CompiledKind::Virtual(table, select), columns });
         }
@@ -50,13 +51,7 @@ impl CompiledStatement {
             });
         }
         let prepared = PreparedStatement::new(statement, schema, state)?;
-        let described = prepared.markers().iter().chain(prepared.columns().unwrap_or_default());
-        let nested = described.flat_map(|column| column.ty.children());
-        if nested.flat_map(ColumnType::walk).nth(METADATA_TYPES_MAX).is_some() {
-            let message =
-                format!("the bind markers and result columns contain more than {METADATA_TYPES_MAX} types");
-            return Err(QueryError::new(ErrorCode::TooLarge, message));
-        }
+        check_metadata_size(prepared.markers(), prepared.columns().unwrap_or_default())?;
         let columns = match prepared.tables().next().zip(prepared.columns()) {
             Some((table, columns)) => Some(Arc::new(specs(&table.keyspace, &table.name, columns))),
             None => prepared.has_context().then(context_column),
@@ -95,7 +90,30 @@ impl CompiledStatement {
     }
 }
 
+fn check_metadata_size(markers: &[ColumnSpec], columns: &[ColumnSpec]) -> Result<(), QueryError> {
+    let nested = markers.iter().chain(columns).flat_map(|column| column.ty.children());
+    if nested.flat_map(ColumnType::walk).nth(METADATA_TYPES_MAX).is_some() {
+        let message =
+            format!("the bind markers and result columns contain more than {METADATA_TYPES_MAX} types");
+        return Err(QueryError::new(ErrorCode::TooLarge, message));
+    }
+    Ok(())
+}
+
 fn specs(keyspace: &str, table: &str, columns: &[ColumnSpec]) -> ColumnSpecs {
     let columns = columns.iter().map(|column| Column::new(&column.name, column.ty.clone())).collect();
     ColumnSpecs { keyspace: keyspace.to_owned(), table: table.to_owned(), columns }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metadata_of_a_virtual_table_query_is_limited() {
+        let (fields, markers) = (["int"; 256].join(","), ["?"; 1025].join(","));
+        let text = format!("SELECT (list<tuple<{fields}>>)[{markers}] FROM system_schema.tables");
+        let error = CompiledStatement::new(&text, &SessionState::default(), &Schema::default()).err();
+        assert_eq!(error.map(|error| error.code), Some(ErrorCode::TooLarge));
+    }
 }
