@@ -70,7 +70,7 @@ impl StatementParser<'_> {
             return Ok(Predicate::Compare(comparison, value(self)?));
         }
         self.reject_keyword("LIKE", "indexes (LIKE)")?;
-        self.reject_keyword("IS", "IS NOT NULL conditions")?;
+        self.reject_keyword("IS", "IS NULL and IS NOT NULL")?;
         self.expect_keyword("IN")?;
         let values = self.bindable(|parser| {
             parser.expect_symbol("(")?;

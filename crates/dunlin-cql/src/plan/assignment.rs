@@ -72,6 +72,9 @@ impl Assignment {
             (ColumnUpdate::Subtract(term), ty @ (List(_) | Set(_))) => {
                 (AssignmentKind::Subtract(ty.clone()), term)
             }
+            (ColumnUpdate::Subtract(Term::Map(_)), Map(_)) => {
+                return Err(rejected(column, "to remove entries, subtract a set of their keys"));
+            }
             (ColumnUpdate::Subtract(term), Map(entry)) => {
                 (AssignmentKind::Subtract(Set(Arc::new(entry.0.clone()))), term)
             }

@@ -46,6 +46,8 @@ pub(crate) fn sample(value_type: &ColumnType) -> &'static str {
             "a duration such as 1h30m, without quotes and with its units in descending order"
         }
         ColumnType::Tuple(_) => "a tuple such as (1, 2)",
+        ColumnType::List(element) if **element == ColumnType::Text => "a list such as ['a', 'b']",
+        ColumnType::Set(element) if **element == ColumnType::Text => "a set such as {'a', 'b'}",
         ColumnType::List(_) => "a list such as [1, 2]",
         ColumnType::Set(_) => "a set such as {1, 2}",
         ColumnType::Map(_) => "a map such as {'a': 1}",
