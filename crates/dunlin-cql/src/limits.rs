@@ -8,6 +8,8 @@ pub const OPTIONS_MAX: usize = 64;
 pub const COLUMNS_MAX: usize = dunlin_types::schema::COLUMNS_MAX;
 /// Maximum number of items in one `SELECT`.
 pub const SELECT_ITEMS_MAX: usize = COLUMNS_MAX;
+/// Maximum number of references to columns with elements in one `SELECT` clause. Each decodes the whole value.
+pub const NESTED_REFERENCES_MAX: usize = SELECT_ITEMS_MAX;
 /// Maximum nesting depth of `<...>` in a type, with room for `frozen` at each level.
 pub const TYPE_NESTING_MAX: usize = 2 * dunlin_types::limits::TYPE_DEPTH_MAX;
 /// Maximum height of an expression's syntax tree.
@@ -21,7 +23,7 @@ pub const COMPUTED_ROW_BYTES_MAX: usize = 64 << 20;
 /// Maximum length of the text of a value with elements, in bytes. Field names can make it much longer than the
 /// value.
 pub const VALUE_TEXT_BYTES_MAX: usize = 128 << 20;
-/// Maximum total number of fields that the literals of tuples and user-defined types in one statement omit.
+/// Maximum total number of fields that the tuples and user-defined types of one statement omit.
 pub const OMITTED_FIELDS_MAX: usize = 1 << 20;
 /// Maximum length of a keyspace or table name, in bytes.
 pub const NAME_BYTES_MAX: usize = 48;

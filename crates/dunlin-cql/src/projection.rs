@@ -1,13 +1,12 @@
 //! The `SELECT` clause: turns the rows of a table into the rows of a result.
 
 use crate::binds::BoundValue;
-use crate::error::{PlanError, PlanResult, too_large};
+use crate::error::{PlanError, PlanResult};
 use crate::expression::function::aggregate::Accumulator;
 use crate::expression::json::{object_key, to_json};
 use crate::expression::row::RowInput;
-use crate::expression::tree::{AggregateCall, Evaluation, ExpressionNode};
+use crate::expression::tree::{AggregateCall, Evaluation, ExpressionNode, check_computed_size};
 use crate::expression::{ColumnSpec, Environment, FunctionSources, Typer};
-use crate::limits::COMPUTED_ROW_BYTES_MAX;
 use crate::reply::ReplyCell;
 use crate::term::Selector;
 use dunlin_types::schema::{ColumnDef, ColumnType};
@@ -216,15 +215,6 @@ fn computed_cell(
     Ok(ReplyCell::Value(spec.ty.clone(), value))
 }
 
-fn check_computed_size(bytes: usize) -> PlanResult<()> {
-    if bytes > COMPUTED_ROW_BYTES_MAX {
-        return Err(too_large(format!(
-            "the computed values of a row exceed {COMPUTED_ROW_BYTES_MAX} bytes: select fewer items"
-        )));
-    }
-    Ok(())
-}
-
 /// State of one result row that is computed from a group of rows. Columns outside the aggregate functions show the
 /// first row, or null if there is none.
 #[derive(Debug)]
@@ -249,10 +239,11 @@ impl Aggregation<'_> {
             Evaluation { environment: &self.projection.environment(), row: Some(row), aggregates: &[] };
         if self.items.is_empty() {
             self.cells = self.projection.row(row)?;
+            let mut held_bytes = 0;
             self.items = clause
                 .items
                 .iter()
-                .map(|item| item.evaluate_partially(&evaluation))
+                .map(|item| item.evaluate_partially(&evaluation, &mut held_bytes))
                 .collect::<PlanResult<_>>()?;
         }
         let mut bytes = 0;

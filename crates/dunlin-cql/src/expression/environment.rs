@@ -2,6 +2,7 @@
 
 use crate::binds::BoundValue;
 use crate::error::{PlanResult, invalid};
+use crate::value::build::OmittedFields;
 use dunlin_types::Micros;
 use dunlin_types::runtime::{Clock, Rng, SharedRuntime};
 use std::cell::{Cell, OnceCell};
@@ -49,6 +50,7 @@ impl fmt::Debug for FunctionSources {
 pub struct Environment<'a> {
     pub(crate) values: &'a [BoundValue],
     pub(crate) sources: Option<&'a FunctionSources>,
+    pub(super) omitted: OmittedFields,
     now: OnceCell<Micros>,
     /// Number of `timeuuid` values generated so far.
     timeuuids: Cell<u64>,
@@ -58,7 +60,13 @@ impl<'a> Environment<'a> {
     /// Creates an environment with one value for each bind marker, in the order of the text. Without
     /// `sources`, functions such as `now()` fail.
     pub fn new(values: &'a [BoundValue], sources: Option<&'a FunctionSources>) -> Environment<'a> {
-        Environment { values, sources, now: OnceCell::new(), timeuuids: Cell::new(0) }
+        Environment {
+            values,
+            sources,
+            omitted: OmittedFields::default(),
+            now: OnceCell::new(),
+            timeuuids: Cell::new(0),
+        }
     }
 
     fn required_sources(&self) -> PlanResult<&FunctionSources> {

@@ -12,9 +12,11 @@ use super::environment::Environment;
 use super::format::cassandra_text;
 use super::json;
 use super::types::{is_meaningless, is_number, is_text};
-use crate::error::{PlanResult, function_failure, invalid};
+use crate::error::{PlanResult, function_failure, invalid, too_large};
 use crate::term::Operator;
-use crate::value::{build, join_elements, validate};
+use crate::value::nested::with_all_fields;
+use crate::value::validate::validate_counting;
+use crate::value::{build, join_elements};
 use bytes::Bytes;
 use collection::{Accessor, CollectionFunction};
 use dunlin_types::schema::ColumnType;
@@ -41,6 +43,8 @@ pub(crate) enum NativeFunction {
     Math(MathFunction),
     /// Builds a value of the result type from its elements.
     Build,
+    /// Builds a tuple or user-defined type from alternating positions and values. Other fields are null.
+    BuildFields,
     /// Builds a list that may contain nulls, which only a result can.
     Join,
     Access(Accessor),
@@ -64,7 +68,7 @@ pub(crate) enum NativeFunction {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Overload {
     pub function: NativeFunction,
-    /// Empty for `Build` and `Join`, whose result type determines them.
+    /// Empty for `Build`, `BuildFields` and `Join`, whose result type determines them.
     pub parameters: Vec<ColumnType>,
     pub result: ColumnType,
 }
@@ -84,6 +88,7 @@ impl Overload {
             ),
             (Function::Now, _) => time::now(result, environment)?,
             (Function::Build, _) => build(result, arguments.to_vec()).map_err(|error| invalid(error.0))?,
+            (Function::BuildFields, _) => build_fields(result, arguments, environment)?,
             (Function::Join, _) => join_elements(result, arguments),
             (Function::Access(accessor), [value, keys @ ..]) => {
                 return accessor.apply(&parameters[0], value.as_ref(), keys);
@@ -97,7 +102,15 @@ impl Overload {
                 value.as_ref().filter(|value| !is_meaningless(&parameters[0], value)),
             )?
             .into(),
-            (Function::MaskDefault, _) => mask::default_value(result)?,
+            (Function::MaskDefault, _) => {
+                let value = mask::default_value(result)?;
+                // It counts like as many null fields as have its size.
+                environment
+                    .omitted
+                    .add(value.len() / size_of::<i32>())
+                    .map_err(|error| too_large(error.0))?;
+                value
+            }
             (Function::MaskReplace, [_, replacement]) => return Ok(replacement.clone()),
             (Function::MaskInner | Function::MaskOuter, [Some(text), options @ ..]) => {
                 mask::partial(result, text, options, *function == Function::MaskInner)?
@@ -106,12 +119,13 @@ impl Overload {
                 mask::hash(value, algorithm.iter().flatten().next())?
             }
             (Function::FromJson, [Some(text)]) => {
-                return json::from_json(result, text)
+                return json::from_json(result, text, &environment.omitted)
                     .map_err(|error| function_failure(format!("from_json() failed: {error}")));
             }
-            (Function::Reinterpret, [Some(value)]) => validate(result, value).map_err(|_| {
-                invalid(format!("the {}-byte {} is not a valid {result}", value.len(), parameters[0]))
-            })?,
+            (Function::Reinterpret, [Some(value)]) => validate_counting(result, value, &environment.omitted)
+                .map_err(|_| {
+                    invalid(format!("the {}-byte {} is not a valid {result}", value.len(), parameters[0]))
+                })?,
             _ => return self.apply_strict(arguments),
         }))
     }
@@ -174,4 +188,19 @@ fn cast(from: &ColumnType, value: &Bytes, to: &ColumnType) -> PlanResult<Bytes> 
     } else {
         Number::Integer(time::millis(from, value)?).encode(to)
     }
+}
+
+fn build_fields(
+    ty: &ColumnType,
+    arguments: &[Option<Bytes>],
+    environment: &Environment<'_>,
+) -> PlanResult<Bytes> {
+    let (mut fields, given) = (with_all_fields(ty, Vec::new()), arguments.as_chunks::<2>().0);
+    environment.omitted.add(fields.len().saturating_sub(given.len())).map_err(|error| too_large(error.0))?;
+    for [at, value] in given {
+        let at =
+            at.as_ref().and_then(|at| at.first_chunk()).expect("the type checker supplies the positions");
+        fields[usize::from_be_bytes(*at)].clone_from(value);
+    }
+    build(ty, fields).map_err(|error| invalid(error.0))
 }

@@ -7,7 +7,7 @@ use crate::lexer::shorten;
 use crate::limits::COMPUTED_ROW_BYTES_MAX;
 use crate::literal::Literal;
 use crate::name::Quoted;
-use crate::value::build::{check_count, check_elements, check_size};
+use crate::value::build::{OmittedFields, check_count, check_elements, check_size};
 use crate::value::nested::{element_type, join_elements, separator, with_all_fields};
 use crate::value::{TypeError, elements, validate, value_bytes, value_literal_from_text};
 use bytes::Bytes;
@@ -35,12 +35,12 @@ pub fn json_row<'a>(
             true => invalid("INSERT JSON takes a JSON object with the names of columns as keys"),
             false => invalid(format!("invalid JSON: {error}")),
         })?;
-    let mut row = BTreeMap::new();
+    let (mut row, omitted) = (BTreeMap::new(), OmittedFields::default());
     for (key, value) in object {
         let name = name_of_key(&key);
         let column =
             table.column(&name).ok_or_else(|| unknown_column(Some(table), table.columns(), &name))?;
-        let value = canonical_value(&column.ty, value.get()).map_err(|error| {
+        let value = canonical_value(&column.ty, value.get(), &omitted).map_err(|error| {
             invalid(format!("invalid JSON value for column {} of type {}: {error}", Quoted(&name), column.ty))
         })?;
         // As in Cassandra, a key that is spelled like the column yields to any other spelling of it.
@@ -52,8 +52,12 @@ pub fn json_row<'a>(
 }
 
 /// Parses a JSON document as a value of type `ty`.
-pub(super) fn from_json(ty: &ColumnType, json: &[u8]) -> Result<Option<Bytes>, TypeError> {
-    canonical_value(ty, first_value(json).map_err(malformed)?.get())
+pub(super) fn from_json(
+    ty: &ColumnType,
+    json: &[u8],
+    omitted: &OmittedFields,
+) -> Result<Option<Bytes>, TypeError> {
+    canonical_value(ty, first_value(json).map_err(malformed)?.get(), omitted)
 }
 
 /// Returns the first value of a document. As in Cassandra, any text after it is ignored.
@@ -75,23 +79,23 @@ fn malformed(error: serde_json::Error) -> TypeError {
 }
 
 /// Converts one well-formed JSON value. A value of any type may be given as a string.
-fn canonical_value(ty: &ColumnType, json: &str) -> Result<Option<Bytes>, TypeError> {
-    match unsorted_value(ty, json)? {
+fn canonical_value(ty: &ColumnType, json: &str, omitted: &OmittedFields) -> Result<Option<Bytes>, TypeError> {
+    match unsorted_value(ty, json, omitted)? {
         Some(value) if !ty.is_scalar() => validate(ty, &value).map(Some),
         value => Ok(value),
     }
 }
 
 /// Like [`canonical_value`], but keeps duplicates, so that the limit on the size also limits the work.
-fn unsorted_value(ty: &ColumnType, json: &str) -> Result<Option<Bytes>, TypeError> {
+fn unsorted_value(ty: &ColumnType, json: &str, omitted: &OmittedFields) -> Result<Option<Bytes>, TypeError> {
     if ty.is_scalar() || json == "null" {
         return scalar(ty, json);
     }
     let unquoted: Option<String> =
         json.starts_with('"').then(|| serde_json::from_str(json)).transpose().map_err(malformed)?;
     let (mut elements, mut bytes) = (Vec::new(), 0);
-    for (at, json) in element_texts(ty, unquoted.as_deref().unwrap_or(json))?.iter().enumerate() {
-        let element = unsorted_value(element_type(ty, at).unwrap_or(&ColumnType::Blob), json)
+    for (at, json) in element_texts(ty, unquoted.as_deref().unwrap_or(json), omitted)?.iter().enumerate() {
+        let element = unsorted_value(element_type(ty, at).unwrap_or(&ColumnType::Blob), json, omitted)
             .map_err(|error| error.in_element(ty, at))?;
         bytes += element.as_ref().map_or(0, Bytes::len);
         check_size(bytes)?;
@@ -102,7 +106,11 @@ fn unsorted_value(ty: &ColumnType, json: &str) -> Result<Option<Bytes>, TypeErro
 }
 
 /// Splits an array or object into the JSON of each element of a value of type `ty`.
-fn element_texts<'a>(ty: &ColumnType, json: &'a str) -> Result<Vec<Cow<'a, str>>, TypeError> {
+fn element_texts<'a>(
+    ty: &ColumnType,
+    json: &'a str,
+    omitted: &OmittedFields,
+) -> Result<Vec<Cow<'a, str>>, TypeError> {
     let expected = |what| TypeError(format!("expected a JSON {what}, found {}", shorten(json)));
     let object = || serde_json::from_str::<BTreeMap<String, &RawValue>>(json).map_err(|_| expected("object"));
     match ty {
@@ -111,8 +119,10 @@ fn element_texts<'a>(ty: &ColumnType, json: &'a str) -> Result<Vec<Cow<'a, str>>
             .flat_map(|(key, value)| [string(&key).into(), value.get().into()])
             .collect()),
         ColumnType::User(user) => {
+            let given = object()?;
+            omitted.add(user.fields.len().saturating_sub(given.len()))?;
             let mut fields = vec![Cow::from("null"); user.fields.len()];
-            for (key, value) in object()? {
+            for (key, value) in given {
                 let at =
                     field_position(user, &name_of_key(&key)).map_err(|error| TypeError(error.message))?;
                 fields[at] = value.get().into();

@@ -4,16 +4,14 @@ use super::function::{NativeFunction, Overload};
 use super::tree::{ExpressionNode, invalid_value};
 use super::typer::{Typed, Typer, unknown_type};
 use super::types::{has_own_type, is_text};
-use crate::error::{PlanResult, field_position, invalid, too_large};
+use crate::error::{PlanError, PlanResult, field_position, invalid};
 use crate::lexer::shorten;
-use crate::limits::OMITTED_FIELDS_MAX;
 use crate::term::Term;
 use crate::value::build::check_count;
 use crate::value::error::sample;
 use crate::value::nested::field_count;
+use bytes::Bytes;
 use dunlin_types::schema::ColumnType as Type;
-
-const NULL: ExpressionNode = ExpressionNode::Constant(None);
 
 impl Typer<'_> {
     /// Checks a literal with elements that must have type `ty`.
@@ -48,24 +46,23 @@ impl Typer<'_> {
             }
             (Term::Tuple(terms), Type::Tuple(types)) => {
                 check_count(ty, terms.len()).map_err(wrong)?;
-                let mut fields = self.null_fields(ty, terms.len())?;
+                let mut fields = Vec::new();
                 for (at, term) in terms.iter().enumerate() {
-                    fields[at] = self.check(term, &format!("{receiver}[{at}]"), &types[at])?;
+                    fields
+                        .extend([position(at), self.check(term, &format!("{receiver}[{at}]"), &types[at])?]);
                 }
                 fields
             }
             (Term::Fields(terms), Type::User(user)) => {
-                let mut fields = self.null_fields(ty, terms.len())?;
+                let mut fields = Vec::new();
                 for (name, term) in terms {
                     let at = field_position(user, name)?;
-                    fields[at] = self.check(term, &format!("{receiver}.{name}"), &user.fields[at].ty)?;
+                    let value = self.check(term, &format!("{receiver}.{name}"), &user.fields[at].ty)?;
+                    fields.extend([position(at), value]);
                 }
                 fields
             }
-            _ => {
-                let why = format!("expected {}, found {}", sample(ty), shorten(&term.to_string()));
-                return Err(invalid_value(receiver, ty, why));
-            }
+            _ => return Err(wrong_kind(term, receiver, ty)),
         };
         self.constructor(elements, receiver, ty)
     }
@@ -87,7 +84,7 @@ impl Typer<'_> {
                     .iter()
                     .map(|term| self.infer(term, receiver, None))
                     .collect::<PlanResult<(Vec<_>, _)>>()?;
-                (nodes, Type::Tuple(types.into()))
+                (interleave((0..types.len()).map(position).collect(), nodes), Type::Tuple(types.into()))
             }
             _ => return Err(unknown_type(term)),
         };
@@ -128,28 +125,22 @@ impl Typer<'_> {
         terms.into_iter().map(|term| self.check(term, receiver, ty)).collect()
     }
 
-    /// Returns a null for each field of `ty`, for a literal that has `given` fields.
-    fn null_fields(&mut self, ty: &Type, given: usize) -> PlanResult<Vec<ExpressionNode>> {
-        let count = field_count(ty).unwrap_or(0);
-        self.omitted_fields += count.saturating_sub(given);
-        if self.omitted_fields > OMITTED_FIELDS_MAX {
-            return Err(too_large(format!(
-                "the literals omit more than {OMITTED_FIELDS_MAX} fields: split the statement"
-            )));
-        }
-        Ok(vec![NULL; count])
-    }
-
-    /// Returns the expression that builds a value from `elements`; a constant if they all are.
+    /// Returns the expression that builds a value from `elements`; a constant if they all are. Omitted fields are
+    /// filled in at execution, which keeps the size of a prepared statement proportional to its text.
     fn constructor(
         &self,
         elements: Vec<ExpressionNode>,
         receiver: &str,
         ty: &Type,
     ) -> PlanResult<ExpressionNode> {
-        let allows_nulls = self.selection.is_some() && matches!(ty, Type::List(_));
-        let function = if allows_nulls { NativeFunction::Join } else { NativeFunction::Build };
-        let is_constant = elements.iter().all(|node| matches!(node, ExpressionNode::Constant(_)));
+        let function = match ty {
+            Type::Tuple(_) | Type::User(_) => NativeFunction::BuildFields,
+            Type::List(_) if self.selection.is_some() => NativeFunction::Join,
+            _ => NativeFunction::Build,
+        };
+        let omits_fields = field_count(ty).is_some_and(|count| count > elements.len() / 2);
+        let is_constant =
+            !omits_fields && elements.iter().all(|node| matches!(node, ExpressionNode::Constant(_)));
         let call = ExpressionNode::Call(
             Box::new(Overload { function, parameters: Vec::new(), result: ty.clone() }),
             elements,
@@ -165,4 +156,22 @@ impl Typer<'_> {
 
 fn interleave(keys: Vec<ExpressionNode>, values: Vec<ExpressionNode>) -> Vec<ExpressionNode> {
     keys.into_iter().zip(values).flat_map(<[_; 2]>::from).collect()
+}
+
+/// Returns the position of a field as an argument of [`NativeFunction::BuildFields`].
+fn position(at: usize) -> ExpressionNode {
+    ExpressionNode::Constant(Some(Bytes::copy_from_slice(&at.to_be_bytes())))
+}
+
+fn wrong_kind(term: &Term, receiver: &str, ty: &Type) -> PlanError {
+    let hint = match (term, ty) {
+        (Term::Fields(_), Type::Map(_)) => "; strings use single quotes",
+        (Term::Map(_), Type::User(_)) => "; field names have no single quotes",
+        _ => "",
+    };
+    invalid_value(
+        receiver,
+        ty,
+        format!("expected {}, found {}{hint}", sample(ty), shorten(&term.to_string())),
+    )
 }

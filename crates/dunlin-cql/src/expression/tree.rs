@@ -8,7 +8,8 @@ use super::row::{RowInput, RowSource};
 use crate::binds::BoundValue;
 use crate::error::{PlanError, PlanResult, invalid, too_large};
 use crate::key::{KeyValues, serialize_partition_key};
-use crate::value::validate;
+use crate::limits::COMPUTED_ROW_BYTES_MAX;
+use crate::value::validate::validate_counting;
 use bytes::Bytes;
 use dunlin_types::Token;
 use dunlin_types::limits::VALUE_BYTES_MAX;
@@ -42,14 +43,10 @@ impl Expression {
     /// Fails if a bound value is missing or invalid, or if a function fails.
     #[inline]
     pub fn evaluate(&self, environment: &Environment<'_>) -> Result<BoundValue, PlanError> {
-        let value = match &self.0 {
-            ExpressionNode::Marker(index, _)
-                if matches!(environment.values.get(*index), Some(BoundValue::Unset)) =>
-            {
-                return Ok(BoundValue::Unset);
-            }
-            node => node.evaluate(&Evaluation { environment, row: None, aggregates: &[] })?,
-        };
+        if self.0.is_unset(environment) {
+            return Ok(BoundValue::Unset);
+        }
+        let value = self.0.evaluate(&Evaluation { environment, row: None, aggregates: &[] })?;
         Ok(value.map_or(BoundValue::Null, BoundValue::Value))
     }
 
@@ -135,6 +132,11 @@ impl ExpressionNode {
         }
     }
 
+    #[inline]
+    fn is_unset(&self, environment: &Environment<'_>) -> bool {
+        matches!(self, ExpressionNode::Marker(at, _) if matches!(environment.values.get(*at), Some(BoundValue::Unset)))
+    }
+
     pub fn is_aggregate(&self) -> bool {
         self.contains(&|node| matches!(node, ExpressionNode::Aggregate(_)))
     }
@@ -144,7 +146,8 @@ impl ExpressionNode {
             ExpressionNode::Constant(value) => value.clone(),
             ExpressionNode::Marker(index, spec) => match evaluation.environment.values.get(*index) {
                 Some(BoundValue::Value(value)) => Some(
-                    validate(&spec.ty, value).map_err(|error| invalid_value(&spec.name, &spec.ty, error))?,
+                    validate_counting(&spec.ty, value, &evaluation.environment.omitted)
+                        .map_err(|error| invalid_value(&spec.name, &spec.ty, error))?,
                 ),
                 Some(BoundValue::Null) => None,
                 _ => {
@@ -154,6 +157,11 @@ impl ExpressionNode {
                     )));
                 }
             },
+            ExpressionNode::Call(overload, arguments)
+                if matches!(overload.function, NativeFunction::Access(Accessor::Slice { .. })) =>
+            {
+                evaluate_slice(overload, arguments, evaluation)?
+            }
             ExpressionNode::Call(overload, arguments) => {
                 overload.apply(&evaluate_arguments(arguments, evaluation)?, evaluation.environment)?
             }
@@ -166,11 +174,12 @@ impl ExpressionNode {
         })
     }
 
-    /// Replaces a call whose arguments are all constants by its result.
+    /// Replaces a call whose arguments are all constants by its result, if that is a scalar. Other results can
+    /// take far more work than their text suggests, and the limit on that applies to an execution.
     pub fn fold(self) -> PlanResult<ExpressionNode> {
-        let ExpressionNode::Call(_, arguments) = &self else { return Ok(self) };
+        let ExpressionNode::Call(overload, arguments) = &self else { return Ok(self) };
         let is_small_constant = |node: &ExpressionNode| matches!(node, ExpressionNode::Constant(value) if value.as_ref().map_or(0, Bytes::len) <= FOLDED_BYTES_MAX);
-        if self.is_generator() || !arguments.iter().all(is_small_constant) {
+        if self.is_generator() || !overload.result.is_scalar() || !arguments.iter().all(is_small_constant) {
             return Ok(self);
         }
         Ok(match self.evaluate_constant()? {
@@ -184,12 +193,23 @@ impl ExpressionNode {
         self.evaluate(&Evaluation { environment: &Environment::new(&[], None), row: None, aggregates: &[] })
     }
 
-    /// Returns a copy in which everything that does not depend on an aggregate is replaced by its value.
-    pub fn evaluate_partially(&self, evaluation: &Evaluation<'_>) -> PlanResult<ExpressionNode> {
+    /// Returns a copy in which everything that does not depend on an aggregate is replaced by its value. Adds
+    /// the sizes of those values to `held_bytes`.
+    pub fn evaluate_partially(
+        &self,
+        evaluation: &Evaluation<'_>,
+        held_bytes: &mut usize,
+    ) -> PlanResult<ExpressionNode> {
         Ok(match self {
-            _ if !self.is_aggregate() => ExpressionNode::Constant(self.evaluate(evaluation)?),
+            _ if self.is_unset(evaluation.environment) => self.clone(),
+            _ if !self.is_aggregate() => {
+                let value = self.evaluate(evaluation)?;
+                *held_bytes += value.as_ref().map_or(0, Bytes::len);
+                check_computed_size(*held_bytes)?;
+                ExpressionNode::Constant(value)
+            }
             ExpressionNode::Call(overload, arguments) => {
-                let arguments = arguments.iter().map(|node| node.evaluate_partially(evaluation));
+                let arguments = arguments.iter().map(|node| node.evaluate_partially(evaluation, held_bytes));
                 ExpressionNode::Call(overload.clone(), arguments.collect::<PlanResult<_>>()?)
             }
             _ => self.clone(),
@@ -206,9 +226,24 @@ impl TokenCall {
     }
 }
 
-/// Evaluates the arguments of a call. Their total size is limited, because nested calls can multiply it.
-fn evaluate_arguments(
+/// Evaluates a slice of a set or map. As in Cassandra, an unset bound leaves that side open.
+fn evaluate_slice(
+    overload: &Overload,
     arguments: &[ExpressionNode],
+    evaluation: &Evaluation<'_>,
+) -> PlanResult<Option<Bytes>> {
+    let (mut overload, (collection, bounds)) = (overload.clone(), arguments.split_at(1));
+    let is_set = |bound: &&ExpressionNode| !bound.is_unset(evaluation.environment);
+    if let NativeFunction::Access(Accessor::Slice { has_first, .. }) = &mut overload.function {
+        *has_first &= bounds.first().as_ref().is_some_and(is_set);
+    }
+    let arguments = collection.iter().chain(bounds.iter().filter(is_set));
+    overload.apply(&evaluate_arguments(arguments, evaluation)?, evaluation.environment)
+}
+
+/// Evaluates the arguments of a call. Their total size is limited, because nested calls can multiply it.
+fn evaluate_arguments<'a>(
+    arguments: impl IntoIterator<Item = &'a ExpressionNode>,
     evaluation: &Evaluation<'_>,
 ) -> PlanResult<SmallVec<[Option<Bytes>; 4]>> {
     let (mut values, mut bytes) = (SmallVec::new(), 0);
@@ -226,6 +261,15 @@ fn evaluate_arguments(
         values.push(value);
     }
     Ok(values)
+}
+
+pub(crate) fn check_computed_size(bytes: usize) -> PlanResult<()> {
+    if bytes > COMPUTED_ROW_BYTES_MAX {
+        return Err(too_large(format!(
+            "the computed values of a row exceed {COMPUTED_ROW_BYTES_MAX} bytes: select fewer items"
+        )));
+    }
+    Ok(())
 }
 
 fn bigint(bits: u64) -> Bytes {

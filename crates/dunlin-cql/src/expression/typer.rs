@@ -25,8 +25,6 @@ pub struct Typer<'a> {
     pub(super) table: Option<&'a TableDef>,
     /// Source of the user-defined types in type hints; `None` for a system table.
     pub(super) schema: Option<&'a Schema>,
-    /// Number of fields that the literals so far have omitted.
-    pub(super) omitted_fields: usize,
     pub(crate) columns: &'a [ColumnDef],
     markers: Vec<(usize, ColumnSpec)>,
     /// Present while a `SELECT` clause is checked.
@@ -38,6 +36,8 @@ pub struct Typer<'a> {
 pub(crate) struct SelectionInputs {
     pub columns: Vec<ColumnDef>,
     pub aggregates: Vec<AggregateCall>,
+    /// Number of references to columns with elements.
+    pub nested_references: usize,
 }
 
 /// Expression with its type.
@@ -51,7 +51,7 @@ impl<'a> Typer<'a> {
 
     /// Creates a type checker for a system table, given its columns in the order of `SELECT *`.
     pub fn for_columns(columns: &'a [ColumnDef]) -> Typer<'a> {
-        Typer { table: None, schema: None, omitted_fields: 0, columns, markers: Vec::new(), selection: None }
+        Typer { table: None, schema: None, columns, markers: Vec::new(), selection: None }
     }
 
     /// Checks a term whose value goes to the column or option `receiver`, which also names a `?` marker.

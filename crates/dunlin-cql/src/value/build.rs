@@ -3,9 +3,29 @@
 use super::error::TypeError;
 use super::nested::{element_type, entry_width, field_count, fixed_width, join, with_all_fields};
 use super::ordered::encode_ordered;
+use crate::limits::OMITTED_FIELDS_MAX;
 use bytes::Bytes;
 use dunlin_types::limits::{COLLECTION_ELEMENTS_MAX, VALUE_BYTES_MAX};
 use dunlin_types::schema::ColumnType as Type;
+use std::cell::Cell;
+
+/// Count of the fields that were filled in because values omit them. A few bytes of input can omit thousands, so
+/// all values of a statement share one limit.
+#[derive(Debug, Default)]
+pub(crate) struct OmittedFields(Cell<usize>);
+
+impl OmittedFields {
+    /// Counts more fields. Fails if the total exceeds [`OMITTED_FIELDS_MAX`].
+    pub fn add(&self, fields: usize) -> Result<(), TypeError> {
+        self.0.set(self.0.get() + fields);
+        if self.0.get() > OMITTED_FIELDS_MAX {
+            return Err(TypeError(format!(
+                "the statement is too large: its values omit more than {OMITTED_FIELDS_MAX} fields"
+            )));
+        }
+        Ok(())
+    }
+}
 
 /// Builds a canonical collection, tuple, user-defined type or vector from canonical elements. A map's keys and
 /// values alternate.

@@ -1,6 +1,6 @@
 //! Validation of values that arrive as bytes.
 
-use super::build::{build, check_count, check_size};
+use super::build::{OmittedFields, build, check_count, check_size};
 use super::calendar::DAY_NS;
 use super::decimal::{BYTES_MAX, Decimal};
 use super::error::TypeError;
@@ -17,19 +17,27 @@ use std::net::{IpAddr, Ipv6Addr};
 ///
 /// Fails if the bytes are not a value of the type, or if they violate a rule of [`build()`] at any level.
 pub fn validate(ty: &ColumnType, value: &Bytes) -> Result<Bytes, TypeError> {
-    if ty.is_scalar() { validate_scalar(ty, value) } else { validate_nested(ty, value, &mut value.len()) }
+    validate_counting(ty, value, &OmittedFields::default())
 }
 
-/// `total_bytes` is the size of the outermost value, including the missing fields that were added so far. The
-/// depth of the recursion is that of the type.
-fn validate_nested(ty: &ColumnType, value: &Bytes, total_bytes: &mut usize) -> Result<Bytes, TypeError> {
+/// Like [`validate`], for one of several values that share the limit on omitted fields.
+pub(crate) fn validate_counting(
+    ty: &ColumnType,
+    value: &Bytes,
+    omitted: &OmittedFields,
+) -> Result<Bytes, TypeError> {
+    if ty.is_scalar() { validate_scalar(ty, value) } else { validate_nested(ty, value, omitted) }
+}
+
+/// The depth of the recursion is that of the type.
+fn validate_nested(ty: &ColumnType, value: &Bytes, omitted: &OmittedFields) -> Result<Bytes, TypeError> {
     let malformed = || {
         TypeError(format!(
             "the {}-byte bound value is not a valid {ty}: its length does not match its elements",
             value.len()
         ))
     };
-    check_size(*total_bytes)?;
+    check_size(value.len())?;
     if is_canonical_float_vector(ty, value) {
         return Ok(value.clone());
     }
@@ -39,16 +47,11 @@ fn validate_nested(ty: &ColumnType, value: &Bytes, total_bytes: &mut usize) -> R
         if 4 * elements.len() + elements.iter().flatten().map(Bytes::len).sum::<usize>() != value.len() {
             return Err(TypeError(format!("the bound value has more than the {fields} fields of {ty}")));
         }
-        *total_bytes += 4 * (fields - elements.len());
+        omitted.add(fields - elements.len())?;
     }
     for (at, element) in elements.iter_mut().enumerate() {
         let Some((inner, element)) = element_type(ty, at).zip(element.as_mut()) else { continue };
-        let valid = if inner.is_scalar() {
-            validate_scalar(inner, element)
-        } else {
-            validate_nested(inner, element, total_bytes)
-        };
-        *element = valid.map_err(|error| error.in_element(ty, at))?;
+        *element = validate_counting(inner, element, omitted).map_err(|error| error.in_element(ty, at))?;
     }
     build(ty, elements)
 }

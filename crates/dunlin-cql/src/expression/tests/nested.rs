@@ -2,8 +2,11 @@
 
 use super::{Environment, Type, Typer, check, evaluate, term};
 use crate::binds::BoundValue;
+use crate::error::PlanResult;
 use crate::expression::json::to_json;
 use crate::expression::row::RowSource;
+use crate::expression::tree::ExpressionNode;
+use crate::projection::Projection;
 use crate::reply::ReplyCell;
 use crate::term::Selector;
 use crate::value::{join_elements, validate, value_text};
@@ -117,6 +120,8 @@ fn markers_in_literals_are_named_after_their_position() {
 fn invalid_values_are_explained() {
     for (ty, text, expected) in [
         (Type::list(Type::Int), "[null]", "a list cannot contain null"),
+        (Type::map(Type::Text, Type::Int), r#"{"a": 1}"#, "strings use single quotes"),
+        (point(), "{'x': 1}", "field names have no single quotes"),
         (Type::list(Type::Int), "{}", "expected a list such as [1, 2], found {}"),
         (ints(1), "(1, 2)", "expected at most 1 fields, found 2"),
         (point(), "{xx: 1}", "type point has no field xx; did you mean x?"),
@@ -217,4 +222,44 @@ fn similarities_are_rounded_as_in_cassandra() {
     check(Type::Float, "similarity_cosine([1, 2], [0.3, 0.7])", "0.99913716");
     check(Type::Float, "similarity_euclidean([1, 2], [0.3, 0.7])", "0.31446543");
     check(Type::Float, "similarity_dot_product([1, 2], [-3.3, 0.7])", "-0.45");
+}
+
+#[test]
+fn all_values_of_an_execution_share_the_limit_on_omitted_fields() {
+    let values = [BoundValue::Value(Bytes::new())];
+    for text in ["?", "{x: 1}", "from_json('{}')"] {
+        let expression = Typer::for_columns(&[]).value(&term(text).unwrap(), "v", &point()).unwrap();
+        assert!(!matches!(expression.0, ExpressionNode::Constant(_)), "{text}");
+        let environment = Environment::new(&values, None);
+        environment.omitted.add(crate::limits::OMITTED_FIELDS_MAX - 2).unwrap();
+        let [first, _, third] = [(); 3].map(|()| expression.evaluate(&environment));
+        assert!(first.is_ok() && third.unwrap_err().message.contains("omit more than"), "{text}");
+    }
+}
+
+/// Checks a clause with `count` copies of a selector on a column `c`.
+fn repeated(ty: Type, text: &str, count: usize) -> PlanResult<Projection> {
+    let selectors = vec![Selector { term: term(text).unwrap(), alias: None }; count];
+    Typer::for_columns(&[("c", ty, ColumnKind::Regular).into()]).projection(&selectors, false)
+}
+
+#[test]
+fn a_clause_cannot_multiply_a_value_without_bound() {
+    assert_eq!(repeated(Type::set(Type::Int), "[c[1], c[2]]", 2049).unwrap_err().code, ErrorCode::TooLarge);
+    let projection = repeated(Type::Blob, "collection_count([max((blob)0x), c])", 65).unwrap();
+    let error = projection.aggregation().add(&SingleValueRow(vec![0; 1 << 20].into())).unwrap_err();
+    assert_eq!(error.code, ErrorCode::TooLarge);
+}
+
+#[test]
+fn an_unset_bound_leaves_a_slice_open() {
+    let (ty, two) = (Type::set(Type::Int), BoundValue::Value(value(&Type::Int, "2")));
+    let (projection, row) =
+        (repeated(ty.clone(), "c[?..?]", 1).unwrap(), SingleValueRow(value(&ty, "{1, 2, 3}")));
+    for (bounds, expected) in
+        [([BoundValue::Unset, two.clone()], "{1, 2}"), ([two, BoundValue::Unset], "{2, 3}")]
+    {
+        let cells = projection.bind(&Environment::new(&bounds, None)).unwrap().row(&row).unwrap();
+        assert_eq!(cells, [ReplyCell::Value(ty.clone(), value(&ty, expected))]);
+    }
 }
