@@ -1,10 +1,9 @@
-"""Random items of a SELECT clause: functions, casts and arithmetic, some of them with wrong types."""
+"""Random items of a SELECT clause: functions, casts, arithmetic, elements and aggregates, some of them with wrong types."""
 
+from nested import COLLECTIONS, Nested, value_of
+from protocol import ROUNDED_TTL, TTL_UNIT
 from schema import names
 from values import NUMBERS, TYPES, random_value
-
-# Times to live are multiples of this many seconds, so that rounding hides the time that passes during a run.
-TTL_UNIT = 10_000
 
 
 def operand(rng, table, kinds):
@@ -64,8 +63,62 @@ def function(rng, table):
     ])()
 
 
-def selector(rng, table, has_timestamps):
-    choice = rng.random()
+def literal(value):
+    return value.literal
+
+
+def part_of(rng, text, nested, spell):
+    """Returns a field, an element or a slice of a value, and its type."""
+    if nested.kind == "user":
+        index = rng.randrange(len(nested.fields))
+        return f"{text}.{nested.fields[index]}", nested.parts[index]
+    if nested.kind not in ("set", "map"):
+        return text, nested
+    first, last = (spell(rng.choice(nested.pools[0])) for _ in range(2))
+    if rng.random() < 0.5:
+        return f"{text}[{first}]", nested.parts[-1]
+    return f"{text}[{rng.choice([f'{first} .. {last}', f'{first} ..', f'.. {last}'])}]", nested
+
+
+def nested_selector(rng, column, has_timestamps, spell):
+    text, nested, choice = column.name, column.type, rng.random()
+    if choice < 0.25 and not column.pool:
+        # With a bind marker for the element, Cassandra reports an internal error.
+        text = rng.choice([text, part_of(rng, text, nested, literal)[0]])
+        return rng.choice([f"ttl({text}) AS {ROUNDED_TTL}", *[f"writetime({text})", f"maxwritetime({text})"] * has_timestamps])
+    for depth in range(rng.choice([0, 1, 1, 1, 2, 3])):
+        if isinstance(nested, Nested):
+            # The servers name a marker differently if it selects from the result of another selection.
+            text, nested = part_of(rng, text, nested, literal if depth else spell)
+    if choice < 0.7 or not isinstance(nested, Nested):
+        return text
+    if nested.kind == "vector":
+        return f"similarity_{rng.choice(['cosine', 'euclidean', 'dot_product'])}({text}, {spell(value_of(rng, nested))})"
+    functions = ["to_json"]
+    if nested.kind in COLLECTIONS:
+        functions += ["map_keys", "map_values", "collection_count"] if nested.kind == "map" else \
+            ["collection_" + name for name in aggregates_of(nested.parts[0])]
+    return f"{rng.choice(functions)}({text})"
+
+
+def aggregates_of(kind):
+    # A documented difference: Cassandra rounds the mean of decimals after each value.
+    return ["count", "min", "max"] + (["sum"] if kind == "decimal" else ["sum", "avg"] * 2 if kind in NUMBERS else [])
+
+
+def aggregate(rng, table):
+    column = rng.choice(table.columns)
+    call = f"{'sum' if rng.random() < 0.02 else rng.choice(aggregates_of(column.type))}({column.name})"
+    return rng.choice([*[call] * 6, f"to_json({call})", "count(*)", "count(1)", "count(*) + 1", column.name])
+
+
+def selector(rng, table, has_timestamps, spell):
+    """Returns an item without aggregates. `spell` writes a value as a literal or a bind marker."""
+    choice, nested = rng.random(), [column for column in table.columns if column.has_parts]
+    if nested and rng.random() < 0.55:
+        text = nested_selector(rng, rng.choice(nested), has_timestamps, spell)
+        # In a heading, Cassandra lists the fields of a literal in the order of their hashes.
+        return text + " AS part" * ("{" in text and ROUNDED_TTL not in text)
     if choice < 0.45:
         return rng.choice(table.columns).name
     if choice < 0.5:
@@ -73,5 +126,5 @@ def selector(rng, table, has_timestamps):
     if choice < 0.7:
         name = rng.choice(table.value_columns or table.columns).name
         times = [f"writetime({name})", f"maxwritetime({name})"] if has_timestamps else []
-        return rng.choice([f"(ttl({name}) + {TTL_UNIT // 2}) / {TTL_UNIT}", *times])
+        return rng.choice([f"ttl({name}) AS {ROUNDED_TTL}", *times])
     return (arithmetic if choice < 0.8 else function)(rng, table) + rng.choice(["", "", ' AS "Alias"'])

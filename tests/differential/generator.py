@@ -5,10 +5,11 @@ import random
 import re
 import struct
 
-from expressions import TTL_UNIT, selector
-from protocol import sized
+from expressions import aggregate, selector
+from nested import COLLECTIONS, NULL, collection, contains, kind_of, some_elements, value_of
+from protocol import ROUNDED_TTL, TTL_UNIT, sized
 from schema import Table, names
-from values import integer, random_value, string
+from values import integer, string
 
 
 class Generator:
@@ -39,18 +40,52 @@ class Generator:
     def term(self, value, may_be_unset=False):
         if not self.is_prepared or self.chance(0.15):
             return value.literal
+        if value is NULL:
+            return "‹null›"
         return "‹unset›" if may_be_unset and not self.expires_soon and self.chance(0.1) else f"‹{value.data.hex()}›"
 
     def value(self, column):
-        return self.partition.get(column) or (self.rng.choice(column.pool) if column.pool else random_value(self.rng, column.type))
+        if column.pool or self.chance(0.6):
+            return self.partition.get(column) or self.rng.choice(column.pool or column.frequent)
+        return value_of(self.rng, column.type)
 
     def cell(self, column):
         if self.chance(0.002 if column.pool else 0.15):
             return "‹null›" if self.is_prepared else "null"
+        if kind_of(column.type) in ("tuple", "user") and not column.pool and self.chance(0.2):
+            return value_of(self.rng, column.type, self.term).literal
         value = self.value(column)
         if self.chance(0.03):
             return f"from_json({self.term(string(value.json, value.json.encode()))})"
-        return f"({column.type}) " * self.chance(0.02) + self.term(value, may_be_unset=not column.pool)
+        return f"({column.declared_type}) " * self.chance(0.02) + self.term(value, may_be_unset=not column.pool)
+
+    def element(self, column):
+        """Returns an element or a field of a column, and the values that it takes."""
+        nested = column.type
+        if nested.kind == "user":
+            index = self.rng.randrange(len(nested.fields))
+            return f"{column.name}.{nested.fields[index]}", nested.pools[index]
+        key = integer("int", self.rng.choice([0, 0, 0, 0, 1, 1, 2, -1])) if nested.kind == "list" else self.rng.choice(nested.pools[0])
+        return f"{column.name}[{self.term(NULL if self.chance(0.01) else key, self.chance(0.1))}]", nested.pools[-1]
+
+    def names_elements(self, column):
+        """Decides whether a write changes a part of a column. For a frozen one, that is invalid."""
+        return kind_of(column.type) in (*COLLECTIONS, "user") and self.chance(0.8 if column.is_multi_cell else 0.02)
+
+    def assignment(self, column):
+        name, kind = column.name, kind_of(column.type)
+        if not self.names_elements(column):
+            return f"{name} = {self.cell(column)}"
+        more = ", " + self.assignment(column) if self.chance(0.15) else ""
+        if self.chance({"user": 1, "map": 0.4, "list": 0.15, "set": 0.01}[kind]):
+            target, pool = self.element(column)
+            return f"{target} = {self.term(NULL if self.chance(0.15) else self.rng.choice(pool), True)}{more}"
+        sign = self.rng.choice("++-")
+        value = collection("set", some_elements(self.rng, column.type)) if (kind, sign) == ("map", "-") else self.value(column)
+        operand = self.term(NULL if self.chance(0.02) else value, True)
+        if sign == "+" and self.chance(0.35 if kind == "list" else 0.01):
+            return f"{name} = {operand} + {name}{more}"
+        return self.rng.choice([f"{name} = {name} {sign} {operand}", f"{name} {sign}= {operand}"]) + more
 
     def operand(self, columns, as_tuple):
         """Returns values for one column or a tuple of columns, as text and as bytes."""
@@ -65,17 +100,19 @@ class Generator:
         is_one_marker = self.is_prepared and self.chance(0.4)
         if operator == "IN":
             items = [self.operand(columns, as_tuple) for _ in range(self.rng.choice([0, 1, 1, *[2, 3, 4] * 4]))]
+            # Cassandra takes an empty value in a bound list for null.
+            is_one_marker = is_one_marker and all(data for _, data in items)
             text, data = f"({', '.join(text for text, _ in items)})", struct.pack(">i", len(items)) + b"".join(sized(data) for _, data in items)
         else:
             text, data = self.operand(columns, as_tuple)
         return f"{left} {operator} " + (f"‹{data.hex()}›" if is_one_marker else text)
 
-    def equalities(self, columns):
+    def equalities(self, columns, allows_in=True):
         relations = []
         while columns:
             as_tuple = columns[0] in self.table.clustering and self.chance(0.12)
             count = self.rng.randint(1, len(columns)) if as_tuple else 1
-            relations.append(self.relation(columns[:count], "IN" if self.chance(0.18) else "=", as_tuple))
+            relations.append(self.relation(columns[:count], "IN" if allows_in and self.chance(0.18) else "=", as_tuple))
             columns = columns[count:]
         return relations
 
@@ -92,19 +129,41 @@ class Generator:
         # Cassandra may get such a range wrong: see findings/cassandra-in-duplicates.sh.
         return relations[:-1] if len(lengths) > 1 and " IN " in "".join(relations) else relations
 
+    def filter(self, column):
+        kind = kind_of(column.type)
+        if kind in COLLECTIONS and column.has_parts and self.chance(0.97 if column.is_multi_cell else 0.5):
+            key, value = (self.term(self.rng.choice(column.type.pools[index])) for index in (0, -1))
+            of_maps = [f" CONTAINS KEY {key}", f"[{key}] = {value}"] * (kind == "map" or self.chance(0.03))
+            return column.name + self.rng.choice([f" CONTAINS {value}", *of_maps])
+        return self.relation([column], self.rng.choice(["=", "=", "IN", "<", "<=", ">", ">="]))
+
+    def filters(self, relations, is_scan):
+        """Returns conditions on any columns, mostly on those that `relations` do not restrict."""
+        free = [column for column in self.table.columns if column.name not in " ".join(relations) or self.chance(0.05)]
+        columns = self.rng.sample(free, min(len(free), self.rng.choice([1, 1, 1, 2, 3])))
+        # In a named partition, Cassandra matches removed elements: see findings/cassandra-static-contains.sh.
+        if not is_scan or set(columns) & set(self.table.partition_key):
+            columns = [column for column in columns if not (column.is_multi_cell and column in self.table.statics)]
+        return [self.filter(column) for column in columns + columns[:self.chance(0.15)]]
+
     def where(self, relations):
         """Joins relations. A few clauses get one too few or too many, which usually makes them invalid."""
         if len(relations) > 1 and self.chance(0.02):
             relations.remove(self.rng.choice(relations))
         elif self.chance(0.02):
             relations.append(self.relation([self.rng.choice(self.table.columns)], self.rng.choice(["=", ">", "IN"])))
+        # Beside a named key, Cassandra lets two bounds wrap around (findings/cassandra-token-wrap.sh).
+        bounds = [relation for relation in relations if relation.startswith("token(")]
+        if len(bounds) == 2 and any(relation.startswith(self.table.partition_key[0].name) for relation in relations):
+            relations.remove(bounds[0])
         if self.chance(0.1):
             self.rng.shuffle(relations)
         return " WHERE " + " AND ".join(relations) if relations else ""
 
     def timestamp_options(self):
         """Sometimes returns a timestamp near the present one, which causes ties and writes that arrive late."""
-        if self.has_siblings or self.expires_soon or self.table.has_default_ttl or self.chance(0.7):
+        # A documented difference: Dunlin orders the elements of a list by their timestamps.
+        if self.has_siblings or self.expires_soon or self.table.has_default_ttl or self.table.may_have_lists or self.chance(0.6):
             return []
         return ["TIMESTAMP " + self.term(integer("bigint", (self.clock + self.rng.randint(-40, 20)) // 16 * 16 * self.tick), True)]
 
@@ -137,12 +196,16 @@ class Generator:
         choice, (key, columns) = self.rng.random(), self.target(1)
         if choice < 0.1:
             return f"DELETE FROM t{self.using(False)}{self.where(self.equalities(self.table.partition_key) + self.row_range())}"
-        if choice < 0.65 or not columns:
+        if choice < (0.3 if any(column.is_multi_cell for column in columns) else 0.65) or not columns:
             return self.insert()
-        if choice < 0.75:
-            return f"DELETE {names(columns)} FROM t{self.using(False)}{self.where(self.equalities(key))}"
-        assignments = ", ".join(f"{column.name} = {self.cell(column)}" for column in columns)
-        return f"UPDATE t{self.using()} SET {assignments}{self.where(self.equalities(key))}"
+        # Cassandra repeats the change of a static list for every row that IN names.
+        has_static_list = any(kind_of(column.type) == "list" and column in self.table.statics for column in columns)
+        where = self.where(self.equalities(key, allows_in=not has_static_list))
+        if choice > 0.88:
+            targets = [self.element(column)[0] if self.names_elements(column) else column.name for column in columns]
+            return f"DELETE {', '.join(targets)} FROM t{self.using(False)}{where}"
+        assignments = ", ".join(map(self.assignment, columns))
+        return f"UPDATE t{self.using()} SET {assignments}{where}"
 
     def batch(self):
         if self.chance(0.6):
@@ -175,32 +238,41 @@ class Generator:
         columns = clustering[self.chance(0.1):self.rng.randint(1, len(clustering))] or clustering
         return " ORDER BY " + ", ".join(f"{column.name} {'DESC' if column.descending ^ reverse ^ self.chance(0.02) else 'ASC'}" for column in columns)
 
+    def group_by(self):
+        table = self.table
+        columns = table.primary_key[:len(table.partition_key) + self.rng.randint(0, len(table.clustering))]
+        *before, last = columns[self.chance(0.15):] or table.columns[-1:]
+        is_rounded = last.type in ("timestamp", "date", "timeuuid") and last in table.clustering and self.chance(0.5)
+        return " GROUP BY " + ", ".join([*(column.name for column in before), f"floor({last.name}, 20y)" if is_rounded else last.name])
+
     def select(self):
-        table, choice, is_scan = self.table, self.rng.random(), self.chance(0.2)
-        is_distinct = choice < 0.08
+        table, choice, is_scan = self.table, self.rng.random(), self.chance(0.3)
+        is_distinct, is_filtered = choice < 0.08, self.chance(0.35)
         if is_distinct:
             items = "DISTINCT " + names(table.partition_key[self.chance(0.1):] + self.some(table.statics, 0) or table.columns)
-        elif choice < 0.18:
-            name = self.rng.choice(table.columns).name
-            items = self.rng.choice(["count(*)", "count(1)", f"count({name})", f"{name}, count(*)"])
+        elif choice < 0.28:
+            items = ", ".join(aggregate(self.rng, table) for _ in range(self.rng.randint(1, 3)))
         elif choice < 0.55:
             items = "*"
         else:
-            items = ", ".join(selector(self.rng, table, not self.has_siblings) for _ in range(self.rng.randint(1, 4)))
+            items = ", ".join(selector(self.rng, table, not self.has_siblings, self.term) for _ in range(self.rng.randint(1, 4)))
         relations = self.token_range() if is_scan else self.equalities(table.partition_key)
         if not is_scan and self.chance(0.03):
-            # Beside a named key, Cassandra lets two bounds wrap around (findings/cassandra-token-wrap.sh).
-            relations += self.token_range()[:1]
-        if self.chance(0.03 if is_scan or is_distinct else 0.7):
+            relations += self.token_range()
+        if self.chance(0.3 if is_filtered else 0.03 if is_scan or is_distinct else 0.6):
             relations += self.row_range()
-        text = f"SELECT {'JSON ' * self.chance(0.08)}{items} FROM t{self.where(relations)}"
+        if is_filtered:
+            relations += self.filters(relations, is_scan)
+        text = f"SELECT {'JSON ' * (self.chance(0.08) and ROUNDED_TTL not in items)}{items} FROM t{self.where(relations)}"
+        if self.chance(0.5 if 0.08 <= choice < 0.28 else 0.05):
+            text += self.group_by()
         if table.clustering and self.chance(0.02 if is_scan or is_distinct else 0.35):
             # Cassandra merges the partitions of SELECT JSON * in the wrong order.
             text = (text.replace("JSON *", "*") if " IN " in text else text) + self.order_by()
         for clause, probability in (("PER PARTITION LIMIT", 0.15), ("LIMIT", 0.3)):
             if self.chance(probability):
                 text += f" {clause} {self.term(integer('int', self.rng.choice([1, 1, 2, 3, 7, 600]) * self.chance(0.99)), True)}"
-        return text
+        return text + " ALLOW FILTERING" * self.chance(0.93 if is_filtered else 0.03)
 
     def stamped(self, step):
         """Adds the protocol's default timestamp. It is odd for writes that expire soon, so that they are in no tie."""
@@ -210,25 +282,31 @@ class Generator:
     def expiry(self):
         self.expires_soon = True
         # A documented difference: when an UPDATE expires, Dunlin forgets the scale of a decimal clustering value.
-        write = self.insert if any(column.type == "decimal" for column in self.table.clustering) else self.write
+        write = self.insert if any(contains(column.type, "decimal") for column in self.table.clustering) else self.write
         steps = [self.stamped(self.step(write)) for _ in range(15)]
         self.expires_soon = False
         return [*steps, {"sleep": 1.2}]
 
+    def definitions(self, step):
+        return [*({"cql": cql} for cql in self.table.create_types()), step]
+
     def script(self, length):
         """Returns at least `length` statements, and the maintenance steps among them."""
         suffix = " AND conflicts = 'siblings'" if self.has_siblings else ""
-        steps = [{"cql": self.table.create(), "dunlin_suffix": suffix}]
+        steps = self.definitions({"cql": self.table.create(), "dunlin_suffix": suffix})
         for _ in range(length):
             if self.chance(0.008):
                 steps.append({"nodetool": self.rng.choice(["flush", "flush", "compact"])})
             if self.chance(0.002):
-                steps.append({"cql": self.table.alter()})
+                steps += self.definitions({"cql": self.table.alter()})
             if self.chance(0.0004):
                 steps += self.expiry()
             if self.chance(0.5):
                 page = self.rng.choice([None, 50, 5000] if self.table.is_wide else [None, None, 1, 2, 3, 7, 5000])
-                steps.append({**self.step(self.select), **({"page": page} if page else {})})
+                step = self.step(self.select)
+                # Cassandra cannot page groups with DISTINCT or without clustering columns.
+                is_unpaged = "GROUP BY" in step["cql"] and ("DISTINCT" in step["cql"] or not self.table.clustering)
+                steps.append({**step, **({"page": page} if page and not is_unpaged else {})})
             else:
                 steps.append(self.stamped(self.batch() if not self.has_siblings and self.chance(0.15) else self.step(self.write)))
         return [*steps, {"cql": "SELECT * FROM t", "page": 100}]

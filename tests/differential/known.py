@@ -21,7 +21,7 @@ def normalized(lines):
 def reason_to_skip(step):
     """Returns why Cassandra's rejection of a valid statement is not to be copied, or None."""
     message, cql = step.get("message", ""), " ".join(member["cql"] for member in step.get("batch", [step]))
-    if step["expected"] == ["error Server"]:
+    if step["expected"] in (["error Server"], ["error ReadFailure"]):
         return "Cassandra reports an internal error"
     if (column := re.match(r"Invalid null value (?:in condition )?for column (\w+)", message)) and re.search(column[1] + '"? IN [?:]', cql):
         return "Cassandra takes an empty value in a bound list for null"
@@ -29,11 +29,6 @@ def reason_to_skip(step):
     if message.startswith("Invalid unset value for column") and " IN " in cql:
         return "Cassandra takes an empty value in an IN list for unset"
     return None
-
-
-def names_key_between_tokens(cql):
-    bounds = re.findall(r'token\(("?\w+"?)[^)]*\) [<>]', cql)
-    return len(bounds) == 2 and re.search(f" {bounds[0]} (=|IN) ", cql)
 
 
 def explain(step, actual, actual_message):
@@ -44,8 +39,6 @@ def explain(step, actual, actual_message):
         return "only one server evaluates floor() for an empty result"
     if actual_message.startswith("key length must be") and "message" not in step and re.search(r"WHERE.*token\(", step.get("cql", "")):
         return "Cassandra accepts an empty partition key that a condition on token() excludes"
-    if actual and actual[-1].startswith("columns ") and "message" not in step and names_key_between_tokens(step["cql"]):
-        return "Cassandra lets contradictory bounds on token() wrap around beside a named key"
     if is_empty and re.search("cannot be paged|Cannot page", step.get("message", "") + actual_message):
         return "only one server rejects a paged ORDER BY with IN that can match nothing"
     if re.search("only whole rows can be deleted by range|from_json", actual_message) and re.search(r"IN (\(\)|[?:])", str(step)):

@@ -1,18 +1,21 @@
 """A minimal client for version 4 of the native protocol. Unlike a driver, it hides no difference between the bytes of cells."""
 
+import re
 import socket
 import struct
 
 ERROR, STARTUP, QUERY, PREPARE, EXECUTE, BATCH = 0x00, 0x01, 0x07, 0x09, 0x0A, 0x0D
 ROWS = 2
 QUORUM = struct.pack(">H", 4)
-ERRORS = {0: "Server", 0x1400: "FunctionFailure", 0x2000: "Syntax", 0x2200: "Invalid", 0x2300: "Config", 0x2400: "AlreadyExists",
-          0x2500: "Unprepared"}
+ERRORS = {0: "Server", 0x1300: "ReadFailure", 0x1400: "FunctionFailure", 0x2000: "Syntax", 0x2200: "Invalid", 0x2300: "Config",
+          0x2400: "AlreadyExists", 0x2500: "Unprepared"}
 TYPES = dict(enumerate("ascii bigint blob boolean counter decimal double float int text timestamp uuid text varint timeuuid inet "
                        "date time smallint tinyint".split(), 1))
 CUSTOM_TYPES = {"DurationType": "duration", "LegacyTimeUUIDType": "timeuuid"}
 INTEGER_BYTES = {"tinyint": 1, "smallint": 2, "int": 4, "bigint": 8, "timestamp": 8, "time": 8}
 PAGES_MAX = 10_000
+# Times to live are multiples of this many seconds. Rounding the columns with this alias hides the time that passes during a run.
+TTL_UNIT, ROUNDED_TTL = 10_000, "rounded_ttl"
 
 
 class Rejected(Exception):
@@ -43,10 +46,13 @@ class Reader:
     def type(self):
         code = self.short()
         if code == 0:
-            name = self.string().rpartition(".")[2]
+            name = self.string().replace("org.apache.cassandra.db.marshal.", "")
             return CUSTOM_TYPES.get(name, name)
         if code in TYPES:
             return TYPES[code]
+        if code == 0x30:
+            _keyspace, name = self.string(), self.string()
+            return f"{name}<{', '.join(f'{self.string()} {self.type()}' for _ in range(self.short()))}>"
         name, count = {0x20: ("list", 1), 0x21: ("map", 2), 0x22: ("set", 1), 0x31: ("tuple", None)}[code]
         return f"{name}<{', '.join(self.type() for _ in range(count or self.short()))}>"
 
@@ -80,6 +86,13 @@ def show(kind, cell):
     if (kind, len(cell)) in (("float", 4), ("double", 8)):
         return repr(struct.unpack(">" + kind[0], cell)[0])
     return "0x" + cell.hex()
+
+
+def show_ttl(kind, cell):
+    if cell and kind == "list<int>":
+        reader = Reader(cell)
+        return f"[{', '.join(show_ttl('int', reader.bytes()) for _ in range(reader.int()))}]"
+    return str(round(int.from_bytes(cell, "big") / TTL_UNIT)) if cell else show(kind, cell)
 
 
 def heading(columns):
@@ -122,7 +135,8 @@ class Connection:
         routing = [reader.short() for _ in range(reader.int())]
         markers = heading(reader.columns(flags, count))
         # With several markers for one key column, it is arbitrary which of them drivers are told to route by.
-        lines.append(f"markers {markers}" + ("" if " IN " in cql or "BATCH" in cql else f"; routing {routing}"))
+        # Cassandra also names a marker that is only the bound of a filter.
+        lines.append(f"markers {markers}" + ("" if re.search(" IN |BATCH|FILTERING", cql) else f"; routing {routing}"))
         return struct.pack(">H", len(statement_id)) + statement_id
 
     def response(self, step):
@@ -161,7 +175,7 @@ class Connection:
             # Pages may be short or empty, but not too long.
             if rows > step.get("page", rows):
                 lines.append(f"a page of {rows} rows")
-            lines += [" | ".join([show(kind, reader.bytes()) for _, kind in columns]) for _ in range(rows)]
+            lines += [" | ".join([(show_ttl if name == ROUNDED_TTL else show)(kind, reader.bytes()) for name, kind in columns]) for _ in range(rows)]
             if paging_state is None:
                 return
             parts[0x08] = sized(paging_state)

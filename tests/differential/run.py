@@ -67,7 +67,8 @@ def report(name, steps, actual, message):
     path = REPORTS / f"{name}-step-{len(steps)}.jsonl"
     save(path, [*(earlier for earlier in before if not is_read(earlier)), step])
     request = {key: value for key, value in step.items() if key not in ("expected", "message")}
-    lines = [steps[0]["cql"] + steps[0].get("dunlin_suffix", ""), json.dumps(request)]
+    lines = [earlier["cql"] + earlier.get("dunlin_suffix", "") for earlier in before if earlier.get("cql", "").startswith(("CREATE", "ALTER"))]
+    lines.append(json.dumps(request))
     titles = f"Cassandra {step.get('message', '')}", f"Dunlin {message}"
     lines += list(difflib.unified_diff(normalized(step["expected"]), normalized(actual), *titles, lineterm="", n=1))[:16]
     print(f"DIFFERENCE: reproduce with --replay {path}", *lines, sep="\n    ", flush=True)
