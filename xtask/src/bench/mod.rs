@@ -7,6 +7,7 @@ mod changes;
 mod chart;
 mod cluster;
 mod cold;
+mod collections;
 mod compare;
 mod data;
 mod drivers;
@@ -43,6 +44,7 @@ pub enum Benchmark {
     Restart(restart::RestartBench),
     Rows(rows::RowsBench),
     Partitions(partitions::PartitionsBench),
+    Collections(collections::CollectionsBench),
     Overload(overload::OverloadBench),
     Failures(failures::FailuresBench),
     Away(away::AwayBench),
@@ -70,6 +72,7 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Restart(bench) => bench.run(work),
         Benchmark::Rows(bench) => bench.run(work),
         Benchmark::Partitions(bench) => bench.run(work),
+        Benchmark::Collections(bench) => bench.run(work),
         Benchmark::Overload(bench) => bench.run(work),
         Benchmark::Failures(bench) => bench.run(work),
         Benchmark::Away(bench) => bench.run(work),

@@ -1,14 +1,17 @@
 //! Executes one prepared CQL statement many times at QUORUM, on Dunlin or Cassandra, for `cargo xtask bench
-//! partitions` and `rows`. Its bind markers must be of type `bigint`. Prints the measurements as JSON.
+//! partitions`, `rows` and `collections`. Its bind markers must be of type `bigint`, `text` or `set<bigint>`.
+//! Prints the measurements as JSON.
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use scylla::client::session::Session;
 use scylla::client::session_builder::SessionBuilder;
+use scylla::frame::response::result::{ColumnSpec, ColumnType, NativeType};
 use scylla::response::PagingState;
 use scylla::statement::Consistency;
 use scylla::statement::batch::{Batch, BatchType};
 use scylla::statement::prepared::PreparedStatement;
+use scylla::value::CqlValue;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,7 +35,7 @@ struct Args {
     /// Distance between two values.
     #[arg(long, default_value_t = 1)]
     step: u64,
-    /// Take the value of the first bind marker modulo this number.
+    /// Take the value of the bind marker `p` modulo this number.
     #[arg(long, value_parser = clap::value_parser!(i64).range(1..))]
     partitions: Option<i64>,
     /// Use scattered values for this long, instead of each value once.
@@ -44,6 +47,9 @@ struct Args {
     /// Number of rows that each execution must return.
     #[arg(long, default_value_t = 0)]
     rows: usize,
+    /// Value that the only cell of the result must have.
+    #[arg(long)]
+    count: Option<i64>,
     statement: String,
 }
 
@@ -64,6 +70,8 @@ async fn main() -> Result<()> {
     let session = session.with_context(|| format!("connecting to {}", args.host))?;
     let mut statement = session.prepare(args.statement.as_str()).await?;
     statement.set_consistency(Consistency::Quorum);
+    // Only the timeouts of the server are to end a long scan.
+    statement.set_request_timeout(Some(Duration::from_secs(3600)));
     let load =
         Arc::new(StatementLoad { args, session, statement, started: Instant::now(), executions: 0.into() });
     let mut clients: JoinSet<_> = (0..load.args.clients).map(|_| Arc::clone(&load).client()).collect();
@@ -73,8 +81,9 @@ async fn main() -> Result<()> {
     }
     let rate = latencies.len() as f64 / load.started.elapsed().as_secs_f64();
     latencies.sort_unstable();
-    let median = latencies.get(latencies.len() / 2).context("no request was sent")?.as_secs_f64() * 1e3;
-    println!("{{\"operations_per_second\": {rate:.1}, \"p50_ms\": {median:.3}}}");
+    ensure!(!latencies.is_empty(), "no request was sent");
+    let [p50, p99] = [50, 99].map(|percent| latencies[latencies.len() * percent / 100].as_secs_f64() * 1e3);
+    println!("{{\"operations_per_second\": {rate:.4}, \"p50_ms\": {p50:.3}, \"p99_ms\": {p99:.3}}}");
     Ok(())
 }
 
@@ -101,13 +110,15 @@ impl StatementLoad {
         }
     }
 
-    fn bound(&self, number: u64) -> Vec<i64> {
-        let mut values =
-            vec![(number * self.args.step).cast_signed(); self.statement.get_variable_col_specs().len()];
-        if let Some((first, partitions)) = values.first_mut().zip(self.args.partitions) {
-            *first %= partitions;
-        }
-        values
+    fn bound(&self, number: u64) -> Vec<CqlValue> {
+        let value = (number * self.args.step).cast_signed();
+        let bind = |marker: &ColumnSpec<'_>| match (marker.typ(), self.args.partitions) {
+            (_, Some(partitions)) if marker.name() == "p" => CqlValue::BigInt(value % partitions),
+            (ColumnType::Collection { .. }, _) => CqlValue::Set(vec![CqlValue::BigInt(value)]),
+            (ColumnType::Native(NativeType::Text), _) => CqlValue::Text(format!("key-{value}")),
+            _ => CqlValue::BigInt(value),
+        };
+        self.statement.get_variable_col_specs().iter().map(bind).collect()
     }
 
     /// Executes the statement, and fetches all its pages.
@@ -116,7 +127,14 @@ impl StatementLoad {
         while let ControlFlow::Continue(state) = page {
             let (result, next) =
                 self.session.execute_single_page(&self.statement, self.bound(number), state).await?;
-            rows += result.into_rows_result().map_or(0, |result| result.rows_num());
+            if let Ok(result) = result.into_rows_result() {
+                rows += result.rows_num();
+                if let Some(expected) = self.args.count
+                    && let Some((count,)) = result.maybe_first_row::<(i64,)>()?
+                {
+                    ensure!(count == expected, "the statement returned {count} instead of {expected}");
+                }
+            }
             page = next.into_paging_control_flow();
         }
         ensure!(rows == self.args.rows, "the statement returned {rows} rows instead of {}", self.args.rows);
