@@ -5,11 +5,17 @@
 //! matter.
 
 use dunlin_cql::Operation;
-use dunlin_cql::operation::ListChange;
+use dunlin_cql::operation::{ListChange, WriteOperation};
 use dunlin_query::statement::{key_hash, row_hash};
+use dunlin_types::mutation::{Change, ChangeKind, ElementChange, ElementOperation};
+use dunlin_types::schema::ConflictMode;
 use smallvec::SmallVec;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+/// Maximum number of elements that a change holds one by one. With more, it holds the whole row.
+const ELEMENT_KEYS_MAX: usize = 8;
 
 /// The way a statement uses its keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,8 +23,8 @@ enum AccessMode {
     Read,
     /// A `last_write_wins` write with a client timestamp, which determines its order among other such writes.
     TimestampedWrite,
-    /// A write to some rows of a partition. It also holds the key of each of those rows.
-    RowWrite,
+    /// A write to some rows of a partition, or to some elements of a row. It also holds the key of each of them.
+    PartialWrite,
     Write,
 }
 
@@ -32,7 +38,7 @@ impl AccessMode {
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     is_read: bool,
-    /// Hashes of partitions and rows, without duplicates, each with its access mode.
+    /// Hashes of partitions, rows and elements, without duplicates, each with its access mode.
     keys: AccessKeys,
 }
 
@@ -61,11 +67,17 @@ impl Access {
         let mut keys = AccessKeys::new();
         for write in writes {
             let partition = key_hash(&write.table, &write.mutation.partition);
-            let mut mode = if timestamped { AccessMode::TimestampedWrite } else { AccessMode::RowWrite };
+            let mut mode = if timestamped { AccessMode::TimestampedWrite } else { AccessMode::PartialWrite };
             for change in write.mutation.changes.iter().filter(|_| !timestamped) {
-                match row_hash(partition, change) {
-                    Some(row) => keys.push((row, AccessMode::Write)),
-                    None => mode = AccessMode::Write,
+                match (row_hash(partition, change), independent_elements(write, change)) {
+                    (Some(row), []) => keys.push((row, AccessMode::Write)),
+                    (None, []) => mode = AccessMode::Write,
+                    (row, elements) => {
+                        keys.extend(row.map(|row| (row, AccessMode::PartialWrite)));
+                        let key =
+                            |element| (element_hash(row.unwrap_or(partition), element), AccessMode::Write);
+                        keys.extend(elements.iter().map(key));
+                    }
                 }
             }
             keys.push((partition, mode));
@@ -83,6 +95,24 @@ impl Access {
     pub(super) fn is_read(&self) -> bool {
         self.is_read
     }
+}
+
+/// Returns the elements of a change that only sets or deletes a few of them; otherwise none. Such a change commutes
+/// with those of other elements.
+fn independent_elements<'a>(write: &WriteOperation, change: &'a Change) -> &'a [ElementChange] {
+    let ChangeKind::Write { cells, elements, .. } = &change.kind else { return &[] };
+    let is_independent = cells.is_empty()
+        && write.lists.is_empty()
+        && write.table.conflicts != ConflictMode::Siblings
+        && elements.len() <= ELEMENT_KEYS_MAX
+        && elements.iter().all(|element| matches!(element.operation, ElementOperation::Set { .. }));
+    if is_independent { elements } else { &[] }
+}
+
+fn element_hash(row: u64, element: &ElementChange) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (row, element.column, element.parts().0).hash(&mut hasher);
+    hasher.finish()
 }
 
 /// Delays statements (`T`) until earlier statements on their keys have finished. Every key's queue is FIFO,
@@ -192,7 +222,7 @@ mod tests {
 
     fn access() -> impl Strategy<Value = Access> {
         use AccessMode::*;
-        let mode = prop::sample::select(vec![Read, TimestampedWrite, RowWrite, Write]);
+        let mode = prop::sample::select(vec![Read, TimestampedWrite, PartialWrite, Write]);
         prop::collection::vec((0u64..4, mode), 0..4).prop_map(|keys| Access::new(false, keys.into()))
     }
 
@@ -219,6 +249,25 @@ mod tests {
                 let next = session.prepare(text).await.unwrap();
                 assert_eq!(order.blocks(&Access::of(&next.operation).unwrap()), waits, "{text}");
                 assert_eq!(next.touched().unwrap().overlaps(first.touched().unwrap()), waits, "{text}");
+            }
+        });
+    }
+
+    #[test]
+    fn writes_to_different_elements_overlap_in_time() {
+        run(async {
+            let node = TestNode::start().await;
+            let mut session = TextSession::new(node.services.clone());
+            for (table, key, row) in [("narrow", "k", "k = 1"), ("wide", "k, c", "k = 1 AND c = 1")] {
+                let columns = format!("k int, c int, s set<int>, l list<int>, PRIMARY KEY ({key})");
+                session.execute(&format!("CREATE TABLE {table} ({columns})")).await;
+                let mut accesses = Vec::new();
+                for change in ["s += {1}", "s += {2}", "s -= {1, 2}", "s = {2}", "s += {2}, l += [2]"] {
+                    let text = format!("UPDATE {table} SET {change} WHERE {row}");
+                    accesses.extend(Access::of(&session.prepare(&text).await.unwrap().operation));
+                }
+                let waits = Vec::from_iter(accesses.iter().map(|next| conflict(&accesses[0], next)));
+                assert_eq!(waits, [true, false, true, true, true], "{table}");
             }
         });
     }
