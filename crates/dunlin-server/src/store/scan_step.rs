@@ -18,7 +18,7 @@ use std::time::Duration;
 /// pool's low priority is not enough, because the kernel may let a running thread finish its time slice.
 const YIELD_BYTES: usize = 16 << 10;
 /// Time after which a step no longer offers its core, so that it finishes although all cores are busy.
-const YIELDS_FOR: Duration = Duration::from_millis(5);
+const YIELDS_FOR: Duration = Duration::from_millis(20);
 
 impl StoreCore {
     /// Executes one step; see [`dunlin_replication::store::ReplicaStore::scan_step`].
