@@ -556,6 +556,7 @@ fn closed_connection_is_reopened_before_a_write() {
     let recorder = received.clone();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let host = listener.local_addr().unwrap().to_string();
+    let (report_close, closes) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let stream = stream.unwrap();
@@ -565,6 +566,8 @@ fn closed_connection_is_reopened_before_a_write() {
                 let reply = own.clone().unwrap_or_else(|| "OK\n".to_owned());
                 (&stream).write_all(reply.as_bytes()).unwrap();
                 if own.is_none() {
+                    stream.shutdown(std::net::Shutdown::Both).unwrap();
+                    report_close.send(()).unwrap();
                     break;
                 }
             }
@@ -581,6 +584,7 @@ fn closed_connection_is_reopened_before_a_write() {
     for statement in ["INSERT 1;\n", "INSERT 2;\n"] {
         input.write_all(statement.as_bytes()).unwrap();
         assert_eq!(lines.next().unwrap().unwrap(), "OK");
+        closes.recv().unwrap();
     }
     drop(input);
     let (status, _, err) = outcome(&child.wait_with_output().unwrap());
