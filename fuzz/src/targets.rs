@@ -79,6 +79,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "nested_value", run: values::nested_value, seeds: values::nested_value_seeds },
     FuzzTarget { name: "ordered_key", run: values::ordered_key, seeds: values::ordered_key_seeds },
     FuzzTarget { name: "json_value", run: values::json_value, seeds: values::json_value_seeds },
+    FuzzTarget { name: "cell_text", run: values::cell_text, seeds: values::cell_text_seeds },
     FuzzTarget { name: "bound_value", run: bound_value, seeds: Vec::new },
     FuzzTarget { name: "page", run: dunlin_query::fuzz_page, seeds: Vec::new },
 ];

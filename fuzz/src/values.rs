@@ -9,7 +9,7 @@ use dunlin_cql::expression::{Environment, Typer};
 use dunlin_cql::key::{decode_ordered, encode_ordered, is_lossy};
 use dunlin_cql::term::Term;
 use dunlin_cql::value::{validate, value_text};
-use dunlin_types::schema::{ColumnType as Type, FieldDef, UserType};
+use dunlin_types::schema::{ColumnKind, ColumnType as Type, FieldDef, UserType};
 use std::sync::{Arc, LazyLock};
 
 /// The types, each with a value in JSON.
@@ -112,4 +112,22 @@ pub(super) fn json_value(data: &[u8]) {
 
 pub(super) fn json_value_seeds() -> Vec<Vec<u8>> {
     seeds(|_, json| Some(json.into()))
+}
+
+/// The text of a value, as `COPY` and clients read it, and the list of columns from which they learn its type.
+pub(super) fn cell_text(data: &[u8]) {
+    let Some((ty, text)) = typed(data) else { return };
+    let text = String::from_utf8_lossy(text);
+    let _ = dunlin_cql::column_list::parse(&text);
+    if let Ok(value) = parse_cell(ty, &text) {
+        check_bytes(ty, &value);
+    }
+}
+
+pub(super) fn cell_text_seeds() -> Vec<Vec<u8>> {
+    let columns = seeds(|ty, _| {
+        let column = ("k", ty.clone(), ColumnKind::PartitionKey).into();
+        Some(dunlin_cql::column_list::format(&[column]).into())
+    });
+    [columns, seeds(|ty, json| Some(value_text(ty, &from_json(ty, json)?).as_bytes().to_vec()))].concat()
 }
