@@ -256,6 +256,8 @@ class Generator:
             items = "*"
         else:
             items = ", ".join(selector(self.rng, table, not self.has_siblings, self.term) for _ in range(self.rng.randint(1, 4)))
+            # Unless it reads the whole column, Cassandra can omit elements: see findings/cassandra-two-selections.sh.
+            items += "".join(f", {column.name}" for column in table.columns if column.is_multi_cell and items.count(column.name + "[") > 1)
         relations = self.token_range() if is_scan else self.equalities(table.partition_key)
         if not is_scan and self.chance(0.03):
             relations += self.token_range()
@@ -270,9 +272,18 @@ class Generator:
             # Cassandra merges the partitions of SELECT JSON * in the wrong order.
             text = (text.replace("JSON *", "*") if " IN " in text else text) + self.order_by()
         for clause, probability in (("PER PARTITION LIMIT", 0.15), ("LIMIT", 0.3)):
-            if self.chance(probability):
+            if self.chance(probability) and not self.filters_static_elements(text):
                 text += f" {clause} {self.term(integer('int', self.rng.choice([1, 1, 2, 3, 7, 600]) * self.chance(0.99)), True)}"
         return text + " ALLOW FILTERING" * self.chance(0.93 if is_filtered else 0.03)
+
+    def filters_static_elements(self, select):
+        """With such a filter, Cassandra loses rows if the result has a limit or pages."""
+        return any(column.is_multi_cell and column.name in select.partition(" WHERE ")[2] for column in self.table.statics)
+
+    def can_be_paged(self, select):
+        """Cassandra cannot page groups with DISTINCT or without clustering columns."""
+        pages_groups = self.table.clustering and "DISTINCT" not in select
+        return ("GROUP BY" not in select or pages_groups) and not self.filters_static_elements(select)
 
     def stamped(self, step):
         """Adds the protocol's default timestamp. It is odd for writes that expire soon, so that they are in no tie."""
@@ -304,9 +315,7 @@ class Generator:
             if self.chance(0.5):
                 page = self.rng.choice([None, 50, 5000] if self.table.is_wide else [None, None, 1, 2, 3, 7, 5000])
                 step = self.step(self.select)
-                # Cassandra cannot page groups with DISTINCT or without clustering columns.
-                is_unpaged = "GROUP BY" in step["cql"] and ("DISTINCT" in step["cql"] or not self.table.clustering)
-                steps.append({**step, **({"page": page} if page and not is_unpaged else {})})
+                steps.append({**step, **({"page": page} if page and self.can_be_paged(step["cql"]) else {})})
             else:
                 steps.append(self.stamped(self.batch() if not self.has_siblings and self.chance(0.15) else self.step(self.write)))
         return [*steps, {"cql": "SELECT * FROM t", "page": 100}]

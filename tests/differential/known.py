@@ -25,10 +25,16 @@ def reason_to_skip(step):
         return "Cassandra reports an internal error"
     if (column := re.match(r"Invalid null value (?:in condition )?for column (\w+)", message)) and re.search(column[1] + '"? IN [?:]', cql):
         return "Cassandra takes an empty value in a bound list for null"
+    if message.startswith("Invalid null value") and "(null)" in cql:
+        return "Cassandra takes the tuple (null) for null beside a multi-column relation"
     # The generator never binds a key column to unset.
     if message.startswith("Invalid unset value for column") and " IN " in cql:
         return "Cassandra takes an empty value in an IN list for unset"
     return None
+
+
+def changes_thrice(step, column):
+    return any(len(re.findall(f"(?:SET|,) {column}", member["cql"])) >= 3 for member in step.get("batch", [step]))
 
 
 def explain(step, actual, actual_message):
@@ -41,8 +47,10 @@ def explain(step, actual, actual_message):
         return "Cassandra accepts an empty partition key that a condition on token() excludes"
     if is_empty and re.search("cannot be paged|Cannot page", step.get("message", "") + actual_message):
         return "only one server rejects a paged ORDER BY with IN that can match nothing"
-    if re.search("only whole rows can be deleted by range|from_json", actual_message) and re.search(r"IN (\(\)|[?:])", str(step)):
+    if re.search("only whole rows can be deleted by range|from_json|cannot be null or unset", actual_message) and re.search(r"IN (\(\)|[?:])", str(step)):
         return "Cassandra does not check the rest of a write with an empty IN"
+    if (column := re.search(r"out of range for list (\S+)", actual_message)) and "message" not in step and changes_thrice(step, column[1]):
+        return "in a new row, Cassandra's list indexes count elements that the same statement has added and removed"
     if expected == ["error FunctionFailure"] and not actual_message and re.search(" IN .* ORDER BY .* LIMIT", step.get("cql", "")):
         return "Cassandra evaluates rows beyond the LIMIT when it merges partitions"
     if sorted(expected + actual) == ["error FunctionFailure", "error Invalid"] and \
