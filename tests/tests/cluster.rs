@@ -238,8 +238,8 @@ fn truncated_and_dropped_tables_are_restored_from_automatic_snapshots() {
             assert!(restored.status.success(), "{}", text(&restored));
         }
         let count = done(&format!("SELECT COUNT(*) FROM {table} USING CONSISTENCY ALL"));
-        // The truncated table has one extra key, and one key with a sibling.
-        let wanted = if table == "emptied" { KEYS + 2 } else { KEYS };
+        // The truncated table has one extra key. The key with a sibling counts once.
+        let wanted = if table == "emptied" { KEYS + 1 } else { KEYS };
         assert!(count.contains(&wanted.to_string()), "{count}");
     }
     assert!(done("SELECT v FROM emptied WHERE k = 'since'").contains("after"));
