@@ -25,7 +25,7 @@ fn statements_on_collections_succeed_in_both_conflict_modes_and_protocols() {
             sloppy: false,
             purge_margin_s: 1,
             repair_interval_s: 2,
-            duration: 20 * SECOND,
+            duration: 100 * SECOND,
             fault_kinds: Vec::new(),
             extreme_changes: false,
             ..SimOptions::draw(1, None)
