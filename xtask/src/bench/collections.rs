@@ -101,11 +101,11 @@ impl CollectionsBench {
             |step: &dyn Fn(&StatementTarget) -> Result<()>| cassandra.iter().try_for_each(step);
         let drop_keyspace = format!("DROP KEYSPACE {KEYSPACE}");
         self.steps.run(&[
-            ("writes", &|| self.writes(dunlin)),
-            ("latency", &|| self.latency(dunlin)),
             ("fill-cassandra", &|| on_cassandra(&|target| self.fill(target))),
             ("warm-cassandra", &|| on_cassandra(&|target| self.warm(target))),
             ("reads", &|| self.reads(dunlin, cassandra.as_ref())),
+            ("writes", &|| self.writes(dunlin)),
+            ("latency", &|| self.latency(dunlin)),
             ("drop", &|| on_cassandra(&|target| target.run("", &drop_keyspace).map(drop))),
         ])?;
         cluster.remove()
