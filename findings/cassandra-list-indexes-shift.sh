@@ -1,0 +1,69 @@
+#!/usr/bin/env bash
+# Apache Cassandra 5.0.9 (Maven Central; needs Maven and Java 17) and cassandra-driver 3.30.1 (PyPI)
+#
+# Expected: `DELETE l[0], l[1]` on the list [10, 20, 30] deletes its first two elements, as `DELETE l[1], l[0]` does.
+# What happens: it deletes the first and the third. Each index refers to the list as the earlier operations of the
+#   statement have left it. In a batch of two statements, both indexes refer to the list before the batch.
+# Why it matters: an application that reads a list and deletes several positions silently deletes the wrong elements.
+#   A compatible store must apply list operations one by one within a statement, but not across a batch.
+set -euo pipefail
+dir=$(mktemp -d)
+server=
+trap '[ -z "$server" ] || { kill -9 "$server"; wait "$server"; } 2>/dev/null || true; rm -rf "$dir"' EXIT
+cd "$dir"
+cat >pom.xml <<'XML'
+<project><modelVersion>4.0.0</modelVersion><groupId>local</groupId><artifactId>finding</artifactId><version>1</version>
+<dependencies><dependency><groupId>org.apache.cassandra</groupId><artifactId>cassandra-all</artifactId>
+<version>5.0.9</version></dependency></dependencies></project>
+XML
+{ mvn -q -B dependency:copy-dependencies -DoutputDirectory=jars &&
+  python3 -m pip install --quiet --disable-pip-version-check --no-deps --target lib cassandra-driver==3.30.1 \
+    geomet==1.1.0 click==8.5.1 Deprecated==1.3.1 wrapt==2.5.2; } >install.log 2>&1 \
+  || { cat install.log; echo "could not install the packages"; exit 2; }
+
+ip=127.77.$((RANDOM % 250)).1
+cat >cassandra.yaml <<YAML
+partitioner: Murmur3Partitioner
+endpoint_snitch: SimpleSnitch
+commitlog_sync: batch
+listen_address: $ip
+rpc_address: $ip
+seed_provider: [{class_name: org.apache.cassandra.locator.SimpleSeedProvider, parameters: [{seeds: $ip}]}]
+YAML
+echo '<configuration><root level="OFF"/></configuration>' >logback.xml
+java=$(compgen -G '/usr/lib/jvm/java-17-*/bin/java' | head -1) || java=java
+"$java" --add-opens=java.base/{java.{io,lang,lang.reflect,math,net,nio,util,util.concurrent,util.concurrent.atomic},jdk.internal.{misc,ref},sun.nio.ch}=ALL-UNNAMED \
+  -javaagent:"$(echo jars/jamm-*.jar)" -Xmx512m -XX:TieredStopAtLevel=1 -Dcassandra-foreground=yes -Dcassandra.storagedir="$dir" \
+  -Dcassandra.skip_wait_for_gossip_to_settle=0 -cp '.:jars/*' org.apache.cassandra.service.CassandraDaemon >server.log 2>&1 &
+server=$!
+deadline=$((SECONDS + 300))
+until (: <"/dev/tcp/$ip/9042") 2>/dev/null; do
+  kill -0 "$server" && ((SECONDS < deadline)) || { tail server.log; echo "Cassandra did not start"; exit 2; }
+  sleep 1
+done
+
+PYTHONPATH=lib python3 - "$ip" <<'PY'
+import sys
+
+from cassandra.cluster import Cluster
+
+deletes = [
+    "DELETE l[1], l[0] FROM t WHERE k = 1",
+    "DELETE l[0], l[1] FROM t WHERE k = 1",
+    "BEGIN BATCH DELETE l[0] FROM t WHERE k = 1; DELETE l[1] FROM t WHERE k = 1; APPLY BATCH",
+]
+results = []
+with Cluster([sys.argv[1]], protocol_version=4, connect_timeout=60, control_connection_timeout=60) as cluster:
+    session = cluster.connect()
+    session.default_timeout = 60
+    session.execute("CREATE KEYSPACE indexes WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}")
+    session.execute("USE indexes")
+    session.execute("CREATE TABLE t (k int PRIMARY KEY, l list<int>)")
+    for delete in deletes:
+        session.execute("INSERT INTO t (k, l) VALUES (1, [10, 20, 30])")
+        session.execute(delete)
+        results.append(session.execute("SELECT l FROM t").one().l)
+        print(f"{delete} leaves {results[-1]}")
+if results != [[30], [20], [30]]:
+    sys.exit("CHANGED: expected [30], [20] and [30]")
+PY
