@@ -1,6 +1,10 @@
 //! Fuzz targets for every decoder of data from disk, network or users. No decoder may panic on any input, and
 //! accepted input must round-trip.
 
+// The path is explicit because `tests/tests/fuzz.rs` also includes this file.
+#[path = "values.rs"]
+mod values;
+
 use bytes::{Bytes, BytesMut};
 use dunlin_cluster::message::MembershipMessage;
 use dunlin_cql::reply::{CqlReply, ReplyReader};
@@ -10,6 +14,9 @@ use dunlin_native::FrameCompression;
 use dunlin_native::frame::{self, FrameFormat, NativeFrameError};
 use dunlin_native::request::DecodedRequest;
 use dunlin_replication::hints::segment::{HEADER_BYTES, HintSegmentReader, header, put_hint};
+use dunlin_replication::message::scan::{
+    ScanBatch, ScanFilter, ScanOutput, ScanSource, ScanStepReply, ScanStepRequest,
+};
 use dunlin_replication::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRequest,
     ReplicaResponse, RequestIdLookup, ScanReplicaRequest, WriteMark,
@@ -19,6 +26,8 @@ use dunlin_ring::{Fence, LayoutChain};
 use dunlin_storage::{TableObserver, fuzzing};
 use dunlin_testkit::engine_fuzzing;
 use dunlin_testkit::fs::MemFs;
+use dunlin_types::filter::{ColumnFilter, Comparison, ValueTest};
+use dunlin_types::partition::{KeyRange, KeyRanges};
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::schema::{ColumnType, Schema};
@@ -67,6 +76,10 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "language", run: language, seeds: language_seeds },
     FuzzTarget { name: "client_reply", run: client_reply, seeds: reply_seeds },
     FuzzTarget { name: "native_request", run: native_request, seeds: native_seeds },
+    FuzzTarget { name: "nested_value", run: values::nested_value, seeds: values::nested_value_seeds },
+    FuzzTarget { name: "ordered_key", run: values::ordered_key, seeds: values::ordered_key_seeds },
+    FuzzTarget { name: "json_value", run: values::json_value, seeds: values::json_value_seeds },
+    FuzzTarget { name: "cell_text", run: values::cell_text, seeds: values::cell_text_seeds },
     FuzzTarget { name: "bound_value", run: bound_value, seeds: Vec::new },
     FuzzTarget { name: "page", run: dunlin_query::fuzz_page, seeds: Vec::new },
 ];
@@ -156,11 +169,49 @@ fn layout_chain(data: &[u8]) {
 fn replica_message(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     if let Ok(envelope) = Envelope::decode(&bytes) {
+        if let ReplicaRequest::ScanStep(step) = &envelope.request
+            && let ScanOutput::Filtered(filter) = &step.output
+        {
+            // A replica does not validate the operands of conditions.
+            let list = ColumnType::List(ColumnType::Varint.into());
+            for ty in [ColumnType::Int, ColumnType::Double, ColumnType::Decimal, ColumnType::Uuid, list] {
+                for condition in &filter.conditions {
+                    dunlin_cql::filter::matches(&ty, &condition.test, Some(&[0, 0, 0, 1, 0, 0, 0, 1, 7]));
+                }
+            }
+        }
         assert_eq!(Envelope::decode(&envelope.encode()), Ok(envelope));
     }
     if let Ok(response) = ReplicaResponse::decode(&bytes) {
         assert_eq!(ReplicaResponse::decode(&response.encode()), Ok(response));
     }
+}
+
+fn scan_steps(table: TableId, token: Token, key: &Key) -> [ReplicaRequest; 2] {
+    let (value, ranges) = (|| Bytes::from_static(&[0, 0, 0, 7]), KeyRanges::from([KeyRange::rows()]));
+    let tests = [
+        ValueTest::Compare(Comparison::Less, value()),
+        ValueTest::In(vec![value()]),
+        ValueTest::Contains(value()),
+    ];
+    let conditions = tests.map(|test| ColumnFilter { column: 1, test }).into();
+    let filter = ScanFilter {
+        columns_digest: [1; 32],
+        now: Micros(5),
+        rows: Some(ranges.clone()),
+        conditions,
+        counts: true,
+    };
+    [
+        (
+            ScanSource::Tokens { range: TokenRange::ALL, after: Some((token, key.clone())) },
+            ScanOutput::Filtered(filter.into()),
+        ),
+        (ScanSource::Partition { token, prefix: key.clone(), ranges, reversed: true }, ScanOutput::Digest),
+    ]
+    .map(|(source, output)| {
+        ReplicaRequest::ScanStep(ScanStepRequest { table, source, records: 10, bytes: 1000, output }.into())
+    })
 }
 
 fn message_seeds() -> Vec<Vec<u8>> {
@@ -194,6 +245,7 @@ fn message_seeds() -> Vec<Vec<u8>> {
         at: KeyAddress { table, token, key: key() },
         id: [4; 16],
     }));
+    requests.extend(scan_steps(table, token, &key()));
     let envelope = |request| Envelope { from: HostId([1; 16]), fence: Fence::default(), request };
     let mut seeds: Vec<_> = requests.into_iter().map(|r| envelope(r).encode().to_vec()).collect();
     seeds.extend(
@@ -201,6 +253,8 @@ fn message_seeds() -> Vec<Vec<u8>> {
             .into_iter()
             .map(|r| ReplicaResponse::Record(Some(RecordBytes::from_record(&r))).encode().to_vec()),
     );
+    let batch = Some(ScanBatch { last: Some((token, key())), more: true, ..ScanBatch::default() });
+    seeds.push(ReplicaResponse::ScanStep(ScanStepReply { digest: [7; 32], batch }.into()).encode().to_vec());
     seeds.push(ReplicaResponse::Digest(Some([7; 16])).encode().to_vec());
     seeds
 }
@@ -245,6 +299,8 @@ fn language_seeds() -> Vec<Vec<u8>> {
         "CREATE TABLE IF NOT EXISTS ks.t (k text PRIMARY KEY, v blob) WITH conflicts = 'siblings' AND gc_grace = 864000;",
         "CREATE KEYSPACE ks WITH replication_factor = 3; /* more */ DESCRIBE ks;",
         "SELECT * FROM ks.t WHERE k IN ('a', 'b') LIMIT 10;",
+        "SELECT m[1..2], s[..'a'], u.f[0].g, ttl(m[1]), (list<int>) [k, 1], (ks.p) {x: k} FROM t;",
+        "INSERT INTO t (k, v) VALUES ({1, 2}, {'a': [(1, null)], 'b': [{x: {}}]});",
         "BEGIN BATCH INSERT INTO t (k, v) VALUES ('a', 'b'); APPLY BATCH;",
         "INSERT INTO t (k, v) VALUES (uuid(), toTimestamp(now())); UPDATE t SET v = -1.50E+9 WHERE k = textAsBlob('a');",
     ]

@@ -253,6 +253,7 @@ fn canned_node() -> String {
                 s if s.starts_with("BEGIN BATCH") => "OK\tapplied=3\n",
                 s if s.starts_with("INSERT") => "WARNING\tmany siblings\nTRACE\t12\tn1\tread all\nOK\tcontext=AQEB\n",
                 "DESCRIBE TABLE t;" => "COLUMNS\tstatement\nROW\tCREATE TABLE ks.t (\"Id\" bigint PRIMARY KEY, v boolean) WITH comment = 'C:\\\\temp';\nEND\trows=1\n",
+                s if s.contains("system.tables") => return Some(scripted::table("ks\tt\tId\tbigint\tv\tboolean\tsiblings")),
                 "HELP;" => "COLUMNS\thelp\nROW\tStatements end with ;\nROW\t  a\\\\tb\nEND\trows=2\n",
                 "SELECT * FROM t;" => {
                     "COLUMNS\tId\tv\nROW\t5\ttrue\nROW\t9007199254740993\t\\N\nROW\t6\tmaybe\nEND\trows=3\n"
@@ -555,6 +556,7 @@ fn closed_connection_is_reopened_before_a_write() {
     let recorder = received.clone();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let host = listener.local_addr().unwrap().to_string();
+    let (report_close, closes) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let stream = stream.unwrap();
@@ -564,6 +566,8 @@ fn closed_connection_is_reopened_before_a_write() {
                 let reply = own.clone().unwrap_or_else(|| "OK\n".to_owned());
                 (&stream).write_all(reply.as_bytes()).unwrap();
                 if own.is_none() {
+                    stream.shutdown(std::net::Shutdown::Both).unwrap();
+                    report_close.send(()).unwrap();
                     break;
                 }
             }
@@ -580,6 +584,7 @@ fn closed_connection_is_reopened_before_a_write() {
     for statement in ["INSERT 1;\n", "INSERT 2;\n"] {
         input.write_all(statement.as_bytes()).unwrap();
         assert_eq!(lines.next().unwrap().unwrap(), "OK");
+        closes.recv().unwrap();
     }
     drop(input);
     let (status, _, err) = outcome(&child.wait_with_output().unwrap());

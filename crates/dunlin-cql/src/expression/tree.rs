@@ -1,12 +1,15 @@
 //! The typed expression tree and its evaluation.
 
 use super::environment::Environment;
-use super::function::Overload;
+use super::function::aggregate::AggregateFunction;
+use super::function::collection::Accessor;
+use super::function::{NativeFunction, Overload};
 use super::row::{RowInput, RowSource};
 use crate::binds::BoundValue;
 use crate::error::{PlanError, PlanResult, invalid, too_large};
 use crate::key::{KeyValues, serialize_partition_key};
-use crate::value::validate;
+use crate::limits::COMPUTED_ROW_BYTES_MAX;
+use crate::value::validate::validate_counting;
 use bytes::Bytes;
 use dunlin_types::Token;
 use dunlin_types::limits::VALUE_BYTES_MAX;
@@ -16,6 +19,8 @@ use smallvec::SmallVec;
 /// Maximum size of an argument of a call that is evaluated when it is prepared. It keeps the size of a prepared
 /// statement proportional to its text.
 const FOLDED_BYTES_MAX: usize = 256;
+/// Maximum size of the result of such a call, for the same reason.
+const FOLDED_RESULT_BYTES_MAX: usize = 4096;
 
 /// Name and type of a bind marker or of a result column.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,14 +43,10 @@ impl Expression {
     /// Fails if a bound value is missing or invalid, or if a function fails.
     #[inline]
     pub fn evaluate(&self, environment: &Environment<'_>) -> Result<BoundValue, PlanError> {
-        let value = match &self.0 {
-            ExpressionNode::Marker(index, _)
-                if matches!(environment.values.get(*index), Some(BoundValue::Unset)) =>
-            {
-                return Ok(BoundValue::Unset);
-            }
-            node => node.evaluate(&Evaluation { environment, row: None, counts: &[] })?,
-        };
+        if self.0.is_unset(environment) {
+            return Ok(BoundValue::Unset);
+        }
+        let value = self.0.evaluate(&Evaluation { environment, row: None, aggregates: &[] })?;
         Ok(value.map_or(BoundValue::Null, BoundValue::Value))
     }
 
@@ -71,8 +72,8 @@ pub(crate) enum ExpressionNode {
     Call(Box<Overload>, Vec<ExpressionNode>),
     Row(Box<RowInput>),
     Token(Box<TokenCall>),
-    /// Result of the statement's `COUNT` with this index.
-    Count(usize),
+    /// Result of the statement's aggregate function with this index.
+    Aggregate(usize),
 }
 
 /// Call of `token()` in a `SELECT` clause.
@@ -83,12 +84,21 @@ pub(crate) struct TokenCall {
     pub arguments: Vec<ExpressionNode>,
 }
 
+/// Call of an aggregate function in a `SELECT` clause.
+#[derive(Debug, PartialEq)]
+pub(crate) struct AggregateCall {
+    pub function: AggregateFunction,
+    /// `None` for `COUNT(*)`.
+    pub argument: Option<ExpressionNode>,
+    pub result: ColumnType,
+}
+
 /// Everything that an expression can read.
 pub(crate) struct Evaluation<'a> {
     pub environment: &'a Environment<'a>,
     /// The current row. Without one, all columns are null.
     pub row: Option<&'a dyn RowSource>,
-    pub counts: &'a [u64],
+    pub aggregates: &'a [Option<Bytes>],
 }
 
 impl ExpressionNode {
@@ -108,8 +118,27 @@ impl ExpressionNode {
         matches!(self, ExpressionNode::Call(_, arguments) if arguments.is_empty())
     }
 
+    /// Returns whether this node is the value or the times of a multi-cell column, or a slice of them.
+    pub fn is_multi_cell(&self) -> bool {
+        match self {
+            ExpressionNode::Row(input) => {
+                matches!(&**input, RowInput::Value(column, _) | RowInput::ElementTimes(column, ..) if column.is_multi_cell)
+            }
+            ExpressionNode::Call(overload, _) => matches!(
+                overload.function,
+                NativeFunction::Access(Accessor::Slice { is_multi_cell: true, .. })
+            ),
+            _ => false,
+        }
+    }
+
+    #[inline]
+    fn is_unset(&self, environment: &Environment<'_>) -> bool {
+        matches!(self, ExpressionNode::Marker(at, _) if matches!(environment.values.get(*at), Some(BoundValue::Unset)))
+    }
+
     pub fn is_aggregate(&self) -> bool {
-        self.contains(&|node| matches!(node, ExpressionNode::Count(_)))
+        self.contains(&|node| matches!(node, ExpressionNode::Aggregate(_)))
     }
 
     pub fn evaluate(&self, evaluation: &Evaluation<'_>) -> PlanResult<Option<Bytes>> {
@@ -117,7 +146,8 @@ impl ExpressionNode {
             ExpressionNode::Constant(value) => value.clone(),
             ExpressionNode::Marker(index, spec) => match evaluation.environment.values.get(*index) {
                 Some(BoundValue::Value(value)) => Some(
-                    validate(&spec.ty, value).map_err(|error| invalid_value(&spec.name, &spec.ty, error))?,
+                    validate_counting(&spec.ty, value, &evaluation.environment.omitted)
+                        .map_err(|error| invalid_value(&spec.name, &spec.ty, error))?,
                 ),
                 Some(BoundValue::Null) => None,
                 _ => {
@@ -127,6 +157,11 @@ impl ExpressionNode {
                     )));
                 }
             },
+            ExpressionNode::Call(overload, arguments)
+                if matches!(overload.function, NativeFunction::Access(Accessor::Slice { .. })) =>
+            {
+                evaluate_slice(overload, arguments, evaluation)?
+            }
             ExpressionNode::Call(overload, arguments) => {
                 overload.apply(&evaluate_arguments(arguments, evaluation)?, evaluation.environment)?
             }
@@ -135,27 +170,46 @@ impl ExpressionNode {
             ExpressionNode::Token(call) => {
                 call.evaluate(evaluation)?.map(|token| bigint(token.0 ^ (1 << 63)))
             }
-            ExpressionNode::Count(index) => evaluation.counts.get(*index).copied().map(bigint),
+            ExpressionNode::Aggregate(index) => evaluation.aggregates.get(*index).cloned().flatten(),
         })
     }
 
-    /// Replaces a call whose arguments are all constants by its result.
+    /// Replaces a call whose arguments are all constants by its result, if that is a scalar. Other results can
+    /// take far more work than their text suggests, and the limit on that applies to an execution.
     pub fn fold(self) -> PlanResult<ExpressionNode> {
-        let ExpressionNode::Call(_, arguments) = &self else { return Ok(self) };
+        let ExpressionNode::Call(overload, arguments) = &self else { return Ok(self) };
         let is_small_constant = |node: &ExpressionNode| matches!(node, ExpressionNode::Constant(value) if value.as_ref().map_or(0, Bytes::len) <= FOLDED_BYTES_MAX);
-        if self.is_generator() || !arguments.iter().all(is_small_constant) {
+        if self.is_generator() || !overload.result.is_scalar() || !arguments.iter().all(is_small_constant) {
             return Ok(self);
         }
-        self.evaluate(&Evaluation { environment: &Environment::new(&[], None), row: None, counts: &[] })
-            .map(ExpressionNode::Constant)
+        Ok(match self.evaluate_constant()? {
+            Some(value) if value.len() > FOLDED_RESULT_BYTES_MAX => self,
+            value => ExpressionNode::Constant(value),
+        })
     }
 
-    /// Returns a copy in which everything that does not depend on an aggregate is replaced by its value.
-    pub fn evaluate_partially(&self, evaluation: &Evaluation<'_>) -> PlanResult<ExpressionNode> {
+    /// Evaluates an expression that needs no row, bound value or clock.
+    pub fn evaluate_constant(&self) -> PlanResult<Option<Bytes>> {
+        self.evaluate(&Evaluation { environment: &Environment::new(&[], None), row: None, aggregates: &[] })
+    }
+
+    /// Returns a copy in which everything that does not depend on an aggregate is replaced by its value. Adds
+    /// the sizes of those values to `held_bytes`.
+    pub fn evaluate_partially(
+        &self,
+        evaluation: &Evaluation<'_>,
+        held_bytes: &mut usize,
+    ) -> PlanResult<ExpressionNode> {
         Ok(match self {
-            _ if !self.is_aggregate() => ExpressionNode::Constant(self.evaluate(evaluation)?),
+            _ if self.is_unset(evaluation.environment) => self.clone(),
+            _ if !self.is_aggregate() => {
+                let value = self.evaluate(evaluation)?;
+                *held_bytes += value.as_ref().map_or(0, Bytes::len);
+                check_computed_size(*held_bytes)?;
+                ExpressionNode::Constant(value)
+            }
             ExpressionNode::Call(overload, arguments) => {
-                let arguments = arguments.iter().map(|node| node.evaluate_partially(evaluation));
+                let arguments = arguments.iter().map(|node| node.evaluate_partially(evaluation, held_bytes));
                 ExpressionNode::Call(overload.clone(), arguments.collect::<PlanResult<_>>()?)
             }
             _ => self.clone(),
@@ -172,23 +226,50 @@ impl TokenCall {
     }
 }
 
-/// Evaluates the arguments of a call. Their total size is limited, because nested calls can multiply it.
-fn evaluate_arguments(
+/// Evaluates a slice of a set or map. As in Cassandra, an unset bound leaves that side open.
+fn evaluate_slice(
+    overload: &Overload,
     arguments: &[ExpressionNode],
+    evaluation: &Evaluation<'_>,
+) -> PlanResult<Option<Bytes>> {
+    let (mut overload, (collection, bounds)) = (overload.clone(), arguments.split_at(1));
+    let is_set = |bound: &&ExpressionNode| !bound.is_unset(evaluation.environment);
+    if let NativeFunction::Access(Accessor::Slice { has_first, .. }) = &mut overload.function {
+        *has_first &= bounds.first().as_ref().is_some_and(is_set);
+    }
+    let arguments = collection.iter().chain(bounds.iter().filter(is_set));
+    overload.apply(&evaluate_arguments(arguments, evaluation)?, evaluation.environment)
+}
+
+/// Evaluates the arguments of a call. Their total size is limited, because nested calls can multiply it.
+fn evaluate_arguments<'a>(
+    arguments: impl IntoIterator<Item = &'a ExpressionNode>,
     evaluation: &Evaluation<'_>,
 ) -> PlanResult<SmallVec<[Option<Bytes>; 4]>> {
     let (mut values, mut bytes) = (SmallVec::new(), 0);
     for argument in arguments {
         let value = argument.evaluate(evaluation)?;
-        bytes += value.as_ref().map_or(0, Bytes::len);
+        // A collection can outgrow the limit through additions, and must remain selectable.
+        if !(values.is_empty() && argument.is_multi_cell()) {
+            bytes += value.as_ref().map_or(0, Bytes::len);
+        }
         if bytes > VALUE_BYTES_MAX {
             return Err(too_large(format!(
-                "the arguments of a function have more than {VALUE_BYTES_MAX} bytes"
+                "the arguments of a function or literal have more than {VALUE_BYTES_MAX} bytes"
             )));
         }
         values.push(value);
     }
     Ok(values)
+}
+
+pub(crate) fn check_computed_size(bytes: usize) -> PlanResult<()> {
+    if bytes > COMPUTED_ROW_BYTES_MAX {
+        return Err(too_large(format!(
+            "the computed values of a row exceed {COMPUTED_ROW_BYTES_MAX} bytes: select fewer items"
+        )));
+    }
+    Ok(())
 }
 
 fn bigint(bits: u64) -> Bytes {
