@@ -9,7 +9,6 @@ use KeyEffect::{Log, Settings, SettingsWith, Start};
 use dunlin_admin::http::HttpConnection;
 use dunlin_cluster::JoinMode;
 use dunlin_types::HostId;
-use futures::future::join_all;
 use hyper::Request;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -370,14 +369,8 @@ fn start(certs: &str, set: &[(&str, &str)]) -> String {
             replies.push(send(client, "SHOW VERSION;\nQUIT;\n").await);
             let version = Request::get("/api/v1/version").header("host", "metrics.example");
             replies.push(http_status(admin, version).await.to_string());
-            let flush = || http_status(admin, Request::post("/api/v1/flush"));
-            // A flush may finish before the next request arrives, so try several times.
-            let mut rejected = false;
-            for _ in 0..10 {
-                let flushes = join_all((0..20).map(|_| flush())).await;
-                rejected |= flushes.contains(&503);
-            }
-            replies.push(rejected.to_string());
+            let _unfinished = unfinished_request(admin).await;
+            replies.push(http_status(admin, Request::get("/api/v1/version")).await.to_string());
         };
         server.serve_until(outside).await.unwrap();
         // Keep only the first line of each reply; the rest differs between starts.
@@ -390,6 +383,17 @@ fn start(certs: &str, set: &[(&str, &str)]) -> String {
 async fn http_status(addr: SocketAddr, request: hyper::http::request::Builder) -> u16 {
     let mut connection = HttpConnection::open(&addr.to_string()).await.unwrap();
     connection.send(request.body(bytes::Bytes::new()).unwrap()).await.unwrap().status().as_u16()
+}
+
+/// Starts an admin request, and returns once its handler waits for the body.
+async fn unfinished_request(addr: SocketAddr) -> TcpStream {
+    let mut stream = TcpStream::connect(addr).await.unwrap();
+    let headers = "host: 127.0.0.1\r\ncontent-length: 1\r\nexpect: 100-continue";
+    stream.write_all(format!("POST /api/v1/load HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).await.unwrap();
+    assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 100");
+    stream
 }
 
 /// Sends `text` and returns everything received in response.
