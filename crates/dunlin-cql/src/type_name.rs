@@ -50,11 +50,11 @@ impl TypeName {
     }
 }
 
-/// Returns whether a lower-case word that can name a column needs quotes to name a user type, as in Cassandra.
-pub(crate) fn is_reserved_type_name(word: &str) -> bool {
-    ColumnType::from_name(word).is_some()
-        || ["bitstring", "byte", "complex", "counter", "enum", "interval", "macaddr"].contains(&word)
-        || ["cast", "count", "distinct", "json", "maxwritetime", "ttl", "writetime"].contains(&word)
+/// Returns whether a lower-case identifier that can name a column needs quotes to name a user type, as in Cassandra.
+pub(crate) fn is_reserved_type_name(name: &str) -> bool {
+    ColumnType::from_name(name).is_some()
+        || ["bitstring", "byte", "complex", "counter", "enum", "interval", "macaddr"].contains(&name)
+        || ["cast", "count", "distinct", "json", "maxwritetime", "ttl", "writetime"].contains(&name)
 }
 
 impl fmt::Display for TypeName {

@@ -23,13 +23,13 @@ pub(super) struct TermPosition {
 /// Returns whether a token can be the name of a column, field, function or type.
 pub(super) fn is_name(token: &TokenKind<'_>) -> bool {
     match token {
-        TokenKind::Word(word) => !is_one_of(word, &["true", "false", "null", "infinity", "nan"]),
+        TokenKind::Word(identifier) => !is_one_of(identifier, &["true", "false", "null", "infinity", "nan"]),
         token => matches!(token, TokenKind::QuotedName(_)),
     }
 }
 
-fn is_one_of(word: &str, words: &[&str]) -> bool {
-    words.iter().any(|one| one.eq_ignore_ascii_case(word))
+fn is_one_of(identifier: &str, keywords: &[&str]) -> bool {
+    keywords.iter().any(|one| one.eq_ignore_ascii_case(identifier))
 }
 
 impl StatementParser<'_> {
@@ -128,7 +128,8 @@ impl StatementParser<'_> {
             TokenKind::Symbol("[") => self.bracketed(position),
             TokenKind::Symbol("{") => self.braced(position),
             TokenKind::Symbol("-") => {
-                if matches!(self.peek(), TokenKind::Word(word) if is_one_of(word, &["infinity", "nan"])) {
+                if matches!(self.peek(), TokenKind::Word(identifier) if is_one_of(identifier, &["infinity", "nan"]))
+                {
                     return self.literal().map(Term::Literal);
                 }
                 self.advance()?;
@@ -165,7 +166,7 @@ impl StatementParser<'_> {
         if !is_name(&self.current.kind) {
             return false;
         }
-        let is_scalar = matches!(self.current.kind, Word(word) if ColumnType::from_name(&word.to_ascii_lowercase()).is_some());
+        let is_scalar = matches!(self.current.kind, Word(identifier) if ColumnType::from_name(&identifier.to_ascii_lowercase()).is_some());
         let mut lexer = self.lexer.clone();
         match [(); 4].map(|()| lexer.next_token().map_or(TokenKind::End, |token| token.kind)) {
             [Symbol("<"), ..] => true,
@@ -173,8 +174,10 @@ impl StatementParser<'_> {
             [Symbol(")"), next, ..] | [Symbol("."), _, Symbol(")"), next] => match next {
                 Symbol("{" | "[" | "(" | "?") | QuotedName(_) => true,
                 Symbol(":") => !position.allows_columns,
-                Word(word) if is_one_of(word, &["null"]) => true,
-                Word(word) => !is_one_of(word, &["as", "per"]) && !is_reserved(&word.to_ascii_lowercase()),
+                Word(identifier) if is_one_of(identifier, &["null"]) => true,
+                Word(identifier) => {
+                    !is_one_of(identifier, &["as", "per"]) && !is_reserved(&identifier.to_ascii_lowercase())
+                }
                 _ => false,
             },
             _ => false,
@@ -244,8 +247,8 @@ impl StatementParser<'_> {
     }
 
     fn scalar_type(&mut self) -> ParseResult<ColumnType> {
-        if let TokenKind::Word(word) = self.current.kind
-            && let Some(ty) = ColumnType::from_name(&word.to_ascii_lowercase())
+        if let TokenKind::Word(identifier) = self.current.kind
+            && let Some(ty) = ColumnType::from_name(&identifier.to_ascii_lowercase())
         {
             self.advance()?;
             return Ok(ty);

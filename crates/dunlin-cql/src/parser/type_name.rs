@@ -21,12 +21,12 @@ impl StatementParser<'_> {
             (TokenKind::Text(class), _) => {
                 Some(type_of_class(class).ok_or_else(|| self.unsupported("custom types"))?)
             }
-            (TokenKind::Word(word), TokenKind::Symbol("<")) => {
-                return self.type_with_parameters(&word.to_ascii_lowercase(), depth);
+            (TokenKind::Word(identifier), TokenKind::Symbol("<")) => {
+                return self.type_with_parameters(&identifier.to_ascii_lowercase(), depth);
             }
-            (TokenKind::Word(word), next) if next != TokenKind::Symbol(".") => {
+            (TokenKind::Word(identifier), next) if next != TokenKind::Symbol(".") => {
                 self.reject_keyword("COUNTER", "counter columns")?;
-                ColumnType::from_name(&word.to_ascii_lowercase())
+                ColumnType::from_name(&identifier.to_ascii_lowercase())
             }
             _ => None,
         };
@@ -72,10 +72,10 @@ impl StatementParser<'_> {
             keyspace = Some(self.name(ExpectedSyntax::Keyspace)?);
             self.advance()?;
         }
-        if let TokenKind::Word(word) = self.current.kind
-            && is_reserved_type_name(&word.to_ascii_lowercase())
+        if let TokenKind::Word(identifier) = self.current.kind
+            && is_reserved_type_name(&identifier.to_ascii_lowercase())
         {
-            return Err(self.error(format!("{word} is reserved: double-quote it to name a user type")));
+            return Err(self.error(format!("{identifier} is reserved: double-quote it to name a user type")));
         }
         Ok(TableName { keyspace, table: self.name(ExpectedSyntax::Type)? })
     }

@@ -117,8 +117,8 @@ fn parse_row(cells: &[ReplyCell]) -> Option<ElementRow> {
     let mut elements = Vec::new();
     for (column, cell) in COLUMNS.into_iter().zip(values) {
         let text = cell.to_text().unwrap_or_default();
-        let words = text.split(|letter: char| !letter.is_alphanumeric());
-        for value in words.filter(|word| !matches!(*word, "" | "null") && !word.starts_with('p')) {
+        let parts = text.split(|letter: char| !letter.is_alphanumeric());
+        for value in parts.filter(|part| !matches!(*part, "" | "null") && !part.starts_with('p')) {
             elements.push((column, write_of(value)?));
         }
     }
