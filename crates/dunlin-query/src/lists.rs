@@ -61,7 +61,7 @@ pub(crate) async fn resolve(
             elements.extend(editor.operations.drain(..).map(|operation| ElementChange { column, operation }));
         }
     }
-    request.mutation.changes.retain(|change| !matches!(&change.kind, ChangeKind::Write { cells, elements, .. } if cells.is_empty() && elements.is_empty()));
+    request.mutation.changes.retain(|change| !change.kind.is_empty());
     Ok(())
 }
 

@@ -103,6 +103,11 @@ impl ElementChange {
 }
 
 impl ChangeKind {
+    /// Returns whether this is a write without cells or elements.
+    pub fn is_empty(&self) -> bool {
+        matches!(self, ChangeKind::Write { cells, elements, .. } if cells.is_empty() && elements.is_empty())
+    }
+
     /// Returns the changes within multi-cell columns.
     pub fn elements(&self) -> &[ElementChange] {
         if let ChangeKind::Write { elements, .. } = self { elements } else { &[] }

@@ -144,7 +144,7 @@ impl RowDecoder<'_> {
                 RawColumn::Elements(block) => (block, has_live_element(block, self.now)?),
             };
             if is_live {
-                exists = exists || self.makes_row_exist(column);
+                exists = exists || self.table.makes_row_exist(column);
                 if column != MARKER {
                     cells.0.push((column, owned(cell)));
                 }
@@ -155,7 +155,7 @@ impl RowDecoder<'_> {
 
     fn cells_of_row(&self, row: &Row, collections: &LiveCells) -> Option<LiveCells> {
         let live = row.cells().iter().filter(|cell| cell.latest.value.visible(self.now).is_some());
-        live.clone().any(|cell| self.makes_row_exist(cell.column)).then(|| {
+        live.clone().any(|cell| self.table.makes_row_exist(cell.column)).then(|| {
             // Siblings that differ only in a dropped column must compare as equal.
             let defined =
                 live.filter(|cell| cell.path.is_empty() && self.table.column_by_id(cell.column).is_some());
@@ -164,11 +164,6 @@ impl RowDecoder<'_> {
             cells.0.sort_by_key(|(column, _)| *column);
             cells
         })
-    }
-
-    /// A cell of a dropped column does not count, nor one that keeps the written form of a clustering value.
-    fn makes_row_exist(&self, column: ColumnId) -> bool {
-        column == MARKER || self.table.column_by_id(column).is_some_and(|column| !column.kind.is_key())
     }
 }
 

@@ -13,8 +13,8 @@ use dunlin_types::filter::ValueTest;
 use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::{self, STATICS};
 use dunlin_types::raw_record::{LwwView, only_sibling};
-use dunlin_types::row::{MARKER, PLAIN_COLUMN, RawColumn, RawRow};
-use dunlin_types::schema::{ColumnDef, ColumnId};
+use dunlin_types::row::{PLAIN_COLUMN, RawColumn, RawRow};
+use dunlin_types::schema::ColumnDef;
 
 /// A condition on a column, which has the given position among the columns of its kind.
 struct ResolvedCondition<'a> {
@@ -155,11 +155,8 @@ impl<'a> ReplicaRowFilter<'a> {
 
     /// Returns whether a row has a live marker, or a live cell in a value column that was not dropped.
     fn exists(&self, mut row: RawRow<'_>) -> Option<bool> {
-        let counts = |id: ColumnId| {
-            id == MARKER || self.table.column_by_id(id).is_some_and(|column| !column.kind.is_key())
-        };
         while let Some(cell) = row.next_cell().ok()? {
-            if cell.value.is_live(self.filter.now) && counts(cell.column) {
+            if cell.value.is_live(self.filter.now) && self.table.makes_row_exist(cell.column) {
                 return Some(true);
             }
         }

@@ -7,6 +7,7 @@ use super::table_id::TableId;
 use crate::key::{Key, KeyLengthError};
 use crate::limits::TYPE_SIZE_MAX;
 use crate::partition::key;
+use crate::row::MARKER;
 use crate::time::Micros;
 use crate::trim::ValueKind;
 use std::collections::BTreeMap;
@@ -135,6 +136,12 @@ impl TableDef {
     /// Returns the column with the given id, unless it was dropped.
     pub fn column_by_id(&self, id: ColumnId) -> Option<&ColumnDef> {
         self.columns.by_id(id)
+    }
+
+    /// Returns whether a live cell of this column makes its row exist. A cell of a dropped column does not, nor one
+    /// that keeps the written form of a clustering value.
+    pub fn makes_row_exist(&self, id: ColumnId) -> bool {
+        id == MARKER || self.column_by_id(id).is_some_and(|column| !column.kind.is_key())
     }
 
     /// Returns whether the table has clustering columns.
