@@ -47,6 +47,8 @@ pub(crate) struct MergingCursor<C: ?Sized = dyn Cursor> {
     direction: Direction,
     /// Index of the first input cursor positioned at the current key.
     first: usize,
+    /// Least token of the other input cursors. Until `first` reaches it, there is nothing to compare.
+    others_from: Token,
     /// Merged record, if several input cursors are positioned at the current key.
     merged: Option<Vec<u8>>,
     /// Buffer reused for the next merge.
@@ -82,7 +84,16 @@ impl<C: Cursor + ?Sized> MergingCursor<C> {
             }
         }
         let (merged, spare, scratch) = (None, Vec::new(), Vec::new());
-        Ok(MergingCursor { heads, direction, first: 0, merged, spare, scratch, position: LogPosition(0) })
+        Ok(MergingCursor {
+            heads,
+            direction,
+            first: 0,
+            others_from: Token(0),
+            merged,
+            spare,
+            scratch,
+            position: LogPosition(0),
+        })
     }
 
     fn advance_current_heads(&mut self) -> Result<(), EngineError> {
@@ -119,6 +130,19 @@ impl<C: Cursor + ?Sized> MergingCursor<C> {
 
 impl<C: Cursor + ?Sized> Cursor for MergingCursor<C> {
     fn advance(&mut self) -> Result<bool, EngineError> {
+        if let Some(head) = self.heads.get_mut(self.first).filter(|head| head.token < self.others_from) {
+            if head.cursor.advance()? {
+                head.token = head.cursor.token();
+                head.at_current = head.token < self.others_from;
+                if head.at_current {
+                    self.position = head.cursor.position();
+                    return Ok(true);
+                }
+            } else {
+                self.heads.swap_remove(self.first);
+            }
+        }
+        self.others_from = Token(0);
         if let Some(buffer) = self.merged.take() {
             self.spare = buffer;
         }
@@ -147,6 +171,8 @@ impl<C: Cursor + ?Sized> Cursor for MergingCursor<C> {
         }
         self.first = first.unwrap_or_default();
         self.position = self.heads[self.first].cursor.position();
+        let others = self.heads.iter().enumerate().filter(|(i, _)| *i != self.first);
+        self.others_from = others.fold(Token(u64::MAX), |least, (_, head)| least.min(head.token));
         if several {
             self.merge_current()?;
         }

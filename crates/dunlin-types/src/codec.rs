@@ -213,6 +213,7 @@ impl<'a> ByteReader<'a> {
     /// # Errors
     ///
     /// Fails if the length is invalid or exceeds the remaining input.
+    #[inline]
     pub fn slice(&mut self, what: &'static str) -> Result<&'a [u8], DecodeError> {
         let length = self.count(1, what)?;
         let slice = &self.bytes[self.offset..self.offset + length];

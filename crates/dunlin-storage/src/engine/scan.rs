@@ -198,8 +198,9 @@ impl Engine {
         let (mut filter, mut position) = filter_after(&state, after, mode)?;
         let mut cursor = MergingCursor::new(cursors(&state, &from, range.last, expected, mode))?;
         while cursor.advance()? {
-            let record = filter.apply(cursor.key(), cursor.record())?;
-            if visitor(cursor.token(), cursor.key(), record).is_break() {
+            let key = cursor.key();
+            let record = filter.apply(key, cursor.record())?;
+            if visitor(cursor.token(), key, record).is_break() {
                 break;
             }
             match record {

@@ -213,7 +213,7 @@ impl<'a> RawRow<'a> {
     /// # Errors
     ///
     /// Fails if the entry is malformed or out of order, or if bytes follow the last one.
-    #[inline]
+    #[inline(always)]
     pub fn next_column(&mut self) -> Result<Option<(u16, RawColumn<'a>)>, DecodeError> {
         let reader = &mut self.reader;
         if self.remaining == 0 {
