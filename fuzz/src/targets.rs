@@ -254,7 +254,7 @@ fn message_seeds() -> Vec<Vec<u8>> {
             .map(|r| ReplicaResponse::Record(Some(RecordBytes::from_record(&r))).encode().to_vec()),
     );
     let batch = Some(ScanBatch { last: Some((token, key())), more: true, ..ScanBatch::default() });
-    seeds.push(ReplicaResponse::ScanStep(ScanStepReply { digest: [7; 32], batch }.into()).encode().to_vec());
+    seeds.push(ReplicaResponse::ScanStep(ScanStepReply { digest: [7; 16], batch }.into()).encode().to_vec());
     seeds.push(ReplicaResponse::Digest(Some([7; 16])).encode().to_vec());
     seeds
 }

@@ -10,9 +10,7 @@ use dunlin_types::partition::key::STATICS;
 use dunlin_types::partition::{Cut, KeyRanges, RawBundle, Slice};
 use dunlin_types::{Key, Record, RecordBytes, Token};
 use std::ops::ControlFlow;
-
-/// Number of bytes that are hashed at once. BLAKE3 needs this many to use all SIMD lanes.
-const HASHED_BYTES: usize = 16 << 10;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 /// A filter's decision about one record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,8 +29,8 @@ pub enum RowVerdict {
 pub struct StepBuilder<'a, F> {
     request: &'a ScanStepRequest,
     filter: F,
-    hasher: blake3::Hasher,
-    unhashed: Vec<u8>,
+    /// Sum of the hashes of the records. Their keys determine their order.
+    digest: u128,
     /// The result without its entries and last position.
     batch: ScanBatch,
     examined_bytes: usize,
@@ -53,8 +51,7 @@ impl<'a, F: FnMut(&[u8], &[u8]) -> RowVerdict> StepBuilder<'a, F> {
         StepBuilder {
             request,
             filter,
-            hasher: blake3::Hasher::new(),
-            unhashed: Vec::new(),
+            digest: 0,
             batch: ScanBatch::default(),
             examined_bytes: 0,
             hidden: 0,
@@ -71,10 +68,14 @@ impl<'a, F: FnMut(&[u8], &[u8]) -> RowVerdict> StepBuilder<'a, F> {
         // Range tombstones are not compared: if replicas show the same rows, none covers a row of another.
         let record = record.filter(|record| record.first() != Some(&Record::RANGE_TOMBSTONES));
         self.examined_bytes += record.map_or(0, |record| key.len() + record.len());
-        self.batch.more = self.batch.examined >= self.request.records
-            || self.batch.examined > 0 && self.examined_bytes > self.request.bytes as usize
+        // Ending a little early, between two partitions, saves the step that would read the rest of one.
+        let begins_partition = token != self.last.0;
+        let limit = |max: u32| if begins_partition { max - max / 8 } else { max };
+        self.batch.more = self.batch.examined >= limit(self.request.records)
+            || self.batch.examined > 0 && self.examined_bytes > limit(self.request.bytes) as usize
             || self.hidden >= ScanStepRequest::RECORDS_MAX;
         if self.batch.more {
+            self.batch.ends_partition = begins_partition;
             return ControlFlow::Break(());
         }
         self.last.0 = token;
@@ -151,15 +152,7 @@ impl<'a, F: FnMut(&[u8], &[u8]) -> RowVerdict> StepBuilder<'a, F> {
     }
 
     fn hash(&mut self, key: &[u8], record: &[u8]) {
-        // The length of a key has 16 bits.
-        let lengths = (record.len() as u64) << 16 | key.len() as u64;
-        self.unhashed.extend_from_slice(&lengths.to_le_bytes());
-        self.unhashed.extend_from_slice(key);
-        self.unhashed.extend_from_slice(record);
-        if self.unhashed.len() >= HASHED_BYTES {
-            let whole = self.unhashed.len() / HASHED_BYTES * HASHED_BYTES;
-            self.hasher.update(self.unhashed.drain(..whole).as_slice());
-        }
+        self.digest = self.digest.wrapping_add(xxh3_128_with_seed(record, xxh3_64(key)));
     }
 
     /// Returns the response.
@@ -170,9 +163,9 @@ impl<'a, F: FnMut(&[u8], &[u8]) -> RowVerdict> StepBuilder<'a, F> {
     pub fn finish(mut self) -> Result<ScanStepReply, StoreError> {
         let last = Bytes::from(std::mem::take(&mut self.last.1));
         if self.batch.more {
-            self.hash(&last, &[]);
+            self.hash(&last, &[self.batch.ends_partition.into()]);
         }
-        let digest = self.hasher.update(&self.unhashed).finalize().into();
+        let digest = self.digest.to_le_bytes();
         if matches!(self.request.output, ScanOutput::Digest) {
             return Ok(ScanStepReply { digest, batch: None });
         }
@@ -224,7 +217,7 @@ mod tests {
         builder.finish().unwrap()
     }
 
-    fn digest(records: &[(&str, &str)]) -> [u8; 32] {
+    fn digest(records: &[(&str, &str)]) -> [u8; 16] {
         step(records, ScanOutput::Digest, &[]).digest
     }
 
@@ -242,11 +235,24 @@ mod tests {
 
     #[test]
     fn digest_covers_every_visible_record_and_the_end() {
-        let long = "v".repeat(3 * HASHED_BYTES);
+        let long = "v".repeat(5000);
         assert_eq!(digest(&[("a", ""), ("b", "v"), ("c", "")]), digest(&[("b", "v")]));
         assert_ne!(digest(&[("a", "bc")]), digest(&[("ab", "c")]));
         assert_ne!(digest(&[("a", &long)]), digest(&[("b", &long)]));
         assert_ne!(digest(&[("a", "v"), ("b", &long)]), digest(&[("a", "v")]));
+    }
+
+    #[test]
+    fn nearly_full_step_ends_between_partitions() {
+        let long = "v".repeat(32);
+        let end = |records: &[(&str, &str)]| {
+            let batch = step(records, ScanOutput::All, &[]).batch.unwrap();
+            (batch.examined, batch.ends_partition)
+        };
+        assert_eq!(end(&[("a0", &long), ("b0", "v"), ("b1", &long)]), (1, true));
+        assert_eq!(end(&[("a0", &long), ("a1", "v"), ("a2", &long)]), (2, false));
+        // A replica that has one more row of the partition must not agree.
+        assert_ne!(digest(&[("a0", &long), ("a1", &long)]), digest(&[("a0", &long), ("b0", &long)]));
     }
 
     #[test]

@@ -115,11 +115,10 @@ async fn add_batch<'a>(
         let suffix = split(table, key).1;
         // Before the first row, the range tombstones or the static row may be incomplete.
         if key::is_row(suffix) || !table.is_clustered() {
-            reader
-                .add_scanned(page, unfinished, table.is_clustered().then(|| Cut::after_row(suffix, false)))
-                .await?;
+            let may_continue = table.is_clustered() && !batch.ends_partition;
+            reader.add_scanned(page, unfinished, may_continue.then(|| Cut::after_row(suffix, false))).await?;
         }
-        if reader.is_done() && unfinished.len() > batch.examined as usize / 2 {
+        if reader.is_done() && !batch.ends_partition && unfinished.len() > batch.examined as usize / 2 {
             *size = StepSize::SMALL;
         }
     }

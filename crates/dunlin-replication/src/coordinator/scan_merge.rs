@@ -45,7 +45,7 @@ impl ScanExecutor<'_> {
         let examined = u32::try_from(entries.len()).unwrap_or(u32::MAX);
         entries.retain(|entry| entry.record.as_slice().first() != Some(&Record::RANGE_TOMBSTONES));
         entries.sort_by(|a, b| (a.token, &a.key).cmp(&(b.token, &b.key)));
-        Ok(ScanBatch { entries, counted: 0, examined, last, more })
+        Ok(ScanBatch { entries, counted: 0, examined, last, more, ends_partition: false })
     }
 
     /// Removes the first partition from the replicas' records. Returns it with its token and prefix.

@@ -76,7 +76,7 @@ pub struct ScanFilter {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ScanStepReply {
     /// Hash of all examined records, and of where the step ended.
-    pub digest: [u8; 32],
+    pub digest: [u8; 16],
     /// The result, unless only the digest was requested.
     pub batch: Option<ScanBatch>,
 }
@@ -95,6 +95,8 @@ pub struct ScanBatch {
     pub last: Option<(Token, Key)>,
     /// Whether more records may follow `last`.
     pub more: bool,
+    /// Whether `last` is known to be the last record of its partition.
+    pub ends_partition: bool,
 }
 
 impl ScanStepRequest {
@@ -147,5 +149,6 @@ impl ScanBatch {
         self.examined = self.examined.saturating_add(next.examined);
         self.last = next.last.or(self.last.take());
         self.more = next.more;
+        self.ends_partition = next.ends_partition;
     }
 }

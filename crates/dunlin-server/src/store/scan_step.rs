@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// Number of bytes after which a step offers its core to other threads: some tens of microseconds of work. The
 /// pool's low priority is not enough, because the kernel may let a running thread finish its time slice.
-const YIELD_BYTES: usize = 16 << 10;
+const YIELD_BYTES: usize = 32 << 10;
 /// Time after which a step no longer offers its core, so that it finishes although all cores are busy.
 const YIELDS_FOR: Duration = Duration::from_millis(20);
 
