@@ -12,6 +12,7 @@ const LAYERS: &[&[&str]] = &[
         "dunlin-admin",
         "dunlin-ring",
         "dunlin-gossip",
+        "dunlin-paxos",
         "dunlin-cql",
         "dunlin-native",
         "dunlin-storage",
@@ -45,8 +46,15 @@ const CONFINED: &[(&str, &[&str])] = &[
 
 /// Crates that perform no I/O: no async runtime, sockets or files. dunlin-admin performs I/O only with its
 /// features.
-const PURE: &[&str] =
-    &["dunlin-types", "dunlin-admin", "dunlin-ring", "dunlin-gossip", "dunlin-cql", "dunlin-native"];
+const PURE: &[&str] = &[
+    "dunlin-types",
+    "dunlin-admin",
+    "dunlin-ring",
+    "dunlin-gossip",
+    "dunlin-paxos",
+    "dunlin-cql",
+    "dunlin-native",
+];
 
 fn layer(name: &str) -> Option<usize> {
     LAYERS.iter().position(|layer| layer.contains(&name))

@@ -1,0 +1,77 @@
+//! The acceptor's rules.
+//!
+//! The caller runs the steps of one register one at a time, and responds only when the new state is durable.
+
+use dunlin_types::Micros;
+use dunlin_types::host::HostId;
+use dunlin_types::paxos::{AcceptorState, Ballot, ChangeSet, Proposal};
+
+/// Rejection of a request. A new attempt needs a higher ballot than the contained one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Preempted(pub Ballot);
+
+/// An acceptor's promise to reject ballots below the contained one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Promise(pub Ballot);
+
+impl Promise {
+    /// Checks that `ballot` may be promised. No ballot is promised twice, so a proposer that picks the same
+    /// one after a restart cannot propose a second value under it.
+    ///
+    /// # Errors
+    ///
+    /// [`Preempted`] unless `ballot` is higher than the promised one.
+    pub fn check_prepare(self, ballot: Ballot) -> Result<(), Preempted> {
+        if ballot > self.0 { Ok(()) } else { Err(Preempted(self.0)) }
+    }
+
+    /// Checks that a proposal under `ballot` may be accepted.
+    ///
+    /// # Errors
+    ///
+    /// [`Preempted`] if `ballot` is lower than the promised one.
+    pub fn check_accept(self, ballot: Ballot) -> Result<(), Preempted> {
+        if ballot >= self.0 { Ok(()) } else { Err(Preempted(self.0)) }
+    }
+}
+
+/// Promises `ballot`. The response must carry `state.accepted`.
+///
+/// `floor` is the time up to which states may have been purged. It takes the place of their promises.
+///
+/// # Errors
+///
+/// [`Preempted`] unless `ballot` is above both the promise and `floor`. `state` is then unchanged.
+pub fn prepare<C>(state: &mut AcceptorState<C>, ballot: Ballot, floor: Micros) -> Result<(), Preempted> {
+    Promise(state.promised).check_prepare(ballot)?;
+    check_floor(ballot, floor)?;
+    state.promised = ballot;
+    Ok(())
+}
+
+/// Accepts `proposal`. One that arrives after a later step of its ballot succeeds and changes nothing.
+///
+/// The caller must apply `proposal.committed`, even after a rejection, and never `proposal.pending`. The
+/// applied changes must be visible and durable no later than the new state.
+///
+/// # Errors
+///
+/// [`Preempted`] if its ballot is below the promise or not above `floor`. `state` is then unchanged.
+pub fn accept<C: ChangeSet>(
+    state: &mut AcceptorState<C>,
+    proposal: Proposal<C>,
+    floor: Micros,
+) -> Result<(), Preempted> {
+    Promise(state.promised).check_accept(proposal.ballot)?;
+    check_floor(proposal.ballot, floor)?;
+    state.promised = proposal.ballot;
+    if proposal.rank() > state.accepted.rank() {
+        state.accepted = proposal;
+    }
+    Ok(())
+}
+
+fn check_floor(ballot: Ballot, floor: Micros) -> Result<(), Preempted> {
+    let highest_purged = Ballot { round: floor.0, host: HostId([u8::MAX; 16]) };
+    Promise(highest_purged).check_prepare(ballot)
+}

@@ -1,0 +1,101 @@
+//! The proposer's side of a register of changes.
+//!
+//! A proposer keeps its ballot for as long as statements arrive. There is no commit message: each accept
+//! request reads for one batch, decides the previous one, and has the one before that applied.
+//!
+//! ```text
+//! request     reads for   pending   committed
+//! prepare     A
+//! accept 0    B           A
+//! accept 1                B         A
+//! accept 2                          B
+//! accept 3                                      closed
+//! ```
+
+use dunlin_types::Micros;
+use dunlin_types::paxos::{AcceptorState, Ballot, ChangeSet, Proposal};
+
+/// The proposal that a proposer builds after a successful phase.
+///
+/// A statement is evaluated on the merge of the data that the phase read, [`committed`](Self::committed) and
+/// [`pending`](Self::pending). Its result holds only once a quorum has accepted the proposal, even if it
+/// changes nothing: until then, a proposal that only a minority has accepted can still be decided instead.
+#[derive(Debug)]
+pub struct NextProposal<C>(Proposal<C>);
+
+impl<C: ChangeSet> NextProposal<C> {
+    /// Starts the first proposal of `ballot` from the proposals that a quorum reported with its promises.
+    ///
+    /// Both change sets of the highest one are kept as they are. Its pending changes may be undecided even if
+    /// the whole quorum reports them, because repair copies proposals between acceptors.
+    pub fn recover(ballot: Ballot, accepted: impl IntoIterator<Item = Proposal<C>>) -> NextProposal<C> {
+        let highest = accepted.into_iter().max_by_key(Proposal::rank).unwrap_or_default();
+        NextProposal(Proposal { ballot, step: 0, ..highest })
+    }
+
+    /// Starts the successor of a proposal that a quorum has accepted, or returns `None` if that was closed.
+    ///
+    /// The quorum has applied the committed changes, which leave the register, and decided the pending ones.
+    pub fn after(accepted: Proposal<C>) -> Option<NextProposal<C>> {
+        if accepted.closed {
+            return None;
+        }
+        let step = accepted.step + 1;
+        Some(NextProposal(Proposal { step, committed: accepted.pending, pending: C::default(), ..accepted }))
+    }
+
+    /// Returns the changes that are decided.
+    pub fn committed(&self) -> &C {
+        &self.0.committed
+    }
+
+    /// Returns the decided changes, so that read repair can add data that some acceptor has already applied.
+    pub fn committed_mut(&mut self) -> &mut C {
+        &mut self.0.committed
+    }
+
+    /// Returns the changes that this proposal is to decide.
+    pub fn pending(&self) -> &C {
+        &self.0.pending
+    }
+
+    /// Returns the changes to decide, so that a statement's change can be added.
+    pub fn pending_mut(&mut self) -> &mut C {
+        &mut self.0.pending
+    }
+
+    /// Assigns the write time of a new change: at least `earliest`, and later than that of every earlier
+    /// change. This holds across purges, because the time exceeds the ballot, which exceeds the floor.
+    pub fn next_write_time(&mut self, earliest: Micros) -> Micros {
+        let latest = self.0.written.0.max(self.0.ballot.round);
+        self.0.written = earliest.max(Micros(latest.saturating_add(1)));
+        self.0.written
+    }
+
+    /// Returns the time by which to evaluate TTLs: `now`, unless an earlier statement used a later one. For
+    /// that to hold across purges, `now` must be at least the floors of the quorum.
+    pub fn advance_now(&mut self, now: Micros) -> Micros {
+        self.0.now = self.0.now.max(now);
+        self.0.now
+    }
+
+    /// Returns the proposal to send. It closes the ballot if it has no changes and no statement is waiting to
+    /// be evaluated.
+    pub fn finish(self, has_waiting: bool) -> Proposal<C> {
+        Proposal { closed: !has_waiting && !self.0.has_changes(), ..self.0 }
+    }
+}
+
+/// Returns whether the states of a quorum show that no change is in progress: all have the same closed
+/// proposal, or none, and no higher promise.
+///
+/// If these acceptors also returned identical data, each read atomically with its state, that data is the
+/// result of a linearizable read, and no ballot is needed.
+pub fn is_quiescent<'a, C: ChangeSet + 'a>(states: impl IntoIterator<Item = &'a AcceptorState<C>>) -> bool {
+    let mut first = None;
+    states.into_iter().all(|AcceptorState { promised, accepted }| {
+        accepted.rank() == *first.get_or_insert(accepted.rank())
+            && (accepted.closed || accepted.ballot == Ballot::NONE)
+            && *promised == accepted.ballot
+    })
+}

@@ -1,0 +1,92 @@
+//! The rules whose violation needs more coincidences than the model produces.
+
+use crate::acceptor::{accept, prepare};
+use crate::{AcceptorState, Ballot, ChangeSet, NextProposal, Phase, Preempted, Proposal, Quorum};
+use crate::{is_quiescent, next_ballot};
+use dunlin_types::{HostId, Micros};
+
+#[derive(Clone, Default, PartialEq, Debug)]
+struct Letters(&'static str);
+
+impl ChangeSet for Letters {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+struct TwoOfThree;
+
+impl Quorum<u8> for TwoOfThree {
+    fn has_quorum(&self, includes: impl Fn(&u8) -> bool) -> bool {
+        (0..3).filter(includes).count() >= 2
+    }
+}
+
+fn ballot(round: u64) -> Ballot {
+    Ballot { round, host: HostId([1; 16]) }
+}
+
+fn proposal(round: u64, committed: &'static str, pending: &'static str) -> Proposal<Letters> {
+    let (committed, pending) = (Letters(committed), Letters(pending));
+    Proposal { ballot: ballot(round), committed, pending, ..Proposal::default() }
+}
+
+#[test]
+fn rejections_and_duplicates_do_not_count() {
+    let mut phase = Phase::new(0);
+    phase.record(0, Ok(()));
+    phase.record(0, Ok(()));
+    phase.record(1, Err(Preempted(ballot(9))));
+    phase.record(2, Err(Preempted(ballot(7))));
+    assert!(!phase.has_succeeded(&TwoOfThree));
+    assert_eq!(phase.preempted_by(), Some(ballot(9)));
+    assert_eq!(phase.into_granted(), [(0, ())]);
+}
+
+#[test]
+fn phase_needs_the_proposers_own_vote() {
+    let mut phase = Phase::new(0);
+    for acceptor in [1, 2, 0] {
+        assert!(!phase.has_succeeded(&TwoOfThree));
+        phase.record(acceptor, Ok(()));
+    }
+    assert!(phase.has_succeeded(&TwoOfThree));
+}
+
+#[test]
+fn ballot_is_promised_once_and_only_above_the_floor() {
+    let (mut state, floor) = (AcceptorState::default(), Micros(5));
+    assert!(accept(&mut state, proposal(5, "", "a"), floor).is_err());
+    let Preempted(seen) = prepare(&mut state, ballot(5), floor).unwrap_err();
+    assert_eq!(state, AcceptorState::default());
+    let next = next_ballot(HostId([1; 16]), seen, 0);
+    assert_eq!(prepare(&mut state, next, floor), Ok(()));
+    assert_eq!(prepare(&mut state, next, floor), Err(Preempted(ballot(6))));
+}
+
+#[test]
+fn unanimous_proposal_stays_pending() {
+    let next = NextProposal::recover(ballot(2), vec![proposal(1, "a", "b"); 3]);
+    assert_eq!(next.finish(false), proposal(2, "a", "b"));
+}
+
+#[test]
+fn time_of_ttls_does_not_go_back() {
+    let mut first = NextProposal::<Letters>::recover(ballot(1), []);
+    assert_eq!(first.advance_now(Micros(70)), Micros(70));
+    let mut second = NextProposal::recover(ballot(2), [first.finish(false)]);
+    assert_eq!(second.advance_now(Micros(60)), Micros(70));
+}
+
+#[test]
+fn higher_promise_prevents_a_fast_read() {
+    let state = |promised, round, closed| AcceptorState {
+        promised: ballot(promised),
+        accepted: Proposal { closed, ..proposal(round, "", "") },
+    };
+    assert!(is_quiescent(&[AcceptorState::<Letters>::default(), AcceptorState::default()]));
+    assert!(is_quiescent(&[state(1, 1, true), state(1, 1, true)]));
+    assert!(!is_quiescent(&[state(1, 1, true), state(2, 1, true)]));
+    assert!(!is_quiescent(&[state(1, 1, true), state(2, 2, true)]));
+    assert!(!is_quiescent(&[state(1, 1, false), state(1, 1, false)]));
+}

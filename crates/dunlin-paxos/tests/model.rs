@@ -1,0 +1,291 @@
+//! A seeded model of one register on three nodes, built from the crate's rules alone.
+//!
+//! Messages are lost, duplicated and reordered. Proposers compete, crash and read arbitrary clocks. States and
+//! data are repaired separately, and states are purged. Each change is one bit of the data, and the model
+//! checks that all changes and reads form one sequence that agrees with real time.
+
+use dunlin_paxos::{
+    AcceptorState, ChangeSet, NextProposal, Phase, Preempted, Proposal, Quorum, acceptor, is_quiescent,
+    next_ballot,
+};
+use dunlin_types::paxos::Ballot;
+use dunlin_types::{HostId, Micros};
+use std::hash::{DefaultHasher, Hasher};
+
+const NODES: usize = 3;
+const SEEDS: u64 = 3000;
+const STEPS: usize = 600;
+
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Bits(u128);
+
+impl ChangeSet for Bits {
+    fn is_empty(&self) -> bool {
+        self.0 == 0
+    }
+}
+
+struct Majority;
+
+impl Quorum<usize> for Majority {
+    fn has_quorum(&self, includes: impl Fn(&usize) -> bool) -> bool {
+        (0..NODES).filter(includes).count() > NODES / 2
+    }
+}
+
+/// A violation of the caller's obligations, which the model must detect.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Mistake {
+    ForgetsPromise,
+    AppliesPending,
+    DropsPending,
+    DropsCommitted,
+    RespondsBeforeAccept,
+    ReadsWhileBusy,
+    IgnoresFloor,
+    PurgesChanges,
+}
+
+#[derive(Clone, Default)]
+struct Disk {
+    state: AcceptorState<Bits>,
+    data: u128,
+    floor: Micros,
+}
+
+#[derive(Clone)]
+enum Request {
+    Prepare(Ballot),
+    Accept(Proposal<Bits>),
+    Read,
+}
+
+#[derive(Clone)]
+enum Packet {
+    Request(Request),
+    Vote(Result<Disk, Preempted>),
+}
+
+/// A node's request to all acceptors.
+struct Round {
+    id: usize,
+    request: Request,
+    phase: Phase<usize, Disk>,
+    /// The changes that clients had seen when the round began.
+    seen_before: u128,
+    /// The result that a client gets if the round succeeds, and the changes that it must include.
+    result: Option<(u128, u128)>,
+}
+
+#[derive(Default)]
+struct Model {
+    random: DefaultHasher,
+    mistake: Option<Mistake>,
+    disks: [Disk; NODES],
+    rounds: [Option<Round>; NODES],
+    /// Round id, proposer, acceptor and content of the packets in flight.
+    network: Vec<(usize, usize, usize, Packet)>,
+    step: usize,
+    /// For each change, the data that it was evaluated on and its write time.
+    changes: Vec<(u128, Micros)>,
+    /// The changes that clients have seen.
+    seen: u128,
+}
+
+type Verdict = Result<(), &'static str>;
+
+impl Model {
+    fn below(&mut self, bound: usize) -> usize {
+        self.random.write_u8(0);
+        usize::try_from(self.random.finish() % bound as u64).unwrap_or(0)
+    }
+
+    fn makes(&self, mistake: Mistake) -> bool {
+        self.mistake == Some(mistake)
+    }
+
+    fn step(&mut self) -> Verdict {
+        self.step += 1;
+        let (node, other) = (self.below(NODES), self.below(NODES));
+        match self.below(100) {
+            // A new round replaces the current one, as after a crash or a timeout.
+            0..=1 => self.prepare(node),
+            2 => self.send(node, Request::Read, None),
+            3..=4 => _ = self.disks[node].state.merge(&self.disks[other].state.clone()),
+            5 => self.disks[node].data |= self.disks[other].data,
+            6..=15 => self.purge(node),
+            16..=40 if self.network.is_empty() => self.prepare(node),
+            _ if self.network.is_empty() => {}
+            _ => return self.deliver(),
+        }
+        Ok(())
+    }
+
+    fn prepare(&mut self, node: usize) {
+        let clock = self.below(self.step) as u64;
+        let Disk { state, floor, .. } = &self.disks[node];
+        let ballot = next_ballot(HostId::from_words(1, node as u64), state.promised, clock.max(floor.0));
+        self.send(node, Request::Prepare(ballot), None);
+    }
+
+    fn send(&mut self, node: usize, request: Request, result: Option<(u128, u128)>) {
+        let id = self.step;
+        self.network.extend((0..NODES).map(|to| (id, node, to, Packet::Request(request.clone()))));
+        self.rounds[node] =
+            Some(Round { id, request, phase: Phase::new(node), seen_before: self.seen, result });
+    }
+
+    /// Purges a state without changes that all acceptors have.
+    fn purge(&mut self, node: usize) {
+        let state = self.disks[node].state.clone();
+        let is_repaired = self.disks.iter().all(|disk| disk.state == state);
+        if is_repaired && (!state.has_changes() || self.makes(Mistake::PurgesChanges)) {
+            let floor = if self.makes(Mistake::IgnoresFloor) { Micros(0) } else { state.latest_time() };
+            for disk in &mut self.disks[..=node] {
+                (disk.state, disk.floor) = (AcceptorState::default(), disk.floor.max(floor));
+            }
+        }
+    }
+
+    fn deliver(&mut self) -> Verdict {
+        let index = self.below(self.network.len());
+        let (id, proposer, at, packet) = match self.below(10) {
+            0 => self.network[index].clone(),
+            _ => self.network.swap_remove(index),
+        };
+        match packet {
+            _ if self.below(10) == 0 => {}
+            Packet::Request(request) => {
+                let vote = self.vote(at, request);
+                self.network.push((id, proposer, at, Packet::Vote(vote)));
+            }
+            Packet::Vote(vote) => {
+                let Some(round) = self.rounds[proposer].as_mut().filter(|r| r.id == id) else {
+                    return Ok(());
+                };
+                round.phase.record(at, vote);
+                if let Some(round) = self.rounds[proposer].take_if(|r| r.phase.has_succeeded(&Majority)) {
+                    return self.advance(proposer, round);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn vote(&mut self, at: usize, request: Request) -> Result<Disk, Preempted> {
+        let disk = &mut self.disks[at];
+        match request {
+            Request::Prepare(ballot) => acceptor::prepare(&mut disk.state, ballot, disk.floor)?,
+            Request::Accept(proposal) => {
+                match self.mistake {
+                    Some(Mistake::ForgetsPromise) => disk.state.promised = disk.state.accepted.ballot,
+                    Some(Mistake::AppliesPending) => disk.data |= proposal.pending.0,
+                    _ => {}
+                }
+                disk.data |= proposal.committed.0;
+                acceptor::accept(&mut disk.state, proposal, disk.floor)?;
+            }
+            Request::Read => {}
+        }
+        Ok(disk.clone())
+    }
+
+    /// The proposer's loop: `round` has succeeded.
+    fn advance(&mut self, node: usize, round: Round) -> Verdict {
+        round.result.map_or(Ok(()), |(data, required)| self.respond(data, required))?;
+        let votes: Vec<Disk> = round.phase.into_granted().into_iter().map(|(_, vote)| vote).collect();
+        let mut data = votes.iter().fold(0, |data, vote| data | vote.data);
+        let next = match round.request {
+            Request::Prepare(ballot) => {
+                let mut next =
+                    NextProposal::recover(ballot, votes.into_iter().map(|vote| vote.state.accepted));
+                match self.mistake {
+                    Some(Mistake::DropsPending) => next.pending_mut().0 = 0,
+                    Some(Mistake::DropsCommitted) => next.committed_mut().0 = 0,
+                    _ => {}
+                }
+                Some(next)
+            }
+            Request::Accept(proposal) => NextProposal::after(proposal),
+            Request::Read => {
+                let is_idle = is_quiescent(votes.iter().map(|vote| &vote.state));
+                if (is_idle || self.makes(Mistake::ReadsWhileBusy)) && votes.iter().all(|v| v.data == data) {
+                    self.respond(data, round.seen_before)?;
+                }
+                None
+            }
+        };
+        let Some(mut next) = next else { return Ok(()) };
+        data |= next.committed().0 | next.pending().0;
+        while self.changes.len() < 128 && self.below(3) == 0 {
+            let (bit, clock) = (1 << self.changes.len(), Micros(self.below(self.step) as u64));
+            self.changes.push((data, next.next_write_time(clock)));
+            next.pending_mut().0 |= bit;
+            data |= bit;
+        }
+        if self.makes(Mistake::RespondsBeforeAccept) {
+            self.respond(data, round.seen_before)?;
+        }
+        let proposal = next.finish(self.below(4) == 0);
+        self.send(node, Request::Accept(proposal), Some((data, round.seen_before)));
+        Ok(())
+    }
+
+    /// Checks the data that a client sees.
+    fn respond(&mut self, data: u128, required: u128) -> Verdict {
+        if data & required != required {
+            return Err("a result is stale");
+        }
+        self.seen |= data;
+        self.check_sequence(data)?;
+        self.check_sequence(self.seen)
+    }
+
+    /// Checks that each change in `data` was evaluated on exactly the earlier ones.
+    fn check_sequence(&self, data: u128) -> Verdict {
+        let (mut earlier, mut time) = (0, Micros(0));
+        for (index, (basis, written)) in self.changes.iter().enumerate().filter(|(i, _)| data >> i & 1 == 1) {
+            if *basis != earlier {
+                return Err("the history forks");
+            } else if *written <= time {
+                return Err("a write time does not rise");
+            }
+            (earlier, time) = (earlier | 1 << index, *written);
+        }
+        Ok(())
+    }
+}
+
+fn run(seed: u64, mistake: Option<Mistake>) -> Result<Model, &'static str> {
+    let mut model = Model { mistake, ..Model::default() };
+    model.random.write_u64(seed);
+    (0..STEPS).try_for_each(|_| model.step()).map(|()| model)
+}
+
+#[test]
+fn register_is_linearizable() {
+    let (mut decided, mut purged) = (0, 0);
+    for seed in 0..SEEDS {
+        let model = run(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+        decided += u64::from(model.seen.count_ones());
+        purged += u64::from(model.disks[0].floor > Micros(0));
+    }
+    assert!(decided > 5 * SEEDS && purged > SEEDS / 2, "{decided} changes, {purged} runs with a purge");
+}
+
+#[test]
+fn model_detects_each_mistake() {
+    use Mistake::*;
+    for mistake in [
+        ForgetsPromise,
+        AppliesPending,
+        DropsPending,
+        DropsCommitted,
+        RespondsBeforeAccept,
+        ReadsWhileBusy,
+        IgnoresFloor,
+        PurgesChanges,
+    ] {
+        assert!((0..SEEDS).any(|seed| run(seed, Some(mistake)).is_err()), "{mistake:?} was not detected");
+    }
+}
