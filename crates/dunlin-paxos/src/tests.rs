@@ -79,7 +79,7 @@ fn time_of_ttls_does_not_go_back() {
 }
 
 #[test]
-fn higher_promise_prevents_a_fast_read() {
+fn higher_promise_prevents_a_quick_read() {
     let state = |promised, round, closed| AcceptorState {
         promised: ballot(promised),
         accepted: Proposal { closed, ..proposal(round, "", "") },
