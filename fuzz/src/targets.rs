@@ -28,6 +28,9 @@ use dunlin_testkit::engine_fuzzing;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::filter::{ColumnFilter, Comparison, ValueTest};
 use dunlin_types::partition::{KeyRange, KeyRanges};
+use dunlin_types::paxos::{
+    PartitionChanges, PaxosRecord, PaxosScope, Proposal, Receipt, ReceiptId, ReceiptOutcome,
+};
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::schema::{ColumnType, Schema};
@@ -65,7 +68,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget {
         name: "record",
         run: record,
-        seeds: || records().iter().map(|r| r.to_bytes().to_vec()).collect(),
+        seeds: || records().iter().chain([&paxos_state()]).map(|r| r.to_bytes().to_vec()).collect(),
     },
     FuzzTarget { name: "hint_segment", run: hint_segment, seeds: hint_seeds },
     FuzzTarget { name: "tree_checkpoint", run: tree_checkpoint, seeds: tree_checkpoint_seeds },
@@ -81,6 +84,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "json_value", run: values::json_value, seeds: values::json_value_seeds },
     FuzzTarget { name: "cell_text", run: values::cell_text, seeds: values::cell_text_seeds },
     FuzzTarget { name: "bound_value", run: bound_value, seeds: Vec::new },
+    FuzzTarget { name: "condition", run: dunlin_query::fuzz_condition, seeds: dunlin_query::condition_seeds },
     FuzzTarget { name: "page", run: dunlin_query::fuzz_page, seeds: Vec::new },
 ];
 
@@ -121,6 +125,16 @@ fn records() -> Vec<Record> {
     vec![latest(value(7, None, Some("a value"))), latest(value(1 << 50, None, None)), Record::Siblings(set)]
 }
 
+fn paxos_state() -> Record {
+    let (id, outcome) = (ReceiptId::Client([1; 16]), ReceiptOutcome::NotApplied(Some("result".into())));
+    let receipts =
+        vec![Receipt { id, written: Micros(7), expires: Micros(9), fingerprint: [2; 16], outcome }];
+    let pending = PartitionChanges { rows: records().first().map(RecordBytes::from_record), receipts };
+    let (key, proposal) =
+        (Key::new("key").expect("a short key"), Proposal { pending, ..Proposal::default() });
+    Record::Paxos(PaxosRecord::accepted(&key, &PaxosScope::Local("dc".into()), &proposal))
+}
+
 fn record(data: &[u8]) {
     let (decoded, view) = (Record::decode_slice(data), RecordView::parse(data));
     let Ok(record) = decoded else { return };
@@ -131,6 +145,10 @@ fn record(data: &[u8]) {
     let mut merged = record.clone();
     merged.merge(&record);
     assert_eq!(merged, record, "merging must be idempotent");
+    if let Record::Paxos(state) = record {
+        assert_eq!(state.register().is_some(), state.oldest_change().is_some());
+        drop(state.proposal());
+    }
 }
 
 fn hint_segment(data: &[u8]) {

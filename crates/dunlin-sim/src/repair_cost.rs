@@ -94,7 +94,7 @@ fn changed(record: &Record, change: u64) -> Record {
             latest.value = RecordValue { written: latest.value.written, expires: None, data };
             latest.value.written.0 += change;
         }
-        Record::RangeTombstones(_) | Record::Bundle(_) => {}
+        Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => {}
     }
     record
 }

@@ -208,6 +208,11 @@ impl<'a> ByteReader<'a> {
         self.shared.map_or_else(|| Bytes::copy_from_slice(part), |shared| shared.slice_ref(part))
     }
 
+    /// Returns the whole input, including what was read, without copying it if the buffer is shared.
+    pub(crate) fn into_input(self) -> Bytes {
+        self.share(self.bytes)
+    }
+
     /// Reads a length-prefixed byte string, borrowing it from the input.
     ///
     /// # Errors

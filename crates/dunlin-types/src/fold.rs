@@ -49,7 +49,7 @@ impl FoldRule<'_> {
         match record {
             Record::Latest(latest) => latest.to_row().is_ok_and(is_due),
             Record::Siblings(set) => stored_rows(set, self.table.value_kind).any(is_due),
-            Record::RangeTombstones(_) | Record::Bundle(_) => false,
+            Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => false,
         }
     }
 

@@ -7,6 +7,7 @@
 use crate::codec::{ByteReader, DecodeError};
 use crate::host::HostId;
 use crate::partition::{BundleMember, RangeTombstones, RawBundle};
+use crate::paxos::record::{PaxosView, merged_parts, parts};
 use crate::record::{
     ROW_TAG, Record, RecordValue, SiblingSet, SiblingValue, ValueKind, VisibleValues, push_if_visible, rank,
     read_value,
@@ -139,6 +140,12 @@ impl RecordView {
                     view.add(&ValueView { written: *written, expires: None, data: None });
                 }
             }
+            Record::PAXOS => {
+                let state = PaxosView::parse(bytes)?.state;
+                let data = state.has_changes().then_some(bytes);
+                view.add(&ValueView { written: state.latest_time(), expires: None, data });
+                return Ok(view);
+            }
             Record::BUNDLE => {
                 for (_, member) in RawBundle::read(&mut reader)?.members {
                     view.add_member(&RecordView::parse(member)?);
@@ -254,7 +261,7 @@ pub(crate) fn visible(mut bytes: Bytes, now: Micros) -> Result<VisibleValues, De
     let siblings = match reader.u8("record kind")? {
         Record::SIBLINGS => Some(skip_context(&mut reader)?),
         Record::LATEST | Record::ROW => None,
-        Record::RANGE_TOMBSTONES | Record::BUNDLE => {
+        Record::RANGE_TOMBSTONES | Record::BUNDLE | Record::PAXOS => {
             return RecordView::parse(&bytes).map(|_| VisibleValues::new());
         }
         _ => return Err(bad),
@@ -343,6 +350,7 @@ pub fn check(bytes: &[u8]) -> Result<(), DecodeError> {
             RawBundle::parse(bytes)?.members.iter().try_for_each(|(_, member)| check(member))
         }
         Some(&(Record::LATEST | Record::ROW)) => LwwView::parse(bytes).map(drop),
+        Some(&Record::PAXOS) => PaxosView::parse(bytes).map(drop),
         _ => RangeTombstones::decode(bytes).map(drop),
     }
 }
@@ -428,8 +436,22 @@ pub fn join(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult
         }
         Some((a, b)) if a.overwrites(&b) => Ok(JoinResult::First),
         Some((a, b)) if b.overwrites(&a) => Ok(JoinResult::Second),
+        None if first[0] == Record::PAXOS && second[0] == Record::PAXOS => join_paxos(first, second, out),
         _ => join_decoded(first, second, out),
     }
+}
+
+fn join_paxos(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult, DecodeError> {
+    PaxosView::parse(first)?;
+    PaxosView::parse(second)?;
+    Ok(match merged_parts(first, second) {
+        merged if merged == parts(first) => JoinResult::First,
+        merged if merged == parts(second) => JoinResult::Second,
+        merged => {
+            merged.iter().for_each(|part| out.extend_from_slice(part));
+            JoinResult::New
+        }
+    })
 }
 
 fn join_siblings(

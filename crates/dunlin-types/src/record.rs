@@ -9,12 +9,13 @@ mod value;
 pub use lww::LwwRecord;
 pub(crate) use lww::rank;
 pub use value::{RecordValue, SiblingValue, ValueKind, VisibleValues};
-pub(crate) use value::{push_if_visible, read_value};
+pub(crate) use value::{push_if_visible, put_value, read_value};
 
 use crate::TableId;
 use crate::codec::{ByteReader, DecodeError, put_varint};
 use crate::host::{Actor, HostId};
 use crate::partition::{BUNDLE_KIND, Bundle, BundleMember, RangeTombstones, RawBundle, TOMBSTONES_KIND};
+use crate::paxos::record::{PAXOS_KIND, PaxosRecord};
 use crate::row::{RawValue, Row, merge_rows};
 use crate::time::{Hlc, Micros};
 use crate::version::{Context, DOT_BYTES_MIN, Dot, put_dot, read_dot};
@@ -307,6 +308,8 @@ pub enum Record {
     RangeTombstones(RangeTombstones),
     /// Several records of one partition; only in messages, hints and the commit log.
     Bundle(Bundle<Record>),
+    /// State of an acceptor; only in Paxos tables.
+    Paxos(PaxosRecord),
 }
 
 impl Record {
@@ -320,6 +323,8 @@ impl Record {
     pub const RANGE_TOMBSTONES: u8 = TOMBSTONES_KIND;
     /// Kind byte that starts the encoding of a bundle.
     pub const BUNDLE: u8 = BUNDLE_KIND;
+    /// Kind byte that starts the encoding of an acceptor's state.
+    pub const PAXOS: u8 = PAXOS_KIND;
 
     fn kind(&self) -> u8 {
         match self {
@@ -327,6 +332,7 @@ impl Record {
             Record::Latest(latest) if latest.is_row => Record::ROW,
             Record::Latest(_) => Record::LATEST,
             Record::RangeTombstones(_) => Record::RANGE_TOMBSTONES,
+            Record::Paxos(_) => Record::PAXOS,
             Record::Bundle(_) => Record::BUNDLE,
         }
     }
@@ -339,6 +345,7 @@ impl Record {
             (Record::Latest(mine), Record::Latest(theirs)) => mine.merge(theirs),
             (Record::RangeTombstones(mine), Record::RangeTombstones(theirs)) => mine.merge(theirs),
             (Record::Bundle(mine), Record::Bundle(theirs)) => mine.merge(theirs),
+            (Record::Paxos(mine), Record::Paxos(theirs)) => mine.merge(theirs),
             (mine, theirs) => {
                 if theirs.kind() < mine.kind() {
                     *mine = theirs.clone();
@@ -348,7 +355,7 @@ impl Record {
     }
 
     /// Returns the values visible to a read at `now`: no tombstones, no expired values and no duplicates, in
-    /// the same order on every replica. Range tombstones and bundles have no values of their own.
+    /// the same order on every replica. Only rows and plain values have any.
     pub fn visible(&self, now: Micros) -> VisibleValues<&RecordValue> {
         match self {
             Record::Siblings(set) => {
@@ -357,7 +364,7 @@ impl Record {
                 visible
             }
             Record::Latest(latest) => latest.value.visible(now).map(|_| &latest.value).into_iter().collect(),
-            Record::RangeTombstones(_) | Record::Bundle(_) => VisibleValues::new(),
+            Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => VisibleValues::new(),
         }
     }
 
@@ -365,7 +372,9 @@ impl Record {
     pub fn context(&self) -> Context {
         match self {
             Record::Siblings(set) => set.seen.clone(),
-            Record::Latest(_) | Record::RangeTombstones(_) | Record::Bundle(_) => Context::new(),
+            Record::Latest(_) | Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => {
+                Context::new()
+            }
         }
     }
 
@@ -375,6 +384,7 @@ impl Record {
             Record::Siblings(set) => set.values.iter().all(|(_, v)| v.data.is_none()),
             Record::Latest(latest) => latest.value.data.is_none(),
             Record::RangeTombstones(_) => true,
+            Record::Paxos(state) => !state.summary().has_changes(),
             Record::Bundle(bundle) => bundle.records().all(Record::is_tombstone),
         }
     }
@@ -385,6 +395,7 @@ impl Record {
             Record::Siblings(set) => set.written_max(),
             Record::Latest(latest) => latest.value.written,
             Record::RangeTombstones(ranges) => ranges.written_max().unwrap_or_default(),
+            Record::Paxos(state) => state.summary().latest_time(),
             Record::Bundle(bundle) => bundle.records().map(Record::written_max).max().unwrap_or_default(),
         }
     }
@@ -397,6 +408,7 @@ impl Record {
             Record::Siblings(set) => set.values.iter().filter_map(|(_, value)| of(value)).min(),
             Record::Latest(latest) => of(&latest.value),
             Record::RangeTombstones(ranges) => ranges.written_min(),
+            Record::Paxos(_) => self.is_tombstone().then(|| self.written_max()),
             Record::Bundle(bundle) => bundle.records().filter_map(Record::oldest_deletion).min(),
         }
     }
@@ -411,6 +423,7 @@ impl Record {
             }
             Record::Latest(latest) => DOT_BYTES_MIN + of(&latest.value),
             Record::RangeTombstones(ranges) => ranges.approximate_size(),
+            Record::Paxos(state) => state.bytes().len(),
             Record::Bundle(bundle) => {
                 bundle.members().iter().map(|(suffix, record)| suffix.len() + record.approximate_size()).sum()
             }
@@ -428,6 +441,7 @@ impl Record {
                 latest.value.encode(out);
             }
             Record::RangeTombstones(ranges) => ranges.encode(out),
+            Record::Paxos(state) => out.extend_from_slice(state.bytes()),
             Record::Bundle(bundle) => bundle.encode(out, Record::encode),
         }
     }
@@ -480,6 +494,7 @@ impl Record {
                     cut,
                 })
             }
+            Record::PAXOS => return reader.into_input().try_into().map(Record::Paxos),
             _ => return Err(bad),
         };
         reader.finish("end of record")?;

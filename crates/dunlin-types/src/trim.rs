@@ -38,7 +38,7 @@ pub struct Trimmed {
 /// Fails if the bytes are not a valid record.
 pub fn trim_expired(bytes: &[u8], kind: ValueKind, before: Micros) -> Result<Trimmed, DecodeError> {
     let mut trimmed = Trimmed::default();
-    if matches!(bytes, [Record::LATEST | Record::RANGE_TOMBSTONES, ..]) {
+    if matches!(bytes, [Record::LATEST | Record::RANGE_TOMBSTONES | Record::PAXOS, ..]) {
         return Ok(trimmed);
     }
     // Avoid the full decode, which copies the values, if nothing has expired.
@@ -50,7 +50,7 @@ pub fn trim_expired(bytes: &[u8], kind: ValueKind, before: Micros) -> Result<Tri
     }
     let mut record = Record::decode_slice(bytes)?;
     match &mut record {
-        Record::RangeTombstones(_) | Record::Bundle(_) => {}
+        Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => {}
         Record::Latest(latest) => {
             if let Some(row) = trimmed.trim_row(latest.host, &latest.value, before) {
                 *latest = LwwRecord { is_row: true, ..row.to_record() };

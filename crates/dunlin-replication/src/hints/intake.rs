@@ -110,6 +110,6 @@ fn oldest_sibling(record: &Record) -> Option<dunlin_types::Hlc> {
     match record {
         Record::Siblings(set) => set.values().iter().map(|(_, value)| value.written).min(),
         Record::Bundle(bundle) => bundle.records().filter_map(oldest_sibling).min(),
-        Record::Latest(_) | Record::RangeTombstones(_) => None,
+        Record::Latest(_) | Record::RangeTombstones(_) | Record::Paxos(_) => None,
     }
 }

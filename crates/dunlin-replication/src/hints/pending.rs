@@ -104,7 +104,9 @@ fn weight_of_record(record: &Record) -> u64 {
     match record {
         Record::Siblings(set) => 24 + set.values().iter().map(|(_, value)| 40 + data(value)).sum::<u64>(),
         Record::Latest(latest) => 28 + data(&latest.value),
-        Record::RangeTombstones(_) | Record::Bundle(_) => 28 + record.approximate_size() as u64,
+        Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => {
+            28 + record.approximate_size() as u64
+        }
     }
 }
 

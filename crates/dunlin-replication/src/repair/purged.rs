@@ -37,7 +37,7 @@ pub(super) fn redelete(
             Some(Record::Latest(LwwRecord { value: tombstone, ..latest }))
         }
         Record::Latest(latest) if latest.is_row => cell_tombstones(&latest, theirs, horizon),
-        Record::Latest(_) | Record::RangeTombstones(_) | Record::Bundle(_) => None,
+        Record::Latest(_) | Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => None,
     }
 }
 

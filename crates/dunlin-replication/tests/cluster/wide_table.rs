@@ -80,7 +80,7 @@ impl RequestTestCluster {
             Record::Bundle(bundle) => return bundle.records().flat_map(|row| self.texts(row)).collect(),
             Record::Siblings(set) => sibling_rows(set, self.rows.value_kind, self.wall()),
             Record::Latest(latest) => vec![latest.to_row().unwrap()],
-            Record::RangeTombstones(_) => Vec::new(),
+            Record::RangeTombstones(_) | Record::Paxos(_) => Vec::new(),
         };
         let text = |row: &Row| {
             let cells = (1..9).filter_map(|id| row.cell(id, self.wall())?.data.clone());

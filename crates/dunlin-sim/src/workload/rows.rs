@@ -96,7 +96,7 @@ pub fn stored_values(table: &TableDef, record: &Record, column: &str) -> Vec<Str
             Row::decode(latest.host, &latest.value).into_iter().collect()
         }
         Record::Latest(latest) => vec![Row::from_plain(latest.host, &latest.value)],
-        Record::RangeTombstones(_) | Record::Bundle(_) => Vec::new(),
+        Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => Vec::new(),
     };
     let cells = rows.iter().filter_map(|row| row.cell(table.column(column)?.id, Micros(0))?.data.as_ref());
     cells.map(|data| String::from_utf8_lossy(data).into_owned()).collect()

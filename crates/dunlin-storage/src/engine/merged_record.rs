@@ -7,6 +7,7 @@ use crate::memtable::TokenEntries;
 use crate::read_mode::ReadMode;
 use crate::sstable::SsTable;
 use bytes::Bytes;
+use dunlin_types::paxos::PaxosView;
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::{Hlc, Record, Token};
 
@@ -70,14 +71,19 @@ impl MergedRecord {
         self.merged.map(Bytes::from).or(self.first)
     }
 
-    /// Returns whether the current record is a last-write-wins record newer than `written_max`, so that an
-    /// SSTable of plain values with that maximum timestamp cannot change it.
+    /// Returns whether the current record is so new that an SSTable without rows, whose maximum timestamp is
+    /// `written_max`, cannot change it.
     fn is_newer_than(&self, written_max: Hlc) -> bool {
-        // Only plain values qualify: older versions of a row or a sibling set can still contribute to the
-        // merge.
-        let latest = self.current().filter(|record| record.first() == Some(&Record::LATEST));
-        latest
-            .and_then(|record| RecordView::parse(record).ok())
-            .is_some_and(|view| view.written_max > written_max)
+        match self.current() {
+            Some(record @ [Record::LATEST, ..]) => {
+                RecordView::parse(record).is_ok_and(|view| view.written_max > written_max)
+            }
+            // No ballot in a state exceeds its timestamp. A higher promise alone would not replace a proposal.
+            Some(record @ [Record::PAXOS, ..]) => {
+                PaxosView::parse(record).is_ok_and(|view| view.state.accepted.ballot.round > written_max.0)
+            }
+            // Older versions of a row or a sibling set can still contribute to the merge.
+            _ => false,
+        }
     }
 }

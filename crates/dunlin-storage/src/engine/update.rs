@@ -21,7 +21,7 @@ pub struct LockedToken<'a> {
 }
 
 /// Keeps the record of a key in memory and up to date, from [`Engine::load`] until it is dropped. Range
-/// tombstones are applied only when it is loaded: pins serve tables with siblings, which have none.
+/// tombstones are applied only when it is loaded: pins serve siblings and Paxos states, which have none.
 pub struct RecordPin {
     locks: Arc<TokenLocks>,
     at: KeyAddress<Box<[u8]>>,

@@ -27,15 +27,7 @@ impl RecordValue {
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        let flags = u8::from(self.data.is_some()) | u8::from(self.expires.is_some()) << 1;
-        out.push(flags);
-        put_varint(out, self.written.0);
-        if let Some(at) = self.expires {
-            put_varint(out, at.0);
-        }
-        if let Some(data) = &self.data {
-            put_bytes(out, data);
-        }
+        put_value(out, self.written, self.expires, self.data.as_deref());
     }
 
     pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<RecordValue, DecodeError> {
@@ -52,6 +44,19 @@ pub(crate) fn push_if_visible<V: Borrow<RecordValue>>(visible: &mut VisibleValue
     let is_new = |data| !visible.iter().any(|other| other.borrow().data.as_ref() == Some(data));
     if value.borrow().visible(now).is_some_and(is_new) {
         visible.push(value);
+    }
+}
+
+/// Appends a value's write time, expiry and payload.
+#[inline]
+pub(crate) fn put_value(out: &mut Vec<u8>, written: Hlc, expires: Option<Micros>, data: Option<&[u8]>) {
+    out.push(u8::from(data.is_some()) | u8::from(expires.is_some()) << 1);
+    put_varint(out, written.0);
+    if let Some(at) = expires {
+        put_varint(out, at.0);
+    }
+    if let Some(data) = data {
+        put_bytes(out, data);
     }
 }
 

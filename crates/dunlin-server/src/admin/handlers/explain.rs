@@ -117,6 +117,7 @@ fn describe(replica: &mut KeyReplica, copy: &Record, now: Micros) {
     match copy {
         Record::Siblings(set) => set.values().iter().for_each(|(_, value)| count(value)),
         Record::Latest(latest) => count(&latest.value),
+        Record::Paxos(_) => {}
         Record::RangeTombstones(ranges) => ranges.intervals().iter().for_each(|_| replica.tombstones += 1),
         Record::Bundle(bundle) => bundle.records().for_each(|member| describe(replica, member, now)),
     }

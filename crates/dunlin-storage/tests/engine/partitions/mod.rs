@@ -3,6 +3,7 @@
 mod bundles;
 mod deletion;
 mod model;
+mod paxos;
 
 use crate::support::{TABLES, table_options, tiny};
 use bytes::Bytes;
