@@ -149,6 +149,32 @@ pub(crate) fn check_rows_read(bytes: usize) -> Result<(), Box<ClusterError>> {
 /// Update function of [`ReplicaStore::update`]: a closure or another [`RecordUpdate`].
 pub type UpdateFn<'a> = &'a mut dyn RecordUpdate;
 
+/// The records of one token in all tables, while [`ReplicaStore::with_token`] excludes other writers.
+pub trait TokenRecords {
+    /// Returns the current record of a key, even if it is not durable yet. If the key is pinned, range
+    /// tombstones written since then are not applied.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`StoreError::NotInMemory`] if it would have to wait for the disk. Also fails if the table is
+    /// unknown, or the record is corrupt or was lost.
+    fn get(&self, table: TableId, key: &[u8]) -> Result<Option<Record>, StoreError>;
+
+    /// Merges an encoded record into the stored one.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ReplicaStore::merge`].
+    fn merge(&mut self, table: TableId, key: &[u8], record: &[u8]) -> Result<(), StoreError>;
+}
+
+/// Function that [`ReplicaStore::with_token`] calls. Like a [`RecordUpdate`], it must be fast, and must
+/// neither block nor call the store.
+pub type TokenFn<'a> = &'a mut dyn FnMut(&mut dyn TokenRecords) -> Result<(), StoreError>;
+
+/// Future that completes when writes have reached the requested durability.
+pub type DurabilityFuture = BoxFuture<'static, Result<(), StoreError>>;
+
 /// Result of [`ReplicaStore::pin`]. The record stays in memory until it is dropped.
 pub type PinGuard = Box<dyn Send + Sync>;
 
@@ -261,6 +287,20 @@ pub trait ReplicaStore: Send + Sync {
         durability: Durability,
     ) -> Result<Updated, StoreError>;
 
+    /// Calls `work` under the token's mutex, and returns one future for all its writes. The writes are ordered
+    /// but not atomic: a reader, or the store after a crash, has one of them only with all before it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store accepts no writes or is overloaded, or with the error of `work`, whose earlier writes
+    /// remain applied.
+    fn with_token(
+        &self,
+        token: Token,
+        work: TokenFn<'_>,
+        durability: Durability,
+    ) -> Result<DurabilityFuture, StoreError>;
+
     /// Waits until all writes applied before the call are durable, including buffered ones. It also waits
     /// for writes that have called [`WriteObserver::before_write`] to call [`WriteObserver::after_write`], so
     /// that a repair does not count while a tombstone that it missed has yet to lower its time.
@@ -361,5 +401,5 @@ pub struct Updated {
     /// Record returned by the update function and merged into the store.
     pub record: Record,
     /// Future that completes when the write has the requested durability.
-    pub durable: BoxFuture<'static, Result<(), StoreError>>,
+    pub durable: DurabilityFuture,
 }

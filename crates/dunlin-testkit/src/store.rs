@@ -5,8 +5,8 @@ use bytes::Bytes;
 use dunlin_replication::message::scan::{ScanSource, ScanStepReply, ScanStepRequest};
 use dunlin_replication::scan_step::{RowVerdict, StepBuilder};
 use dunlin_replication::store::{
-    ClientWrite, PinGuard, RecordPage, ReplicaStore, ScannedRecord, StoreError, UpdateFn, Updated,
-    WriteObserver, read_for_update,
+    ClientWrite, DurabilityFuture, PinGuard, RecordPage, ReplicaStore, ScannedRecord, StoreError, TokenFn,
+    TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
 };
 use dunlin_storage::TableObserver;
 use dunlin_types::partition::{BundleMember, RangeTombstones, Slice, key};
@@ -196,6 +196,15 @@ impl MemoryStore {
         }
     }
 
+    fn in_memory(&self, records: &MemoryRecords, at: KeyRef<'_>) -> Result<Option<Record>, StoreError> {
+        let at = owned(at);
+        let is_pinned = self.pins.lock().get(&at).is_some_and(|pin| pin.strong_count() > 0);
+        match self.cold.load(Ordering::SeqCst) && !is_pinned {
+            true => Err(StoreError::NotInMemory),
+            false => Ok(records.get(&at).cloned()),
+        }
+    }
+
     fn join(&self, records: &mut MemoryRecords, at: KeyRef<'_>, record: Record) {
         if let Record::Bundle(bundle) = record {
             for (suffix, member) in bundle.into_members() {
@@ -289,6 +298,27 @@ fn remove_covered(records: &mut MemoryRecords, partition: KeyRef<'_>, among: Key
     }
 }
 
+struct MemoryTokenRecords<'a> {
+    store: &'a MemoryStore,
+    records: &'a mut MemoryRecords,
+    token: Token,
+}
+
+impl TokenRecords for MemoryTokenRecords<'_> {
+    fn get(&self, table: TableId, key: &[u8]) -> Result<Option<Record>, StoreError> {
+        self.store.readable()?;
+        self.store.check_readable(table, TokenRange::ALL)?;
+        self.store.in_memory(self.records, KeyRef { table, token: self.token, key })
+    }
+
+    fn merge(&mut self, table: TableId, key: &[u8], record: &[u8]) -> Result<(), StoreError> {
+        self.store.writable()?;
+        let record = Record::decode_slice(record)?;
+        self.store.join(self.records, KeyRef { table, token: self.token, key }, record);
+        Ok(())
+    }
+}
+
 impl ReplicaStore for MemoryStore {
     fn observe(&self, observer: Arc<dyn WriteObserver>) {
         let _ = self.observer.set(observer);
@@ -354,14 +384,7 @@ impl ReplicaStore for MemoryStore {
         durability: Durability,
     ) -> Result<Updated, StoreError> {
         let mut records = self.records.lock();
-        let old = read_for_update(at.key, change, |key| {
-            let at = owned(KeyRef { key, ..at });
-            let is_pinned = self.pins.lock().get(&at).is_some_and(|pin| pin.strong_count() > 0);
-            match self.cold.load(Ordering::SeqCst) && !is_pinned {
-                true => Err(StoreError::NotInMemory),
-                false => Ok(records.get(&at).cloned()),
-            }
-        })?;
+        let old = read_for_update(at.key, change, |key| self.in_memory(&records, KeyRef { key, ..at }))?;
         let changed = self.writable().and_then(|()| change.change(old).map_err(StoreError::Rejected));
         match (changed, self.fails_late.load(Ordering::SeqCst)) {
             (Ok(_), true) => Err(StoreError::Overloaded),
@@ -372,6 +395,16 @@ impl ReplicaStore for MemoryStore {
             }
             (Err(error), _) => Err(error),
         }
+    }
+
+    fn with_token(
+        &self,
+        token: Token,
+        work: TokenFn<'_>,
+        durability: Durability,
+    ) -> Result<DurabilityFuture, StoreError> {
+        work(&mut MemoryTokenRecords { store: self, records: &mut self.records.lock(), token })?;
+        Ok(self.durable(durability))
     }
 
     fn check_client_write(&self, write: ClientWrite) -> Result<(), StoreError> {

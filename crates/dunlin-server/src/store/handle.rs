@@ -5,8 +5,8 @@ use super::commit_queue::CommitQueue;
 use super::{BacklogMonitor, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore, StoreMode};
 use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
 use dunlin_replication::store::{
-    ClientWrite, PinGuard, RecordPage, ReplicaStore, ScannedRecord, SnapshotRequest, StoreError, UpdateFn,
-    Updated, WriteObserver,
+    ClientWrite, DurabilityFuture, PinGuard, RecordPage, ReplicaStore, ScannedRecord, SnapshotRequest,
+    StoreError, TokenFn, UpdateFn, Updated, WriteObserver,
 };
 use dunlin_storage::Engine;
 use dunlin_types::partition::Slice;
@@ -102,6 +102,12 @@ impl StoreHandle {
         Arc::new(StoreHandle { core: Arc::clone(core), queue, mode, background })
     }
 
+    fn simulate_miss(&self) -> Result<(), StoreError> {
+        // The mode saves each write in production a call of the runtime.
+        let misses = self.mode == StoreMode::Inline && self.core.runtime.buggify("store_update_misses");
+        if misses { Err(StoreError::NotInMemory) } else { Ok(()) }
+    }
+
     #[inline]
     fn read(
         &self,
@@ -184,11 +190,18 @@ impl ReplicaStore for StoreHandle {
         change: UpdateFn<'_>,
         durability: Durability,
     ) -> Result<Updated, StoreError> {
-        // The mode saves each write in production a call of the runtime.
-        if self.mode == StoreMode::Inline && self.core.runtime.buggify("store_update_misses") {
-            return Err(StoreError::NotInMemory);
-        }
+        self.simulate_miss()?;
         self.core.update(at, change, durability, &self.queue)
+    }
+
+    fn with_token(
+        &self,
+        token: Token,
+        work: TokenFn<'_>,
+        durability: Durability,
+    ) -> Result<DurabilityFuture, StoreError> {
+        self.simulate_miss()?;
+        self.core.with_token(token, work, durability, &self.queue)
     }
 
     fn sync(&self) -> BoxFuture<'static, Result<(), StoreError>> {

@@ -40,7 +40,8 @@ use arc_swap::ArcSwap;
 use commit_queue::CommitQueue;
 use dunlin_cluster::LostRanges;
 use dunlin_replication::store::{ReplicaStore, StoreError, WriteObserver};
-use dunlin_storage::{Engine, LogPosition, Strategy, TableOptions};
+use dunlin_storage::{Engine, LockedToken, LogPosition, Strategy, TableOptions};
+use dunlin_types::raw_record::RecordView;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::Compaction;
 use dunlin_types::{Durability, Hlc, KeyRef, Record, RecordBytes, TableDef, TableId, Token};
@@ -316,16 +317,26 @@ impl StoreCore {
         queue: &CommitQueue,
     ) -> Result<LogPosition, StoreError> {
         let _guard = queue.admit_write()?;
-        let oldest_deletion = record.view()?.oldest_deletion;
         self.large.note_write(at, record);
-        // Held until the observer has been told of the write, so that `sync` waits for that too.
-        let mut locked = self.engine.lock(at.token);
-        self.before_write(at.table, at.token, oldest_deletion);
-        let merged = locked.merge_bytes(at.table, at.key, record.as_slice(), durability);
-        let position = merged.map_err(store_error)?;
-        self.after_write(at.table, at.token, oldest_deletion);
-        drop(locked);
+        let position =
+            self.merge_locked(&mut self.engine.lock(at.token), at, record.as_slice(), durability)?;
         self.row_sizes.note_write(at, record.length());
+        Ok(position)
+    }
+
+    /// Merges a record and tells the observer, both under the token's mutex, so that `sync` waits for both.
+    #[inline]
+    fn merge_locked(
+        &self,
+        locked: &mut LockedToken<'_>,
+        at: KeyRef<'_>,
+        record: &[u8],
+        durability: Durability,
+    ) -> Result<LogPosition, StoreError> {
+        let oldest_deletion = RecordView::parse(record)?.oldest_deletion;
+        self.before_write(at.table, at.token, oldest_deletion);
+        let position = locked.merge_bytes(at.table, at.key, record, durability).map_err(store_error)?;
+        self.after_write(at.table, at.token, oldest_deletion);
         Ok(position)
     }
 

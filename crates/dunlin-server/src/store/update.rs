@@ -5,12 +5,53 @@ use super::StoreCore;
 use super::commit_queue::CommitQueue;
 use super::error::store_error;
 use super::read_pool::ReadPriority;
-use dunlin_replication::store::{PinGuard, StoreError, UpdateFn, Updated, read_for_update};
-use dunlin_storage::{EngineError, ReadMode};
+use dunlin_replication::store::{
+    DurabilityFuture, PinGuard, StoreError, TokenFn, TokenRecords, UpdateFn, Updated, read_for_update,
+};
+use dunlin_storage::{EngineError, LockedToken, LogPosition, ReadMode};
 use dunlin_types::runtime::MaybeReady;
-use dunlin_types::{Durability, Hlc, KeyRef, TokenRange};
+use dunlin_types::{Durability, Hlc, KeyRef, Record, TableId, Token, TokenRange};
+
+struct LockedRecords<'a> {
+    core: &'a StoreCore,
+    locked: LockedToken<'a>,
+    token: Token,
+    durability: Durability,
+    /// Commit log position of the last write.
+    position: LogPosition,
+}
+
+impl TokenRecords for LockedRecords<'_> {
+    fn get(&self, table: TableId, key: &[u8]) -> Result<Option<Record>, StoreError> {
+        let found = self.locked.get(table, key).map_err(store_error);
+        // Checked after the read, because a range is marked as lost before its data is removed.
+        self.core.lost.check(table, TokenRange { first: self.token, last: self.token }).and(found)
+    }
+
+    fn merge(&mut self, table: TableId, key: &[u8], record: &[u8]) -> Result<(), StoreError> {
+        let at = KeyRef { table, token: self.token, key };
+        self.position = self.core.merge_locked(&mut self.locked, at, record, self.durability)?;
+        self.core.row_sizes.note_write(at, record.len());
+        Ok(())
+    }
+}
 
 impl StoreCore {
+    pub(super) fn with_token(
+        &self,
+        token: Token,
+        work: TokenFn<'_>,
+        durability: Durability,
+        queue: &CommitQueue,
+    ) -> Result<DurabilityFuture, StoreError> {
+        let admitted = queue.admit_write()?;
+        let (locked, position) = (self.engine.lock(token), LogPosition::default());
+        let mut records = LockedRecords { core: self, locked, token, durability, position };
+        work(&mut records)?;
+        drop((records.locked, admitted));
+        Ok(self.wait(records.position, durability, queue))
+    }
+
     pub(super) fn update(
         &self,
         at: KeyRef<'_>,

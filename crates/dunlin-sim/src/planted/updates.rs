@@ -7,7 +7,8 @@ use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
 use dunlin_replication::message::{Envelope, ReplicaRequest};
 use dunlin_replication::replica::Replica;
 use dunlin_replication::store::{
-    PinGuard, RecordPage, RecordUpdate, ReplicaStore, ScannedRecord, StoreError, UpdateFn, Updated,
+    DurabilityFuture, PinGuard, RecordPage, RecordUpdate, ReplicaStore, ScannedRecord, StoreError, TokenFn,
+    UpdateFn, Updated,
 };
 use dunlin_server::Node;
 use dunlin_transport::{Handler, Incoming, Lane};
@@ -130,6 +131,15 @@ impl ReplicaStore for ColdStore {
             ),
             _ => self.inner.update(at, change, durability),
         }
+    }
+
+    fn with_token(
+        &self,
+        token: Token,
+        work: TokenFn<'_>,
+        durability: Durability,
+    ) -> Result<DurabilityFuture, StoreError> {
+        self.inner.with_token(token, work, durability)
     }
 
     fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {

@@ -3,7 +3,9 @@
 //!
 //! A failing case panics.
 
-use dunlin_replication::store::{RecordUpdate, ReplicaStore, ScannedRecord, StoreError, WriteObserver};
+use dunlin_replication::store::{
+    RecordUpdate, ReplicaStore, ScannedRecord, StoreError, TokenRecords, WriteObserver,
+};
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::{
     Actor, ClusterError, Context, Dot, Durability, ErrorCode, Generation, Hlc, HostId, Key, KeyRef, Micros,
@@ -24,6 +26,7 @@ pub async fn run(store: &dyn ReplicaStore, siblings: TableId, latest: TableId) {
     rejected_update_writes_nothing(store, latest).await;
     pinned_record_includes_later_writes(store, siblings).await;
     only_a_merged_update_is_reported_as_applied(store, latest).await;
+    writes_under_one_lock_are_applied_up_to_the_first_error(store, siblings, latest).await;
     written_since_returns_the_last_write_time(store, latest).await;
     written_since_ignores_writes_after_the_call(store, latest).await;
     scan_returns_every_record_once_in_order(store, latest).await;
@@ -59,6 +62,26 @@ async fn unwritten_key_and_range_are_empty(store: &dyn ReplicaStore, table: Tabl
     assert_eq!(store.get(KeyRef::new(table, Token(1), &key("nobody"))).await, Ok(None));
     let page = store.scan(table, TokenRange::ALL, None, 10, 1 << 20).await.expect("a page");
     assert_eq!((page.entries, page.more), (Vec::new(), false));
+}
+
+async fn writes_under_one_lock_are_applied_up_to_the_first_error(
+    store: &dyn ReplicaStore,
+    siblings: TableId,
+    latest: TableId,
+) {
+    let (first, second) = (sibling(1, "first"), record(5, Some("second")));
+    for (token, is_valid) in [(Token(12), true), (Token(13), false)] {
+        let mut work = |records: &mut dyn TokenRecords| {
+            records.merge(siblings, b"locked", &first.to_bytes())?;
+            assert_eq!(records.get(siblings, b"locked")?.as_ref(), Some(&first));
+            records.merge(latest, b"locked", &if is_valid { second.to_bytes() } else { "?".into() })
+        };
+        let written = store.with_token(token, &mut work, Durability::Synced);
+        assert_eq!(async { written?.await }.await.is_ok(), is_valid);
+        let get = |table| store.get(KeyRef::new(table, token, "locked"));
+        assert_eq!(get(siblings).await, Ok(Some(first.clone())));
+        assert_eq!(get(latest).await, Ok(is_valid.then(|| second.clone())));
+    }
 }
 
 async fn merge_is_order_independent(store: &dyn ReplicaStore, siblings: TableId, latest: TableId) {
