@@ -1,27 +1,33 @@
 //! Replica side of internode requests: checks ring layout and ownership, then operates on the local store.
 
-use crate::coordinator::{CoordinateError, Coordinator, rejection_of};
+use crate::coordinator::{CoordinateError, Coordinator};
 use crate::core::{ReplicationCore, count};
 use crate::local::later_write;
 use crate::message::batch::BatchLogRequest;
+use crate::message::paxos::PaxosRequest;
+use crate::message::propose::ProposeRequest;
 use crate::message::rows::added_cells;
 use crate::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection,
     ReplicaRequest, ReplicaResponse, ScanReplicaRequest, SiblingWrite,
 };
+use crate::paxos::acceptor::begin_step;
+use crate::paxos_table::check_repair_layout;
 use crate::readiness::Readiness;
 use crate::repair::Responder;
+use crate::replica_checks::{check_read, check_write, store_rejection};
 use crate::snapshot::snapshot_local;
 use crate::store::StoreError;
 use crate::trace;
 use crate::unknown_tables::UnknownTables;
-use crate::view::View;
 use bytes::Bytes;
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_transport::{Incoming, Lane};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, boxed};
-use dunlin_types::{Hlc, HostId, Key, Record, RecordBytes, TableDef, TableId, Token, TokenRange, runtime};
+use dunlin_types::{
+    Hlc, HostId, Key, MonoTime, Record, RecordBytes, TableDef, TableId, Token, TokenRange, runtime,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -150,6 +156,11 @@ impl Replica {
             ReplicaRequest::Slice(request, slice) if slice.is_valid() => {
                 self.read(from, fence, request, Some(&slice), timeout)
             }
+            ReplicaRequest::Paxos(request) => Ok(StartedRequest::Other(boxed(async move {
+                self.vote((from, fence), &request, timeout)
+                    .await
+                    .unwrap_or_else(|rejection| self.reject(rejection))
+            }))),
             request => Ok(StartedRequest::Other(boxed(async move {
                 self.handle_other(from, fence, request, timeout)
                     .await
@@ -166,11 +177,11 @@ impl Replica {
                     let superseded_by = later_write((&mut merging.superseded_by).await);
                     self.finish_merge(merging, superseded_by)
                 }
-                Err(error) => Err(self.store_rejection(error)),
+                Err(error) => Err(store_rejection(&self.core, error)),
             },
             StartedRequest::Read { record, table, wanted, layout } => match record.await {
                 Ok(record) => self.finish_read(*layout).map(|()| self.read_response(record, *table, *wanted)),
-                Err(error) => Err(self.store_rejection(error)),
+                Err(error) => Err(store_rejection(&self.core, error)),
             },
             StartedRequest::Other(response) => Ok(response.await),
             StartedRequest::Rejected(rejection) => Err(rejection.clone()),
@@ -188,7 +199,7 @@ impl Replica {
         ReplicaResponse::Rejected(rejection)
     }
 
-    /// Executes any request other than a merge or a single-key read.
+    /// Executes any request other than a merge, a single-key read or a vote.
     async fn handle_other(
         &self,
         from: HostId,
@@ -196,28 +207,24 @@ impl Replica {
         request: ReplicaRequest,
         timeout: Duration,
     ) -> Result<ReplicaResponse, ReplicaRejection> {
-        let serving = || {
-            self.readiness
-                .not_ready_reason()
-                .map_or(Ok(()), |reason| Err(ReplicaRejection::NotServing(reason)))
-        };
         let lookup = |request, rows: Vec<Bytes>| async move {
             let found = self.coordinator.lookup_request_id(request, &rows, timeout).await;
-            found.map_err(|error| self.store_rejection(error))
+            found.map_err(|error| store_rejection(&self.core, error))
         };
         match request {
             ReplicaRequest::Coordinate(request) => {
-                serving()?;
+                self.check_serving()?;
                 let kind = self.core.views.peek().table(request.table).map(|table| table.def.value_kind);
                 let write = SiblingWrite::from_single(request, kind.ok_or(ReplicaRejection::UnknownTable)?);
                 self.coordinate(write, (from, fence), timeout).await
             }
             ReplicaRequest::CoordinateRows(write) => {
-                serving()?;
+                self.check_serving()?;
                 self.coordinate(*write, (from, fence), timeout).await
             }
+            ReplicaRequest::Propose(request) => self.propose(request, (from, fence), timeout).await,
             ReplicaRequest::TraceSession(id) => Ok(ReplicaResponse::TraceSession(self.core.traces.get(id))),
-            ReplicaRequest::Ping => serving().map(|()| ReplicaResponse::Pong),
+            ReplicaRequest::Ping => self.check_serving().map(|()| ReplicaResponse::Pong),
             ReplicaRequest::Scan(request) => {
                 let range = (request.table, request.range);
                 self.scan((from, fence), range, timeout, |_| self.core.local.scan(request))
@@ -241,18 +248,51 @@ impl Replica {
                 self.coordinator.hints.batches.receive(&self.core, request).await
             }
             ReplicaRequest::Repair(request) => {
+                check_repair_layout(&self.core, (from, fence), &request)?;
                 Ok(ReplicaResponse::Repair(boxed(self.repair.handle(from, request)).await))
             }
             ReplicaRequest::Snapshot(request) => {
                 Ok(ReplicaResponse::Snapshot(snapshot_local(&*self.core.local.store, request).await))
             }
-            // Nested traces are invalid; merges, reads and valid slices are handled in `start`.
+            // Nested traces are invalid; merges, reads, votes and valid slices are handled in `start`.
             ReplicaRequest::Traced(_)
             | ReplicaRequest::Merge(_)
+            | ReplicaRequest::Paxos(_)
             | ReplicaRequest::Read(_)
             | ReplicaRequest::ScanStep(_)
             | ReplicaRequest::Slice(..) => Err(ReplicaRejection::Malformed),
         }
+    }
+
+    fn check_serving(&self) -> Result<(), ReplicaRejection> {
+        self.readiness.not_ready_reason().map_or(Ok(()), |reason| Err(ReplicaRejection::NotServing(reason)))
+    }
+
+    async fn vote(
+        &self,
+        sender: (HostId, Fence),
+        request: &PaxosRequest,
+        timeout: Duration,
+    ) -> Result<ReplicaResponse, ReplicaRejection> {
+        self.check_serving()?;
+        let step = begin_step(&self.core, sender, request, self.core.runtime.mono().after(timeout)).await?;
+        Ok(ReplicaResponse::Paxos(Box::new(step.finish().await?)))
+    }
+
+    /// Returns a time shortly before the sender times out, so that it receives the detailed error.
+    fn forwarded_deadline(&self, timeout: Duration) -> MonoTime {
+        self.core.runtime.mono().after(timeout - (timeout / 10).min(Duration::from_millis(50)))
+    }
+
+    async fn propose(
+        &self,
+        request: Arc<ProposeRequest>,
+        sender: (HostId, Fence),
+        timeout: Duration,
+    ) -> Result<ReplicaResponse, ReplicaRejection> {
+        self.check_serving()?;
+        let deadline = self.forwarded_deadline(timeout);
+        self.coordinator.propose_forwarded(request, sender, deadline).await.map(ReplicaResponse::Proposed)
     }
 
     async fn coordinate(
@@ -261,9 +301,7 @@ impl Replica {
         sender: (HostId, Fence),
         timeout: Duration,
     ) -> Result<ReplicaResponse, ReplicaRejection> {
-        // Finish shortly before the sender times out, so that it receives the detailed error.
-        let deadline =
-            self.core.runtime.mono().after(timeout - (timeout / 10).min(Duration::from_millis(50)));
+        let deadline = self.forwarded_deadline(timeout);
         match self.coordinator.coordinate_forwarded(write, sender, deadline).await {
             Ok(context) => Ok(ReplicaResponse::Coordinated(Ok(context))),
             Err(CoordinateError::Failed(error)) => Ok(ReplicaResponse::Coordinated(Err(error))),
@@ -281,7 +319,7 @@ impl Replica {
         let (local, table, token) = (&self.core.local, at.table, at.token);
         let checked = {
             let view = self.core.views.peek();
-            self.check_write(&view, from, fence, table, token)?;
+            check_write(&self.core, &view, from, fence, table, token)?;
             view.fence.newest
         };
         let times = record.view().map_err(|_| ReplicaRejection::Malformed)?;
@@ -292,7 +330,7 @@ impl Replica {
             false => MaybeReady::ready(Ok(None)),
         };
         if reason != MergeReason::Repair {
-            local.check_space_for(&times).map_err(|error| self.store_rejection(error))?;
+            local.check_space_for(&times).map_err(|error| store_rejection(&self.core, error))?;
         }
         let merged = match times.has_elements && reason != MergeReason::Repair {
             true => local.merge_elements(at.borrowed(), &record, durability),
@@ -327,30 +365,12 @@ impl Replica {
         // this replica. Acknowledging now would count a write that they lack (see `transfer`).
         let now = self.core.views.peek();
         if now.fence.newest != checked {
-            self.check_write(&now, from, fence, table, token)?;
+            check_write(&self.core, &now, from, fence, table, token)?;
         }
         if let Some((write, key)) = merging.idempotent.as_deref() {
             self.coordinator.requests.record_with_conflict(*write, table, key, superseded_by);
         }
         Ok(ReplicaResponse::Merged { superseded_by })
-    }
-
-    /// Checks that a write was not sent under an outdated ring layout, and that this node owns its token.
-    /// Ownership is not checked if the sender has a newer layout, in which this node may be an owner.
-    fn check_write(
-        &self,
-        view: &View,
-        from: HostId,
-        fence: Fence,
-        table: TableId,
-        token: Token,
-    ) -> Result<(), ReplicaRejection> {
-        let table = view.table(table).ok_or(ReplicaRejection::UnknownTable)?;
-        self.core.views.check(view, (from, fence), Fence::check_write)?;
-        match fence.newest.version > view.fence.newest.version || view.owns(table, token, self.core.me()) {
-            true => Ok(()),
-            false => Err(ReplicaRejection::NotOwner(view.fence.newest)),
-        }
     }
 
     fn read(
@@ -362,7 +382,7 @@ impl Replica {
         timeout: Duration,
     ) -> Result<StartedRequest<'_>, ReplicaRejection> {
         let ReadRequest { at, wanted } = request;
-        self.check_read(&self.core.views.peek(), from, fence, at.table, &[at.token])?;
+        check_read(&self.core, &self.core.views.peek(), from, fence, at.table, &[at.token])?;
         let record = match self.core.local.read(at.borrowed(), slice) {
             // Dropped when the sender stops waiting, so that an overloaded disk does not serve abandoned reads.
             MaybeReady::Pending(read) => {
@@ -414,42 +434,14 @@ impl Replica {
         let view = self.core.views.load();
         // The range may span several vnodes. Checking its ends suffices, because the coordinator groups
         // vnodes by owners.
-        self.check_read(&view, from, fence, table, &[range.first, range.last])?;
+        check_read(&self.core, &view, from, fence, table, &[range.first, range.last])?;
         let page = read(Arc::clone(&view.table(table).ok_or(ReplicaRejection::UnknownTable)?.def));
         // The store reads ranges one at a time, so a scan whose sender has timed out must leave the queue.
         let page = runtime::timeout(&*self.core.runtime, timeout, page).await;
         let page = page.ok_or_else(|| ReplicaRejection::Failed("the scan timed out".into()))?;
-        let page = page.map_err(|error| self.store_rejection(error))?;
+        let page = page.map_err(|error| store_rejection(&self.core, error))?;
         self.finish_read(fence.read)?;
         Ok(page)
-    }
-
-    /// Checks that the sender of a read uses ring layouts compatible with this node's, and that this node
-    /// owns all of `tokens`.
-    fn check_read(
-        &self,
-        view: &View,
-        from: HostId,
-        fence: Fence,
-        table: TableId,
-        tokens: &[Token],
-    ) -> Result<(), ReplicaRejection> {
-        let mine = view.fence.newest;
-        self.core.views.check(view, (from, fence), Fence::check_read)?;
-        let table = view.table(table).ok_or(ReplicaRejection::UnknownTable)?;
-        // Check ownership in layouts that the sender knows, so that a replacement node does not respond for
-        // the dead node whose address it took over.
-        match tokens.iter().all(|token| view.owns_for(fence.newest, table, *token, self.core.me())) {
-            true => Ok(()),
-            // This node may own the tokens in a layout that it has not received yet.
-            false if fence.newest.version > mine.version => Err(ReplicaRejection::Behind(mine)),
-            false => Err(ReplicaRejection::NotOwner(mine)),
-        }
-    }
-
-    fn store_rejection(&self, error: StoreError) -> ReplicaRejection {
-        let retry_after_ms = u32::try_from(self.core.config.retry_after.as_millis()).unwrap_or(u32::MAX);
-        rejection_of(error, retry_after_ms)
     }
 }
 
@@ -473,12 +465,14 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         | ReplicaRequest::Slice(ReadRequest { at, .. }, _) => (Some(at.table), None),
         ReplicaRequest::Scan(request) => (Some(request.table), None),
         ReplicaRequest::ScanStep(request) => (Some(request.table), None),
+        ReplicaRequest::Paxos(request) => (Some(request.at.table.paxos()), None),
         ReplicaRequest::Hints(request) => (None, Some(&request.hints)),
         ReplicaRequest::BatchLog(BatchLogRequest::Store(batch)) => (None, Some(&batch.writes)),
         ReplicaRequest::LookupRequestId(_)
         | ReplicaRequest::LookupRows(..)
         | ReplicaRequest::BatchLog(BatchLogRequest::Remove(_))
         | ReplicaRequest::Repair(_)
+        | ReplicaRequest::Propose(_)
         | ReplicaRequest::Ping
         | ReplicaRequest::TraceSession(_)
         | ReplicaRequest::Snapshot(_)
