@@ -8,8 +8,10 @@ use crate::large_siblings::LargeSiblingSets;
 use crate::local::LocalReplica;
 use crate::message::ReplicaResponse;
 use crate::peer::PeerNode;
+use crate::repair::repaired_at::RepairTimes;
 use crate::store::ReplicaStore;
 use crate::trace::{TraceSessions, TracingTransport};
+use crate::unfinished_registers::UnfinishedRegisters;
 use crate::views::Views;
 use bytes::Bytes;
 use dunlin_transport::{Lane, Transport, TransportError};
@@ -66,6 +68,35 @@ pub struct RequestStats {
     pub timeouts: AtomicU64,
     /// Rows whose collections this node has folded.
     pub rows_folded: AtomicU64,
+    /// Conditional statements, counter updates and serial reads.
+    pub paxos: PaxosStats,
+}
+
+/// Counters of the Paxos requests that this node received from clients, and of its proposers.
+#[derive(Debug, Default)]
+pub struct PaxosStats {
+    /// Conditional statements and counter updates that were applied.
+    pub applied: AtomicU64,
+    /// Those whose condition did not hold.
+    pub not_applied: AtomicU64,
+    /// Those that failed with `applied=maybe`.
+    pub unknown_outcomes: AtomicU64,
+    /// Reads at SERIAL or LOCAL_SERIAL.
+    pub serial_reads: AtomicU64,
+    /// Those of them that needed no proposer.
+    pub quick_reads: AtomicU64,
+    /// Requests that were sent to another proposer, because the first one failed or did not respond.
+    pub failovers: AtomicU64,
+    /// Prepare and Accept rounds of this node's proposers.
+    pub rounds: AtomicU64,
+    /// Ballots that were preempted by a higher one.
+    pub preemptions: AtomicU64,
+    /// Requests that found their partition's proposer busy, and joined its queue.
+    pub contended: AtomicU64,
+    /// Statements whose result was taken from the receipt of an earlier attempt.
+    pub duplicates: AtomicU64,
+    /// Ballots that found unfinished changes of an earlier one.
+    pub recoveries: AtomicU64,
 }
 
 /// A worker's I/O interfaces, settings and counters, shared by all replication components on that worker.
@@ -97,6 +128,12 @@ pub struct ReplicationCore {
     /// Keys with many or large siblings.
     pub large_siblings: Arc<LargeSiblingSets>,
     pub(crate) folded_rows: Arc<FoldedRows>,
+    /// Repair times and purge horizons of the local replica.
+    pub(crate) repair_times: Arc<RepairTimes>,
+    /// Paxos registers of the local replica that hold changes.
+    pub unfinished: Arc<UnfinishedRegisters>,
+    /// Number of times that this node has refetched lost data. It rises before that data is used again.
+    pub(crate) resyncs: Arc<AtomicU64>,
     /// Recent traces that native protocol clients requested from this node.
     pub traces: Arc<TraceSessions>,
 }
@@ -120,6 +157,9 @@ impl ReplicationCore {
             incomplete_ranges: Arc::default(),
             large_siblings: Arc::default(),
             folded_rows: Arc::default(),
+            repair_times: Arc::default(),
+            unfinished: Arc::default(),
+            resyncs: Arc::default(),
             traces: Arc::default(),
         })
     }
@@ -147,6 +187,9 @@ impl ReplicationCore {
             incomplete_ranges: self.incomplete_ranges.clone(),
             large_siblings: self.large_siblings.clone(),
             folded_rows: self.folded_rows.clone(),
+            repair_times: self.repair_times.clone(),
+            unfinished: self.unfinished.clone(),
+            resyncs: self.resyncs.clone(),
             traces: self.traces.clone(),
         })
     }

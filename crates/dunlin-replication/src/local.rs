@@ -166,7 +166,8 @@ impl LocalReplica {
     }
 }
 
-fn size_limit(record: &[u8]) -> Option<usize> {
+/// Returns the size in bytes from which a row rejects this encoded `last_write_wins` write, if any.
+pub(crate) fn size_limit(record: &[u8]) -> Option<usize> {
     let row = LwwView::parse(record).ok()?.filter(|view| view.is_row)?;
     RawRow::open(row.value).ok()?.size_limit()
 }

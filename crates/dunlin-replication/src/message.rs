@@ -5,6 +5,8 @@
 
 pub mod batch;
 pub mod hints;
+pub mod paxos;
+pub mod propose;
 mod rejection;
 pub mod repair;
 pub mod rows;
@@ -31,13 +33,16 @@ use std::sync::{Arc, LazyLock};
 
 /// Revision of the internode protocol, including membership messages. Existing messages never change. A new
 /// variant increments the revision, and is sent only once [`crate::view::View::revision`] has reached it.
-pub const REVISION: u32 = 6;
+pub const REVISION: u32 = 7;
 
 /// First [`REVISION`] with composite keys, clustering columns and changes to a table's columns.
 pub const PARTITIONS_REVISION: u32 = 5;
 
 /// First protocol revision with collections, user types, vectors and filtering on replicas.
 pub const COLLECTIONS_REVISION: u32 = 6;
+
+/// First protocol revision with conditional statements, serial reads and counters.
+pub const PAXOS_REVISION: u32 = 7;
 
 /// An internode request with its sender and the ring layouts under which it was sent.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -86,6 +91,11 @@ pub enum ReplicaRequest {
     BatchLog(batch::BatchLogRequest),
     /// Executes one step of a client's scan. Since protocol revision 6.
     ScanStep(Box<scan::ScanStepRequest>),
+    /// Executes one step of a Paxos acceptor. Unlike other requests, it may have taken effect even if it is
+    /// rejected. Since protocol revision 7.
+    Paxos(Box<paxos::PaxosRequest>),
+    /// Has the replica's proposer decide an operation. Since protocol revision 7.
+    Propose(Arc<propose::ProposeRequest>),
 }
 
 /// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
@@ -310,6 +320,10 @@ pub enum ReplicaResponse {
     BatchLogged,
     /// Response to `ScanStep`.
     ScanStep(Box<scan::ScanStepReply>),
+    /// Response to `Paxos`.
+    Paxos(Box<paxos::PaxosResponse>),
+    /// Response to `Propose`.
+    Proposed(propose::ProposeResult),
 }
 
 /// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the

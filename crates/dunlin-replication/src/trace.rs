@@ -50,8 +50,19 @@ pub async fn within<F: Future>(trace: Option<&Arc<RequestTrace>>, mut future: Pi
     std::future::poll_fn(poll).await
 }
 
-fn current() -> Option<Arc<RequestTrace>> {
+/// Returns the trace of the future being polled.
+pub(crate) fn current() -> Option<Arc<RequestTrace>> {
     CURRENT.with_borrow(Clone::clone)
+}
+
+/// Records a span without a duration, if the request is traced.
+pub(crate) fn event(name: &'static str) {
+    if let Some(trace) = current()
+        && let Some(span) = trace.open(SpanKind::Internal, name)
+    {
+        let span = &mut trace.spans.lock()[span];
+        span.end_us = Some(span.start_us);
+    }
 }
 
 /// Starts an operation on the local store, recording a span if the request is traced.

@@ -8,6 +8,7 @@ mod assign_version;
 mod batch;
 mod batch_part;
 mod calls;
+mod cas;
 mod coordinate;
 mod dedup;
 mod errors;
@@ -58,6 +59,8 @@ use crate::core::ReplicationCore;
 use crate::hints::HintStore;
 use crate::message::RequestId;
 use crate::message::scan::ScanFilter;
+use crate::paxos::queue::Proposers;
+use crate::peer::Latency;
 use crate::repair::observer::RepairObserver;
 use crate::view::{TableView, View};
 use dunlin_types::mutation::Mutation;
@@ -84,6 +87,9 @@ pub struct Coordinator {
     /// Updates of this worker that wait for the disk.
     pub updates: Arc<UpdateQueue>,
     background_calls: Arc<BackgroundCalls>,
+    proposers: Arc<Proposers>,
+    /// Time that proposers take for this worker's operations: in the global scope, and in a local one.
+    proposal_latency: Arc<[Latency; 2]>,
 }
 
 /// Client request to change one partition.
@@ -165,13 +171,14 @@ impl Coordinator {
         observer: Arc<RepairObserver>,
     ) -> Coordinator {
         let requests = Arc::new(IdempotencyCache::new(core.config.idempotency_cache_max));
-        Coordinator::with_requests(core, hints, observer, requests)
+        Coordinator::with_requests(core, hints, observer, requests, Arc::default())
     }
 
-    /// Creates the coordinator of another worker of the same node. It shares the hints, the repair state and the
-    /// request ids, because a retry may come to any worker.
+    /// Creates the coordinator of another worker of the same node. It shares the hints, the repair state, the
+    /// proposers and the request ids, because a retry may come to any worker.
     pub fn for_worker(&self, core: Arc<ReplicationCore>) -> Coordinator {
-        Coordinator::with_requests(core, self.hints.clone(), self.observer.clone(), self.requests.clone())
+        let Coordinator { hints, observer, requests, proposers, .. } = self.clone();
+        Coordinator::with_requests(core, hints, observer, requests, proposers)
     }
 
     fn with_requests(
@@ -179,9 +186,20 @@ impl Coordinator {
         hints: Arc<HintStore>,
         observer: Arc<RepairObserver>,
         requests: Arc<IdempotencyCache>,
+        proposers: Arc<Proposers>,
     ) -> Coordinator {
         let background_calls = Arc::new(BackgroundCalls::new(core.clone(), hints.clone()));
-        Coordinator { core, hints, observer, requests, updates: Arc::default(), background_calls }
+        let (updates, proposal_latency) = (Arc::default(), Arc::default());
+        Coordinator {
+            core,
+            hints,
+            observer,
+            requests,
+            updates,
+            background_calls,
+            proposers,
+            proposal_latency,
+        }
     }
 
     /// Serializes the request ids of recent writes at a clean shutdown, for

@@ -9,13 +9,12 @@ use super::sibling_write::PerRow;
 use super::{Coordinator, GetRequest, PutRequest, WriteTime};
 use crate::message::rows::RowWrite;
 use crate::message::{PARTITIONS_REVISION, SiblingWrite};
-use crate::quorum::is_local;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{RANGE_TOMBSTONES_BYTES_MAX, RANGE_TOMBSTONES_MAX};
 use dunlin_types::mutation::{Change, ChangeKind};
-use dunlin_types::partition::{BundleMember, KeyRange, RangeTombstones, Slice};
-use dunlin_types::row::{Row, sibling_rows};
+use dunlin_types::partition::{Bundle, BundleMember, KeyRange, RangeTombstones, Slice};
+use dunlin_types::row::{Row, combined_row};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, Key, MonoTime, Record};
 use std::sync::Arc;
 
@@ -75,7 +74,7 @@ impl<'a> RangeReader<'a> {
         coordinator: &Coordinator,
         deadline: MonoTime,
     ) -> Result<PerRow<RowWrite>, Box<ClusterError>> {
-        let (request, ranges) = (self.request, std::mem::take(&mut self.remaining));
+        let (request, ranges) = (self.request, &self.remaining);
         let timeout = coordinator.core.remaining(deadline);
         if timeout.is_zero() {
             let message = "the deletion of the range timed out: repeat it, or delete smaller ranges";
@@ -84,16 +83,25 @@ impl<'a> RangeReader<'a> {
         let slice =
             Slice::new(ranges.iter().filter_map(|range| range.intersection(&KeyRange::rows())).collect());
         let read = GetRequest { timeout, ..request.read_of(&self.named.key, Some(slice)) };
-        let mut deletions = PerRow::new();
         let Some(Record::Bundle(page)) = coordinator.read_for(request, &read).await? else {
-            return Ok(deletions);
+            self.remaining.clear();
+            return Ok(PerRow::new());
         };
+        let deletions = self.deletions_in(&page)?;
+        coordinator.core.runtime.yield_now().await;
+        Ok(deletions)
+    }
+
+    /// Like [`RangeReader::next_page`], for a page that has been read.
+    pub fn deletions_in(&mut self, page: &Bundle<Record>) -> Result<PerRow<RowWrite>, Box<ClusterError>> {
+        let (request, ranges) = (self.request, std::mem::take(&mut self.remaining));
+        let mut deletions = PerRow::new();
         self.remaining.extend(page.cut().into_iter().flat_map(|cut| cut.remaining(&ranges)));
         for (suffix, record) in page.members().iter().filter(|(_, record)| !record.is_tombstone()) {
             let key = request.key_of(suffix)?;
             let is_named = self.named.rows.binary_search_by(|row| row.key.cmp(&key)).is_ok();
             // Every page has the static row, whether it was asked for or not.
-            if !is_named && ranges.iter().any(|range| range.contains(suffix)) {
+            if !is_named && KeyRange::any_contains(&ranges, suffix) {
                 let context = Some(record.context());
                 deletions.push(RowWrite {
                     key,
@@ -105,7 +113,6 @@ impl<'a> RangeReader<'a> {
                 });
             }
         }
-        coordinator.core.runtime.yield_now().await;
         Ok(deletions)
     }
 
@@ -140,14 +147,8 @@ impl Coordinator {
         let found = self.read_for(write, &write.read_of(&write.key_of(&[])?, slice)).await?;
         let record =
             if let Some(Record::Bundle(bundle)) = &found { bundle.get(suffix) } else { found.as_ref() };
-        let now = self.core.runtime.wall();
-        match record {
-            Some(Record::Siblings(set)) => {
-                Ok(Row::combine(sibling_rows(set, write.table.value_kind, now), now))
-            }
-            Some(Record::Latest(latest)) => latest.to_row().map_err(|error| corrupt(write, &error)),
-            _ => Ok(Row::default()),
-        }
+        combined_row(record, write.table.value_kind, self.core.runtime.wall())
+            .map_err(|error| corrupt(write, &error))
     }
 
     /// Performs a client read on behalf of a write, and reports its failure as that of the write.
@@ -206,7 +207,7 @@ impl Coordinator {
         }
         let slice = Slice { rows: 1, ..Slice::new([KeyRange::rows()].into()) };
         let consistency =
-            if is_local(request.consistency) { Consistency::LocalOne } else { Consistency::One };
+            if request.consistency.is_local() { Consistency::LocalOne } else { Consistency::One };
         let read =
             GetRequest { consistency, timeout: request.timeout / 4, ..request.read_of(prefix, Some(slice)) };
         let Ok(stored) = self.read_for(request, &read).await else { return Ok(()) };
