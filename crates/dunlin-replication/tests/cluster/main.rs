@@ -2,8 +2,12 @@
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "test code needs no API docs and may unwrap")]
 
+mod acceptor;
 mod alter;
 mod batch_log;
+mod cas;
+mod cas_faults;
+mod cas_statement;
 mod cold_records;
 mod dedup;
 mod fold;
