@@ -2,8 +2,9 @@
 //! transport's `Gossip` lane.
 
 use crate::runs::{ProcessHistory, RunProgress};
-use crate::schema::acceptor::{Ballot, Vote, VoteRequest};
+use crate::schema::acceptor::{Vote, VoteRequest};
 use dunlin_gossip::{Ack, Delta, Syn, SynAck};
+use dunlin_paxos::Ballot;
 use dunlin_ring::LayoutChain;
 use dunlin_transport::codec;
 use dunlin_types::schema::{Schema, SchemaStamp};

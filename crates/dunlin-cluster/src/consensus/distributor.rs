@@ -2,10 +2,11 @@
 
 use crate::message::{MembershipMessage, SchemaMessage};
 use crate::peers::PeerClient;
-use crate::schema::acceptor::{Ballot, SchemaAcceptor};
+use crate::schema::acceptor::SchemaAcceptor;
 use crate::shared::{CommittedSchema, MembershipCore};
 use crate::state::schema_digest;
 use dunlin_gossip::key;
+use dunlin_paxos::Ballot;
 use dunlin_types::runtime::timeout as within;
 use dunlin_types::schema::{Schema, SchemaStamp};
 use dunlin_types::{HostId, TableDef, TableId};
@@ -268,6 +269,7 @@ fn diff_tables(before: &Schema, after: &Schema, delta: &Schema) -> (Vec<Arc<Tabl
         created.extend(new.filter(|new| old != Some(*new)).cloned());
         let removed = old.filter(|old| new.is_none_or(|new| new.id != old.id));
         dropped.extend(removed.map(|old| old.id));
+        dropped.extend(removed.filter(|old| old.has_paxos_table).map(|old| old.id.paxos()));
     }
     (created, dropped)
 }

@@ -1,5 +1,6 @@
 //! The voters on a schema change and their quorums.
 
+use dunlin_paxos::Quorum;
 use dunlin_replication::view::View;
 use dunlin_ring::{Layout, LayoutStamp};
 use dunlin_types::error::WriteApplied;
@@ -18,6 +19,12 @@ pub(crate) struct Electorate {
     pub(crate) live: Vec<(HostId, SocketAddr)>,
 }
 
+impl Quorum<HostId> for Electorate {
+    fn has_quorum(&self, votes: impl Fn(&HostId) -> bool) -> bool {
+        self.layouts.iter().all(|layout| layout.iter().filter(|host| votes(host)).count() > layout.len() / 2)
+    }
+}
+
 impl Electorate {
     pub(crate) fn of(view: &View) -> Electorate {
         let voters = |layout: &Arc<Layout>| layout.members.iter().map(|member| member.host).collect();
@@ -26,10 +33,6 @@ impl Electorate {
         let live = others.into_iter().filter(|host| view.is_alive(*host));
         let live = live.filter_map(|host| Some((host, view.peers.get(&host)?.address))).collect();
         Electorate { newest: view.fence.newest, layouts, live }
-    }
-
-    pub(crate) fn has_quorum(&self, votes: impl Fn(&HostId) -> bool) -> bool {
-        self.layouts.iter().all(|layout| layout.iter().filter(|host| votes(host)).count() > layout.len() / 2)
     }
 
     /// Checks that enough voters are up to form a quorum.

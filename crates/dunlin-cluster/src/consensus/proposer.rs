@@ -5,17 +5,17 @@ use super::distributor::SchemaDistributor;
 use super::electorate::{Electorate, schema_error};
 use crate::message::MembershipMessage;
 use crate::peers::PeerClient;
-use crate::schema::acceptor::{Ballot, Proposal, SchemaAcceptor, Vote, VoteRequest};
+use crate::schema::acceptor::{SchemaAcceptor, SchemaProposal, Vote, VoteRequest};
 use crate::schema::{self, SchemaOutcome};
 use crate::shared::{CommittedSchema, MembershipCore};
 use dunlin_cql::operation::SchemaChange;
+use dunlin_paxos::{Ballot, Phase, Preempted, next_ballot};
 use dunlin_ring::LayoutStamp;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::timeout as within;
 use dunlin_types::schema::{Schema, SchemaStamp};
 use dunlin_types::{Backoff, ClusterError, ErrorCode, HostId, Micros, TableId};
 use futures::stream::{FuturesUnordered, StreamExt};
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -280,9 +280,10 @@ impl SchemaProposer {
         electorate: &Electorate,
         current: &CommittedSchema,
     ) -> Option<(Ballot, Arc<Schema>)> {
-        let ballot = Ballot { round: self.highest_round.load(Ordering::Relaxed) + 1, host: self.core.me() };
+        let ballot =
+            next_ballot(self.core.me(), current.ballot, self.highest_round.load(Ordering::Relaxed) + 1);
         let votes = self.collect_votes(electorate, ballot, current.schema.version(), None).await?;
-        let promised = votes.into_iter().filter_map(|vote| match vote {
+        let promised = votes.into_iter().filter_map(|(_, vote)| match vote {
             Vote::Promised { latest, version, delta: news } => Some((latest, version, news)),
             _ => None,
         });
@@ -303,7 +304,7 @@ impl SchemaProposer {
         ballot: Ballot,
         version: SchemaStamp,
         next: Option<&Arc<Schema>>,
-    ) -> Option<Vec<Vote>> {
+    ) -> Option<Vec<(HostId, Vote)>> {
         let me = self.core.me();
         // Never reuse this ballot, or the following one that is promised along with it.
         self.highest_round.fetch_max(ballot.round + 1, Ordering::Relaxed);
@@ -314,7 +315,7 @@ impl SchemaProposer {
             newest: electorate.newest,
             ballot,
             base,
-            proposal: next.map(|next| Proposal { delta: next.since(base), next: ballot.next(me) }),
+            proposal: next.map(|next| SchemaProposal { delta: next.since(base), next: ballot.next(me) }),
         };
         let request = &request;
         let request_vote = |host: HostId, address: Option<SocketAddr>| async move {
@@ -343,20 +344,20 @@ impl SchemaProposer {
             .chain(others)
             .map(|(host, address)| request_vote(host, address))
             .collect();
-        let mut votes = BTreeMap::new();
+        let mut phase = Phase::new(me);
         while let Some((host, vote)) = calls.next().await {
             match vote {
-                Some(Vote::Preempted(promised)) => {
-                    // Lets the next attempt start above the competing ballot.
-                    self.highest_round.fetch_max(promised.round, Ordering::Relaxed);
-                }
+                Some(Vote::Preempted(promised)) => phase.record(host, Err(Preempted(promised))),
                 Some(Vote::StaleLayout(stamp)) => self.core.views.report(host, stamp),
-                Some(vote) => drop(votes.insert(host, vote)),
+                Some(vote) => phase.record(host, Ok(vote)),
                 None => {}
             }
-            // Requiring this node's own durable vote prevents it from reusing a ballot after a restart.
-            if votes.contains_key(&me) && electorate.has_quorum(|host| votes.contains_key(host)) {
-                return Some(votes.into_values().collect());
+            if let Some(competing) = phase.preempted_by() {
+                // Lets the next attempt start above the competing ballot.
+                self.highest_round.fetch_max(competing.round, Ordering::Relaxed);
+            }
+            if phase.has_succeeded(electorate) {
+                return Some(phase.into_granted());
             }
         }
         None

@@ -4,12 +4,15 @@
 //! previous one (CASPaxos, Rystsov 2018). A proposer picks a ballot and requests two votes from all members:
 //! first a *promise* to reject lower ballots and to report the last accepted value, then an *accept* of the
 //! value derived from the latest of those reports. A value accepted by a majority is *chosen* (committed),
-//! and every later chosen value includes it. See `docs/decisions/schema.md`.
+//! and every later chosen value includes it. The rules are those of [`dunlin_paxos`]; see
+//! `docs/decisions/schema.md`.
 //!
 //! The file has a format header followed by one checksummed line per entry. Each entry is fsynced before the
 //! response is sent. The file is rewritten when it grows large.
 
 use crate::system_file::{self, corrupt};
+use dunlin_paxos::acceptor::Promise;
+use dunlin_paxos::{Ballot, Preempted};
 use dunlin_ring::LayoutStamp;
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
 use dunlin_types::schema::{Schema, SchemaStamp};
@@ -28,26 +31,6 @@ const REWRITE_THRESHOLD_BYTES: u64 = 256 << 10;
 /// Number of hexadecimal digits in a line's checksum.
 const SUM_DIGITS: usize = 32;
 
-/// Paxos ballot number: uniquely identifies one attempt to change the schema. A higher ballot preempts a
-/// lower one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct Ballot {
-    /// Increasing round number.
-    pub round: u64,
-    /// Proposer of the ballot; breaks ties between equal rounds.
-    pub host: HostId,
-}
-
-impl Ballot {
-    /// Ballot that is lower than any ballot a proposer uses.
-    pub const NONE: Ballot = Ballot { round: 0, host: HostId([0; 16]) };
-
-    /// Returns the ballot of `host` for the following round.
-    pub fn next(self, host: HostId) -> Ballot {
-        Ballot { round: self.round + 1, host }
-    }
-}
-
 /// Paxos prepare or accept request for a schema change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct VoteRequest {
@@ -63,12 +46,12 @@ pub struct VoteRequest {
     /// Committed schema version to which the deltas in `proposal` and in the response are relative.
     pub base: SchemaStamp,
     /// Value to accept, or `None` for a prepare request.
-    pub proposal: Option<Proposal>,
+    pub proposal: Option<SchemaProposal>,
 }
 
 /// Schema proposed in a Paxos accept request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Proposal {
+pub struct SchemaProposal {
     /// Schema changes since the request's base version.
     pub delta: Schema,
     /// Ballot that is promised along with the accept, so that the same proposer's next change can skip the
@@ -117,7 +100,7 @@ enum AcceptorEntry {
 }
 
 #[derive(Clone, Debug)]
-struct AcceptorState {
+struct SchemaVotes {
     promised: Ballot,
     accepted: Ballot,
     proposal: Arc<Schema>,
@@ -128,13 +111,13 @@ struct AcceptorState {
 /// Durable Paxos acceptor for schema changes, backed by `system/schema`. Its methods block on disk I/O.
 pub(crate) struct SchemaAcceptor {
     fs: Arc<dyn Fs>,
-    votes: AcceptorState,
+    votes: SchemaVotes,
     /// Lengths in bytes of (the file, its first entry). `None` if the on-disk content is unknown and the file
     /// must be rewritten.
     written: Option<(u64, u64)>,
 }
 
-impl AcceptorState {
+impl SchemaVotes {
     fn apply(&mut self, entry: &AcceptorEntry) {
         let with = |schema: &Schema, news: &Schema| {
             let mut all = schema.clone();
@@ -192,7 +175,7 @@ impl SchemaAcceptor {
     /// treated as a write torn by a crash and ignored.
     pub(crate) fn open(fs: Arc<dyn Fs>) -> io::Result<SchemaAcceptor> {
         let none = Arc::<Schema>::default();
-        let votes = AcceptorState {
+        let votes = SchemaVotes {
             promised: Ballot::NONE,
             accepted: Ballot::NONE,
             proposal: none.clone(),
@@ -258,7 +241,7 @@ impl SchemaAcceptor {
     /// Returns the ballot of an accepted proposal whose outcome this node does not know. The change may
     /// already have been reported to a client as committed.
     pub(crate) fn undecided_vote(&self) -> Option<Ballot> {
-        let AcceptorState { accepted, chosen, proposal, schema, .. } = &self.votes;
+        let SchemaVotes { accepted, chosen, proposal, schema, .. } = &self.votes;
         (accepted > chosen && proposal.version() != schema.version()).then_some(*accepted)
     }
 
@@ -271,17 +254,16 @@ impl SchemaAcceptor {
     /// check that the request's ring layout is current.
     pub(crate) fn vote(&mut self, request: &VoteRequest) -> io::Result<Vote> {
         let VoteRequest { ballot, base, .. } = *request;
-        let promised = self.promised();
+        let promise = Promise(self.promised());
         let Some(proposal) = &request.proposal else {
-            if ballot <= promised {
+            if let Err(Preempted(promised)) = promise.check_prepare(ballot) {
                 return Ok(Vote::Preempted(promised));
             }
             self.write(AcceptorEntry::Promise(ballot))?;
             let (latest, schema) = self.votes.latest();
             return Ok(Vote::Promised { latest, version: schema.version(), delta: schema.since(base) });
         };
-        // Unlike a prepare, an accept may equal the promised ballot: that promise was made for it.
-        if ballot < promised {
+        if let Err(Preempted(promised)) = promise.check_accept(ballot) {
             return Ok(Vote::Preempted(promised));
         }
         let version = self.votes.schema.version();

@@ -99,8 +99,10 @@ impl PaxosCluster {
         }
         let mut base = present.base.version();
         let vote = loop {
-            let proposal =
-                present.next.as_ref().map(|next| Proposal { delta: next.since(base), next: ballot.next(me) });
+            let proposal = present
+                .next
+                .as_ref()
+                .map(|next| SchemaProposal { delta: next.since(base), next: ballot.next(me) });
             let newest = LayoutStamp::default();
             let request = VoteRequest { from: me, cluster: None, newest, ballot, base, proposal };
             match self.nodes[to].vote(&request).unwrap() {
