@@ -3,7 +3,7 @@
 import re
 import subprocess
 import time
-from collections import deque, namedtuple
+from collections import Counter, deque, namedtuple
 
 from cluster import TIMEOUT, Failed, binaries
 
@@ -48,6 +48,7 @@ class Summary:
 
     def __init__(self):
         self.done, self.gaps, self.writes, self.reads = [], {}, 0, 0
+        self.serial, self.longest = Counter(), 0
 
     def add(self, report):
         for read, write, name in re.findall(r"([\d.]+) s +([\d.]+) s +after ([\w-]+):", report):
@@ -57,12 +58,21 @@ class Summary:
             raise Failed("a history without acknowledged writes or successful reads proves nothing")
         self.writes += writes
         self.reads += reads
+        if serial := re.search(r"^serial: (.*); longest statement ([\d.]+) s", report, re.MULTILINE):
+            self.serial.update({name: int(count) for count, name in re.findall(r"(\d+) ([a-z ]+)", serial[1])})
+            self.serial["error responses"] += sum(map(int, re.findall(r"(\d+) times [A-Z_]+ \(serial\)", report)))
+            self.longest = max(self.longest, float(serial[2]))
+        if re.search(r"times (SYNTAX\w*|INVALID) \(serial\)", report):
+            raise Failed("a node rejected a statement of the workload as invalid")
 
     def print(self):
         print("| step | times | longest without a read | without a write |\n|---|---|---|---|")
         for name in sorted(set(self.done)):
             reads, writes = zip(*self.gaps[name])
             print(f"| {name} | {self.done.count(name)} | {max(reads):.2f} s | {max(writes):.2f} s |")
+        if self.serial:
+            counts = ", ".join(f"{count} {name}" for name, count in self.serial.items())
+            print(f"\nregisters, locks and counters: {counts}; longest statement {self.longest:.3f} s")
         print(f"\n{self.writes} writes acknowledged, {self.reads} reads checked, no violation")
 
 
@@ -89,3 +99,4 @@ def check(cluster, steps, seed, clients, flags=()):
         finally:
             load.process.kill()
     summary.print()
+    return summary

@@ -196,13 +196,34 @@ def failed_sync(cluster, random, note):
     node.start()
 
 
+def wait_skew_measured(node, observer, seconds):
+    wait_until(f"{observer} detects the clock skew", lambda: abs(int(observer.status_of(node)["clock_ahead_us"] or 0) / 1e6 - seconds) < 5)
+
+
 @fault(10, "libfaketime")
 def clock_skew(cluster, random, note):
     node, observer = random.sample(cluster.nodes, 2)
     seconds = random.choice([-3600, -30, 30, 3600])
     note(f"the clock of {node} is off by {seconds:+} s")
     cluster.restart(node, LD_PRELOAD=FAKETIME, FAKETIME=f"{seconds:+}", FAKETIME_DONT_FAKE_MONOTONIC="1")
-    wait_until(f"{observer} detects the clock skew", lambda: abs(int(observer.status_of(node)["clock_ahead_us"] or 0) / 1e6 - seconds) < 5)
+    wait_skew_measured(node, observer, seconds)
     time.sleep(3)
     note("the clock is correct again")
+    cluster.restart(node)
+
+
+@fault(15, "libfaketime")
+def clock_jump(cluster, random, note):
+    """Sets the clock of a running node forwards and backwards."""
+    node, observer = random.sample(cluster.nodes, 2)
+    offset, staged = node.dir / "clock", node.dir / "clock.new"
+    offset.write_text("+0")
+    cluster.restart(node, LD_PRELOAD=FAKETIME, FAKETIME_TIMESTAMP_FILE=str(offset), FAKETIME_CACHE_DURATION="1",
+                    FAKETIME_DONT_FAKE_MONOTONIC="1")
+    for seconds in (*random.sample([-3600, -30, 30, 3600], 2), 0):
+        note(f"the clock of {node} jumps to an offset of {seconds:+} s")
+        staged.write_text(f"{seconds:+}")
+        staged.replace(offset)
+        wait_skew_measured(node, observer, seconds)
+        time.sleep(1)
     cluster.restart(node)

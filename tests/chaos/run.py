@@ -32,6 +32,8 @@ def main():
     parser.add_argument("--minutes", type=float, default=0, help="repeat for about this long (default: each fault once)")
     parser.add_argument("--nodes", type=int, default=5, choices=range(3, 10))
     parser.add_argument("--clients", type=int, default=8, help="each sends up to 50 requests a second")
+    parser.add_argument("--serial-clients", type=int, default=6, help="further clients for registers, locks and counters")
+    parser.add_argument("--conflicts", default="siblings", choices=["siblings", "last_write_wins"])
     parser.add_argument("--docker", action="store_true", help="disconnect containers instead")
     add_workers_option(parser)
     args = parser.parse_args()
@@ -53,7 +55,7 @@ def main():
             faults.mount_small_disk(cluster)
         cluster.start()
         steps = schedule(cluster, {name: known[name] for name in chosen}, args.seed, args.minutes)
-        check(cluster, steps, args.seed, args.clients)
+        check(cluster, steps, args.seed, args.clients, [f"--serial-clients={args.serial_clients}", f"--conflicts={args.conflicts}"])
 
 
 if __name__ == "__main__":

@@ -112,7 +112,9 @@ fn chaos() -> Result<()> {
         ("strace", "Debian package strace"),
         ("faketime", "Debian package faketime"),
     ])?;
-    script("python3", "tests/chaos/run.py --nodes 3 --clients 4 --workers 8")?.run()
+    script("python3", "tests/chaos/run.py --nodes 3 --clients 4 --workers 8")?.run()?;
+    // A shared runner is too slow for the default limit, so this checks only that no statement fails.
+    script("python3", "tests/chaos/failover.py --clients 24 --limit 60")?.run()
 }
 
 fn demo() -> Result<()> {

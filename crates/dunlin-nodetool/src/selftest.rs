@@ -54,6 +54,7 @@ pub async fn run(
         replicas: nodes.len().min(REPLICAS),
         disks_lost: 0,
         older_builds: false,
+        serial: None,
         clients: CLIENTS,
         duration: args.seconds * SECOND,
         recovery_timeout: FINAL_READ_TIMEOUT,

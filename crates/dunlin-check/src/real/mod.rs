@@ -11,12 +11,14 @@ mod nodes;
 mod record;
 mod report;
 mod run;
+mod serial;
 mod state;
 mod unavailability;
 
 pub use jepsen::JepsenFormat;
 pub use nodes::{ClusterUnderTest, block_on, connector};
-pub use record::{CheckVerdict, Note, RunRecord};
+pub use record::{CheckVerdict, Note, RunRecord, SerialChecker};
 pub use report::CheckReport;
-pub use state::{CheckOptions, CheckRun};
+pub use serial::SerialSummary;
+pub use state::{CheckOptions, CheckRun, SerialLoad};
 pub use unavailability::Unavailability;

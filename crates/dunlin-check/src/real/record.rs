@@ -5,10 +5,14 @@ use crate::oracle::{
     CheckAssumptions, CheckCounts, FinalValues, HistoryRead, HistoryWrite, KeyId, RunHistory, Violation,
     WriteId, check,
 };
+use crate::serial::{CounterAction, CounterOperation, INCREMENTS_MAX, RegisterOperation, SerialHistory};
 use crate::time::Nanos;
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 use std::io::BufRead;
+
+/// A linearizability checker. The caller supplies it, so that the installed tools do not include one.
+pub type SerialChecker = fn(&SerialHistory, CheckAssumptions) -> Vec<Violation>;
 
 /// A timestamped note of an external event during a consistency check, such as an injected fault.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -27,6 +31,8 @@ pub struct RunRecord {
     pub terms: CheckAssumptions,
     /// The clients' requests and their outcomes.
     pub history: RunHistory,
+    /// The operations on registers, locks and counters.
+    pub serial: SerialHistory,
     /// The final values of each key, read at ALL; `None` if they could not be read.
     pub end: Option<FinalValues>,
     /// Notes of external events, in time order.
@@ -49,6 +55,8 @@ enum HistoryLine {
     Write(WriteId, HistoryWrite),
     Read(HistoryRead),
     ReadsFailed(u64),
+    Register(RegisterOperation),
+    Counter(CounterOperation),
     End(KeyId, Vec<String>),
     Note(Note),
 }
@@ -81,6 +89,8 @@ impl RunRecord {
             line(HistoryLine::Read(read.clone()))?;
         }
         line(HistoryLine::ReadsFailed(self.history.reads_failed))?;
+        self.serial.registers.iter().cloned().map(HistoryLine::Register).try_for_each(&mut line)?;
+        self.serial.counters.iter().copied().map(HistoryLine::Counter).try_for_each(&mut line)?;
         for (key, values) in self.end.iter().flatten() {
             line(HistoryLine::End(*key, values.clone()))?;
         }
@@ -101,7 +111,13 @@ impl RunRecord {
         let Some(HistoryLine::Terms(terms)) = first else {
             anyhow::bail!("line 1 must be the `terms` record, which describes the table and the run")
         };
-        let mut record = RunRecord { terms, history: RunHistory::default(), end: None, notes: Vec::new() };
+        let mut record = RunRecord {
+            terms,
+            history: RunHistory::default(),
+            serial: SerialHistory::default(),
+            end: None,
+            notes: Vec::new(),
+        };
         for (number, line) in lines {
             record.add(line?).with_context(|| format!("line {number}"))?;
         }
@@ -135,6 +151,19 @@ impl RunRecord {
                 reads.push(read);
             }
             HistoryLine::ReadsFailed(count) => *reads_failed = count,
+            HistoryLine::Register(operation) => {
+                let times = operation.responses.iter().map(|(at, _)| *at);
+                let times = [operation.invoked].into_iter().chain(times).chain([TIME_MAX]);
+                ensure!(times.is_sorted(), "the operation's times are out of order or out of range");
+                self.serial.registers.push(operation);
+            }
+            HistoryLine::Counter(operation) => {
+                let CounterOperation { action, center, .. } = operation;
+                let is_valid = !matches!(action, CounterAction::Increment(INCREMENTS_MAX..));
+                ensure!(is_valid, "an increment's exponent must be below {INCREMENTS_MAX}");
+                ensure!(center < self.terms.copies.len(), "there is no data centre {center}");
+                self.serial.counters.push(operation);
+            }
             HistoryLine::End(key, values) => {
                 self.end.get_or_insert_default().insert(key, values);
             }
@@ -159,6 +188,8 @@ mod tests {
 {"read":{"key":7,"level":"All","invoked":90,"completed":95,"values":["w1"]}}
 {"note":{"at":65,"text":"kill -9 n3"}}
 {"end":[7,["w1"]]}
+{"register":{"partition":1,"invoked":5,"conditions":[[0,"absent"]],"writes":[[0,8]],"responses":[[6,"unknown"],[9,{"applied":77}]]}}
+{"counter":{"counter":1,"action":{"increment":3},"level":"Quorum","center":0,"invoked":5,"outcome":"unknown"}}
 "#;
 
     fn violated_rules(text: &str) -> Vec<Rule> {
@@ -181,7 +212,9 @@ mod tests {
         RunRecord::load(VALID.as_bytes()).unwrap().save(&mut saved).unwrap();
         let mut again = Vec::new();
         RunRecord::load(saved.as_slice()).unwrap().save(&mut again).unwrap();
-        assert_eq!(String::from_utf8(saved), String::from_utf8(again));
+        assert_eq!(String::from_utf8(saved), String::from_utf8(again.clone()));
+        let serial = RunRecord::load(again.as_slice()).unwrap().serial;
+        assert_eq!((serial.registers.len(), serial.counters.len()), (1, 1));
     }
 
     #[test]
@@ -191,6 +224,8 @@ mod tests {
             ("\"completed\":40", "\"completed\":4", "line 5: the read completed before"),
             ("{\"note\"", "{\"rumour\"", "line 7: unknown variant"),
             ("{\"terms\"", "\n{\"terms\"", "line 1: "),
+            ("[9,{", "[2,{", "line 9: the operation's times are out of order"),
+            ("\"increment\":3", "\"increment\":64", "line 10: an increment's exponent"),
         ] {
             let error = RunRecord::load(VALID.replace(from, to).as_bytes()).unwrap_err();
             assert!(format!("{error:#}").contains(says), "{error:#}");

@@ -1,7 +1,9 @@
 //! The report of a consistency check, as JSON and as text.
 
-use super::record::RunRecord;
+use super::record::{RunRecord, SerialChecker};
+use super::serial::SerialSummary;
 use super::unavailability::{Unavailability, unavailability_periods};
+use crate::oracle::CheckAssumptions;
 use crate::time::{Nanos, SECOND};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -27,6 +29,9 @@ pub struct CheckReport {
     pub reads_checked: u64,
     /// Number of times that a read was checked for the writes it must include.
     pub obligations: u64,
+    /// Totals of the register, lock and counter workloads, if they ran.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serial: Option<SerialSummary>,
     /// Number of client failures, by error code or description.
     pub failures: BTreeMap<String, u64>,
     /// The longest periods without a successful read or write after each noted event (such as an injected
@@ -39,9 +44,13 @@ pub struct CheckReport {
 }
 
 impl CheckReport {
-    /// Checks a recorded run and builds its report.
-    pub fn of(record: &RunRecord) -> CheckReport {
-        let verdict = record.check();
+    /// Checks a recorded run and builds its report. Registers, locks and counters need a `checker`.
+    pub fn of(record: &RunRecord, checker: Option<SerialChecker>) -> CheckReport {
+        let mut verdict = record.check();
+        // The nodes' clocks are unknown, so a lease may end at any time.
+        let terms = CheckAssumptions { clocks_apart: Nanos::MAX, ..record.terms };
+        verdict.violations.extend(checker.into_iter().flat_map(|check| check(&record.serial, terms)));
+        let serial = SerialSummary::of(&record.serial);
         let [writes_acknowledged, writes_rejected, writes_unknown] = record.history.outcomes();
         CheckReport {
             writes_acknowledged,
@@ -51,6 +60,7 @@ impl CheckReport {
             reads_failed: record.history.reads_failed,
             reads_checked: verdict.checked.reads,
             obligations: verdict.checked.obligations,
+            serial: (serial != SerialSummary::default()).then_some(serial),
             failures: BTreeMap::new(),
             silences: unavailability_periods(record),
             violations: verdict.violations.iter().map(ToString::to_string).collect(),
@@ -91,6 +101,9 @@ impl fmt::Display for CheckReport {
             self.reads_checked,
             self.obligations,
         )?;
+        if let Some(serial) = &self.serial {
+            writeln!(f, "{serial}")?;
+        }
         for violation in self.violations.iter().take(SHOWN_MAX) {
             writeln!(f, "  {violation}")?;
         }

@@ -5,6 +5,7 @@ use super::client::{WorkloadClient, texts};
 use super::nodes::{ClusterUnderTest, interrupted, save, wall_ms};
 use super::record::{Note, RunRecord};
 use super::report::CheckReport;
+use super::serial::{create_tables, run_serial_clients};
 use super::state::{CheckOptions, CheckRun};
 use crate::key::key_text;
 use crate::oracle::{CheckAssumptions, FinalValues, KeyId, Rule, TableMode, Violation};
@@ -12,7 +13,7 @@ use crate::time::{MILLISECOND, Nanos, SECOND};
 use anyhow::Context;
 use dunlin_client::TableName;
 use dunlin_types::Consistency;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use futures::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -40,14 +41,17 @@ impl CheckRun {
         };
         let replication =
             format!("{{'class': 'SimpleStrategy', 'replication_factor': {}}}", options.replicas);
-        for statement in [
+        let plain = [
             format!("CREATE KEYSPACE {keyspace} WITH replication = {replication}"),
             format!("CREATE TABLE {keyspace}.t (k text PRIMARY KEY, v text) WITH conflicts = '{conflicts}'"),
-        ] {
+        ];
+        let serial = options.serial.map(|_| create_tables(&keyspace, conflicts));
+        for statement in plain.into_iter().chain(serial.into_iter().flatten()) {
             nodes.at_most_once.execute(&statement).await.with_context(|| statement.clone())?;
         }
         let table = format!("{keyspace}.t").parse()?;
-        Ok(CheckRun { nodes, options, table, history: Mutex::default(), failures: Mutex::default() })
+        let (history, serial, failures) = Default::default();
+        Ok(CheckRun { nodes, options, table, history, serial, failures })
     }
 
     /// Returns the table that the check writes to.
@@ -75,7 +79,8 @@ impl CheckRun {
             }
             record = self.run(notes) => record,
         };
-        let mut report = CheckReport { failures: self.failures.lock().clone(), ..CheckReport::of(&record) };
+        let mut report = CheckReport::of(&record, self.options.serial.map(|load| load.checker));
+        report.failures = self.failures.lock().clone();
         let mut unhealed =
             |message| report.violations.push(Violation { rule: Rule::NotHealed, message }.to_string());
         if let (None, Some(reason)) = (&record.end, record.notes.last()) {
@@ -84,6 +89,9 @@ impl CheckRun {
         }
         if report.writes_acknowledged == 0 {
             unhealed("no write was acknowledged, so there is nothing to check".to_owned());
+        }
+        if report.serial.as_ref().is_some_and(|serial| serial.applied == 0 || serial.increments == 0) {
+            unhealed("no conditional statement was applied, or no counter was incremented".to_owned());
         }
         let saved = history.map_or(Ok(()), |file| save(&record, file));
         match report.passed() {
@@ -96,7 +104,9 @@ impl CheckRun {
     /// Runs the clients, waits for the cluster to quiesce, and reads every key at ALL.
     async fn run(&self, notes: &Mutex<Vec<Note>>) -> RunRecord {
         let until = self.nodes.now() + self.options.duration;
-        join_all((0..self.options.clients).map(|number| WorkloadClient::new(self, number).run(until))).await;
+        let plain = (0..self.options.clients).map(|number| WorkloadClient::new(self, number).run(until));
+        let serial_clients = self.options.serial.map_or(0, |load| load.clients);
+        join(join_all(plain), run_serial_clients(self, serial_clients, until)).await;
         self.nodes.sleep(QUIESCE_TIME).await;
         let end = self.last_reads().await;
         let mut notes = notes.lock().clone();
@@ -110,20 +120,29 @@ impl CheckRun {
             in_real_time: self.options.disks_lost == 0 && !self.options.older_builds,
             fixed_replicas: false,
         };
-        RunRecord { terms, history: self.history.lock().clone(), end: end.ok(), notes }
+        let (history, serial) = (self.history.lock().clone(), self.serial.lock().clone());
+        RunRecord { terms, history, serial, end: end.ok(), notes }
     }
 
     /// Drops the keyspace that was created for this consistency check.
     async fn clean_up(&self) -> anyhow::Result<()> {
-        let keyspace = self.table.keyspace.as_deref().unwrap_or_default();
-        let statement = format!("DROP KEYSPACE {keyspace}");
+        let statement = format!("DROP KEYSPACE {}", self.keyspace());
         self.nodes.at_most_once.execute(&statement).await.map(drop).context(statement)
     }
 
-    /// Reads the final values of every key at ALL; the error names a key that could not be read in time, and
-    /// why.
+    /// Reads the final values of every key and counter at ALL; the error names one that could not be read in
+    /// time, and why.
     async fn last_reads(&self) -> Result<FinalValues, String> {
         let deadline = self.nodes.now() + self.options.recovery_timeout;
+        let counters: BTreeSet<KeyId> = self.serial.lock().counters.iter().map(|op| op.counter).collect();
+        for counter in counters {
+            while let Err(error) = self.read_counter(counter, Consistency::All).await {
+                if self.nodes.now() > deadline {
+                    return Err(format!("counter {counter}: {error}"));
+                }
+                self.nodes.sleep(RETRY_DELAY).await;
+            }
+        }
         let keys: BTreeSet<KeyId> = self.history.lock().writes.iter().map(|write| write.key).collect();
         let reads = keys.into_iter().map(|key| self.last_read(key, deadline));
         let reads: Vec<_> = stream::iter(reads).buffer_unordered(FINAL_READ_CONCURRENCY).collect().await;

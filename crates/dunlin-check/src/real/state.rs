@@ -1,7 +1,9 @@
 //! Options and state of a consistency check, shared by its workload clients.
 
 use super::nodes::ClusterUnderTest;
+use super::record::SerialChecker;
 use crate::oracle::{KeyId, RunHistory, TableMode};
+use crate::serial::SerialHistory;
 use crate::time::Nanos;
 use dunlin_client::{ClientError, TableName};
 use parking_lot::Mutex;
@@ -34,6 +36,17 @@ pub struct CheckOptions {
     pub duration: Nanos,
     /// Time after the workload within which every key must be readable at ALL.
     pub recovery_timeout: Nanos,
+    /// The register, lock and counter workloads, if they are to run too.
+    pub serial: Option<SerialLoad>,
+}
+
+/// Parameters of the register, lock and counter workloads.
+#[derive(Clone, Copy, Debug)]
+pub struct SerialLoad {
+    /// Number of concurrent clients.
+    pub clients: u32,
+    /// Checks their history.
+    pub checker: SerialChecker,
 }
 
 /// A consistency check in progress against running nodes.
@@ -42,18 +55,27 @@ pub struct CheckRun {
     pub(super) options: CheckOptions,
     pub(super) table: TableName,
     pub(super) history: Mutex<RunHistory>,
+    pub(super) serial: Mutex<SerialHistory>,
     pub(super) failures: Mutex<BTreeMap<String, u64>>,
 }
 
+/// Returns the name under which a failure is counted.
+pub(super) fn failure_kind(error: &ClientError) -> String {
+    match error {
+        ClientError::Failed(failure) => failure.code.clone(),
+        ClientError::Connect { .. } | ClientError::Handshake { .. } => "no connection".to_owned(),
+        ClientError::Broken { .. } | ClientError::NoResponse { .. } => "no response".to_owned(),
+        other => other.to_string(),
+    }
+}
+
 impl CheckRun {
+    pub(super) fn keyspace(&self) -> &str {
+        self.table.keyspace.as_deref().unwrap_or_default()
+    }
+
     pub(super) fn count_failure(&self, error: &ClientError) {
-        let kind = match error {
-            ClientError::Failed(failure) => failure.code.clone(),
-            ClientError::Connect { .. } | ClientError::Handshake { .. } => "no connection".to_owned(),
-            ClientError::Broken { .. } | ClientError::NoResponse { .. } => "no response".to_owned(),
-            other => other.to_string(),
-        };
-        *self.failures.lock().entry(kind).or_default() += 1;
+        *self.failures.lock().entry(failure_kind(error)).or_default() += 1;
     }
 
     /// Returns the first key currently being written, and the number of such keys.

@@ -31,6 +31,7 @@ pub async fn run(args: &BenchArgs) -> anyhow::Result<ExitCode> {
         replicas: members.clamp(1, REPLICAS),
         disks_lost: 0,
         older_builds: false,
+        serial: None,
         clients: args.clients,
         duration: args.seconds.as_nanos().try_into()?,
         recovery_timeout: RECOVERY_TIMEOUT,

@@ -7,9 +7,11 @@ use crate::oracle::TableMode;
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use dunlin_check::real::{
-    CheckOptions, CheckReport, CheckRun, ClusterUnderTest, JepsenFormat, RunRecord, block_on, connector,
+    CheckOptions, CheckReport, CheckRun, ClusterUnderTest, JepsenFormat, RunRecord, SerialLoad, block_on,
+    connector,
 };
 use dunlin_client::NodeAddress;
+use dunlin_linearizability::check_serial;
 use std::fs::File;
 use std::io::{BufReader, BufWriter};
 use std::path::{Path, PathBuf};
@@ -35,6 +37,10 @@ pub struct SimCheckArgs {
     /// them all.
     #[arg(long, default_value_t = 48)]
     clients: u32,
+    /// Number of further clients that use registers, locks and counters. Their history is checked for
+    /// linearizability.
+    #[arg(long, default_value_t = 0)]
+    serial_clients: u32,
     /// Random seed. It determines the requests that clients send, but not their outcomes.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -85,7 +91,7 @@ pub fn check(args: &SimCheckArgs) -> anyhow::Result<ExitCode> {
     if record.end.is_none() {
         println!("the history has no final state: only its reads are verified");
     }
-    Ok(print_report(&CheckReport::of(&record)))
+    Ok(print_report(&CheckReport::of(&record, Some(check_serial))))
 }
 
 /// Writes a saved history to standard output in Jepsen's format.
@@ -123,6 +129,8 @@ fn options(args: &SimCheckArgs) -> CheckOptions {
         disks_lost: args.disks_lost,
         older_builds: args.older_builds,
         clients: args.clients,
+        serial: (args.serial_clients > 0)
+            .then_some(SerialLoad { clients: args.serial_clients, checker: check_serial }),
         duration: args.seconds * SECOND,
         recovery_timeout: args.recovery_timeout * SECOND,
     }
