@@ -50,7 +50,7 @@ impl CandidateReplicas<'_> {
                 Consistency::Any | Consistency::One => needs.push(QuorumRequirement { members, required: 1 }),
                 Consistency::Two => needs.push(QuorumRequirement { members, required: 2 }),
                 Consistency::Three => needs.push(QuorumRequirement { members, required: 3 }),
-                Consistency::Quorum => {
+                Consistency::Quorum | Consistency::Serial => {
                     needs.push(QuorumRequirement {
                         members,
                         required: majority(factor_sum(replication)) as u32,
@@ -62,7 +62,7 @@ impl CandidateReplicas<'_> {
                 Consistency::LocalOne => {
                     needs.push(QuorumRequirement { members: members & self.within(self.local), required: 1 });
                 }
-                Consistency::LocalQuorum => {
+                Consistency::LocalQuorum | Consistency::LocalSerial => {
                     needs.push(self.quorum_within(members, replication, self.local));
                 }
                 Consistency::EachQuorum => self.each_quorum(members, replication, &mut needs),
@@ -121,11 +121,6 @@ pub fn factor_sum(replication: &Replication) -> usize {
         Replication::Simple(factor) => *factor as usize,
         Replication::NetworkTopology(factors) => factors.values().map(|n| *n as usize).sum(),
     }
-}
-
-/// Returns whether a level counts only replicas in the coordinator's data centre.
-pub fn is_local(level: Consistency) -> bool {
-    matches!(level, Consistency::LocalOne | Consistency::LocalQuorum)
 }
 
 /// Returns whether reads at a consistency level are monotonic (a later read never returns older data). Such

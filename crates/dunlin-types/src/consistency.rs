@@ -27,11 +27,15 @@ pub enum Consistency {
     LocalQuorum,
     /// A majority in every data centre.
     EachQuorum,
+    /// A linearizable read, from a majority of all replicas. Valid only for reads.
+    Serial,
+    /// A read that is linearizable within the coordinator's data centre. Valid only for reads.
+    LocalSerial,
 }
 
 impl Consistency {
     /// All consistency levels, in documentation order.
-    pub const ALL: [Consistency; 9] = [
+    pub const ALL: [Consistency; 11] = [
         Consistency::Any,
         Consistency::One,
         Consistency::Two,
@@ -41,6 +45,8 @@ impl Consistency {
         Consistency::LocalOne,
         Consistency::LocalQuorum,
         Consistency::EachQuorum,
+        Consistency::Serial,
+        Consistency::LocalSerial,
     ];
 
     /// Returns the level's name as used in statements and replies, such as `LOCAL_QUORUM`.
@@ -55,6 +61,60 @@ impl Consistency {
             Consistency::LocalOne => "LOCAL_ONE",
             Consistency::LocalQuorum => "LOCAL_QUORUM",
             Consistency::EachQuorum => "EACH_QUORUM",
+            Consistency::Serial => "SERIAL",
+            Consistency::LocalSerial => "LOCAL_SERIAL",
+        }
+    }
+
+    /// Returns whether the level counts only replicas in the coordinator's data centre.
+    pub fn is_local(self) -> bool {
+        matches!(self, Consistency::LocalOne | Consistency::LocalQuorum | Consistency::LocalSerial)
+    }
+
+    /// Returns the serial level that this level is, if any.
+    pub fn serial(self) -> Option<SerialConsistency> {
+        match self {
+            Consistency::Serial => Some(SerialConsistency::Serial),
+            Consistency::LocalSerial => Some(SerialConsistency::LocalSerial),
+            _ => None,
+        }
+    }
+
+    /// Returns the level that needs the same replicas without Paxos: a quorum for a serial level, otherwise this one.
+    pub fn without_paxos(self) -> Consistency {
+        self.serial().map_or(self, SerialConsistency::quorum)
+    }
+}
+
+/// Serial consistency level: the replicas of which a Paxos round needs a majority.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+pub enum SerialConsistency {
+    /// All replicas of the partition.
+    #[default]
+    Serial,
+    /// The replicas in the coordinator's data centre.
+    LocalSerial,
+}
+
+impl SerialConsistency {
+    /// Returns `SERIAL` or `LOCAL_SERIAL`.
+    pub fn name(self) -> &'static str {
+        self.level().name()
+    }
+
+    /// Returns the consistency level of the same name.
+    pub fn level(self) -> Consistency {
+        match self {
+            SerialConsistency::Serial => Consistency::Serial,
+            SerialConsistency::LocalSerial => Consistency::LocalSerial,
+        }
+    }
+
+    /// Returns the level that needs the same majority: `QUORUM` or `LOCAL_QUORUM`.
+    pub fn quorum(self) -> Consistency {
+        match self {
+            SerialConsistency::Serial => Consistency::Quorum,
+            SerialConsistency::LocalSerial => Consistency::LocalQuorum,
         }
     }
 }
@@ -91,13 +151,29 @@ impl fmt::Display for Consistency {
     }
 }
 
+impl fmt::Display for SerialConsistency {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
+impl FromStr for SerialConsistency {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let level = text.parse().ok().and_then(Consistency::serial);
+        level.ok_or_else(|| {
+            format!("unknown serial consistency level {text:?}; expected SERIAL or LOCAL_SERIAL")
+        })
+    }
+}
+
 impl FromStr for Consistency {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         Consistency::ALL.into_iter().find(|level| level.name().eq_ignore_ascii_case(text)).ok_or_else(|| {
             format!(
                 "unknown consistency level {text:?}; expected one of ANY, ONE, TWO, THREE, QUORUM, ALL, \
-                 LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM"
+                 LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, SERIAL, LOCAL_SERIAL"
             )
         })
     }

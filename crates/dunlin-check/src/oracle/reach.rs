@@ -37,10 +37,10 @@ impl ReplicaReach {
             Consistency::One => ReplicaReach::any(1.min(factor)),
             Consistency::Two => ReplicaReach::any(2.min(factor)),
             Consistency::Three => ReplicaReach::any(3.min(factor)),
-            Consistency::Quorum => ReplicaReach::any(majority(factor)),
+            Consistency::Quorum | Consistency::Serial => ReplicaReach::any(majority(factor)),
             Consistency::All => ReplicaReach::any(factor),
             Consistency::LocalOne => local(1),
-            Consistency::LocalQuorum => local(majority(copies[center])),
+            Consistency::LocalQuorum | Consistency::LocalSerial => local(majority(copies[center])),
             Consistency::EachQuorum => {
                 ReplicaReach::each(copies.map(|copies| if copies == 0 { 0 } else { majority(copies) }))
             }

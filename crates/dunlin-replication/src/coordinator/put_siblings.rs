@@ -7,7 +7,7 @@ use super::stale_layout::{LayoutRetry, RetryReasons};
 use super::target::RequestTarget;
 use crate::core::{CallError, count};
 use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef, SiblingWrite};
-use crate::quorum::{is_local, is_strong};
+use crate::quorum::is_strong;
 use dunlin_transport::Lane;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::boxed;
@@ -193,7 +193,7 @@ impl Coordinator {
             let latency = is_strong(*level).then_some(latency);
             (!in_read_layout, not_serving, (host != me) != prefer_remote, is_far, latency)
         });
-        if is_local(*level) {
+        if level.is_local() {
             order.retain(|index| !view.distance(replicas.hosts[*index]).0);
         }
         self.core.order_by_liveness(view, replicas, order).await

@@ -13,7 +13,6 @@ use super::stale_layout::LayoutRetry;
 use super::target::RequestTarget;
 use crate::message::rows::RowWrite;
 use crate::message::{ReplicaReadKind, SiblingWrite};
-use crate::quorum::is_local;
 use crate::store::check_rows_read;
 use crate::view::View;
 use dunlin_types::error::WriteApplied;
@@ -62,7 +61,7 @@ impl<'a> PriorRead<'a> {
 
     /// Returns a read of the row from which the context of `write` was read.
     fn of_context(write: &'a RowWrite, target: &RequestTarget) -> PriorRead<'a> {
-        let level = if is_local(target.level) { Consistency::LocalOne } else { Consistency::One };
+        let level = if target.level.is_local() { Consistency::LocalOne } else { Consistency::One };
         PriorRead { level, needs_rows: true, covering: write.context.as_ref() }
     }
 

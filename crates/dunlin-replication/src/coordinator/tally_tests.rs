@@ -51,10 +51,10 @@ impl Case {
                 Consistency::Any | Consistency::One => count >= 1,
                 Consistency::Two => count >= 2,
                 Consistency::Three => count >= 3,
-                Consistency::Quorum => 2 * count > self.factor(),
+                Consistency::Quorum | Consistency::Serial => 2 * count > self.factor(),
                 Consistency::All => count >= self.factor(),
                 Consistency::LocalOne => count_in(0) >= 1,
-                Consistency::LocalQuorum => quorum_in(0),
+                Consistency::LocalQuorum | Consistency::LocalSerial => quorum_in(0),
                 Consistency::EachQuorum => {
                     (0..CENTERS.len()).all(|c| self.factor_in(c, owners) == 0 || quorum_in(c))
                 }
@@ -193,8 +193,7 @@ fn progress_matches_the_specification_in_any_response_order() {
         }
         let one_center = case.centers.iter().all(|center| *center == 0);
         for level in Consistency::ALL {
-            let local =
-                matches!(level, Consistency::LocalOne | Consistency::LocalQuorum | Consistency::EachQuorum);
+            let local = level.is_local() || level == Consistency::EachQuorum;
             // The test above already shows that non-local levels ignore data centres.
             if !local && !one_center {
                 continue;
