@@ -181,7 +181,9 @@ impl CqlValue {
             ColumnType::Blob => CqlValue::Blob(bytes.clone()),
             // The empty value that Cassandra allows for most types.
             _ if stored.is_empty() => CqlValue::Blob(Bytes::new()),
-            ColumnType::Bigint => CqlValue::Bigint(i64::from_be_bytes(stored.try_into().ok()?)),
+            ColumnType::Bigint | ColumnType::Counter => {
+                CqlValue::Bigint(i64::from_be_bytes(stored.try_into().ok()?))
+            }
             ColumnType::Int => CqlValue::Bigint(i32::from_be_bytes(stored.try_into().ok()?).into()),
             ColumnType::Smallint => CqlValue::Bigint(i16::from_be_bytes(stored.try_into().ok()?).into()),
             ColumnType::Tinyint => CqlValue::Bigint(i8::from_be_bytes(stored.try_into().ok()?).into()),

@@ -17,6 +17,7 @@ fn id_and_class(ty: &ColumnType) -> (u16, &'static str) {
         ColumnType::Bigint => (0x02, "LongType"),
         ColumnType::Blob => (0x03, "BytesType"),
         ColumnType::Boolean => (0x04, "BooleanType"),
+        ColumnType::Counter => (0x05, "CounterColumnType"),
         ColumnType::Decimal => (0x06, "DecimalType"),
         ColumnType::Double => (0x07, "DoubleType"),
         ColumnType::Float => (0x08, "FloatType"),

@@ -5,6 +5,7 @@ use crate::version::ProtocolVersion;
 use crate::wire::{BodyReader, Malformed, WireValue};
 use bytes::Bytes;
 use dunlin_types::Consistency;
+use dunlin_types::mutation::BatchKind;
 
 /// The statements of one batch. Their 16-bit count field limits them to 65,535.
 type BatchStatements = Vec<BatchStatement>;
@@ -42,8 +43,8 @@ pub enum NativeRequest {
     Batch {
         /// The write statements.
         statements: BatchStatements,
-        /// Whether all writes must eventually be applied if any is.
-        logged: bool,
+        /// Logged, unlogged or counter batch.
+        kind: BatchKind,
         /// Consistency level and timestamp for all statements.
         parameters: Parameters,
     },
@@ -74,6 +75,8 @@ pub enum BatchQuery {
 pub struct Parameters {
     /// Consistency level.
     pub consistency: Consistency,
+    /// Serial consistency level, for a conditional statement. Drivers may send any level with other statements.
+    pub serial: Option<Consistency>,
     /// Values for the bind markers.
     pub values: Vec<WireValue>,
     /// One name per value, or empty if the values are positional.
@@ -244,9 +247,7 @@ impl Parameters {
     /// Reads the trailing fields that `QUERY` and `BATCH` share.
     fn read_common_fields(&mut self, flags: u8, reader: &mut BodyReader) -> RequestResult<()> {
         if flags & query::SERIAL != 0 {
-            // Ignored: it applies only to lightweight transactions, which are not supported, but some drivers
-            // always send it.
-            reader.short("serial consistency")?;
+            self.serial = Some(consistency(reader.short("serial consistency")?)?);
         }
         if flags & query::TIMESTAMP != 0 {
             self.timestamp = Some(reader.long("timestamp")?);
@@ -256,10 +257,12 @@ impl Parameters {
 }
 
 fn read_batch(reader: &mut BodyReader) -> RequestResult<NativeRequest> {
-    const LOGGED: u8 = 0;
-    const UNLOGGED: u8 = 1;
-    const COUNTER: u8 = 2;
-    let kind = reader.byte("batch type")?;
+    let kind = match reader.byte("batch type")? {
+        0 => BatchKind::Logged,
+        1 => BatchKind::Unlogged,
+        2 => BatchKind::Counter,
+        _ => return Err(Malformed("batch type").into()),
+    };
     let (mut statements, mut all_values) = (BatchStatements::new(), 0);
     for _ in 0..reader.short("statements")? {
         let query = match reader.byte("statement kind")? {
@@ -282,24 +285,15 @@ fn read_batch(reader: &mut BodyReader) -> RequestResult<NativeRequest> {
     let mut parameters = Parameters::default();
     parameters.read_common_fields(flags, reader)?;
     parameters.consistency = consistency(level)?;
-    match kind {
-        COUNTER => Err(RequestError::Invalid("counters are not supported".to_owned())),
-        LOGGED | UNLOGGED => Ok(NativeRequest::Batch { statements, logged: kind == LOGGED, parameters }),
-        _ => Err(Malformed("batch type").into()),
-    }
+    Ok(NativeRequest::Batch { statements, kind, parameters })
 }
 
 /// Decodes a consistency level (section 3, `[consistency]`).
 fn consistency(code: u16) -> RequestResult<Consistency> {
-    let serial =
-        "SERIAL consistency is not supported because there are no lightweight transactions: read at QUORUM";
-    match code {
-        8 | 9 => Err(RequestError::Invalid(serial.to_owned())),
-        _ => Consistency::ALL
-            .into_iter()
-            .find(|level| consistency_code(*level) == code)
-            .ok_or_else(|| RequestError::Protocol(format!("unknown consistency level code {code}"))),
-    }
+    Consistency::ALL
+        .into_iter()
+        .find(|level| consistency_code(*level) == code)
+        .ok_or_else(|| RequestError::Protocol(format!("unknown consistency level code {code}")))
 }
 
 /// Returns the protocol code of a consistency level.
@@ -314,6 +308,8 @@ pub fn consistency_code(level: Consistency) -> u16 {
         Consistency::LocalQuorum => 0x6,
         Consistency::EachQuorum => 0x7,
         Consistency::LocalOne => 0xa,
+        Consistency::Serial => 0x8,
+        Consistency::LocalSerial => 0x9,
     }
 }
 
@@ -344,6 +340,7 @@ mod tests {
             page_size: Some(100),
             page: Some(Bytes::from_static(&[7, 8])),
             timestamp: Some(5),
+            serial: Some(Consistency::Serial),
             ..Parameters::default()
         };
         assert_eq!(read(7, &body), Ok(NativeRequest::Query { text: "x".to_owned(), parameters }));
@@ -355,7 +352,8 @@ mod tests {
     #[test]
     fn batch_mixes_text_and_prepared_statements() {
         let body = [1, 0, 2, 0, 0, 0, 0, 1, b'x', 0, 0, 1, 0, 1, 5, 0, 1, 0xff, 0xff, 0xff, 0xff, 0, 4, 0];
-        let Ok(NativeRequest::Batch { statements, logged: false, parameters }) = read(13, &body) else {
+        let Ok(NativeRequest::Batch { statements, kind: BatchKind::Unlogged, parameters }) = read(13, &body)
+        else {
             panic!("expected a batch request")
         };
         assert_eq!(statements[0].query, BatchQuery::Text("x".to_owned()));
@@ -363,7 +361,7 @@ mod tests {
         assert_eq!(statements[1].values, [WireValue::Null]);
         assert_eq!(parameters.consistency, Consistency::Quorum);
         let counters = [&[2][..], &body[1..]].concat();
-        assert_eq!(read(13, &counters), Err(RequestError::Invalid("counters are not supported".to_owned())));
+        assert!(matches!(read(13, &counters), Ok(NativeRequest::Batch { kind: BatchKind::Counter, .. })));
     }
 
     #[test]
@@ -385,7 +383,7 @@ mod tests {
         for level in Consistency::ALL {
             assert_eq!(consistency(consistency_code(level)), Ok(level));
         }
-        assert!(matches!(consistency(9), Err(RequestError::Invalid(_))));
+        assert_eq!(consistency(9), Ok(Consistency::LocalSerial));
         assert!(matches!(consistency(99), Err(RequestError::Protocol(_))));
     }
 

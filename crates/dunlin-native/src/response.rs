@@ -203,9 +203,10 @@ pub struct ReplicaCounts {
 }
 
 /// The `writeType` field of an error, by which drivers decide whether to retry.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum WriteType {
     /// A single statement.
+    #[default]
     Simple,
     /// A batch that may be applied in part.
     UnloggedBatch,
@@ -213,6 +214,10 @@ pub enum WriteType {
     Batch,
     /// A batch that could not be logged. Drivers retry it.
     BatchLog,
+    /// A conditional statement whose outcome is unknown.
+    Cas,
+    /// A write to counters.
+    Counter,
 }
 
 impl NativeErrorKind {
@@ -308,6 +313,8 @@ impl ReplicaCounts {
             WriteType::UnloggedBatch => "UNLOGGED_BATCH",
             WriteType::Batch => "BATCH",
             WriteType::BatchLog => "BATCH_LOG",
+            WriteType::Cas => "CAS",
+            WriteType::Counter => "COUNTER",
         }
     }
 }

@@ -5,11 +5,23 @@ use crate::partition::KeyRange;
 use crate::time::Micros;
 use crate::version::Context;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 /// Column ids in ascending order with their new values; `None` deletes the cell. The
 /// [row marker](crate::row::MARKER) has an empty value.
 pub type Cells = SmallVec<[(u16, Option<Bytes>); 2]>;
+
+/// Kind of a batch of statements.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BatchKind {
+    /// All writes are eventually applied if any is.
+    Logged,
+    /// Each partition is written independently.
+    Unlogged,
+    /// An unlogged batch that may only write to counter tables.
+    Counter,
+}
 
 /// Changes to one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,7 +47,7 @@ pub struct Change {
 
 /// What a [`Change`] writes or deletes. Rows are named by their [key suffix](crate::partition::key), which is
 /// empty in a table without clustering columns.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ChangeKind {
     /// Sets or deletes cells of one row.
     Write {
@@ -56,7 +68,7 @@ pub enum ChangeKind {
 }
 
 /// A change within a collection or user type that is not frozen.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ElementChange {
     /// Column id.
     pub column: u16,
@@ -65,7 +77,7 @@ pub struct ElementChange {
 }
 
 /// What an [`ElementChange`] does. Paths are never empty.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ElementOperation {
     /// Deletes the elements from before this write.
     Clear,

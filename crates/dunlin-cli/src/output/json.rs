@@ -14,9 +14,9 @@ const SAFE_INTEGER_MAX: u64 = 1 << 53;
 /// Converts a cell's text to JSON. Maps and user types become objects, and other nested values arrays. Whatever
 /// JSON cannot represent exactly, such as a decimal, is a string.
 pub fn json_cell(ty: &ColumnType, text: &str) -> Value {
-    use ColumnType::{Bigint, Boolean, Double, Float, Int, Smallint, Tinyint, Varint};
+    use ColumnType::{Bigint, Boolean, Counter, Double, Float, Int, Smallint, Tinyint, Varint};
     let value = match ty {
-        Bigint | Int | Smallint | Tinyint | Varint => {
+        Bigint | Counter | Int | Smallint | Tinyint | Varint => {
             text.parse::<i64>().ok().filter(|n| n.unsigned_abs() <= SAFE_INTEGER_MAX).map(Value::from)
         }
         Double | Float => text.parse().ok().and_then(Number::from_f64).map(Value::Number),

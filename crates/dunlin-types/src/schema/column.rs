@@ -77,7 +77,7 @@ pub struct ColumnDef {
     pub ty: ColumnType,
     /// Role of the column.
     pub kind: ColumnKind,
-    /// Whether the column is a collection or user type that is not frozen, and so has a cell for each element.
+    /// Whether the column has a cell for each element: it is a counter, or a collection or user type that is not frozen.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_multi_cell: bool,
 }
@@ -94,9 +94,10 @@ impl ColumnDef {
     ///
     /// # Errors
     ///
-    /// Fails if the type must be frozen here, or a key column contains a duration.
+    /// Fails if the type must be frozen here, or a key column is a counter or contains a duration.
     pub fn check_type(&self) -> Result<(), ColumnError> {
         let error = match &self.ty {
+            ColumnType::Counter if self.kind.is_key() => ColumnError::CounterKey,
             _ if self.kind.is_key() && self.is_multi_cell => ColumnError::MultiCellKey,
             ty if self.kind.is_key() && ty.has_duration() => ColumnError::DurationKey,
             ColumnType::User(def)
@@ -146,6 +147,15 @@ pub enum ColumnError {
     /// Neither this column nor a collection in its user type is frozen.
     #[error("column {0} must be frozen, because its type has a collection that is not")]
     MultiCellField(String),
+    /// This primary key column is a counter.
+    #[error("primary key column {0} cannot be a counter")]
+    CounterKey(String),
+    /// Counters and other columns would be mixed outside the primary key.
+    #[error("outside its primary key, a table has either only counters or none: use two tables")]
+    MixedCounters,
+    /// A counter of this name was dropped.
+    #[error("counter {0} was dropped, so its name cannot be used again")]
+    DroppedCounter(String),
     /// The types of the columns exceed a limit.
     #[error(transparent)]
     Nesting(#[from] NestingError),

@@ -63,6 +63,8 @@ pub enum ColumnType {
     User(Arc<UserType>),
     /// `vector<T, n>`: exactly `n` elements, at least one.
     Vector(Arc<(ColumnType, usize)>),
+    /// 64-bit signed integer that can only be added to. Its column is multi-cell, with a cell for each shard.
+    Counter,
 }
 
 /// Definition of a user-defined type. Tables and other types contain the definitions of the types that they
@@ -91,7 +93,7 @@ pub struct FieldDef {
 
 impl ColumnType {
     /// All types that have no type parameters.
-    pub const SCALARS: [ColumnType; 19] = [
+    pub const SCALARS: [ColumnType; 20] = [
         ColumnType::Text,
         ColumnType::Blob,
         ColumnType::Bigint,
@@ -111,6 +113,7 @@ impl ColumnType {
         ColumnType::Decimal,
         ColumnType::Ascii,
         ColumnType::Duration,
+        ColumnType::Counter,
     ];
 
     /// Looks up a scalar type by its lower-case CQL name. `varchar` is an alias of `text`.
@@ -156,6 +159,7 @@ impl ColumnType {
             ColumnType::Decimal => "decimal",
             ColumnType::Ascii => "ascii",
             ColumnType::Duration => "duration",
+            ColumnType::Counter => "counter",
             ColumnType::List(_) => "list",
             ColumnType::Set(_) => "set",
             ColumnType::Map(_) => "map",
