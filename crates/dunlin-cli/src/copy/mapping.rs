@@ -2,7 +2,7 @@
 
 use super::records::CsvCells;
 use super::statement::CopyColumn;
-use dunlin_client::{ColumnKind, ColumnSchema, TableSchema};
+use dunlin_client::{ColumnKind, ColumnSchema, ColumnType, TableSchema};
 use dunlin_types::ConflictMode;
 
 /// The table column that each column of a CSV file holds or refers to. It includes the whole primary key, and
@@ -107,6 +107,9 @@ impl Mapping {
                 self.context = Some(index);
             }
             CopyColumn::Context(_) => return Err(format!("{field}: list the context of one regular column")),
+            CopyColumn::Ttl(_) if column.ty == ColumnType::Counter => {
+                return Err(format!("{field}: counters do not expire"));
+            }
             CopyColumn::Ttl(_) if !column.kind.is_key() && group.ttl.is_none() => group.ttl = Some(index),
             CopyColumn::Ttl(_) => {
                 return Err(format!("{field}: list the TTL of at most one regular and one static column"));

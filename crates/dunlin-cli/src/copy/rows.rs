@@ -1,10 +1,11 @@
-//! Builds the INSERT statements that write CSV records.
+//! Builds the statements that write CSV records.
 
 use super::mapping::{MappedColumns, Mapping, listed};
 use super::records::{CsvCells, CsvRecord};
 use super::values::{CellLiteral, ParsedRecord, RecordValues};
 use bytes::Bytes;
-use dunlin_client::ColumnSchema;
+use dunlin_client::{ColumnSchema, ColumnType};
+use dunlin_cql::Literal;
 use dunlin_types::{ConflictMode, limits};
 use std::fmt::Write as _;
 use std::hash::{BuildHasher, RandomState};
@@ -41,7 +42,7 @@ pub struct PendingRow {
 
 /// The statements that write one COPY row.
 pub enum ImportedRow {
-    /// A single INSERT statement.
+    /// A single statement.
     Single(String),
     /// Several concurrent values of one key.
     Siblings(SiblingWrites),
@@ -150,6 +151,12 @@ impl RowBuilder {
     pub fn push(&mut self, record: &CsvRecord, cells: &CsvCells) -> Result<[Option<PendingRow>; 2], String> {
         let ParsedRecord { statics, row } = ParsedRecord::new(&self.mapping, cells)?;
         let (line, raw) = (record.line, if self.keeps_raw { record.raw.clone() } else { Bytes::new() });
+        if self.mapping.schema.columns.last().is_some_and(|column| column.ty == ColumnType::Counter) {
+            let (statement, hash) = self.increments(statics, row.as_ref())?;
+            let row = PendingRow::new(line, hash, ImportedRow::Single(statement), raw);
+            // In a batch, a retry could have another request id.
+            return Ok([Some(PendingRow { skip_batching: true, ..row }), None]);
+        }
         let mut ready = [None, None];
         if let Some(values) = statics.as_ref().filter(|_| row.is_none() || statics != self.last_statics) {
             let statement = self.statement(self.static_insert.clone(), values)?;
@@ -183,6 +190,42 @@ impl RowBuilder {
         );
         let write = ImportedRow::Siblings(SiblingWrites { read, context: None, writes, done: 0 });
         Some(PendingRow::new(line, self.hash(&first.key), write, Bytes::new()))
+    }
+
+    /// Returns the UPDATE that adds a record's values to counters, and a key hash. The hash differs for each record,
+    /// because increments commute and none replaces another.
+    fn increments(
+        &mut self,
+        statics: Option<RecordValues>,
+        row: Option<&RecordValues>,
+    ) -> Result<(String, u64), String> {
+        let mapping = &self.mapping;
+        let new_statics = statics.as_ref().filter(|_| row.is_none() || statics != self.last_statics);
+        let (mut assignments, mut condition) = (Vec::new(), String::new());
+        for (values, group) in [(new_statics, &mapping.statics), (row, &mapping.regulars)] {
+            let Some(values) = values else { continue };
+            let before = assignments.len();
+            let given = group
+                .columns
+                .iter()
+                .zip(&values.values)
+                .filter(|(_, value)| **value != CellLiteral::Scalar(Literal::Null));
+            assignments.extend(given.map(|((_, column), value)| format!("{column} += {value}")));
+            if assignments.len() > before {
+                condition = values.condition(mapping);
+            }
+        }
+        if assignments.is_empty() {
+            return Err("the row has no value to add to a counter".to_owned());
+        }
+        self.last_statics = statics;
+        self.request_id = self.request_id.wrapping_add(1);
+        let (table, id, assignments) =
+            (&mapping.schema.name, Uuid::from_u128(self.request_id), listed(assignments));
+        Ok((
+            format!("UPDATE {table} USING REQUEST '{id}' SET {assignments} WHERE {condition}"),
+            id.as_u64_pair().1,
+        ))
     }
 
     fn push_row(
@@ -249,5 +292,38 @@ impl RowBuilder {
             ));
         }
         Ok(statement)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::copy::dialect::CsvDialect;
+    use crate::copy::records::CsvReader;
+    use dunlin_client::TableSchema;
+    use futures::FutureExt;
+
+    #[test]
+    fn every_row_is_added_to_counters_and_a_repeated_static_value_once() {
+        let list = "k int partition_key, c int asc, s counter static, n counter regular";
+        let columns = dunlin_cql::column_list::parse(list).unwrap().into_iter();
+        let columns = columns.map(|(name, ty, kind)| ColumnSchema { name: name.into(), ty, kind }).collect();
+        let schema =
+            TableSchema { name: "t".parse().unwrap(), columns, conflicts: ConflictMode::LastWriteWins };
+        let (mut rows, mut last_hash) = (RowBuilder::new(Mapping::new(&schema, &[]).unwrap(), false), None);
+        for (line, expected) in [
+            ("1,2,9,-3", "s += 9, n += -3 WHERE k = 1 AND c = 2"),
+            ("1,2,9,4", "n += 4 WHERE k = 1 AND c = 2"),
+            ("2,,9,", "s += 9 WHERE k = 2"),
+        ] {
+            let mut reader = CsvReader::new(line.as_bytes(), CsvDialect::default());
+            let record = reader.next().now_or_never().unwrap().unwrap().unwrap();
+            let [Some(row), None] = rows.push(&record, record.cells.as_ref().unwrap()).unwrap() else {
+                panic!("{line}")
+            };
+            let ImportedRow::Single(statement) = &row.write else { panic!("{line}") };
+            assert_eq!(statement.split_once("' SET ").unwrap().1, expected);
+            assert!(row.skip_batching && last_hash.replace(row.key_hash) != Some(row.key_hash));
+        }
     }
 }
