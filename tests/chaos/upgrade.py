@@ -17,7 +17,9 @@ from checker import Step, check
 from cluster import TIMEOUT, Cluster, Failed, add_workers_option, binaries, isolate, wait_until
 
 NUMBERS = itertools.count()
-NESTED = ["CREATE TYPE item (name text)", "ALTER TABLE kv ADD extra set<int>"]
+NEED_PAXOS = ["CREATE TABLE hits (page text PRIMARY KEY, n counter)",
+              "SELECT value FROM kv WHERE key = 'key1' USING CONSISTENCY SERIAL",
+              "UPDATE kv SET value = 'swapped' WHERE key = 'key1' IF value = 'value1'"]
 
 
 def switch(cluster, node, bin, environment, note):
@@ -47,9 +49,9 @@ def operate(cluster, old, new, note):
         here.nodetool("snapshot", "--cluster", "--name", name)
 
 
-def reject_collections(old, new, note):
-    note("collections and user types are rejected while a node of the previous build remains")
-    for statement in NESTED:
+def reject_paxos(old, new, note):
+    note("counters, serial reads and conditions are rejected while a node of the previous build remains")
+    for statement in NEED_PAXOS:
         try:
             new.execute(statement)
         except Failed as error:
@@ -60,14 +62,14 @@ def reject_collections(old, new, note):
 
 
 def finish(cluster, previous):
-    """Checks that the upgraded cluster has collections, and that the previous build cannot join it."""
-    cluster.nodes[0].execute("; ".join([*NESTED, "UPDATE kv SET extra = extra + {7} WHERE key = 'key1'"]))
-    if "value1" not in cluster.nodes[1].execute("SELECT value, extra FROM kv WHERE key = 'key1'"):
-        raise Failed("a value of the previous build was lost when its row got another column")
+    """Checks that the upgraded cluster has compare-and-set, and that the previous build cannot join it."""
+    cluster.nodes[0].execute("; ".join(NEED_PAXOS))
+    if "swapped" not in cluster.nodes[1].execute("SELECT value FROM kv WHERE key = 'key1'"):
+        raise Failed("a condition did not see a value of the previous build")
     late = cluster.add()
     late.bin = previous
     late.start()
-    wait_until("the previous build is rejected", lambda: "requires protocol revision 6" in late.log.read_text())
+    wait_until("the previous build is rejected", lambda: "requires protocol revision 7" in late.log.read_text())
 
 
 def data_format(node):
@@ -115,7 +117,7 @@ def main():
         n1.execute(f"COPY kv FROM '{rows}'")
         upgrades = [Step("upgrade", 4, partial(switch, cluster, node, binaries(), workers)) for node in cluster.nodes]
         mixed = [Step("operate", 5, partial(operate, cluster, n2, n1)), Step("join", 6, partial(join, cluster, workers)),
-                 Step("roll-back", 4, partial(roll_back, cluster, n1, n2)), Step("reject", 1, partial(reject_collections, n2, n1))]
+                 Step("roll-back", 4, partial(roll_back, cluster, n1, n2)), Step("reject", 1, partial(reject_paxos, n2, n1))]
         check(cluster, [upgrades[0], *mixed, *upgrades], seed=1, clients=4, flags=["--older-builds"])
         print(n3.dunlin("verify", rows, "--consistency", "ALL"), n3.nodetool("version", "--all"), sep="")
         for node in cluster.nodes:

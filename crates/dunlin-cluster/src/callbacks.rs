@@ -1,21 +1,23 @@
 //! Callbacks from the replication layer into membership.
 
+use crate::consensus::changes::SchemaChanges;
 use crate::consensus::distributor::SchemaDistributor;
 use crate::fetcher::MetadataFetcher;
 use crate::rollback::detector::RollbackDetector;
 use dunlin_replication::views::PeerSync;
 use dunlin_ring::LayoutStamp;
-use dunlin_types::HostId;
 use dunlin_types::runtime::BoxFuture;
+use dunlin_types::{ClusterError, HostId, TableId};
 use std::sync::Weak;
 
 /// Callbacks through which the replication layer makes membership fetch a peer's newer ring layout, compare
-/// schemas, or exchange commit log positions. The references are weak to avoid a cycle: these components hold
-/// the cluster views that hold this struct.
+/// or change schemas, or exchange commit log positions. The references are weak to avoid a cycle: these
+/// components hold the cluster views that hold this struct.
 pub(crate) struct MembershipCallbacks {
     pub(crate) fetcher: Weak<MetadataFetcher>,
     pub(crate) distributor: Weak<SchemaDistributor>,
     pub(crate) rollback: Weak<RollbackDetector>,
+    pub(crate) schema: Weak<SchemaChanges>,
 }
 
 impl PeerSync for MembershipCallbacks {
@@ -30,6 +32,14 @@ impl PeerSync for MembershipCallbacks {
         Box::pin(async move {
             let Some(distributor) = distributor else { return false };
             distributor.exchange_schema_with(peer).await
+        })
+    }
+
+    fn create_paxos_table(&self, base: TableId) -> BoxFuture<'static, Result<(), Box<ClusterError>>> {
+        let schema = self.schema.upgrade();
+        Box::pin(async move {
+            let Some(schema) = schema else { return Ok(()) };
+            schema.create_paxos_table(base).await
         })
     }
 

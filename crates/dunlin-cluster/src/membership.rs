@@ -117,6 +117,7 @@ impl Membership {
             fetcher: Arc::downgrade(&self.fetcher),
             distributor: Arc::downgrade(&self.distributor),
             rollback: Arc::downgrade(&self.rollback),
+            schema: Arc::downgrade(&self.schema),
         }));
         let mut tasks = self.tasks.lock();
         let mut spawn = |name, task: BoxFuture<'static, ()>| tasks.push(self.core.runtime.spawn(name, task));

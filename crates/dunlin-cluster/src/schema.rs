@@ -15,7 +15,7 @@ use dunlin_cql::describe;
 use dunlin_cql::operation::SchemaChange;
 use dunlin_ring::Layout;
 use dunlin_types::limits::REPLICATION_FACTORS_SUM_MAX;
-use dunlin_types::schema::{Replication, Schema, SchemaStamp};
+use dunlin_types::schema::{ColumnError, Replication, Schema, SchemaStamp};
 use dunlin_types::{ConflictMode, ErrorCode, KeyspaceDef, TableDef, TableId};
 use outcome::{already_exists, no_longer_exists};
 use std::collections::BTreeSet;
@@ -197,18 +197,17 @@ pub fn apply(
         SchemaChange::CreateTable(def) => {
             return create_table(next, TableDef { id: TableId(id), ..def }, if_needed, stamp);
         }
-        SchemaChange::AlterTable { from, to } => {
-            return change_table(next, &to, if_needed, stamp, |present| {
-                Some(present.with_changes(&from, &to))
-            });
-        }
+        SchemaChange::AlterTable { from, to } => return alter_table(next, &from, &to, if_needed, stamp),
         SchemaChange::AlterColumns { table, change, if_needed: skips } => {
             let Some(present) = current(schema, &table) else {
                 return no_longer_exists(table_label(&table), if_needed);
             };
             let invalid =
                 |error| (ErrorCode::Invalid, format!("cannot alter {}: {error}", table_label(&table)));
-            let columns = change.apply(present, skips).map_err(|error| invalid(error.to_string()))?;
+            let columns = change.apply(present, skips).map_err(|error| {
+                let (code, message) = invalid(error.to_string());
+                (if error == ColumnError::MixedCounters { ErrorCode::Config } else { code }, message)
+            })?;
             let altered =
                 user_types::refresh_table(schema, present.with_columns(columns, stamp.0)).map_err(invalid)?;
             if altered == *present {
@@ -239,8 +238,24 @@ fn create_table(
         return already_exists(table_label(&def), describe::table_differences(present, &def), if_needed);
     }
     let def = user_types::refresh_table(&schema, def).map_err(|message| (ErrorCode::Invalid, message))?;
+    let def = TableDef { has_paxos_table: def.has_counters(), ..def };
     schema.set_table(&def.keyspace.clone(), &def.name.clone(), stamp, Some(def));
     Ok(SchemaOutcome::Changed(schema))
+}
+
+fn alter_table(
+    schema: Schema,
+    from: &TableDef,
+    to: &TableDef,
+    if_needed: bool,
+    stamp: SchemaStamp,
+) -> Result<SchemaOutcome, (ErrorCode, String)> {
+    // Several nodes may ask for the same Paxos table at once.
+    let adds_paxos_table = to.has_paxos_table && !from.has_paxos_table;
+    if adds_paxos_table && current(&schema, to).is_some_and(|present| present.has_paxos_table) {
+        return Ok(SchemaOutcome::Unchanged(None));
+    }
+    change_table(schema, to, if_needed, stamp, |present| Some(present.with_changes(from, to)))
 }
 
 /// Replaces the current definition of a table with the result of `change`; `None` drops it.

@@ -7,7 +7,7 @@ use crate::schema::acceptor::SchemaAcceptor;
 use crate::shared::MembershipCore;
 use crate::{JoinMode, LostRanges, MembershipParts, MembershipSettings, NoNameResolver, RunLog, SchemaSink};
 use bytes::Bytes;
-use dunlin_replication::message::{COLLECTIONS_REVISION, PARTITIONS_REVISION};
+use dunlin_replication::message::{COLLECTIONS_REVISION, PARTITIONS_REVISION, PAXOS_REVISION};
 use dunlin_replication::view::View;
 use dunlin_ring::{Layout, LayoutChain, Member, Partitioner, VnodeCount};
 use dunlin_storage::fs::{Fs, create_dirs};
@@ -190,6 +190,16 @@ fn new_definitions_wait_for_members_of_unknown_revision() {
     assert_eq!(core.state.lock().admit_revision(PARTITIONS_REVISION), Ok(()));
     core.update_state(|state| state.set_schema(Arc::new(with_type), state.schema_ballot));
     assert_eq!(core.views.load().revision, COLLECTIONS_REVISION);
+
+    let mut with_paxos = schema_with_dropped_column();
+    let def = TableDef::key_value(TableId(2), "ks", "u", ConflictMode::Siblings);
+    with_paxos.set_table(
+        "ks",
+        "u",
+        (Micros(9), HostId([1; 16])),
+        Some(TableDef { has_paxos_table: true, ..def }),
+    );
+    assert!(core.state.lock().check_representable(&with_paxos).unwrap_err().contains("revision 7"));
 }
 
 #[test]
@@ -199,6 +209,6 @@ fn upgraded_cluster_rejects_older_builds() {
     let state = core.state.lock();
     assert_eq!(state.check_representable(&schema_with_dropped_column()), Ok(()));
     assert!(state.admit_revision(PARTITIONS_REVISION - 1).is_err());
-    assert!(state.admit_revision(PARTITIONS_REVISION).unwrap_err().contains("revision 6"));
-    assert_eq!(state.admit_revision(COLLECTIONS_REVISION), Ok(()));
+    assert!(state.admit_revision(COLLECTIONS_REVISION).unwrap_err().contains("revision 7"));
+    assert_eq!(state.admit_revision(PAXOS_REVISION), Ok(()));
 }

@@ -67,6 +67,8 @@ pub struct TableView {
     pub keyspace: Arc<KeyspaceView>,
     /// Policy for querying another replica when one is slow.
     pub speculative_retry: SpeculativeRetry,
+    /// For a Paxos table, the table whose Paxos state it stores.
+    pub base: Option<TableId>,
 }
 
 /// Immutable snapshot of the cluster as seen by this node: ring layouts, schema, replica placement and
@@ -217,7 +219,12 @@ impl View {
         self.tables.get(&id)
     }
 
-    /// Returns all tables, ordered by id.
+    /// Returns whether `id` is the id of a Paxos table.
+    pub fn is_paxos_table(&self, id: TableId) -> bool {
+        self.table(id).is_some_and(|table| table.base.is_some())
+    }
+
+    /// Returns all tables, including Paxos tables, ordered by id.
     pub fn tables(&self) -> impl Iterator<Item = &TableView> {
         self.tables.values()
     }
@@ -269,7 +276,7 @@ impl View {
 
     /// Returns a table's name as `keyspace.table`, or its id if it is not in the schema.
     pub fn name_of_table(&self, table: TableId) -> String {
-        let def = self.schema.table_by_id(table);
+        let def = self.table(table).map(|table| &table.def);
         def.map_or_else(|| table.to_string(), |def| format!("{}.{}", def.keyspace, def.name))
     }
 
@@ -344,8 +351,7 @@ impl View {
                 SmallVec::from_iter([(replicas.read_mask(), replication_under(placed.get(*read), def))])
             }
         };
-        let ignores_data_centers =
-            !matches!(level, Consistency::LocalOne | Consistency::LocalQuorum | Consistency::EachQuorum);
+        let ignores_data_centers = !level.is_local() && level != Consistency::EachQuorum;
         let data_centers: SmallVec<[&str; 8]> = if ignores_data_centers {
             SmallVec::new()
         } else {
@@ -391,7 +397,7 @@ impl KeyspaceView {
     }
 }
 
-/// Builds the views of a schema's tables, reusing the latency estimates of `previous`.
+/// Builds the views of a schema's tables and their Paxos tables, reusing the latency estimates of `previous`.
 fn table_views(
     schema: &Schema,
     keyspaces: &BTreeMap<String, Arc<KeyspaceView>>,
@@ -409,9 +415,18 @@ fn table_views(
                 SpeculativeRetry::parse(&def.speculative_retry, table.map(|table| &table.speculative_retry))
             }
         };
-        Some((def.id, TableView { def: Arc::clone(def), keyspace: keyspace.clone()?, speculative_retry }))
+        Some((
+            def.id,
+            TableView { def: Arc::clone(def), keyspace: keyspace.clone()?, speculative_retry, base: None },
+        ))
     });
-    tables.collect()
+    let with_paxos_table = |(id, table): (TableId, TableView)| {
+        let known = previous.and_then(|p| p.table(id.paxos())).map(|known| Arc::clone(&known.def));
+        let def = known.or_else(|| table.def.paxos_table().map(Arc::new));
+        let paxos = def.map(|def| (def.id, TableView { def, base: Some(id), ..table.clone() }));
+        paxos.into_iter().chain([(id, table)])
+    };
+    tables.flat_map(with_paxos_table).collect()
 }
 
 /// Returns a keyspace's replication strategy in a ring layout, or the one in its definition if there is no

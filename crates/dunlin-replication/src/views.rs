@@ -8,8 +8,8 @@ use super::{ArcSwap, Guard};
 use crate::message::ReplicaRejection;
 use crate::view::View;
 use dunlin_ring::{Fence, FenceMismatch, LayoutStamp};
-use dunlin_types::HostId;
 use dunlin_types::runtime::BoxFuture;
+use dunlin_types::{ClusterError, HostId, TableId};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
@@ -28,6 +28,15 @@ pub trait PeerSync: Send + Sync {
     /// other's data directory was replaced by an older copy. Returns whether the exchange succeeded.
     fn exchange_progress(&self, _peer: HostId) -> BoxFuture<'static, bool> {
         Box::pin(std::future::ready(true))
+    }
+
+    /// Commits the schema change that gives a table its Paxos table, unless it has one or was dropped.
+    ///
+    /// # Errors
+    ///
+    /// Fails like any schema change.
+    fn create_paxos_table(&self, _base: TableId) -> BoxFuture<'static, Result<(), Box<ClusterError>>> {
+        Box::pin(std::future::ready(Ok(())))
     }
 }
 
@@ -137,6 +146,14 @@ impl Views {
         match self.node.peer_sync.get() {
             Some(peer_sync) => peer_sync.exchange_progress(peer).await,
             None => true,
+        }
+    }
+
+    /// Calls [`PeerSync::create_paxos_table`].
+    pub(crate) async fn create_paxos_table(&self, base: TableId) -> Result<(), Box<ClusterError>> {
+        match self.node.peer_sync.get() {
+            Some(peer_sync) => peer_sync.create_paxos_table(base).await,
+            None => Ok(()),
         }
     }
 

@@ -7,9 +7,9 @@ use crate::store::{LocalStore, table_directory, table_options};
 use dunlin_cluster::SchemaSink;
 use dunlin_replication::view::View;
 use dunlin_storage::fs::Fs;
-use dunlin_storage::{Engine, EngineOptions, OpenError, rebuild_catalog};
+use dunlin_storage::{Engine, EngineOptions, OpenError, TableOptions, rebuild_catalog};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
-use dunlin_types::schema::Schema;
+use dunlin_types::schema::{PAXOS_TABLE_SUFFIX, Schema};
 use dunlin_types::{TableDef, TableId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -76,7 +76,7 @@ pub(crate) fn open_engine(
 ) -> Result<Engine, OpenError> {
     // An unreadable schema is reported later, when membership loads it.
     if rolled_back && let Ok(schema) = dunlin_cluster::load_schema(fs) {
-        rebuild_catalog(&**fs, schema.tables().map(|def| (def.id, table_options(def))))?;
+        rebuild_catalog(&**fs, schema.tables().flat_map(stored_tables))?;
     }
     Engine::open(fs.clone(), options)
 }
@@ -92,13 +92,20 @@ fn open(engine: &Engine, schema: &Schema) -> Result<Vec<TableId>, String> {
     }
     // The schema has no record that these tables were dropped, so their data must be kept.
     let lost = orphaned(engine, schema).into_iter().map(|(id, _)| id);
-    let wanted: BTreeSet<TableId> = schema.tables().map(|def| def.id).chain(lost).collect();
+    let wanted: BTreeSet<TableId> =
+        schema.tables().map(|def| def.id).chain(lost).flat_map(|id| [id, id.paxos()]).collect();
     create_tables(engine, schema.tables())?;
     Ok(engine.tables().into_iter().filter(|table| !wanted.contains(table)).collect())
 }
 
+/// Returns the engine tables of a table: its own, and its Paxos table if it has one.
+fn stored_tables(def: &TableDef) -> impl Iterator<Item = (TableId, TableOptions)> {
+    let stored = |def: &TableDef| (def.id, table_options(def));
+    std::iter::once(stored(def)).chain(def.paxos_table().as_ref().map(stored))
+}
+
 fn create_tables<'a>(engine: &Engine, tables: impl Iterator<Item = &'a TableDef>) -> Result<(), String> {
-    let made = engine.create_tables(tables.map(|def| (def.id, table_options(def))));
+    let made = engine.create_tables(tables.flat_map(stored_tables));
     made.map_err(|e| format!("failed to create tables: {e}"))
 }
 
@@ -108,7 +115,7 @@ pub fn orphaned(engine: &Engine, schema: &Schema) -> Vec<(TableId, String)> {
     let directories =
         engine.tables().into_iter().filter_map(|table| Some((table, engine.table_directory(table)?)));
     let is_named = |directory: &str| match directory.split('/').collect::<Vec<_>>()[..] {
-        [_, keyspace, name] => schema.has_table_entry(keyspace, name),
+        [_, keyspace, name] => name.ends_with(PAXOS_TABLE_SUFFIX) || schema.has_table_entry(keyspace, name),
         _ => true,
     };
     directories.filter(|(_, directory)| !is_named(directory)).collect()

@@ -26,7 +26,7 @@ pub use column::{COLUMNS_MAX, ColumnDef, ColumnError, ColumnId, ColumnKind, Colu
 pub use column_type::{ColumnType, DATE_EPOCH_DAYS, FieldDef, UserType};
 pub use nesting::NestingError;
 pub use options::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption};
-pub use table::TableDef;
+pub use table::{PAXOS_TABLE_SUFFIX, TableDef};
 pub use table_id::TableId;
 
 /// Replication strategy of a keyspace.
@@ -294,6 +294,11 @@ impl Schema {
             .table_definitions()
             .flat_map(|def| def.columns().iter().chain(def.dropped_columns.iter().map(|(column, _)| column)));
         !self.types.is_empty() || columns.any(|column| !column.ty.is_scalar())
+    }
+
+    /// Returns whether a table of this schema or delta has a Paxos table, which needs protocol revision 7.
+    pub fn has_paxos_tables(&self) -> bool {
+        self.table_definitions().any(|def| def.has_paxos_table)
     }
 
     /// Like [`Schema::tables`], but also for a delta, which may lack their keyspaces.

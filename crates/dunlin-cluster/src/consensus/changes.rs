@@ -13,24 +13,34 @@ use dunlin_cql::operation::SchemaChange;
 use dunlin_replication::view::View;
 use dunlin_ring::{ChangeSubject, LayoutChain, StageError};
 use dunlin_types::runtime::timeout as within;
-use dunlin_types::{ClusterError, ErrorCode, KeyspaceDef};
+use dunlin_types::{ClusterError, ErrorCode, KeyspaceDef, TableDef, TableId};
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::Shared;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// `ALTER KEYSPACE` waits for its data to be streamed for at most the statement timeout divided by this
 /// number, then returns with a warning.
 const TIMEOUT_DIVISOR: u32 = 2;
-/// Timeout for committing the updated keyspace definition.
+/// Timeout for the schema changes that a node makes by itself.
 const DEFINITION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay, per live node with a lower host id, before this node writes a completed replication change into the
 /// schema. It keeps all nodes from proposing the same change at once.
 const STAGGER_DELAY: Duration = Duration::from_millis(300);
+
+/// Result of a running schema change, for which several requests may wait.
+type SharedSchemaChange = Shared<oneshot::Receiver<Result<(), Box<ClusterError>>>>;
 
 /// Executes schema changes, including those that move data.
 pub struct SchemaChanges {
     core: Arc<MembershipCore>,
     proposer: Arc<SchemaProposer>,
     layout_store: Arc<LayoutStore>,
+    /// Running creations of Paxos tables, by base table.
+    creating: Mutex<BTreeMap<TableId, SharedSchemaChange>>,
 }
 
 impl SchemaChanges {
@@ -43,6 +53,7 @@ impl SchemaChanges {
             core: core.clone(),
             proposer: proposer.clone(),
             layout_store: layout_store.clone(),
+            creating: Mutex::default(),
         })
     }
 
@@ -72,6 +83,27 @@ impl SchemaChanges {
             }
             change => self.proposer.commit_definition(change, if_needed, timeout).await,
         }
+    }
+
+    /// Gives a table its Paxos table, unless it has one or was dropped. Concurrent calls share one schema change,
+    /// which continues if they are cancelled.
+    pub(crate) async fn create_paxos_table(self: Arc<Self>, base: TableId) -> Result<(), Box<ClusterError>> {
+        let from = self.core.views.load().table(base).map(|table| Arc::clone(&table.def));
+        let Some(from) = from.filter(|def| !def.has_paxos_table) else { return Ok(()) };
+        let start = || {
+            let (this, (done, result)) = (Arc::clone(&self), oneshot::channel());
+            let to = TableDef { has_paxos_table: true, ..TableDef::clone(&from) };
+            let task = async move {
+                let change = SchemaChange::AlterTable { from, to };
+                let committed = this.proposer.commit_definition(change, true, DEFINITION_TIMEOUT).await;
+                this.creating.lock().remove(&base);
+                drop(done.send(committed.map(drop)));
+            };
+            drop(self.core.runtime.spawn("schema", Box::pin(task)));
+            result.shared()
+        };
+        let running = self.creating.lock().entry(base).or_insert_with(start).clone();
+        running.await.unwrap_or_else(|_| Err(schema_error(ErrorCode::NotReady, "this node is stopping")))
     }
 
     /// Returns whether a keyspace has a pending replication change, or a completed one that its definition

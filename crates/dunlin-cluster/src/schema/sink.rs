@@ -16,7 +16,7 @@ pub trait SchemaSink: Send + Sync {
     /// Fails if a table cannot be created, or if the schema is empty although the node stores tables.
     fn open(&self, schema: &Schema) -> Result<Vec<TableId>, String>;
 
-    /// Creates tables in storage according to their definitions. Blocks on disk I/O.
+    /// Creates tables and their Paxos tables in storage according to their definitions. Blocks on disk I/O.
     ///
     /// # Errors
     ///

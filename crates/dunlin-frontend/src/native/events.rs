@@ -6,6 +6,7 @@ use dunlin_native::response::{NativeEvent, SchemaChangeNotice, SchemaChangeTarge
 use dunlin_query::ClientServices;
 use dunlin_replication::view::View;
 use dunlin_types::HostId;
+use dunlin_types::TableDef;
 use dunlin_types::schema::Schema;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -145,7 +146,12 @@ fn schema_changes(before: &Schema, now: &Schema) -> Vec<SchemaChangeNotice> {
         note(change_of(old, def), &def.keyspace, Type(def.name.clone()));
     }
     for def in now.tables() {
-        note(change_of(before.table(&def.keyspace, &def.name), def), &def.keyspace, Table(def.name.clone()));
+        // Clients do not see Paxos tables.
+        let old = before.table(&def.keyspace, &def.name);
+        let gained = old
+            .filter(|old| old.has_paxos_table != def.has_paxos_table)
+            .map(|old| TableDef { has_paxos_table: true, ..old.clone() });
+        note(change_of(gained.as_ref().or(old), def), &def.keyspace, Table(def.name.clone()));
     }
     let dropped = Some(SchemaChangeType::Dropped);
     for def in before.tables().filter(|def| now.table(&def.keyspace, &def.name).is_none()) {

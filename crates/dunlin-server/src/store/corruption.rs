@@ -35,9 +35,10 @@ pub(crate) fn find(engine: &Engine, view: &View) -> Vec<TableCorruption> {
     files.into_iter().map(corruption).collect()
 }
 
-/// Returns the keyspace and table name for a table id, or `?` and the id if the schema has no such table.
+/// Returns the keyspace and table name for a table id, or `?` and the id if the schema has no such table. A Paxos
+/// table has the name of its base table, by which `nodetool` selects it.
 pub(crate) fn name_of(view: &View, table: TableId) -> (String, String) {
-    let def = view.schema.table_by_id(table);
+    let def = view.schema.table_by_id(view.table(table).and_then(|table| table.base).unwrap_or(table));
     def.map_or_else(|| ("?".to_owned(), table.to_string()), |def| (def.keyspace.clone(), def.name.clone()))
 }
 

@@ -144,6 +144,8 @@ struct CurrentTable {
     kept_options: BTreeMap<String, KeptOption>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     dropped_columns: Vec<(ColumnDef, Micros)>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_paxos_table: bool,
 }
 
 #[derive(Deserialize)]

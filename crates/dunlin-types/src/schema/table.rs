@@ -1,6 +1,6 @@
 //! Table definitions.
 
-use super::column::{ColumnDef, ColumnId, ColumnKind, Columns};
+use super::column::{ColumnDef, ColumnId, ColumnKind, Columns, SortOrder};
 use super::column_type::ColumnType;
 use super::options::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption, merge_option};
 use super::table_id::TableId;
@@ -14,6 +14,9 @@ use std::collections::BTreeMap;
 
 /// Number of dropped columns that a table lists. It bounds the size of the schema.
 const DROPPED_COLUMNS_MAX: usize = 256;
+
+/// Suffix that turns a table's name into that of its Paxos table. No name that a user chooses contains `$`.
+pub const PAXOS_TABLE_SUFFIX: &str = "$paxos";
 
 /// Definition of a table: its columns and options.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,6 +51,8 @@ pub struct TableDef {
     pub kept_options: BTreeMap<String, KeptOption>,
     /// The latest dropped columns with distinct names, and when they were dropped. Only for display.
     pub dropped_columns: Vec<(ColumnDef, Micros)>,
+    /// Whether the table has a [Paxos table](TableDef::paxos_table). Set on first use, and never cleared.
+    pub has_paxos_table: bool,
 }
 
 impl TableDef {
@@ -76,6 +81,7 @@ impl TableDef {
             comment: String::new(),
             kept_options: BTreeMap::new(),
             dropped_columns: Vec::new(),
+            has_paxos_table: false,
         }
     }
 
@@ -86,6 +92,26 @@ impl TableDef {
             ("value", ColumnType::Text, ColumnKind::Regular),
         ]);
         TableDef::new(id, keyspace, name, columns.expect("these columns are valid"), conflicts)
+    }
+
+    /// Returns the definition of the internal table that stores this table's Paxos state, if it has one. That
+    /// table has the same replicas and tokens, and a partition for each register. No statement can name it.
+    pub fn paxos_table(&self) -> Option<TableDef> {
+        if !self.has_paxos_table {
+            return None;
+        }
+        let columns = Columns::new([
+            ("register", ColumnType::Blob, ColumnKind::PartitionKey),
+            ("request", ColumnType::Blob, ColumnKind::Clustering(SortOrder::Ascending)),
+            ("receipt", ColumnType::Blob, ColumnKind::Regular),
+        ])
+        .expect("these columns are valid");
+        let name = format!("{}{PAXOS_TABLE_SUFFIX}", self.name);
+        Some(TableDef {
+            value_kind: ValueKind::Plain,
+            gc_grace_s: 0,
+            ..TableDef::new(self.id.paxos(), &self.keyspace, &name, columns, ConflictMode::LastWriteWins)
+        })
     }
 
     /// Returns all columns in Cassandra's `SELECT *` order: partition key, clustering, static, regular.
@@ -128,9 +154,16 @@ impl TableDef {
         self.columns.by_name(name)
     }
 
-    /// Returns whether the table has a collection or user type that is not frozen.
+    /// Returns whether the table has a counter, or a collection or user type that is not frozen.
     pub fn has_multi_cell_columns(&self) -> bool {
         self.columns.all().iter().any(|column| column.is_multi_cell)
+    }
+
+    /// Returns whether all static and regular columns are counters. A table keeps this property from its creation,
+    /// even if they are all dropped.
+    pub fn has_counters(&self) -> bool {
+        let dropped = self.dropped_columns.last().map(|(column, _)| column);
+        dropped.or(self.columns().last()).is_some_and(|column| column.ty == ColumnType::Counter)
     }
 
     /// Returns the column with the given id, unless it was dropped.
@@ -212,6 +245,7 @@ impl TableDef {
                 &to.speculative_retry,
             ),
             comment: merge_option(&self.comment, &from.comment, &to.comment),
+            has_paxos_table: self.has_paxos_table || to.has_paxos_table,
             ..self.clone()
         }
     }

@@ -8,6 +8,13 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TableId(pub u64);
 
+impl TableId {
+    /// Returns the id of this table's [Paxos table](crate::TableDef::paxos_table). Part of the data format.
+    pub const fn paxos(self) -> TableId {
+        TableId(self.0.wrapping_add(u64::from_be_bytes(*b"paxos\0\0\0")))
+    }
+}
+
 impl fmt::Display for TableId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)

@@ -32,5 +32,8 @@ pub(super) fn warnings(node: &Node) -> Vec<String> {
         })
     };
     let view = node.view();
-    view.tables().filter(|table| table.def.is_clustered()).filter_map(|table| warning(&table.def)).collect()
+    view.tables()
+        .filter(|table| table.def.is_clustered() && table.base.is_none())
+        .filter_map(|table| warning(&table.def))
+        .collect()
 }

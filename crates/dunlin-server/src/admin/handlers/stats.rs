@@ -172,7 +172,7 @@ pub(super) fn tables(node: &Node, wanted: &[TableId]) -> Value {
         .iter()
         .filter(|t| wanted.contains(&t.table))
         .map(|t| {
-            let def = view.schema.table_by_id(t.table);
+            let def = view.table(t.table).map(|table| &*table.def);
             let mut shown = json!({
                 "table": view.name_of_table(t.table),
                 "compaction": def.map(|d| d.compaction.name()), "compression": def.map(|d| d.compression.name()),
@@ -181,7 +181,7 @@ pub(super) fn tables(node: &Node, wanted: &[TableId]) -> Value {
                 "memtable_bytes": t.memtable_bytes, "memtable_entries": t.memtable_entries, "tombstones": t.tombstones,
                 "sstables_corrupt": t.sstables_corrupt, "pinned_bytes": t.pinned_bytes,
             });
-            if let Some(def) = def.filter(|def| def.is_clustered()) {
+            if let Some(def) = def.filter(|def| def.is_clustered() && !view.is_paxos_table(def.id)) {
                 shown["largest_partitions"] = super::partitions::largest(node, def).into();
             }
             shown

@@ -31,11 +31,7 @@ type Prepare = fn(&Arc<Node>, NamedTables) -> Result<TaskBody, AdminError>;
 fn tables(node: &Node, params: &Params) -> Result<NamedTables, AdminError> {
     let tables = work::tables(node, params)?;
     let view = node.view();
-    let name = |id: TableId| {
-        let def = view.schema.table_by_id(id);
-        def.map_or_else(|| id.to_string(), |d| format!("{}.{}", d.keyspace, d.name))
-    };
-    Ok(tables.into_iter().map(|id| (id, name(id))).collect())
+    Ok(tables.into_iter().map(|id| (id, view.name_of_table(id))).collect())
 }
 
 /// Starts a `compact`, `verify` or `scrub` task; returns `None` for any other endpoint.

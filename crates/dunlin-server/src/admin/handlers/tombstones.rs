@@ -101,6 +101,9 @@ pub(super) fn tombstones(node: &Node, params: &Params) -> Result<Value, AdminErr
                     .to_owned(),
             );
         }
+        if def.has_paxos_table && oldest.is_some_and(|at| at >= state.allowed) && kept_by.is_empty() {
+            kept_by.push("its Paxos table must be repaired, and older proposals finished, first".to_owned());
+        }
         if node.repairer.interval().is_zero() {
             kept_by.push("repair.interval_s is 0: repair runs only through `nodetool repair`".to_owned());
         }

@@ -121,7 +121,10 @@ fn layouts(node: &Node) -> Vec<String> {
 /// Warns about corrupt SSTables, and about data lost through corruption or a restore.
 fn corrupt_or_lost_data(node: &Node) -> Vec<String> {
     let view = node.view();
-    let lost = node.lost.all().into_iter().map(|(id, ranges)| {
+    let mut lost = node.lost.all();
+    // One warning covers a table and its Paxos table.
+    lost.clone().keys().for_each(|table| drop(lost.remove(&table.paxos())));
+    let lost = lost.into_iter().map(|(id, ranges)| {
         let (keyspace, table) = corruption::name_of(&view, id);
         if node.membership.status().lacks_resync_source(id, &ranges) {
             return format!(

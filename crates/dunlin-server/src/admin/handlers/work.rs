@@ -8,7 +8,7 @@ use dunlin_types::{Durability, HostId, TableId};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Returns the tables selected by `keyspace=` and `table=`; all tables if both are absent.
+/// Returns the tables selected by `keyspace=` and `table=`, with their Paxos tables; all tables if both are absent.
 pub(super) fn tables(node: &Node, params: &Params) -> Result<Vec<TableId>, AdminError> {
     let view = node.view();
     let (keyspace, table) = (params.get("keyspace"), params.get("table"));
@@ -17,7 +17,7 @@ pub(super) fn tables(node: &Node, params: &Params) -> Result<Vec<TableId>, Admin
         .schema
         .tables()
         .filter(|t| fits(keyspace, &t.keyspace) && fits(table, &t.name))
-        .map(|t| t.id)
+        .flat_map(|t| std::iter::once(t.id).chain(t.has_paxos_table.then(|| t.id.paxos())))
         .collect();
     if found.is_empty() && (keyspace.is_some() || table.is_some()) {
         let name = [keyspace, table].into_iter().flatten().cloned().collect::<Vec<_>>().join(".");
