@@ -6,7 +6,7 @@ use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, OpenMode, create_dirs, read_file};
 use crate::log::CommitLog;
 use crate::snapshot::RESTORED;
-use dunlin_types::Micros;
+use dunlin_types::{Micros, TableId};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;
@@ -103,10 +103,12 @@ impl ArchiveSpool {
         *self.stats.lock()
     }
 
-    /// Commits the log and archives its new records; see [`crate::Engine::archive`].
+    /// Commits the log and archives the new records of the tables that `includes` accepts; see
+    /// [`crate::Engine::archive`].
     pub(crate) fn archive(
         &self,
         log: &CommitLog,
+        includes: &dyn Fn(TableId) -> bool,
         now: &dyn Fn() -> Micros,
         metadata: &[u8],
     ) -> Result<(), OpenError> {
@@ -116,7 +118,7 @@ impl ArchiveSpool {
         let end = log.commit().unwrap_or_else(|_| log.durable());
         let now = now();
         let done = loop {
-            let written = self.write_chunk(&mut state, log, end, now, metadata);
+            let written = self.write_chunk(&mut state, log, includes, end, now, metadata);
             self.prune(&mut state);
             if written.is_err() || state.position >= Some(end) {
                 break written;
@@ -132,6 +134,7 @@ impl ArchiveSpool {
         &self,
         state: &mut ArchiveSpoolState,
         log: &CommitLog,
+        includes: &dyn Fn(TableId) -> bool,
         end: LogPosition,
         now: Micros,
         metadata: &[u8],
@@ -153,7 +156,9 @@ impl ArchiveSpool {
         let mut chunk = ArchiveChunk { since: until, until, metadata, position: end, records: Vec::new() };
         if let Some(from) = state.position {
             match log.follow(from..end, CHUNK_BYTES_MAX, &mut |record| {
-                chunk::put_record(&mut chunk.records, record)
+                if includes(record.table) {
+                    chunk::put_record(&mut chunk.records, record);
+                }
             }) {
                 Ok(reached) => (chunk.since, chunk.position) = (last, reached),
                 // The log no longer has these records. `since` stays equal to `until`, which marks the gap.

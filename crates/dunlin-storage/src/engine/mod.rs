@@ -311,7 +311,8 @@ impl Engine {
     /// Fails if the log cannot be read or the chunk cannot be written. The next call resumes from the same
     /// position if the log still contains it.
     pub fn archive(&self, now: &dyn Fn() -> Micros, metadata: &[u8]) -> Result<(), OpenError> {
-        self.archive.as_ref().map_or(Ok(()), |archive| archive.archive(&self.log, now, metadata))
+        let includes = |id| self.tables.load().get(&id).is_none_or(|table| table.is_backed_up());
+        self.archive.as_ref().map_or(Ok(()), |archive| archive.archive(&self.log, &includes, now, metadata))
     }
 
     /// Returns the archive statistics as of the last [`Engine::archive`] call, or `None` if archiving is

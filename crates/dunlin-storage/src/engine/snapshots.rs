@@ -13,7 +13,7 @@ use std::io;
 impl Engine {
     /// Flushes all tables and takes a snapshot named `name`, storing `metadata` with it
     /// ([`snapshot::METADATA`]). The snapshot is durable on return; a crash before that leaves no valid
-    /// snapshot.
+    /// snapshot. Paxos tables are left out.
     ///
     /// # Errors
     ///
@@ -60,7 +60,7 @@ impl Engine {
     }
 
     /// Flushes one table and takes a snapshot of it. Returns `None`, without creating a snapshot, if the
-    /// table is empty.
+    /// table is empty or is a Paxos table.
     ///
     /// # Errors
     ///
@@ -72,6 +72,9 @@ impl Engine {
         now: Micros,
         metadata: &[u8],
     ) -> Result<Option<EngineSnapshot>, EngineError> {
+        if !self.table(table)?.is_backed_up() {
+            return Ok(None);
+        }
         self.flush(Some(table))?;
         match self.table(table)?.state().sstables.iter().next() {
             None => Ok(None),
@@ -222,7 +225,7 @@ impl Engine {
         for (id, TableCatalogEntry { options, .. }) in
             listed.into_iter().filter(|(id, _)| only.is_none_or(|only| only == *id))
         {
-            let Ok(table) = self.table(id) else { continue };
+            let Some(table) = self.table(id).ok().filter(|table| table.is_backed_up()) else { continue };
             match self.link_table(&table, &root) {
                 Ok(linked) => tables.push(linked),
                 // The table was dropped while its files were being linked.

@@ -16,6 +16,7 @@ use crate::options::{CompactionOptions, Strategy, TableOptions};
 use crate::sstable::{SsTable, SstShared};
 use arc_swap::{ArcSwap, Guard};
 use dunlin_types::schema::Compression;
+use dunlin_types::schema::PAXOS_TABLE_SUFFIX;
 use dunlin_types::striped::Padded;
 use dunlin_types::{Micros, TableId, Token, TokenRange};
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -136,6 +137,11 @@ pub(crate) struct LsmTable {
 }
 
 impl LsmTable {
+    /// Returns whether snapshots and the archive include the table. Old Paxos state must never be restored.
+    pub(super) fn is_backed_up(&self) -> bool {
+        !self.dir.ends_with(PAXOS_TABLE_SUFFIX)
+    }
+
     /// Opens a table from its manifest.
     pub(crate) fn open(
         fs: &dyn Fs,

@@ -5,9 +5,9 @@ use crate::support::{EngineDriver, ModelRows, TABLES, all, tiny};
 use dunlin_storage::archive::{ArchiveChunk, ArchiveSorter, list_chunks};
 use dunlin_storage::fs::read_file;
 use dunlin_storage::snapshot::{restore, visit};
-use dunlin_storage::{EngineOptions, MaintenanceLane, OpenError};
+use dunlin_storage::{EngineOptions, MaintenanceLane, OpenError, TableOptions};
 use dunlin_testkit::fs::{FsFault, MemFs};
-use dunlin_types::{Key, Micros, Record, Token};
+use dunlin_types::{Durability, Key, KeyRef, Micros, Record, TableId, Token};
 
 fn started(seed: u64, archive_bytes_max: u64) -> EngineDriver {
     let mut driver = EngineDriver::new(seed, EngineOptions { archive_bytes_max, ..tiny() });
@@ -57,6 +57,27 @@ fn rows(chunks: &[ArchiveChunk]) -> ModelRows {
         visit(&fs, &files, Token(0), None, &mut add).expect("readable");
     }
     rows
+}
+
+#[test]
+fn paxos_tables_are_not_archived() {
+    let driver = started(1, 1 << 20);
+    let (engine, table) = (driver.engine(), TableId(99));
+    let options = engine.table_options(TABLES[0]).expect("a table");
+    engine.create_table(table, TableOptions { dir: "tables/ks/t$paxos".into(), ..options }).expect("created");
+    for table in [table, TABLES[0]] {
+        engine
+            .merge(KeyRef::new(table, Token(1), "k"), &Record::Paxos(Default::default()), Durability::Synced)
+            .expect("written");
+    }
+    archive_at(&driver, 2).expect("a chunk");
+    let fs = MemFs::new();
+    let mut sorter = ArchiveSorter::new(&fs, "sorted", 8 << 10);
+    chunks(&driver).iter().for_each(|chunk| sorter.add(chunk, |_| true).expect("records"));
+    assert_eq!(
+        sorter.finish().expect("SSTables").iter().map(|file| file.table).collect::<Vec<_>>(),
+        [TABLES[0]]
+    );
 }
 
 #[test]
