@@ -140,11 +140,11 @@ impl RangeStreamer {
                         &done,
                         self.core.runtime.mono().since(started),
                     ));
-                    let received = done.outcome.records_received;
+                    self.wait_for_ballot_floors(repairer).await;
                     tracing::info!(
                         version,
                         ranges = done.ranges,
-                        records = received,
+                        records = done.outcome.records_received,
                         "finished streaming data for the new ring layout"
                     );
                     break;
@@ -178,6 +178,16 @@ impl RangeStreamer {
             if !self.is_sync_pending(&digest) {
                 return;
             }
+            self.core.runtime.sleep(RETRY).await;
+        }
+    }
+
+    /// Waits until the ballot floors that came with the streamed Paxos state are durable.
+    async fn wait_for_ballot_floors(&self, repairer: &Repairer) {
+        let inherited = repairer.repair_times().inherited();
+        while repairer.repair_times().inherited_saved() < inherited
+            && self.core.committed().schema.has_paxos_tables()
+        {
             self.core.runtime.sleep(RETRY).await;
         }
     }

@@ -82,7 +82,7 @@ impl ForegroundLoad {
 
     /// Returns a future that pauses background work in proportion to the `entries` just read or written.
     /// There is no pause without client load. Cancel-safe.
-    pub(crate) fn throttle(
+    pub fn throttle(
         &self,
         runtime: &dyn Runtime,
         entries: &[ScannedRecord],

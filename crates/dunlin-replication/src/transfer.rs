@@ -353,7 +353,7 @@ async fn pull_table(
 ) -> (Vec<(TableId, Token)>, Result<(), RepairError>) {
     let mut done = Vec::new();
     let mut finished = |range: RangeRepairResult| {
-        done.push((table, range.range.first));
+        done.push(range.range);
         // The streamed data lacks the tombstones that the source purged, so its horizon applies here too.
         repairer.repair_times().inherit_horizon(table, range.range, range.purged);
         let first = tracker.copied.lock().insert((table, range.range.first));
@@ -364,7 +364,10 @@ async fn pull_table(
     };
     let params = ExchangeParams { table, host: source, layout: version, purpose: RepairPurpose::Transfer };
     let result = repairer.compare(params, &ranges, None, &mut finished).await;
-    (done, result.map(drop))
+    if let Err(error) = repairer.inherit_ballot_floors(params, &done).await {
+        return (Vec::new(), Err(error));
+    }
+    (done.iter().map(|range| (table, range.first)).collect(), result.map(drop))
 }
 
 #[cfg(test)]

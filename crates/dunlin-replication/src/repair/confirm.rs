@@ -58,17 +58,25 @@ impl Repairer {
     ) -> Result<Vec<TokenRange>, RepairError> {
         let mut lacking = Vec::new();
         while !ranges.is_empty() {
-            // Placeholder roots suffice: only the list of ranges that need resynchronisation is used.
-            let root = |range: &TokenRange| RangeRoot {
-                range: *range,
-                horizon: Micros(0),
-                root: RepairDigest::default(),
-            };
-            let roots = ranges.iter().take(ROOTS_MAX).map(root).collect();
-            let RootsComparison { compared, needs_resync, .. } = self.compare_roots(params, 0, roots).await?;
+            let RootsComparison { compared, needs_resync, .. } = self.probe(params, ranges).await?;
             lacking.extend(needs_resync.iter().filter_map(|index| ranges.get(*index as usize)));
             ranges = &ranges[compared..];
         }
         Ok(lacking)
+    }
+
+    /// Sends placeholder roots for as many leading `ranges` as fit in one request, to learn the peer's purge
+    /// horizons and where it has lost data.
+    pub(super) async fn probe(
+        &self,
+        params: ExchangeParams,
+        ranges: &[TokenRange],
+    ) -> Result<RootsComparison, RepairError> {
+        let root = |range: &TokenRange| RangeRoot {
+            range: *range,
+            horizon: Micros(0),
+            root: RepairDigest::default(),
+        };
+        self.compare_roots(params, 0, ranges.iter().take(ROOTS_MAX).map(root).collect()).await
     }
 }

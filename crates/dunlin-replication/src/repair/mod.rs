@@ -16,6 +16,7 @@
 //! when. Range transfer (`crate::transfer`) is a pull-only exchange that streams nearly empty ranges in full
 //! ([`stream`]).
 
+mod ballot_floors;
 mod by_table;
 mod cached_chunks;
 mod cached_tree;
@@ -262,7 +263,7 @@ impl Repairer {
             let (mut ended, mut differ) = (Vec::new(), Vec::new());
             for (index, &range) in (0u32..).zip(compared) {
                 let done = RangeRepairResult::new(range, needs_resync.contains(&index));
-                if done.needs_resync && !params.purpose.allows_stale_responder() {
+                if done.needs_resync && !self.allows_stale_peer(params) {
                     total.ranges_needing_resync += 1;
                 } else if let Some(theirs) = differing.iter().find(|d| d.index == index).copied() {
                     let records = sizes[index as usize].max(estimated_records(theirs.leaves_log2));
@@ -298,6 +299,12 @@ impl Repairer {
             rest = later;
         }
         Ok(total)
+    }
+
+    /// Returns whether an exchange includes the ranges in which the peer has lost data. Paxos state there may hold
+    /// proposals that were superseded and purged.
+    fn allows_stale_peer(&self, params: ExchangeParams) -> bool {
+        params.purpose.allows_stale_responder() && !self.core.views.peek().is_paxos_table(params.table)
     }
 
     /// Computes the Merkle roots of as many leading `ranges` as fit in one request. Also returns the
@@ -498,6 +505,7 @@ fn reader(core: &ReplicationCore, observer: &RepairObserver) -> RepairReader {
         page_bytes: config.page_bytes,
         page_pause: config.page_pause,
         chunk_bits: config.chunk_bits,
+        unfinished: core.unfinished.clone(),
         records_read: observer.records_read.clone(),
     }
 }

@@ -29,7 +29,7 @@ impl RepairObserver {
         let unowned_writes = UnownedWrites::new(Arc::clone(&core.views));
         let observer = Arc::new(RepairObserver {
             trees,
-            repair_times: Arc::default(),
+            repair_times: Arc::clone(&core.repair_times),
             unowned_writes,
             records_read: Arc::default(),
         });

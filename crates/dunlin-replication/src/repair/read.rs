@@ -8,6 +8,7 @@ use crate::message::repair::{
     KEYS_BYTES_MAX, KeySlice, KeySummary, LISTED_MAX, RECORD_BYTES_MAX, RECORDS_MAX,
 };
 use crate::store::{RecordPage, ReplicaStore, ScannedRecord, StoreError};
+use crate::unfinished_registers::UnfinishedRegisters;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::{Key, Record, TableId, Token, TokenRange};
 use std::sync::Arc;
@@ -67,6 +68,8 @@ pub struct RepairReader {
     pub chunk_bits: u32,
     /// Counter of the records that were read in pages.
     pub records_read: Arc<AtomicU64>,
+    /// Index to which the Paxos state received from peers is reported.
+    pub unfinished: Arc<UnfinishedRegisters>,
 }
 
 impl RepairReader {

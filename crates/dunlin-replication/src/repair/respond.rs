@@ -344,7 +344,10 @@ pub(super) async fn merge_all(
 ) -> Result<(), StoreError> {
     let pause = reader.throttle(&entries);
     let merges = entries.into_iter().map(|entry| {
-        local.merge(KeyRef::new(table, entry.token, &entry.key), &entry.record, Durability::Synced)
+        let at = KeyRef::new(table, entry.token, &entry.key);
+        let durable = local.merge(at, &entry.record, Durability::Synced);
+        reader.unfinished.note_record(at, &entry.record);
+        durable
     });
     join(join_all(merges), pause).await.0.into_iter().collect()
 }

@@ -70,6 +70,7 @@ impl DeletionEvidence {
 impl Repairer {
     /// Refetches the vnodes of a table that overlap `lost` from all their other owners, and deletes the local
     /// values whose tombstones those owners have already purged. Afterwards the replica is fully usable.
+    /// The lost ranges of a Paxos table must have been emptied.
     ///
     /// # Errors
     ///
@@ -96,6 +97,11 @@ impl Repairer {
             if result.outcome.records_received == before {
                 break;
             }
+        }
+        self.core.resyncs.fetch_add(1, Ordering::SeqCst);
+        // A Paxos table is emptied before it is resynchronised, so nothing in it needs to be deleted.
+        if view.is_paxos_table(table) {
+            return Ok(result);
         }
         for (range, evidence) in evidence.into_values().filter(|(_, v)| v.purged > Micros(0)) {
             let purged = evidence.purged;
@@ -128,7 +134,8 @@ impl Repairer {
                 .1
                 .add(host, done);
         };
-        self.compare(params, ranges, None, &mut finished).await.map(drop)
+        self.compare(params, ranges, None, &mut finished).await?;
+        self.inherit_ballot_floors(params, ranges).await
     }
 }
 

@@ -22,7 +22,7 @@ const REACH_TRIES: u32 = 8;
 pub struct RepairScope {
     /// Repair only this keyspace.
     pub keyspace: Option<String>,
-    /// Repair only this table.
+    /// Repair only this table and its Paxos table.
     pub table: Option<String>,
     /// Repair only against this peer.
     pub peer: Option<HostId>,
@@ -108,7 +108,8 @@ impl Repairer {
         let wanted = |scope: &Option<String>, name: &str| scope.as_deref().is_none_or(|s| s == name);
         let mut requested = Vec::new();
         for table in view.tables() {
-            if !wanted(&scope.keyspace, &table.def.keyspace) || !wanted(&scope.table, &table.def.name) {
+            let named = &table.base.and_then(|base| view.table(base)).unwrap_or(table).def;
+            if !wanted(&scope.keyspace, &named.keyspace) || !wanted(&scope.table, &named.name) {
                 continue;
             }
             let first = |range: &TokenRange| {

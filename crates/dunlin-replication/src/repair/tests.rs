@@ -99,6 +99,7 @@ impl RepairTestNode {
             records_read: Arc::default(),
         }));
         let reader = RepairReader {
+            unfinished: Arc::default(),
             trimming: Arc::new(|_| super::summary::Trimming { kind: ValueKind::Row, enabled: true }),
             runtime,
             store: store.clone(),

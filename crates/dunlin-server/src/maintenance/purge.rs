@@ -8,12 +8,14 @@
 //! purged. Repair times are stored there too, for the start after a clean shutdown; after a crash they may
 //! overstate what was repaired, so all vnodes are repaired again.
 
+use super::paxos_purge::PaxosPurgeLimits;
 use crate::store::LocalStore;
 use dunlin_cluster::{LostRanges, Membership, system_file};
 use dunlin_replication::repair::Repairer;
 use dunlin_replication::repair::repaired_at::{RepairRecords, RepairTimes, VnodeRepairRecord};
 use dunlin_replication::repair::summary::Trimming;
 use dunlin_replication::store::StoreError;
+use dunlin_replication::unfinished_registers::UnfinishedRegisters;
 use dunlin_replication::view::{OwnedVnode, View};
 use dunlin_storage::fs::Fs;
 use dunlin_storage::{Engine, EngineError, PurgeRule};
@@ -48,6 +50,7 @@ pub(crate) struct TombstonePurger {
     pub(crate) store: Arc<dyn LocalStore>,
     pub(crate) lost: Arc<LostRanges>,
     pub(crate) repairer: Arc<Repairer>,
+    pub(crate) unfinished: Arc<UnfinishedRegisters>,
     /// Time that tombstones are kept beyond `gc_grace`: the maximum message delay plus the maximum clock
     /// error.
     pub(crate) margin: Duration,
@@ -110,8 +113,8 @@ async fn wait_for_workers(workers: &[SharedRuntime]) {
 impl TombstonePurger {
     /// Loads each vnode's tombstone purge time and repair times, as saved by the previous run, into
     /// `compared`. Repair times are used only if that run shut down cleanly (`clean`). An unreadable file is
-    /// treated as missing.
-    pub(crate) fn load(fs: &dyn Fs, compared: &RepairTimes, clean: bool) {
+    /// treated as missing, and `false` is returned.
+    pub(crate) fn load(fs: &dyn Fs, compared: &RepairTimes, clean: bool) -> bool {
         let proofs = system_file::read(fs, FILE, HEAD).and_then(|bytes| match bytes {
             Some(bytes) => serde_json::from_slice(&bytes).map_err(io::Error::other),
             None => Ok(RepairRecords::new()),
@@ -124,13 +127,15 @@ impl TombstonePurger {
                     proofs = without_times(proofs);
                 }
                 compared.restore(proofs);
+                true
             }
             Err(error) => {
                 tracing::warn!(
                     %error,
                     "failed to read {FILE} (the saved repair progress): tombstones are kept until all ranges \
                      have been repaired again"
-                )
+                );
+                false
             }
         }
     }
@@ -151,6 +156,7 @@ impl TombstonePurger {
         }));
         let mut margin = PurgeMargin::new(self.margin, self.runtime.wall());
         let mut swept = Weak::new();
+        let mut paxos = PaxosPurgeLimits::new(self.margin);
         for round in (0..STEPS).cycle() {
             self.runtime.sleep(margin.pause).await;
             // A suspended worker has messages waiting too, so the margin must not run meanwhile.
@@ -165,14 +171,15 @@ impl TombstonePurger {
                     self.repairer.drop_unowned().await;
                     swept = Arc::downgrade(&view);
                 }
-                self.advance_horizons(&view, settled).await;
+                paxos.update(&view, self.repair_times(), &self.unfinished, self.runtime.wall(), settled);
+                self.advance_horizons(&view, settled, &paxos).await;
             }
         }
     }
 
     /// Advances each vnode's purge horizon (the time before which tombstones may be purged) as far as
     /// `gc_grace` and repair allow. No message sent before `settled` is still in flight.
-    async fn advance_horizons(&self, view: &View, settled: Micros) {
+    async fn advance_horizons(&self, view: &View, settled: Micros, paxos: &PaxosPurgeLimits) {
         let (lost, mut all) = (self.lost.all(), BTreeMap::new());
         let mut steps: BTreeMap<TableId, Vec<(&OwnedVnode, Micros)>> = BTreeMap::new();
         let mut horizon_advanced = false;
@@ -192,7 +199,7 @@ impl TombstonePurger {
                 sum.since = sum.since.map(|since| since.min(proved));
                 // Both bounds are needed: a tombstone newer than the last repair may be missing on another
                 // replica, and an older write may still be in flight for one within the grace period.
-                let before = grace_cutoff.min(proved);
+                let before = grace_cutoff.min(proved).min(paxos.limit(table, vnode));
                 let step = standing.allowed_before.0 + kept_us / u64::from(STEPS);
                 if !is_lost && before.0 >= step.max(1) {
                     horizon_advanced |= before > self.repair_times().horizon(id, vnode.range);

@@ -5,11 +5,12 @@ use crate::store::{LocalStore, run_job};
 use dunlin_cluster::{LostMark, LostRanges, Membership};
 use dunlin_replication::repair::Repairer;
 use dunlin_replication::view::View;
+use dunlin_storage::Engine;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::snapshot::RESTORED;
 use dunlin_types::TableId;
 use dunlin_types::runtime::SharedRuntime;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,7 @@ pub(crate) struct Resync {
 
 impl Resync {
     pub(crate) async fn run(self) {
+        let mut emptied = BTreeMap::new();
         loop {
             if self.lost.is_everything() {
                 if !self.membership.status().has_caught_up() {
@@ -53,7 +55,7 @@ impl Resync {
             // The other replicas are known only once this node is in a layout.
             let view = self.membership.views().load();
             if view.layouts.iter().any(|layout| layout.contains(view.me)) {
-                self.resync_tables(&view).await;
+                self.resync_tables(&view, &mut emptied).await;
             }
             self.runtime.sleep(POLL_INTERVAL).await;
         }
@@ -61,10 +63,19 @@ impl Resync {
 
     /// Makes one attempt to refetch each table's lost ranges from the other replicas. Ranges count as
     /// recovered only once the tombstone purge times learnt from those replicas are on disk. These are saved
-    /// every few seconds, and later tables do not wait for that.
-    async fn resync_tables(&self, view: &Arc<View>) {
+    /// every few seconds, and later tables do not wait for that. `emptied` has the marks for which Paxos
+    /// tables have been emptied.
+    async fn resync_tables(&self, view: &Arc<View>, emptied: &mut BTreeMap<TableId, LostMark>) {
+        let marks = self.lost.marks();
+        emptied.retain(|table, mark| marks.get(table) == Some(mark));
         let mut unsaved = VecDeque::new();
-        for (table, mark) in self.lost.marks() {
+        for (table, mark) in marks {
+            if self.membership.views().load().is_paxos_table(table) && !emptied.contains_key(&table) {
+                if !self.empty_paxos_table(table, &mark).await {
+                    continue;
+                }
+                emptied.insert(table, mark.clone());
+            }
             if self.resync_table(table, &mark).await {
                 unsaved.push_back((table, mark, self.repairer.repair_times().inherited()));
             }
@@ -74,6 +85,24 @@ impl Resync {
             self.runtime.sleep(CATCH_UP_PAUSE).await;
             self.clear_marks(view, &mut unsaved).await;
         }
+    }
+
+    /// Deletes the lost ranges of a Paxos table, once the node knows the current layouts, and returns whether it
+    /// did. They may hold proposals that the other replicas have superseded and then purged.
+    async fn empty_paxos_table(&self, table: TableId, mark: &LostMark) -> bool {
+        let status = self.membership.status();
+        if !status.has_caught_up() || status.lacks_resync_source(table, &mark.ranges) {
+            return false;
+        }
+        let kept = mark.ranges.complement();
+        let job = move |engine: &Engine| engine.cleanup(table, &|| Some(kept.clone())).map(drop);
+        if let Err(error) = self.store.run_long(Box::new(job)).await {
+            tracing::debug!(%table, %error, "failed to delete outdated Paxos state; will retry");
+            return false;
+        }
+        self.repairer.invalidate(table, &mark.ranges);
+        self.runtime.event("paxos_table_emptied", table.0, 0);
+        true
     }
 
     /// Records the refetched ranges in `unsaved` as no longer lost, once the tombstone purge times learnt
@@ -119,7 +148,7 @@ impl Resync {
 
     async fn resync_table(&self, table: TableId, mark: &LostMark) -> bool {
         let view = self.membership.views().load();
-        let Some(def) = view.schema.table_by_id(table) else {
+        let Some(def) = view.table(table).map(|table| &table.def) else {
             // The schema is persisted before the engine creates a table, so a table missing from it was
             // dropped.
             return true;

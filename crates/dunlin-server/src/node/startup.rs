@@ -137,7 +137,7 @@ impl ReplicationServices {
         local: &LocalData,
         membership: &Arc<Membership>,
         clock: Arc<HlcClock>,
-    ) -> ReplicationServices {
+    ) -> Result<ReplicationServices, StartError> {
         let NodeParts { config, fs, .. } = parts;
         let WorkerParts { runtime, transport } = &parts.workers[0];
         let LocalData { identity, lost, store, hints, .. } = local;
@@ -158,7 +158,12 @@ impl ReplicationServices {
             requests::load(&**fs, &coordinator);
         }
         let repairer = Repairer::new(core.clone(), watch);
-        TombstonePurger::load(&**fs, repairer.repair_times(), identity.clean_predecessor().is_some());
+        if !TombstonePurger::load(&**fs, repairer.repair_times(), identity.clean_predecessor().is_some()) {
+            // The file also held the ballot floors, without which the node must not vote.
+            for table in core.views.load().tables().filter(|table| table.base.is_some()) {
+                lost.add_tables([table.def.id]).map_err(|error| lost_error(config, error))?;
+            }
+        }
         // Earlier repair results no longer hold for lost ranges.
         for (table, ranges) in lost.all() {
             repairer.invalidate(table, &ranges);
@@ -170,10 +175,11 @@ impl ReplicationServices {
             store: store.clone(),
             lost: lost.clone(),
             repairer: repairer.clone(),
+            unfinished: core.unfinished.clone(),
             margin: core.config.repair.purge_margin,
             coverage: Mutex::default(),
         });
-        ReplicationServices { core, coordinator, repairer, purge, dots }
+        Ok(ReplicationServices { core, coordinator, repairer, purge, dots })
     }
 }
 
