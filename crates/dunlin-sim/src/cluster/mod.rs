@@ -8,6 +8,12 @@ mod duplicate_node;
 mod inject;
 mod inspect;
 mod machine;
+mod paxos_faults;
+#[cfg(test)]
+mod paxos_script;
+mod paxos_state;
+#[cfg(test)]
+mod paxos_tests;
 mod rollback;
 mod site;
 mod startup;
@@ -15,6 +21,7 @@ mod stored;
 mod topology;
 
 pub use convergence::{ConvergedRecords, NotConverged};
+pub(crate) use rollback::SERVED_ROLLED_BACK;
 pub use site::Site;
 
 use crate::disk::SimDisk;
@@ -137,6 +144,11 @@ impl SimCluster {
             process,
             ports,
         })
+    }
+
+    /// Returns whether a machine runs a node that serves clients.
+    pub fn is_ready(&self, number: u32) -> bool {
+        self.running(number).is_some_and(|running| running.node.readiness.summary().is_none())
     }
 
     /// Returns the client port of a random worker of a node.
