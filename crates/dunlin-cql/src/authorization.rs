@@ -21,6 +21,8 @@ pub enum AuthRequirement {
 /// Returns all authorization requirements of an operation. An empty list means that no login is required.
 pub fn requirements(operation: &Operation) -> Vec<AuthRequirement> {
     match operation {
+        // The outcome of a condition reveals stored data.
+        Operation::Write(write) if write.is_conditional() => vec![modify(write), select(&write.table)],
         Operation::Write(write) => vec![modify(write)],
         Operation::Batch(batch) => {
             let mut required: Vec<AuthRequirement> =
@@ -47,6 +49,7 @@ pub fn requirements(operation: &Operation) -> Vec<AuthRequirement> {
         | Operation::ListRoles { .. }
         | Operation::ListPermissions { .. } => vec![AuthRequirement::Login],
         Operation::Consistency(_)
+        | Operation::SerialConsistency(_)
         | Operation::Tracing(_)
         | Operation::ShowTracing
         | Operation::Paging(_)

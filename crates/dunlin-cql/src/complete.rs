@@ -10,7 +10,7 @@ use dunlin_types::Consistency;
 use dunlin_types::schema::ColumnType;
 
 /// Keywords that can start a statement.
-pub const STATEMENTS: [&str; 28] = [
+pub const STATEMENTS: [&str; 29] = [
     "ALTER",
     "BEGIN",
     "CONSISTENCY",
@@ -33,6 +33,7 @@ pub const STATEMENTS: [&str; 28] = [
     "QUIT",
     "REVOKE",
     "SELECT",
+    "SERIAL",
     "SHOW",
     "SOURCE",
     "TRACING",
@@ -40,8 +41,18 @@ pub const STATEMENTS: [&str; 28] = [
     "UPDATE",
     "USE",
 ];
-const USING_OPTIONS: [&str; 9] =
-    ["AFTER", "CONSISTENCY", "CONTEXT", "DURABILITY", "PAGE", "REQUEST", "TIMEOUT", "TIMESTAMP", "TTL"];
+const USING_OPTIONS: [&str; 10] = [
+    "AFTER",
+    "CONSISTENCY",
+    "CONTEXT",
+    "DURABILITY",
+    "PAGE",
+    "REQUEST",
+    "SERIAL",
+    "TIMEOUT",
+    "TIMESTAMP",
+    "TTL",
+];
 const COPY_OPTIONS: [&str; 7] = ["delimiter", "encoding", "escape", "header", "quote", "rejects", "source"];
 const TYPE_CONSTRUCTORS: [&str; 6] = ["frozen", "list", "map", "set", "tuple", "vector"];
 const WITH_OPTIONS: [&str; 10] = [
@@ -208,7 +219,7 @@ mod tests {
         check("CREATE ", &["KEYSPACE", "ROLE", "TABLE", "TYPE"]);
         check("CREATE TABLE t (k uu", &["uuid"]);
         check("CREATE TABLE t (k ti", &["time", "timestamp", "timeuuid", "tinyint"]);
-        check("CONSISTENCY lo", &["LOCAL_ONE", "LOCAL_QUORUM"]);
+        check("CONSISTENCY lo", &["LOCAL_ONE", "LOCAL_QUORUM", "LOCAL_SERIAL"]);
         check("SELECT 'a", &[]);
         check("no such thing", &[]);
         check("SELECT * FROM kv;", &STATEMENTS);
@@ -240,6 +251,14 @@ mod tests {
         check("SELECT * FROM kv WHERE value CO", &["CONTAINS"]);
         check("SELECT * FROM kv GROUP BY k", &["key"]);
         check("SELECT * FROM kv ALLOW ", &["FILTERING"]);
+    }
+
+    #[test]
+    fn conditions_are_completed() {
+        check("INSERT INTO kv (key) VALUES ('a') ", &["IF", "USING"]);
+        check("INSERT INTO kv (key) VALUES ('a') IF ", &["NOT"]);
+        check("DELETE FROM kv WHERE key = 'a' IF ", &["EXISTS", "key", "value"]);
+        check("DELETE FROM kv WHERE key = 'a' IF value ", &["CONTAINS", "IN"]);
     }
 
     #[test]

@@ -73,7 +73,7 @@ pub(crate) fn tested_value(ty: &ColumnType, values: &[Bytes]) -> Bytes {
 }
 
 /// Iterates over the elements of an encoded collection.
-fn items(collection: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn items(collection: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = collection.get(size_of::<i32>()..).unwrap_or_default();
     std::iter::from_fn(move || {
         let (length, tail) = rest.split_first_chunk()?;
@@ -84,7 +84,7 @@ fn items(collection: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Iterates over the keys and values of an encoded map.
-fn entries(map: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+pub(crate) fn entries(map: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     let mut items = items(map);
     std::iter::from_fn(move || items.next().zip(items.next()))
 }

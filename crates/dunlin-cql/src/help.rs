@@ -20,7 +20,7 @@ Dunlin stores tables of rows. Statements end with ;
   roles      CREATE ROLE  ALTER  DROP  GRANT  REVOKE  LIST
   session    USE  CONSISTENCY  PAGING  TRACING  LOGIN  SHOW  EXPLAIN  QUIT
   reading    PARTITIONS  TYPES  COLLECTIONS  FUNCTIONS  FILTERING  AGGREGATES
-             OPTIONS  CONFLICTS  SYSTEM  REPLIES
+             CONDITIONS  COUNTERS  OPTIONS  CONFLICTS  SYSTEM  REPLIES
 
 Type HELP topic for details. To get started, use the default keyspace and table:
   INSERT INTO kv (key, value) VALUES ('alice', '3 apples');
@@ -30,8 +30,8 @@ const TOPICS: &[(&[&str], &str)] = &[
     (
         &["insert"],
         "\
-INSERT INTO t (column, ...) VALUES (value, ...) [USING option AND ...]
-INSERT INTO t JSON 'object' [DEFAULT NULL | UNSET] [USING option AND ...]
+INSERT INTO t (column, ...) VALUES (value, ...) [IF NOT EXISTS] [USING option AND ...]
+INSERT INTO t JSON 'object' [DEFAULT NULL | UNSET] [IF NOT EXISTS] [USING option AND ...]
   Writes a row, whether or not it exists. Name the whole primary key; for static columns the partition key is enough.
   null deletes a value. VALUES leaves other columns unchanged, and JSON deletes them unless DEFAULT UNSET is given.
   INSERT INTO kv (key, value) VALUES ('alice', '3 apples') USING TTL 3600;",
@@ -39,7 +39,7 @@ INSERT INTO t JSON 'object' [DEFAULT NULL | UNSET] [USING option AND ...]
     (
         &["update"],
         "\
-UPDATE t [USING option AND ...] SET v = value [, ...] WHERE k = key [AND ...]
+UPDATE t [USING option AND ...] SET v = value [, ...] WHERE k = key [AND ...] [IF EXISTS | IF condition AND ...]
   Like INSERT, but a row that was only updated disappears with its last value. Give each key column with = or IN.
   HELP COLLECTIONS shows how to change single elements.
   UPDATE kv USING CONSISTENCY ALL SET value = '4 apples' WHERE key = 'alice';",
@@ -47,7 +47,7 @@ UPDATE t [USING option AND ...] SET v = value [, ...] WHERE k = key [AND ...]
     (
         &["delete"],
         "\
-DELETE [v, ...] FROM t [USING option AND ...] WHERE k = key [AND ...]
+DELETE [v, ...] FROM t [USING option AND ...] WHERE k = key [AND ...] [IF EXISTS | IF condition AND ...]
   Removes values, a row, a range of rows (AND c < value), or a whole partition with its static values.
   With USING CONTEXT, removes only the values that the context covers.
   DELETE FROM kv WHERE key = 'alice';",
@@ -71,7 +71,7 @@ SELECT [JSON] [DISTINCT] * | item, ... FROM t [WHERE condition AND ...] [GROUP B
 BEGIN [UNLOGGED] BATCH [USING option AND ...] statement; ... APPLY BATCH
   INSERT, UPDATE and DELETE. The statements on one partition are applied together. A batch over several partitions
   is eventually applied in full or not at all, but readers may see a part of it. UNLOGGED is faster, and applies
-  each partition independently.",
+  each partition independently. A batch on one partition can have conditions (HELP CONDITIONS).",
     ),
     (
         &["partitions", "partition", "clustering", "static"],
@@ -125,10 +125,33 @@ SELECT COUNT(*) | COUNT(v) | MIN(v) | MAX(v) | SUM(v) | AVG(v), ... FROM t [WHER
   SELECT room, COUNT(*), MAX(seq) FROM chat GROUP BY room;",
     ),
     (
+        &["conditions", "if", "lwt", "cas"],
+        "\
+INSERT ... IF NOT EXISTS
+UPDATE | DELETE ... IF EXISTS | IF condition AND ...
+  v, m[key], l[index], u.field    = != < <= > >= IN      a missing value is null
+  collections                     c CONTAINS value | m CONTAINS KEY key
+  Writes only if the condition holds, and needs a majority of the replicas. A batch on one partition is applied
+  only if all its conditions hold. The first column, [applied], is the outcome; after false come the stored values.
+  With IF, SET n = n + 1 works on any number. USING REQUEST makes retries safe.
+  UPDATE kv SET value = '5 apples' WHERE key = 'alice' IF value = '4 apples';",
+    ),
+    (
+        &["counters", "counter"],
+        "\
+UPDATE t SET c = c + n [, d = d - n ...] WHERE k = key [AND ...]
+BEGIN COUNTER BATCH statement; ... APPLY BATCH
+  Adds to columns of type counter. Their table has no other value columns, and takes no INSERT, TTL, TIMESTAMP or IF.
+  An acknowledged increment counts exactly once, and needs a majority of the replicas. USING REQUEST makes retries safe.
+  A deleted counter starts again from zero.
+  CREATE TABLE pages (url text PRIMARY KEY, views counter);",
+    ),
+    (
         &["options", "using"],
         "\
 USING option AND ...
   CONSISTENCY level     ONE, QUORUM, ALL, ...: overrides the session's level (HELP CONSISTENCY)
+  SERIAL CONSISTENCY level   writes with IF: SERIAL or LOCAL_SERIAL
   TTL seconds           INSERT, UPDATE: the value expires after this time; 0 means never
   CONTEXT 'token'       writes: supersede exactly the values that the context covers (HELP CONFLICTS)
   AFTER 'token'         SELECT ... WHERE k = key: return a state that includes the token's write, or fail with STALE
@@ -150,12 +173,15 @@ Nodes accept concurrent writes to the same key without coordinating with each ot
   clustering columns or unfrozen collections, or are created through Cassandra's native protocol.",
     ),
     (
-        &["consistency"],
+        &["consistency", "serial", "serial consistency"],
         "\
 CONSISTENCY [level]
   Sets how many replicas must respond in this session; without a level, shows the current one.
   ANY (writes; a hint counts)  ONE  TWO  THREE  QUORUM  ALL  LOCAL_ONE  LOCAL_QUORUM  EACH_QUORUM
-  With QUORUM for both reads and writes, a read sees every write acknowledged before it.",
+  With QUORUM for both reads and writes, a read sees every write acknowledged before it.
+  SERIAL and LOCAL_SERIAL are for reads: they are linearizable with the conditional statements of a partition.
+SERIAL CONSISTENCY [SERIAL | LOCAL_SERIAL]
+  Sets whether conditional statements need a majority of all replicas, or of those in the node's data centre.",
     ),
     (
         &["create keyspace", "alter keyspace", "keyspace", "keyspaces", "create", "alter"],

@@ -18,6 +18,8 @@ pub mod cell_text;
 pub mod column_list;
 pub mod complete;
 #[cfg(feature = "planner")]
+pub mod condition;
+#[cfg(feature = "planner")]
 pub mod describe;
 pub mod duration;
 #[cfg(feature = "planner")]

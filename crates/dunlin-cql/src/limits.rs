@@ -20,6 +20,8 @@ pub const ARGUMENTS_MAX: usize = 256;
 pub const MARKERS_MAX: usize = 65_535;
 /// Maximum total size of the values that functions or `SELECT JSON` compute for one row, in bytes.
 pub const COMPUTED_ROW_BYTES_MAX: usize = 64 << 20;
+/// Maximum total size of the values that a conditional write tests, computes and returns, in bytes.
+pub const CONDITION_BYTES_MAX: usize = 64 << 20;
 /// Maximum length of the text of a value with elements, in bytes. Field names can make it much longer than the
 /// value.
 pub const VALUE_TEXT_BYTES_MAX: usize = 128 << 20;

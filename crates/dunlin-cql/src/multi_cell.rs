@@ -1,4 +1,4 @@
-//! Conversion between a collection or user-defined type that is not frozen, and the cells of its elements.
+//! Conversion between the value of a multi-cell column and the cells of its elements.
 //!
 //! | type | path | data |
 //! |---|---|---|
@@ -6,6 +6,7 @@
 //! | map | the key, in the order-preserving encoding | the value |
 //! | user-defined type | the position of the field, in 2 bytes | the value |
 //! | list | see [`dunlin_types::list`] | a sort key, then the value |
+//! | counter | the shard: 0, or 1 and the name of a data centre | the total of the shard, in 8 bytes |
 //!
 //! If a path may not preserve the element or key as it was written, the data starts with it and its length.
 
@@ -92,6 +93,11 @@ pub fn ordered_cells<'a>(
 /// Returns the value that the live elements of a block form; `None` if there are none, or if they are not of this
 /// type. A set or map is written in one pass into one buffer.
 pub fn assemble_block(ty: &ColumnType, block: RawValue<'_>, now: Micros) -> Option<Bytes> {
+    if *ty == ColumnType::Counter {
+        let totals =
+            live(block, now).filter_map(|(_, cell)| cell.data?.try_into().ok().map(i64::from_be_bytes));
+        return totals.reduce(i64::wrapping_add).map(|sum| Bytes::copy_from_slice(&sum.to_be_bytes()));
+    }
     let size = block.data?.len();
     let (mut out, mut count) = (Vec::with_capacity(4 + size + size.min(4096)), 0u32);
     if !matches!(ty, ColumnType::User(_)) {

@@ -1,6 +1,7 @@
 //! Planned operations: statements validated against the schema and the session, typed, with all defaults
 //! filled in.
 
+mod cas;
 mod in_memory;
 mod read;
 mod schema;
@@ -12,9 +13,10 @@ use crate::system::SystemTable;
 use bytes::Bytes;
 use dunlin_types::schema::UserType;
 use dunlin_types::schema::role::{Permission, Resource, Secret};
-use dunlin_types::{Consistency, Key, KeyspaceDef, TableDef};
+use dunlin_types::{Consistency, Key, KeyspaceDef, SerialConsistency, TableDef};
 use std::sync::Arc;
 
+pub use cas::{Addition, CasOperation};
 pub(crate) use in_memory::InMemoryFilter;
 pub use in_memory::InMemoryQuery;
 pub(crate) use read::narrow;
@@ -43,6 +45,8 @@ pub enum Operation {
     Use(String),
     /// `CONSISTENCY`: shows (`None`) or sets the session's consistency level.
     Consistency(Option<Consistency>),
+    /// `SERIAL CONSISTENCY`: shows (`None`) or sets the session's serial consistency level.
+    SerialConsistency(Option<SerialConsistency>),
     /// `TRACING ON|OFF`.
     Tracing(bool),
     /// `TRACING` without an argument: shows the current setting.

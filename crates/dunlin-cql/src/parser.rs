@@ -5,6 +5,7 @@
 //! candidates. Most statements are valid, so a statement is first parsed without recording, and parsed again
 //! with recording only if that fails.
 
+mod condition;
 mod data;
 mod hints;
 mod nested;
@@ -163,8 +164,8 @@ impl<'a> StatementParser<'a> {
             "GRANT" => self.grant(true),
             "REVOKE" => self.grant(false),
             "LIST" => self.list_roles(),
-            "USE" | "CONSISTENCY" | "TRACING" | "PAGING" | "LOGIN" | "DESCRIBE" | "DESC" | "SHOW"
-            | "EXPLAIN" | "HELP" | "QUIT" | "EXIT" => self.session_statement(),
+            "USE" | "CONSISTENCY" | "SERIAL" | "TRACING" | "PAGING" | "LOGIN" | "DESCRIBE" | "DESC"
+            | "SHOW" | "EXPLAIN" | "HELP" | "QUIT" | "EXIT" => self.session_statement(),
             "COPY" | "SOURCE" | "EXPAND" | "MORE" => self.shell_command(),
             _ => self.fail_only(ExpectedSyntax::Statement),
         }

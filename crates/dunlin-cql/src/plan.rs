@@ -3,6 +3,8 @@
 mod assignment;
 mod batch;
 mod changes;
+mod conditions;
+mod counters;
 mod filters;
 mod grouping;
 mod in_memory;
@@ -63,6 +65,7 @@ pub fn plan(statement: Statement, schema: &Schema, session: &SessionState) -> Re
             Ok(Operation::Use(keyspace))
         }
         Statement::Consistency(level) => Ok(Operation::Consistency(level)),
+        Statement::SerialConsistency(level) => Ok(Operation::SerialConsistency(level)),
         Statement::Tracing(on) => Ok(Operation::Tracing(on)),
         Statement::ShowTracing => Ok(Operation::ShowTracing),
         Statement::Paging(rows) => Ok(Operation::Paging(rows)),

@@ -8,6 +8,7 @@ use crate::literal::write_string;
 use crate::name::Quoted;
 use crate::statement::{DescribeStatement, OptionValue, Statement, WithOption};
 use crate::type_name::TypeName;
+use dunlin_types::mutation::BatchKind;
 use std::fmt::{Display, Formatter, Result};
 
 impl Display for Statement {
@@ -18,8 +19,13 @@ impl Display for Statement {
             Statement::Use { keyspace } => write!(f, "USE {}", Quoted(keyspace)),
             Statement::Write(write) => write.fmt(f),
             Statement::Select(select) => select.fmt(f),
-            Statement::Batch { logged, using, writes } => {
-                write!(f, "BEGIN {}BATCH{using}", if *logged { "" } else { "UNLOGGED " })?;
+            Statement::Batch { kind, using, writes } => {
+                let kind = match kind {
+                    BatchKind::Logged => "",
+                    BatchKind::Unlogged => "UNLOGGED ",
+                    BatchKind::Counter => "COUNTER ",
+                };
+                write!(f, "BEGIN {kind}BATCH{using}")?;
                 for write in writes {
                     write!(f, " {write};")?;
                 }
@@ -27,6 +33,8 @@ impl Display for Statement {
             }
             Statement::Consistency(None) => f.write_str("CONSISTENCY"),
             Statement::Consistency(Some(level)) => write!(f, "CONSISTENCY {level}"),
+            Statement::SerialConsistency(None) => f.write_str("SERIAL CONSISTENCY"),
+            Statement::SerialConsistency(Some(level)) => write!(f, "SERIAL CONSISTENCY {level}"),
             Statement::Tracing(on) => write!(f, "TRACING {}", if *on { "ON" } else { "OFF" }),
             Statement::ShowTracing => f.write_str("TRACING"),
             Statement::ShowPaging => f.write_str("PAGING"),

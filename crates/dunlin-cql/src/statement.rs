@@ -8,11 +8,12 @@ mod role;
 mod schema;
 
 use crate::name::TableName;
-use dunlin_types::Consistency;
+use dunlin_types::mutation::BatchKind;
+use dunlin_types::{Consistency, SerialConsistency};
 
 pub use data::{
-    Bindable, ColumnPart, ColumnUpdate, Comparison, ElementPredicate, Predicate, Relation, SelectStatement,
-    UsingOptions, WriteAction, WriteStatement,
+    Bindable, ColumnPart, ColumnUpdate, Comparison, ElementPredicate, IfClause, IfCondition, IfPredicate,
+    Predicate, Relation, SelectStatement, UsingOptions, WriteAction, WriteStatement,
 };
 pub use option::{OptionValue, WithOption};
 pub use role::{RoleStatement, Scope};
@@ -39,8 +40,8 @@ pub enum Statement {
     Select(SelectStatement),
     /// `BEGIN BATCH ... APPLY BATCH`.
     Batch {
-        /// `false` for `BEGIN UNLOGGED BATCH`.
-        logged: bool,
+        /// `UNLOGGED`, `COUNTER`, or neither.
+        kind: BatchKind,
         /// Default options for the statements of the batch.
         using: UsingOptions,
         /// Statements of the batch.
@@ -48,6 +49,8 @@ pub enum Statement {
     },
     /// `CONSISTENCY`: shows or sets the session's consistency level.
     Consistency(Option<Consistency>),
+    /// `SERIAL CONSISTENCY`: shows (`None`) or sets the session's serial consistency level.
+    SerialConsistency(Option<SerialConsistency>),
     /// `TRACING ON|OFF`.
     Tracing(bool),
     /// `TRACING`: shows whether tracing is on.
@@ -105,4 +108,15 @@ pub enum DescribeStatement {
     Table(TableName),
     /// The keyspace with this name if there is one, otherwise the table.
     Named(TableName),
+}
+
+impl Statement {
+    /// Returns this statement if it is a write, or the statements of a batch.
+    pub fn writes(&self) -> &[WriteStatement] {
+        match self {
+            Statement::Write(write) => std::slice::from_ref(write),
+            Statement::Batch { writes, .. } => writes,
+            _ => &[],
+        }
+    }
 }

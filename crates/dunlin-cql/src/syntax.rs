@@ -121,10 +121,11 @@ impl fmt::Display for ExpectedSyntax {
             ExpectedSyntax::Type => "a type",
             ExpectedSyntax::Option => "the name of an option",
             ExpectedSyntax::UsingOption => {
-                "CONSISTENCY, TTL, CONTEXT, AFTER, TIMESTAMP, TIMEOUT, DURABILITY, REQUEST or PAGE"
+                "[SERIAL] CONSISTENCY, TTL, CONTEXT, AFTER, TIMESTAMP, TIMEOUT, DURABILITY, REQUEST or PAGE"
             }
             ExpectedSyntax::Consistency => {
-                "a consistency level (ANY, ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM or EACH_QUORUM)"
+                "a consistency level (ANY, ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, \
+                 SERIAL or LOCAL_SERIAL)"
             }
             ExpectedSyntax::Constant => "a constant",
             ExpectedSyntax::Text => "a string in single quotes",

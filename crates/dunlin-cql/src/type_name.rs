@@ -53,7 +53,7 @@ impl TypeName {
 /// Returns whether a lower-case identifier that can name a column needs quotes to name a user type, as in Cassandra.
 pub(crate) fn is_reserved_type_name(name: &str) -> bool {
     ColumnType::from_name(name).is_some()
-        || ["bitstring", "byte", "complex", "counter", "enum", "interval", "macaddr"].contains(&name)
+        || ["bitstring", "byte", "complex", "enum", "interval", "macaddr"].contains(&name)
         || ["cast", "count", "distinct", "json", "maxwritetime", "ttl", "writetime"].contains(&name)
 }
 

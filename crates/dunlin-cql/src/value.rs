@@ -151,7 +151,9 @@ pub fn value_literal(value_type: &ColumnType, bytes: &[u8]) -> Option<Literal> {
         }
         ColumnType::Blob => Literal::Blob(bytes.to_vec()),
         _ if bytes.is_empty() && has_empty_literal(value_type) => Literal::Blob(Vec::new()),
-        ColumnType::Bigint => Literal::Integer(i64::from_be_bytes(bytes.try_into().ok()?).into()),
+        ColumnType::Bigint | ColumnType::Counter => {
+            Literal::Integer(i64::from_be_bytes(bytes.try_into().ok()?).into())
+        }
         ColumnType::Int => Literal::Integer(i32::from_be_bytes(bytes.try_into().ok()?).into()),
         ColumnType::Smallint => Literal::Integer(i16::from_be_bytes(bytes.try_into().ok()?).into()),
         ColumnType::Tinyint => Literal::Integer(i8::from_be_bytes(bytes.try_into().ok()?).into()),

@@ -204,3 +204,23 @@ fn build_fields(
     }
     build(ty, fields).map_err(|error| invalid(error.0))
 }
+
+/// Returns whether [`checked_add`] applies to values of this type.
+pub(crate) fn is_addable(ty: &ColumnType) -> bool {
+    is_number(ty) || is_text(ty)
+}
+
+/// Adds two numbers or concatenates two texts. Returns `None` on overflow, and if a number is the empty value.
+pub(crate) fn checked_add(ty: &ColumnType, left: &[u8], right: &[u8]) -> Option<Bytes> {
+    if is_text(ty) {
+        return Some([left, right].concat().into());
+    }
+    let decode = |value: &[u8]| Number::decode(ty, value).ok().filter(|_| !value.is_empty());
+    match (decode(left)?, decode(right)?) {
+        (Number::Integer(left), Number::Integer(right)) => {
+            let sum = left.checked_add(right)?;
+            Number::Integer(sum).encode(ty).ok().filter(|bytes| numeric::low_bits(bytes) == sum)
+        }
+        (left, right) => numeric::arithmetic(left, Operator::Add, right, ty).ok()?.encode(ty).ok(),
+    }
+}

@@ -74,13 +74,13 @@ fn column_times(function: &str, kind: CellTime, column: ColumnDef) -> PlanResult
         )));
     }
     let ty = match &column.ty {
-        _ if !column.is_multi_cell => kind.ty(),
+        ty if ty.is_scalar() || !column.is_multi_cell => kind.ty(),
         Type::Set(element) => Type::map((**element).clone(), kind.ty()),
         Type::Map(entry) => Type::map(entry.0.clone(), kind.ty()),
         _ => Type::list(kind.ty()),
     };
     let input = match kind {
-        _ if column.is_multi_cell => RowInput::ElementTimes(column, kind, ty.clone()),
+        _ if !ty.is_scalar() => RowInput::ElementTimes(column, kind, ty.clone()),
         CellTime::WriteTime => RowInput::WriteTime(column),
         CellTime::Ttl => RowInput::Ttl(column),
     };

@@ -5,11 +5,12 @@ use crate::term::{Operator, Term};
 use crate::value::number::{is_integer, parse_decimal};
 use dunlin_types::schema::ColumnType as Type;
 
-pub(super) static NUMBERS: [Type; 8] = [
+pub(super) static NUMBERS: [Type; 9] = [
     Type::Tinyint,
     Type::Smallint,
     Type::Int,
     Type::Bigint,
+    Type::Counter,
     Type::Varint,
     Type::Float,
     Type::Double,
@@ -102,7 +103,8 @@ pub(super) fn arithmetic_type(left: &Type, operator: Operator, right: &Type) -> 
         let widest = NUMBERS.iter().rfind(|ty| *ty == left || *ty == right)?;
         return Some(match widest {
             Type::Float | Type::Double if either(Type::Varint) => Type::Decimal,
-            Type::Float if either(Type::Bigint) => Type::Double,
+            Type::Float if either(Type::Bigint) || either(Type::Counter) => Type::Double,
+            Type::Counter => Type::Bigint,
             _ => widest.clone(),
         });
     }
@@ -119,6 +121,7 @@ pub(super) fn arithmetic_type(left: &Type, operator: Operator, right: &Type) -> 
 /// Returns whether `CAST` converts between two different types.
 pub(super) fn is_castable(from: &Type, to: &Type) -> bool {
     match (from, to) {
+        (_, Type::Counter) => false,
         (Type::Timeuuid | Type::Timestamp | Type::Bigint, Type::Date)
         | (Type::Timeuuid | Type::Date, Type::Timestamp)
         | (Type::Ascii, Type::Text) => true,

@@ -33,7 +33,7 @@ fn suffix(table: &TableDef, values: &[Bytes]) -> Bytes {
 }
 
 fn key_types() -> impl Iterator<Item = ColumnType> {
-    ColumnType::SCALARS.into_iter().filter(|ty| *ty != ColumnType::Duration)
+    ColumnType::SCALARS.into_iter().filter(|ty| !matches!(ty, ColumnType::Duration | ColumnType::Counter))
 }
 
 /// Returns the valid values of a type that can be made from the start of `bytes`.

@@ -4,7 +4,7 @@ use crate::projection::Projection;
 use crate::statement::Comparison;
 use dunlin_types::filter::ColumnFilter;
 use dunlin_types::partition::KeyRanges;
-use dunlin_types::{Consistency, Key, TableDef, Token, TokenRange};
+use dunlin_types::{Consistency, Key, SerialConsistency, TableDef, Token, TokenRange};
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,6 +78,11 @@ impl SelectOperation {
     pub fn is_unbounded(&self) -> bool {
         let skips_partitions = self.restricts_rows && matches!(self.partitions, Partitions::Tokens(_));
         !self.is_single_row && (!self.filters.is_empty() || self.combines_rows() || skips_partitions)
+    }
+
+    /// Returns the serial level if the read is linearizable. A scan never is.
+    pub fn serial(&self) -> Option<SerialConsistency> {
+        self.consistency.serial().filter(|_| matches!(self.partitions, Partitions::Keys(_)))
     }
 
     /// Returns the partition key if the statement names exactly one partition.

@@ -2,7 +2,9 @@
 
 use crate::type_name::TypeName;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef, Secret};
-use dunlin_types::schema::{ColumnDef, ColumnError, Columns, FieldDef, KeyspaceDef, TableDef, UserType};
+use dunlin_types::schema::{
+    ColumnDef, ColumnError, ColumnType, Columns, FieldDef, KeyspaceDef, TableDef, UserType,
+};
 use std::sync::Arc;
 
 /// Planned change to a keyspace, table, user type or role.
@@ -83,9 +85,12 @@ impl ColumnChange {
     pub fn apply(&self, table: &TableDef, if_needed: bool) -> Result<Columns, ColumnError> {
         let exists = |name: &str| table.column(name).is_some();
         match self {
-            ColumnChange::Add(columns) => table
-                .columns
-                .with_added(columns.iter().filter(|column| !if_needed || !exists(&column.name)).cloned()),
+            ColumnChange::Add(columns) => {
+                let mut added = columns.iter().filter(|column| !if_needed || !exists(&column.name));
+                let columns = table.columns.with_added(added.clone().cloned())?;
+                added.try_for_each(|column| check_counter_rules(table, column))?;
+                Ok(columns)
+            }
             ColumnChange::Drop(names) => table
                 .columns
                 .with_dropped(names.iter().map(String::as_str).filter(|name| !if_needed || exists(name))),
@@ -117,6 +122,17 @@ impl ColumnChange {
                 .all(|(from, to)| id(planned, from).is_some_and(|old| id(present, to) == Some(old))),
         }
     }
+}
+
+/// Checks Cassandra's rules about counters for a column that is added to `table`.
+fn check_counter_rules(table: &TableDef, added: &ColumnDef) -> Result<(), ColumnError> {
+    if table.has_counters() && table.dropped_columns.iter().any(|(column, _)| column.name == added.name) {
+        return Err(ColumnError::DroppedCounter(added.name.clone()));
+    }
+    if table.has_counters() != (added.ty == ColumnType::Counter) {
+        return Err(ColumnError::MixedCounters);
+    }
+    Ok(())
 }
 
 /// Planned change to a user type.

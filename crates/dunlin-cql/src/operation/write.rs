@@ -1,9 +1,11 @@
 //! Planned writes and batches.
 
+use super::cas::CasOperation;
 use bytes::Bytes;
-use dunlin_types::mutation::Mutation;
+use dunlin_types::mutation::{Change, ChangeKind, Mutation};
 use dunlin_types::schema::ColumnId;
 use dunlin_types::{Consistency, Durability, TableDef};
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;
@@ -21,6 +23,8 @@ pub struct WriteOperation {
     /// Changes to lists, whose cells are determined during execution. They are sorted by change and column, and
     /// then in statement order.
     pub lists: Vec<ListChange>,
+    /// Conditions and additions, if the write is decided by Paxos.
+    pub cas: Option<Box<CasOperation>>,
     /// Id from `USING REQUEST`, by which retries of this write are deduplicated.
     pub request: Option<Uuid>,
     /// Consistency level from the statement, the enclosing batch or the session, in that order.
@@ -31,8 +35,24 @@ pub struct WriteOperation {
     pub durability: Durability,
 }
 
-/// A change to a list that is not frozen.
-#[derive(Debug, Clone, PartialEq)]
+impl WriteOperation {
+    /// Returns whether the write only adds to counters, and so commutes with others that do.
+    pub fn is_increment(&self) -> bool {
+        let deletes = |change: &Change| match &change.kind {
+            ChangeKind::Write { cells, .. } => cells.iter().any(|(_, value)| value.is_none()),
+            _ => true,
+        };
+        self.table.has_counters() && !self.mutation.changes.iter().any(deletes)
+    }
+
+    /// Returns whether the write has an `IF` clause.
+    pub fn is_conditional(&self) -> bool {
+        self.cas.as_ref().is_some_and(|cas| !cas.conditions.is_empty())
+    }
+}
+
+/// A change to a list that is not frozen. A conditional write sends it to another node.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ListChange {
     /// Index of the change in the mutation that names the row, and receives the cells.
     pub change: usize,
@@ -43,7 +63,7 @@ pub struct ListChange {
 }
 
 /// What a [`ListChange`] does. Indexes start at 0.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ListOperation {
     /// Adds values at the end.
     Append(Vec<Bytes>),
@@ -122,6 +142,13 @@ pub struct BatchOperation {
     pub logged: bool,
     /// Approximate size of the writes in memory, in bytes. `IN` can make it far exceed that of the statement.
     pub bytes: usize,
+}
+
+impl BatchOperation {
+    /// Returns whether the batch writes to counter tables. It then writes to no others.
+    pub fn has_counters(&self) -> bool {
+        self.writes.first().is_some_and(|write| write.table.has_counters())
+    }
 }
 
 /// The statements of a batch that were combined into one write.

@@ -5,10 +5,11 @@ use super::{ParseResult, StatementParser};
 use crate::lexer::TokenKind;
 use crate::limits::COLUMNS_MAX;
 use crate::name::Quoted;
-use crate::statement::{ColumnPart, ColumnUpdate, Statement, WriteAction, WriteStatement};
+use crate::statement::{ColumnPart, ColumnUpdate, IfClause, Statement, WriteAction, WriteStatement};
 use crate::syntax::{ExpectedSyntax, SyntaxError};
 use crate::term::{Operator, Term};
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
+use dunlin_types::mutation::BatchKind;
 
 /// Returns whether one statement cannot make both changes to a column.
 fn conflict(a: &ColumnUpdate, b: &ColumnUpdate) -> bool {
@@ -22,17 +23,15 @@ fn conflict(a: &ColumnUpdate, b: &ColumnUpdate) -> bool {
 impl StatementParser<'_> {
     /// Parses an `INSERT`, `UPDATE` or `DELETE`, starting at its keyword.
     pub(super) fn write(&mut self) -> ParseResult<WriteStatement> {
-        let write = if self.accept_keyword("INSERT")? {
-            self.insert()?
+        if self.accept_keyword("INSERT")? {
+            self.insert()
         } else if self.accept_keyword("UPDATE")? {
-            self.update()?
+            self.update()
         } else if self.accept_keyword("DELETE")? {
-            self.delete()?
+            self.delete()
         } else {
-            return self.fail_only(ExpectedSyntax::BatchStatement);
-        };
-        self.reject_keyword("IF", "lightweight transactions (IF)")?;
-        Ok(write)
+            self.fail_only(ExpectedSyntax::BatchStatement)
+        }
     }
 
     fn insert(&mut self) -> ParseResult<WriteStatement> {
@@ -52,7 +51,12 @@ impl StatementParser<'_> {
             self.expect_symbol("(")?;
             WriteAction::Insert { columns, values: self.list(COLUMNS_MAX, "values", Self::term)? }
         };
-        Ok(WriteStatement { table, action, using: self.using()? })
+        let condition = self.if_not_exists()?.then_some(IfClause::NotExists);
+        let using = self.using()?;
+        if condition.is_none() && self.is_unlisted_keyword("IF") {
+            return Err(self.error("IF NOT EXISTS must come before USING"));
+        }
+        Ok(WriteStatement { table, action, condition, using })
     }
 
     fn update(&mut self) -> ParseResult<WriteStatement> {
@@ -68,7 +72,7 @@ impl StatementParser<'_> {
         }
         self.expect_keyword("WHERE")?;
         let action = WriteAction::Update { assignments, relations: self.relations()? };
-        Ok(WriteStatement { table, action, using })
+        Ok(WriteStatement { table, action, condition: self.if_clause()?, using })
     }
 
     fn assignment(&mut self) -> ParseResult<(String, ColumnUpdate)> {
@@ -96,6 +100,12 @@ impl StatementParser<'_> {
             ([Operator::Add, Operator::Subtract], TermPosition { allows_columns: false, depth: 0 });
         if self.is_column(column) {
             self.advance()?;
+            // As in Cassandra, `n = n -1` adds a negative number.
+            if matches!(self.current.kind, TokenKind::Integer(_))
+                && self.text[self.current.start..].starts_with('-')
+            {
+                return self.term().map(ColumnUpdate::Add);
+            }
             return match self.arithmetic_operator(&operators)? {
                 Some(Operator::Add) => self.term().map(ColumnUpdate::Add),
                 Some(_) => self.term().map(ColumnUpdate::Subtract),
@@ -124,7 +134,7 @@ impl StatementParser<'_> {
     }
 
     /// Parses `column`, `column[key]` or `column.field`.
-    fn column_with_part(&mut self) -> ParseResult<(String, Option<ColumnPart>)> {
+    pub(super) fn column_with_part(&mut self) -> ParseResult<(String, Option<ColumnPart>)> {
         let column = self.name(ExpectedSyntax::Column)?;
         let TokenKind::Symbol(symbol @ ("[" | ".")) = self.current.kind else { return Ok((column, None)) };
         self.advance()?;
@@ -154,7 +164,7 @@ impl StatementParser<'_> {
         }
         self.expect_keyword("WHERE")?;
         let action = WriteAction::Delete { columns, relations: self.relations()? };
-        Ok(WriteStatement { table, action, using })
+        Ok(WriteStatement { table, action, condition: self.if_clause()?, using })
     }
 
     /// Looks ahead, so that `DELETE t WHERE` is reported as a missing `FROM` at the right place.
@@ -169,8 +179,13 @@ impl StatementParser<'_> {
 
     pub(super) fn batch(&mut self) -> ParseResult<Statement> {
         self.advance()?;
-        self.reject_keyword("COUNTER", "counters")?;
-        let logged = !self.accept_keyword("UNLOGGED")?;
+        let kind = if self.accept_keyword("UNLOGGED")? {
+            BatchKind::Unlogged
+        } else if self.accept_keyword("COUNTER")? {
+            BatchKind::Counter
+        } else {
+            BatchKind::Logged
+        };
         self.expect_keyword("BATCH")?;
         let using = self.using()?;
         // Tolerate one `;` after the batch header, for users who type line by line.
@@ -187,6 +202,6 @@ impl StatementParser<'_> {
             }
         }
         self.expect_keyword("BATCH")?;
-        Ok(Statement::Batch { logged, using, writes })
+        Ok(Statement::Batch { kind, using, writes })
     }
 }

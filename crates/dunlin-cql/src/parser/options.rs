@@ -6,7 +6,7 @@ use crate::lexer::TokenKind;
 use crate::limits;
 use crate::statement::{Bindable, OptionValue, UsingOptions, WithOption};
 use crate::syntax::ExpectedSyntax;
-use dunlin_types::{Consistency, Durability};
+use dunlin_types::{Consistency, Durability, SerialConsistency};
 use std::time::Duration;
 use uuid::Uuid;
 
@@ -77,6 +77,11 @@ impl StatementParser<'_> {
                 self.advance()?;
                 using.consistency.replace(self.consistency()?).is_some()
             }
+            "SERIAL" => {
+                self.advance()?;
+                self.expect_keyword("CONSISTENCY")?;
+                using.serial.replace(self.serial_consistency()?).is_some()
+            }
             "TTL" => {
                 self.advance()?;
                 using.ttl_s.replace(self.bindable(Self::integer)?).is_some_and(is_marker)
@@ -129,6 +134,14 @@ impl StatementParser<'_> {
             return Ok(level);
         }
         self.fail(ExpectedSyntax::Consistency)
+    }
+
+    pub(super) fn serial_consistency(&mut self) -> ParseResult<SerialConsistency> {
+        if self.accept_keyword("SERIAL")? {
+            return Ok(SerialConsistency::Serial);
+        }
+        self.expect_keyword("LOCAL_SERIAL")?;
+        Ok(SerialConsistency::LocalSerial)
     }
 
     fn duration(&mut self) -> ParseResult<Duration> {

@@ -11,14 +11,22 @@ use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 impl StatementParser<'_> {
     /// Parses the relations after an already consumed `WHERE`.
     pub(super) fn relations(&mut self) -> ParseResult<Vec<Relation>> {
-        let mut relations = vec![self.relation()?];
+        self.conjunction(Self::relation)
+    }
+
+    /// Parses conditions that are separated by `AND`.
+    pub(super) fn conjunction<T>(
+        &mut self,
+        condition: fn(&mut Self) -> ParseResult<T>,
+    ) -> ParseResult<Vec<T>> {
+        let mut conditions = vec![condition(self)?];
         while self.accept_keyword("AND")? {
-            if relations.len() == COLUMNS_MAX {
+            if conditions.len() == COLUMNS_MAX {
                 return Err(self.error(format!("more than {COLUMNS_MAX} conditions")));
             }
-            relations.push(self.relation()?);
+            conditions.push(condition(self)?);
         }
-        Ok(relations)
+        Ok(conditions)
     }
 
     /// Parses one relation, which may be in parentheses.
@@ -71,6 +79,13 @@ impl StatementParser<'_> {
         }
         self.reject_keyword("LIKE", "indexes (LIKE)")?;
         self.reject_keyword("IS", "IS NULL and IS NOT NULL")?;
+        self.in_predicate(value)
+    }
+
+    pub(super) fn in_predicate(
+        &mut self,
+        value: fn(&mut Self) -> ParseResult<Term>,
+    ) -> ParseResult<Predicate> {
         self.expect_keyword("IN")?;
         let values = self.bindable(|parser| {
             parser.expect_symbol("(")?;
@@ -82,7 +97,7 @@ impl StatementParser<'_> {
         values.map(Predicate::In)
     }
 
-    fn comparison(&mut self) -> ParseResult<Option<Comparison>> {
+    pub(super) fn comparison(&mut self) -> ParseResult<Option<Comparison>> {
         for comparison in Comparison::ALL {
             if self.accept_symbol(comparison.symbol())? {
                 return Ok(Some(comparison));

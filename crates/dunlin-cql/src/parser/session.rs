@@ -22,6 +22,13 @@ impl StatementParser<'_> {
                 self.record_expected(ExpectedSyntax::Consistency);
                 Ok(Statement::Consistency(if shown { None } else { Some(self.consistency()?) }))
             }
+            "SERIAL" => {
+                self.expect_keyword("CONSISTENCY")?;
+                self.record_expected(ExpectedSyntax::Keyword("SERIAL"));
+                self.record_expected(ExpectedSyntax::Keyword("LOCAL_SERIAL"));
+                let level = if self.is_end() { None } else { Some(self.serial_consistency()?) };
+                Ok(Statement::SerialConsistency(level))
+            }
             "TRACING" => {
                 let shown = self.is_end();
                 let on = self.accept_keyword("ON")?;

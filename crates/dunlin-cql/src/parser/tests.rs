@@ -3,6 +3,7 @@ use crate::name::TableName;
 use crate::statement::*;
 use crate::term::{Selector, Term};
 use crate::type_name::TypeName;
+use dunlin_types::mutation::BatchKind;
 use dunlin_types::schema::ColumnType;
 use dunlin_types::schema::SortOrder;
 use dunlin_types::schema::role::Permission;
@@ -67,7 +68,8 @@ fn errors_report_expected_syntax_and_position() {
         "CONSISTENCY MANY",
         1,
         13,
-        "expected a consistency level (ANY, ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM or EACH_QUORUM), found MANY",
+        "expected a consistency level (ANY, ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, \
+         SERIAL or LOCAL_SERIAL), found MANY",
     );
     check_error(
         "DELETE FROM kv USING TIMEOUT 1s AND TIMEOUT 2s WHERE key = 'a'",
@@ -79,7 +81,7 @@ fn errors_report_expected_syntax_and_position() {
         "DELETE FROM kv USING COLOR 1 WHERE key = 'a'",
         1,
         22,
-        "expected CONSISTENCY, TTL, CONTEXT, AFTER, TIMESTAMP, TIMEOUT, DURABILITY, REQUEST or PAGE, found COLOR",
+        "expected [SERIAL] CONSISTENCY, TTL, CONTEXT, AFTER, TIMESTAMP, TIMEOUT, DURABILITY, REQUEST or PAGE, found COLOR",
     );
     check_error("SELECT * FROM kv USING TIMEOUT 500", 1, 32, "expected a duration such as 500ms, found 500");
     check_error("SELECT * FROM kv USING REQUEST 'x'", 1, 32, "expected a uuid, found 'x'");
@@ -164,9 +166,8 @@ fn errors_suggest_likely_fixes() {
 #[test]
 fn unsupported_features_are_rejected_by_name() {
     for (text, feature) in [
-        ("INSERT INTO t (k) VALUES (1) IF NOT EXISTS USING TTL 1", "lightweight transactions"),
+        ("SELECT * FROM t WHERE v != 1", "conditions with !="),
         ("SELECT * FROM t WHERE m[1] > 1", "comparisons of a map entry"),
-        ("BEGIN COUNTER BATCH APPLY BATCH", "counters"),
     ] {
         let error = parse(text).unwrap_err();
         assert!(error.code == ErrorCode::Invalid && error.message.contains(feature), "{text}: {error}");
@@ -229,6 +230,7 @@ fn using() -> BoxedStrategy<UsingOptions> {
         .prop_map(|(consistency, ttl_s, context, after, timestamp_us, timeout, synced, request, page)| {
             UsingOptions {
                 consistency,
+                serial: consistency.and_then(Consistency::serial),
                 ttl_s: ttl_s.map(Bindable::Given),
                 context: context.map(Bindable::Given),
                 after: after.map(Bindable::Given),
@@ -243,14 +245,18 @@ fn using() -> BoxedStrategy<UsingOptions> {
         .boxed()
 }
 
+fn comparison() -> impl Strategy<Value = Comparison> {
+    prop::sample::select(&Comparison::ALL[..])
+}
+
+fn predicate(value: BoxedStrategy<Term>) -> impl Strategy<Value = Predicate> {
+    prop_oneof![
+        (comparison(), value.clone()).prop_map(|(operator, value)| Predicate::Compare(operator, value)),
+        prop::collection::vec(value, 0..3).prop_map(|values| Predicate::In(Bindable::Given(values))),
+    ]
+}
+
 fn relations(min: usize) -> BoxedStrategy<Vec<Relation>> {
-    let comparison = || prop::sample::select(&Comparison::ALL[..]);
-    let predicate = |value: BoxedStrategy<Term>| {
-        prop_oneof![
-            (comparison(), value.clone()).prop_map(|(operator, value)| Predicate::Compare(operator, value)),
-            prop::collection::vec(value, 0..3).prop_map(|values| Predicate::In(Bindable::Given(values))),
-        ]
-    };
     let names = || prop::collection::vec(name(), 1..3);
     let tuple = prop::collection::vec(value(), 1..3).prop_map(Term::Tuple).boxed();
     let element = prop_oneof![
@@ -289,10 +295,24 @@ fn write() -> BoxedStrategy<WriteStatement> {
         (prop::collection::vec((name(), prop::option::of(part())), 0..3), relations(1))
             .prop_map(|(columns, relations)| WriteAction::Delete { columns, relations }),
     ];
-    (table(), action, using())
-        .prop_map(|(table, action, mut using)| {
+    let condition = prop_oneof![
+        (prop::option::of(part()), value().prop_map(IfPredicate::NotEqual)),
+        (prop::option::of(part()), predicate(value()).prop_map(IfPredicate::Value)),
+        (Just(None), value().prop_map(IfPredicate::Contains)),
+        (Just(None), value().prop_map(IfPredicate::ContainsKey)),
+    ];
+    let column = prop_oneof![name(), Just("exists".to_owned())];
+    let condition =
+        (column, condition).prop_map(|(column, (part, predicate))| IfCondition { column, part, predicate });
+    (table(), action, prop::option::of(prop::collection::vec(condition, 0..3)), using())
+        .prop_map(|(table, action, conditions, mut using)| {
+            let condition = conditions.map(|conditions| match action {
+                WriteAction::Insert { .. } | WriteAction::InsertJson { .. } => IfClause::NotExists,
+                _ if conditions.is_empty() => IfClause::Exists,
+                _ => IfClause::Columns(conditions),
+            });
             using.ttl_s.take_if(|_| matches!(action, WriteAction::Delete { .. }));
-            WriteStatement { table, action, using }
+            WriteStatement { table, action, condition, using }
         })
         .boxed()
 }
@@ -455,6 +475,8 @@ fn session() -> BoxedStrategy<Statement> {
     prop_oneof![
         name().prop_map(|keyspace| Statement::Use { keyspace }),
         prop::option::of(prop::sample::select(&Consistency::ALL[..])).prop_map(Statement::Consistency),
+        prop::sample::select(&Consistency::ALL[..])
+            .prop_map(|level| Statement::SerialConsistency(level.serial())),
         any::<bool>().prop_map(Statement::Tracing),
         Just(Statement::ShowTracing),
         Just(Statement::ShowPaging),
@@ -471,13 +493,14 @@ fn session() -> BoxedStrategy<Statement> {
 }
 
 fn statement() -> BoxedStrategy<Statement> {
-    let batch = (any::<bool>(), using(), prop::collection::vec(write(), 0..3));
+    let kind = prop::sample::select(&[BatchKind::Logged, BatchKind::Unlogged, BatchKind::Counter][..]);
+    let batch = (kind, using(), prop::collection::vec(write(), 0..3));
     prop_oneof![
         3 => definition(),
         1 => role(),
         2 => write().prop_map(Statement::Write),
         2 => select().prop_map(Statement::Select),
-        1 => batch.prop_map(|(logged, using, writes)| Statement::Batch { logged, using, writes }),
+        1 => batch.prop_map(|(kind, using, writes)| Statement::Batch { kind, using, writes }),
         3 => session(),
     ]
     .boxed()

@@ -25,7 +25,6 @@ impl StatementParser<'_> {
                 return self.type_with_parameters(&identifier.to_ascii_lowercase(), depth);
             }
             (TokenKind::Word(identifier), next) if next != TokenKind::Symbol(".") => {
-                self.reject_keyword("COUNTER", "counter columns")?;
                 ColumnType::from_name(&identifier.to_ascii_lowercase())
             }
             _ => None,

@@ -2,11 +2,12 @@
 
 use crate::binds::BoundValue;
 use crate::error::{PlanError, PlanResult, field_position, invalid, too_large};
+use crate::expression::function::is_addable;
 use crate::expression::{Environment, Expression, Typer};
 use crate::literal::Literal;
 use crate::multi_cell::{set_entry, set_field};
 use crate::name::Quoted;
-use crate::operation::{ListChange, ListOperation};
+use crate::operation::{Addition, ListChange, ListOperation};
 use crate::statement::{ColumnPart, ColumnUpdate};
 use crate::term::Term;
 use crate::value::elements;
@@ -31,6 +32,10 @@ enum AssignmentKind {
     SetFields(Vec<Assignment>),
     Delete,
     Add,
+    /// Adds to the stored number or text.
+    Sum,
+    /// Subtracts from a counter.
+    Decrement,
     Prepend,
     /// Removes the elements or keys in a collection of this type.
     Subtract(ColumnType),
@@ -50,9 +55,12 @@ impl Assignment {
         column: &ColumnDef,
         update: &ColumnUpdate,
     ) -> PlanResult<Assignment> {
-        use ColumnType::{List, Map, Set};
+        use ColumnType::{Counter, List, Map, Set};
         check_writable(column, matches!(update, ColumnUpdate::Set(_)))?;
         let (kind, term) = match (update, &column.ty) {
+            (ColumnUpdate::Add(term), Counter) => (AssignmentKind::Sum, term),
+            (ColumnUpdate::Subtract(term), Counter) => (AssignmentKind::Decrement, term),
+            (_, Counter) => return Err(rejected(column, "use UPDATE with c = c + n or c = c - n")),
             (ColumnUpdate::Set(Term::Fields(fields)), ColumnType::User(_))
                 if column.is_multi_cell && fields.iter().any(|(_, term)| matches!(term, Term::Marker(_))) =>
             {
@@ -80,7 +88,14 @@ impl Assignment {
             }
             (ColumnUpdate::Prepend(term), List(_)) => (AssignmentKind::Prepend, term),
             (ColumnUpdate::Prepend(_), _) => return Err(rejected(column, "only a list can be prepended to")),
-            _ => return Err(rejected(column, "+ and - need a collection, and counters are not supported")),
+            (ColumnUpdate::Add(term), ty) if is_addable(ty) => (AssignmentKind::Sum, term),
+            (_, ty) if is_addable(ty) => {
+                return Err(rejected(
+                    column,
+                    "- needs a collection or a counter; with IF, add a negative number",
+                ));
+            }
+            _ => return Err(rejected(column, "+ and - need a collection or a counter")),
         };
         let ty = if let AssignmentKind::Subtract(ty) = &kind { ty } else { &column.ty };
         Ok(Assignment { column: column.clone(), value: typer.value(term, &column.name, ty)?, kind })
@@ -138,6 +153,40 @@ impl Assignment {
         matches!((&self.kind, &self.column.ty), (AssignmentKind::Element { .. }, ColumnType::List(_)))
     }
 
+    /// Checks that the change is possible without Paxos.
+    pub fn check_unconditional(&self) -> PlanResult<()> {
+        match self.kind {
+            AssignmentKind::Sum => {
+                Err(rejected(&self.column, "+ needs a collection, a counter or an IF clause"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether the same bound values always give the same change.
+    pub fn is_deterministic(&self) -> bool {
+        self.value.is_deterministic()
+            && match &self.kind {
+                AssignmentKind::SetFields(fields) => fields.iter().all(Assignment::is_deterministic),
+                AssignmentKind::Element { key, .. } => key.is_deterministic(),
+                _ => true,
+            }
+    }
+
+    /// Returns what is added to the stored value, given the right-hand side.
+    fn addend(&self, value: Option<Bytes>) -> PlanResult<Bytes> {
+        let column = &self.column;
+        let value = value.ok_or_else(|| rejected(column, "null cannot be added or subtracted"))?;
+        match (&self.kind, value[..].try_into().map(i64::from_be_bytes)) {
+            (_, Err(_)) if column.ty == ColumnType::Counter => {
+                Err(rejected(column, "the number is the empty value"))
+            }
+            (AssignmentKind::Decrement, Ok(i64::MIN)) => Err(rejected(column, "subtracting -2^63 overflows")),
+            (AssignmentKind::Decrement, Ok(number)) => Ok(Bytes::copy_from_slice(&(-number).to_be_bytes())),
+            _ => Ok(value),
+        }
+    }
+
     /// Evaluates the change, and adds it to `row`.
     pub fn apply(&self, environment: &Environment<'_>, row: &mut RowChanges) -> PlanResult<()> {
         let column = &self.column;
@@ -167,6 +216,15 @@ impl Assignment {
             }
             (AssignmentKind::Delete, _) => row.delete(column),
             (AssignmentKind::Field(position), value) => row.extend(column, [set_field(*position, value)]),
+            (AssignmentKind::Sum | AssignmentKind::Decrement, value) => {
+                let value = self.addend(value)?;
+                row.additions.push(Addition {
+                    change: 0,
+                    column: column.id,
+                    value,
+                    bytes_max: row.value_bytes_max,
+                });
+            }
             (_, None) => {}
             (AssignmentKind::Add, Some(value)) => row.add(column, &value)?,
             (AssignmentKind::Prepend, Some(value)) => {
@@ -215,11 +273,15 @@ pub(super) struct RowChanges {
     pub cells: Cells,
     pub elements: Vec<ElementChange>,
     pub lists: Vec<ListChange>,
+    pub additions: Vec<Addition>,
 }
 
 impl RowChanges {
     pub fn is_empty(&self) -> bool {
-        self.cells.is_empty() && self.elements.is_empty() && self.lists.is_empty()
+        self.cells.is_empty()
+            && self.elements.is_empty()
+            && self.lists.is_empty()
+            && self.additions.is_empty()
     }
 
     /// Returns whether anything other than tombstones is written.
@@ -230,12 +292,14 @@ impl RowChanges {
         self.cells.iter().any(|(_, value)| value.is_some())
             || self.elements.iter().any(|element| element.parts().1.is_some())
             || self.lists.iter().any(adds)
+            || !self.additions.is_empty()
     }
 
     /// Returns the approximate memory that a copy needs, in bytes.
     pub fn size(&self) -> usize {
         size_of_val(&self.cells[..])
             + size_of_val(&self.elements[..])
+            + size_of_val(&self.additions[..])
             + self.lists.iter().map(ListChange::size).sum::<usize>()
     }
 

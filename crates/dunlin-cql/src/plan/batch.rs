@@ -1,32 +1,32 @@
 //! Planning of batches: validates their statements and groups the writes by partition.
 
+use super::counters;
 use super::keys::check_expansion;
 use super::lookup::Planner;
 use super::session::ClientProtocol;
 use super::write::PreparedWrite;
 use crate::error::{PlanError, PlanResult, invalid};
-use crate::expression::{ColumnSpec, Typer};
-use crate::operation::{BatchOperation, ListChange, WriteOperation, WriteOrigin};
+use crate::expression::{ColumnSpec, Environment, Typer};
+use crate::operation::{BatchOperation, CasOperation, ListChange, Operation, WriteOperation, WriteOrigin};
 use crate::statement::{UsingOptions, WriteStatement};
-use dunlin_types::mutation::{Change, ChangeKind, ElementChange};
+use dunlin_types::mutation::{BatchKind, Change, ChangeKind, ElementChange};
 use dunlin_types::partition::key::STATICS;
+use dunlin_types::schema::ColumnId;
 use dunlin_types::{Durability, Key, TableId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
 impl Planner<'_> {
     /// Validates the statements of a batch, and adds their bind markers to `markers`.
     pub fn batch(
         &self,
+        kind: BatchKind,
         using: &UsingOptions,
         statements: Vec<WriteStatement>,
         markers: &mut Vec<(usize, ColumnSpec)>,
     ) -> PlanResult<Vec<PreparedWrite>> {
-        if using.context.is_some() || using.request.is_some() {
-            return Err(invalid(
-                "CONTEXT and REQUEST apply to a single key: specify them on the individual statements of \
-                 the batch",
-            ));
+        if statements.iter().any(|statement| statement.condition.is_some()) {
+            using.check_for_condition()?;
         }
         if using.ttl_s.is_some() && self.session.protocol == ClientProtocol::Native {
             return Err(invalid("a batch cannot have a TTL: specify it on the individual statements"));
@@ -36,10 +36,30 @@ impl Planner<'_> {
         using.prepare(&mut typer)?;
         markers.extend(typer.into_markers());
         let mut prepare = |statement| inherit(self.write(statement, markers)?, using);
-        (1..)
+        let writes: Vec<_> = (1..)
             .zip(statements)
             .map(|(at, statement)| prepare(statement).map_err(|error| in_batch(error, at)))
-            .collect()
+            .collect::<PlanResult<_>>()?;
+        if using.context.is_some()
+            || (using.request.is_some() && !writes.iter().any(PreparedWrite::uses_paxos))
+        {
+            return Err(invalid(
+                "CONTEXT and REQUEST apply to a single key: specify them on the individual statements of \
+                 the batch",
+            ));
+        }
+        if using.request.is_some() && writes.iter().any(|write| write.using.request.is_some()) {
+            return Err(invalid("REQUEST can be given for the batch or for its statements, not for both"));
+        }
+        let has_counters = writes.first().is_some_and(|first| first.table.has_counters());
+        for (at, write) in (1..).zip(&writes) {
+            counters::check_in_batch(&write.table, kind, has_counters)
+                .map_err(|error| in_batch(error, at))?;
+        }
+        if has_counters || kind == BatchKind::Counter {
+            counters::check_options(using)?;
+        }
+        Ok(writes)
     }
 }
 
@@ -52,6 +72,7 @@ fn inherit(mut write: PreparedWrite, batch: &UsingOptions) -> PlanResult<Prepare
     }
     write.using = UsingOptions {
         consistency: own.consistency.or(batch.consistency),
+        serial: own.serial.or(batch.serial),
         ttl_s: own.ttl_s.or_else(|| batch.ttl_s.clone()),
         timestamp_us: own.timestamp_us.or_else(|| batch.timestamp_us.clone()),
         timeout: own.timeout.or(batch.timeout),
@@ -66,25 +87,59 @@ pub(super) fn in_batch(error: PlanError, position: usize) -> PlanError {
 }
 
 /// Combines the writes of a batch's statements into one write for each partition.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct BatchBuilder {
+    kind: BatchKind,
     writes: Vec<WriteOperation>,
     origins: Vec<WriteOrigin>,
     /// Index in `writes` of each partition.
     partitions: BTreeMap<(TableId, Key), usize>,
     rows: usize,
     bytes: usize,
+    /// Whether a statement restricts a key with `IN`.
+    has_in: bool,
+    /// See [`CasOperation::generated`].
+    generated: BTreeSet<ColumnId>,
 }
 
 impl BatchBuilder {
-    /// Adds a write of the statement at `position`, starting at 1.
-    pub(super) fn add(&mut self, position: usize, write: WriteOperation) -> PlanResult<()> {
+    /// Starts an empty batch.
+    pub fn new(kind: BatchKind) -> BatchBuilder {
+        let (writes, origins, partitions, generated) = Default::default();
+        BatchBuilder { kind, writes, origins, partitions, rows: 0, bytes: 0, has_in: false, generated }
+    }
+
+    /// Adds the writes of the statement at `position`, starting at 1.
+    pub(super) fn bind(
+        &mut self,
+        position: usize,
+        statement: &PreparedWrite,
+        planner: &Planner<'_>,
+        environment: &Environment<'_>,
+    ) -> PlanResult<()> {
+        let first = self.writes.first().map_or(&statement.table, |first| &first.table);
+        counters::check_in_batch(&statement.table, self.kind, first.has_counters())?;
+        if statement.condition.is_some() {
+            statement.check_consistency(planner)?;
+        }
+        self.has_in |= statement.restrictions.has_in();
+        self.generated.extend(statement.generated_columns());
+        statement.bind(planner, environment.values, environment, |write| self.add(position, write))
+    }
+
+    /// Gives all writes the request id of the batch.
+    pub(super) fn set_request(&mut self, id: Uuid) {
+        self.writes.iter_mut().for_each(|write| write.request = Some(id));
+    }
+
+    fn add(&mut self, position: usize, write: WriteOperation) -> PlanResult<()> {
         let (partition, changes) = (&write.mutation.partition, &write.mutation.changes);
         let is_static =
             |change: &Change| matches!(&change.kind, ChangeKind::Write { row, .. } if row[..] == [STATICS]);
         self.rows += changes.iter().filter(|change| !is_static(change)).count().max(1);
         self.bytes += partition.as_bytes().len() + changes.iter().map(size).sum::<usize>();
         self.bytes += write.lists.iter().map(ListChange::size).sum::<usize>();
+        self.bytes += write.cas.as_ref().map_or(0, |cas| size_of_val(&cas.additions[..]));
         check_expansion(self.rows, self.bytes)?;
         let index = *self.partitions.entry((write.table.id, partition.clone())).or_insert(self.writes.len());
         if let Some(earlier) = self.writes.get_mut(index) {
@@ -96,10 +151,38 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Returns the batch.
-    pub fn finish(self, logged: bool) -> BatchOperation {
+    /// Returns the batch. A conditional batch is a single write.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the batch has a condition, and names several partitions or uses `IN` or `CONTEXT`.
+    pub fn finish(self) -> Result<Operation, PlanError> {
+        if self.writes.iter().any(WriteOperation::is_conditional) {
+            return self.finish_conditional().map(Operation::Write);
+        }
         let bytes = self.bytes + size_of_val(&self.writes[..]) + self.rows * size_of::<Change>();
-        BatchOperation { writes: self.writes, origins: self.origins, logged, bytes }
+        let logged = self.kind == BatchKind::Logged;
+        Ok(Operation::Batch(BatchOperation { writes: self.writes, origins: self.origins, logged, bytes }))
+    }
+
+    fn finish_conditional(mut self) -> PlanResult<WriteOperation> {
+        if self.has_in {
+            return Err(invalid(
+                "a batch with IF cannot restrict a key with IN: use a statement for each row",
+            ));
+        }
+        if let Some(other) = self.origins.get(1) {
+            let message = "a batch with IF must be on a single partition of a single table";
+            return Err(in_batch(invalid(message), other.position));
+        }
+        let mut write = self.writes.swap_remove(0);
+        if !write.contexts.is_empty() {
+            return Err(invalid("CONTEXT cannot be used in a batch with IF"));
+        }
+        let cas = write.cas.get_or_insert_default();
+        cas.is_batch = true;
+        cas.generated.extend(self.generated);
+        Ok(write)
     }
 }
 
@@ -138,6 +221,10 @@ fn combine(write: &mut WriteOperation, next: WriteOperation) -> PlanResult<()> {
     write
         .lists
         .extend(next.lists.into_iter().map(|list| ListChange { change: offset + list.change, ..list }));
+    if let Some(next) = next.cas {
+        let empty = || Box::new(CasOperation { serial: next.serial, ..CasOperation::default() });
+        write.cas.get_or_insert_with(empty).append(*next, offset)?;
+    }
     write.mutation.changes.extend(next.mutation.changes);
     Ok(())
 }

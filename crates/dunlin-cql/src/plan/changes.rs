@@ -10,7 +10,7 @@ use crate::binds::BoundValue;
 use crate::error::{PlanResult, invalid, too_large};
 use crate::expression::{Environment, json_row};
 use crate::key::{KeyValues, needs_cell, partition_key};
-use crate::operation::{ListChange, PartitionKeys, WriteOperation};
+use crate::operation::{Addition, CasOperation, ListChange, PartitionKeys, WriteOperation};
 use bytes::Bytes;
 use dunlin_types::limits::{KEY_BYTES_MAX, RECORD_BYTES_MAX};
 use dunlin_types::mutation::{Change, ChangeKind, Mutation};
@@ -18,7 +18,7 @@ use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::{ROW, STATICS};
 use dunlin_types::row::MARKER;
 use dunlin_types::schema::{ColumnDef, ColumnKind};
-use dunlin_types::{ConflictMode, Durability, Key, Micros, TableDef};
+use dunlin_types::{ConflictMode, Durability, Key, Micros, SerialConsistency, TableDef};
 use smallvec::{SmallVec, smallvec};
 use std::collections::BTreeMap;
 use std::iter::repeat_n;
@@ -41,16 +41,19 @@ impl PreparedWrite {
             statics: empty_row(table, table.statics(), planner.session.value_bytes_max),
             regulars: empty_row(table, table.regulars(), planner.session.value_bytes_max),
             lists: Vec::new(),
+            additions: Vec::new(),
             changes: SmallVec::new(),
         };
         let keys = self.build(&mut builder, values, environment)?;
+        let cas = self.uses_paxos().then(|| self.bind_cas(planner, &mut builder, environment)).transpose()?;
         let request = using.bind_request(values)?;
         let mut context = token(using.context.as_ref(), "CONTEXT", values)?;
         let durability = using.durability.unwrap_or_else(|| {
             let is_durable = planner.schema.keyspace(&table.keyspace).is_none_or(|def| def.durable_writes);
             if is_durable { Durability::Synced } else { Durability::Buffered }
         });
-        for ((changes, lists), partition) in repeat_n((builder.changes, builder.lists), keys.len()).zip(keys)
+        for ((changes, lists, cas), partition) in
+            repeat_n((builder.changes, builder.lists, cas), keys.len()).zip(keys)
         {
             check_key_lengths(table, &partition, &changes)?;
             emit(WriteOperation {
@@ -59,13 +62,53 @@ impl PreparedWrite {
                 contexts: changes.len().checked_sub(1).zip(context.take()).into_iter().collect(),
                 mutation: Mutation { partition, changes },
                 lists,
+                cas,
                 request,
-                consistency: using.consistency.unwrap_or(planner.session.consistency),
+                consistency: self.consistency(planner).without_paxos(),
                 timeout: using.timeout,
                 durability,
             })?;
         }
         Ok(())
+    }
+
+    /// Binds the conditions, and takes the additions from `builder`.
+    fn bind_cas(
+        &self,
+        planner: &Planner<'_>,
+        builder: &mut ChangeBuilder<'_>,
+        environment: &Environment<'_>,
+    ) -> PlanResult<Box<CasOperation>> {
+        let serial = match self.table.has_counters() {
+            true if self.consistency(planner).is_local() => SerialConsistency::LocalSerial,
+            true => SerialConsistency::Serial,
+            false => self.using.serial.unwrap_or(planner.session.serial),
+        };
+        let mut cas = Box::new(CasOperation {
+            additions: std::mem::take(&mut builder.additions),
+            serial,
+            generated: self.generated_columns().collect(),
+            ..CasOperation::default()
+        });
+        if let Some(condition) = &self.condition {
+            cas.writes_statics = self.writes_statics();
+            condition.bind(self.named_row(&builder.changes, environment)?, environment, &mut cas)?;
+        }
+        Ok(cas)
+    }
+
+    /// Returns the key suffix of the only row that the statement names; `None` if it names only static columns.
+    fn named_row(&self, changes: &[Change], environment: &Environment<'_>) -> PlanResult<Option<Bytes>> {
+        // A key such as `now()` must not be evaluated a second time.
+        if let Some(ChangeKind::Write { row, .. } | ChangeKind::DeleteRow { row }) =
+            changes.last().map(|last| &last.kind)
+            && row[..] != [STATICS]
+        {
+            return Ok(Some(row.clone()));
+        }
+        let prefixes = self.restrictions.prefixes(&self.table, environment)?;
+        let values = prefixes.first().filter(|values| values.len() == self.table.clustering().len());
+        values.map(|values| row_key(&self.table, values)).transpose()
     }
 
     /// Adds the statement's changes to `builder`, and returns the partitions that they apply to.
@@ -116,6 +159,7 @@ struct ChangeBuilder<'a> {
     statics: RowChanges,
     regulars: RowChanges,
     lists: Vec<ListChange>,
+    additions: Vec<Addition>,
     changes: SmallVec<[Change; 1]>,
 }
 
@@ -128,7 +172,12 @@ impl ChangeBuilder<'_> {
     fn write(&mut self, rows: &[KeyValues]) -> PlanResult<()> {
         if !self.statics.is_empty() && !rows.is_empty() {
             let statics = std::mem::take(&mut self.statics);
-            self.push_write(Bytes::from_static(&[STATICS]), statics);
+            // As in Cassandra, a static counter is incremented once for each row.
+            let times = if self.table.has_counters() { rows.len() } else { 1 };
+            check_expansion(times, (times - 1) * statics.size())?;
+            for statics in repeat_n(statics, times) {
+                self.push_write(Bytes::from_static(&[STATICS]), statics);
+            }
         }
         if self.regulars.is_empty() {
             return Ok(());
@@ -177,7 +226,8 @@ impl ChangeBuilder<'_> {
 
     fn push_write(&mut self, row: Bytes, changes: RowChanges) {
         let (ttl_s, change) = (if changes.has_value() { self.ttl_s } else { 0 }, self.changes.len());
-        let RowChanges { cells, elements, lists, .. } = changes;
+        let RowChanges { cells, elements, lists, additions, .. } = changes;
+        self.additions.extend(additions.into_iter().map(|addition| Addition { change, ..addition }));
         self.lists.extend(lists.into_iter().map(|list| ListChange { change, ..list }));
         let kind = ChangeKind::Write { row, cells, elements };
         self.changes.push(Change { kind, timestamp: self.timestamp, ttl_s, context: None });

@@ -32,7 +32,7 @@ impl PreparedFilter {
     /// Creates a filter on the whole values of `columns`.
     pub fn on_values(columns: &[ColumnDef], constraint: Constraint) -> PlanResult<PreparedFilter> {
         let (column, name) = (&columns[0], Quoted(&columns[0].name));
-        if column.is_multi_cell {
+        if column.is_multi_cell && column.ty != ColumnType::Counter {
             let hint = if matches!(column.ty, ColumnType::User(_)) { "" } else { ": use CONTAINS" };
             return Err(invalid(format!("column {name} is not frozen, so it cannot be compared{hint}")));
         }

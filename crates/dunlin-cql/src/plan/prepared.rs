@@ -9,8 +9,9 @@ use crate::binds::BoundValue;
 use crate::error::{PlanError, invalid};
 use crate::expression::{ColumnSpec, Environment};
 use crate::operation::Operation;
-use crate::statement::Statement;
+use crate::statement::{Statement, UsingOptions};
 use dunlin_types::TableDef;
+use dunlin_types::mutation::BatchKind;
 use dunlin_types::schema::Schema;
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ pub struct PreparedStatement {
 enum PreparedKind {
     Select(PreparedSelect),
     Write(PreparedWrite),
-    Batch { writes: Vec<PreparedWrite>, logged: bool },
+    Batch { writes: Vec<PreparedWrite>, using: UsingOptions, kind: BatchKind },
 }
 
 /// Sorts bind markers into the order in which they appear in the statement.
@@ -51,9 +52,11 @@ impl PreparedStatement {
         let kind = match statement {
             Statement::Select(select) => PreparedKind::Select(planner.select(select, &mut markers)?),
             Statement::Write(write) => PreparedKind::Write(planner.write(write, &mut markers)?),
-            Statement::Batch { logged, using, writes } => {
-                PreparedKind::Batch { writes: planner.batch(&using, writes, &mut markers)?, logged }
-            }
+            Statement::Batch { kind, using, writes } => PreparedKind::Batch {
+                writes: planner.batch(kind, &using, writes, &mut markers)?,
+                using,
+                kind,
+            },
             _ => return Err(invalid("expected SELECT, INSERT, UPDATE, DELETE or a batch")),
         };
         Ok(PreparedStatement { kind, markers: in_order(markers) })
@@ -65,11 +68,19 @@ impl PreparedStatement {
     }
 
     /// Returns the indexes of the bind markers that form the partition key, in key order, by which drivers
-    /// route the statement. Empty for a batch, and if a part of the key is not a bind marker.
+    /// route the statement. Empty if a part of the key is not a bind marker, and for a batch on several tables.
+    /// Of the statements of a batch, the last with such markers counts.
     pub fn partition_markers(&self) -> Vec<usize> {
         match &self.kind {
             PreparedKind::Select(select) => select.restrictions.partition_markers(&select.table),
             PreparedKind::Write(write) => write.restrictions.partition_markers(&write.table),
+            PreparedKind::Batch { writes, .. }
+                if writes.iter().all(|write| write.table.id == writes[0].table.id) =>
+            {
+                let mut markers =
+                    writes.iter().map(|write| write.restrictions.partition_markers(&write.table));
+                markers.rfind(|markers| !markers.is_empty()).unwrap_or_default()
+            }
             PreparedKind::Batch { .. } => Vec::new(),
         }
     }
@@ -111,6 +122,9 @@ impl PreparedStatement {
     ) -> Result<Operation, PlanError> {
         let planner = &Planner { schema, session };
         let environment = &Environment::new(values, session.sources.as_ref());
+        if let PreparedKind::Write(write) = &self.kind {
+            write.check_consistency(planner)?;
+        }
         match &self.kind {
             PreparedKind::Select(select) => select.bind(values, session).map(Operation::Select),
             PreparedKind::Write(write) if !write.restrictions.has_in() => {
@@ -122,17 +136,21 @@ impl PreparedStatement {
                 Ok(operation)
             }
             PreparedKind::Write(_) => {
-                let mut batch = BatchBuilder::default();
+                let mut batch = BatchBuilder::new(BatchKind::Unlogged);
                 self.bind_into(&mut batch, 1, values, schema, session)?;
-                Ok(Operation::Batch(batch.finish(false)))
+                batch.finish()
             }
-            PreparedKind::Batch { writes, logged } => {
-                let mut batch = BatchBuilder::default();
+            PreparedKind::Batch { writes, using, kind } => {
+                let mut batch = BatchBuilder::new(*kind);
                 for (position, write) in (1..).zip(writes) {
-                    let added = write.bind(planner, values, environment, |write| batch.add(position, write));
-                    added.map_err(|error| in_batch(error, position))?;
+                    batch
+                        .bind(position, write, planner, environment)
+                        .map_err(|error| in_batch(error, position))?;
                 }
-                Ok(Operation::Batch(batch.finish(*logged)))
+                if let Some(id) = using.bind_request(values)? {
+                    batch.set_request(id);
+                }
+                batch.finish()
             }
         }
     }
@@ -154,6 +172,6 @@ impl PreparedStatement {
             return Err(invalid("only INSERT, UPDATE and DELETE are allowed in a batch"));
         };
         let environment = Environment::new(values, session.sources.as_ref());
-        write.bind(&Planner { schema, session }, values, &environment, |write| batch.add(position, write))
+        batch.bind(position, write, &Planner { schema, session }, &environment)
     }
 }

@@ -133,7 +133,7 @@ impl Planner<'_> {
         let mut def =
             TableDef::new(TableId(0), keyspace, &create.table.table, columns, ConflictMode::Siblings);
         // Applications written for Cassandra rely on timestamps, cheap range deletions and one row per key.
-        // Concurrent changes to a collection merge by element, and need no siblings.
+        // Concurrent changes to a collection or counter merge by element, and need no siblings.
         let has_elements = def.columns().iter().any(|column| column.is_multi_cell);
         if def.is_clustered() || has_elements || self.session.protocol == ClientProtocol::Native {
             def.conflicts = ConflictMode::LastWriteWins;

@@ -202,6 +202,9 @@ impl PreparedSelect {
                 "consistency level ANY applies only to writes; the lowest level for reads is ONE",
             ));
         }
+        if consistency.serial().is_some() && using.after.is_some() {
+            return Err(invalid(format!("AFTER cannot be combined with consistency level {consistency}")));
+        }
         Ok(SelectOperation {
             table: Arc::clone(table),
             partitions,

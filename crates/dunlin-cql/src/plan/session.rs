@@ -2,8 +2,8 @@
 
 use crate::expression::FunctionSources;
 use crate::limits::PAGE_ROWS_DEFAULT;
-use dunlin_types::Consistency;
 use dunlin_types::limits::VALUE_BYTES_MAX;
+use dunlin_types::{Consistency, SerialConsistency};
 
 /// Wire protocol of a client. Native protocol clients were written for Cassandra, so they get Cassandra's
 /// defaults.
@@ -23,6 +23,8 @@ pub struct SessionState {
     pub keyspace: String,
     /// Consistency level for statements that do not specify one.
     pub consistency: Consistency,
+    /// Serial consistency level for conditional statements that do not specify one.
+    pub serial: SerialConsistency,
     /// Page size set by `PAGING`; `None` means `OFF`.
     pub page_rows: Option<u32>,
     /// Whether `TRACING` is on.
@@ -42,6 +44,7 @@ impl Default for SessionState {
         SessionState {
             keyspace: "dunlin".to_owned(),
             consistency: Consistency::Quorum,
+            serial: SerialConsistency::Serial,
             page_rows: Some(PAGE_ROWS_DEFAULT),
             tracing: false,
             protocol: ClientProtocol::Text,

@@ -88,6 +88,7 @@ fn writes_take_their_defaults_from_session_table_and_keyspace() {
         |cells: &[_]| ChangeKind::Write { row: Bytes::new(), cells: cells.into(), elements: Vec::new() };
     let expected = WriteOperation {
         lists: Vec::new(),
+        cas: None,
         table: kv(),
         mutation: mutation(write(&cells), 0),
         contexts: Vec::new(),

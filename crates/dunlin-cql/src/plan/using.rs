@@ -8,7 +8,7 @@ use crate::name::Quoted;
 use crate::statement::{Bindable, UsingOptions};
 use crate::term::Term;
 use dunlin_types::schema::ColumnType;
-use dunlin_types::{ConflictMode, Micros, TableDef};
+use dunlin_types::{ConflictMode, Durability, Micros, TableDef};
 use uuid::Uuid;
 
 /// Records the name and type of an option's bind marker, if it has one.
@@ -141,6 +141,11 @@ impl UsingOptions {
 
     /// Rejects options that apply only to writes.
     pub(super) fn check_for_read(&self) -> PlanResult<()> {
+        if self.serial.is_some() {
+            return Err(invalid(
+                "SERIAL CONSISTENCY applies only to writes; use CONSISTENCY SERIAL with SELECT",
+            ));
+        }
         let wrong = if self.ttl_s.is_some() {
             "TTL"
         } else if self.context.is_some() {
@@ -166,6 +171,20 @@ impl UsingOptions {
             return Err(invalid("PAGE applies only to SELECT, not to writes"));
         }
         Ok(())
+    }
+
+    /// Rejects options that a conditional statement or batch cannot have.
+    pub(super) fn check_for_condition(&self) -> PlanResult<()> {
+        let (wrong, reason) = if self.timestamp_us.is_some() {
+            ("TIMESTAMP", "gets its timestamp when it is decided")
+        } else if self.context.is_some() {
+            ("CONTEXT", "supersedes the versions that it has read")
+        } else if self.durability == Some(Durability::Buffered) {
+            ("DURABILITY buffered", "is always synced")
+        } else {
+            return Ok(());
+        };
+        Err(invalid(format!("{wrong} cannot be used with IF: a conditional write {reason}")))
     }
 
     /// Returns the time to live in seconds, or 0 for no expiry.

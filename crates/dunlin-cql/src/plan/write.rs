@@ -1,6 +1,8 @@
 //! Validation of `INSERT`, `UPDATE` and `DELETE`.
 
 use super::assignment::Assignment;
+use super::conditions::PreparedIf;
+use super::counters;
 use super::lookup::{Planner, column};
 use super::restrictions::Restrictions;
 use super::using::declare;
@@ -11,8 +13,8 @@ use crate::statement::{
     Bindable, ColumnPart, ColumnUpdate, Comparison, Predicate, UsingOptions, WriteAction, WriteStatement,
 };
 use crate::term::Term;
-use dunlin_types::TableDef;
-use dunlin_types::schema::{ColumnKind, ColumnType};
+use dunlin_types::schema::{ColumnId, ColumnKind, ColumnType};
+use dunlin_types::{Consistency, TableDef};
 use std::sync::Arc;
 
 /// A validated write that lacks only its bound values.
@@ -22,6 +24,7 @@ pub(super) struct PreparedWrite {
     /// Keys to write; empty for `INSERT JSON`, whose keys are in the document.
     pub restrictions: Restrictions,
     pub effect: WriteEffect,
+    pub condition: Option<PreparedIf>,
     pub using: UsingOptions,
 }
 
@@ -47,8 +50,11 @@ impl Planner<'_> {
         statement: WriteStatement,
         markers: &mut Vec<(usize, ColumnSpec)>,
     ) -> PlanResult<PreparedWrite> {
-        let WriteStatement { table, action, using } = statement;
-        let (table, protocol) = (self.table(&table)?, self.session.protocol);
+        let (table, protocol) = (self.table(&statement.table)?, self.session.protocol);
+        if table.has_counters() {
+            counters::check_write(&statement)?;
+        }
+        let WriteStatement { action, condition, using, .. } = statement;
         let mut typer = Typer::new(self.schema, table);
         let (effect, restrictions) = match action {
             WriteAction::Insert { columns, values } => insert(table, &mut typer, &columns, values)?,
@@ -65,12 +71,14 @@ impl Planner<'_> {
                 Restrictions::new(table, &mut typer, &relations, protocol)?,
             ),
         };
+        let condition = condition.map(|clause| PreparedIf::new(table, &mut typer, &clause)).transpose()?;
         using.check_for_write()?;
         using.check_conflict_mode(table)?;
         using.prepare(&mut typer)?;
         markers.extend(typer.into_markers());
-        let write = PreparedWrite { table: Arc::clone(table), restrictions, effect, using };
+        let write = PreparedWrite { table: Arc::clone(table), restrictions, effect, condition, using };
         write.check_keys()?;
+        write.check_condition()?;
         Ok(write)
     }
 }
@@ -141,9 +149,72 @@ fn only_statics(assignments: &[Assignment]) -> bool {
 }
 
 impl PreparedWrite {
+    /// Returns whether the write depends on the stored rows, so that Paxos decides it.
+    pub fn uses_paxos(&self) -> bool {
+        self.condition.is_some() || self.table.has_counters()
+    }
+
+    /// Returns the consistency level of the statement, or else of the session.
+    pub fn consistency(&self, planner: &Planner<'_>) -> Consistency {
+        self.using.consistency.unwrap_or(planner.session.consistency)
+    }
+
+    /// Rejects the levels that are not valid for this write. As in Cassandra, a batch without `IF` is not checked,
+    /// and takes a serial level as a quorum.
+    pub fn check_consistency(&self, planner: &Planner<'_>) -> PlanResult<()> {
+        match self.consistency(planner) {
+            level if level.serial().is_some() => Err(invalid(format!(
+                "consistency level {level} applies only to reads: write at {}; a write with IF also has a \
+                 serial consistency level",
+                level.without_paxos()
+            ))),
+            Consistency::Any if self.table.has_counters() => {
+                Err(invalid("consistency level ANY cannot be used with counters: use ONE or higher"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub fn writes_statics(&self) -> bool {
+        self.assignments().iter().any(|one| one.column.kind == ColumnKind::Static)
+    }
+
+    /// Returns the columns whose assignments call a function such as `now()`.
+    pub fn generated_columns(&self) -> impl Iterator<Item = ColumnId> {
+        self.assignments().iter().filter(|one| !one.is_deterministic()).map(|one| one.column.id)
+    }
+
+    fn assignments(&self) -> &[Assignment] {
+        match &self.effect {
+            WriteEffect::Insert(assignments) | WriteEffect::Update(assignments) => assignments,
+            WriteEffect::InsertJson { .. } | WriteEffect::Delete => &[],
+        }
+    }
+
+    /// Checks what depends on whether the statement has an `IF` clause.
+    fn check_condition(&self) -> PlanResult<()> {
+        let PreparedWrite { table, restrictions, effect, condition, using } = self;
+        if !self.uses_paxos() {
+            return self.assignments().iter().try_for_each(Assignment::check_unconditional);
+        }
+        if condition.is_none() {
+            return Ok(());
+        }
+        if restrictions.has_in() {
+            return Err(invalid("IF applies to a single row: restrict the primary key with =, not with IN"));
+        }
+        if matches!(effect, WriteEffect::Delete) && restrictions.prefix_length() < table.clustering().len() {
+            return Err(invalid(
+                "DELETE with IF must restrict every primary key column with =: to delete more rows, use a \
+                 batch with the condition on another statement",
+            ));
+        }
+        using.check_for_condition()
+    }
+
     /// Checks that the statement names the keys that its effect and options need.
     fn check_keys(&self) -> PlanResult<()> {
-        let PreparedWrite { table, restrictions, effect, using } = self;
+        let PreparedWrite { table, restrictions, effect, condition, using } = self;
         if matches!(effect, WriteEffect::InsertJson { .. }) {
             return Ok(());
         }
@@ -154,18 +225,23 @@ impl PreparedWrite {
         }
         let unrestricted = table.clustering().get(restrictions.prefix_length());
         if let WriteEffect::Update(assignments) = effect {
-            if using.request.is_some() && assignments.iter().any(Assignment::has_list_index) {
+            if using.request.is_some()
+                && condition.is_none()
+                && assignments.iter().any(Assignment::has_list_index)
+            {
                 return Err(invalid(
                     "REQUEST cannot deduplicate a change by list index, because a retry may find another element \
                      there: remove by value, or use a map",
                 ));
             }
-            if only_statics(assignments) && restrictions.restricts_rows() {
+            let names_row = !only_statics(assignments)
+                || condition.as_ref().is_some_and(PreparedIf::tests_regular_column);
+            if !names_row && restrictions.restricts_rows() {
                 return Err(invalid(
                     "clustering columns cannot be restricted when only static columns are written",
                 ));
             }
-            if let Some(column) = unrestricted.filter(|_| !only_statics(assignments)) {
+            if let Some(column) = unrestricted.filter(|_| names_row) {
                 return Err(invalid(format!(
                     "clustering column {} must be restricted with = or IN: only whole rows can be deleted by \
                      range, and none updated",

@@ -3,8 +3,8 @@
 use super::{StringLiteral, write_list, write_names};
 use crate::name::Quoted;
 use crate::statement::{
-    Bindable, ColumnPart, ColumnUpdate, ElementPredicate, Predicate, Relation, SelectStatement, UsingOptions,
-    WriteAction, WriteStatement,
+    Bindable, ColumnPart, ColumnUpdate, ElementPredicate, IfClause, IfCondition, IfPredicate, Predicate,
+    Relation, SelectStatement, UsingOptions, WriteAction, WriteStatement,
 };
 use dunlin_types::schema::SortOrder;
 use std::fmt::{Display, Formatter, Result};
@@ -13,18 +13,22 @@ use uuid::Uuid;
 
 impl Display for WriteStatement {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let WriteStatement { table, action, using } = self;
+        let WriteStatement { table, action, condition, using } = self;
+        let condition: &dyn Display = match condition {
+            Some(clause) => clause,
+            None => &"",
+        };
         match action {
             WriteAction::Insert { columns, values } => {
                 write!(f, "INSERT INTO {table} (")?;
                 write_names(f, columns)?;
                 f.write_str(") VALUES (")?;
                 write_list(f, values)?;
-                write!(f, "){using}")
+                write!(f, "){condition}{using}")
             }
             WriteAction::InsertJson { document, default_unset } => {
                 let default = if *default_unset { " DEFAULT UNSET" } else { "" };
-                write!(f, "INSERT INTO {table} JSON {document}{default}{using}")
+                write!(f, "INSERT INTO {table} JSON {document}{default}{condition}{using}")
             }
             WriteAction::Update { assignments, relations } => {
                 write!(f, "UPDATE {table}{using} SET ")?;
@@ -39,7 +43,8 @@ impl Display for WriteStatement {
                         ColumnUpdate::SetPart(part, value) => write!(f, "{part} = {value}"),
                     }?;
                 }
-                write_where(f, relations)
+                write_where(f, relations)?;
+                condition.fmt(f)
             }
             WriteAction::Delete { columns, relations } => {
                 f.write_str("DELETE ")?;
@@ -48,9 +53,31 @@ impl Display for WriteStatement {
                     part.iter().try_for_each(|part| part.fmt(f))?;
                 }
                 write!(f, "{}FROM {table}{using}", if columns.is_empty() { "" } else { " " })?;
-                write_where(f, relations)
+                write_where(f, relations)?;
+                condition.fmt(f)
             }
         }
+    }
+}
+
+impl Display for IfClause {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let conditions = match self {
+            IfClause::NotExists => return f.write_str(" IF NOT EXISTS"),
+            IfClause::Exists => return f.write_str(" IF EXISTS"),
+            IfClause::Columns(conditions) => conditions,
+        };
+        for (i, IfCondition { column, part, predicate }) in conditions.iter().enumerate() {
+            write!(f, " {} {}", if i > 0 { "AND" } else { "IF" }, Quoted(column))?;
+            part.iter().try_for_each(|part| part.fmt(f))?;
+            match predicate {
+                IfPredicate::Value(predicate) => write!(f, " {predicate}"),
+                IfPredicate::NotEqual(value) => write!(f, " != {value}"),
+                IfPredicate::Contains(value) => write!(f, " CONTAINS {value}"),
+                IfPredicate::ContainsKey(key) => write!(f, " CONTAINS KEY {key}"),
+            }?;
+        }
+        Ok(())
     }
 }
 
@@ -191,6 +218,7 @@ impl Display for UsingOptions {
         let (timeout, durability) = (self.timeout.map(Timeout), self.durability.map(|mode| mode.name()));
         let options = [
             ("CONSISTENCY", shown(self.consistency.as_ref())),
+            ("SERIAL CONSISTENCY", shown(self.serial.as_ref())),
             ("TTL", shown(self.ttl_s.as_ref())),
             ("CONTEXT", shown(self.context.as_ref())),
             ("AFTER", shown(self.after.as_ref())),

@@ -3,7 +3,7 @@
 use crate::name::TableName;
 use crate::term::{BindMarker, Selector, Term};
 use dunlin_types::schema::SortOrder;
-use dunlin_types::{Consistency, Durability};
+use dunlin_types::{Consistency, Durability, SerialConsistency};
 use std::time::Duration;
 use uuid::Uuid;
 
@@ -16,6 +16,8 @@ pub struct WriteStatement {
     pub table: TableName,
     /// Kind of statement, with its clauses.
     pub action: WriteAction,
+    /// `IF` clause.
+    pub condition: Option<IfClause>,
     /// `USING` options.
     pub using: UsingOptions,
 }
@@ -51,6 +53,41 @@ pub enum WriteAction {
         /// `WHERE` clause.
         relations: Vec<Relation>,
     },
+}
+
+/// The `IF` clause of a write.
+#[derive(Debug, Clone, PartialEq)]
+pub enum IfClause {
+    /// `IF NOT EXISTS`, of an `INSERT`.
+    NotExists,
+    /// `IF EXISTS`, of an `UPDATE` or `DELETE`.
+    Exists,
+    /// `IF a = 1 AND b > 2`, of an `UPDATE` or `DELETE`.
+    Columns(Vec<IfCondition>),
+}
+
+/// One condition of an `IF` clause.
+#[derive(Debug, Clone, PartialEq)]
+pub struct IfCondition {
+    /// Name of the column.
+    pub column: String,
+    /// Element or field to test; `None` for the whole value.
+    pub part: Option<ColumnPart>,
+    /// Operator and right-hand side.
+    pub predicate: IfPredicate,
+}
+
+/// Operator and right-hand side of an [`IfCondition`].
+#[derive(Debug, Clone, PartialEq)]
+pub enum IfPredicate {
+    /// A comparison or `IN`.
+    Value(Predicate),
+    /// `!= value`.
+    NotEqual(Term),
+    /// `CONTAINS value`.
+    Contains(Term),
+    /// `CONTAINS KEY key`.
+    ContainsKey(Term),
 }
 
 /// One item of a `SET` clause, for a column `c`.
@@ -177,6 +214,8 @@ pub enum Bindable<T> {
 pub struct UsingOptions {
     /// `CONSISTENCY level`.
     pub consistency: Option<Consistency>,
+    /// `SERIAL CONSISTENCY level`: the level of the Paxos rounds of a conditional statement.
+    pub serial: Option<SerialConsistency>,
     /// `TTL seconds`: the written value's time to live.
     pub ttl_s: Option<Bindable<i128>>,
     /// `CONTEXT 'token'`: the causal context whose versions a write supersedes.

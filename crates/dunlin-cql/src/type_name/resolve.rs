@@ -18,6 +18,9 @@ impl TypeName {
     pub fn resolve(&self, schema: &Schema, keyspace: &str) -> Result<ColumnType, PlanError> {
         let ty = self.resolve_within(schema, keyspace, false)?;
         ty.check_limits().map_err(|error| invalid(error.to_string()))?;
+        if !ty.is_scalar() && ty.walk().any(|inner| *inner == ColumnType::Counter) {
+            return Err(invalid("a counter cannot be part of another type: use bigint"));
+        }
         Ok(ty)
     }
 

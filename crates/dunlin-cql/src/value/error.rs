@@ -30,6 +30,7 @@ pub(crate) fn sample(value_type: &ColumnType) -> &'static str {
         ColumnType::Ascii => "a string of ASCII characters such as 'abc'",
         ColumnType::Blob => "a blob such as 0xCAFE",
         ColumnType::Bigint
+        | ColumnType::Counter
         | ColumnType::Int
         | ColumnType::Smallint
         | ColumnType::Tinyint

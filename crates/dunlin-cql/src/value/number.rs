@@ -11,7 +11,7 @@ use num_bigint::BigInt;
 /// Encodes a numeric literal as a value of the given type.
 pub(super) fn from_literal(value_type: &ColumnType, literal: &Literal) -> Result<Bytes, TypeError> {
     match (value_type, literal) {
-        (ColumnType::Bigint, Literal::Integer(n)) => {
+        (ColumnType::Bigint | ColumnType::Counter, Literal::Integer(n)) => {
             fixed::<i64>(value_type.clone(), *n).map(|n| copied(&n.to_be_bytes()))
         }
         (ColumnType::Int, Literal::Integer(n)) => {
@@ -47,9 +47,11 @@ pub(super) fn from_literal(value_type: &ColumnType, literal: &Literal) -> Result
         // An integer arrives as text only if it exceeds 128 bits, so no fixed-width type can hold it.
         (_, Literal::Number(text)) if is_integer(text) => match value_type {
             ColumnType::Varint => Ok(parse_big_integer(text)?.to_signed_bytes_be().into()),
-            ColumnType::Bigint | ColumnType::Int | ColumnType::Smallint | ColumnType::Tinyint => {
-                Err(out_of_range(value_type, text))
-            }
+            ColumnType::Bigint
+            | ColumnType::Counter
+            | ColumnType::Int
+            | ColumnType::Smallint
+            | ColumnType::Tinyint => Err(out_of_range(value_type, text)),
             _ => Err(mismatch(value_type, literal)),
         },
         _ => Err(mismatch(value_type, literal)),
@@ -79,6 +81,7 @@ fn fixed<T: TryFrom<i128>>(value_type: ColumnType, n: i128) -> Result<T, TypeErr
 fn out_of_range(value_type: &ColumnType, text: &str) -> TypeError {
     let (name, bits) = match value_type {
         ColumnType::Bigint => ("a bigint", 63),
+        ColumnType::Counter => ("a counter", 63),
         ColumnType::Int => ("an int", 31),
         ColumnType::Smallint => ("a smallint", 15),
         _ => ("a tinyint", 7),

@@ -132,7 +132,7 @@ impl KeyEncoding {
             Type::Tinyint => KeyEncoding::Signed(1),
             Type::Smallint => KeyEncoding::Signed(2),
             Type::Int => KeyEncoding::Signed(4),
-            Type::Bigint | Type::Timestamp | Type::Time => KeyEncoding::Signed(8),
+            Type::Bigint | Type::Counter | Type::Timestamp | Type::Time => KeyEncoding::Signed(8),
             Type::Float => KeyEncoding::Float(4),
             Type::Double => KeyEncoding::Float(8),
             Type::Uuid => KeyEncoding::Uuid(0),

@@ -94,7 +94,7 @@ fn canonical(ty: &ColumnType, value: &Bytes) -> Option<Bytes> {
         (Type::Tinyint, 1)
         | (Type::Smallint, 2)
         | (Type::Int | Type::Date | Type::Float | Type::Inet, 4)
-        | (Type::Bigint | Type::Timestamp | Type::Double, 8)
+        | (Type::Bigint | Type::Counter | Type::Timestamp | Type::Double, 8)
         | (Type::Uuid, 16) => true,
         (Type::Time, _) => (0..DAY_NS).contains(&i64::from_be_bytes(bytes.try_into().ok()?)),
         (Type::Timeuuid, 16) => bytes[6] >> 4 == 1,

@@ -24,7 +24,7 @@ pub(super) fn default_value(ty: &ColumnType) -> PlanResult<Bytes> {
         Type::Int | Type::Float | Type::Inet | Type::List(_) | Type::Set(_) | Type::Map(_) => &[0; 4],
         Type::Date => &[0x80, 0, 0, 0],
         Type::Decimal => &[0; 5],
-        Type::Bigint | Type::Double | Type::Timestamp | Type::Time => &[0; 8],
+        Type::Bigint | Type::Counter | Type::Double | Type::Timestamp | Type::Time => &[0; 8],
         Type::Uuid => &[0; 16],
         Type::Timeuuid => return Ok(timeuuid_bound(0, 0, i8::MIN)),
         Type::Tuple(_) | Type::User(_) => return join_defaults(ty, ty.children().map(default_value)),

@@ -32,6 +32,11 @@ pub(super) fn of_new_table(create: &CreateTable, schema: &Schema, keyspace: &str
         };
         return Err(invalid(format!("primary key column {} {problem}", Quoted(name))));
     }
+    if values.iter().any(|column| column.ty == ColumnType::Counter)
+        && values.iter().any(|column| column.ty != ColumnType::Counter)
+    {
+        return Err(invalid(ColumnError::MixedCounters.to_string()));
+    }
     Columns::new(keys.into_iter().chain(values)).map_err(|error| match error {
         ColumnError::Duplicate(name) => {
             invalid(format!("column {} is specified more than once", Quoted(&name)))
@@ -65,12 +70,13 @@ pub(super) fn value_columns(
 ) -> PlanResult<Vec<ColumnDef>> {
     let column = |spec: &ColumnDeclaration| {
         check_name(&spec.name, "column")?;
+        let ty = spec.type_name.resolve(schema, keyspace)?;
         checked(ColumnDef {
             id: 0,
             name: spec.name.clone(),
-            ty: spec.type_name.resolve(schema, keyspace)?,
             kind: if spec.is_static { ColumnKind::Static } else { ColumnKind::Regular },
-            is_multi_cell: spec.type_name.is_multi_cell(),
+            is_multi_cell: spec.type_name.is_multi_cell() || ty == ColumnType::Counter,
+            ty,
         })
     };
     specs.iter().map(column).collect()

@@ -96,6 +96,14 @@ pub(super) fn set_table_options(
             _ => def.kept_options.remove(&name),
         };
     }
+    if def.has_counters() && def.default_time_to_live_s > 0 {
+        return Err(invalid("counters cannot expire, so default_time_to_live must be 0"));
+    }
+    if def.has_counters() && def.conflicts == ConflictMode::Siblings {
+        return Err(invalid(
+            "counters have no siblings, because concurrent increments add up: omit conflicts",
+        ));
+    }
     let all = cassandra_options(def);
     let interval = |name| match all.get(name) {
         Some(KeptOption::Scalar(text)) => text.parse::<i32>().ok(),

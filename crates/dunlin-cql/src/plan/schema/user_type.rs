@@ -8,7 +8,7 @@ use crate::operation::{FieldChange, Operation, SchemaChange, TypeChange};
 use crate::plan::lookup::Planner;
 use crate::statement::{CreateType, FieldDeclaration, TypeAlteration};
 use crate::type_name::TypeName;
-use dunlin_types::schema::{FieldDef, UserType};
+use dunlin_types::schema::{ColumnType, FieldDef, UserType};
 use std::sync::Arc;
 
 impl Planner<'_> {
@@ -40,6 +40,9 @@ impl Planner<'_> {
         let FieldDeclaration { name, type_name } = field;
         check_name(name, "field")?;
         let ty = type_name.resolve(self.schema, keyspace)?;
+        if ty == ColumnType::Counter {
+            return Err(invalid(format!("field {} cannot be a counter: use bigint", Quoted(name))));
+        }
         if let TypeName::User(_) = type_name {
             return Err(invalid(format!("field {} must be frozen: use frozen<{type_name}>", Quoted(name))));
         }

@@ -67,7 +67,7 @@ fn invalid_definitions_name_the_problem() {
         ("(a int PRIMARY KEY, b vector<float, -1>)", "1 to 1048576 dimensions"),
         ("(a int PRIMARY KEY, b frozen<address>)", "unknown type address"),
         ("(a int PRIMARY KEY, b other.address)", "belongs to another keyspace"),
-        ("(a int PRIMARY KEY, b list<counter>)", "counter columns are not supported"),
+        ("(a int PRIMARY KEY, b list<counter>)", "a counter cannot be part of another type: use bigint"),
         ("(a int PRIMARY KEY, b frozen<map<duration, int>>)", "cannot be a duration"),
         ("(a tuple<list<duration>> PRIMARY KEY)", "cannot be a duration"),
         ("(a int, b set<int>, PRIMARY KEY (a, b))", "b must be frozen"),

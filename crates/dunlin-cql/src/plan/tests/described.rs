@@ -37,8 +37,9 @@ fn table_def() -> impl Strategy<Value = TableDef> {
     let names = ("[a-zA-Z0-9_]{1,10}", "[a-zA-Z \"']{1,8}", "[0-9_]{1,8}");
     let types = (
         prop::sample::select(ColumnType::SCALARS.to_vec())
-            .prop_filter("a key type", |ty| *ty != ColumnType::Duration),
-        prop::sample::select(ColumnType::SCALARS.to_vec()),
+            .prop_filter("a key type", |ty| !matches!(ty, ColumnType::Duration | ColumnType::Counter)),
+        prop::sample::select(ColumnType::SCALARS.to_vec())
+            .prop_filter("allows all options", |ty| *ty != ColumnType::Counter),
     );
     let modes = (
         prop::sample::select(&[ConflictMode::Siblings, ConflictMode::LastWriteWins][..]),
