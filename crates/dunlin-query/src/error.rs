@@ -4,6 +4,7 @@ use dunlin_cql::{PlanError, SyntaxError};
 use dunlin_types::error::{ReplicaOutcome, WriteApplied};
 use dunlin_types::{ClusterError, Consistency, Context, ErrorCode};
 use std::time::Duration;
+use uuid::Uuid;
 
 /// The reason why a statement was rejected or failed. Each front end encodes it in its own protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,6 +56,8 @@ pub struct ReplicaFailure {
     /// Causal context token that covers all siblings of the key, sent with `TOO_MANY_SIBLINGS` so that the
     /// client can overwrite them.
     pub context: Option<String>,
+    /// Request id under which a conditional statement or counter write with an unknown outcome can be retried.
+    pub request: Option<Uuid>,
 }
 
 /// Replica counts of a failed request.
@@ -140,12 +143,23 @@ impl QueryError {
             counts,
             outcomes: replicas,
             context,
+            request: None,
         }))
     }
 
     /// Sets the details.
     pub fn with_detail(self, detail: ErrorDetail) -> QueryError {
         QueryError { detail: Some(Box::new(detail)), ..self }
+    }
+
+    /// Adds the request id for a retry to a coordinator's error, if the statement may have been applied.
+    pub(crate) fn with_request(mut self, id: Option<Uuid>) -> QueryError {
+        if self.may_have_applied()
+            && let Some(ErrorDetail::Replicas(failure)) = self.detail.as_deref_mut()
+        {
+            failure.request = id;
+        }
+        self
     }
 
     /// Prefixes the message with the position of the failed statement in its batch, starting at 1.

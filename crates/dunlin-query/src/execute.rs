@@ -7,7 +7,7 @@ use crate::logins::AuthenticatedUser;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
-use crate::{ddl, describe, explain, long_read, roles, select, spans, system, write};
+use crate::{cas, ddl, describe, explain, long_read, roles, select, spans, system, write};
 use dunlin_cql::authorization::requirements;
 use dunlin_cql::operation::Partitions;
 use dunlin_cql::{Operation, ReplyCell};
@@ -47,6 +47,9 @@ pub async fn run(
 /// Returns the operation's name and consistency level, for metrics.
 fn name_of(operation: &Operation) -> (&'static str, Option<Consistency>) {
     match operation {
+        Operation::Write(write) if write.cas.is_some() => {
+            (if write.is_conditional() { "cas" } else { "counter" }, Some(write.consistency))
+        }
         Operation::Write(write) => {
             let deletes =
                 write.mutation.changes.iter().any(|change| !matches!(change.kind, ChangeKind::Write { .. }));
@@ -54,6 +57,7 @@ fn name_of(operation: &Operation) -> (&'static str, Option<Consistency>) {
         }
         Operation::Select(select) => {
             let name = match &select.partitions {
+                _ if select.serial().is_some() => "serial_read",
                 _ if select.is_single_row => "get",
                 Partitions::Keys(keys) if keys.len() == 1 => "slice",
                 Partitions::Keys(_) => "get_many",
@@ -92,6 +96,9 @@ async fn dispatch(
     // Taken after admission: if queueing counted as latency, a lower limit would lower itself further.
     let started = services.runtime().mono();
     let outcome = match operation {
+        // The latency of Paxos is not recorded: it includes the wait for other statements on the partition, which a
+        // lower limit would not shorten. Rounds would only decide fewer statements each.
+        Operation::Write(write) if write.cas.is_some() => return boxed(cas::execute(services, write)).await,
         Operation::Write(write) => write::put(services, write, diagnostics).await,
         Operation::Select(request) if request.is_unbounded() => {
             let read = boxed(select::select(services, request, started, diagnostics));
@@ -102,7 +109,7 @@ async fn dispatch(
         Operation::Select(request) => {
             let outcome =
                 select::select(services, request, started, diagnostics).await.map(QueryResult::Rows);
-            if !request.is_single_row {
+            if !request.is_single_row || request.serial().is_some() {
                 return outcome;
             }
             outcome

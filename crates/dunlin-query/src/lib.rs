@@ -6,6 +6,7 @@
 
 pub mod admission;
 pub mod budget;
+mod cas;
 pub mod concurrency_limit;
 pub mod connected;
 mod ddl;
@@ -14,6 +15,7 @@ mod diagnostics;
 pub mod error;
 pub mod execute;
 mod explain;
+mod list_editor;
 mod lists;
 pub mod logins;
 mod long_read;
@@ -38,8 +40,9 @@ pub mod yield_budget;
 // checked versions.
 use std::sync::atomic;
 
+pub use cas::{condition_seeds, fuzz_condition};
 pub use error::QueryError;
-pub use result::{QueryResponse, QueryResult, QueryRows};
+pub use result::{ConditionResult, QueryResponse, QueryResult, QueryRows};
 pub use secret::FileSecret;
 pub use select::fuzz_page;
 pub use services::{ClientBackend, ClientServices, ClientSettings};

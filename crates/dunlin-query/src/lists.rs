@@ -1,22 +1,15 @@
-//! Conversion of list operations into changes of [cells](dunlin_types::list).
-//!
-//! An operation by index or by value first reads the list at the level of the write. As in Cassandra, it sees
-//! the earlier operations of its statement, but not the other statements of a batch.
+//! List operations of a write without `IF`. An operation by index or by value first reads the list at the level of
+//! the write.
 
 use crate::error::QueryError;
+use crate::list_editor::{ListEditor, by_list};
 use crate::services::ClientServices;
 use bytes::Bytes;
-use dunlin_cql::name::Quoted;
-use dunlin_cql::operation::{ListChange, ListOperation};
+use dunlin_cql::operation::ListChange;
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_types::limits::LIST_ELEMENTS_SEARCHED_MAX;
-use dunlin_types::list::{self, ListSortKey};
-use dunlin_types::mutation::{ChangeKind, ElementChange, ElementOperation};
-use dunlin_types::row::{Row, RowCell};
-use dunlin_types::schema::ColumnId;
-use dunlin_types::{ErrorCode, Micros};
-use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use dunlin_types::mutation::ChangeKind;
+use dunlin_types::row::Row;
+use std::sync::atomic::AtomicUsize;
 
 /// Adds the cells of `lists` to their changes in `request`, and removes changes that have no effect. `searched`
 /// counts the elements that the statement or batch has examined.
@@ -27,52 +20,25 @@ pub(crate) async fn resolve(
     searched: &AtomicUsize,
 ) -> Result<(), QueryError> {
     let runtime = services.runtime();
-    let mut editor = ListEditor {
-        write_id: write_id(request, lists).unwrap_or_else(|| runtime.random()),
-        ..ListEditor::default()
-    };
+    let mut editor = ListEditor::new(write_id(request, lists).unwrap_or_else(|| runtime.random()), searched);
     let (deadline, mut read) = (runtime.mono().after(request.timeout), None::<(Bytes, Row)>);
-    for of_list in lists.chunk_by(|a, b| (a.change, a.column) == (b.change, b.column)) {
-        let ListChange { change, column, .. } = of_list[0];
-        editor.entries.clear();
-        editor.timestamp = request.mutation.changes[change].timestamp;
+    for of_list in by_list(lists) {
+        let (change, needs_read) = (of_list[0].change, of_list.iter().any(ListChange::needs_read));
         if let ChangeKind::Write { row: suffix, .. } = &request.mutation.changes[change].kind
-            && of_list.iter().any(ListChange::needs_read)
+            && needs_read
+            && read.as_ref().is_none_or(|(last, _)| last != suffix)
         {
-            let row = match read.take() {
-                Some((last, row)) if last == *suffix => row,
-                _ => services.coordinator.read_row_for(request, suffix).await.map_err(|error| {
-                    services.key_error(*error, &request.table, &request.mutation.partition)
-                })?,
-            };
-            let added: usize = of_list.iter().map(|list| list.values().len()).sum();
-            count_searched(searched, (row.cells().len() + added) * of_list.len())?;
-            editor.load(&row, column, runtime.wall());
+            let row = services.coordinator.read_row_for(request, suffix).await;
+            let row =
+                row.map_err(|error| services.key_error(*error, &request.table, &request.mutation.partition))?;
             read = Some((suffix.clone(), row));
             request.timeout = deadline.since(runtime.mono());
         }
-        of_list.iter().try_for_each(|list| editor.apply(&list.operation)).map_err(|index| {
-            let name = Quoted(request.table.column_by_id(column).map_or("", |column| &column.name));
-            let message =
-                format!("index {index} is out of range for list {name} of length {}", editor.entries.len());
-            QueryError::not_applied(ErrorCode::Invalid, message)
-        })?;
-        if let ChangeKind::Write { elements, .. } = &mut request.mutation.changes[change].kind {
-            elements.extend(editor.operations.drain(..).map(|operation| ElementChange { column, operation }));
-        }
+        let stored = read.as_ref().filter(|_| needs_read).map(|(_, row)| (row, runtime.wall()));
+        editor.edit(&request.table, of_list, stored, &mut request.mutation.changes[change])?;
     }
     request.mutation.changes.retain(|change| !change.kind.is_empty());
     Ok(())
-}
-
-fn count_searched(searched: &AtomicUsize, elements: usize) -> Result<(), QueryError> {
-    if searched.fetch_add(elements, Ordering::Relaxed) + elements <= LIST_ELEMENTS_SEARCHED_MAX {
-        return Ok(());
-    }
-    let message = format!(
-        "the list operations examine more than {LIST_ELEMENTS_SEARCHED_MAX} elements: split the statement"
-    );
-    Err(QueryError::not_applied(ErrorCode::TooLarge, message))
 }
 
 /// Returns an id that a retry of the write shares: the hash of its request id, or else of its timestamps and list
@@ -88,108 +54,4 @@ fn write_id(request: &PutRequest, lists: &[ListChange]) -> Option<u64> {
         }
     }
     hasher.finalize().as_bytes().first_chunk().copied().map(u64::from_le_bytes)
-}
-
-/// A live element of a list.
-struct ListEntry {
-    path: Bytes,
-    value: Bytes,
-    /// `None` if the statement adds the element.
-    sort_key: Option<ListSortKey>,
-    /// `None` if the statement writes the value.
-    written: Option<Micros>,
-}
-
-impl ListEntry {
-    /// Sets the value of the element; `None` deletes it.
-    fn set(&self, value: Option<&Bytes>) -> ElementOperation {
-        let path = self.path.clone();
-        match (&self.sort_key, value) {
-            (_, None) => ElementOperation::Set { path, data: None },
-            (Some(key), Some(value)) => ElementOperation::Set { path, data: Some(list::join(key, value)) },
-            (None, Some(value)) => ElementOperation::AddToList { path, value: value.clone() },
-        }
-    }
-
-    /// Returns whether the element is later than a write with the client's `timestamp`, and so unaffected by it.
-    fn survives(&self, timestamp: Option<Micros>) -> bool {
-        timestamp.is_some() && self.written > timestamp
-    }
-}
-
-/// Applies the operations of a write to one list after another.
-#[derive(Default)]
-struct ListEditor {
-    write_id: u64,
-    /// Number of elements that the write has added to all its lists.
-    added: i32,
-    /// The client's timestamp of the current statement.
-    timestamp: Option<Micros>,
-    /// The list as the statement has left it so far.
-    entries: Vec<ListEntry>,
-    operations: Vec<ElementOperation>,
-}
-
-impl ListEditor {
-    fn load(&mut self, row: &Row, column: ColumnId, now: Micros) {
-        let entry = |RowCell { path, latest, .. }: &RowCell| {
-            let data = latest.value.visible(now)?;
-            let (key, value) = list::split(data)?;
-            Some(ListEntry {
-                path: path.clone(),
-                value: data.slice_ref(value),
-                sort_key: Some(*key),
-                written: Some(latest.value.written),
-            })
-        };
-        self.entries.extend(row.cells().iter().filter(|cell| cell.column == column).filter_map(entry));
-        self.entries.sort_by_key(|entry| entry.sort_key);
-    }
-
-    /// Fails with the operation's index if that is out of range.
-    fn apply(&mut self, operation: &ListOperation) -> Result<(), i32> {
-        let (length, timestamp) = (self.entries.len(), self.timestamp);
-        let checked = |index: i32| usize::try_from(index).ok().filter(|at| *at < length).ok_or(index);
-        match operation {
-            ListOperation::Append(values) => values.iter().for_each(|value| self.add(value, 1)),
-            ListOperation::Prepend(values) => {
-                values.iter().rev().for_each(|value| self.add(value, -1));
-                self.entries[length..].reverse();
-                self.entries.rotate_left(length);
-            }
-            ListOperation::Remove(values) => {
-                let values: BTreeSet<_> = values.iter().collect();
-                let found = self.entries.iter().filter(|entry| values.contains(&entry.value));
-                self.operations.extend(found.map(|entry| entry.set(None)));
-                self.entries.retain(|entry| !values.contains(&entry.value) || entry.survives(timestamp));
-            }
-            ListOperation::SetAt(index, None) => _ = checked(*index)?,
-            ListOperation::SetAt(index, Some(value)) => {
-                let entry = &mut self.entries[checked(*index)?];
-                self.operations.push(entry.set(Some(value)));
-                let is_tie = entry.written.is_none() || entry.written == timestamp;
-                if !entry.survives(timestamp) && (!is_tie || *value > entry.value) {
-                    (entry.value, entry.written) = (value.clone(), None);
-                }
-            }
-            ListOperation::DeleteAt(index) => {
-                let at = checked(*index)?;
-                self.operations.push(self.entries[at].set(None));
-                if !self.entries[at].survives(timestamp) {
-                    self.entries.remove(at);
-                }
-            }
-            ListOperation::DeleteAll => self.entries.retain(|entry| entry.survives(timestamp)),
-        }
-        Ok(())
-    }
-
-    /// Pushes a new element. `sign` is that of its position: 1 if it is appended, -1 if it is prepended.
-    fn add(&mut self, value: &Bytes, sign: i32) {
-        self.added += 1;
-        let path = list::path(self.write_id, sign * self.added);
-        let entry = ListEntry { path, value: value.clone(), sort_key: None, written: None };
-        self.operations.push(entry.set(Some(value)));
-        self.entries.push(entry);
-    }
 }

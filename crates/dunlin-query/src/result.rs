@@ -3,6 +3,9 @@
 use crate::error::QueryError;
 use dunlin_cql::ReplyCell;
 use dunlin_cql::reply::TraceLine;
+use dunlin_types::schema::ColumnType;
+use dunlin_types::{Micros, TableDef};
+use std::sync::Arc;
 
 /// The outcome of an executed statement, with its warnings and trace.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,6 +37,21 @@ pub enum QueryResult {
     Version(&'static str),
     /// The statement returns rows.
     Rows(QueryRows),
+    /// A statement or batch with `IF` was decided.
+    Conditional(Box<ConditionResult>),
+}
+
+/// The result of a statement or batch with `IF`. Its columns depend on the outcome.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConditionResult {
+    /// Table of the statement.
+    pub table: Arc<TableDef>,
+    /// Write time of the changes; `None` if a condition did not hold.
+    pub written: Option<Micros>,
+    /// Names and types of the columns, of which the first is `[applied]`.
+    pub columns: Vec<(String, ColumnType)>,
+    /// At least one row.
+    pub rows: Vec<Vec<ReplyCell>>,
 }
 
 /// The rows that a statement returns.

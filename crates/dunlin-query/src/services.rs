@@ -5,6 +5,7 @@ use crate::error::QueryError;
 use crate::FileSecret;
 use crate::admission::{Admission, AdmissionSettings};
 use crate::budget::{Budget, BudgetReservation};
+use crate::cas::evaluate::ConditionEvaluator;
 use crate::concurrency_limit::ConcurrencyLimitSettings;
 use crate::connected::ConnectionRegistry;
 use crate::passwords::Passwords;
@@ -215,6 +216,7 @@ impl ClientServices {
         backend: Arc<dyn ClientBackend>,
         settings: ClientSettings,
     ) -> Arc<ClientServices> {
+        coordinator.set_evaluator(Arc::new(ConditionEvaluator));
         let (stats, tokens) = (FrontEndStats::default(), OnceLock::new());
         let admission =
             Admission::new(coordinator.core().runtime.clone(), settings.admission, settings.workers);

@@ -75,6 +75,9 @@ fn lines_of(span: &Span, view: &View) -> Vec<TraceLine> {
         return vec![line(*start_us, format!("{name} {began}, not waited for"))];
     };
     let took = end_us.saturating_sub(*start_us);
+    if took == 0 && span.kind == SpanKind::Internal && span.error.is_none() {
+        return vec![line(end_us, name.clone())];
+    }
     let failed = span.error.as_ref().map(|error| format!(", failed: {error}")).unwrap_or_default();
     vec![
         line(*start_us, format!("{name} {began}")),

@@ -6,10 +6,12 @@ use crate::logins::AuthenticatedUser;
 use dunlin_cql::Operation;
 use dunlin_cql::operation::Footprint;
 use dunlin_types::mutation::{Change, ChangeKind};
+use dunlin_types::runtime::Runtime;
 use dunlin_types::{Key, MonoTime, TableDef};
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
+use uuid::Uuid;
 
 /// A parsed and planned statement.
 pub struct PlannedStatement {
@@ -40,17 +42,38 @@ impl PlannedStatement {
         matches!(&self.operation, Operation::Select(select) if select.is_unbounded())
     }
 
+    /// Gives a conditional statement or counter write a request id if it has none, so that an error can name the id
+    /// for a retry. The ids are UUIDs of version 7, which keeps their receipts in time order.
+    pub fn ensure_request_id(&mut self, runtime: &dyn Runtime) {
+        let writes = match &mut self.operation {
+            Operation::Write(write) => std::slice::from_mut(write),
+            Operation::Batch(batch) => &mut batch.writes,
+            _ => return,
+        };
+        if writes.iter().all(|write| write.cas.is_some() && write.request.is_none()) {
+            let [random @ .., _, _, _, _, _, _] =
+                Uuid::from_u64_pair(runtime.random(), runtime.random()).into_bytes();
+            let id = uuid::Builder::from_unix_timestamp_millis(runtime.wall().0 / 1000, &random).into_uuid();
+            writes.iter_mut().for_each(|write| write.request = Some(id));
+        }
+    }
+
     /// Returns the one partition that the statement touches, and the row if it writes just one.
     pub fn touched(&self) -> Option<TouchedKey> {
         let Footprint::Key(table, key) = self.operation.footprint()? else { return None };
         let partition = key_hash(table, key);
         let row = match &self.operation {
+            // A condition may test other rows than the one that is written.
+            Operation::Write(write) if write.cas.is_some() => {
+                let is_unordered = write.is_increment() || write.is_conditional() && write.request.is_some();
+                return Some(TouchedKey { partition, row: None, is_unordered });
+            }
             Operation::Write(write) if write.mutation.changes.len() == 1 => {
                 row_hash(partition, &write.mutation.changes[0])
             }
             _ => None,
         };
-        Some(TouchedKey { partition, row })
+        Some(TouchedKey { partition, row, is_unordered: false })
     }
 }
 
@@ -61,12 +84,17 @@ pub struct TouchedKey {
     pub partition: u64,
     /// Hash of the row; `None` for the whole partition.
     pub row: Option<u64>,
+    /// Whether the statement may share a Paxos round with others of this kind. Increments commute, and a conditional
+    /// statement with a request id cannot rely on its position, because it may be retried.
+    pub is_unordered: bool,
 }
 
 impl TouchedKey {
     /// Returns whether two statements of a connection must run one after the other.
     pub fn overlaps(self, other: TouchedKey) -> bool {
-        self.partition == other.partition && self.row.zip(other.row).is_none_or(|(a, b)| a == b)
+        self.partition == other.partition
+            && !(self.is_unordered && other.is_unordered)
+            && self.row.zip(other.row).is_none_or(|(a, b)| a == b)
     }
 }
 

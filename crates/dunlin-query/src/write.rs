@@ -2,10 +2,10 @@
 
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::{BatchLogState, BatchProgress, QueryError};
-use crate::lists;
 use crate::result::QueryResult;
 use crate::services::ClientServices;
 use crate::yield_budget::KeyYieldBudget;
+use crate::{cas, lists};
 use dunlin_cql::operation::{BatchOperation, WriteOperation, WriteOrigin};
 use dunlin_replication::coordinator::{BatchError, PutRequest, row_key};
 use dunlin_types::ClusterError;
@@ -76,6 +76,9 @@ pub(crate) async fn batch(
     batch: BatchOperation,
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryResult, QueryError> {
+    if batch.has_counters() {
+        return counter_batch(services, batch).await;
+    }
     if !batch.logged || batch.writes.len() <= 1 {
         return unlogged_batch(services, batch).await;
     }
@@ -140,24 +143,44 @@ async fn logged_batch(
     Err(QueryError { batch: Some(BatchProgress { applied: 0, failed, log }), ..error })
 }
 
-/// Writes the partitions of a batch concurrently. After an error no more writes are started, and the error of
-/// the earliest failed statement is reported.
+/// Decides the write to each partition on its own. Receipts belong to a partition, so the writes can share a request id.
+async fn counter_batch(services: &ClientServices, batch: BatchOperation) -> Result<QueryResult, QueryError> {
+    let id = batch.writes[0].request.filter(|id| batch.writes.iter().all(|write| write.request == Some(*id)));
+    let execute = |mut write| async move { cas::execute(services, &mut write).await.map(drop) };
+    write_each(services, batch.writes, batch.origins, execute).await.map_err(|error| error.with_request(id))
+}
+
 async fn unlogged_batch(
     services: &ClientServices,
     mut batch: BatchOperation,
 ) -> Result<QueryResult, QueryError> {
     let requests = to_requests(services, &mut batch).await?;
-    let (yield_budget, time) = (&KeyYieldBudget::default(), services.coordinator.write_time());
+    let time = services.coordinator.write_time();
     let put = |request: PutRequest| async move {
-        yield_budget.consume(&**services.runtime()).await;
         services
             .coordinator
             .put_at(&request, Some(time))
             .await
+            .map(drop)
             .map_err(|error| write_error(services, &request, *error))
     };
-    let run = |(write, origin): (PutRequest, WriteOrigin)| async move { (origin, put(write).await) };
-    let mut waiting = requests.into_iter().zip(batch.origins);
+    write_each(services, requests, batch.origins, put).await
+}
+
+/// Writes the partitions of a batch concurrently. After an error no more writes are started, and the error of
+/// the earliest failed statement is reported.
+async fn write_each<W, F: Future<Output = Result<(), QueryError>>>(
+    services: &ClientServices,
+    writes: Vec<W>,
+    origins: Vec<WriteOrigin>,
+    execute: impl Fn(W) -> F + Copy,
+) -> Result<QueryResult, QueryError> {
+    let yield_budget = &KeyYieldBudget::default();
+    let run = |(write, origin): (W, WriteOrigin)| async move {
+        yield_budget.consume(&**services.runtime()).await;
+        (origin, execute(write).await)
+    };
+    let mut waiting = writes.into_iter().zip(origins);
     let mut running: FuturesUnordered<_> =
         waiting.by_ref().take(services.settings.keys_in_parallel).map(run).collect();
     let mut applied = 0u64;
@@ -167,7 +190,7 @@ async fn unlogged_batch(
     while let Some((origin, result)) = running.next().await {
         let index = origin.position - 1;
         match result {
-            Ok(_) => applied += origin.statements,
+            Ok(()) => applied += origin.statements,
             Err(error) => {
                 unknown |= error.may_have_applied();
                 if first_error.as_ref().is_none_or(|(first, _)| index < *first) {

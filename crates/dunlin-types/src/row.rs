@@ -18,7 +18,7 @@ mod write;
 
 pub use merge::merge_rows;
 pub use raw::{RawCell, RawColumn, RawElements, RawRow, RawValue};
-pub use siblings::sibling_rows;
+pub use siblings::{combined_row, sibling_rows};
 
 use crate::codec::{DecodeError, put_bytes, put_varint};
 use crate::host::HostId;

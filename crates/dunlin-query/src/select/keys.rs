@@ -30,8 +30,11 @@ pub(super) async fn read(
     let prefetch = |index: usize| async move {
         yield_budget.consume(&**services.runtime()).await;
         let reader = PartitionReader::of_key(request, &keys[index])?;
+        if request.serial().is_some() {
+            return Ok((reader, None));
+        }
         let record = reader.prefetch(services, rows, clock.remaining(services)).await?;
-        Ok((reader, record))
+        Ok((reader, Some(record)))
     };
     let (mut waiting, mut running, mut ready) = (0..keys.len(), FuturesOrdered::new(), VecDeque::new());
     let mut unread = keys.len();
@@ -42,7 +45,9 @@ pub(super) async fn read(
         let Some((reader, record)) = page.unless_timed_out(fetched.transpose())?.flatten() else { break };
         unread -= 1;
         let reader = last.insert(reader);
-        reader.add(page, record.as_ref())?;
+        if let Some(record) = record {
+            reader.add(page, record.as_ref())?;
+        }
         if !reader.is_done() {
             // The running prefetches must be polled while the rest is read, or they might time out.
             let collect = async {

@@ -2,7 +2,7 @@
 //!
 //! [`keys`] reads named partitions and [`scan`] a token range. Both pass each partition to [`partition`], which
 //! reads it in slices until the [`page`] is full. [`row`] decodes records, and [`cursor`] encodes the position
-//! at which the next page begins. Aggregates collect their rows in a [`group`].
+//! at which the next page begins. Aggregates collect their rows in a [`group`]. [`serial`] makes a page linearizable.
 
 mod buffer;
 mod cursor;
@@ -11,8 +11,9 @@ mod keys;
 mod page;
 mod partition;
 mod partition_scan;
-mod row;
+pub(crate) mod row;
 mod scan;
+mod serial;
 mod source;
 mod step;
 
@@ -24,10 +25,13 @@ use crate::result::QueryRows;
 use crate::services::ClientServices;
 use cursor::{PageCursor, invalid_page_token};
 use dunlin_cql::operation::{Partitions, SelectOperation};
-use dunlin_types::MonoTime;
 use dunlin_types::runtime::boxed;
+use dunlin_types::{ErrorCode, MonoTime};
 use page::ResultPage;
 use partition::PartitionReader;
+
+/// Maximum number of times that a page is read at a serial level while its partitions change.
+const SERIAL_ATTEMPTS_MAX: u8 = 32;
 
 /// Reads one page of a `SELECT` that was admitted at `started`.
 pub(crate) async fn select(
@@ -36,10 +40,33 @@ pub(crate) async fn select(
     started: MonoTime,
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryRows, QueryError> {
+    let mut attempts = 1;
+    loop {
+        match read_page(services, request, started, attempts > 1, diagnostics).await {
+            Err(error) if error.code == ErrorCode::Stale && request.serial().is_some() => {
+                let timeout = request.timeout.unwrap_or(services.settings.read_timeout.get());
+                if attempts == SERIAL_ATTEMPTS_MAX || services.runtime().mono().since(started) >= timeout {
+                    return Err(QueryError { code: ErrorCode::ReadTimeout, ..error });
+                }
+                attempts += 1;
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+async fn read_page(
+    services: &ClientServices,
+    request: &SelectOperation,
+    started: MonoTime,
+    is_retry: bool,
+    diagnostics: &mut StatementDiagnostics,
+) -> Result<QueryRows, QueryError> {
     let open = |text: &String| PageCursor::open(request.table.id, text).ok_or_else(invalid_page_token);
     let cursor = request.page.as_ref().map(open).transpose()?;
     let mut page =
         ResultPage::new(services, request, cursor.as_ref().and_then(|cursor| cursor.left), started);
+    page.is_retry = is_retry;
     // The rarer cases are boxed to keep the future of a single-partition read small.
     let next = match (&request.partitions, cursor.map(|cursor| cursor.position)) {
         (Partitions::Keys(keys), None) if keys.len() == 1 && request.token_filter.is_none() => {

@@ -35,6 +35,8 @@ pub(super) struct ResultPage<'a> {
     pub dead: u64,
     /// Whether the read has advanced, so that ending the page now would not repeat it.
     pub has_advanced: bool,
+    /// Whether an earlier attempt at this page was discarded, because a partition changed during a serial read.
+    pub is_retry: bool,
     pub rows: ResultBuffer<'a>,
     /// The group that may still get rows. A page never ends within a group.
     group: Option<Box<RowGroup<'a>>>,
@@ -104,6 +106,7 @@ impl<'a> ResultPage<'a> {
             context: None,
             dead: 0,
             has_advanced: false,
+            is_retry: false,
             rows,
             filters: ResolvedFilters::new(&request.table, &request.filters),
             group: request.is_total().then(|| Box::new(RowGroup::of_all_rows(request))),
@@ -176,7 +179,7 @@ impl<'a> ResultPage<'a> {
     }
 
     /// An empty page is allowed only if the `LIMIT` spans several pages: otherwise clients expect just one.
-    fn may_end_early(&self) -> bool {
+    pub fn may_end_early(&self) -> bool {
         self.has_advanced
             && self.group.is_none()
             && self.page_rows.is_some_and(|rows| self.live > 0 || self.limit.is_none_or(|limit| limit > rows))
@@ -288,6 +291,12 @@ impl<'a> ResultPage<'a> {
 
     fn warn(&self, warnings: &mut Vec<String>) {
         let (request, (keys, values)) = (self.request, self.conflicts);
+        if request.consistency.serial().is_some() && request.serial().is_none() {
+            warnings.push(format!(
+                "a scan is not linearizable, and was read at {}: name the partitions with = or IN",
+                request.consistency.without_paxos()
+            ));
+        }
         if keys > 0 {
             let keys = match keys {
                 1 if request.is_single_row => "this key".to_owned(),

@@ -87,7 +87,7 @@ impl<'a> PartitionReader<'a> {
     }
 
     /// Returns the number of rows that the partition may still contribute.
-    fn wanted(&self) -> u64 {
+    pub fn wanted(&self) -> u64 {
         let request = self.request;
         let sorted_limit = request.limit.filter(|_| request.sorts_partitions && !request.is_total());
         let limits = [request.per_partition_limit, request.distinct.then_some(1), sorted_limit];
@@ -96,6 +96,9 @@ impl<'a> PartitionReader<'a> {
 
     /// Reads until the partition or the page ends.
     pub async fn fill(&mut self, page: &mut ResultPage<'_>) -> Result<(), QueryError> {
+        if let Some(serial) = self.request.serial() {
+            return boxed(self.fill_serial(page, serial)).await;
+        }
         let mut rows: u64 = 0;
         while !self.is_done() {
             // Most partitions end with their first slice, which is cheaper to read through the caches.
@@ -157,7 +160,7 @@ impl<'a> PartitionReader<'a> {
                 rows,
                 ..Slice::new(self.ranges())
             }),
-            consistency: *consistency,
+            consistency: consistency.without_paxos(),
             timeout,
             after: after.as_ref().map(|token| self.open_context(services, token)).transpose()?,
         })

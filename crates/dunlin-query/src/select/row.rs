@@ -2,18 +2,18 @@
 
 use crate::error::QueryError;
 use bytes::Bytes;
-use dunlin_cql::multi_cell::has_live_element;
+use dunlin_cql::multi_cell::{assemble_block, has_live_element};
 use dunlin_types::codec::DecodeError;
 use dunlin_types::raw_record::{LwwView, only_sibling};
 use dunlin_types::row::{MARKER, PLAIN_COLUMN, RawColumn, RawRow, RawValue, Row, RowCell, sibling_rows};
-use dunlin_types::schema::ColumnId;
+use dunlin_types::schema::{ColumnDef, ColumnId};
 use dunlin_types::{Context, ErrorCode, Hlc, HostId, Micros, Record, RecordValue, TableDef};
 use smallvec::SmallVec;
 
 /// The cells of one version of a row that are neither deleted nor expired, without the row marker.
 /// A multi-cell column with a live element has its [block](RawColumn::Elements), which is decoded only on demand.
 #[derive(Default)]
-pub(super) struct LiveCells(SmallVec<[(ColumnId, RecordValue); 2]>);
+pub(crate) struct LiveCells(SmallVec<[(ColumnId, RecordValue); 2]>);
 
 impl LiveCells {
     pub fn get(&self, column: ColumnId) -> Option<&RecordValue> {
@@ -29,9 +29,18 @@ impl LiveCells {
     }
 }
 
+/// Returns the value of a column, given its entry in [`LiveCells`].
+#[inline]
+pub(crate) fn cell_value(column: &ColumnDef, cell: &RecordValue, now: Micros) -> Option<Bytes> {
+    match column.is_multi_cell {
+        true => assemble_block(&column.ty, RawValue::new(HostId::NONE, cell), now),
+        false => cell.data.clone(),
+    }
+}
+
 /// A stored row as a read sees it.
 #[derive(Default)]
-pub(super) struct DecodedRow {
+pub(crate) struct DecodedRow {
     /// Distinct live siblings; none if the row is deleted or has expired.
     pub versions: SmallVec<[LiveCells; 1]>,
     /// Number of siblings that were reduced to the single entry of `versions`, if there were several.
@@ -42,7 +51,7 @@ pub(super) struct DecodedRow {
 
 /// Settings with which one statement decodes records.
 #[derive(Clone, Copy)]
-pub(super) struct RowDecoder<'a> {
+pub(crate) struct RowDecoder<'a> {
     pub table: &'a TableDef,
     pub now: Micros,
     pub needs_context: bool,
@@ -168,7 +177,7 @@ impl RowDecoder<'_> {
 }
 
 /// Returns the error for data that passed its checksum but cannot be decoded.
-pub(super) fn corrupt_record(error: impl std::fmt::Display) -> QueryError {
+pub(crate) fn corrupt_record(error: impl std::fmt::Display) -> QueryError {
     QueryError::not_applied(
         ErrorCode::ReadFailure,
         format!("corrupt record: cannot decode the data stored for a key: {error}"),

@@ -54,7 +54,7 @@ pub(super) async fn read(
             after,
             limit: size.records(),
             filter: filter.clone(),
-            consistency: request.consistency,
+            consistency: request.consistency.without_paxos(),
             timeout,
         };
         let step =

@@ -1,9 +1,9 @@
 //! A row with its key and static cells, as the input of a projection.
 
-use super::row::{DecodedRow, LiveCells};
+use super::row::{DecodedRow, LiveCells, cell_value};
 use crate::services::ClientServices;
 use bytes::Bytes;
-use dunlin_cql::multi_cell::{assemble_block, ordered_cells};
+use dunlin_cql::multi_cell::ordered_cells;
 use dunlin_cql::projection::RowSource;
 use dunlin_types::partition::key::{self, STATICS};
 use dunlin_types::row::RawValue;
@@ -65,14 +65,13 @@ impl RowSource for VersionSource<'_> {
     }
 
     fn value(&self, column: &ColumnDef) -> Option<Bytes> {
-        let cell = self.cell(column)?;
-        match column.is_multi_cell {
-            true => assemble_block(&column.ty, RawValue::new(HostId::NONE, cell), self.partition.now),
-            false => cell.data.clone(),
-        }
+        cell_value(column, self.cell(column)?, self.partition.now)
     }
 
     fn write_time(&self, column: &ColumnDef) -> Option<Micros> {
+        if column.is_multi_cell {
+            return self.element_times(column).into_iter().flatten().map(|(written, _)| written).max();
+        }
         self.cell(column).map(|cell| cell.written)
     }
 

@@ -11,8 +11,9 @@
 
 use super::merge::sort_unique;
 use super::{Row, RowCell};
+use crate::codec::DecodeError;
 use crate::host::HostId;
-use crate::record::{LwwRecord, RecordValue, SiblingSet, ValueKind};
+use crate::record::{LwwRecord, Record, RecordValue, SiblingSet, ValueKind};
 use crate::time::{Hlc, Micros};
 use crate::version::Dot;
 use bytes::Bytes;
@@ -151,6 +152,20 @@ pub fn sibling_rows(set: &SiblingSet, kind: ValueKind, now: Micros) -> Vec<Row> 
             .for_each(|(row, (_, value))| row.drop_inherited(value.written, &dead));
     }
     rows
+}
+
+/// Returns the row that a write at `now` builds on: of siblings, the latest live cell of each column. It is empty if
+/// the record is absent or holds no row.
+///
+/// # Errors
+///
+/// Fails if the row is malformed.
+pub fn combined_row(record: Option<&Record>, kind: ValueKind, now: Micros) -> Result<Row, DecodeError> {
+    match record {
+        Some(Record::Siblings(set)) => Ok(Row::combine(sibling_rows(set, kind, now), now)),
+        Some(Record::Latest(latest)) => latest.to_row(),
+        _ => Ok(Row::default()),
+    }
 }
 
 #[cfg(test)]

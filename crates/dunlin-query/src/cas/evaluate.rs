@@ -1,0 +1,150 @@
+//! Evaluation of a conditional write on the partition's proposer.
+
+use super::statement::CasStatement;
+use super::stored::StoredRows;
+use super::{counter, result};
+use crate::error::QueryError;
+use crate::list_editor::{ListEditor, by_list};
+use crate::select::row::LiveCells;
+use bytes::Bytes;
+use dunlin_cql::condition::RowCondition;
+use dunlin_cql::operation::{Addition, ListChange};
+use dunlin_replication::paxos::{CasDecision, CasEvaluator, CasInput};
+use dunlin_types::ClusterError;
+use dunlin_types::mutation::{Change, ChangeKind};
+use dunlin_types::row::Row;
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicUsize;
+
+/// Evaluates the statements that this crate submits to the coordinator.
+pub(crate) struct ConditionEvaluator;
+
+impl CasEvaluator for ConditionEvaluator {
+    fn evaluate(&self, input: CasInput<'_>) -> Result<CasDecision, Box<ClusterError>> {
+        decide(&input).map_err(|error| Box::new(ClusterError::new(error.code, error.message)))
+    }
+}
+
+fn decide(input: &CasInput<'_>) -> Result<CasDecision, QueryError> {
+    let statement = CasStatement::decode(input.statement)?;
+    let stored = StoredRows::new(input.table, input.current, input.now);
+    for (suffix, condition) in &statement.conditions {
+        if !holds(&stored, suffix, condition)? {
+            return result::encode(&stored, &statement).map(CasDecision::Reject);
+        }
+    }
+    changes(input, &stored, statement).map(CasDecision::Apply)
+}
+
+/// Returns whether a condition holds for every live sibling of a row.
+fn holds(stored: &StoredRows<'_>, suffix: &[u8], condition: &RowCondition) -> Result<bool, QueryError> {
+    let mut versions = stored.versions(suffix)?;
+    let conditions = match condition {
+        RowCondition::NotExists => return Ok(versions.is_empty()),
+        RowCondition::Exists => return Ok(!versions.is_empty()),
+        RowCondition::Columns(conditions) => conditions,
+    };
+    if versions.is_empty() {
+        versions.push(LiveCells::default());
+    }
+    for condition in conditions {
+        let column = stored.column(condition.column)?;
+        for cells in &versions {
+            if !condition.holds(&column.ty, stored.value(cells, column)?.as_deref()) {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Returns the changes of a statement, with the cells of its additions and list operations.
+fn changes(
+    input: &CasInput<'_>,
+    stored: &StoredRows<'_>,
+    statement: CasStatement,
+) -> Result<SmallVec<[Change; 1]>, QueryError> {
+    let CasStatement { changes, lists, additions, .. } = statement;
+    let mut changes: SmallVec<[Change; 1]> =
+        changes.into_iter().map(|(kind, ttl_s)| Change { ttl_s, ..kind.into() }).collect();
+    if stored.table.has_counters() {
+        counter::increment(stored, input.scope, &additions, &mut changes)?;
+        changes.retain(|change| !change.kind.is_empty());
+        return Ok(changes);
+    }
+    let mut rows = CombinedRows::default();
+    for addition in &additions {
+        let change = &mut changes[addition.change].kind;
+        add(stored, rows.get(stored, change)?, addition, change)?;
+    }
+    if !lists.is_empty() {
+        let searched = AtomicUsize::new(0);
+        let mut editor = ListEditor::new(list_write_id(input), &searched);
+        for of_list in by_list(&lists) {
+            let change = &mut changes[of_list[0].change];
+            let needs_read = of_list.iter().any(ListChange::needs_read);
+            let row = if needs_read { Some((rows.get(stored, &change.kind)?, stored.now)) } else { None };
+            editor.edit(stored.table, of_list, row, change)?;
+        }
+    }
+    changes.retain(|change| !change.kind.is_empty());
+    // The deletion of a range or of the partition precedes the other changes of a batch.
+    changes.sort_by_key(|change| match &change.kind {
+        ChangeKind::DeleteRange(_) => false,
+        ChangeKind::DeleteRow { .. } => stored.table.is_clustered(),
+        ChangeKind::Write { .. } => true,
+    });
+    Ok(changes)
+}
+
+/// The stored rows that changes depend on, each decoded once.
+#[derive(Default)]
+struct CombinedRows(BTreeMap<Bytes, Row>);
+
+impl CombinedRows {
+    fn get(&mut self, stored: &StoredRows<'_>, change: &ChangeKind) -> Result<&Row, QueryError> {
+        let suffix = if let ChangeKind::Write { row, .. } = change { row.clone() } else { Bytes::new() };
+        if !self.0.contains_key(&suffix) {
+            self.0.insert(suffix.clone(), stored.combined(&suffix)?);
+        }
+        Ok(&self.0[&suffix])
+    }
+}
+
+/// Writes the result of an addition into its change. It builds on an earlier addition of the same statement, or else
+/// on the stored `row`. A null stays null.
+fn add(
+    stored: &StoredRows<'_>,
+    row: &Row,
+    addition: &Addition,
+    change: &mut ChangeKind,
+) -> Result<(), QueryError> {
+    let ChangeKind::Write { cells, .. } = change else { return Ok(()) };
+    let column = stored.column(addition.column)?;
+    let position = cells.binary_search_by_key(&column.id, |(id, _)| *id);
+    let current = match position {
+        Ok(at) => cells[at].1.as_ref(),
+        Err(_) => row.cell(column.id, stored.now).and_then(|cell| cell.data.as_ref()),
+    };
+    let Some(current) = current else { return Ok(()) };
+    stored.charge(current.len())?;
+    let cell = (column.id, Some(addition.apply(column, current)?));
+    match position {
+        Ok(at) => cells[at] = cell,
+        Err(at) => cells.insert(at, cell),
+    }
+    Ok(())
+}
+
+/// Returns the id for new list elements. It includes the time, because a request id can be used again once its
+/// receipt has expired.
+fn list_write_id(input: &CasInput<'_>) -> u64 {
+    let mut id = [0; 8];
+    blake3::Hasher::new()
+        .update(&input.request_id)
+        .update(&input.now.0.to_le_bytes())
+        .finalize_xof()
+        .fill(&mut id);
+    u64::from_le_bytes(id)
+}

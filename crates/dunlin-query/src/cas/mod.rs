@@ -1,0 +1,56 @@
+//! Execution of writes that Paxos decides: statements and batches with `IF`, and changes of counters.
+//!
+//! The node that receives a write encodes it as a [`statement`]. The partition's proposer, which may be another node,
+//! calls [`evaluate`] with the [`stored`] rows. That returns the changes, or the [`result`] of a failed condition.
+
+mod counter;
+pub(crate) mod evaluate;
+mod fuzzing;
+mod result;
+mod statement;
+mod stored;
+
+pub use fuzzing::{condition_seeds, fuzz_condition};
+
+use crate::error::QueryError;
+use crate::result::QueryResult;
+use crate::services::ClientServices;
+use dunlin_cql::operation::WriteOperation;
+use dunlin_replication::paxos::{CasOutcome, CasRequest};
+use statement::CasStatement;
+use std::sync::Arc;
+
+/// Executes a write that has a [`WriteOperation::cas`], and consumes its changes.
+pub(crate) async fn execute(
+    services: &ClientServices,
+    write: &mut WriteOperation,
+) -> Result<QueryResult, QueryError> {
+    let is_conditional = write.is_conditional();
+    let cas = write.cas.take().unwrap_or_default();
+    let statement = CasStatement::take_from(write, &cas);
+    let (table, partition) = (&write.table, &write.mutation.partition);
+    let reads = statement.reads(table);
+    let (statement, fingerprint) = statement.encode(&cas.generated);
+    let request = CasRequest {
+        table: Arc::clone(table),
+        partition: partition.clone(),
+        reads,
+        statement,
+        fingerprint,
+        request_id: write.request.map(|id| id.into_bytes()),
+        serial: cas.serial,
+        consistency: write.consistency,
+        timeout: write.timeout.unwrap_or(services.settings.write_timeout.get()),
+    };
+    let outcome = services.coordinator.compare_and_set(request).await;
+    let result = match outcome
+        .map_err(|error| services.key_error(*error, table, partition).with_request(write.request))?
+    {
+        CasOutcome::Applied { .. } if !is_conditional => return Ok(QueryResult::Written { context: None }),
+        CasOutcome::Applied { written } => result::outcome_only(table, Some(written)),
+        CasOutcome::NotApplied { result } => {
+            result::decode(table, partition, &cas.result_columns(table), &result)?
+        }
+    };
+    Ok(QueryResult::Conditional(Box::new(result)))
+}
