@@ -6,11 +6,13 @@ use super::plan::{self, NativePlan};
 use super::prepared::CachedStatement;
 use dunlin_cql::binds::BoundValue;
 use dunlin_cql::expression::ColumnSpec;
-use dunlin_cql::{BatchBuilder, Operation, SessionState};
+use dunlin_cql::{BatchBuilder, SessionState};
 use dunlin_native::request::Parameters;
+use dunlin_native::response::WriteType;
 use dunlin_native::wire::WireValue;
 use dunlin_query::QueryError;
 use dunlin_types::ErrorCode;
+use dunlin_types::mutation::BatchKind;
 use dunlin_types::schema::Schema;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -56,7 +58,7 @@ impl JobStatement {
 /// The statements of a request.
 pub(super) enum JobStatements {
     Single(JobStatement),
-    Batch { statements: Vec<JobStatement>, logged: bool },
+    Batch { statements: Vec<JobStatement>, kind: BatchKind },
 }
 
 impl JobStatements {
@@ -88,9 +90,17 @@ impl PlanningJob {
                     plan::bind(compiled, values, &self.parameters, &self.state, schema)
                 })?
             }
-            JobStatements::Batch { statements, logged } => self.plan_batch(statements, *logged, schema)?,
+            JobStatements::Batch { statements, kind } => self.plan_batch(statements, *kind, schema)?,
         };
         if let NativePlan::Run(operation, shape) = &mut work {
+            if let Some(level) = self.parameters.serial
+                && level.serial().is_none()
+                && shape.write_type == WriteType::Cas
+            {
+                return Err(invalid(format!(
+                    "the serial consistency level must be SERIAL or LOCAL_SERIAL, not {level}"
+                )));
+            }
             if let Some(micros) = self.parameters.timestamp {
                 plan::apply_timestamp(operation, micros);
             }
@@ -102,10 +112,10 @@ impl PlanningJob {
     fn plan_batch(
         &self,
         statements: &[JobStatement],
-        logged: bool,
+        kind: BatchKind,
         schema: &Schema,
     ) -> Result<NativePlan, QueryError> {
-        let mut batch = BatchBuilder::default();
+        let mut batch = BatchBuilder::new(kind);
         for (position, statement) in (1..).zip(statements) {
             let added = self.with_compiled(statement, schema, |compiled, values| {
                 let write = compiled
@@ -115,7 +125,7 @@ impl PlanningJob {
             });
             added.map_err(|error| error.in_batch(position))?;
         }
-        Ok(plan::run(Operation::Batch(batch.finish(logged)), &self.parameters, None))
+        Ok(plan::run(batch.finish()?, &self.parameters, None))
     }
 
     /// Calls `bind` with the compiled statement and one value for each of its markers.

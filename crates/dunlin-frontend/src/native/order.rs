@@ -2,7 +2,7 @@
 //!
 //! The native protocol allows responses in any order, so statements run concurrently. Statements that share a
 //! partition key start in arrival order, each after the earlier ones have finished, unless their order cannot
-//! matter.
+//! matter or Paxos determines it.
 
 use dunlin_cql::Operation;
 use dunlin_cql::operation::{ListChange, WriteOperation};
@@ -20,7 +20,9 @@ const ELEMENT_KEYS_MAX: usize = 8;
 /// The way a statement uses its keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum AccessMode {
-    Read,
+    /// A read, a conditional statement or an increment. One Paxos round decides all concurrent statements, so reads
+    /// between them must not divide them into small groups.
+    ReadOrPaxos,
     /// A `last_write_wins` write with a client timestamp, which determines its order among other such writes.
     TimestampedWrite,
     /// A write to some rows of a partition, or to some elements of a row. It also holds the key of each of them.
@@ -51,7 +53,7 @@ impl Access {
         let writes = match operation {
             Operation::Select(select) => {
                 let keys = select.partitions.keys().iter().map(|key| key_hash(&select.table, key));
-                return Some(Access::new(true, keys.map(|key| (key, AccessMode::Read)).collect()));
+                return Some(Access::new(true, keys.map(|key| (key, AccessMode::ReadOrPaxos)).collect()));
             }
             Operation::Write(write) => std::slice::from_ref(write),
             Operation::Batch(batch) => &batch.writes,
@@ -67,6 +69,14 @@ impl Access {
         let mut keys = AccessKeys::new();
         for write in writes {
             let partition = key_hash(&write.table, &write.mutation.partition);
+            if write.cas.is_some() {
+                let is_concurrent = write.is_conditional() || write.is_increment();
+                keys.push((
+                    partition,
+                    if is_concurrent { AccessMode::ReadOrPaxos } else { AccessMode::Write },
+                ));
+                continue;
+            }
             let mut mode = if timestamped { AccessMode::TimestampedWrite } else { AccessMode::PartialWrite };
             for change in write.mutation.changes.iter().filter(|_| !timestamped) {
                 match (row_hash(partition, change), independent_elements(write, change)) {
@@ -222,7 +232,7 @@ mod tests {
 
     fn access() -> impl Strategy<Value = Access> {
         use AccessMode::*;
-        let mode = prop::sample::select(vec![Read, TimestampedWrite, PartialWrite, Write]);
+        let mode = prop::sample::select(vec![ReadOrPaxos, TimestampedWrite, PartialWrite, Write]);
         prop::collection::vec((0u64..4, mode), 0..4).prop_map(|keys| Access::new(false, keys.into()))
     }
 
@@ -268,6 +278,37 @@ mod tests {
                 }
                 let waits = Vec::from_iter(accesses.iter().map(|next| conflict(&accesses[0], next)));
                 assert_eq!(waits, [true, false, true, true, true], "{table}");
+            }
+        });
+    }
+
+    #[test]
+    fn statements_that_one_paxos_round_can_decide_overlap_in_time() {
+        run(async {
+            let mut session = TextSession::new(TestNode::start().await.services);
+            session.execute("CREATE TABLE c (k int PRIMARY KEY, n counter)").await;
+            session.execute("CREATE TABLE t (k int, c int, s int STATIC, PRIMARY KEY (k, c))").await;
+            let (add, insert) =
+                ("UPDATE c SET n += 1 WHERE k = 1", "INSERT INTO t (k, c) VALUES (1, 1) IF NOT EXISTS");
+            let with_id = &*format!("{insert} USING REQUEST '{}'", uuid::Uuid::nil());
+            for (first, next, waits_in_native, waits_in_text) in [
+                (add, add, false, false),
+                (add, "DELETE n FROM c WHERE k = 1", true, true),
+                (add, "SELECT n FROM c WHERE k = 1", false, true),
+                (insert, insert, false, true),
+                (with_id, with_id, false, false),
+                (
+                    "UPDATE t SET s = 1 WHERE k = 1",
+                    "DELETE FROM t WHERE k = 1 AND c = 1 IF s = 1",
+                    true,
+                    true,
+                ),
+            ] {
+                let both = [session.prepare(first).await.unwrap(), session.prepare(next).await.unwrap()];
+                let [a, b] = both.each_ref().map(|statement| Access::of(&statement.operation).unwrap());
+                assert_eq!(conflict(&a, &b), waits_in_native, "{next}");
+                let [a, b] = both.map(|statement| statement.touched().unwrap());
+                assert_eq!(a.overlaps(b), waits_in_text, "{next}");
             }
         });
     }

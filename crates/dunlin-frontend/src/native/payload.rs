@@ -22,6 +22,9 @@ pub(super) fn apply(
         shape.context_in_payload = true;
         match (key.as_str(), value.as_deref().unwrap_or_default(), &mut *operation) {
             (_, [], _) => {}
+            (CONTEXT_KEY, _, Operation::Write(write)) if write.is_conditional() => {
+                return Err(format!("custom payload {key} cannot be used with IF"));
+            }
             (CONTEXT_KEY, value, Operation::Write(write)) => {
                 if write.table.conflicts != ConflictMode::Siblings || !write.contexts.is_empty() {
                     return Err(format!(
@@ -38,11 +41,10 @@ pub(super) fn apply(
                 }
                 write.contexts.extend(changes.len().checked_sub(1).map(|row| (row, text.to_owned())));
             }
-            (REQUEST_KEY, value, Operation::Write(write)) => {
-                write.request = Some(
-                    Uuid::from_slice(value)
-                        .map_err(|_| format!("custom payload {key} must be a 16-byte UUID"))?,
-                );
+            (REQUEST_KEY, value, Operation::Write(write)) => write.request = Some(request_id(value)?),
+            (REQUEST_KEY, value, Operation::Batch(batch)) if batch.has_counters() => {
+                let id = request_id(value)?;
+                batch.writes.iter_mut().for_each(|write| write.request = Some(id));
             }
             (CONTEXT_KEY | REQUEST_KEY, ..) => {
                 return Err(format!(
@@ -60,6 +62,10 @@ pub(super) fn apply(
         select.siblings = sibling_rows(select);
     }
     Ok(())
+}
+
+fn request_id(value: &[u8]) -> Result<Uuid, String> {
+    Uuid::from_slice(value).map_err(|_| format!("custom payload {REQUEST_KEY} must be a 16-byte UUID"))
 }
 
 /// Returns how a read with a custom payload reports siblings: one row each, plus the causal context if it

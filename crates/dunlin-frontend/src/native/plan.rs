@@ -11,7 +11,7 @@ use dunlin_cql::statement::{CreateTable, SchemaStatement};
 use dunlin_cql::{Operation, PreparedStatement, SessionState, plan};
 use dunlin_native::column::{Column, ColumnSpecs};
 use dunlin_native::request::Parameters;
-use dunlin_native::response::{self, SchemaChangeTarget, SchemaChangeType};
+use dunlin_native::response::{self, SchemaChangeTarget, SchemaChangeType, WriteType};
 use dunlin_query::QueryError;
 use dunlin_query::error::ErrorDetail;
 use dunlin_query::roles;
@@ -81,6 +81,7 @@ fn plan_other(
         Operation::Use(keyspace) => Ok(NativePlan::Use(keyspace)),
         Operation::Describe(what) => Ok(NativePlan::Describe(what)),
         Operation::Consistency(_)
+        | Operation::SerialConsistency(_)
         | Operation::Tracing(_)
         | Operation::ShowTracing
         | Operation::Paging(_)
@@ -124,10 +125,18 @@ pub(super) fn run(
 fn response_format(operation: &Operation, shape: ResponseFormat) -> ResponseFormat {
     match operation {
         // Even if null was bound to `USING CONTEXT ?`, the client expects the row that was announced.
-        Operation::Write(_) => {
-            ResponseFormat { writes: true, returns_context: shape.columns.is_some(), ..shape }
+        Operation::Write(write) => {
+            let write_type = match write.cas {
+                None => WriteType::Simple,
+                Some(_) if write.is_conditional() => WriteType::Cas,
+                Some(_) => WriteType::Counter,
+            };
+            ResponseFormat { writes: true, write_type, returns_context: shape.columns.is_some(), ..shape }
         }
-        Operation::Batch(_) => ResponseFormat { writes: true, is_batch: true, ..shape },
+        Operation::Batch(batch) => {
+            let write_type = if batch.has_counters() { WriteType::Counter } else { WriteType::UnloggedBatch };
+            ResponseFormat { writes: true, write_type, ..shape }
+        }
         Operation::Select(select) => {
             let only_context = select.projection.is_only_context();
             ResponseFormat { only_context, is_paged: select.page_rows.is_some(), ..shape }
@@ -154,7 +163,11 @@ pub(super) fn apply_timestamp(operation: &mut Operation, micros: i64) {
         Operation::Batch(batch) => &mut batch.writes,
         _ => return,
     };
-    (0..).zip(writes).for_each(|(index, write)| stamp_write(write, micros, index));
+    // Paxos orders its own writes. Two clients can send one statement with one timestamp, so it is no id for them.
+    (0..)
+        .zip(writes)
+        .filter(|(_, write)| write.cas.is_none())
+        .for_each(|(index, write)| stamp_write(write, micros, index));
 }
 
 /// Applies the client's timestamp to one write. `index` is its position in the batch.

@@ -12,7 +12,7 @@ use dunlin_native::response::{
     self, NativeError, NativeErrorKind, ReplicaCounts, ResponseExtras, RowsResult, WriteType,
 };
 use dunlin_query::error::{BatchLogState, ErrorDetail, QuorumCounts};
-use dunlin_query::{QueryError, QueryResponse, QueryResult, QueryRows};
+use dunlin_query::{ConditionResult, QueryError, QueryResponse, QueryResult, QueryRows};
 use dunlin_types::{Consistency, ErrorCode};
 use std::sync::Arc;
 
@@ -21,6 +21,9 @@ const CELLS_BYTES_MAX: usize = 255 << 20;
 
 /// Custom payload key that carries a causal context.
 pub(super) const CONTEXT_KEY: &str = "dunlin.context";
+
+/// Custom payload key that carries the write time of a conditional statement, as a `bigint`.
+const WRITE_TIME_KEY: &str = "dunlin.writetime";
 
 /// Options for converting a statement's response to a native protocol response.
 #[derive(Default)]
@@ -31,8 +34,8 @@ pub(super) struct ResponseFormat {
     pub consistency: Consistency,
     /// Whether the statement modifies data or schema.
     pub writes: bool,
-    /// Whether the statement is a batch.
-    pub is_batch: bool,
+    /// Kind of write that errors report, unless the batch log is involved.
+    pub write_type: WriteType,
     /// Whether the statement is a write that returns its causal context as a row.
     pub returns_context: bool,
     /// Schema change to report on success.
@@ -42,7 +45,7 @@ pub(super) struct ResponseFormat {
     /// Whether only the causal context is selected. An absent key then gets a row too, since it also has a
     /// context.
     pub only_context: bool,
-    /// Whether the causal context, if any, is returned in the response's custom payload.
+    /// Whether the causal context or the write time, if any, is returned in the response's custom payload.
     pub context_in_payload: bool,
 }
 
@@ -77,11 +80,16 @@ impl ResponseFormat {
     /// Converts a statement's response to a native protocol response.
     pub fn to_response(&self, QueryResponse { outcome, warnings, .. }: QueryResponse) -> ResponseEnvelope {
         let context = context_of(&outcome);
-        let payload = context
+        let mut payload = context
             .filter(|_| self.context_in_payload)
             .map(|context| (CONTEXT_KEY, context.to_owned().into()));
         let message = match outcome {
             Ok(QueryResult::Rows(rows)) => self.rows(rows),
+            Ok(QueryResult::Conditional(result)) => {
+                let written = result.written.filter(|_| self.context_in_payload);
+                payload = written.map(|time| (WRITE_TIME_KEY, time.0.to_be_bytes().to_vec().into()));
+                conditional_rows(*result)
+            }
             Ok(_) => self.done(context),
             Err(error) => NativeResponse::Error(self.failure(error)),
         };
@@ -131,7 +139,11 @@ impl ResponseFormat {
     fn failure(&self, error: QueryError) -> NativeError {
         let not_applied = !error.may_have_applied();
         let counts = error.replicas().and_then(|replicas| replicas.counts).unwrap_or_default();
-        let replies = self.replies(counts, error.batch.map(|batch| batch.log));
+        // A failed Paxos round reports its serial level, except for counters, whose clients have not chosen one.
+        let level = error.replicas().and_then(|replicas| replicas.consistency);
+        let serial = level.filter(|level| level.serial().is_some() && self.write_type != WriteType::Counter);
+        let consistency = serial.unwrap_or(self.consistency);
+        let replies = self.replies(consistency, counts, error.batch.map(|batch| batch.log));
         let kind = match error.code {
             ErrorCode::Syntax => NativeErrorKind::Syntax,
             ErrorCode::Config => NativeErrorKind::Config,
@@ -154,11 +166,9 @@ impl ResponseFormat {
             ErrorCode::FunctionFailure => NativeErrorKind::FunctionFailure,
             ErrorCode::Unauthenticated => NativeErrorKind::BadCredentials,
             ErrorCode::Unauthorized => NativeErrorKind::Unauthorized,
-            ErrorCode::Unavailable if not_applied => NativeErrorKind::Unavailable {
-                consistency: self.consistency,
-                required: counts.required,
-                alive: counts.alive,
-            },
+            ErrorCode::Unavailable if not_applied => {
+                NativeErrorKind::Unavailable { consistency, required: counts.required, alive: counts.alive }
+            }
             ErrorCode::Overloaded if not_applied => NativeErrorKind::Overloaded,
             ErrorCode::NotReady if not_applied => NativeErrorKind::Bootstrapping,
             ErrorCode::WriteTimeout => NativeErrorKind::WriteTimeout(replies),
@@ -171,22 +181,30 @@ impl ResponseFormat {
 
     fn replies(
         &self,
+        consistency: Consistency,
         QuorumCounts { required, received, .. }: QuorumCounts,
         log: Option<BatchLogState>,
     ) -> ReplicaCounts {
         ReplicaCounts {
-            consistency: self.consistency,
+            consistency,
             received,
             required,
             failures: required.saturating_sub(received),
             write_type: match log {
                 Some(BatchLogState::Logged) => WriteType::Batch,
                 Some(BatchLogState::SafeToRetry) => WriteType::BatchLog,
-                _ if self.is_batch => WriteType::UnloggedBatch,
-                _ => WriteType::Simple,
+                _ => self.write_type,
             },
         }
     }
+}
+
+/// Converts the result of a conditional statement, whose columns were not known when it was prepared.
+fn conditional_rows(ConditionResult { table, columns, rows, .. }: ConditionResult) -> NativeResponse {
+    let columns = columns.into_iter().map(|(name, ty)| Column::new(name, ty)).collect();
+    let specs = ColumnSpecs { keyspace: table.keyspace.clone(), table: table.name.clone(), columns };
+    ResponseFormat { columns: Some(Arc::new(specs)), ..ResponseFormat::default() }
+        .rows(QueryRows::new(Vec::new(), rows))
 }
 
 /// Returns the causal context token that a result or error carries.
@@ -210,6 +228,7 @@ fn full_message(mut error: QueryError) -> String {
     if error.may_have_applied() {
         message.push_str("; it may have been applied");
     }
+
     if let (ErrorCode::TooManySiblings, Some(context)) =
         (error.code, replicas.and_then(|replicas| replicas.context.as_ref()))
     {

@@ -24,9 +24,9 @@ use dunlin_query::budget::BudgetReservation;
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::{ClientServices, execute};
-use dunlin_types::MonoTime;
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, blocking};
+use dunlin_types::{Consistency, MonoTime};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -227,9 +227,9 @@ impl NativeSession {
                 }
                 Err(unknown) => (*unknown).into(),
             },
-            NativeRequest::Batch { statements, logged, parameters } => match self.resolve_batch(statements) {
+            NativeRequest::Batch { statements, kind, parameters } => match self.resolve_batch(statements) {
                 Ok(statements) => {
-                    self.run(JobStatements::Batch { statements, logged }, parameters, tracing, bytes)
+                    self.run(JobStatements::Batch { statements, kind }, parameters, tracing, bytes)
                 }
                 Err(wrong) => (*wrong).into(),
             },
@@ -318,6 +318,7 @@ impl NativeSession {
         SessionState {
             keyspace: self.keyspace.clone(),
             consistency: parameters.consistency,
+            serial: parameters.serial.and_then(Consistency::serial).unwrap_or_default(),
             page_rows: parameters.page_size.map(|rows| rows.min(PAGE_ROWS_MAX)),
             tracing: false,
             protocol: ClientProtocol::Native,

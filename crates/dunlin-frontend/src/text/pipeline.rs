@@ -113,7 +113,7 @@ mod tests {
     }
 
     fn key(partition: u64, row: Option<u64>) -> Option<TouchedKey> {
-        Some(TouchedKey { partition, row })
+        Some(TouchedKey { partition, row, is_unordered: false })
     }
 
     #[test]

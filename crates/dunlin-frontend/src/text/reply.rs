@@ -28,6 +28,11 @@ fn result_body(result: QueryResult) -> Body {
             field("version", version.to_owned()),
             field("protocol", PROTOCOL_VERSION.to_owned()),
         ]),
+        QueryResult::Conditional(result) => Body::Rows {
+            columns: result.columns.into_iter().map(|(name, _)| name).collect(),
+            rows: result.rows,
+            end: result.written.iter().map(|time| field("writetime", time.0.to_string())).collect(),
+        },
         QueryResult::Rows(QueryRows { columns, rows, page, context }) => {
             let page = page.map(|page| field("page", page));
             let end = page.into_iter().chain(context.map(|context| field("context", context))).collect();
@@ -52,6 +57,7 @@ fn error_body(error: QueryError) -> Body {
     }
     field("applied", error.applied.filter(|_| !is_partial_batch).map(applied));
     field("replicas", replicas.and_then(|replicas| replicas.outcomes_text()));
+    field("request", replicas.and_then(|replicas| replicas.request).map(|id| id.to_string()));
     field("retry_after_ms", error.retry_after.map(|delay| delay.as_millis().to_string()));
     match error.detail.map(|detail| *detail) {
         Some(ErrorDetail::Position { line, column }) => {
@@ -84,6 +90,7 @@ mod tests {
             counts: Some(QuorumCounts { required: 2, received: 1, alive: 3 }),
             outcomes: vec![("n1".into(), ReplicaOutcome::Ok), ("n2".into(), ReplicaOutcome::Timeout)],
             context: Some("c".into()),
+            request: None,
         };
         let error =
             QueryError::overloaded("x", Duration::from_millis(5)).with_detail(ErrorDetail::Replicas(failure));

@@ -153,6 +153,10 @@ impl TextSession {
             Operation::Consistency(None) => {
                 return CqlReply::ok_with("consistency", self.state.consistency.name());
             }
+            Operation::SerialConsistency(Some(level)) => self.state.serial = level,
+            Operation::SerialConsistency(None) => {
+                return CqlReply::ok_with("serial_consistency", self.state.serial.name());
+            }
             Operation::Tracing(on) => self.state.tracing = on,
             Operation::ShowTracing => return CqlReply::ok_with("tracing", self.tracing()),
             Operation::Paging(rows) => self.state.page_rows = rows,
@@ -170,6 +174,7 @@ impl TextSession {
     pub fn start(&self, mut prepared: PlannedStatement) -> impl Future<Output = CqlReply> + Send + 'static {
         let services = Arc::clone(&self.services);
         let tracing = self.state.tracing;
+        prepared.ensure_request_id(&**services.runtime());
         async move { reply(execute::run(&services, &mut prepared, tracing).await) }
     }
 
@@ -212,5 +217,13 @@ impl TextSession {
 }
 
 fn parse_and_plan(text: &str, schema: &Schema, state: &SessionState) -> Result<Operation, QueryError> {
-    Ok(plan(parse(text)?, schema, state)?)
+    let statement = parse(text)?;
+    let uses_paxos = statement.writes().iter().any(|write| {
+        let keyspace = write.table.keyspace.as_deref().unwrap_or(&state.keyspace);
+        write.condition.is_some()
+            || schema.table(keyspace, &write.table.table).is_some_and(|table| table.has_counters())
+    });
+    plan(statement, schema, state).map_err(|error| {
+        if uses_paxos { QueryError::not_applied(error.code, error.message) } else { error.into() }
+    })
 }

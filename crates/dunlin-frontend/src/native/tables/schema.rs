@@ -271,6 +271,7 @@ fn tables(source: &VirtualTableSource<'_>) -> Vec<Vec<VirtualCell>> {
         let cells = columns.iter().map(|(name, ty)| match *name {
             "keyspace_name" => text(&def.keyspace),
             "table_name" => text(&def.name),
+            "flags" if def.has_counters() => texts(["compound", "counter"].into_iter().map(str::to_owned)),
             "flags" => texts(std::iter::once("compound".to_owned())),
             "id" => Some(id.as_bytes().to_vec()),
             "dclocal_read_repair_chance" | "read_repair_chance" => double(0.0),

@@ -195,8 +195,6 @@ fn unsupported_features_are_named_in_errors() {
         client.query("CREATE TABLE t (k int PRIMARY KEY, a text, b int)", TestParameters::default()).await;
         for (statement, expected) in [
             ("SELECT * FROM t WHERE b = 3", "use ALLOW FILTERING"),
-            ("CREATE TABLE u (k int PRIMARY KEY, v counter)", "counter columns are not supported"),
-            ("UPDATE t SET a = 'x' WHERE k = 1 IF EXISTS", "lightweight transactions"),
             ("ALTER TABLE t WITH comment = ?", "a bind marker is not supported here"),
         ] {
             let (_, message) = failure(client.query(statement, TestParameters::default()).await);

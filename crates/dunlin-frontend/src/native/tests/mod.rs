@@ -2,7 +2,9 @@
 #![allow(clippy::disallowed_methods)] // tests spawn their own tasks and sleep
 
 mod bounds;
+mod conditions;
 mod conflicts;
+mod counters;
 mod idioms;
 mod payload;
 mod recreated;

@@ -2,6 +2,8 @@
 #![allow(clippy::disallowed_methods)] // this file implements the tests' I/O traits: clock, timers, tasks
 
 mod admission;
+mod conditions;
+mod counters;
 mod elements;
 mod limits;
 pub(crate) mod pipe;
@@ -26,15 +28,16 @@ use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::repair::observer::RepairObserver;
 use dunlin_replication::view::{View, ViewParts};
-use dunlin_replication::views::Views;
-use dunlin_ring::{Layout, Member, VnodeCount};
+use dunlin_replication::views::{PeerSync, Views};
+use dunlin_ring::{Layout, LayoutStamp, Member, VnodeCount};
 use dunlin_testkit::MemoryStore;
 use dunlin_testkit::fs::MemFs;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, SharedRuntime, TaskControl, TaskHandle};
 use dunlin_types::schema::Schema;
 use dunlin_types::{
-    Actor, ClusterError, ClusterId, Generation, HlcClock, HostId, Micros, MonoTime, PartitionerKey,
+    Actor, ClusterError, ClusterId, Generation, HlcClock, HostId, Micros, MonoTime, PartitionerKey, TableDef,
+    TableId,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -199,6 +202,21 @@ impl ClientBackend for Backend {
     }
 }
 
+impl PeerSync for Backend {
+    fn on_newer_layout(&self, _: HostId, _: LayoutStamp) {}
+
+    fn compare_schema(&self, _: HostId) -> BoxFuture<'static, bool> {
+        Box::pin(async { true })
+    }
+
+    fn create_paxos_table(&self, base: TableId) -> BoxFuture<'static, Result<(), Box<ClusterError>>> {
+        let from = Arc::clone(&self.views.load().table(base).unwrap().def);
+        let to = TableDef { has_paxos_table: true, ..TableDef::clone(&from) };
+        let changed = self.change_schema(SchemaChange::AlterTable { from, to }, true, Duration::ZERO);
+        Box::pin(async { changed.await.map(drop) })
+    }
+}
+
 /// A single test node, with access to its internals.
 pub struct TestNode {
     pub services: Arc<ClientServices>,
@@ -255,6 +273,7 @@ impl TestNode {
         });
         let backend = Arc::new(Backend { views, layout, readiness: Readiness::default() });
         backend.set_schema(Schema::default());
+        backend.views.set_peer_sync(backend.clone());
         let watch = RepairObserver::register(&core, Arc::default());
         let services = ClientServices::new(Coordinator::new(core, hints, watch), backend.clone(), settings);
         let node = TestNode { services, store, backend, runtime };
