@@ -25,6 +25,7 @@ pub mod log_limiter;
 pub mod mutation;
 pub mod not_ready;
 pub mod partition;
+pub mod paxos;
 pub mod ranges;
 pub mod raw_record;
 pub mod record;
@@ -39,7 +40,7 @@ pub mod trim;
 pub mod version;
 
 pub use backoff::Backoff;
-pub use consistency::{Consistency, Durability};
+pub use consistency::{Consistency, Durability, SerialConsistency};
 pub use error::{ClusterError, ErrorCode, ReplicaOutcome};
 pub use host::{Actor, ClusterId, Generation, HostId};
 pub use key::{Key, KeyAddress, KeyRef, PartitionerKey, Token, TokenRange};
