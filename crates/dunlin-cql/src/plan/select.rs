@@ -196,15 +196,7 @@ impl PreparedSelect {
         }
         // Clients of the text protocol expect a single reply to a list of complete keys.
         let is_paged = !sorts_partitions && (is_native || table.is_clustered() || is_scan);
-        let consistency = using.consistency.unwrap_or(session.consistency);
-        if consistency == Consistency::Any {
-            return Err(invalid(
-                "consistency level ANY applies only to writes; the lowest level for reads is ONE",
-            ));
-        }
-        if consistency.serial().is_some() && using.after.is_some() {
-            return Err(invalid(format!("AFTER cannot be combined with consistency level {consistency}")));
-        }
+        let consistency = read_level(using, session)?;
         Ok(SelectOperation {
             table: Arc::clone(table),
             partitions,
@@ -277,4 +269,18 @@ fn is_reversed(
         }
     }
     Ok(reversed.unwrap_or(false))
+}
+
+/// Returns the consistency level of the statement, or else of the session, if it is valid for this read.
+fn read_level(using: &UsingOptions, session: &SessionState) -> PlanResult<Consistency> {
+    let consistency = using.consistency.unwrap_or(session.consistency);
+    if consistency == Consistency::Any {
+        return Err(invalid(
+            "consistency level ANY applies only to writes; the lowest level for reads is ONE",
+        ));
+    }
+    if consistency.serial().is_some() && using.after.is_some() {
+        return Err(invalid(format!("AFTER cannot be combined with consistency level {consistency}")));
+    }
+    Ok(consistency)
 }
