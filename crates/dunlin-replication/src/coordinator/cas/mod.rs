@@ -169,7 +169,12 @@ impl Coordinator {
     ) -> Result<PartitionVoters, Box<ClusterError>> {
         ensure_paxos_table(&self.core, table, deadline).await?;
         let voters = PartitionVoters::at_level(self.core.views.load(), table, partition, serial)?;
-        voters.target.check_reachable(&self.core, Some(WriteApplied::No))?;
+        voters.target.check_reachable(&self.core, Some(WriteApplied::No)).map_err(|mut error| {
+            if voters.table().has_counters() {
+                error.message.push_str("; counter updates need a majority at every consistency level");
+            }
+            error
+        })?;
         Ok(voters)
     }
 }

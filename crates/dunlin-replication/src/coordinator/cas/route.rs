@@ -71,7 +71,9 @@ impl Coordinator {
         }
         error.consistency = Some(voters.target.level);
         if error.code == ErrorCode::WriteTimeout {
-            error.required = error.required.max(voters.target.tally().shortfall(0).0);
+            if error.replicas.is_empty() {
+                voters.add_counts(&mut error);
+            }
             count(&self.core.stats.timeouts);
         }
         Err(error)

@@ -127,9 +127,14 @@ impl PartitionVoters {
     /// Returns the error for an operation whose deadline has passed.
     pub fn timed_out(&self, message: &str) -> Box<ClusterError> {
         let mut error = not_applied(ErrorCode::WriteTimeout, message, self.target.level);
+        self.add_counts(&mut error);
+        error
+    }
+
+    /// Sets the numbers of required and live replicas in an error.
+    pub fn add_counts(&self, error: &mut ClusterError) {
         error.required = self.target.tally().shortfall(0).0;
         error.alive = self.target.replicas.alive.count_ones();
-        error
     }
 }
 
