@@ -188,6 +188,7 @@ fn read_only_path(subcommand: &NodetoolCommand) -> Option<String> {
         | NodetoolCommand::Tasks { cancel: None }
         | NodetoolCommand::Clientstats
         | NodetoolCommand::Proxyhistograms
+        | NodetoolCommand::Paxosstats
         | NodetoolCommand::Listsnapshots
         | NodetoolCommand::Ring => String::new(),
         NodetoolCommand::Explain(key)

@@ -27,6 +27,7 @@ fn control_characters_in_responses_are_escaped() {
         &["version"],
         &["snapshot"],
         &["clientstats"],
+        &["paxosstats"],
         &["setlogginglevel", "debug"],
         &["toppartitions"],
         &["tablehistograms", "shop", "baskets"],

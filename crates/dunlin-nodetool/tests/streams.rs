@@ -23,7 +23,8 @@ fn arguments_for(subcommand: &str) -> Option<&'static [&'static str]> {
         "config" | "failuredetector" | "decommission" | "plan" | "plan decommission" | "wait" | "version"
         | "ready" | "reloadcerts" => &[],
         "hints" | "hints list" | "hints wait" | "hints pause" | "hints resume" | "hints truncate" => &[],
-        "join" | "plan join" | "tasks" | "clientstats" | "toppartitions" | "proxyhistograms" => &[],
+        "join" | "plan join" | "tasks" | "clientstats" | "paxosstats" | "toppartitions"
+        | "proxyhistograms" => &[],
         "tablehistograms" => &["shop", "baskets"],
         "top" => &["--every", "0.01"],
         "config get" => &["log.level"],

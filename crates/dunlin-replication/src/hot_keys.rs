@@ -24,7 +24,7 @@ const WINDOW: Duration = Duration::from_secs(60);
 const ROUND: u32 = 4096;
 /// Maximum number of times that the sampling interval doubles.
 const DOUBLINGS_MAX: u32 = 20;
-/// Maximum number of keys tracked per window, separately for reads and writes.
+/// Maximum number of keys tracked per window, separately for each kind of request.
 const KEYS_MAX: usize = 512;
 /// Maximum length of a tracked key in bytes. Longer keys are ignored, to bound memory.
 const KEY_BYTES_MAX: usize = 1024;
@@ -38,6 +38,8 @@ pub enum KeyAccess {
     Read,
     /// A write of one key.
     Write,
+    /// A Paxos statement that waited for another one on its partition.
+    Contended,
 }
 
 /// Estimated number of requests for a key.
@@ -75,7 +77,7 @@ struct SampleWindows {
 struct SampleWindow {
     started: MonoTime,
     sampled: u32,
-    keys: [FrequentKeys; 2],
+    keys: [FrequentKeys; 3],
     latencies: BTreeMap<(TableId, KeyAccess), LatencyBuckets>,
 }
 

@@ -5,6 +5,7 @@ mod clients;
 mod explain;
 mod hints;
 mod node;
+mod paxos;
 mod placement;
 mod plan;
 mod reachability;
@@ -19,6 +20,7 @@ pub use clients::{ClientGroup, ClientStatsResponse};
 pub use explain::{ExplainResponse, KeyReplica};
 pub use hints::{HintStatusResponse, HintTarget};
 pub use node::{InfoResponse, LoggingLevel, NodeVersion, Setting, VersionResponse};
+pub use paxos::{PaxosStatsResponse, StalledPartition};
 pub use placement::{EndpointsResponse, ReplicaEndpoint, RingResponse, RingVnode, SstablesResponse};
 pub use plan::{PlanDataCenter, PlanKeyspace, PlanNode, PlanResponse};
 pub use reachability::{FailureDetectorResponse, NodeReachability, PeerReachability};
@@ -85,8 +87,12 @@ mod tests {
              values why written",
         );
         check::<TopPartitions>("over_s reads writes");
+        check::<PaxosStatsResponse>("contended counts over_s stalled unfinished");
+        check::<StalledPartition>("age_s key table");
         check::<PartitionCount>("count error key table");
-        check::<ProxyHistograms>("over_s range_us read_us reads_total write_us writes_total");
+        check::<ProxyHistograms>(
+            "cas_read_us cas_write_us over_s range_us read_us reads_total write_us writes_total",
+        );
         check::<TableHistograms>("cells read_us row_bytes sstables table write_us");
         check::<Percentiles>("count max min p50 p75 p95 p98 p99");
         check::<ClientStatsResponse>("clients connections");

@@ -40,6 +40,10 @@ pub struct ProxyHistograms {
     pub write_us: Percentiles,
     /// Latency of range scan pages, in microseconds.
     pub range_us: Percentiles,
+    /// Latency of serial reads, in microseconds.
+    pub cas_read_us: Percentiles,
+    /// Latency of conditional statements and counter updates, in microseconds.
+    pub cas_write_us: Percentiles,
     /// Number of read statements since the node started.
     pub reads_total: u64,
     /// Number of write statements since the node started.

@@ -5,6 +5,7 @@ mod explain;
 mod format;
 mod hints;
 mod names;
+mod paxos;
 mod plan;
 mod reachability;
 mod repair;
@@ -94,6 +95,7 @@ fn rendered(subcommand: &NodetoolCommand, response: &Value) -> anyhow::Result<St
         NodetoolCommand::Version { .. } => read::<VersionResponse>(response)?.version + "\n",
         NodetoolCommand::Clientstats => clients::text(&read(response)?),
         NodetoolCommand::Toppartitions { .. } => traffic::partitions(&read(response)?),
+        NodetoolCommand::Paxosstats => paxos::text(&read(response)?),
         NodetoolCommand::Proxyhistograms => traffic::proxy(&read(response)?),
         NodetoolCommand::Tablehistograms { .. } => traffic::table(&read(response)?),
         NodetoolCommand::Explain(_) => explain::text(&read(response)?),

@@ -5,25 +5,27 @@ use comfy_table::{CellAlignment, Table, presets};
 use dunlin_admin::{PartitionCount, Percentiles, ProxyHistograms, TableHistograms, TopPartitions};
 use dunlin_terminal::printable;
 
+/// Renders a list of partitions and their request counts under a title.
+pub(super) fn counted_partitions(title: &str, partitions: &[PartitionCount]) -> String {
+    if partitions.is_empty() {
+        return format!("{title}: none\n");
+    }
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header(["Table", "Partition", "Count", "+/-"]);
+    table.add_rows(partitions.iter().map(|found| {
+        let (count, error) = (found.count.to_string(), found.error.to_string());
+        [printable(&found.table), printable(&found.key), count, error]
+    }));
+    format!("{title}:\n{}", lines(&mut table))
+}
+
 /// Renders the most frequently read keys, then the most frequently written keys.
 pub fn partitions(top: &TopPartitions) -> String {
-    let part = |title: &str, partitions: &[PartitionCount]| {
-        if partitions.is_empty() {
-            return format!("{title}: none\n");
-        }
-        let mut table = Table::new();
-        table.load_style(presets::NOTHING).set_header(["Table", "Partition", "Count", "+/-"]);
-        table.add_rows(partitions.iter().map(|found| {
-            let (count, error) = (found.count.to_string(), found.error.to_string());
-            [printable(&found.table), printable(&found.key), count, error]
-        }));
-        format!("{title}:\n{}", lines(&mut table))
-    };
     let over = age(top.over_s);
     format!(
         "Requests received by this node in the last {over}\n\n{}\n{}",
-        part("READS", &top.reads),
-        part("WRITES", &top.writes)
+        counted_partitions("READS", &top.reads),
+        counted_partitions("WRITES", &top.writes)
     )
 }
 
@@ -33,6 +35,8 @@ pub fn proxy(all: &ProxyHistograms) -> String {
         ("Read Latency", "(micros)", &all.read_us),
         ("Write Latency", "(micros)", &all.write_us),
         ("Range Latency", "(micros)", &all.range_us),
+        ("CAS Read Latency", "(micros)", &all.cas_read_us),
+        ("CAS Write Latency", "(micros)", &all.cas_write_us),
     ];
     format!("proxy histograms of the last {}\n{}", age(all.over_s), histograms(&columns))
 }
@@ -78,9 +82,9 @@ mod tests {
         let read_us = Percentiles::new(3, |share| Some((share * 1000.0) as u64));
         let text = proxy(&ProxyHistograms { over_s: 61, read_us, ..ProxyHistograms::default() });
         let expected = "proxy histograms of the last 1 min 1 s\n\
-                        Percentile  Read Latency  Write Latency  Range Latency\n\
-                        \x20               (micros)       (micros)       (micros)\n\
-                        50%                  500              -              -\n";
+                        Percentile  Read Latency  Write Latency  Range Latency  CAS Read Latency  CAS Write Latency\n\
+                        \x20               (micros)       (micros)       (micros)          (micros)           (micros)\n\
+                        50%                  500              -              -                 -                  -\n";
         assert!(text.starts_with(expected), "{text}");
         let hot = PartitionCount { table: "shop.b".into(), key: "alice".into(), count: 7, error: 1 };
         let text = partitions(&TopPartitions { over_s: 9, reads: vec![hot], writes: Vec::new() });

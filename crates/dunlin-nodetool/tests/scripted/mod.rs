@@ -84,6 +84,7 @@ pub fn sample_response(endpoint: &str, name: &str) -> Value {
         "ring" => json!({ "vnodes": [{ "vnode": 7, "first_token": "99", "owner": name }] }),
         "clientstats" => json!({ "clients": [{ "address": name, "user": name, "driver_name": name }] }),
         "setlogginglevel" => json!({ "level": name, "was": name }),
+        "paxosstats" => json!({ "stalled": [{ "table": name, "key": name }] }),
         "toppartitions" => json!({ "reads": [{ "table": name, "key": name }] }),
         "tablehistograms" => json!({ "table": name }),
         "explain" => {

@@ -1,6 +1,7 @@
 //! Tracing of internode calls, on both the calling and the serving side.
 
 use super::{RequestTrace, SpanKind, current, within};
+use crate::message::paxos::{PaxosAction, PaxosResponse};
 use crate::message::{
     Envelope, MergeReason, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
@@ -114,6 +115,12 @@ fn name_of(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::Hints(_) => "hint",
         ReplicaRequest::LookupRequestId(_) | ReplicaRequest::LookupRows(..) => "request id lookup",
         ReplicaRequest::BatchLog(_) => "batch log",
+        ReplicaRequest::Paxos(request) => match request.action {
+            PaxosAction::Prepare(_) => "Paxos prepare",
+            PaxosAction::Accept { .. } => "Paxos accept",
+            PaxosAction::Read => "serial read",
+        },
+        ReplicaRequest::Propose(_) => "Paxos request",
         ReplicaRequest::Ping => "ping",
         _ => "call",
     }
@@ -122,7 +129,12 @@ fn name_of(request: &ReplicaRequest) -> &'static str {
 fn error_of(response: &ReplicaResponse) -> Option<String> {
     match response {
         ReplicaResponse::Rejected(rejection) => Some(rejection.to_string()),
-        ReplicaResponse::Coordinated(Err(error)) => Some(error.code.name().to_owned()),
+        ReplicaResponse::Paxos(vote) if matches!(**vote, PaxosResponse::Preempted(_)) => {
+            Some("preempted".to_owned())
+        }
+        ReplicaResponse::Coordinated(Err(error)) | ReplicaResponse::Proposed(Err(error)) => {
+            Some(error.code.name().to_owned())
+        }
         _ => None,
     }
 }

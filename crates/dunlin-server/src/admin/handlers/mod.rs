@@ -12,6 +12,7 @@ mod explain;
 mod hints;
 mod load;
 mod partitions;
+mod paxos;
 mod plan;
 mod reachability;
 mod read_pool;
@@ -88,6 +89,7 @@ impl AdminBackend for AdminApi {
 
     fn metrics(&self) -> String {
         let mut samples = stats::samples(&self.node, &self.transports);
+        samples.extend(paxos::samples(&self.node));
         samples.extend(stats::steps(&self.runtimes));
         samples.extend(workers::samples(&self.node, &self.runtimes));
         self.node.metrics.render(samples, crate::observability::process_metrics::samples())
@@ -115,6 +117,7 @@ impl AdminBackend for AdminApi {
             "listsnapshots" => json!(storage::list_snapshots(node)?),
             "clientstats" => json!(traffic::clients(node)),
             "toppartitions" => json!(traffic::top_partitions(node, params)?),
+            "paxosstats" => json!(paxos::stats(node, params)?),
             "proxyhistograms" => json!(traffic::proxy_histograms(node)),
             "tombstones" => tombstones::tombstones(node, params)?,
             "tasks" => {

@@ -53,34 +53,36 @@ pub(super) fn clients(node: &Node) -> ClientStatsResponse {
 /// Handles `toppartitions`: the `top=` keys most often read and written recently on this node, in the tables
 /// selected by `keyspace=` and `table=`.
 pub(super) fn top_partitions(node: &Node, params: &Params) -> Result<TopPartitions, AdminError> {
+    let (reads, over_s) = most_frequent(node, params, KeyAccess::Read)?;
+    let (writes, _) = most_frequent(node, params, KeyAccess::Write)?;
+    Ok(TopPartitions { over_s, reads, writes })
+}
+
+/// Returns the partitions with the most requests of one kind, and the sampled period in seconds.
+pub(super) fn most_frequent(
+    node: &Node,
+    params: &Params,
+    access: KeyAccess,
+) -> Result<(Vec<PartitionCount>, u64), AdminError> {
     let tables = work::tables(node, params)?;
     let top = match params.get("top") {
         None => TOP,
         Some(top) => top.parse().map_err(|_| AdminError::BadRequest(format!("top={top} is not a number")))?,
     };
     let view = node.view();
-    let partition = |access, ((table, key), found): (SampledKey, Frequency)| {
+    let partition = |((table, key), found): (SampledKey, Frequency)| {
         let def = view.schema.table_by_id(table)?;
         let key = match access {
             // A read names its partition by the prefix of its storage keys.
             KeyAccess::Read => partition_text(def, def.partition_of(key.as_bytes()))?,
-            KeyAccess::Write => partition_text(def, key.as_bytes())?,
+            KeyAccess::Write | KeyAccess::Contended => partition_text(def, key.as_bytes())?,
         };
         let table = format!("{}.{}", def.keyspace, def.name);
         Some(PartitionCount { table, key, count: found.count, error: found.error })
     };
-    let samplers = samplers(node);
-    let now = node.runtime.mono();
-    let of = |access: KeyAccess| {
-        let (keys, over) = RequestSampler::keys(&samplers, access, now);
-        let wanted = keys.into_iter().filter(|((table, _), _)| tables.contains(table));
-        (
-            wanted.filter_map(|key| partition(access, key)).take(top).collect(),
-            over.min(node.uptime()).as_secs(),
-        )
-    };
-    let ((reads, over_s), (writes, _)) = (of(KeyAccess::Read), of(KeyAccess::Write));
-    Ok(TopPartitions { over_s, reads, writes })
+    let (keys, over) = RequestSampler::keys(&samplers(node), access, node.runtime.mono());
+    let wanted = keys.into_iter().filter(|((table, _), _)| tables.contains(table));
+    Ok((wanted.filter_map(partition).take(top).collect(), over.min(node.uptime()).as_secs()))
 }
 
 /// Returns the request sampler of each worker.
@@ -105,8 +107,10 @@ pub(super) fn proxy_histograms(node: &Node) -> ProxyHistograms {
         read_us: all(&["get", "get_many"]),
         write_us: all(&["put", "delete", "batch"]),
         range_us: all(&["scan"]),
-        reads_total: total(&["get", "get_many", "scan"]),
-        writes_total: total(&["put", "delete", "batch"]),
+        cas_read_us: all(&["serial_read"]),
+        cas_write_us: all(&["cas", "counter"]),
+        reads_total: total(&["get", "get_many", "scan", "serial_read"]),
+        writes_total: total(&["put", "delete", "batch", "cas", "counter"]),
     }
 }
 
@@ -196,7 +200,7 @@ fn cells(record: &[u8], is_row: bool) -> u64 {
             .map(|(dot, value)| of(dot.actor.host, value, is_row || set.is_tagged(*dot)))
             .sum(),
         Ok(Record::Latest(latest)) => of(latest.host, &latest.value, latest.is_row),
-        Ok(Record::RangeTombstones(_) | Record::Bundle(_)) => 0,
+        Ok(Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_)) => 0,
         // Not expected: the engine has already validated the record.
         Err(_) => 0,
     };

@@ -15,8 +15,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Values of the `operation` label. The last is for statements rejected before their kind was known.
-const OPERATIONS: [&str; 9] =
-    ["get", "put", "delete", "get_many", "scan", "batch", "schema", OTHER, REJECTED];
+const OPERATIONS: [&str; 12] = [
+    "get",
+    "put",
+    "delete",
+    "get_many",
+    "scan",
+    "batch",
+    "cas",
+    "counter",
+    "serial_read",
+    "schema",
+    OTHER,
+    REJECTED,
+];
 const OTHER: &str = "other";
 const REJECTED: &str = "refused";
 /// Number of single-key operations, which come first in [`OPERATIONS`].

@@ -1,0 +1,81 @@
+//! Statistics of conditional statements, counters and serial reads, for `nodetool paxosstats` and `/metrics`.
+
+use super::traffic;
+use crate::admin::{AdminError, Params};
+use crate::node::Node;
+use crate::observability::keys::partition_text;
+use crate::observability::metrics::MetricSample;
+use dunlin_admin::{PaxosStatsResponse, StalledPartition};
+use dunlin_replication::core::PaxosStats;
+use dunlin_replication::hot_keys::KeyAccess;
+use dunlin_replication::unfinished_registers::StalledRegister;
+use std::sync::atomic::AtomicU64;
+
+/// Maximum number of stalled partitions that are listed.
+const LISTED_MAX: usize = 10;
+
+/// Returns the metric name, description and value of each counter.
+fn counters(node: &Node) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
+    let total =
+        |counter: fn(&PaxosStats) -> &AtomicU64| node.total(|w| counter(&w.coordinator.core().stats.paxos));
+    [
+        (
+            "paxos_applied",
+            "Conditional statements and counter updates that were applied",
+            total(|s| &s.applied),
+        ),
+        (
+            "paxos_not_applied",
+            "Conditional statements whose condition did not hold",
+            total(|s| &s.not_applied),
+        ),
+        (
+            "paxos_unknown_outcomes",
+            "Conditional statements and counter updates that failed with applied=maybe",
+            total(|s| &s.unknown_outcomes),
+        ),
+        ("paxos_serial_reads", "Reads at SERIAL or LOCAL_SERIAL", total(|s| &s.serial_reads)),
+        ("paxos_quick_reads", "Serial reads that needed no proposer", total(|s| &s.quick_reads)),
+        ("paxos_failovers", "Requests resent to another proposer", total(|s| &s.failovers)),
+        ("paxos_rounds", "Prepare and Accept rounds of this node's proposers", total(|s| &s.rounds)),
+        ("paxos_preemptions", "Ballots that were preempted by another proposer", total(|s| &s.preemptions)),
+        ("paxos_contended", "Requests that waited for others on their partition", total(|s| &s.contended)),
+        ("paxos_duplicates", "Retries that got the result of an earlier attempt", total(|s| &s.duplicates)),
+        (
+            "paxos_recoveries",
+            "Ballots that found unfinished changes of an earlier one",
+            total(|s| &s.recoveries),
+        ),
+    ]
+    .into_iter()
+}
+
+/// Returns the Paxos metrics.
+pub(super) fn samples(node: &Node) -> impl Iterator<Item = MetricSample> {
+    let help = "Partitions with unfinished Paxos changes, including those of running statements";
+    let unfinished =
+        MetricSample::gauge("paxos_unfinished", help, node.coordinator().core().unfinished.count() as u64);
+    counters(node).map(|(name, help, value)| MetricSample::counter(name, help, value)).chain([unfinished])
+}
+
+/// Handles `paxosstats`.
+pub(super) fn stats(node: &Node, params: &Params) -> Result<PaxosStatsResponse, AdminError> {
+    let (view, unfinished) = (node.view(), &node.coordinator().core().unfinished);
+    let describe = |StalledRegister { table, partition, oldest_change }| {
+        Some(StalledPartition {
+            table: view.name_of_table(table),
+            key: partition_text(view.schema.table_by_id(table)?, partition.as_bytes())?,
+            age_s: node.runtime.wall().0.saturating_sub(oldest_change.0) / 1_000_000,
+        })
+    };
+    let (contended, over_s) = traffic::most_frequent(node, params, KeyAccess::Contended)?;
+    Ok(PaxosStatsResponse {
+        counts: counters(node)
+            .map(|(name, _, value)| (name.trim_start_matches("paxos_").to_owned(), value))
+            .collect(),
+        contended,
+        over_s,
+        unfinished: unfinished.count() as u64,
+        stalled: unfinished.stalled(LISTED_MAX).into_iter().filter_map(describe).collect(),
+    })
+}
