@@ -107,7 +107,7 @@ impl ClientBuilder {
     }
 
     /// Sets the consistency level for statements that specify none. Default: the server's session default,
-    /// QUORUM.
+    /// QUORUM. The serial levels are not valid for writes, so set them on individual reads.
     pub fn consistency(mut self, level: Consistency) -> ClientBuilder {
         self.consistency = Some(level);
         self
@@ -137,6 +137,7 @@ impl ClientBuilder {
 
     /// Sets whether writes carry a request id, which makes them safe to retry even if the first attempt may
     /// have been applied. Deduplication costs one extra round trip between nodes per write. Default: enabled.
+    /// Conditional writes and counter increments always carry one.
     pub fn idempotent_writes(mut self, enabled: bool) -> ClientBuilder {
         self.idempotent_writes = enabled;
         self

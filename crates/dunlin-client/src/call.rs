@@ -2,6 +2,7 @@
 
 mod batch;
 mod clauses;
+mod conditional;
 mod execute;
 mod get;
 mod limits;
@@ -12,6 +13,7 @@ mod write;
 
 pub use batch::{BatchCall, BatchResults};
 pub(crate) use clauses::ClusteringBounds;
+pub use conditional::{ConditionalCall, ConditionalOutcome};
 pub use execute::ExecuteCall;
 pub use get::{GetCall, GetResult, MultiGetCall};
 pub use row_stream::{RowStream, ScanRow};

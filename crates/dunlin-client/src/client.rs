@@ -40,6 +40,10 @@ use std::sync::Arc;
 /// previous node requested, and never after the timeout. If any attempt leaves it unknown whether a write was
 /// applied, the returned error says so.
 ///
+/// Conditional writes and counter increments get a request id also in [`Client::execute`]
+/// ([`crate::ExactlyOnceStatement`]), and are never applied twice. Their retries end after [`crate::RETRY_WINDOW`], and
+/// at a local consistency level they stay in one data centre.
+///
 /// **Cancellation.** Dropping a call only discards its reply: a statement that was already sent may still be
 /// applied, and its reply is never delivered to another call.
 #[derive(Debug, Clone)]
@@ -183,6 +187,30 @@ impl Client {
     ) -> WriteKeyCall<'a> {
         let change = KeyChange::Elements(column.to_owned(), Operator::Subtract, elements.into());
         WriteKeyCall::new(&self.dispatch, table, key.into(), change)
+    }
+
+    /// Adds `amount`, which may be negative, to a counter. If the call succeeds, it has counted exactly once. With a
+    /// condition, it adds to a column of any other numeric type.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use dunlin_client::TableName;
+    /// # dunlin_tests::doctest::with_client(async |client, _| {
+    /// client.execute("CREATE TABLE dunlin.views (page text PRIMARY KEY, n counter)").await?;
+    /// let views: TableName = "dunlin.views".parse()?;
+    /// client.increment(&views, "home", "n", 3).await?;
+    /// assert_eq!(client.get(&views, "home").await?.values[0].as_i64(), Some(3));
+    /// # Ok(()) });
+    /// ```
+    pub fn increment<'a>(
+        &'a self,
+        table: &'a TableName,
+        key: impl Into<CqlKey>,
+        column: &str,
+        amount: i64,
+    ) -> WriteKeyCall<'a> {
+        WriteKeyCall::new(&self.dispatch, table, key.into(), KeyChange::Increment(column.to_owned(), amount))
     }
 
     /// Deletes a key. Without a causal context, it supersedes the values that the coordinating replica

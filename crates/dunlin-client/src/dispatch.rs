@@ -11,12 +11,13 @@ use crate::error::ClientError;
 use crate::node::{AttemptLimits, OutgoingStatement, PooledNode};
 use crate::peers::PEERS_QUERY;
 use crate::reply::StatementReply;
-use crate::retry::{Idempotence, retry_delay};
+use crate::retry::{Idempotence, RETRY_WINDOW, retry_delay};
 use crate::schema::TableSchema;
 use crate::schema_cache::SchemaCache;
+use crate::stopwatch::DualStopwatch;
 use bytes::Bytes;
 use dunlin_cql::name::TableName;
-use dunlin_types::ErrorCode;
+use dunlin_types::{Consistency, ErrorCode};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -102,9 +103,18 @@ impl Dispatch {
         self: &Arc<Self>,
         text: Bytes,
         idempotence: Idempotence,
-        deadline: CallDeadline,
+        mut deadline: CallDeadline,
     ) -> Result<StatementReply, ClientError> {
         self.start_discovery();
+        let (window, is_local) = match idempotence {
+            Idempotence::ExactlyOnce { is_local } => {
+                deadline.at = deadline.at.min(Instant::now() + RETRY_WINDOW);
+                let by_default = self.cluster.settings.consistency.is_some_and(Consistency::is_local);
+                (Some(DualStopwatch::start()), is_local || by_default)
+            }
+            _ => (None, false),
+        };
+        let mut data_center = None;
         let statement = OutgoingStatement { text, changes: idempotence != Idempotence::ReadOnly };
         let mut tried: Vec<Arc<PooledNode>> = Vec::new();
         let mut earlier: Option<ClientError> = None;
@@ -113,23 +123,20 @@ impl Dispatch {
             // Recomputed for each attempt, because connecting to a node may have discovered others.
             let attempts_max = (self.cluster.len() + 1).max(ATTEMPTS_MIN);
             let is_last = tried.len() + 1 >= attempts_max;
-            let began = Instant::now();
-            let limits = self.limits(deadline, began, idempotence, is_last);
-            let on_peers = |peers: &StatementReply| {
-                if self.discovery {
-                    self.cluster.update_from_peers(peers, &node);
+            let limits = self.limits(deadline, Instant::now(), idempotence, is_last);
+            let outcome = async {
+                if is_local {
+                    Box::pin(self.check_data_center(&node, data_center.as_ref(), limits)).await?;
                 }
+                self.attempt(&node, &statement, limits, deadline.is_long_query).await
             };
-            let outcome = match deadline.is_long_query {
-                // Boxed to keep the future of every other call small.
-                true => Box::pin(node.attempt_long_query(&self.cluster.settings, &statement, limits)).await,
-                false => node.attempt(&self.cluster.settings, &statement, limits, on_peers).await,
-            };
-            node.record_outcome(outcome.as_ref(), began.elapsed());
-            let error = match outcome {
+            let error = match outcome.await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
+            if error.maybe_applied() && data_center.is_none() {
+                data_center = node.data_center.get().cloned();
+            }
             tried.push(node);
             let failed = u32::try_from(tried.len()).unwrap_or(u32::MAX);
             let pause = retry_delay(idempotence, &error, failed, self.cluster.has_untried(&tried));
@@ -139,7 +146,57 @@ impl Dispatch {
                 Some(pause) if !is_last && Instant::now() + pause < deadline.at => sleep(pause).await,
                 _ => return Err(error),
             }
+            // The process may have been paused or suspended.
+            if window.is_some_and(|window| window.elapsed() >= RETRY_WINDOW) {
+                return Err(error);
+            }
             earlier = Some(error);
+        }
+    }
+
+    /// Sends a statement to one node, and records the outcome in the node's health.
+    async fn attempt(
+        &self,
+        node: &PooledNode,
+        statement: &OutgoingStatement,
+        limits: AttemptLimits,
+        is_long_query: bool,
+    ) -> Result<StatementReply, ClientError> {
+        let began = Instant::now();
+        let on_peers = |peers: &StatementReply| {
+            if self.discovery {
+                self.cluster.update_from_peers(peers, node);
+            }
+        };
+        let outcome = match is_long_query {
+            // Boxed to keep the future of every other call small.
+            true => Box::pin(node.attempt_long_query(&self.cluster.settings, statement, limits)).await,
+            false => node.attempt(&self.cluster.settings, statement, limits, on_peers).await,
+        };
+        node.record_outcome(outcome.as_ref(), began.elapsed());
+        outcome
+    }
+
+    /// Looks up the node's data centre, and fails if another one is required.
+    async fn check_data_center(
+        &self,
+        node: &PooledNode,
+        required: Option<&String>,
+        limits: AttemptLimits,
+    ) -> Result<(), ClientError> {
+        if node.data_center.get().is_none() {
+            let query =
+                OutgoingStatement { text: "SELECT data_center FROM system.local;\n".into(), changes: false };
+            let reply = self.attempt(node, &query, limits, false).await?;
+            let name = reply.rows.first().and_then(|row| row.first()?.as_deref());
+            node.data_center.get_or_init(|| name.unwrap_or(&node.addr).to_owned());
+        }
+        match required.filter(|_| node.data_center.get() != required) {
+            Some(name) => Err(ClientError::Handshake {
+                addr: node.addr.clone(),
+                what: format!("it is not in data centre {name}"),
+            }),
+            None => Ok(()),
         }
     }
 
@@ -164,7 +221,7 @@ impl Dispatch {
 
     /// Builds a statement from the table's schema, executes it and decodes the reply. If the columns or values do
     /// not match or a node reports the statement as invalid, and the cached schema turns out to be stale, retries
-    /// once with the new one. `decode` must not fail for a write.
+    /// once with the new one. `decode` must not fail for an applied write.
     pub(crate) async fn with_schema<T>(
         self: &Arc<Self>,
         table: &TableName,
@@ -232,11 +289,8 @@ impl Dispatch {
         let statement = OutgoingStatement { text: Bytes::from(format!("{PEERS_QUERY};\n")), changes: false };
         let deadline = self.deadline(None);
         let limits = self.limits(deadline, Instant::now(), Idempotence::ReadOnly, true);
-        let began = Instant::now();
-        let outcome = node.attempt(&self.cluster.settings, &statement, limits, |_| ()).await;
-        node.record_outcome(outcome.as_ref(), began.elapsed());
         // On failure, keep the current list until the next refresh.
-        if let Ok(peers) = outcome {
+        if let Ok(peers) = self.attempt(&node, &statement, limits, false).await {
             self.cluster.update_from_peers(&peers, &node);
         }
     }

@@ -15,6 +15,7 @@ use crate::error::ClientError;
 use crate::peers::listed_peers;
 use crate::reply::{ErrorReply, StatementReply};
 use crate::statement::is_long_query;
+use crate::stopwatch::DualStopwatch;
 use dunlin_types::ErrorCode;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -179,6 +180,7 @@ impl FailoverConnection {
         mut on_event: impl FnMut(FailoverEvent<'_>),
     ) -> Result<StatementReply, FailoverError> {
         let mut deadline = Instant::now() + self.connector.timeout();
+        let started = DualStopwatch::start();
         // The extra attempt lets a session with a single node resend after losing its connection.
         let mut attempts_left = self.nodes.len() + 1;
         loop {
@@ -187,6 +189,9 @@ impl FailoverConnection {
             // The connection is put back only after a reply: a late reply would be mistaken for the next
             // statement's.
             let mut connection = self.take_connection(deadline, &mut on_event).await?;
+            if matches!(on_lost_reply, OnLostReply::ResendWithin(limit) if started.elapsed() >= limit) {
+                return Err(FailoverError::TimedOut);
+            }
             // Set before sending, because the future may be dropped once the statement is already on its way.
             self.was_sent = true;
             let outcome = match self.connector.long_query_timeout().filter(|_| is_long_query(statement)) {

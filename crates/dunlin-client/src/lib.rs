@@ -16,7 +16,7 @@
 //! [`Client`] represents a whole cluster. It balances calls over the nodes, multiplexes them on a few shared
 //! connections, and retries on another node when that cannot apply a write twice. [`Connection`] is a single
 //! session with one node, opened by a [`Connector`]. [`FailoverConnection`] is a session that moves to another
-//! node when its node fails. [`reply`] has the types of statement replies.
+//! node when its node fails. [`reply`] has the types of statement replies. A [`Lease`] is a lock that expires.
 
 mod address;
 mod builder;
@@ -28,8 +28,10 @@ mod connector;
 mod convert;
 mod dispatch;
 mod error;
+mod exactly_once;
 pub mod failover;
 mod key;
+mod lease;
 mod multiplexer;
 mod node;
 mod peers;
@@ -40,6 +42,7 @@ mod row;
 mod schema;
 mod schema_cache;
 mod statement;
+mod stopwatch;
 mod stream;
 mod tls;
 mod tokens;
@@ -47,7 +50,7 @@ mod value;
 
 pub use address::{CLIENT_PORT, NodeAddress, ParseAddressError};
 pub use builder::{BuildError, ClientBuilder};
-pub use call::{GetResult, RowStream, ScanRow, WriteReceipt};
+pub use call::{ConditionalOutcome, GetResult, RowStream, ScanRow, WriteReceipt};
 pub use client::Client;
 pub use connection::Connection;
 pub use connector::{Connector, LONG_QUERY_TIMEOUT};
@@ -55,15 +58,19 @@ pub use convert::FromCqlValue;
 pub use dunlin_cql::duration::CqlDuration;
 pub use dunlin_cql::name::TableName;
 pub use dunlin_cql::reply::{SharedText, TraceLine};
+pub use dunlin_cql::statement::Comparison;
 pub use dunlin_cql::value::TypeError;
 pub use dunlin_types::Durability;
 pub use dunlin_types::schema::{ColumnKind, ColumnType, SortOrder};
-pub use dunlin_types::{ConflictMode, Consistency, ErrorCode, Token};
+pub use dunlin_types::{ConflictMode, Consistency, ErrorCode, SerialConsistency, Token};
 pub use error::ClientError;
+pub use exactly_once::ExactlyOnceStatement;
 pub use failover::FailoverConnection;
 pub use key::CqlKey;
+pub use lease::{Lease, LeaseBuilder, LeaseError};
 pub use peers::PEERS_QUERY;
 pub use reply::{ErrorReply, StatementReply};
+pub use retry::RETRY_WINDOW;
 pub use row::CqlRow;
 pub use schema::{ColumnSchema, TableSchema};
 pub use statement::StatementTextError;

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use dunlin_types::{Backoff, Consistency, ErrorCode};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
@@ -65,6 +65,8 @@ pub(crate) struct PooledNode {
     pub addr: String,
     /// Whether this is a contact node given by the user. Those are never removed.
     pub is_contact: bool,
+    /// The node's data centre, once a statement has needed it.
+    pub data_center: OnceLock<String>,
     /// Socket address of the most recent connection.
     resolved_addr: Mutex<Option<SocketAddr>>,
     slots: Vec<ConnectionSlot>,
@@ -116,6 +118,7 @@ impl PooledNode {
         PooledNode {
             addr,
             is_contact,
+            data_center: OnceLock::new(),
             resolved_addr: Mutex::new(None),
             slots: (0..settings.connections_per_node).map(|_| slot()).collect(),
             idle: Mutex::default(),

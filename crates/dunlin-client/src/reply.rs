@@ -40,6 +40,11 @@ impl ErrorReply {
         }
     }
 
+    /// Returns whether the statement was rejected as INVALID, with no part of it applied.
+    pub fn is_invalid(&self) -> bool {
+        self.kind() == Some(ErrorCode::Invalid) && !self.maybe_applied()
+    }
+
     /// Returns whether the same statement may succeed if retried later.
     pub fn is_temporary(&self) -> bool {
         matches!(
@@ -94,6 +99,11 @@ impl StatementReply {
     /// Returns the index of the named column in each row.
     pub fn column(&self, name: &str) -> Option<usize> {
         self.columns.as_ref()?.iter().position(|column| column == name)
+    }
+
+    /// Returns whether a conditional statement was applied, or `None` if the reply has no column `[applied]`.
+    pub fn was_applied(&self) -> Option<bool> {
+        self.rows.first()?.get(self.column("[applied]")?)?.as_deref()?.parse().ok()
     }
 
     /// If this reply to `select` is an empty page that is not the last, makes `select` ask for the next page and

@@ -4,6 +4,10 @@ use crate::error::ClientError;
 use dunlin_types::{Backoff, ErrorCode};
 use std::time::Duration;
 
+/// Time after the first attempt of a conditional statement or counter update during which nodes recognise a retry by
+/// its request id. A later retry may be applied again.
+pub const RETRY_WINDOW: Duration = Duration::from_secs(120);
+
 /// Idempotence of a statement, which determines when it may be retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Idempotence {
@@ -12,6 +16,11 @@ pub(crate) enum Idempotence {
     /// The write carries a request id that nodes deduplicate, so it is retried even if it may have been
     /// applied.
     Deduplicated,
+    /// The write goes through Paxos with a request id, so it is retried within [`RETRY_WINDOW`].
+    ExactlyOnce {
+        /// Whether it has a local consistency level, at which a retry must stay in the same data centre.
+        is_local: bool,
+    },
     /// The statement modifies nothing and is always safe to retry.
     ReadOnly,
 }
@@ -51,7 +60,12 @@ pub(crate) fn retry_delay(
             let after = failure.field("retry_after_ms").and_then(|ms| ms.parse().ok());
             Some(after.map_or(BACKOFF.initial, Duration::from_millis).min(BACKOFF.max))
         }
-        (Idempotence::Deduplicated, ErrorCode::WriteTimeout | ErrorCode::WriteFailure) => Some(backoff()),
+        (
+            Idempotence::Deduplicated | Idempotence::ExactlyOnce { .. },
+            ErrorCode::WriteTimeout | ErrorCode::WriteFailure,
+        ) => Some(backoff()),
+        // The node may be on the minority side of a network partition.
+        (Idempotence::ExactlyOnce { .. }, ErrorCode::Unavailable) if has_untried => Some(Duration::ZERO),
         (Idempotence::ReadOnly, _) if failure.is_temporary() => Some(Duration::ZERO),
         _ => None,
     }

@@ -49,6 +49,7 @@ impl fmt::Display for StatementTextError {
                     "CONSISTENCY" => {
                         "set the consistency level on the client or the call, or add USING CONSISTENCY"
                     }
+                    "SERIAL" => "set the level on the call, or add USING SERIAL CONSISTENCY",
                     "PAGING" => "use a scan, which pages automatically, or add LIMIT",
                     "LOGIN" => "pass the user name and password to the client builder",
                     "QUIT" | "EXIT" => "drop the client to disconnect",
@@ -63,7 +64,8 @@ impl fmt::Display for StatementTextError {
 impl std::error::Error for StatementTextError {}
 
 /// Leading keywords of statements that change or end a session.
-const SESSION_KEYWORDS: [&str; 7] = ["USE", "CONSISTENCY", "TRACING", "PAGING", "LOGIN", "QUIT", "EXIT"];
+const SESSION_KEYWORDS: [&str; 8] =
+    ["USE", "CONSISTENCY", "SERIAL", "TRACING", "PAGING", "LOGIN", "QUIT", "EXIT"];
 
 /// Appends a single statement to `out` for sending. Adds a missing `;` where a trailing comment cannot hide
 /// it, and omits anything after the `;`. On error, `out` is unchanged.
@@ -211,6 +213,7 @@ mod tests {
             ("BEGIN BATCH DELETE FROM t WHERE k = 'a';", Unfinished),
             ("use app", SessionStatement("USE")),
             ("/* c */ -- d\n Consistency ONE;", SessionStatement("CONSISTENCY")),
+            ("serial consistency serial", SessionStatement("SERIAL")),
             ("PAGING 5", SessionStatement("PAGING")),
             ("TRACING ON", SessionStatement("TRACING")),
             ("LOGIN 'a' 'b'", SessionStatement("LOGIN")),

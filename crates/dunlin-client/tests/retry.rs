@@ -5,7 +5,7 @@
 
 mod node;
 
-use dunlin_client::{Client, ClientBuilder, ClientError};
+use dunlin_client::{Client, ClientBuilder, ClientError, Consistency};
 use node::{always, closed_address, node, t};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -178,4 +178,32 @@ async fn connection_closed_while_idle_is_replaced() {
     }
     client.put(&t(), "k", "2").await.unwrap();
     server.await.unwrap();
+}
+
+const INCREMENT: &str = "UPDATE t SET n = n + 1 WHERE k = 1";
+
+#[tokio::test]
+async fn increment_at_a_local_level_is_retried_only_in_its_data_center() {
+    let in_data_center = |name: &'static str| {
+        let local = format!("COLUMNS\tdata_center\nROW\t{name}\nEND\trows=1\n");
+        node(move |text| Box::pin(std::future::ready((!text.contains("UPDATE")).then(|| local.clone()))))
+    };
+    for (level, expected) in
+        [(Consistency::LocalQuorum, [true, false, true]), (Consistency::Quorum, [true; 3])]
+    {
+        let nodes =
+            [in_data_center("east").await, in_data_center("west").await, in_data_center("east").await];
+        let client =
+            Client::builder().nodes(nodes.iter().map(|(addr, _)| addr)).consistency(level).build().unwrap();
+        assert!(client.execute(INCREMENT).await.unwrap_err().maybe_applied());
+        assert_eq!(nodes.map(|(_, seen)| seen.all().concat().contains("UPDATE")), expected, "{level}");
+    }
+}
+
+#[tokio::test]
+async fn increment_that_may_have_been_applied_is_never_resent_without_its_id() {
+    let (broken, first) = always(None).await;
+    let (rejecting, second) = always(Some("ERROR\tINVALID\tno\tapplied=no\n")).await;
+    assert!(client([broken, rejecting]).execute(INCREMENT).await.unwrap_err().maybe_applied());
+    assert_eq!(first.all(), second.all());
 }

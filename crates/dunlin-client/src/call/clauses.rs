@@ -5,7 +5,7 @@ use crate::key::CqlKey;
 use crate::schema::{ColumnSchema, TableSchema};
 use crate::value::CqlValue;
 use dunlin_cql::Literal;
-use dunlin_types::{Consistency, Durability};
+use dunlin_types::{Consistency, Durability, SerialConsistency};
 use std::fmt::{self, Display, Write as _};
 use std::ops::{Bound, RangeBounds};
 use std::time::Duration;
@@ -80,6 +80,7 @@ pub(super) fn slice_condition(
 #[derive(Debug, Clone, Default)]
 pub(super) struct CallOptions {
     pub consistency: Option<Consistency>,
+    pub serial: Option<SerialConsistency>,
     pub ttl_s: Option<u64>,
     pub context: Option<String>,
     pub after: Option<String>,
@@ -95,6 +96,7 @@ impl Display for CallOptions {
         let token = |name, token: &Option<String>| Some(format!("{name} {}", Literal::Text(token.clone()?)));
         let options = [
             self.consistency.map(|level| format!("CONSISTENCY {level}")),
+            self.serial.map(|level| format!("SERIAL CONSISTENCY {}", level.name())),
             self.ttl_s.map(|seconds| format!("TTL {seconds}")),
             token("CONTEXT", &self.context),
             token("AFTER", &self.after),

@@ -2,6 +2,7 @@
 
 use crate::dispatch::{CallDeadline, Dispatch};
 use crate::error::ClientError;
+use crate::exactly_once::ExactlyOnceStatement;
 use crate::reply::StatementReply;
 use crate::retry::Idempotence;
 use crate::statement;
@@ -38,6 +39,19 @@ impl<'a> ExecuteCall<'a> {
         }
     }
 
+    /// Executes a statement that is not read-only. `text` is its encoded form.
+    async fn modify(&self, text: Vec<u8>, deadline: CallDeadline) -> Result<StatementReply, ClientError> {
+        if let Some(once) = dunlin_cql::parse(self.statement).ok().and_then(ExactlyOnceStatement::of) {
+            let idempotence = Idempotence::ExactlyOnce { is_local: once.is_local };
+            match self.dispatch.run(once.text.into(), idempotence, deadline).await {
+                // Nothing was applied, and the statement may be valid without a request id.
+                Err(ClientError::Failed(error)) if error.is_invalid() => {}
+                outcome => return outcome,
+            }
+        }
+        self.dispatch.run(text.into(), Idempotence::NotIdempotent, deadline).await
+    }
+
     /// Fetches the pages that follow an empty one, until one has rows or is the last.
     async fn skip_empty_pages(&self, mut reply: StatementReply) -> Result<StatementReply, ClientError> {
         if reply.field("page").is_some()
@@ -62,11 +76,10 @@ impl<'a> IntoFuture for ExecuteCall<'a> {
         Box::pin(async move {
             let mut text = Vec::new();
             statement::append_shared(&mut text, self.statement)?;
-            let idempotence = match statement::is_read_only(self.statement) {
-                true => Idempotence::ReadOnly,
-                false => Idempotence::NotIdempotent,
+            let outcome = match statement::is_read_only(self.statement) {
+                true => dispatch.run(text.into(), Idempotence::ReadOnly, deadline).await,
+                false => self.modify(text, deadline).await,
             };
-            let outcome = dispatch.run(text.into(), idempotence, deadline).await;
             if statement::starts_with_keyword(self.statement, &["ALTER", "DROP"]) {
                 dispatch.schemas.clear();
             }

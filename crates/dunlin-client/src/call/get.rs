@@ -66,7 +66,8 @@ impl<'a> GetCall<'a> {
         GetCall { dispatch, table, key, using: CallOptions::default(), timeout: None }
     }
 
-    /// Overrides the client's consistency level for this call.
+    /// Overrides the client's consistency level for this call. [`Consistency::Serial`] makes the read
+    /// linearizable with the conditional writes to its partition.
     pub fn consistency(mut self, level: Consistency) -> GetCall<'a> {
         self.using.consistency = Some(level);
         self

@@ -10,7 +10,7 @@ use std::time::Duration;
 pub(super) fn server_timeout(timeout: Option<Duration>, idempotence: Idempotence) -> Option<Duration> {
     let attempt = match idempotence {
         Idempotence::NotIdempotent => timeout?,
-        Idempotence::Deduplicated | Idempotence::ReadOnly => timeout? / 2,
+        _ => timeout? / 2,
     };
     let less = attempt - (attempt / 10).min(Duration::from_millis(100));
     Some(Duration::from_millis(less.as_millis() as u64).clamp(Duration::from_millis(1), TIMEOUT_MAX))

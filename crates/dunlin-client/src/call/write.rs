@@ -4,6 +4,7 @@ use super::clauses::{CallOptions, ClusteringBounds, check_key, joined, row_condi
 use super::limits::server_timeout;
 use crate::dispatch::{CallDeadline, Dispatch};
 use crate::error::ClientError;
+use crate::exactly_once::new_request_id;
 use crate::key::CqlKey;
 use crate::retry::Idempotence;
 use crate::row::CqlRow;
@@ -11,6 +12,7 @@ use crate::schema::{ColumnSchema, KEYSPACE, TableSchema};
 use crate::tokens::Context;
 use crate::value::CqlValue;
 use dunlin_cql::name::TableName;
+use dunlin_cql::statement::Comparison;
 use dunlin_cql::term::Operator;
 use dunlin_types::schema::{ColumnKind, ColumnType};
 use dunlin_types::{Consistency, Durability};
@@ -37,9 +39,40 @@ pub(crate) enum KeyChange {
     Row(CqlRow),
     /// Adds elements to the named collection, or subtracts them.
     Elements(String, Operator, CqlValue),
+    /// Adds to the named counter.
+    Increment(String, i64),
     Delete,
     /// Deletes the rows whose primary key starts with the key and continues within these bounds.
     DeleteRange(ClusteringBounds),
+}
+
+/// The condition of a write.
+#[derive(Debug, Clone)]
+pub(super) enum WriteCondition {
+    Always,
+    Exists,
+    NotExists,
+    /// Comparisons of value columns, which must all hold.
+    Columns(Vec<(String, Comparison, CqlValue)>),
+}
+
+impl WriteCondition {
+    /// Returns the `IF` clause with a leading space, if there is one.
+    fn clause(&self, schema: &TableSchema) -> Result<String, ClientError> {
+        let relation = |(name, comparison, value): &(String, Comparison, CqlValue)| {
+            let column = schema.value_column(name)?;
+            Ok(format!("{column} {} {}", comparison.symbol(), value.clone().into_term(&column.ty)?))
+        };
+        Ok(match self {
+            WriteCondition::Always => String::new(),
+            WriteCondition::Exists => " IF EXISTS".to_owned(),
+            WriteCondition::NotExists => " IF NOT EXISTS".to_owned(),
+            WriteCondition::Columns(all) => {
+                let relations: Result<Vec<_>, ClientError> = all.iter().map(relation).collect();
+                format!(" IF {}", relations?.join(" AND "))
+            }
+        })
+    }
 }
 
 /// A write or deletion, created by [`crate::Client::put`], [`crate::Client::delete`] and their variants.
@@ -47,12 +80,12 @@ pub(crate) enum KeyChange {
 #[derive(Debug, Clone)]
 #[must_use = "a write does nothing until it is awaited or added to a batch"]
 pub struct WriteKeyCall<'a> {
-    dispatch: &'a Arc<Dispatch>,
-    table: &'a TableName,
+    pub(super) dispatch: &'a Arc<Dispatch>,
+    pub(super) table: &'a TableName,
     key: CqlKey,
     change: KeyChange,
-    using: CallOptions,
-    timeout: Option<Duration>,
+    pub(super) using: CallOptions,
+    pub(super) timeout: Option<Duration>,
 }
 
 impl<'a> WriteKeyCall<'a> {
@@ -120,16 +153,23 @@ impl<'a> WriteKeyCall<'a> {
 
     pub(super) async fn run_until(mut self, deadline: CallDeadline) -> Result<WriteReceipt, ClientError> {
         let dispatch = self.dispatch;
+        let is_increment = matches!(self.change, KeyChange::Increment(..));
+        if is_increment {
+            self.using.request.get_or_insert_with(new_request_id);
+        }
         // A repeated range deletion could remove rows that were written since the first attempt.
         if dispatch.idempotent_writes && !matches!(self.change, KeyChange::DeleteRange(_)) {
             self.using.request.get_or_insert_with(Uuid::new_v4);
         }
         let idempotence = match self.using.request {
+            Some(_) if is_increment => Idempotence::ExactlyOnce {
+                is_local: self.using.consistency.is_some_and(Consistency::is_local),
+            },
             Some(_) => Idempotence::Deduplicated,
             None => Idempotence::NotIdempotent,
         };
         self.using.timeout = server_timeout(self.timeout, idempotence);
-        let statement = |schema: &TableSchema| self.statement(schema);
+        let statement = |schema: &TableSchema| self.statement(schema, &WriteCondition::Always);
         dispatch
             .with_schema(self.table, idempotence, deadline, statement, |reply, _| {
                 Ok(WriteReceipt { context: reply.field("context").map(Context::new) })
@@ -137,43 +177,65 @@ impl<'a> WriteKeyCall<'a> {
             .await
     }
 
-    fn statement(&self, schema: &TableSchema) -> Result<String, ClientError> {
-        let delete =
-            |condition: String| format!("DELETE FROM {}{} WHERE {condition}", self.table, self.using);
+    pub(super) fn statement(
+        &self,
+        schema: &TableSchema,
+        condition: &WriteCondition,
+    ) -> Result<String, ClientError> {
+        let clause = condition.clause(schema)?;
+        let delete = |rows: String| format!("DELETE FROM {}{} WHERE {rows}{clause}", self.table, self.using);
+        let write = |cells: &[(&ColumnSchema, Option<&CqlValue>)]| {
+            if matches!(condition, WriteCondition::Always | WriteCondition::NotExists) {
+                return self.insert(schema, cells, &clause);
+            }
+            let values = cells.iter().map(|&(column, value)| {
+                Ok((column, value.map_or(CqlValue::Null, Clone::clone).into_term(&column.ty)?.to_string()))
+            });
+            self.update(schema, &values.collect::<Result<Vec<_>, ClientError>>()?, &clause)
+        };
         match &self.change {
-            KeyChange::Value(value) => self.insert(schema, &[(schema.only_value_column()?, Some(value))]),
+            KeyChange::Value(value) => write(&[(schema.only_value_column()?, Some(value))]),
             KeyChange::Row(row) => {
                 let cells = row.cells().map(|(name, value)| Ok((schema.value_column(name)?, value)));
-                self.insert(schema, &cells.collect::<Result<Vec<_>, ClientError>>()?)
+                write(&cells.collect::<Result<Vec<_>, ClientError>>()?)
             }
-            KeyChange::Elements(name, operator, elements) => self.update(schema, name, *operator, elements),
+            KeyChange::Elements(name, operator, elements) => {
+                let column = schema.value_column(name)?;
+                let term = elements.clone().into_term(&match (&column.ty, operator) {
+                    (ColumnType::Map(entry), Operator::Subtract) => ColumnType::set(entry.0.clone()),
+                    (ty, _) => ty.clone(),
+                })?;
+                self.update(schema, &[(column, format!("{column} {} {term}", operator.symbol()))], &clause)
+            }
+            KeyChange::Increment(name, amount) => {
+                let column = schema.value_column(name)?;
+                self.update(schema, &[(column, format!("{column} + {amount}"))], &clause)
+            }
             KeyChange::Delete => row_condition(schema, &self.key).map(delete),
             KeyChange::DeleteRange(bounds) => slice_condition(schema, &self.key, bounds).map(delete),
         }
     }
 
-    /// Builds the statement that adds or subtracts elements of the collection `name`.
+    /// Builds the statement that sets each column to an expression.
     fn update(
         &self,
         schema: &TableSchema,
-        name: &str,
-        operator: Operator,
-        elements: &CqlValue,
+        values: &[(&ColumnSchema, String)],
+        if_clause: &str,
     ) -> Result<String, ClientError> {
-        let column = schema.value_column(name)?;
-        let term = elements.clone().into_term(&match (&column.ty, operator) {
-            (ColumnType::Map(entry), Operator::Subtract) => ColumnType::set(entry.0.clone()),
-            (ty, _) => ty.clone(),
-        })?;
-        let condition = match column.kind {
-            ColumnKind::Static => {
-                let partition = self.key.iter().take(schema.partition_key().len()).cloned().collect();
-                slice_condition(schema, &partition, &ClusteringBounds::default())?
-            }
-            _ => row_condition(schema, &self.key)?,
+        let row = if values.iter().all(|(column, _)| column.kind == ColumnKind::Static) {
+            // A condition may refer to the row, so it keeps the key as given.
+            let length = if if_clause.is_empty() { schema.partition_key().len() } else { self.key.len() };
+            slice_condition(
+                schema,
+                &self.key.iter().take(length).cloned().collect(),
+                &ClusteringBounds::default(),
+            )?
+        } else {
+            row_condition(schema, &self.key)?
         };
-        let (table, using, sign) = (self.table, &self.using, operator.symbol());
-        Ok(format!("UPDATE {table}{using} SET {column} = {column} {sign} {term} WHERE {condition}"))
+        let assignments = joined(values.iter().map(|(column, value)| format!("{column} = {value}")), ", ");
+        Ok(format!("UPDATE {}{} SET {assignments} WHERE {row}{if_clause}", self.table, self.using))
     }
 
     /// Builds the statement that writes `cells`, in which `None` is null.
@@ -181,6 +243,7 @@ impl<'a> WriteKeyCall<'a> {
         &self,
         schema: &TableSchema,
         cells: &[(&ColumnSchema, Option<&CqlValue>)],
+        if_clause: &str,
     ) -> Result<String, ClientError> {
         let is_static = cells.iter().all(|(column, _)| column.kind == ColumnKind::Static);
         let required = if is_static { schema.partition_key() } else { schema.primary_key() };
@@ -190,7 +253,7 @@ impl<'a> WriteKeyCall<'a> {
         let literals =
             cells.map(|(column, value)| value.map_or(CqlValue::Null, Clone::clone).into_term(&column.ty));
         let literals = joined(literals.collect::<Result<Vec<_>, _>>()?, ", ");
-        Ok(format!("INSERT INTO {} ({names}) VALUES ({literals}){}", self.table, self.using))
+        Ok(format!("INSERT INTO {} ({names}) VALUES ({literals}){if_clause}{}", self.table, self.using))
     }
 }
 

@@ -2,12 +2,15 @@
 
 use crate::error::ClientError;
 use crate::reply::ErrorReply;
+use std::time::Duration;
 
 /// Action to take if the connection breaks after a statement was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnLostReply {
     /// Send the statement to the next node. Use it only for statements that are safe to run twice.
     Resend,
+    /// Send the statement to the next node, but not later than this after the call began.
+    ResendWithin(Duration),
     /// Return the error, because the statement may have been applied.
     Fail,
 }
