@@ -1,14 +1,18 @@
 //! Classifies a statement before the shell sends it.
 
+use dunlin_client::{ExactlyOnceStatement, TableName};
 use dunlin_cql::Statement;
 use dunlin_cql::statement::{DescribeStatement, RoleStatement, SelectStatement};
 
 /// The properties of a statement that determine how the shell sends it and prints its result.
 #[derive(Debug, Default, PartialEq)]
 pub struct StatementClass {
-    /// Whether the statement may change state. Such a statement is never resent, and may have been applied if
-    /// its response is lost.
+    /// Whether the statement may change state. Such a statement may have been applied if its response is lost.
     pub changes: bool,
+    /// The form in which a conditional statement or counter update can be resent. Other changes are never resent.
+    pub exactly_once: Option<ExactlyOnceStatement>,
+    /// The table of a conditional statement, whose result has some of its columns.
+    pub conditional_table: Option<TableName>,
     /// Whether the statement may create, alter or drop a keyspace or table.
     pub changes_schema: bool,
     /// Name of the session setting that the statement changes, which must be reapplied on a new connection.
@@ -29,6 +33,7 @@ impl StatementClass {
         let setting = match statement {
             Statement::Use { .. } => Some("USE"),
             Statement::Consistency(Some(_)) => Some("CONSISTENCY"),
+            Statement::SerialConsistency(Some(_)) => Some("SERIAL CONSISTENCY"),
             Statement::Paging(_) => Some("PAGING"),
             Statement::Tracing(_) => Some("TRACING"),
             Statement::Login { .. } => Some("LOGIN"),
@@ -58,11 +63,18 @@ impl StatementClass {
             ),
             _ => false,
         };
-        let select = match statement {
-            Statement::Select(select) => Some(select),
-            _ => None,
+        let writes = match &statement {
+            Statement::Write(write) => std::slice::from_ref(write),
+            Statement::Batch { writes, .. } => writes,
+            _ => &[],
         };
-        StatementClass { changes, changes_schema, setting, is_text, select }
+        let conditional_table =
+            writes.iter().find(|write| write.condition.is_some()).map(|write| write.table.clone());
+        let (select, exactly_once) = match statement {
+            Statement::Select(select) => (Some(select), None),
+            other => (None, ExactlyOnceStatement::of(other)),
+        };
+        StatementClass { changes, exactly_once, conditional_table, changes_schema, setting, is_text, select }
     }
 }
 

@@ -9,10 +9,11 @@ use super::context::{ExecutionStatus, StatementContext};
 use super::failure::ShellError;
 use super::origin::StatementOrigin;
 use super::response::{ResponsePrinter, show_fields};
+use super::result_types::conditional_types;
 use super::session::StatementOutcome;
 use super::state::ShellState;
 use super::statements::ScriptReader;
-use dunlin_client::StatementReply;
+use dunlin_client::{RETRY_WINDOW, StatementReply};
 use dunlin_cql::splitter::{ConstructKind, ScriptSegment, TextPosition, Unterminated};
 use dunlin_terminal::outln;
 use std::io::IsTerminal;
@@ -100,8 +101,18 @@ impl ShellState {
         if let Some(select) = class.select.take() {
             return self.select(ctx, body_ctx, select).await;
         }
+        let schema = match &class.conditional_table {
+            Some(table) => self.schema_for_json(table).await,
+            None => Ok(None),
+        };
+        let schema = match schema {
+            Ok(schema) => schema,
+            Err(outcome) => {
+                return Ok(self.report_failure(outcome, &StatementClass::default(), ctx, body_ctx));
+            }
+        };
         let started = Instant::now();
-        let reply = match self.exchange(ctx.text, &class).await {
+        let reply = match self.exchange_with_retries(ctx.text, &mut class).await {
             Ok(reply) => reply,
             Err(outcome) => return Ok(self.report_failure(outcome, &class, ctx, body_ctx)),
         };
@@ -109,7 +120,8 @@ impl ShellState {
             self.session.record_setting(name, ctx.text);
         }
         self.names_changed |= class.changes_schema || class.setting == Some("USE");
-        let mut printer = ResponsePrinter::new(self.style, &class, Vec::new(), 0);
+        let types = schema.map(|schema| conditional_types(&schema, &reply)).unwrap_or_default();
+        let mut printer = ResponsePrinter::new(self.style, &class, types, 0);
         printer.show(&reply)?;
         printer.finish(&reply, false)?;
         self.print_elapsed(ctx.origin, started)?;
@@ -130,6 +142,24 @@ impl ShellState {
         }
     }
 
+    /// Like [`Self::exchange`], but sends the statement with a request id if `class` has one. If that form is invalid,
+    /// it is removed from `class`, and the statement is sent as it was typed.
+    async fn exchange_with_retries(
+        &mut self,
+        text: &str,
+        class: &mut StatementClass,
+    ) -> Result<StatementReply, StatementOutcome> {
+        if let Some(once) = &class.exactly_once {
+            let mut interrupted = pin!(self.interrupts.next());
+            match self.session.exchange_once(once, &mut interrupted).await {
+                StatementOutcome::Response(reply) => return Ok(reply),
+                StatementOutcome::Rejected(error) if error.is_invalid() => class.exactly_once = None,
+                other => return Err(other),
+            }
+        }
+        self.exchange(text, class).await
+    }
+
     pub(super) fn report_failure(
         &self,
         outcome: StatementOutcome,
@@ -139,23 +169,27 @@ impl ShellState {
     ) -> ExecutionStatus {
         let may_be_applied =
             |sent: bool| if sent && class.changes { "; it may have been applied" } else { "" };
-        match outcome {
-            StatementOutcome::Response(_) => ExecutionStatus::Done,
+        let is_unknown = outcome.is_unknown();
+        let (mut error, status) = match outcome {
+            StatementOutcome::Response(_) => return ExecutionStatus::Done,
             StatementOutcome::Rejected(failure) => {
-                let error = ShellError::from_failure(failure);
-                // A position from the node is relative to the text that was sent, which includes the leading
-                // comments.
-                if error.position.is_some() { ctx } else { body_ctx }.report_error(&error)
+                (ShellError::from_failure(failure), ExecutionStatus::Failed)
             }
-            StatementOutcome::Unsent(message) => body_ctx.report_error(&ShellError::new(message)),
+            StatementOutcome::Unsent(message) => (ShellError::new(message), ExecutionStatus::Failed),
             StatementOutcome::Lost(message) => {
-                body_ctx.report_error(&ShellError::new(format!("{message}{}", may_be_applied(true))))
+                (ShellError::new(message + may_be_applied(true)), ExecutionStatus::Failed)
             }
             StatementOutcome::Cancelled(sent) => {
-                body_ctx.report_error(&ShellError::new(format!("cancelled{}", may_be_applied(sent))));
-                ExecutionStatus::Interrupted
+                (ShellError::new(format!("cancelled{}", may_be_applied(sent))), ExecutionStatus::Interrupted)
             }
+        };
+        if let Some(once) = class.exactly_once.as_ref().filter(|_| is_unknown) {
+            let (seconds, id) = (RETRY_WINDOW.as_secs(), once.request);
+            error.message += &format!("; for {seconds} s it is safe to repeat with USING REQUEST '{id}'");
         }
+        // A position from the node is relative to the text that was sent, which includes the leading comments.
+        if error.position.is_some() { ctx } else { body_ctx }.report_error(&error);
+        status
     }
 
     async fn source(&mut self, file: &str, ctx: &StatementContext<'_>) -> anyhow::Result<ExecutionStatus> {

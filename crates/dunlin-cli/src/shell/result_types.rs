@@ -1,6 +1,6 @@
-//! Infers the types of a SELECT's columns for JSON output, because replies of the text protocol do not have them.
+//! Infers the types of a result's columns for JSON output, because replies of the text protocol do not have them.
 
-use dunlin_client::{ColumnType, TableSchema};
+use dunlin_client::{ColumnType, StatementReply, TableSchema};
 use dunlin_cql::term::{Selector, Term};
 
 /// Returns the type of each selected item, or `text` where it is unknown. No items means `*`.
@@ -9,6 +9,12 @@ pub fn result_types(schema: &TableSchema, items: &[Selector]) -> Vec<ColumnType>
         return schema.columns.iter().map(|column| column.ty.clone()).collect();
     }
     items.iter().map(|item| term_type(schema, &item.term).unwrap_or(ColumnType::Text)).collect()
+}
+
+/// Returns the types in the result of a conditional statement: `[applied]`, then columns of the table.
+pub fn conditional_types(schema: &TableSchema, reply: &StatementReply) -> Vec<ColumnType> {
+    let of = |name: &String| term_type(schema, &Term::Column(name.clone())).unwrap_or(ColumnType::Text);
+    std::iter::once(ColumnType::Boolean).chain(reply.columns.iter().flatten().skip(1).map(of)).collect()
 }
 
 fn term_type(schema: &TableSchema, term: &Term) -> Option<ColumnType> {

@@ -10,7 +10,7 @@ use super::result_types::result_types;
 use super::session::StatementOutcome;
 use super::state::{PausedSelect, ShellState};
 use crate::args::RowFormat;
-use dunlin_client::{ColumnType, StatementReply, TableSchema};
+use dunlin_client::{ColumnType, StatementReply, TableName, TableSchema};
 use dunlin_cql::Statement;
 use dunlin_cql::statement::{Bindable, SelectStatement};
 use dunlin_cql::statement::{CreateTable, SchemaStatement};
@@ -121,24 +121,29 @@ impl ShellState {
 
     /// Returns the types of a SELECT's columns, where known; empty unless the output format is JSON.
     async fn types(&mut self, select: &SelectStatement) -> Result<Vec<ColumnType>, StatementOutcome> {
-        if self.style.format != RowFormat::Json || select.json {
-            return Ok(Vec::new());
+        let schema = if select.json { None } else { self.schema_for_json(&select.table).await? };
+        Ok(schema.map(|schema| result_types(&schema, &select.items)).unwrap_or_default())
+    }
+
+    /// Returns a table's schema if the output format is JSON, which needs the types of its columns.
+    pub(super) async fn schema_for_json(
+        &mut self,
+        table: &TableName,
+    ) -> Result<Option<TableSchema>, StatementOutcome> {
+        if self.style.format != RowFormat::Json {
+            return Ok(None);
         }
-        match self.selected_table(select).await {
-            Ok(Some(schema)) => Ok(result_types(&schema, &select.items)),
-            // Ignore the error: if it matters, the SELECT itself reports it.
-            Ok(None) | Err(StatementOutcome::Rejected(_)) => Ok(Vec::new()),
-            Err(outcome) => Err(outcome),
+        match self.fetch_schema(table).await {
+            // Ignore the error: if it matters, the statement itself reports it.
+            Err(StatementOutcome::Rejected(_)) => Ok(None),
+            other => other,
         }
     }
 
-    async fn selected_table(
-        &mut self,
-        select: &SelectStatement,
-    ) -> Result<Option<TableSchema>, StatementOutcome> {
+    async fn fetch_schema(&mut self, table: &TableName) -> Result<Option<TableSchema>, StatementOutcome> {
         let class = StatementClass::default();
         // The definition qualifies the name with the session's keyspace.
-        let reply = self.exchange(&format!("DESCRIBE TABLE {};", select.table), &class).await?;
+        let reply = self.exchange(&format!("DESCRIBE TABLE {table};"), &class).await?;
         let text = reply.rows.first().and_then(|row| row.first()?.as_deref()).unwrap_or_default();
         let Ok(Statement::Schema(SchemaStatement::CreateTable(CreateTable { table, .. }))) =
             dunlin_cql::parse(text)

@@ -2,9 +2,13 @@
 
 use crate::settings::Settings;
 use dunlin_client::failover::{FailoverError, FailoverEvent, OnLostReply};
-use dunlin_client::{ClientError, ErrorReply, FailoverConnection, PEERS_QUERY, StatementReply};
+use dunlin_client::{
+    ClientError, ErrorReply, ExactlyOnceStatement, FailoverConnection, PEERS_QUERY, RETRY_WINDOW,
+    StatementReply,
+};
+use dunlin_cql::Statement;
 use dunlin_terminal::{errln, printable};
-use dunlin_types::ErrorCode;
+use dunlin_types::{ErrorCode, SerialConsistency};
 use futures::FutureExt;
 use std::time::Duration;
 
@@ -13,6 +17,8 @@ pub struct ShellSession {
     connection: FailoverConnection,
     /// Timeout for each statement.
     timeout: Duration,
+    /// Names of the settings whose value is a local consistency level.
+    local_levels: Vec<&'static str>,
 }
 
 /// The result of sending a statement to the cluster.
@@ -29,6 +35,16 @@ pub enum StatementOutcome {
     Cancelled(bool),
 }
 
+impl StatementOutcome {
+    /// Returns whether it is unknown if a write was applied.
+    pub fn is_unknown(&self) -> bool {
+        match self {
+            StatementOutcome::Rejected(error) => error.maybe_applied(),
+            other => matches!(other, StatementOutcome::Lost(_) | StatementOutcome::Cancelled(true)),
+        }
+    }
+}
+
 impl ShellSession {
     /// Connects to the first reachable host and discovers the other nodes' addresses for failover. The
     /// configured timeout applies to connecting, and later to each statement. Returns `None` if interrupted.
@@ -41,7 +57,7 @@ impl ShellSession {
         interrupted: &mut (impl Future<Output = ()> + Unpin),
     ) -> anyhow::Result<Option<ShellSession>> {
         let connection = FailoverConnection::new(settings.connector(), settings.hosts())?;
-        let mut session = ShellSession { connection, timeout: settings.timeout };
+        let mut session = ShellSession { connection, timeout: settings.timeout, local_levels: Vec::new() };
         match session.exchange(PEERS_QUERY, false, interrupted).await {
             StatementOutcome::Response(peers) => session.connection.add_peers(&peers),
             // Every node has `system.peers`; a server that rejects the query as invalid is not one that this
@@ -76,6 +92,13 @@ impl ShellSession {
     /// setting.
     pub fn record_setting(&mut self, name: &'static str, statement: &str) {
         self.connection.record_setting(name, statement);
+        let is_local = match dunlin_cql::parse(statement) {
+            Ok(Statement::Consistency(Some(level))) => level.is_local(),
+            Ok(Statement::SerialConsistency(Some(level))) => level == SerialConsistency::LocalSerial,
+            _ => false,
+        };
+        self.local_levels.retain(|other| *other != name);
+        self.local_levels.extend(is_local.then_some(name));
     }
 
     /// Runs a read-only statement for the shell's own use. Cancel-safe.
@@ -103,15 +126,57 @@ impl ShellSession {
         changes: bool,
         interrupted: &mut (impl Future<Output = ()> + Unpin),
     ) -> StatementOutcome {
+        let on_lost_reply = if changes { OnLostReply::Fail } else { OnLostReply::Resend };
+        self.send(
+            statement,
+            on_lost_reply,
+            |event| print_event(event, "the read-only statement"),
+            interrupted,
+        )
+        .await
+    }
+
+    /// Like [`Self::exchange`], but resends the write if the next node is certain to recognise its request id.
+    pub async fn exchange_once(
+        &mut self,
+        once: &ExactlyOnceStatement,
+        interrupted: &mut (impl Future<Output = ()> + Unpin),
+    ) -> StatementOutcome {
+        // The next node may be in another data centre.
+        let is_local = once.is_local || !self.local_levels.is_empty();
+        let on_lost_reply =
+            if is_local { OnLostReply::Fail } else { OnLostReply::ResendWithin(RETRY_WINDOW) };
+        let mut was_resent = false;
+        let on_event = |event: FailoverEvent<'_>| {
+            was_resent |= matches!(event, FailoverEvent::Resending { .. });
+            print_event(event, "with the same request id");
+        };
+        // The failure of a retry says nothing about the first attempt.
+        match self.send(&once.text, on_lost_reply, on_event, interrupted).await {
+            StatementOutcome::Rejected(error) if was_resent => {
+                StatementOutcome::Lost(format!("the retry failed: {}", error.message))
+            }
+            StatementOutcome::Unsent(message) if was_resent => StatementOutcome::Lost(message),
+            StatementOutcome::Cancelled(was_sent) => StatementOutcome::Cancelled(was_sent || was_resent),
+            outcome => outcome,
+        }
+    }
+
+    async fn send(
+        &mut self,
+        statement: &str,
+        on_lost_reply: OnLostReply,
+        on_event: impl FnMut(FailoverEvent<'_>),
+        interrupted: &mut (impl Future<Output = ()> + Unpin),
+    ) -> StatementOutcome {
         // Check before starting, because until then `was_sent` describes the previous statement.
         if (&mut *interrupted).now_or_never().is_some() {
             return StatementOutcome::Cancelled(false);
         }
-        let on_lost_reply = if changes { OnLostReply::Fail } else { OnLostReply::Resend };
         let result = tokio::select! {
             biased;
             () = interrupted => return StatementOutcome::Cancelled(self.connection.was_sent()),
-            result = self.connection.execute(statement, on_lost_reply, print_event) => result,
+            result = self.connection.execute(statement, on_lost_reply, on_event) => result,
         };
         let message = match result {
             Ok(reply) => return StatementOutcome::Response(reply),
@@ -134,7 +199,7 @@ impl ShellSession {
     }
 }
 
-fn print_event(event: FailoverEvent<'_>) {
+fn print_event(event: FailoverEvent<'_>, retried: &str) {
     match event {
         FailoverEvent::Closed { node } => errln!("{node} has closed the connection"),
         FailoverEvent::Connected { node } => errln!("connected to {node}"),
@@ -142,7 +207,7 @@ fn print_event(event: FailoverEvent<'_>) {
             errln!("{node} is not ready: {}", printable(&error.message))
         }
         FailoverEvent::Resending { error } => {
-            errln!("{}; retrying the read-only statement", describe_loss(error));
+            errln!("{}; retrying {retried}", describe_loss(error));
         }
         FailoverEvent::SettingRejected { name, error } => errln!(
             "cannot restore the session's {name} setting on the new connection: {}",
