@@ -59,6 +59,20 @@ def typed():
     contains(cqlsh("SELECT * FROM dunlin.kv"), " key ", "| value")
 
 
+def conditional():
+    insert = "INSERT INTO cqlsh.seats (k, owner) VALUES (1, '%s') IF NOT EXISTS;"
+    contains(cqlsh(f"CREATE TABLE cqlsh.seats (k int PRIMARY KEY, owner text); {insert % 'ann'}"), "[applied]", "True")
+    contains(cqlsh(f"SERIAL CONSISTENCY LOCAL_SERIAL; {insert % 'bob'}"), "False", "ann")
+    contains(cqlsh("CONSISTENCY SERIAL; SELECT owner FROM cqlsh.seats WHERE k = 1"), "ann")
+
+
+def counted():
+    cqlsh("CREATE TABLE cqlsh.views (k int PRIMARY KEY, n counter); CONSISTENCY QUORUM; UPDATE cqlsh.views SET n += 617 WHERE k = 1")
+    # An import adds to the counters.
+    copy = "COPY cqlsh.views TO 'views.csv'; COPY cqlsh.views FROM 'views.csv'"
+    contains(cqlsh(f"CONSISTENCY QUORUM; {copy}; SELECT n FROM cqlsh.views; DESCRIBE cqlsh.views"), "1234", "n counter")
+
+
 def rejected():
     contains(cqlsh("SELECT * FROM cqlsh.none", status=2), "none")
     contains(cqlsh("SELEC 1", status=2), "Syntax")
@@ -140,6 +154,8 @@ async def main():
         (f"{ROWS:,} rows in pages", paged),
         ("COPY FROM and TO of partitions", partitioned),
         ("nested values in files exchanged with dunlin shell", exchanged),
+        ("conditions and serial reads", conditional),
+        ("COPY TO and FROM of counters", counted),
         ("TRACING", traced),
     ):
         async with step(name):

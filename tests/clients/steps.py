@@ -122,6 +122,37 @@ async def columns(session):
         same((await session.run(await session.prepare(f"SELECT a, b FROM {table} WHERE k = ?"), ["x"])).rows, [(None, 2)])
 
 
+async def conditions(session):
+    for conflicts in ("siblings", "last_write_wins"):
+        table = f"{KEYSPACE}.seats_{conflicts}"
+        await session.run(f"CREATE TABLE {table} (k text PRIMARY KEY, owner text, price int) WITH conflicts = '{conflicts}'")
+        insert = await session.prepare(f"INSERT INTO {table} (k, owner, price) VALUES (?, ?, 5) IF NOT EXISTS")
+        update = await session.prepare(f"UPDATE {table} SET owner = ? WHERE k = 'a' IF price IN ?")
+        # The columns of one prepared statement's result depend on its outcome.
+        for statement, values, expected in (
+            (update, ["bob", [5]], {"[applied]": False}),
+            (insert, ["a", "ann"], {"[applied]": True}),
+            (insert, ["a", "bob"], {"[applied]": False, "k": "a", "owner": "ann", "price": 5}),
+            (update, ["bob", [4]], {"[applied]": False, "price": 5}),
+            (update, ["bob", [4, 5]], {"[applied]": True}),
+        ):
+            found = await session.run(statement, values)
+            same([dict(zip(found.names, row)) for row in found.rows], [expected])
+        same((await session.run(f"SELECT owner FROM {table} WHERE k = 'a'", level="SERIAL")).rows, [("bob",)])
+        results = await asyncio.gather(*(session.run(insert, ["b", "ann"]) for _ in range(20)))
+        same(sum(found.rows[0][0] for found in results), 1)
+
+
+async def counters(session):
+    table = f"{KEYSPACE}.views"
+    await session.run(f"CREATE TABLE {table} (k text PRIMARY KEY, n counter)")
+    add = await session.prepare(f"UPDATE {table} SET n = n + ? WHERE k = 'a'")
+    for _ in range(2):
+        await asyncio.gather(*(session.run(add, [2]) for _ in range(50)))
+        same((await session.run(f"SELECT n FROM {table}")).rows, [(100,)])
+        await session.run(f"DELETE FROM {table} WHERE k = 'a'")
+
+
 async def partitions(session):
     for conflicts in ("siblings", "last_write_wins"):
         table = f"{KEYSPACE}.chat_{conflicts}"
@@ -331,6 +362,8 @@ async def main():
         ("several value columns, partially written", columns),
         ("slices and deletions in a partition", partitions),
         ("collections, a filter and aggregates", collections),
+        ("conditions and serial reads", conditions),
+        ("counters, also after a deletion", counters),
         ("5,000 rows in pages", pages),
         ("a batch", batches),
         ("siblings created and resolved", siblings),

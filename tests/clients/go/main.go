@@ -145,6 +145,36 @@ func collections(session client) {
 	same(session.rows("SELECT sum(k) FROM gocql.carts"), []string{"1"})
 }
 
+func conditions(session client) {
+	const insert = "INSERT INTO gocql.seats (k, seat, owner) VALUES (1, ?, ?) IF NOT EXISTS"
+	session.run("CREATE TABLE gocql.seats (k int, seat int, owner text, PRIMARY KEY (k, seat))")
+	// The columns of one prepared statement's result depend on its outcome.
+	for _, expected := range []map[string]any{{}, {"k": 1, "seat": 7, "owner": "ann"}} {
+		found := map[string]any{}
+		applied, err := session.Query(insert, 7, "ann").SerialConsistency(gocql.LocalSerial).MapScanCAS(found)
+		check(err)
+		same([]any{applied, found}, []any{len(expected) == 0, expected})
+	}
+	session.run(insert, 7, "bob")
+	both, found := session.NewBatch(gocql.LoggedBatch), map[string]any{}
+	both.Query(insert, 7, "bob")
+	both.Query(insert, 8, "bob")
+	applied, _, err := session.MapExecuteBatchCAS(both, found)
+	check(err)
+	same([]any{applied, found["owner"]}, []any{false, "ann"})
+}
+
+func counters(session client) {
+	const add = "UPDATE gocql.views SET n = n + ? WHERE k = ?"
+	session.run("CREATE TABLE gocql.views (k int PRIMARY KEY, n counter)")
+	session.run(add, 5, 1)
+	both := session.NewBatch(gocql.CounterBatch)
+	both.Query(add, -2, 1)
+	both.Query(add, 7, 2)
+	check(session.ExecuteBatch(both))
+	same(session.rows("SELECT n FROM gocql.views WHERE k IN (1, 2)"), []string{"3", "7"})
+}
+
 func siblings(session client) {
 	const write = "INSERT INTO gocql.plain (k, v) VALUES (?, ?) USING CONTEXT ?"
 	var context, value string
@@ -243,6 +273,8 @@ func main() {
 	step("collections, a user type, a filter and an aggregate", quiet(func() { collections(session) }))
 	step("5,000 rows in pages", quiet(func() { pages(session, other) }))
 	step("a batch", quiet(func() { batch(session) }))
+	step("conditional statements and batches", quiet(func() { conditions(session) }))
+	step("counters", quiet(func() { counters(session) }))
 	step("siblings created and resolved", quiet(func() { siblings(session) }))
 	step("prepared statements on a recreated table", quiet(func() { changedTable(session, other) }))
 	step("schema change events", quiet(func() { events(session, other) }))

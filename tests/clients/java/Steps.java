@@ -1,3 +1,4 @@
+import com.datastax.oss.driver.api.core.ConsistencyLevel;
 import com.datastax.oss.driver.api.core.CqlSession;
 import com.datastax.oss.driver.api.core.config.DefaultDriverOption;
 import com.datastax.oss.driver.api.core.config.DriverConfigLoader;
@@ -122,6 +123,28 @@ public class Steps extends Runner {
         same(firstColumn(SimpleStatement.newInstance("SELECT max(seq)" + PARTITION)), List.of(39));
     }
 
+    static void conditions() {
+        // The columns of one prepared statement's result depend on its outcome.
+        var insert = session.prepare(INSERT + " IF NOT EXISTS");
+        for (int seq = 0; seq < 3; seq++) {
+            same(session.execute(insert.bind("d", 1, seq, "first")).wasApplied(), true);
+            var again = session.execute(insert.bind("d", 1, seq, "second"));
+            same(List.of(again.wasApplied(), again.one().getString("body")), List.of(false, "first"));
+        }
+        var both = BatchStatement.newInstance(BatchType.LOGGED, insert.bind("d", 1, 2, "x"), insert.bind("d", 1, 3, "x"));
+        same(session.execute(both).wasApplied(), false);
+        var select = SimpleStatement.newInstance("SELECT seq FROM java.chat WHERE room = 'd' AND day = 1");
+        same(firstColumn(select.setConsistencyLevel(ConsistencyLevel.SERIAL)), List.of(2, 1, 0));
+    }
+
+    static void counters() {
+        session.execute("CREATE TABLE java.views (k int PRIMARY KEY, n counter)");
+        same(table("java", "views").getColumn("n").orElseThrow().getType().asCql(false, true), "counter");
+        var add = session.prepare("UPDATE java.views SET n = n + ? WHERE k = 1");
+        session.execute(BatchStatement.newInstance(BatchType.COUNTER, add.bind(5L), add.bind(-2L)));
+        same(session.execute("SELECT n FROM java.views").one().getLong(0), 3L);
+    }
+
     static void traces() {
         var traced = session.execute(SimpleStatement.newInstance("SELECT *" + PARTITION).setTracing(true)).getExecutionInfo();
         same(traced.getQueryTrace().getEvents().isEmpty(), false);
@@ -162,6 +185,8 @@ public class Steps extends Runner {
             step("a prepared SELECT * after ALTER TABLE", Steps::addedColumn);
             step("round trip of times, decimals and durations", Steps::types);
             step("collections, a user type, a vector, a filter and an aggregate", Steps::collections);
+            step("conditions and serial reads", Steps::conditions);
+            step("counters", Steps::counters);
             step("protocol version 3 with Snappy", Steps::version3WithSnappy);
         } else {
             step("the token of a composite key matches the driver's", Steps::routingToken);

@@ -76,6 +76,23 @@ async function collections() {
   same(await firstColumn(`SELECT max(seq) ${PARTITION}`), [39]);
 }
 
+async function conditions() {
+  const query = "INSERT INTO node.chat (room, day, seq, body) VALUES ('c', 1, ?, ?) IF NOT EXISTS";
+  const options = { prepare: true, serialConsistency: types.consistencies.localSerial };
+  ok((await client.execute(query, [1, 'first'], options)).wasApplied());
+  const again = await client.execute(query, [1, 'second'], options);
+  same([again.wasApplied(), again.first().body], [false, 'first']);
+  const both = [2, 3].map((seq) => ({ query, params: [seq, 'batch'] }));
+  for (const applied of [true, false]) same((await client.batch(both, options)).wasApplied(), applied);
+}
+
+async function counters() {
+  await client.execute('CREATE TABLE node.views (k int PRIMARY KEY, n counter)');
+  const query = 'UPDATE node.views SET n = n + ? WHERE k = 1';
+  await client.batch([5, -2].map((n) => ({ query, params: [n] })), { prepare: true, counter: true });
+  same((await firstColumn('SELECT n FROM node.views')).map(String), ['3']);
+}
+
 async function mapper() {
   const chat = new mapping.Mapper(client, { models: { Chat: { keyspace: 'node', tables: ['chat'] } } }).forModel('Chat');
   const [key, took] = [{ room: 'b', day: 1, seq: 1 }, types.Duration.fromString('2d3h')];
@@ -109,6 +126,8 @@ async function main() {
     await step('schema metadata', schema);
     await step('a batch, a range deletion and paged slices', partitions);
     await step('collections, a user type, a vector, a filter and an aggregate', collections);
+    await step('conditional statements and batches', conditions);
+    await step('counters', counters);
     await step('the object mapper', mapper);
     await step('traces of every node', traces);
     await step('protocol version 3', version3);
