@@ -13,7 +13,6 @@ use crate::replica_checks::store_rejection;
 use crate::store::ClientWrite;
 use bytes::Bytes;
 use dunlin_paxos::NextProposal;
-use dunlin_transport::codec;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_CHANGES_MAX};
@@ -190,7 +189,7 @@ impl<'a> BatchEvaluation<'a> {
     fn add_receipt(&mut self, write: &ProposedWrite, written: Micros, outcome: &ProposeOutcome) {
         let mut outcome = match outcome {
             ProposeOutcome::NotApplied(result) => ReceiptOutcome::NotApplied(Some(result.clone())),
-            ProposeOutcome::Failed(error) => ReceiptOutcome::Failed(codec::encode(error)),
+            ProposeOutcome::Failed(error) => ReceiptOutcome::Failed(encode_error(error)),
             _ => ReceiptOutcome::Applied,
         };
         self.bytes += receipt_size(&outcome);
@@ -227,8 +226,7 @@ impl<'a> BatchEvaluation<'a> {
                 _ => Bytes::new(),
             }),
             ReceiptOutcome::Failed(error) => failed(
-                codec::decode(error)
-                    .unwrap_or_else(|_| invalid("an earlier attempt of the statement failed")),
+                decode_error(error).unwrap_or_else(|| invalid("an earlier attempt of the statement failed")),
             ),
         }
     }
@@ -243,6 +241,17 @@ impl<'a> BatchEvaluation<'a> {
 fn failed(mut error: Box<ClusterError>) -> ProposeOutcome {
     error.applied = Some(WriteApplied::No);
     ProposeOutcome::Failed(error)
+}
+
+/// Encodes an error for a receipt (`docs/formats.md`).
+fn encode_error(error: &ClusterError) -> Bytes {
+    format!("{} {}", error.code.name(), error.message).into()
+}
+
+/// Reverses [`encode_error`]; `None` if the code is unknown to this build.
+fn decode_error(bytes: &[u8]) -> Option<Box<ClusterError>> {
+    let (code, message) = str::from_utf8(bytes).ok()?.split_once(' ')?;
+    Some(Box::new(ClusterError::new(ErrorCode::from_name(code)?, message)))
 }
 
 fn receipt_size(outcome: &ReceiptOutcome) -> usize {
@@ -260,4 +269,17 @@ fn too_many_rows() -> Box<ClusterError> {
          including deleted rows: change fewer rows at once"
     );
     Box::new(ClusterError::new(ErrorCode::TooLarge, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn receipt_stores_an_error_as_text() {
+        let error = ClusterError::new(ErrorCode::TooLarge, "too many rows");
+        assert_eq!(encode_error(&error), "TOO_LARGE too many rows");
+        assert_eq!(decode_error(b"TOO_LARGE too many rows"), Some(Box::new(error)));
+        assert_eq!(decode_error(b"LATER_CODE text"), None);
+    }
 }
