@@ -8,7 +8,8 @@
 //!
 //! If a keyspace's replication factor is reduced, no node pulls, and this replica may be one of two that
 //! acknowledged a QUORUM write while another owner was down. In that case every remaining owner is sent what
-//! it lacks. The same holds for LOCAL_QUORUM and LOCAL_SERIAL if only this node's data centre gets fewer replicas.
+//! it lacks. The same holds for LOCAL_SERIAL if only this node's data centre gets fewer replicas. That rule is
+//! limited to tables that use Paxos, because under `SimpleStrategy` it makes a join wait for an owner that is down.
 //!
 //! The losing replica cannot gain unique data afterwards: once it knows the new layout it rejects writes and
 //! hints sent without it, and all others go to the owners in both layouts.
@@ -40,11 +41,14 @@ pub fn losses(view: &View, layout: LayoutStamp) -> Vec<LostOwnership> {
     let is_local =
         |host: &&HostId| view.peers.get(host).is_some_and(|peer| peer.data_center == view.data_center);
     let local = |owners: &[HostId]| owners.iter().filter(is_local).count();
+    let uses_paxos =
+        |id| view.table(id).is_some_and(|table| table.base.is_some() || table.def.has_paxos_table);
     ownership_changes(view, layout)
         .filter(|shift| shift.before.contains(&view.me) && !shift.after.contains(&view.me))
         .map(|OwnershipChange { table, range, before, after: mut new_owners }| {
             new_owners.sort_by_key(|owner| !before.contains(owner));
-            let shrinks = new_owners.len() < before.len() || local(&new_owners) < local(&before);
+            let shrinks =
+                new_owners.len() < before.len() || (uses_paxos(table) && local(&new_owners) < local(&before));
             let copies = if shrinks { new_owners.len() } else { 1 };
             LostOwnership { table, range, new_owners, copies }
         })

@@ -3,8 +3,9 @@
 use crate::cas_statement::NumberStatement::{Increment, Insert};
 use crate::net::LinkState;
 use crate::wide_table::set;
-use crate::{RequestTestCluster, key, member};
+use crate::{RequestTestCluster, key, member, member_in};
 use dunlin_replication::coordinator::PutRequest;
+use dunlin_replication::handover::losses;
 use dunlin_replication::paxos::CasRequest;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::paxos::PaxosScope;
@@ -210,4 +211,16 @@ fn majority_of_one_layout_decides_nothing() {
         assert_eq!((error.code, error.applied), (ErrorCode::WriteTimeout, Some(WriteApplied::No)));
         assert!(cluster.stored_texts(0).is_empty());
     });
+}
+
+#[test]
+fn move_to_another_data_centre_waits_for_every_owner_only_with_paxos() {
+    let cluster = RequestTestCluster::with_joiners(3, 4, 3).with_proposers(ConflictMode::LastWriteWins);
+    let next =
+        Arc::new(cluster.layout.next(3, vec![member(1), member(2), member_in("other", 3)], Vec::new()));
+    cluster.set_layouts(0, &[&cluster.layout, &next], 2);
+    let view = cluster.nodes[0].views.load();
+    let losses = losses(&view, view.fence.newest);
+    let copies = |table| losses.iter().find(|loss| loss.table == table).unwrap().copies;
+    assert_eq!([cluster.latest.id, cluster.rows.id, cluster.rows.id.paxos()].map(copies), [1, 3, 3]);
 }
