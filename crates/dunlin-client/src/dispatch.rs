@@ -17,7 +17,7 @@ use crate::schema_cache::SchemaCache;
 use crate::stopwatch::DualStopwatch;
 use bytes::Bytes;
 use dunlin_cql::name::TableName;
-use dunlin_types::{Consistency, ErrorCode};
+use dunlin_types::Consistency;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -225,7 +225,7 @@ impl Dispatch {
     pub(crate) async fn with_schema<T>(
         self: &Arc<Self>,
         table: &TableName,
-        idempotence: Idempotence,
+        idempotence: impl Fn(&TableSchema) -> Idempotence,
         deadline: CallDeadline,
         statement: impl Fn(&TableSchema) -> Result<String, ClientError>,
         decode: impl Fn(StatementReply, &TableSchema) -> Result<T, ClientError>,
@@ -236,7 +236,7 @@ impl Dispatch {
             None => self.fetch_schema(table, deadline).await?,
         };
         let outcome = match statement(&schema).map(text) {
-            Ok(text) => self.run(text, idempotence, deadline).await,
+            Ok(text) => self.run(text, idempotence(&schema), deadline).await,
             Err(error) => Err(error),
         };
         let error = match outcome.and_then(|reply| decode(reply, &schema)) {
@@ -244,7 +244,7 @@ impl Dispatch {
             Err(error) => error,
         };
         let may_be_stale = match &error {
-            ClientError::Failed(failure) => failure.kind() == Some(ErrorCode::Invalid),
+            ClientError::Failed(failure) => failure.is_invalid(),
             ClientError::NoColumn { .. }
             | ClientError::NotSingleValue { .. }
             | ClientError::KeyLength { .. }
@@ -260,7 +260,7 @@ impl Dispatch {
             return Err(error);
         }
         // Safe even if not idempotent: a write was either never sent or rejected as invalid.
-        let reply = self.run(text(statement(&fresh)?), idempotence, deadline).await?;
+        let reply = self.run(text(statement(&fresh)?), idempotence(&fresh), deadline).await?;
         decode(reply, &fresh)
     }
 

@@ -201,6 +201,22 @@ async fn increment_at_a_local_level_is_retried_only_in_its_data_center() {
 }
 
 #[tokio::test]
+async fn counter_deletion_at_a_local_level_is_retried_only_in_its_data_center() {
+    let in_data_center = |name: &'static str| {
+        let local = format!("COLUMNS\tdata_center\nROW\t{name}\nEND\trows=1\n");
+        node(move |text| Box::pin(std::future::ready((!text.contains("DELETE")).then(|| local.clone()))))
+    };
+    let counts = "counts".parse().unwrap();
+    for (level, expected) in [(Consistency::LocalQuorum, 1), (Consistency::Quorum, 2)] {
+        let nodes = [in_data_center("east").await, in_data_center("west").await];
+        let client = client(nodes.each_ref().map(|(addr, _)| addr.clone()));
+        assert!(client.delete(&counts, 1).consistency(level).await.unwrap_err().maybe_applied());
+        let reached = nodes.iter().filter(|(_, seen)| seen.all().concat().contains("DELETE"));
+        assert_eq!(reached.count(), expected, "{level}");
+    }
+}
+
+#[tokio::test]
 async fn increment_that_may_have_been_applied_is_never_resent_without_its_id() {
     let (broken, first) = always(None).await;
     let (rejecting, second) = always(Some("ERROR\tINVALID\tno\tapplied=no\n")).await;

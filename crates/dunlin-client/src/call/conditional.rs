@@ -166,7 +166,7 @@ impl<'a> ConditionalCall<'a> {
                 None => writes,
             })
         };
-        dispatch.with_schema(table, idempotence, deadline, statement, ConditionalOutcome::decode).await
+        dispatch.with_schema(table, |_| idempotence, deadline, statement, ConditionalOutcome::decode).await
     }
 
     /// Removes the options that apply to a whole batch from all writes, and returns those of the first.

@@ -131,7 +131,7 @@ impl<'a> GetCall<'a> {
                 reply.rows.into_iter().filter_map(|row| decode(&columns, &mut row.into_iter()).transpose());
             Ok(GetResult { values: values.collect::<Result<_, _>>()?, context })
         };
-        self.dispatch.with_schema(self.table, Idempotence::ReadOnly, deadline, statement, decode).await
+        self.dispatch.with_schema(self.table, |_| Idempotence::ReadOnly, deadline, statement, decode).await
     }
 
     fn statement(&self, schema: &TableSchema, selection: &ColumnSelection) -> Result<String, ClientError> {

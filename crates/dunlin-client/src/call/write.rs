@@ -153,8 +153,7 @@ impl<'a> WriteKeyCall<'a> {
 
     pub(super) async fn run_until(mut self, deadline: CallDeadline) -> Result<WriteReceipt, ClientError> {
         let dispatch = self.dispatch;
-        let is_increment = matches!(self.change, KeyChange::Increment(..));
-        if is_increment {
+        if matches!(self.change, KeyChange::Increment(..)) {
             self.using.request.get_or_insert_with(new_request_id);
         }
         // A repeated range deletion could remove rows that were written since the first attempt.
@@ -162,13 +161,19 @@ impl<'a> WriteKeyCall<'a> {
             self.using.request.get_or_insert_with(Uuid::new_v4);
         }
         let idempotence = match self.using.request {
-            Some(_) if is_increment => Idempotence::ExactlyOnce {
-                is_local: self.using.consistency.is_some_and(Consistency::is_local),
-            },
             Some(_) => Idempotence::Deduplicated,
             None => Idempotence::NotIdempotent,
         };
         self.using.timeout = server_timeout(self.timeout, idempotence);
+        // Paxos decides every write to a counter table, including deletions.
+        let idempotence = |schema: &TableSchema| match self.using.request {
+            Some(_) if schema.columns.iter().any(|column| column.ty == ColumnType::Counter) => {
+                Idempotence::ExactlyOnce {
+                    is_local: self.using.consistency.is_some_and(Consistency::is_local),
+                }
+            }
+            _ => idempotence,
+        };
         let statement = |schema: &TableSchema| self.statement(schema, &WriteCondition::Always);
         dispatch
             .with_schema(self.table, idempotence, deadline, statement, |reply, _| {

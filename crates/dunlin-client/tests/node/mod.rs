@@ -112,6 +112,12 @@ pub fn metadata_reply(statement: &str) -> Option<&'static str> {
              END\trows=1\n",
         );
     }
+    if statement.contains("system.tables") && statement.contains("'counts'") {
+        return Some(
+            "COLUMNS\tkeyspace_name\ttable_name\tconflicts\tcolumns\nROW\tdunlin\tcounts\tlast_write_wins\t\
+             k int partition_key, n counter regular\nEND\trows=1\n",
+        );
+    }
     if statement.contains("system.tables") {
         return Some(
             "COLUMNS\tkeyspace_name\ttable_name\tkey_column\tkey_type\tvalue_column\tvalue_type\tconflicts\n\
