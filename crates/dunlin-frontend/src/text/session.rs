@@ -183,6 +183,7 @@ impl TextSession {
         let view = self.services.view();
         CqlReply::ok_with("keyspace", &state.keyspace)
             .with("consistency", state.consistency.name())
+            .with("serial_consistency", state.serial.name())
             .with("paging", self.paging())
             .with("tracing", self.tracing())
             .with("user", self.login.as_ref().map_or("", |login| &login.name))

@@ -241,7 +241,8 @@ fn session_statements() {
         shell
             .check(
                 "SHOW SESSION",
-                "OK·keyspace=dunlin·consistency=ONE·paging=1000·tracing=OFF·user=·node=n1\n",
+                "OK·keyspace=dunlin·consistency=ONE·serial_consistency=SERIAL·\
+                 paging=1000·tracing=OFF·user=·node=n1\n",
             )
             .await;
         shell
