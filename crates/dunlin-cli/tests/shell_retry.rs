@@ -47,5 +47,6 @@ fn outcome_stays_unknown_at_a_local_level_or_if_the_retry_fails() {
         assert_eq!((status, received.len()), (1, statements), "{setting}: {err}");
         let id = received[1].split('\'').nth(1).unwrap();
         assert!(err.contains("may have been applied") && err.contains(id), "{err}");
+        assert!(err.contains("of the first attempt") && err.contains("same data centre"), "{err}");
     }
 }

@@ -185,7 +185,10 @@ impl ShellState {
         };
         if let Some(once) = class.exactly_once.as_ref().filter(|_| is_unknown) {
             let (seconds, id) = (RETRY_WINDOW.as_secs(), once.request);
-            error.message += &format!("; for {seconds} s it is safe to repeat with USING REQUEST '{id}'");
+            error.message += &format!(
+                "; within {seconds} s of the first attempt, it is safe to repeat in the same data centre \
+                 with USING REQUEST '{id}'"
+            );
         }
         // A position from the node is relative to the text that was sent, which includes the leading comments.
         if error.position.is_some() { ctx } else { body_ctx }.report_error(&error);
