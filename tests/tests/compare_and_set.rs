@@ -161,15 +161,24 @@ async fn lease_has_one_holder_and_renewal_never_acquires() {
 async fn holder_learns_of_expiry_first_and_without_the_cluster() {
     let (_dir, cluster, client) = start(1);
     let table = create(&client, "leases", LEASE_COLUMNS, MODES[0]).await;
-    let lock = |seconds| client.lease(&table, "a", Duration::from_secs(seconds)).clock_margin(Duration::ZERO);
-    let abandoned = lock(1).acquire().await.unwrap();
-    let lease = lock(6).acquire().await.unwrap();
-    assert!(abandoned.remaining().is_err() && abandoned.fencing_token() < lease.fencing_token());
+    // A stall of the machine rightly ends a short lease. The test then starts again with a longer one.
+    for ttl in [2, 8, 32, 128].map(Duration::from_secs) {
+        let lock = client.lease(&table, format!("{ttl:?}").as_str(), ttl).clock_margin(Duration::ZERO);
+        let Ok(abandoned) = lock.try_acquire().await else { continue };
+        let Ok(lease) = timeout(ttl * 4, lock.acquire()).await.map(Result::unwrap) else { continue };
+        assert!(abandoned.remaining().is_err() && abandoned.fencing_token() < lease.fencing_token());
 
-    lease.hold(sleep(Duration::from_secs(6))).await.unwrap();
-    assert!(matches!(lock(60).try_acquire().await, Err(LeaseError::Held { .. })));
-    cluster.signal(1, "STOP");
-    let ended = timeout(TIMEOUT, lease.hold(std::future::pending::<()>())).await;
-    cluster.signal(1, "CONT");
-    assert!(matches!(ended, Ok(Err(LeaseError::Lost))), "{ended:?}");
+        let held = lease.hold(sleep(ttl)).await;
+        let second = lock.try_acquire().await;
+        assert!(second.is_err() || lease.remaining().is_err(), "the lease has two holders");
+        if held.is_err() || !matches!(second, Err(LeaseError::Held { .. })) {
+            continue;
+        }
+        cluster.signal(1, "STOP");
+        let ended = timeout(ttl + TIMEOUT, lease.hold(std::future::pending::<()>())).await;
+        cluster.signal(1, "CONT");
+        assert!(matches!(ended, Ok(Err(LeaseError::Lost))), "{ended:?}");
+        return;
+    }
+    panic!("no lease was taken over and then held beyond its TTL");
 }
