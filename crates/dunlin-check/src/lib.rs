@@ -9,5 +9,6 @@ pub mod key;
 pub mod oracle;
 pub mod random;
 pub mod real;
+pub mod serial;
 pub mod time;
 pub mod token;

@@ -24,13 +24,14 @@ const LAYERS: &[&[&str]] = &[
     &["dunlin-frontend"],
     &["dunlin-server", "dunlin-client"],
     &["dunlin-check", "dunlin-backup"],
+    &["dunlin-linearizability"],
     &["dunlin-nodetool"],
     &["dunlin-cli", "dunlin-sim"],
     &["dunlin-tests"],
 ];
 
 /// Crates that exist only for testing and are never part of a product binary.
-const TEST_ONLY: &[&str] = &["dunlin-testkit", "dunlin-sim", "dunlin-tests"];
+const TEST_ONLY: &[&str] = &["dunlin-testkit", "dunlin-linearizability", "dunlin-sim", "dunlin-tests"];
 
 /// Third-party crates, each with the only workspace crates that may depend on it. Unlisted crates are
 /// unrestricted.

@@ -1,8 +1,9 @@
 //! Properties of the table and the run that decide which rules a history must satisfy.
 
 use super::history::TableMode;
-use super::reach::ReplicationFactors;
+use super::reach::{ReplicaReach, ReplicationFactors};
 use crate::time::Nanos;
+use dunlin_types::Consistency;
 use serde::{Deserialize, Serialize};
 
 /// Properties of the table and the run that determine which guarantees the checker may assume.
@@ -28,4 +29,13 @@ pub struct CheckAssumptions {
     /// as strong as a quorum read.
     #[serde(default)]
     pub fixed_replicas: bool,
+}
+
+impl CheckAssumptions {
+    /// Returns whether a read must reach a replica that still has an acknowledged write. Each is given by its
+    /// consistency level and the index of its coordinator's data centre.
+    pub fn read_overlaps_write(&self, read: (Consistency, usize), write: (Consistency, usize)) -> bool {
+        let [read, write] = [read, write].map(|(level, center)| ReplicaReach::of(level, center, self.copies));
+        write.all > self.disks_lost && read.intersects(write, self.copies)
+    }
 }

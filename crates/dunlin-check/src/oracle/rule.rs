@@ -97,6 +97,30 @@ pub enum Rule {
     FilterMismatch,
     /// `count(*)` is below the number of rows that must match, or above the number that may.
     WrongCount,
+    /// No order of a partition's conditional statements and serial reads explains their responses.
+    NotLinearizable,
+    /// The search for such an order exceeded its budget.
+    SearchBudgetExceeded,
+    /// Two attempts under one request id got different results.
+    DecidedTwice,
+    /// The value of a conditional statement was seen, although its client was told that it was not applied.
+    RejectedValueSeen,
+    /// A statement with an unknown outcome took effect after a later operation had shown that it had not.
+    AppliedLate,
+    /// The write times of a partition's conditional statements do not strictly increase.
+    FencingTokenOrder,
+    /// A lease expired before its TTL had passed, or was still held afterwards.
+    LeaseDuration,
+    /// A lease was seen again after an operation had seen it expired.
+    LeaseRevived,
+    /// A counter lacks an increment, or has one that was rejected, deleted or counted before.
+    WrongTotal,
+    /// A Paxos register still has changes long after all faults have ended.
+    PaxosUnfinished,
+    /// Paxos state was not purged.
+    PaxosStateLeft,
+    /// A conditional statement, serial read or increment failed in a run without faults.
+    FailedWithoutFault,
 }
 
 impl Rule {
@@ -130,6 +154,16 @@ impl Rule {
             Rule::BatchTorn | Rule::LoggedBatchIncomplete => 16,
             Rule::ElementLost | Rule::ElementResurrected | Rule::ElementRepeated => 17,
             Rule::FilteredRowMissed | Rule::FilteredRowStale | Rule::FilterMismatch | Rule::WrongCount => 18,
+            Rule::NotLinearizable
+            | Rule::SearchBudgetExceeded
+            | Rule::DecidedTwice
+            | Rule::RejectedValueSeen
+            | Rule::AppliedLate
+            | Rule::FencingTokenOrder
+            | Rule::LeaseDuration
+            | Rule::LeaseRevived => 19,
+            Rule::WrongTotal => 20,
+            Rule::PaxosUnfinished | Rule::PaxosStateLeft | Rule::FailedWithoutFault => 21,
         }
     }
 }

@@ -1,0 +1,157 @@
+//! Sequential specification of a partition: rows with conditions, TTLs and write times.
+//!
+//! A value may expire within an interval. The model lets it expire only when an operation requires that, which
+//! keeps it deterministic.
+
+use crate::search::SequentialOperation;
+use dunlin_check::oracle::Rule;
+use dunlin_check::serial::{RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow};
+use dunlin_check::time::{Nanos, SECOND};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// State of a partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct RegisterModel {
+    rows: BTreeMap<u8, ModelValue>,
+    /// The last write time that a response showed.
+    written: u64,
+    /// The latest invocation so far.
+    invoked: Nanos,
+    /// The time that the expiries so far imply.
+    expired: Nanos,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct ModelValue {
+    value: u64,
+    /// Earliest and latest time of expiry.
+    expires: Option<(Nanos, Nanos)>,
+}
+
+/// An operation that took effect or may have.
+#[derive(Clone, Copy)]
+pub(crate) struct RegisterStep<'a> {
+    pub operation: &'a RegisterOperation,
+    /// The first response that is not an error, with its time.
+    pub result: Option<&'a (Nanos, RegisterResponse)>,
+    pub clocks_apart: Nanos,
+    /// A rule to leave out, in order to find which one a history violates.
+    pub ignored: Option<Rule>,
+}
+
+impl fmt::Debug for RegisterStep<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.operation.fmt(f)
+    }
+}
+
+impl RegisterModel {
+    fn value(&self, row: u8) -> Option<u64> {
+        self.rows.get(&row).map(|stored| stored.value)
+    }
+
+    fn satisfies(&self, conditions: &[(u8, RegisterCondition)]) -> bool {
+        conditions.iter().all(|&(row, condition)| match condition {
+            RegisterCondition::Absent => self.value(row).is_none(),
+            RegisterCondition::Exists => self.value(row).is_some(),
+            RegisterCondition::Equals(value) => self.value(row) == Some(value),
+        })
+    }
+
+    /// Lets a row expire, if it has a TTL.
+    fn expire(&mut self, row: u8) {
+        if let Some((earliest, _)) = self.rows.get(&row).and_then(|stored| stored.expires) {
+            self.expired = self.expired.max(earliest);
+            self.rows.remove(&row);
+        }
+    }
+}
+
+impl RegisterStep<'_> {
+    /// Returns the rows that the result shows.
+    pub fn shown(&self) -> &[RegisterRow] {
+        match self.result {
+            Some((_, RegisterResponse::NotApplied(rows) | RegisterResponse::Read(rows))) => rows,
+            _ => &[],
+        }
+    }
+
+    pub fn condition_failed(&self) -> bool {
+        matches!(self.result, Some((_, RegisterResponse::NotApplied(_))))
+    }
+
+    fn checks(&self, rule: Rule) -> bool {
+        self.ignored != Some(rule)
+    }
+
+    fn completed(&self) -> Nanos {
+        self.result.map_or(Nanos::MAX, |(at, _)| *at)
+    }
+
+    fn expiry(&self) -> Option<(Nanos, Nanos)> {
+        let ttl = self.operation.ttl?;
+        // Expiry times are whole seconds.
+        let error = if self.checks(Rule::LeaseDuration) {
+            self.clocks_apart.saturating_add(SECOND)
+        } else {
+            Nanos::MAX
+        };
+        let [earliest, latest] = [self.operation.invoked, self.completed()].map(|at| at.saturating_add(ttl));
+        Some((earliest.saturating_sub(error), latest.saturating_add(error)))
+    }
+
+    /// Removes the rows that must have expired, by the time or for this operation to get its result.
+    fn expire_rows(&self, state: &mut RegisterModel) {
+        let RegisterOperation { invoked, conditions, .. } = self.operation;
+        state.rows.retain(|_, stored| stored.expires.is_none_or(|(_, latest)| *invoked <= latest));
+        self.shown().iter().filter(|(_, value)| value.is_none()).for_each(|(row, _)| state.expire(*row));
+        for &(row, condition) in conditions {
+            let must_be_absent = match self.condition_failed() {
+                true => state.satisfies(conditions),
+                false => condition == RegisterCondition::Absent,
+            };
+            if must_be_absent {
+                state.expire(row);
+            }
+        }
+    }
+}
+
+impl SequentialOperation for RegisterStep<'_> {
+    type State = RegisterModel;
+
+    fn interval(&self) -> (Nanos, Option<Nanos>) {
+        (self.operation.invoked, self.result.map(|(at, _)| *at))
+    }
+
+    fn apply(&self, before: &RegisterModel) -> Option<RegisterModel> {
+        let (operation, mut state) = (self.operation, before.clone());
+        self.expire_rows(&mut state);
+        let is_late = self.result.is_none() && operation.abandoned.is_some_and(|at| at < before.invoked);
+        if (is_late && self.checks(Rule::AppliedLate))
+            || self.completed() < state.expired
+            || state.satisfies(&operation.conditions) == self.condition_failed()
+            || self.shown().iter().any(|(row, value)| state.value(*row) != *value)
+        {
+            return None;
+        }
+        if !self.checks(Rule::LeaseRevived) {
+            state.rows.clone_from(&before.rows);
+        }
+        if let Some(&(_, RegisterResponse::Applied(Some(written)))) = self.result {
+            if written <= state.written && self.checks(Rule::FencingTokenOrder) {
+                return None;
+            }
+            state.written = written;
+        }
+        for &(row, value) in operation.writes.iter().filter(|_| !self.condition_failed()) {
+            match value {
+                Some(value) => state.rows.insert(row, ModelValue { value, expires: self.expiry() }),
+                None => state.rows.remove(&row),
+            };
+        }
+        state.invoked = state.invoked.max(operation.invoked);
+        Some(state)
+    }
+}

@@ -1,0 +1,208 @@
+//! Small histories that satisfy or violate each rule. An operation at time `n` lasts from `n` to `n + 0.5` seconds.
+
+use CounterAction::{Delete, FinalRead, Increment};
+use RegisterCondition::{Absent, Equals, Exists};
+use RegisterResponse::{Applied, NotApplied, Read, Rejected, Unknown};
+use dunlin_check::oracle::{CheckAssumptions, Rule, TableMode, WriteOutcome};
+use dunlin_check::serial::{
+    CounterAction, CounterOperation, RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow,
+    SerialHistory,
+};
+use dunlin_check::time::SECOND;
+use dunlin_linearizability::check_serial;
+use dunlin_types::Consistency;
+
+const APPLIED: RegisterResponse = Applied(None);
+
+fn violated(history: &SerialHistory) -> Option<Rule> {
+    let assumptions = CheckAssumptions {
+        mode: TableMode::LastWriteWins,
+        copies: [3, 3],
+        disks_lost: 0,
+        sloppy: false,
+        clocks_apart: 0,
+        in_real_time: true,
+        fixed_replicas: true,
+    };
+    check_serial(history, assumptions).first().map(|violation| violation.rule)
+}
+
+fn register(operations: &[RegisterOperation]) -> Option<Rule> {
+    violated(&SerialHistory { registers: operations.to_vec(), counters: Vec::new() })
+}
+
+fn counter(operations: &[CounterOperation]) -> Option<Rule> {
+    violated(&SerialHistory { registers: Vec::new(), counters: operations.to_vec() })
+}
+
+fn operation(at: u64, response: RegisterResponse) -> RegisterOperation {
+    let invoked = at * SECOND;
+    RegisterOperation { invoked, responses: vec![(invoked + SECOND / 2, response)], ..Default::default() }
+}
+
+fn set(at: u64, condition: RegisterCondition, value: u64, response: RegisterResponse) -> RegisterOperation {
+    RegisterOperation {
+        conditions: vec![(0, condition)],
+        writes: vec![(0, Some(value))],
+        ..operation(at, response)
+    }
+}
+
+fn lease(
+    at: u64,
+    condition: RegisterCondition,
+    holder: u64,
+    response: RegisterResponse,
+) -> RegisterOperation {
+    RegisterOperation { ttl: Some(10 * SECOND), ..set(at, condition, holder, response) }
+}
+
+fn read(at: u64, value: Option<u64>) -> RegisterOperation {
+    operation(at, Read(vec![(0, value)]))
+}
+
+fn count(at: u64, action: CounterAction) -> CounterOperation {
+    let (invoked, level) = (at * SECOND, Consistency::Quorum);
+    let outcome = WriteOutcome::Acknowledged(invoked + SECOND / 2);
+    CounterOperation { counter: 0, action, level, center: 0, invoked, outcome }
+}
+
+fn total(at: u64, total: i64) -> CounterOperation {
+    count(at, CounterAction::Read(total))
+}
+
+fn local(at: u64, action: CounterAction) -> CounterOperation {
+    CounterOperation { level: Consistency::LocalQuorum, ..count(at, action) }
+}
+
+#[test]
+fn one_of_two_concurrent_inserts_is_applied() {
+    let with = |second| register(&[set(1, Absent, 2, second), set(1, Absent, 1, APPLIED)]);
+    assert_eq!(with(NotApplied(vec![(0, Some(1))])), None);
+    assert_eq!(with(NotApplied(vec![(0, None)])), Some(Rule::NotLinearizable));
+    assert_eq!(with(APPLIED), Some(Rule::NotLinearizable));
+}
+
+#[test]
+fn only_a_concurrent_read_may_miss_a_write() {
+    let read_at =
+        |at| register(&[set(1, Absent, 1, APPLIED), set(2, Equals(1), 2, APPLIED), read(at, Some(1))]);
+    assert_eq!([read_at(2), read_at(3)], [None, Some(Rule::NotLinearizable)]);
+}
+
+#[test]
+fn batch_is_atomic() {
+    let both = [(0, Some(1)), (1, Some(1))];
+    let batch = RegisterOperation { writes: both.to_vec(), ..set(1, Absent, 1, Unknown) };
+    let showing = |rows: [RegisterRow; 2]| register(&[batch.clone(), operation(2, Read(rows.to_vec()))]);
+    assert_eq!([showing(both), showing([(0, None), (1, None)])], [None, None]);
+    assert_eq!(showing([(0, Some(1)), (1, None)]), Some(Rule::NotLinearizable));
+}
+
+#[test]
+fn unknown_outcome_takes_effect_only_until_it_is_abandoned() {
+    let until = |abandoned| {
+        register(&[
+            RegisterOperation { abandoned, ..set(1, Absent, 1, Unknown) },
+            read(3, None),
+            read(5, Some(1)),
+        ])
+    };
+    assert_eq!([until(None), until(Some(4 * SECOND))], [None, None]);
+    assert_eq!(until(Some(2 * SECOND)), Some(Rule::AppliedLate));
+}
+
+#[test]
+fn unknown_outcome_may_be_observed_without_its_value() {
+    assert_eq!(register(&[set(1, Absent, 1, Unknown), set(2, Exists, 2, APPLIED)]), None);
+    assert_eq!(register(&[set(1, Absent, 1, Unknown), set(2, Absent, 2, NotApplied(Vec::new()))]), None);
+    assert_eq!(
+        register(&[set(1, Absent, 1, APPLIED), lease(2, Equals(1), 2, Unknown), read(20, None)]),
+        None
+    );
+}
+
+#[test]
+fn rejected_statement_has_no_effect() {
+    for response in [Rejected, NotApplied(Vec::new())] {
+        assert_eq!(register(&[set(1, Absent, 1, response), read(2, Some(1))]), Some(Rule::RejectedValueSeen));
+    }
+}
+
+#[test]
+fn retry_gets_the_first_result() {
+    let retried = |first, second| {
+        let mut insert = set(1, Absent, 1, first);
+        insert.responses.push((2 * SECOND, second));
+        register(&[insert, read(3, Some(1))])
+    };
+    assert_eq!([retried(Unknown, Rejected), retried(Applied(Some(7)), Applied(Some(7)))], [None, None]);
+    assert_eq!(retried(Applied(Some(7)), Applied(Some(8))), Some(Rule::DecidedTwice));
+    assert_eq!(retried(APPLIED, NotApplied(vec![(0, Some(1))])), Some(Rule::DecidedTwice));
+}
+
+#[test]
+fn fencing_tokens_increase() {
+    let next = |token| {
+        register(&[lease(1, Absent, 1, Applied(Some(7))), lease(20, Absent, 2, Applied(Some(token)))])
+    };
+    assert_eq!([next(8), next(7)], [None, Some(Rule::FencingTokenOrder)]);
+}
+
+#[test]
+fn lease_lasts_for_its_ttl_and_stays_expired() {
+    let then = |later: &[RegisterOperation]| register(&[&[lease(1, Absent, 1, APPLIED)], later].concat());
+    assert_eq!(then(&[read(10, Some(1)), read(11, None)]), None);
+    assert_eq!(then(&[lease(8, Equals(1), 1, APPLIED), read(15, Some(1))]), None);
+    assert_eq!(then(&[lease(11, Equals(1), 1, NotApplied(Vec::new()))]), None);
+    assert_eq!(then(&[lease(5, Absent, 2, APPLIED)]), Some(Rule::LeaseDuration));
+    assert_eq!(then(&[lease(4, Absent, 2, Unknown), read(5, Some(2))]), Some(Rule::LeaseDuration));
+    assert_eq!(then(&[read(15, Some(1))]), Some(Rule::LeaseDuration));
+    assert_eq!(then(&[read(10, None), read(11, Some(1))]), Some(Rule::LeaseRevived));
+}
+
+#[test]
+fn exceeding_the_budget_is_a_violation() {
+    // The search tries every subset of the concurrent reads.
+    let mut operations = vec![total(1, 0); 30];
+    operations.extend([total(1, 1), total(1, 2)].repeat(200));
+    operations.extend([count(1, Increment(0)), count(1, Increment(1))]);
+    assert_eq!(counter(&operations), Some(Rule::SearchBudgetExceeded));
+}
+
+#[test]
+fn increment_counts_as_its_outcome_says() {
+    let accepted = |outcome| {
+        [0, 1, 2].map(|n| {
+            counter(&[CounterOperation { outcome, ..count(1, Increment(0)) }, total(3, n)]).is_none()
+        })
+    };
+    assert_eq!(accepted(WriteOutcome::Acknowledged(2 * SECOND)), [false, true, false]);
+    assert_eq!(accepted(WriteOutcome::Unknown), [true, true, false]);
+    assert_eq!(accepted(WriteOutcome::NotApplied), [true, false, false]);
+}
+
+#[test]
+fn local_increment_is_required_by_overlapping_repeated_and_final_reads() {
+    let then = |later: &[CounterOperation]| counter(&[&[local(1, Increment(0))], later].concat());
+    assert_eq!(then(&[total(2, 0), total(3, 1)]), None);
+    assert_eq!(then(&[total(2, 1), total(3, 0)]), Some(Rule::WrongTotal));
+    assert_eq!(then(&[local(2, CounterAction::Read(0))]), Some(Rule::WrongTotal));
+    assert_eq!(then(&[count(2, FinalRead(0))]), Some(Rule::WrongTotal));
+}
+
+#[test]
+fn deleted_count_returns_only_with_a_concurrent_increment_of_another_shard() {
+    let accepted = |deletion| {
+        let history = |n| [local(1, Increment(0)), deletion, local(3, Increment(1)), count(4, FinalRead(n))];
+        [0, 2, 3].map(|n| counter(&history(n)).is_none())
+    };
+    assert_eq!(accepted(local(2, Delete)), [false, true, false]);
+    assert_eq!(accepted(CounterOperation { center: 1, ..local(2, Delete) }), [true; 3]);
+}
+
+#[test]
+fn concurrent_quorum_reads_agree_on_the_order_of_increments() {
+    let with = |n| counter(&[count(1, Increment(0)), count(1, Increment(1)), total(1, 1), total(1, n)]);
+    assert_eq!([with(3), with(2)], [None, Some(Rule::WrongTotal)]);
+}
