@@ -24,11 +24,13 @@ impl Repairer {
         vnodes: &[TokenRange],
     ) -> Vec<TokenRange> {
         let Some(placed) = view.table(table) else { return vnodes.to_vec() };
+        // `view` may be as old as the last change of ownership, or from a start, when all peers count as down.
+        let current = self.core.views.load();
         let mut unconfirmed = BTreeSet::new();
         let mut by_owner: BTreeMap<HostId, Vec<TokenRange>> = BTreeMap::new();
         for range in vnodes {
             let owners = view.other_owners(placed, range.first);
-            if owners.is_empty() || owners.iter().any(|owner| !view.is_alive(*owner)) {
+            if owners.is_empty() || owners.iter().any(|owner| !current.is_alive(*owner)) {
                 unconfirmed.insert(range.first);
                 continue;
             }
