@@ -44,6 +44,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("determinism", &determinism),
         ("planted", &|| simulate(args, "planted", args.planted_seeds)),
         ("simulation", &|| simulate(args, "sweep", args.seeds)),
+        ("simulation-paxos", &|| simulate(args, "sweep --tables paxos", args.seeds / 5)),
     ])
 }
 
@@ -142,7 +143,7 @@ fn simulate(args: &NightlyArgs, subcommand: &str, seeds: u64) -> Result<()> {
     let jobs = args.jobs.unwrap_or(std::thread::available_parallelism()?.get());
     let date = command("date", "-u +%FT%H%M%S").read()?;
     let commit = command("git", "describe --always --dirty").read()?;
-    let report = output.join(format!("{date}-{subcommand}.txt"));
+    let report = output.join(format!("{date}-{}.txt", subcommand.replace(" --tables ", "-")));
     println!("the report, with the commands that replay failures, is written to {}", report.display());
     let result =
         command(simulator, &format!("{subcommand} --start {first_seed} --seeds {seeds} --jobs {jobs}"))

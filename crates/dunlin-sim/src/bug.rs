@@ -175,6 +175,28 @@ bugs! {
     BatchNotLogged => 16,
     /// A coordinator folds collections up to the present, from its own copy of the row alone.
     FoldedWithoutProof => 17,
+    /// An acceptor votes for a proposal below its promise.
+    PromiseBroken => 19,
+    /// A new proposer omits the pending changes that it finds.
+    PendingDropped => 19,
+    /// A new proposer omits the committed changes that it finds.
+    CommittedDropped => 19,
+    /// A retried conditional statement is evaluated again.
+    ReceiptIgnored => 19,
+    /// A serial read skips the proposer although a promise is above the closed proposal.
+    QuickReadIgnoresPromise => 19,
+    /// A new owner gets the rows of a range, but not its Paxos state.
+    PaxosStateNotTransferred => 19,
+    /// A replica that lost data votes, with empty state, before it is resynchronised.
+    LostReplicaVotes => 19,
+    /// Paxos state is purged by age, without repair.
+    PaxosStatePurgedEarly => 19,
+    /// A committed change is applied again after later tombstones have been purged.
+    ChangeAppliedAfterPurge => 19,
+    /// A retried increment is counted again.
+    IncrementRepeated => 20,
+    /// Remote acceptors keep one register for all shards of a counter.
+    ShardsShareRegister => 20,
 }
 
 impl Bug {

@@ -125,12 +125,15 @@ pub fn plan(options: &SimOptions) -> Vec<PlannedFault> {
     let first = rng.below(u64::from(options.nodes)) as u32;
     let second = (first + 1 + rng.below(u64::from(options.nodes) - 1) as u32) % options.nodes;
     let data_loss_targets = &[first, second][..options.data_loss_machines as usize];
-    for _ in 0..options.faults {
+    for number in 0..options.faults {
         if kinds.is_empty() {
             break;
         }
-        let at = rng.below(options.duration);
-        let kind = KINDS[rng.pick(&kinds)];
+        let required = options.conditions.and_then(|table| table.topology_change).filter(|_| number == 0);
+        let (at, kind) = match required {
+            Some(kind) => (rng.between(SECOND, options.duration / 2), kind),
+            None => (rng.below(options.duration), KINDS[rng.pick(&kinds)]),
+        };
         let fault = draw(options, kind, data_loss_targets, &mut rng);
         match fault {
             // Data lost from a disk can only be recovered from other replicas.
@@ -263,7 +266,7 @@ fn draw(options: &SimOptions, kind: &str, data_loss_targets: &[u32], rng: &mut S
         "restart-all" => SimFault::RestartAll { order: rng.random(), lasts: lasts.min(3 * SECOND) },
         "flip-log" => SimFault::FlipLog { machine, power: rng.chance(0.5), lasts },
         "flip-table" => SimFault::FlipTable { machine, lasts },
-        "schema" => SimFault::Schema { number: rng.below(5) },
+        "schema" => SimFault::Schema { number: if options.has_main_table() { rng.below(5) } else { 4 } },
         "move" => SimFault::Move { machine, lasts },
         "abort" => SimFault::Abort { number: rng.random(), lasts },
         "duplicate-node" => SimFault::DuplicateNode { machine, lasts },

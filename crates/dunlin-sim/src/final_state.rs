@@ -3,8 +3,10 @@
 use crate::cluster::{ConvergedRecords, SimCluster};
 use crate::executor::{Nanos, SECOND};
 use crate::oracle::{BatchGuarantees, Rule, Violation};
+use crate::table_options::SimConditions;
 use crate::workload::{
-    ALTERED_TABLE, BATCHES_TABLE, KEYSPACE, REINSERTED_TABLE, Recreated, Workload, batch_rows, stored_values,
+    ALTERED_TABLE, BATCHES_TABLE, KEYSPACE, REINSERTED_TABLE, Recreated, SimClient, Workload, batch_rows,
+    stored_values,
 };
 use dunlin_types::consistency::majority;
 use dunlin_types::{Key, TableDef};
@@ -64,6 +66,27 @@ pub async fn check_other_tables(cluster: &Arc<SimCluster>, workload: &Workload) 
         ConvergedTable::wait_for(cluster, ALTERED_TABLE).await?;
     }
     Ok(())
+}
+
+/// Checks that the nodes finish all Paxos changes without a client's help and converge, and adds the final state of
+/// the registers and counters to their history.
+///
+/// # Errors
+///
+/// Returns the first violation.
+pub async fn check_paxos_tables(
+    cluster: &Arc<SimCluster>,
+    workload: &Arc<Workload>,
+    tables: SimConditions,
+) -> Result<(), Violation> {
+    cluster.wait_until_paxos_finished(HEAL_WITHIN).await?;
+    for table in tables.names() {
+        ConvergedTable::wait_for(cluster, table).await?;
+    }
+    if tables.waits_for_purge {
+        cluster.wait_until_paxos_purged().await?;
+    }
+    SimClient::new(cluster.clone(), workload.clone(), 0).read_final_serial_state(tables).await
 }
 
 /// Checks that every acknowledged write to a recreated table is present.

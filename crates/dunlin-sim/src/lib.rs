@@ -17,6 +17,7 @@ pub mod log_check;
 mod native;
 pub mod network;
 pub mod options;
+mod paxos_options;
 pub mod planted;
 pub mod random;
 mod repair_cost;

@@ -7,7 +7,7 @@ use crate::fault::{KINDS, WORKER_PORTS};
 use crate::network::NetworkConditions;
 use crate::oracle::{ReplicationFactors, TableMode};
 use crate::random::{RandomPurpose, SeededRng};
-use crate::table_options::{SimCollections, SimTableOptions};
+use crate::table_options::{SimCollections, SimConditions, SimTableOptions};
 use dunlin_ring::Partitioner;
 use dunlin_types::Consistency;
 use std::ops::RangeInclusive;
@@ -49,6 +49,8 @@ pub struct SimOptions {
     pub table: SimTableOptions,
     /// The table with collections, if the run has one.
     pub collections: Option<SimCollections>,
+    /// The tables of registers and counters, if the run has any.
+    pub conditions: Option<SimConditions>,
     /// Number of vnodes in the ring.
     pub vnodes: u32,
     /// Interval in which anti-entropy repair covers all data once, in seconds; 0 disables it.
@@ -182,6 +184,7 @@ impl SimOptions {
             mode,
             table,
             collections: None,
+            conditions: None,
             vnodes: rng.pick(&[16, 32, 64]),
             repair_interval_s: rng.pick(&[5, 10, 20]) * u64::from(!hints_only),
             clients: rng.between(2, 7) as u32,
@@ -296,6 +299,11 @@ impl SimOptions {
         self.table.clustering.map_or(self.keys, |clustering| clustering.partitions * clustering.width)
     }
 
+    /// Returns whether the run has the main table.
+    pub fn has_main_table(&self) -> bool {
+        self.conditions.is_none_or(|table| table.has_main_table)
+    }
+
     /// Returns whether clients have to log in.
     pub fn logs_in(&self) -> bool {
         self.clients_use == Protocols::BothWithLogins
@@ -342,7 +350,7 @@ impl SimOptions {
         let cold = if self.cold_data { ", cold data" } else { "" };
         let kinds: Vec<&str> = self.fault_kinds.iter().map(|kind| KINDS[*kind]).collect();
         format!(
-            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}, {} faults of [{}], {:?}, collections {:?}",
+            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}, {} faults of [{}], {:?}, collections {:?}, conditions {:?}",
             self.nodes,
             self.joiners,
             self.workers,
@@ -359,7 +367,8 @@ impl SimOptions {
             self.faults,
             kinds.join(" "),
             self.table,
-            self.collections
+            self.collections,
+            self.conditions
         )
     }
 }

@@ -48,6 +48,12 @@ pub enum RandomPurpose {
     HasCollections,
     /// Options of a run with collections.
     Collections,
+    /// Decision whether the run has conditional statements.
+    HasConditions,
+    /// Options of a run with conditional statements.
+    Conditions,
+    /// Options of a run with nothing but conditional statements.
+    OnlyConditions,
 }
 
 impl From<RandomPurpose> for u64 {
@@ -74,6 +80,9 @@ impl From<RandomPurpose> for u64 {
             RandomPurpose::Clustering => (41, 0),
             RandomPurpose::HasCollections => (42, 0),
             RandomPurpose::Collections => (43, 0),
+            RandomPurpose::HasConditions => (44, 0),
+            RandomPurpose::Conditions => (45, 0),
+            RandomPurpose::OnlyConditions => (46, 0),
         };
         kind << 32 | u64::from(number)
     }

@@ -1,9 +1,9 @@
 //! Executes one simulation run, from its seed to its report.
 
-use crate::cluster::{SimCluster, StatementFaultHandler};
+use crate::cluster::{SERVED_ROLLED_BACK, SimCluster, StatementFaultHandler};
 use crate::executor::{MILLISECOND, Nanos, PreemptionCounts, SECOND, SimStopReason, SimWorld};
 use crate::fault::{PlannedFault, SimFault, plan};
-use crate::final_state::{ConvergedTable, check_other_tables};
+use crate::final_state::{ConvergedTable, check_other_tables, check_paxos_tables};
 use crate::log_check::WarningCollector;
 use crate::network::NetworkStatistics;
 use crate::options::SimOptions;
@@ -15,6 +15,7 @@ use crate::repair_cost;
 use crate::runtime::UPDATE_REORDERED;
 use crate::table_options::{SimCollections, TablePreset};
 use crate::workload::{COLLECTIONS_TABLE, KEYSPACE, SimClient, TABLE, Workload, unpadded};
+use dunlin_linearizability::check_serial;
 use dunlin_types::consistency::majority;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -52,10 +53,11 @@ impl SimPlan {
     /// Like [`SimPlan::from_seed`], with the features of the data model that `preset` selects.
     pub fn from_preset(seed: u64, preset: TablePreset) -> SimPlan {
         let options = SimOptions::draw_for_table(seed, None, preset.options(seed));
-        SimPlan::from_options(if preset == TablePreset::Collections {
-            options.with_collections()
-        } else {
-            options
+        SimPlan::from_options(match preset {
+            TablePreset::Collections => options.with_collections(),
+            TablePreset::Conditions => options.with_conditions(),
+            TablePreset::Paxos => options.with_only_conditions(),
+            TablePreset::Basic | TablePreset::Clustered | TablePreset::Scalar => options,
         })
     }
 
@@ -185,6 +187,7 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
     let (found, checked) = check(&history, terms, end.as_ref());
     violations.extend(found);
     violations.extend(workload.iter().flat_map(|workload| check_collections(&cluster, workload, terms)));
+    violations.extend(workload.iter().flat_map(|workload| check_conditions(&report, workload, terms)));
     violations.extend(cluster.disk_waits_on_workers());
     cluster.close();
     report.healed_in = healed_in;
@@ -216,6 +219,16 @@ fn check_collections(cluster: &SimCluster, workload: &Workload, main: CheckAssum
         write_duration_max: table.write_duration_max(),
     };
     check_elements(&history, terms)
+}
+
+/// Checks the history of the registers and counters, given the assumptions for the main table.
+fn check_conditions(report: &SimReport, workload: &Workload, main: CheckAssumptions) -> Vec<Violation> {
+    if report.coverage.contains_key(SERVED_ROLLED_BACK) {
+        return Vec::new();
+    }
+    let clocks_apart =
+        if main.clocks_apart > HEALTHY_CLOCK_SKEW_MAX { Nanos::MAX } else { main.clocks_apart };
+    check_serial(&workload.take_serial(main.in_real_time), CheckAssumptions { clocks_apart, ..main })
 }
 
 /// Returns the violations that the numbers of a run's events show.
@@ -255,7 +268,9 @@ impl Scenario {
             let Some(workload) = &*shared_workload.lock() else { return Vec::new() };
             workload.keys().into_iter().map(|key| workload.row(key).stored_key()).collect()
         };
-        world.spawn_on_driver("inspector", cluster.clone().inspect((KEYSPACE, TABLE), keys));
+        let only_table = cluster.options.conditions.filter(|table| !table.has_main_table);
+        let inspected = only_table.and_then(|table| table.names().next()).unwrap_or(TABLE);
+        world.spawn_on_driver("inspector", cluster.clone().inspect((KEYSPACE, inspected), keys));
         self.form().await?;
         let workload = Workload::new(cluster.options.clone(), world.now());
         *self.workload.lock() = Some(workload.clone());
@@ -268,13 +283,21 @@ impl Scenario {
         cluster.set_statement_fault_handler(self.statement_fault_handler(&workload));
         cluster.schedule_faults(faults);
         world.sleep(cluster.options.duration).await;
-        workload.stop();
         cluster.heal();
+        if cluster.options.conditions.is_some_and(|table| table.topology_change.is_some()) {
+            cluster.complete_a_topology_change().await;
+        }
+        workload.stop();
         let deadline = world.now() + DRAIN_WITHIN;
         while workload.in_flight() > 0 && world.now() < deadline {
             world.sleep(50 * MILLISECOND).await;
         }
-        self.converge(&workload).await?;
+        if let Some(table) = cluster.options.conditions {
+            check_paxos_tables(cluster, &workload, table).await?;
+        }
+        if cluster.options.has_main_table() {
+            self.converge(&workload).await?;
+        }
         if cluster.options.collections.is_some() {
             ConvergedTable::wait_for(cluster, COLLECTIONS_TABLE).await?;
             SimClient::new(cluster.clone(), workload.clone(), 0).compare_final_scans().await?;
@@ -306,6 +329,15 @@ impl Scenario {
         }
         if options.table.reinserts {
             self.cluster.world.spawn_client("reinserts", extra().reinsert_rows());
+        }
+        if let Some(table) = options.conditions {
+            for _ in 0..table.clients {
+                self.start_client("conditions", extra().send_conditional_statements(table));
+            }
+            for name in table.names().filter(|_| options.purge_margin_s == 1) {
+                let compactions = self.cluster.clone().compact_in_turn((KEYSPACE, name));
+                self.cluster.world.spawn_on_driver("compactions", compactions);
+            }
         }
         if let Some(table) = options.collections {
             for _ in 0..SimCollections::CLIENTS {

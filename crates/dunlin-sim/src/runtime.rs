@@ -19,7 +19,7 @@ pub(crate) const UPDATE_REORDERED: &str = "update reordered";
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the runs of the regression seeds.
-pub const BUGGIFY_POINTS: [&str; 21] = [
+pub const BUGGIFY_POINTS: [&str; 24] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
@@ -30,6 +30,12 @@ pub const BUGGIFY_POINTS: [&str; 21] = [
     "digest_of_short",
     // Forwards a write although this node is a replica.
     "forward_although_replica",
+    // Gives up a Paxos ballot between two rounds.
+    "paxos_ballot_abandoned",
+    // Tries the next proposer while the first one is still working.
+    "paxos_early_failover",
+    // Prefers the last proposer of a partition instead of the first.
+    "paxos_last_proposer",
     // Delays proposing a new ring layout.
     "propose_late",
     // Sends the speculative read immediately.

@@ -1,4 +1,5 @@
-//! Run parameters for the data model: clustering columns, logged batches, changes of columns and collections.
+//! Run parameters for the data model: clustering columns, logged batches, changes of columns, collections and
+//! conditional statements.
 
 use crate::executor::{MILLISECOND, Nanos};
 use crate::oracle::KeyId;
@@ -71,6 +72,48 @@ impl SimCollections {
     }
 }
 
+/// Table of the registers and leases.
+pub const REGISTERS_TABLE: &str = "registers";
+/// Table of the counters.
+pub const COUNTERS_TABLE: &str = "counters";
+
+/// The tables of registers and counters, which have clients of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SimConditions {
+    /// Whether the run has [`REGISTERS_TABLE`].
+    pub has_registers: bool,
+    /// Whether the run has [`COUNTERS_TABLE`].
+    pub has_counters: bool,
+    /// Whether the run also has the main table.
+    pub has_main_table: bool,
+    /// Whether the tables have a clustering column.
+    pub is_clustered: bool,
+    /// Number of clients.
+    pub clients: u32,
+    /// Approximate pause between two statements of a client; not 0.
+    pub think_time: Nanos,
+    /// Percentage of the operations on registers that are serial reads.
+    pub read_percent: u64,
+    /// Percentage of the statements that have a request id and are retried.
+    pub retry_percent: u64,
+    /// Percentage of the requests to acceptors and proposers that are delayed or rejected, in a run with faults.
+    pub request_fault_percent: u64,
+    /// Kind of fault that changes the topology early in the run. The clients continue until it is complete.
+    pub topology_change: Option<&'static str>,
+    /// Whether the run continues until all Paxos state is purged, which takes minutes.
+    pub waits_for_purge: bool,
+}
+
+impl SimConditions {
+    /// Returns the names of the tables.
+    pub fn names(self) -> impl Iterator<Item = &'static str> {
+        self.has_registers
+            .then_some(REGISTERS_TABLE)
+            .into_iter()
+            .chain(self.has_counters.then_some(COUNTERS_TABLE))
+    }
+}
+
 /// Replacement for the [`SimTableOptions`] that a seed draws.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum TablePreset {
@@ -78,24 +121,35 @@ pub enum TablePreset {
     Basic,
     /// A main table with a clustering column, and no collections; the rest as the seed draws it.
     Clustered,
-    /// No collections; the rest as the seed draws it.
+    /// No collections or conditions; the rest as the seed draws it.
     Scalar,
     /// A table with collections, and the main table that the seed draws.
     Collections,
+    /// Registers, leases and counters, and the main table that the seed draws.
+    Conditions,
+    /// Only registers and leases, or only counters, in a short run with a topology change.
+    Paxos,
 }
 
 impl TablePreset {
-    /// Returns the preset that a seed has by default. One seed in three has collections.
+    /// Returns the preset that a seed has by default. One seed in three has collections, and one in six
+    /// has conditions.
     pub fn draw(seed: u64) -> TablePreset {
         let presets = [TablePreset::Scalar, TablePreset::Scalar, TablePreset::Collections];
-        SeededRng::new(seed, RandomPurpose::HasCollections).pick(&presets)
+        let has_conditions = SeededRng::new(seed, RandomPurpose::HasConditions).chance(0.25);
+        match SeededRng::new(seed, RandomPurpose::HasCollections).pick(&presets) {
+            TablePreset::Scalar if has_conditions => TablePreset::Conditions,
+            preset => preset,
+        }
     }
 
     /// Returns the options for a seed.
     pub fn options(self, seed: u64) -> SimTableOptions {
         match self {
-            TablePreset::Basic => SimTableOptions::default(),
-            TablePreset::Scalar | TablePreset::Collections => SimTableOptions::draw(seed),
+            TablePreset::Basic | TablePreset::Paxos => SimTableOptions::default(),
+            TablePreset::Scalar | TablePreset::Collections | TablePreset::Conditions => {
+                SimTableOptions::draw(seed)
+            }
             TablePreset::Clustered => {
                 SimTableOptions { clustering: Some(SimClustering::draw(seed)), ..SimTableOptions::draw(seed) }
             }

@@ -82,4 +82,9 @@ caught! {
     detects_incomplete_logged_batch: Bug::BatchNotLogged,
     detects_fold_of_a_stale_copy: Bug::FoldedWithoutProof,
     detects_filter_on_one_replica_only: Bug::SilentReplicaUnasked,
+    detects_broken_promise: Bug::PromiseBroken,
+    detects_dropped_pending_change: Bug::PendingDropped,
+    detects_statement_decided_twice: Bug::ReceiptIgnored,
+    detects_paxos_state_left_on_the_former_owner: Bug::PaxosStateNotTransferred,
+    detects_repeated_increment: Bug::IncrementRepeated,
 }

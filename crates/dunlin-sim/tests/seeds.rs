@@ -34,9 +34,13 @@ fn regression_seeds(section: &str) -> Vec<u64> {
 #[test]
 fn regression_seeds_have_no_violations() {
     let (basic, rest) = include_str!("../seeds.txt").split_once("# With --tables scalar:").unwrap();
-    let (scalar, drawn) = rest.split_once("# With the tables that the seed draws:").unwrap();
+    let (scalar, rest) = rest.split_once("# With --tables paxos:").unwrap();
+    let (paxos, rest) = rest.split_once("# With --tables conditions:").unwrap();
+    let (conditions, drawn) = rest.split_once("# With the tables that the seed draws:").unwrap();
     assert_clean(regression_seeds(basic), |seed| SimPlan::from_preset(seed, TablePreset::Basic));
     assert_clean(regression_seeds(scalar), |seed| SimPlan::from_preset(seed, TablePreset::Scalar));
+    assert_clean(regression_seeds(paxos), |seed| SimPlan::from_preset(seed, TablePreset::Paxos));
+    assert_clean(regression_seeds(conditions), |seed| SimPlan::from_preset(seed, TablePreset::Conditions));
     assert_clean(regression_seeds(drawn), SimPlan::from_seed);
 }
 

@@ -289,7 +289,8 @@ fn replay_command(options: &SimOptions) -> String {
     }
     let fits = |preset: &&TablePreset| {
         let drawn = SimPlan::from_preset(options.seed, **preset).options;
-        (drawn.table, drawn.collections) == (options.table, options.collections)
+        (drawn.table, drawn.collections, drawn.conditions)
+            == (options.table, options.collections, options.conditions)
     };
     if options.planted.is_none() && !fits(&&TablePreset::draw(options.seed)) {
         let preset = TablePreset::value_variants().iter().find(fits).and_then(TablePreset::to_possible_value);

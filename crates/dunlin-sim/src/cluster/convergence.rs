@@ -357,7 +357,9 @@ fn show(record: Option<&Record>) -> String {
             format!("{:?} seen {:?}", values.collect::<Vec<_>>(), set.seen())
         }
         Some(Record::Latest(latest)) => format!("{} of {}", show_value(&latest.value), latest.host),
-        Some(record @ (Record::RangeTombstones(_) | Record::Bundle(_))) => format!("{record:?}"),
+        Some(record @ (Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_))) => {
+            format!("{record:?}")
+        }
     }
 }
 

@@ -140,7 +140,7 @@ impl SimCluster {
     }
 
     /// Flushes and compacts one or all tables of a node, like `nodetool flush` followed by `nodetool compact`.
-    pub(super) fn compact(&self, machine: u32, table: Option<TableId>) {
+    pub(crate) fn compact(&self, machine: u32, table: Option<TableId>) {
         let Some(running) = self.running(machine) else { return };
         let engine = running.node.store.engine();
         match engine.flush(table).and_then(|()| engine.compact(table)) {

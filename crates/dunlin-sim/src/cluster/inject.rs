@@ -11,27 +11,43 @@ use std::sync::Arc;
 
 /// Interval at which the nodes take turns to flush their memtables, in runs with cold data.
 const FLUSH_INTERVAL: Nanos = SECOND / 5;
-/// Interval at which the nodes take turns to compact the table with collections.
+/// Interval at which the nodes take turns to compact a table whose purging is tested.
 const COMPACTION_INTERVAL: Nanos = SECOND;
 
 impl SimCluster {
     /// Schedules the planned faults, each at its offset from now.
     pub fn schedule_faults(self: &Arc<Self>, plan: &[PlannedFault]) {
-        if self.world.planted() == Some(Bug::PurgedEarly) {
+        if matches!(self.world.planted(), Some(Bug::PurgedEarly | Bug::PaxosStatePurgedEarly)) {
             self.world.spawn_on_driver("premature tombstone purge", planted::node::purge_early(self.clone()));
         }
         if self.options.cold_data {
             self.world.spawn_on_driver("flushes", self.clone().flush_in_turn());
         }
         for PlannedFault { at, fault } in plan.iter().cloned() {
-            let cluster = self.clone();
-            self.world.after(at, move || {
-                if !cluster.is_healed() {
-                    tracing::info!(?fault, "fault");
-                    cluster.inject(fault);
-                }
-            });
+            self.inject_later(at, fault);
         }
+    }
+
+    /// Injects a fault after `delay`, unless the faults have ended. In a run that must change the topology, a node's
+    /// departure waits until the node is ready.
+    fn inject_later(self: &Arc<Self>, delay: Nanos, fault: SimFault) {
+        let cluster = self.clone();
+        self.world.after(delay, move || match fault {
+            SimFault::Leave { machine }
+            | SimFault::Remove { machine }
+            | SimFault::Replace { machine, .. }
+                if !cluster.options.has_main_table()
+                    && !cluster.is_ready(machine)
+                    && !cluster.is_healed() =>
+            {
+                cluster.inject_later(SECOND / 5, fault);
+            }
+            _ if cluster.is_healed() => {}
+            _ => {
+                tracing::info!(?fault, "fault");
+                cluster.inject(fault);
+            }
+        });
     }
 
     /// Flushes the memtables of one node after another, until the faults end.
@@ -46,14 +62,15 @@ impl SimCluster {
         }
     }
 
-    /// Flushes and compacts a table on one node after another, until the faults end.
+    /// Flushes and compacts a table and its Paxos table on one node after another, until the faults end.
     pub async fn compact_in_turn(self: Arc<Self>, (keyspace, table): (&str, &str)) {
         for machine in (0..self.len()).cycle().take_while(|_| !self.is_healed()) {
-            let id = self
-                .running(machine)
-                .and_then(|running| Some(running.node.view().schema.table(keyspace, table)?.id));
-            if id.is_some() {
-                self.compact(machine, id);
+            let view = self.running(machine).map(|running| running.node.view());
+            if let Some(def) = view.as_ref().and_then(|view| view.schema.table(keyspace, table)) {
+                self.compact(machine, Some(def.id));
+                if def.has_paxos_table {
+                    self.compact(machine, Some(def.id.paxos()));
+                }
             }
             self.world.sleep(COMPACTION_INTERVAL).await;
         }

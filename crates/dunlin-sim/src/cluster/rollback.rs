@@ -7,6 +7,8 @@ use dunlin_testkit::fs::MemFs;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// Event of a node that is ready although it has not detected its rollback. Paxos does not tolerate that.
+pub(crate) const SERVED_ROLLED_BACK: &str = "ready on a rolled-back disk";
 /// Interval for polling whether a node has detected its rollback.
 const CHECK_EVERY: Nanos = 20 * MILLISECOND;
 /// Time allowed for a clean stop before the disk is copied or replaced.
@@ -100,7 +102,11 @@ impl SimCluster {
         let cluster = self.clone();
         self.world.spawn_on_driver("rollback watcher", async move {
             let is_detected = || cluster.running(machine).is_some_and(|r| r.node.identity.was_rolled_back());
+            let mut has_served = false;
             while !is_detected() {
+                if cluster.is_ready(machine) && !std::mem::replace(&mut has_served, true) {
+                    cluster.world.trace_event(SERVED_ROLLED_BACK, &[u64::from(machine)]);
+                }
                 cluster.world.sleep(CHECK_EVERY).await;
             }
             cluster.undetected_rollbacks.lock()[index].end = cluster.world.now();

@@ -17,6 +17,21 @@ const DOWN_WITHIN: Nanos = 20 * SECOND;
 const SETTLED_WITHIN: Nanos = 180 * SECOND;
 
 impl SimCluster {
+    /// After the faults have ended, waits a while for topology changes to complete. If faults have prevented them
+    /// all, a node joins on the spare machine.
+    pub async fn complete_a_topology_change(self: &Arc<Self>) {
+        // A cluster that stays unhealthy is reported later.
+        let is_healthy = self.wait_until_healthy(DOWN_WITHIN).await.is_ok();
+        let was_altered = self.world.trace().coverage().contains_key("keyspace replication altered");
+        if is_healthy && !was_altered && !self.replicas_may_have_moved() {
+            let spare = self.len() - 1;
+            self.world.trace_event("node joined after the faults", &[]);
+            *self.machine(spare).retired.lock() = false;
+            self.start(spare);
+            let _ = self.wait_until_healthy(DOWN_WITHIN).await;
+        }
+    }
+
     /// Restarts a node with a different data center, rack and weight.
     pub fn reconfigure(self: &Arc<Self>, machine: u32, site: Site) {
         *self.machine(machine).site.lock() = Some(site);

@@ -2,6 +2,7 @@
 //! from the text.
 
 use crate::oracle::TableMode;
+use crate::table_options::COUNTERS_TABLE;
 use bytes::Bytes;
 use dunlin_native::frame::flags;
 use dunlin_native::request::{consistency_code, opcode};
@@ -18,10 +19,16 @@ pub(super) struct DriverRequest {
     pub is_data: bool,
     pub page: Option<Bytes>,
     pub page_rows: Option<u16>,
-    is_logged: bool,
+    /// Logged, unlogged or counter batch: 0, 1 or 2.
+    batch_type: u8,
     is_batch: bool,
     level: Consistency,
     timestamp: Option<i64>,
+    /// Whether the request is a conditional statement or changes counters.
+    uses_paxos: bool,
+    is_local_serial: bool,
+    /// Request id of a statement that uses Paxos.
+    id: Option<u128>,
 }
 
 pub(super) struct DriverStatement {
@@ -34,11 +41,22 @@ impl DriverRequest {
     /// and that a batch has one consistency level.
     pub fn from_text(text: &str, mode: TableMode) -> DriverRequest {
         let batch = text.split_once(" BATCH ").and_then(|(_, text)| text.strip_suffix(" APPLY BATCH;"));
-        let is_logged = text.starts_with("BEGIN BATCH");
+        let batch_type = match text.split(' ').nth(1) {
+            Some("UNLOGGED") => 1,
+            Some("COUNTER") => 2,
+            _ => 0,
+        };
+        let uses_paxos =
+            !text.starts_with("SELECT") && (text.contains(" IF ") || text.contains(COUNTERS_TABLE));
         let is_data =
             ["BEGIN", "INSERT", "UPDATE", "DELETE", "SELECT"].iter().any(|keyword| text.starts_with(keyword));
-        let mut request =
-            DriverRequest { is_data, is_logged, is_batch: batch.is_some(), ..DriverRequest::default() };
+        let mut request = DriverRequest {
+            is_data,
+            batch_type,
+            uses_paxos,
+            is_batch: batch.is_some(),
+            ..DriverRequest::default()
+        };
         for text in batch.unwrap_or(text).split_terminator(';') {
             let text = text.trim().to_owned();
             let statement =
@@ -49,13 +67,18 @@ impl DriverRequest {
     }
 
     fn bind(&mut self, mut text: String, mode: TableMode) -> DriverStatement {
-        for level in Consistency::ALL {
+        for level in Consistency::ALL.into_iter().chain([Consistency::Serial, Consistency::LocalSerial]) {
             if let Some((before, after)) = text.split_once(&format!("CONSISTENCY {level} AND ")) {
                 (text, self.level) = ([before, after].concat(), level);
             }
         }
+        if self.uses_paxos {
+            self.take_paxos_options(&mut text);
+        }
         self.timestamp = match mode {
             _ if self.is_batch => None,
+            // Drivers send a timestamp with every request. It must neither date nor identify this one.
+            _ if self.uses_paxos => Some(1),
             TableMode::LastWriteWins => take_option(&mut text, " AND TIMESTAMP ")
                 .map(|micros| micros.parse().expect("the workload writes numeric timestamps")),
             // Drivers have no request ids; a retry is identified by carrying the same timestamp.
@@ -75,20 +98,47 @@ impl DriverRequest {
         statement
     }
 
+    /// Moves the request id and the serial consistency level from the text to the frame.
+    fn take_paxos_options(&mut self, text: &mut String) {
+        if let Some(id) = take_option(text, " AND REQUEST ") {
+            self.id =
+                Some(u128::from_str_radix(&id.replace(['-', '\''], ""), 16).expect("a request id is a UUID"));
+        }
+        self.is_local_serial |= take_option(text, " AND SERIAL CONSISTENCY ").is_some();
+        // A batch frame has no place for the batch's timeout.
+        if let Some((_, statement)) =
+            text.strip_prefix("USING TIMEOUT ").and_then(|rest| rest.split_once(' '))
+        {
+            *text = statement.to_owned();
+        }
+    }
+
+    fn payload(&self) -> Vec<u8> {
+        let id = self.id.map(u128::to_be_bytes);
+        let (key, value): (&str, &[u8]) = match &id {
+            Some(id) => ("dunlin.request", id),
+            None if self.uses_paxos && self.is_data => return vec![0, 0],
+            // Ask for the context: this is the only place where upserts and absent keys return one.
+            None => ("dunlin.context", &[]),
+        };
+        let mut payload = vec![0, 1];
+        put_string(&mut payload, key);
+        put_bytes(&mut payload, Some(value));
+        payload
+    }
+
     /// Encodes the request as flags, opcode and body. Uses the prepared statement `ids`, or the statement
     /// texts if `ids` is empty.
     pub fn frame(&self, ids: &[Bytes]) -> (u8, u8, Vec<u8>) {
-        // Ask for the context in the custom payload: it is the only place where upserts and absent keys
-        // return one.
-        let mut body = vec![0, 1];
-        put_string(&mut body, "dunlin.context");
-        put_bytes(&mut body, Some(&[]));
+        let mut body = self.payload();
+        let serial = self.is_local_serial.then(|| consistency_code(Consistency::LocalSerial));
+        let serial_flag = serial.map_or(0, |_| 0x10);
         let name = |body: &mut Vec<u8>, at: usize| match ids.get(at) {
             Some(id) => put_short_bytes(body, id),
             None => put_bytes(body, Some(self.statements[at].text.as_bytes())),
         };
         if self.is_batch {
-            body.push((!self.is_logged).into());
+            body.push(self.batch_type);
             put_short(&mut body, self.statements.len() as u16);
             for (at, statement) in self.statements.iter().enumerate() {
                 body.push((!ids.is_empty()).into());
@@ -96,16 +146,20 @@ impl DriverRequest {
                 statement.put_values(&mut body);
             }
             put_short(&mut body, consistency_code(self.level));
-            body.push(0);
+            body.push(serial_flag);
+            body.extend(serial.into_iter().flat_map(u16::to_be_bytes));
             return (flags::PAYLOAD, opcode::BATCH, body);
         }
         name(&mut body, 0);
         put_short(&mut body, consistency_code(self.level));
-        // Query flags: values and page size, paging state, timestamp.
-        body.push(0x05 | self.page.as_ref().map_or(0, |_| 0x08) | self.timestamp.map_or(0, |_| 0x20));
+        // Query flags: values and page size, serial consistency, paging state, timestamp.
+        body.push(
+            0x05 | serial_flag | self.page.as_ref().map_or(0, |_| 0x08) | self.timestamp.map_or(0, |_| 0x20),
+        );
         self.statements[0].put_values(&mut body);
         put_int(&mut body, self.page_rows.map_or(PAGE_ROWS, i32::from));
         self.page.iter().for_each(|page| put_bytes(&mut body, Some(page)));
+        body.extend(serial.into_iter().flat_map(u16::to_be_bytes));
         body.extend(self.timestamp.into_iter().flat_map(i64::to_be_bytes));
         (flags::PAYLOAD, if ids.is_empty() { opcode::QUERY } else { opcode::EXECUTE }, body)
     }

@@ -8,8 +8,10 @@ use dunlin_native::frame::flags;
 use dunlin_native::wire::{BodyReader, Malformed};
 use dunlin_types::ErrorCode;
 
-/// Type code of a `bigint` column.
+// Type codes of columns.
 const BIGINT: u16 = 0x0002;
+const BOOLEAN: u16 = 0x0004;
+const COUNTER: u16 = 0x0005;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum DriverResponse {
@@ -37,11 +39,7 @@ impl DriverResponse {
         if has(flags::WARNING) {
             reader.string_list("warnings")?;
         }
-        let context = if has(flags::PAYLOAD) {
-            reader.bytes_map("payload")?.pop().and_then(|entry| entry.1)
-        } else {
-            None
-        };
+        let payload = if has(flags::PAYLOAD) { reader.bytes_map("payload")?.pop() } else { None };
         let response = match opcode {
             0x00 => error(reader)?,
             0x02 | 0x10 => DriverResponse::Ready,
@@ -53,8 +51,12 @@ impl DriverResponse {
             },
             _ => return Err(Malformed("opcode")),
         };
-        Ok(match (response, context) {
-            (DriverResponse::Reply(reply), Some(context)) => {
+        Ok(match (response, payload) {
+            (DriverResponse::Reply(reply), Some((key, Some(time)))) if key == "dunlin.writetime" => {
+                let bytes = time[..].try_into().map_err(|_| Malformed("write time"))?;
+                DriverResponse::Reply(reply.with("writetime", u64::from_be_bytes(bytes).to_string()))
+            }
+            (DriverResponse::Reply(reply), Some((_, Some(context)))) => {
                 DriverResponse::Reply(reply.with("context", String::from_utf8_lossy(&context)))
             }
             (response, _) => response,
@@ -69,27 +71,30 @@ impl DriverResponse {
     }
 }
 
-/// Decodes a rows result. All columns that the workload reads are text, except counts.
+/// Decodes a rows result. All columns that the workload reads are text, except counts, counters and `[applied]`.
 fn rows(reader: &mut BodyReader) -> DriverDecodeResult {
     let (bits, count) = (reader.int("flags")?, reader.int("columns")?);
     let page = if bits & 0x02 != 0 { reader.bytes("paging state")? } else { None };
     reader.string("keyspace")?;
     reader.string("table")?;
     let (mut columns, mut rows) = (Vec::new(), Vec::<Vec<ReplyCell>>::new());
-    let mut is_count = Vec::new();
+    let mut types = Vec::new();
     for _ in 0..count {
         columns.push(reader.string("column")?);
-        is_count.push(reader.short("type")? == BIGINT);
+        types.push(reader.short("type")?);
     }
     for _ in 0..reader.int("rows")? {
-        let cell = |is_count: &bool| {
+        let cell = |code: &u16| {
             let Some(cell) = reader.bytes("cell")? else { return Ok(ReplyCell::Null) };
             Ok(match cell[..].try_into() {
-                Ok(bytes) if *is_count => ReplyCell::text(i64::from_be_bytes(bytes).to_string()),
+                Ok(bytes) if matches!(*code, BIGINT | COUNTER) => {
+                    ReplyCell::text(i64::from_be_bytes(bytes).to_string())
+                }
+                _ if *code == BOOLEAN => ReplyCell::text((cell[..] != [0]).to_string()),
                 _ => ReplyCell::text(String::from_utf8_lossy(&cell)),
             })
         };
-        rows.push(is_count.iter().map(cell).collect::<Result<_, _>>()?);
+        rows.push(types.iter().map(cell).collect::<Result<_, _>>()?);
     }
     Ok(match page {
         Some(state) => DriverResponse::Page(rows, state),

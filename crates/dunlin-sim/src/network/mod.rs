@@ -65,6 +65,8 @@ struct SimNetworkState {
     held: BTreeMap<(MachineId, MachineId), Vec<HeldMessage>>,
     down_since: BTreeMap<MachineId, Nanos>,
     firewalls: BTreeMap<MachineId, SimFirewall>,
+    /// For each machine, a handle to each of its calls on the request lane; dead once the call was handled or lost.
+    requests: BTreeMap<MachineId, Vec<Weak<()>>>,
     statistics: NetworkStatistics,
 }
 
@@ -99,6 +101,8 @@ struct SimResponder {
     /// Direction of the response: from the callee to the caller.
     path: (MachineId, MachineId),
     sender: Option<oneshot::Sender<Result<Bytes, TransportError>>>,
+    /// Keeps the call among [`Network::unhandled_requests`].
+    unhandled: Arc<()>,
 }
 
 type SimCallResult = Result<Bytes, TransportError>;
@@ -115,6 +119,7 @@ impl Network {
             held: BTreeMap::new(),
             down_since: BTreeMap::new(),
             firewalls: BTreeMap::new(),
+            requests: BTreeMap::new(),
             statistics: NetworkStatistics::default(),
         };
         Arc::new(Network { world, state: Mutex::new(state) })
@@ -123,6 +128,13 @@ impl Network {
     /// Returns the current message counters.
     pub fn statistics(&self) -> NetworkStatistics {
         self.state.lock().statistics
+    }
+
+    /// Returns a function that tells whether any request that a machine has sent until now is still in the network
+    /// or being handled.
+    pub fn unhandled_requests(&self, from: MachineId) -> impl Fn() -> bool + use<> {
+        let requests = self.state.lock().requests.get(&from).cloned().unwrap_or_default();
+        move || requests.iter().any(|request| request.strong_count() > 0)
     }
 
     /// Changes the properties of the link in one direction. To block it, use `block` and `unblock` instead.
@@ -260,8 +272,17 @@ impl Network {
             });
             return receiver;
         }
-        let mut caller =
-            SimResponder { network: Arc::downgrade(self), path: (to, call.from), sender: Some(response) };
+        let mut caller = SimResponder {
+            network: Arc::downgrade(self),
+            path: (to, call.from),
+            sender: Some(response),
+            unhandled: Arc::default(),
+        };
+        if call.incoming.lane == Lane::Request {
+            let requests = state.requests.entry(call.from).or_default();
+            requests.retain(|request| request.strong_count() > 0);
+            requests.push(Arc::downgrade(&caller.unhandled));
+        }
         if request_firewall.or(response_firewall).is_some() {
             state.statistics.lost += 1;
             let unanswered = caller.sender.take();
@@ -278,7 +299,12 @@ impl Network {
         if doubled {
             state.statistics.duplicated += 1;
             let (network, addr, incoming) = (Arc::downgrade(self), call.to, call.incoming.clone());
-            let again = SimResponder { network: Weak::new(), path: (to, call.from), sender: None };
+            let again = SimResponder {
+                network: Weak::new(),
+                path: (to, call.from),
+                sender: None,
+                unhandled: Arc::default(),
+            };
             let delay = state.rng.between(MILLISECOND, DUPLICATE_DELAY_MAX);
             let world = self.world.clone();
             self.world.deliver_after(delay, move || arrive(&network, &world, addr, incoming, again));

@@ -77,7 +77,9 @@ fn rewrite_statement(bug: Bug, text: &str, is_write: bool, copies: u32, now: u64
         Bug::BatchNotLogged => text.replace("BEGIN BATCH", "BEGIN UNLOGGED BATCH"),
         Bug::TimestampIgnored => rewrite(text, " AND TIMESTAMP", |_| String::new()),
         Bug::AfterIgnored => rewrite(text, " AND AFTER", |_| String::new()),
-        Bug::RequestIdIgnored => rewrite(text, " AND REQUEST", |_| String::new()),
+        Bug::RequestIdIgnored | Bug::ReceiptIgnored | Bug::IncrementRepeated => {
+            rewrite(text, " AND REQUEST", |_| String::new())
+        }
         Bug::TtlIgnored => rewrite(text, " AND TTL", |_| String::new()),
         Bug::ExpiresWithoutTtl if text.starts_with("INSERT") && !text.contains("TTL") => {
             with_level(&|level| format!("{level} AND TTL 1"))

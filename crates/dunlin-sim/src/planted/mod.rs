@@ -1,13 +1,14 @@
 //! Planted bugs, which prove that the checkers detect real faults.
 //!
 //! They are injected where the simulator connects to a node: in client requests and responses (`edge`), in
-//! internode messages (`wire`, `partitions`) and their handling (`handler`, `updates`), and in the node's
-//! configuration and disk (`node`). The production code contains none of them.
+//! internode messages (`wire`, `partitions`, `paxos`) and their handling (`handler`, `updates`), and in the
+//! node's configuration and disk (`node`). The production code contains none of them.
 
 pub(crate) mod edge;
 pub(crate) mod handler;
 pub(crate) mod node;
 mod partitions;
+mod paxos;
 pub(crate) mod trees;
 pub(crate) mod updates;
 pub(crate) mod wire;
@@ -15,9 +16,10 @@ pub(crate) mod wire;
 use crate::bug::Bug;
 use crate::executor::{MILLISECOND, SECOND};
 use crate::fault::KINDS;
-use crate::options::{LONG_GC_GRACE_S, SimOptions};
+use crate::network::NetworkConditions;
+use crate::options::{LONG_GC_GRACE_S, Protocols, SimOptions};
 use crate::oracle::TableMode;
-use crate::table_options::{SimClustering, SimTableOptions};
+use crate::table_options::{SimClustering, SimConditions, SimTableOptions};
 use dunlin_types::Consistency;
 
 /// Fault kinds that make replicas diverge.
@@ -78,6 +80,7 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
             gc_grace_s: LONG_GC_GRACE_S,
             ..under(&["clock-jump"])
         },
+        _ if bug.oracle() >= 19 => paxos_options(drawn, bug),
         _ => storage_options(drawn, bug),
     }
 }
@@ -156,6 +159,49 @@ fn partition_options(drawn: SimOptions, bug: Bug) -> SimOptions {
         },
         _ if matches!(bug.oracle(), 17 | 18) => collection_options(under(drawn.table, &["cut", "loss"])),
         _ => drawn,
+    }
+}
+
+/// Like [`options`], for the bugs in Paxos.
+fn paxos_options(drawn: SimOptions, bug: Bug) -> SimOptions {
+    const PROPOSER_FAULTS: &[&str] = &["kill", "isolate", "cut", "one-way"];
+    let needs_reads = matches!(bug, Bug::QuickReadIgnoresPromise | Bug::PaxosStatePurgedEarly);
+    let needs_quiet = matches!(bug, Bug::ChangeAppliedAfterPurge | Bug::PaxosStateNotTransferred);
+    let table = SimConditions {
+        has_registers: bug.oracle() == 19,
+        has_counters: bug.oracle() == 20,
+        has_main_table: false,
+        is_clustered: true,
+        clients: 6,
+        think_time: 100 * MILLISECOND,
+        read_percent: if needs_reads { 70 } else { 30 },
+        retry_percent: if needs_reads { 0 } else { 80 },
+        request_fault_percent: if needs_quiet { 0 } else { 55 },
+        topology_change: None,
+        waits_for_purge: false,
+    };
+    let base = SimOptions {
+        conditions: Some(table),
+        clients_use: Protocols::Text,
+        nodes: 3,
+        replicas: [3, 0],
+        duration: 12 * SECOND,
+        faults: 3,
+        buggify: false,
+        workers: 1..=1,
+        network_conditions: NetworkConditions::default(),
+        ..drawn.with_only_conditions()
+    };
+    let under = |names: &[&str]| with_faults(&base, names);
+    match bug {
+        Bug::ReceiptIgnored | Bug::IncrementRepeated => SimOptions { duration: 2 * SECOND, ..under(&[]) },
+        // Most reads are then coordinated by nodes without a vote of their own.
+        Bug::QuickReadIgnoresPromise => SimOptions { nodes: 5, ..under(&[]) },
+        Bug::PaxosStateNotTransferred => SimOptions { replicas: [1, 0], joiners: 2, ..under(&["join"]) },
+        Bug::LostReplicaVotes => SimOptions { faults: 8, ..under(&["restore", "flip-log", "flip-table"]) },
+        Bug::ChangeAppliedAfterPurge => SimOptions { duration: 18 * SECOND, ..with_fast_purge(under(&[])) },
+        Bug::ShardsShareRegister => SimOptions { nodes: 6, replicas: [3, 3], ..under(PROPOSER_FAULTS) },
+        _ => under(PROPOSER_FAULTS),
     }
 }
 

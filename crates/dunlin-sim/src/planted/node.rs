@@ -74,16 +74,21 @@ pub fn before_statement(world: &SimWorld, node: &Node) {
     }
 }
 
-/// Periodically makes every storage engine purge tombstones by age alone, for [`Bug::PurgedEarly`].
+/// Periodically makes every storage engine purge tombstones by age alone, for [`Bug::PurgedEarly`]. For
+/// [`Bug::PaxosStatePurgedEarly`], it does so only in Paxos tables, and compacts them.
 pub async fn purge_early(cluster: Arc<SimCluster>) {
+    let is_paxos = cluster.world.planted() == Some(Bug::PaxosStatePurgedEarly);
     loop {
         for running in cluster.running_all() {
             let now = Micros(cluster.world.wall_micros(running.host));
-            for table in running.node.view().tables() {
+            for table in running.node.view().tables().filter(|table| table.base.is_some() == is_paxos) {
                 let of_age = Micros(now.0.saturating_sub(u64::from(table.def.gc_grace_s) * 1_000_000));
                 if let Some(rule) = PurgeRule::new(now, [(TokenRange::ALL, of_age)]) {
                     // A table that was dropped meanwhile needs no rule.
                     let _ = running.node.store.engine().set_purge_rule(table.def.id, rule);
+                }
+                if is_paxos {
+                    cluster.compact(running.host.0 - 1, Some(table.def.id));
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! Bugs planted in internode traffic: a response is faked without sending the request, or the request or
 //! response is altered.
 
-use super::partitions;
+use super::{partitions, paxos};
 use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
@@ -16,6 +16,7 @@ use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::fold::FoldRule;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Consistency, Context, Durability, Record, RecordBytes};
+use futures::FutureExt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,11 +62,19 @@ impl Transport for BuggyTransport {
         Box::pin(async move {
             let mut envelope =
                 Envelope::decode(&body).expect("a request from a node of this build must decode");
-            if let Some(response) = fake_response(bug, &envelope.request) {
+            if let Some(response) = fake_response(bug, &envelope.request)
+                && !node().is_some_and(|node| paxos::is_exempt(bug, &node, &envelope.request))
+            {
                 return Ok(response.encode());
             }
             alter_request(bug, &mut envelope.request);
             partitions::alter_request(bug, &mut envelope.request);
+            paxos::alter_request(bug, &mut envelope.request);
+            if let Some(node) = node().filter(|node| paxos::is_replayed(bug, node, &envelope.request)) {
+                let (delay, again) =
+                    (node.runtime.sleep(paxos::REPLAY_DELAY), inner.call(to, lane, body, timeout));
+                drop(node.runtime.spawn("replay", Box::pin(delay.then(|()| again).map(drop))));
+            }
             if let (Bug::FoldedWithoutProof, ReplicaRequest::Merge(merge), Some(node)) =
                 (bug, &mut envelope.request, node())
             {
@@ -80,6 +89,10 @@ impl Transport for BuggyTransport {
             };
             let mut response = send().await.map(decode);
             if let Ok(response) = &mut response {
+                if let Some(read) = paxos::substitute_read(bug, &envelope, response) {
+                    *response = decode(inner.call(to, lane, read.encode(), timeout).await?);
+                }
+                paxos::alter_response(bug, &envelope.request, response);
                 partitions::alter_response(bug, response);
                 if let Some(node) = node().filter(|_| partitions::needs_own_response(bug, &envelope.request))
                 {
@@ -147,7 +160,10 @@ fn fake_response(bug: Bug, request: &ReplicaRequest) -> Option<ReplicaResponse> 
             _ => None,
         },
         (_, ReplicaRequest::Repair(RepairRequest::Roots { purpose, ranges, .. })) => match (bug, purpose) {
-            (Bug::JoinEarly, RepairPurpose::Transfer | RepairPurpose::Handover)
+            (
+                Bug::JoinEarly | Bug::PaxosStateNotTransferred,
+                RepairPurpose::Transfer | RepairPurpose::Handover,
+            )
             | (Bug::ResyncSkipped, RepairPurpose::Resync)
             | (Bug::RootsAlwaysEqual, RepairPurpose::Repair) => {
                 Some(ReplicaResponse::Repair(RepairResponse::Differ {

@@ -1,5 +1,6 @@
 //! Simulated workload client: reads, scans and schema changes.
 
+use super::serial_log::LateRetry;
 use super::session::execute_in_session;
 use super::statement::{self, UsingClause};
 use super::{CLIENT_TIMEOUT, KEYSPACE, RECONNECT, TIMEOUTS_MS, Workload};
@@ -21,6 +22,8 @@ pub struct SimClient {
     pub(super) workload: Arc<Workload>,
     pub(super) rng: SeededRng,
     pub(super) tokens: Tokens,
+    /// Conditional statements and increments to send again when the workload ends.
+    pub(super) late_retries: Vec<LateRetry>,
     is_native: bool,
     /// Violations detected directly from invalid replies.
     violations: Vec<Violation>,
@@ -31,7 +34,15 @@ impl SimClient {
     pub fn new(cluster: Arc<SimCluster>, workload: Arc<Workload>, number: u32) -> SimClient {
         let rng = SeededRng::new(cluster.world.seed(), RandomPurpose::Client(number));
         let is_native = workload.options.clients_use != Protocols::Text && !number.is_multiple_of(3);
-        SimClient { cluster, workload, rng, is_native, tokens: Tokens::default(), violations: Vec::new() }
+        SimClient {
+            cluster,
+            workload,
+            rng,
+            is_native,
+            tokens: Tokens::default(),
+            late_retries: Vec::new(),
+            violations: Vec::new(),
+        }
     }
 
     /// Creates the workload's keyspace, tables and role, retrying failed statements.
@@ -355,6 +366,7 @@ impl SimClient {
 
     pub(super) fn count_failure(&self, reply: Option<&CqlReply>) {
         let what = match reply.and_then(CqlReply::code) {
+            None if reply.is_some() => "client: no result",
             None => "client: no response",
             Some(code) => code.name(),
         };

@@ -13,6 +13,8 @@ mod ranges;
 mod recreate;
 mod reinsert;
 mod rows;
+mod serial;
+mod serial_log;
 mod session;
 mod slices;
 mod statement;
@@ -28,8 +30,10 @@ use crate::executor::{MILLISECOND, Nanos, SECOND};
 use crate::native::Driver;
 use crate::options::SimOptions;
 use crate::oracle::{AtomicBatch, ElementHistory, KeyId, RunHistory};
+use dunlin_check::serial::SerialHistory;
 use dunlin_types::Key;
 use parking_lot::Mutex;
+use serial_log::SerialLog;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -58,6 +62,7 @@ pub struct Workload {
     driver: Driver,
     history: Mutex<RunHistory>,
     elements: Mutex<ElementHistory>,
+    serial: Mutex<SerialLog>,
     timestamps: Mutex<BTreeSet<u64>>,
     recreated: Mutex<Vec<Recreated>>,
     batches: Mutex<Vec<AtomicBatch>>,
@@ -82,6 +87,7 @@ impl Workload {
             driver: Driver::default(),
             history: Mutex::default(),
             elements: Mutex::default(),
+            serial: Mutex::default(),
             timestamps: Mutex::default(),
             recreated: Mutex::default(),
             batches: Mutex::default(),
@@ -129,6 +135,16 @@ impl Workload {
     /// Removes and returns the history of [`COLLECTIONS_TABLE`].
     pub fn take_elements(&self) -> ElementHistory {
         std::mem::take(&mut self.elements.lock())
+    }
+
+    /// Removes and returns the history of the registers and counters. The partitions with plain writes are
+    /// included only if `with_plain_writes`.
+    pub fn take_serial(&self, with_plain_writes: bool) -> SerialHistory {
+        let mut history = std::mem::take(&mut self.serial.lock().history);
+        history
+            .registers
+            .retain(|operation| with_plain_writes || operation.partition < SerialLog::SHARED_PARTITIONS);
+        history
     }
 
     fn note_recreated(&self, recreated: Recreated) {

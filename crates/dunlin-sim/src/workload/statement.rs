@@ -9,6 +9,7 @@ use crate::executor::Nanos;
 use crate::native::{PASSWORD, ROLE};
 use crate::options::{Protocols, SimOptions};
 use crate::oracle::{KeyId, ReplicationFactors, WriteId, WriteOutcome, value_of, write_of};
+use crate::table_options::{REGISTERS_TABLE, SimConditions};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_types::schema::SortOrder;
 use dunlin_types::{Consistency, ErrorCode};
@@ -97,14 +98,13 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
             clustered(TABLE, &columns, format!("CLUSTERING ORDER BY (c {order}) AND {mode} AND {grace}"))
         }
     };
-    let mut statements = vec![
-        format!(
-            "CREATE KEYSPACE IF NOT EXISTS {KEYSPACE} WITH replication = {} AND sloppy_quorum = {sloppy};",
-            replication(*copies)
-        ),
-        main,
-        table(PIPELINE_TABLE, "a text, b text"),
-    ];
+    let mut statements = vec![format!(
+        "CREATE KEYSPACE IF NOT EXISTS {KEYSPACE} WITH replication = {} AND sloppy_quorum = {sloppy};",
+        replication(*copies)
+    )];
+    if options.has_main_table() {
+        statements.extend([main, table(PIPELINE_TABLE, "a text, b text")]);
+    }
     statements.extend(options.has_rows().then(|| table(CELLS_TABLE, &(CELLS.join(" text, ") + " text"))));
     // The default grace period outlasts the run; a logged batch that is older would not be replayed.
     statements.extend(options.table.atomic_batches.then(|| clustered(BATCHES_TABLE, "v text", mode)));
@@ -113,7 +113,31 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
     statements.extend(options.table.alters.then(|| table(ALTERED_TABLE, "v text")));
     statements
         .extend(options.collections.into_iter().flat_map(|table| element_text::schema(table, conflicts)));
+    statements.extend(
+        options.conditions.into_iter().flat_map(|table| serial_schema(table, conflicts, *gc_grace_s)),
+    );
     statements
+}
+
+/// Returns the statements that create the tables of registers and counters.
+fn serial_schema(table: SimConditions, conflicts: &str, gc_grace_s: u64) -> Vec<String> {
+    let (key, statics) = match table.is_clustered {
+        true => ("c text, PRIMARY KEY (k, c)", ", s text STATIC"),
+        false => ("PRIMARY KEY (k)", ""),
+    };
+    let create = |name: &str, columns: &str, options: &str| {
+        format!(
+            "CREATE TABLE IF NOT EXISTS {KEYSPACE}.{name} (k text, {columns}, {key}) \
+             WITH gc_grace_seconds = {gc_grace_s}{options};"
+        )
+    };
+    let create = |name| match name {
+        REGISTERS_TABLE => {
+            create(name, &format!("v text{statics}"), &format!(" AND conflicts = '{conflicts}'"))
+        }
+        _ => create(name, "n counter", ""),
+    };
+    table.names().map(create).collect()
 }
 
 /// Value columns of the table whose rows are written one cell at a time.
@@ -210,6 +234,15 @@ pub(super) fn write(row: &SimRow, value: &str, using: &UsingClause<'_>, options:
     }
 }
 
+/// Returns a conditional statement that writes `value`, or deletes the row, if the row exists.
+pub(super) fn write_if_exists(row: &SimRow, value: Option<&str>, using: &UsingClause<'_>) -> String {
+    let (relations, clause) = (format!("{} IF EXISTS", row.relations()), using.text());
+    match value {
+        Some(value) => format!("UPDATE {KEYSPACE}.{TABLE} {clause} SET v = '{value}' WHERE {relations};"),
+        None => delete_where(&relations, using),
+    }
+}
+
 pub(super) fn delete(row: &SimRow, using: &UsingClause<'_>) -> String {
     match row.is_static() {
         true => format!("DELETE s FROM {KEYSPACE}.{TABLE} {} WHERE {};", using.text(), row.relations()),
@@ -265,7 +298,12 @@ pub(super) fn scan_result(reply: &CqlReply) -> Result<Option<BTreeMap<KeyId, Vec
 pub(super) fn write_outcome(reply: &CqlReply, now: Nanos) -> WriteOutcome {
     match &reply.body {
         Body::Ok(_) => WriteOutcome::Acknowledged(now),
-        Body::Rows { .. } | Body::UnknownError { .. } => WriteOutcome::Unknown,
+        Body::Rows { rows, .. } => match rows.first().and_then(|row| row.first()?.to_text()).as_deref() {
+            Some("true") => WriteOutcome::Acknowledged(now),
+            Some("false") => WriteOutcome::NotApplied,
+            _ => WriteOutcome::Unknown,
+        },
+        Body::UnknownError { .. } => WriteOutcome::Unknown,
         Body::Error { code, .. } => match (reply.field("applied"), code) {
             (Some("no"), _) => WriteOutcome::NotApplied,
             (None, ErrorCode::Syntax | ErrorCode::Invalid | ErrorCode::BadContext) => {

@@ -39,7 +39,10 @@ impl SimClient {
     pub(super) async fn write(&mut self, running: RunningNode, key: KeyId) {
         let level = pick_level(&mut self.rng, &self.workload.options.write_levels);
         let repeatable = self.rng.chance(self.workload.options.repeated);
-        let prepared = self.prepare(key, level, repeatable);
+        let options = &self.workload.options;
+        let with_condition =
+            options.conditions.is_some() && options.may_write_some_cells() && self.rng.chance(0.3);
+        let prepared = self.prepare(key, level, repeatable, with_condition);
         let reply = self.execute_until_known(running, &prepared).await;
         let outcome = reply.outcome;
         self.complete(&prepared, reply.center, outcome);
@@ -63,7 +66,8 @@ impl SimClient {
         let writes = 2 + self.rng.below(BATCH_MAX - 1);
         let keys: BTreeSet<KeyId> = (0..writes).map(|_| self.key()).collect();
         let level = pick_level(&mut self.rng, &self.workload.options.write_levels);
-        let prepared: Vec<SimWrite> = keys.into_iter().map(|key| self.prepare(key, level, false)).collect();
+        let prepared: Vec<SimWrite> =
+            keys.into_iter().map(|key| self.prepare(key, level, false, false)).collect();
         let texts: Vec<String> = prepared.iter().map(|write| write.text.clone()).collect();
         let center = self.data_center_of(&running);
         let is_logged = self.workload.options.table.atomic_batches && self.rng.chance(0.5);
@@ -91,7 +95,14 @@ impl SimClient {
             .then(|| RowSelection::draw(clustering, key, &mut self.rng))
     }
 
-    fn prepare(&mut self, key: KeyId, level: Consistency, repeatable: bool) -> SimWrite {
+    /// Draws a write. It has a condition if `with_condition` is set and its other options allow one.
+    fn prepare(
+        &mut self,
+        key: KeyId,
+        level: Consistency,
+        repeatable: bool,
+        with_condition: bool,
+    ) -> SimWrite {
         let options = self.workload.options.clone();
         let (row, class) = (self.workload.row(key), class_of_row(key, &options));
         let range = self.draw_deleted_range(key, class);
@@ -137,6 +148,14 @@ impl SimClient {
         };
         let text = match &range {
             Some(range) => statement::delete_where(&range.relations(), &using),
+            None if with_condition
+                && level == Consistency::Quorum
+                && !row.is_static()
+                && matches!(write.basis, Basis::Clock | Basis::Upsert) =>
+            {
+                let value = (!is_delete).then(|| statement::padded(ids[0], padding));
+                statement::write_if_exists(&row, value.as_deref(), &using)
+            }
             None if is_delete => statement::delete(&row, &using),
             None => statement::write(&row, &statement::padded(ids[0], padding), &using, &options),
         };

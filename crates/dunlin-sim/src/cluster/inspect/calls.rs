@@ -42,6 +42,9 @@ impl Handler for CheckedHandler {
 
 impl CheckedHandler {
     async fn serve(&self, cluster: &SimCluster, incoming: Incoming) -> Bytes {
+        if let Some(rejection) = cluster.disturb_paxos_request(self.machine, &incoming.body).await {
+            return rejection;
+        }
         let Some(running) = cluster.running(self.machine) else {
             return self.inner.clone().handle(incoming).await;
         };
@@ -87,7 +90,9 @@ fn layout_version_of(body: &Bytes) -> Option<u64> {
         | ReplicaRequest::Scan(_)
         | ReplicaRequest::ScanStep(_) => Some(fence.read),
         ReplicaRequest::Merge(merge) if merge.reason != MergeReason::Repair => Some(fence.newest.version),
-        ReplicaRequest::Coordinate(_) | ReplicaRequest::CoordinateRows(_) => Some(fence.newest.version),
+        ReplicaRequest::Coordinate(_) | ReplicaRequest::CoordinateRows(_) | ReplicaRequest::Paxos(_) => {
+            Some(fence.newest.version)
+        }
         _ => None,
     }
 }

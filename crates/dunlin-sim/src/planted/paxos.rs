@@ -1,0 +1,73 @@
+//! Bugs planted in the messages of Paxos. A proposer's own vote is not a message, and stays correct.
+
+use crate::bug::Bug;
+use dunlin_replication::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
+use dunlin_replication::message::repair::RepairRequest;
+use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_server::Node;
+use dunlin_types::paxos::{PartitionChanges, PaxosRecord, PaxosScope, register_key};
+use std::time::Duration;
+
+/// Delay after which [`Bug::ChangeAppliedAfterPurge`] sends a proposal again.
+pub(super) const REPLAY_DELAY: Duration = Duration::from_secs(12);
+
+/// Returns whether the planted bug leaves a request alone because it concerns rows, not Paxos state.
+pub(super) fn is_exempt(bug: Bug, node: &Node, request: &ReplicaRequest) -> bool {
+    let ReplicaRequest::Repair(RepairRequest::Roots { table, .. }) = request else { return false };
+    bug == Bug::PaxosStateNotTransferred && !node.view().is_paxos_table(*table)
+}
+
+/// Decides whether to send a request again much later. Replaying all would also repeat the deletions.
+pub(super) fn is_replayed(bug: Bug, node: &Node, request: &ReplicaRequest) -> bool {
+    bug == Bug::ChangeAppliedAfterPurge && is_accept(request) && node.runtime.below(3) == 0
+}
+
+fn is_accept(request: &ReplicaRequest) -> bool {
+    matches!(request, ReplicaRequest::Paxos(step) if matches!(step.action, PaxosAction::Accept { .. }))
+}
+
+pub(super) fn alter_request(bug: Bug, request: &mut ReplicaRequest) {
+    if let (Bug::ShardsShareRegister, ReplicaRequest::Paxos(step)) = (bug, request) {
+        step.register = register_key(step.at.key.as_bytes(), &PaxosScope::Global);
+    }
+}
+
+/// Returns a read whose response passes for a vote, if [`Bug::PromiseBroken`] conceals this preemption.
+pub(super) fn substitute_read(bug: Bug, sent: &Envelope, response: &ReplicaResponse) -> Option<Envelope> {
+    let (Bug::PromiseBroken, ReplicaRequest::Paxos(step), ReplicaResponse::Paxos(response)) =
+        (bug, &sent.request, response)
+    else {
+        return None;
+    };
+    (is_accept(&sent.request) && matches!(**response, PaxosResponse::Preempted(_))).then(|| {
+        let read = PaxosRequest { action: PaxosAction::Read, ..(**step).clone() };
+        Envelope { request: ReplicaRequest::Paxos(Box::new(read)), ..sent.clone() }
+    })
+}
+
+/// Alters the state that an acceptor reports.
+pub(super) fn alter_response(bug: Bug, request: &ReplicaRequest, response: &mut ReplicaResponse) {
+    if let (Bug::LostReplicaVotes, ReplicaRequest::Paxos(step), ReplicaResponse::Rejected(rejection)) =
+        (bug, request, &*response)
+        && matches!(rejection, ReplicaRejection::Corrupt(_))
+    {
+        let vote = PaxosVote { rows: step.reads.rows.iter().map(|_| None).collect(), ..PaxosVote::default() };
+        *response = ReplicaResponse::Paxos(Box::new(PaxosResponse::Granted(vote)));
+    }
+    let (ReplicaRequest::Paxos(step), ReplicaResponse::Paxos(response)) = (request, response) else { return };
+    let PaxosResponse::Granted(vote) = &mut **response else { return };
+    let Ok(mut proposal) = vote.state.proposal() else { return };
+    match (bug, &step.action) {
+        (Bug::QuickReadIgnoresPromise, PaxosAction::Read) => {}
+        (Bug::PendingDropped | Bug::CommittedDropped, PaxosAction::Prepare(_)) if proposal.has_changes() => {
+            let dropped =
+                if bug == Bug::PendingDropped { &mut proposal.pending } else { &mut proposal.committed };
+            *dropped = PartitionChanges::default();
+            // Takes precedence over the proposer's own copy of the proposal.
+            proposal.step += 1;
+        }
+        _ => return,
+    }
+    let (partition, scope) = vote.state.register().unwrap_or((step.at.key.clone(), PaxosScope::Global));
+    vote.state = PaxosRecord::accepted(&partition, &scope, &proposal);
+}
