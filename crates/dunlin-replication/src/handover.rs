@@ -8,8 +8,8 @@
 //!
 //! If a keyspace's replication factor is reduced, no node pulls, and this replica may be one of two that
 //! acknowledged a QUORUM write while another owner was down. In that case every remaining owner is sent what
-//! it lacks. The same holds for LOCAL_SERIAL if only this node's data centre gets fewer replicas. That rule is
-//! limited to tables that use Paxos, because under `SimpleStrategy` it makes a join wait for an owner that is down.
+//! it lacks. The same holds for local quorums if only this node's data centre gets fewer replicas. Under
+//! `SimpleStrategy`, where that would make any join wait for an owner that is down, it is done only for Paxos.
 //!
 //! The losing replica cannot gain unique data afterwards: once it knows the new layout it rejects writes and
 //! hints sent without it, and all others go to the owners in both layouts.
@@ -20,6 +20,7 @@ use crate::repair::exchange::RepairError;
 use crate::repair::{ExchangeParams, RangeRepairResult, Repairer};
 use crate::view::View;
 use dunlin_ring::LayoutStamp;
+use dunlin_types::schema::Replication;
 use dunlin_types::{HostId, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,14 +42,18 @@ pub fn losses(view: &View, layout: LayoutStamp) -> Vec<LostOwnership> {
     let is_local =
         |host: &&HostId| view.peers.get(host).is_some_and(|peer| peer.data_center == view.data_center);
     let local = |owners: &[HostId]| owners.iter().filter(is_local).count();
-    let uses_paxos =
-        |id| view.table(id).is_some_and(|table| table.base.is_some() || table.def.has_paxos_table);
+    let has_local_quorums = |id| {
+        view.table(id).is_some_and(|table| {
+            let uses_paxos = table.base.is_some() || table.def.has_paxos_table;
+            uses_paxos || matches!(table.keyspace.def.replication, Replication::NetworkTopology(_))
+        })
+    };
     ownership_changes(view, layout)
         .filter(|shift| shift.before.contains(&view.me) && !shift.after.contains(&view.me))
         .map(|OwnershipChange { table, range, before, after: mut new_owners }| {
             new_owners.sort_by_key(|owner| !before.contains(owner));
-            let shrinks =
-                new_owners.len() < before.len() || (uses_paxos(table) && local(&new_owners) < local(&before));
+            let shrinks = new_owners.len() < before.len()
+                || (has_local_quorums(table) && local(&new_owners) < local(&before));
             let copies = if shrinks { new_owners.len() } else { 1 };
             LostOwnership { table, range, new_owners, copies }
         })

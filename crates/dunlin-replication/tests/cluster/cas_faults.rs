@@ -9,6 +9,7 @@ use dunlin_replication::handover::losses;
 use dunlin_replication::paxos::CasRequest;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::paxos::PaxosScope;
+use dunlin_types::schema::Replication;
 use dunlin_types::{ClusterError, ConflictMode, Consistency, ErrorCode, SerialConsistency};
 use futures::future::join_all;
 use std::sync::Arc;
@@ -223,4 +224,16 @@ fn move_to_another_data_centre_waits_for_every_owner_only_with_paxos() {
     let losses = losses(&view, view.fence.newest);
     let copies = |table| losses.iter().find(|loss| loss.table == table).unwrap().copies;
     assert_eq!([cluster.latest.id, cluster.rows.id, cluster.rows.id.paxos()].map(copies), [1, 3, 3]);
+}
+
+#[test]
+fn shrinking_data_centre_hands_plain_tables_over_to_every_owner() {
+    let members = ["a", "a", "b", "b"].into_iter().enumerate().map(|(node, center)| member_in(center, node));
+    let members: Vec<_> = members.collect();
+    let factors = Replication::NetworkTopology([("a".to_owned(), 2), ("b".to_owned(), 2)].into());
+    let cluster = RequestTestCluster::build(members.clone(), 3, factors, false);
+    let next = Arc::new(cluster.layout.next(3, members[1..].to_vec(), Vec::new()));
+    cluster.set_layouts(0, &[&cluster.layout, &next], 2);
+    let view = cluster.nodes[0].views.load();
+    assert_eq!(losses(&view, view.fence.newest)[0].copies, 3);
 }
