@@ -13,6 +13,9 @@ from values import integer, string
 
 
 class Generator:
+    # Whether writes to a last_write_wins table have client timestamps.
+    has_timestamps = True
+
     def __init__(self, seed):
         self.rng = random.Random(seed)
         self.table = Table(self.rng)
@@ -23,6 +26,10 @@ class Generator:
         # No time to live is used twice: a tie between equal ones is decided by each server's clock.
         self.ttls = iter(self.rng.sample(range(1, 10_000), 9_999))
         self.is_prepared, self.expires_soon, self.partition = False, False, {}
+
+    @property
+    def is_stamped(self):
+        return self.has_timestamps and not self.has_siblings
 
     def chance(self, probability):
         return self.rng.random() < probability
@@ -122,7 +129,8 @@ class Generator:
         relations, rest = self.equalities(self.table.clustering[:depth]), self.table.clustering[depth:]
         lengths = set()
         for operator in self.some(["<", ">"], 0) if rest else []:
-            as_tuple = self.chance(0.4)
+            # Beside a multi-column bound, Cassandra misreads a single-column bound that is a tuple.
+            as_tuple = self.chance(0.4) and kind_of(rest[0].type) != "tuple"
             columns = rest[:self.rng.randint(1, len(rest)) if as_tuple else 1]
             lengths.add(len(columns))
             relations.append(self.relation(columns, operator + "=" * self.chance(0.5), as_tuple))
@@ -163,7 +171,7 @@ class Generator:
     def timestamp_options(self):
         """Sometimes returns a timestamp near the present one, which causes ties and writes that arrive late."""
         # A documented difference: Dunlin orders the elements of a list by their timestamps.
-        if self.has_siblings or self.expires_soon or self.table.has_default_ttl or self.table.may_have_lists or self.chance(0.6):
+        if not self.is_stamped or self.expires_soon or self.table.has_default_ttl or self.table.may_have_lists or self.chance(0.6):
             return []
         return ["TIMESTAMP " + self.term(integer("bigint", (self.clock + self.rng.randint(-40, 20)) // 16 * 16 * self.tick), True)]
 
@@ -255,7 +263,7 @@ class Generator:
         elif choice < 0.55:
             items = "*"
         else:
-            items = ", ".join(selector(self.rng, table, not self.has_siblings, self.term) for _ in range(self.rng.randint(1, 4)))
+            items = ", ".join(selector(self.rng, table, self.is_stamped, self.term) for _ in range(self.rng.randint(1, 4)))
             # Unless it reads the whole column, Cassandra can omit elements: see findings/cassandra-two-selections.sh.
             items += "".join(f", {column.name}" for column in table.columns if column.is_multi_cell and items.count(column.name + "[") > 1)
         relations = self.token_range() if is_scan else self.equalities(table.partition_key)
@@ -288,7 +296,7 @@ class Generator:
     def stamped(self, step):
         """Adds the protocol's default timestamp. It is odd for writes that expire soon, so that they are in no tie."""
         self.clock += 1
-        return step if self.has_siblings else {**step, "timestamp": self.clock * self.tick + self.expires_soon}
+        return step if not self.is_stamped else {**step, "timestamp": self.clock * self.tick + self.expires_soon}
 
     def expiry(self):
         self.expires_soon = True
@@ -297,6 +305,9 @@ class Generator:
         steps = [self.stamped(self.step(write)) for _ in range(15)]
         self.expires_soon = False
         return [*steps, {"sleep": 1.2}]
+
+    def write_step(self):
+        return self.stamped(self.batch() if not self.has_siblings and self.chance(0.15) else self.step(self.write))
 
     def definitions(self, step):
         return [*({"cql": cql} for cql in self.table.create_types()), step]
@@ -317,5 +328,5 @@ class Generator:
                 step = self.step(self.select)
                 steps.append({**step, **({"page": page} if page and self.can_be_paged(step["cql"]) else {})})
             else:
-                steps.append(self.stamped(self.batch() if not self.has_siblings and self.chance(0.15) else self.step(self.write)))
+                steps.append(self.write_step())
         return [*steps, {"cql": "SELECT * FROM t", "page": 100}]

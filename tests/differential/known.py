@@ -18,6 +18,13 @@ def normalized(lines):
     return [re.sub(r"\d\.(\d+)E\d+", same_digits, line) for line in lines]
 
 
+def applied(lines):
+    """Returns "true" or "false" for the result of a conditional statement, and None for any other."""
+    if any(line.startswith("columns [applied]") for line in lines):
+        return "true" if lines[-1].startswith("0x01") else "false"
+    return None
+
+
 def reason_to_skip(step):
     """Returns why Cassandra's rejection of a valid statement is not to be copied, or None."""
     message, cql = step.get("message", ""), " ".join(member["cql"] for member in step.get("batch", [step]))
@@ -25,8 +32,8 @@ def reason_to_skip(step):
         return "Cassandra reports an internal error"
     if (column := re.match(r"Invalid null value (?:in condition )?for column (\w+)", message)) and re.search(column[1] + '"? IN [?:]', cql):
         return "Cassandra takes an empty value in a bound list for null"
-    if message.startswith("Invalid null value") and "(null)" in cql:
-        return "Cassandra takes the tuple (null) for null beside a multi-column relation"
+    if message.startswith("Invalid null value") and "(null" in cql:
+        return "Cassandra takes a tuple that begins with null for null beside a multi-column relation"
     # The generator never binds a key column to unset.
     if message.startswith("Invalid unset value for column") and " IN " in cql:
         return "Cassandra takes an empty value in an IN list for unset"
@@ -37,9 +44,20 @@ def changes_thrice(step, column):
     return any(len(re.findall(f"(?:SET|,) {column}", member["cql"])) >= 3 for member in step.get("batch", [step]))
 
 
+def differs_only_in_nulls(expected, actual):
+    theirs, ours = (" | ".join(lines).split(" | ") for lines in (expected, actual))
+    return len(theirs) == len(ours) and all(cell in (other, "null") for cell, other in zip(theirs, ours))
+
+
 def explain(step, actual, actual_message):
     """Returns why Dunlin's response differs from the one recorded in `step`, or None."""
     expected = step["expected"]
+    if applied(expected) == "false" and re.search("null has no order|index must be at least 0|(null or|is) unset", actual_message):
+        return "Cassandra checks the values of a conditional statement only when it uses them"
+    if applied(expected) == applied(actual) == "false" and "EXISTS" in str(step) and differs_only_in_nulls(expected, actual):
+        return "Cassandra shows null for the columns that a condition has not read"
+    if applied(expected) == "true" and "overflow in column" in actual_message:
+        return "Cassandra lets a sum wrap around"
     is_empty = any(lines and lines[-1].startswith("columns ") for lines in (expected, actual))
     if is_empty and "floor" in step.get("message", "") + actual_message:
         return "only one server evaluates floor() for an empty result"
@@ -47,7 +65,7 @@ def explain(step, actual, actual_message):
         return "Cassandra accepts an empty partition key that a condition on token() excludes"
     if is_empty and re.search("cannot be paged|Cannot page", step.get("message", "") + actual_message):
         return "only one server rejects a paged ORDER BY with IN that can match nothing"
-    if re.search("only whole rows can be deleted by range|from_json|cannot be null or unset", actual_message) and re.search(r"IN (\(\)|[?:])", str(step)):
+    if re.search("only whole rows can be deleted by range|from_json|cannot be null or unset|null cannot be added", actual_message) and re.search(r"IN (\(\)|[?:])", str(step)):
         return "Cassandra does not check the rest of a write with an empty IN"
     if (column := re.search(r"out of range for list (\S+)", actual_message)) and "message" not in step and changes_thrice(step, column[1]):
         return "in a new row, Cassandra's list indexes count elements that the same statement has added and removed"

@@ -99,6 +99,22 @@ def heading(columns):
     return " | ".join(f"{name} {kind}" for name, kind in columns)
 
 
+def read_page(reader, step, page, lines):
+    """Appends the rows of a result to `lines`, and returns its paging state, if any."""
+    if reader.int() != ROWS:
+        return None
+    flags, count = reader.int(), reader.int()
+    paging_state = reader.bytes() if flags & 2 else None
+    columns, rows = reader.columns(flags, count), reader.int()
+    if page == 0:
+        lines.append(f"columns {heading(columns)}")
+    # Pages may be short or empty, but not too long.
+    if rows > step.get("page", rows):
+        lines.append(f"a page of {rows} rows")
+    lines += [" | ".join([(show_ttl if name == ROUNDED_TTL else show)(kind, reader.bytes()) for name, kind in columns]) for _ in range(rows)]
+    return paging_state
+
+
 class Connection:
     def __init__(self, address):
         host, _, port = address.partition(":")
@@ -149,11 +165,12 @@ class Connection:
             return [f"error {error.args[0]}"], error.args[1]
 
     def batch(self, step, lines):
-        body = struct.pack(">BH", not step["logged"], len(step["batch"]))
+        body = struct.pack(">BH", 2 if step.get("counter") else not step["logged"], len(step["batch"]))
         for member in step["batch"]:
             body += b"\1" + self.prepare(member["cql"], lines) if "values" in member else b"\0" + sized(member["cql"].encode())
             body += pack_values(member.get("values", []))
-        self.request(BATCH, body + QUORUM + struct.pack(">Bq", 0x20, step["timestamp"]))
+        options = struct.pack(">Bq", 0x20, step["timestamp"]) if "timestamp" in step else b"\0"
+        read_page(self.request(BATCH, body + QUORUM + options), step, 0, lines)
 
     def statement(self, step, lines):
         opcode, start = (EXECUTE, self.prepare(step["cql"], lines)) if "values" in step else (QUERY, sized(step["cql"].encode()))
@@ -165,17 +182,7 @@ class Connection:
         }
         for page in range(PAGES_MAX):
             reader = self.request(opcode, start + QUORUM + bytes([sum(flag for flag in parts if parts[flag])]) + b"".join(parts.values()))
-            if reader.int() != ROWS:
-                return
-            flags, count = reader.int(), reader.int()
-            paging_state = reader.bytes() if flags & 2 else None
-            columns, rows = reader.columns(flags, count), reader.int()
-            if page == 0:
-                lines.append(f"columns {heading(columns)}")
-            # Pages may be short or empty, but not too long.
-            if rows > step.get("page", rows):
-                lines.append(f"a page of {rows} rows")
-            lines += [" | ".join([(show_ttl if name == ROUNDED_TTL else show)(kind, reader.bytes()) for name, kind in columns]) for _ in range(rows)]
+            paging_state = read_page(reader, step, page, lines)
             if paging_state is None:
                 return
             parts[0x08] = sized(paging_state)

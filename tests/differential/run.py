@@ -18,12 +18,14 @@ sys.dont_write_bytecode = True
 sys.path.append(str(Path(__file__).resolve().parents[1] / "chaos"))
 
 from cluster import ROOT, SMALL_STORE, Cluster, free_network  # noqa: E402
+from conditions import ConditionGenerator, CounterGenerator  # noqa: E402
 from generator import Generator  # noqa: E402
-from known import explain, normalized, reason_to_skip  # noqa: E402
+from known import applied, explain, normalized, reason_to_skip  # noqa: E402
 from protocol import Connection  # noqa: E402
 
 REPORTS = ROOT / "target" / "differential"
 DIFFERENCES_PER_SCRIPT_MAX = 10
+GENERATORS = {"plain": Generator, "conditions": ConditionGenerator, "counters": CounterGenerator}
 
 
 @contextmanager
@@ -42,6 +44,10 @@ def is_read(step):
     return step.get("cql", "").startswith("SELECT")
 
 
+def was_written(lines):
+    return applied(lines) != "false" and not any(line.startswith("error ") for line in lines)
+
+
 def save(path, steps):
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text("".join(json.dumps(step) + "\n" for step in steps))
@@ -58,6 +64,9 @@ def record(address, steps):
                 step["expected"], message = connection.response(step)
                 if message:
                     step["message"] = message[:160]
+                # Cassandra can lose a conditional write in the millisecond of a plain one.
+                elif not is_read(step) and "timestamp" not in step:
+                    time.sleep(0.002)
     return steps
 
 
@@ -92,6 +101,8 @@ def compare(cluster, name, steps, totals):
             actual, message = connection.response({**step, "cql": step.get("cql", "") + step.get("dunlin_suffix", "")})
             has_rows = is_read(step) and not step["expected"][-1].startswith(("columns ", "error "))
             totals.update({"statements": 1, "statements that return rows": int(has_rows), "statements that are rejected": int(bool(message))})
+            if outcome := applied(actual):
+                totals[f"conditional statements with [applied] = {outcome}"] += 1
             if normalized(actual) == normalized(step["expected"]):
                 continue
             if reason := explain(step, actual, message):
@@ -100,7 +111,7 @@ def compare(cluster, name, steps, totals):
                 report(name, steps[:index + 1], actual, message)
                 differences += 1
             # After a write that only one server accepted, the data differs.
-            if differences == DIFFERENCES_PER_SCRIPT_MAX or not is_read(step) and bool(message) != ("message" in step):
+            if differences == DIFFERENCES_PER_SCRIPT_MAX or not is_read(step) and was_written(actual) != was_written(step["expected"]):
                 break
     totals["unexplained differences"] += differences
 
@@ -110,7 +121,8 @@ def scripts(args):
     for path in args.replay:
         yield path.stem, [json.loads(line) for line in path.read_text().splitlines()]
     for seed in [] if args.replay else range(args.seed, args.seed + args.seeds):
-        yield f"seed-{seed}", Generator(seed).script(args.length)
+        kind = args.kinds[seed % len(args.kinds)]
+        yield f"seed-{seed}-{kind}", GENERATORS[kind](seed).script(args.length)
 
 
 def main():
@@ -118,6 +130,8 @@ def main():
     parser.add_argument("--cassandra", metavar="HOST[:PORT]", help="a single Cassandra 5.0 node without authentication")
     parser.add_argument("--seed", type=int, default=0, help="the first seed (default: 0)")
     parser.add_argument("--seeds", type=int, default=200, help="number of seeds; each has one table (default: 200)")
+    parser.add_argument("--kinds", nargs="+", choices=GENERATORS, default=["plain", "conditions", "plain", "conditions", "counters"],
+                        help="the kinds of script, which the seeds take in turn (default: all)")
     parser.add_argument("--length", type=int, default=1000, help="statements for each seed (default: 1000)")
     parser.add_argument("--nodes", type=int, default=1, help="Dunlin nodes, and their replication factor (default: 1)")
     parser.add_argument("--record", type=Path, metavar="DIR", help="save the scripts here, with Cassandra's responses")
