@@ -1,6 +1,6 @@
 //! Collections, scans that filter or count, and point reads beside those scans.
 
-use super::statement_load::StatementTarget;
+use super::statement_load::{NamedLoad, RATE, StatementTarget};
 use super::stats::{Measurements, table_header};
 use crate::build;
 use crate::cluster::BenchCluster;
@@ -8,7 +8,6 @@ use crate::process::absolute;
 use crate::steps::StepFilter;
 use anyhow::{Result, anyhow};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 /// The keyspace that the benchmark creates and drops.
 const KEYSPACE: &str = "bench_collections";
@@ -16,7 +15,6 @@ const KEYSPACE: &str = "bench_collections";
 const VALUES: u64 = 200_000;
 const SET_SIZES: [u64; 3] = [10, 1000, 100_000];
 const MAP_ENTRIES: u64 = 100;
-const RATE: &str = "operations_per_second";
 
 /// Measure additions to sets, reads of a map, scans that count or filter, and point reads beside those scans
 ///
@@ -47,25 +45,6 @@ pub struct CollectionsBench {
     warm_up: u64,
     #[command(flatten)]
     steps: StepFilter,
-}
-
-/// A statement, with the options of the load generator that runs it.
-struct NamedLoad {
-    name: String,
-    options: String,
-    statement: String,
-    /// Number of rows that one execution reads or writes.
-    rows: u64,
-}
-
-impl NamedLoad {
-    fn new(name: &str, options: &str, statement: String) -> NamedLoad {
-        NamedLoad { name: name.to_owned(), options: options.to_owned(), statement, rows: 1 }
-    }
-
-    fn measure(&self, target: &StatementTarget, seconds: u32, field: &str) -> Result<f64> {
-        target.measure(&format!("{} --seconds {seconds}", self.options), &self.statement, field)
-    }
 }
 
 /// Returns a plain write, and an addition to a set of each size.
@@ -102,7 +81,7 @@ impl CollectionsBench {
         let drop_keyspace = format!("DROP KEYSPACE {KEYSPACE}");
         self.steps.run(&[
             ("fill-cassandra", &|| on_cassandra(&|target| self.fill(target))),
-            ("warm-cassandra", &|| on_cassandra(&|target| self.warm(target))),
+            ("warm-cassandra", &|| on_cassandra(&|target| target.warm(&self.read_loads(), self.warm_up))),
             ("reads", &|| self.reads(dunlin, cassandra.as_ref())),
             ("writes", &|| self.writes(dunlin)),
             ("latency", &|| self.latency(dunlin)),
@@ -164,18 +143,6 @@ impl CollectionsBench {
         println!("{}", table_header("write | requests/s | ÷ put"));
         for (load, rates) in &results {
             println!("| {} | {:.0} | {} |", load.name, rates.median(), rates.ratio_to(&results[0].1));
-        }
-        Ok(())
-    }
-
-    /// Repeats the reads, and prints their rates so that one can see whether they still rise.
-    fn warm(&self, target: &StatementTarget) -> Result<()> {
-        let started = Instant::now();
-        while started.elapsed().as_secs() < self.warm_up {
-            for load in self.read_loads() {
-                let rate = load.measure(target, 15, RATE)? * load.rows as f64;
-                eprintln!("warm-up, {} s: {}: {rate:.0} rows/s", started.elapsed().as_secs(), load.name);
-            }
         }
         Ok(())
     }

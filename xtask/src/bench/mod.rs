@@ -9,6 +9,7 @@ mod cluster;
 mod cold;
 mod collections;
 mod compare;
+mod conditions;
 mod data;
 mod drivers;
 mod engines;
@@ -45,6 +46,7 @@ pub enum Benchmark {
     Rows(rows::RowsBench),
     Partitions(partitions::PartitionsBench),
     Collections(collections::CollectionsBench),
+    Conditions(conditions::ConditionsBench),
     Overload(overload::OverloadBench),
     Failures(failures::FailuresBench),
     Away(away::AwayBench),
@@ -73,6 +75,7 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Rows(bench) => bench.run(work),
         Benchmark::Partitions(bench) => bench.run(work),
         Benchmark::Collections(bench) => bench.run(work),
+        Benchmark::Conditions(bench) => bench.run(work),
         Benchmark::Overload(bench) => bench.run(work),
         Benchmark::Failures(bench) => bench.run(work),
         Benchmark::Away(bench) => bench.run(work),

@@ -1,5 +1,5 @@
 //! Executes one prepared CQL statement many times at QUORUM, on Dunlin or Cassandra, for `cargo xtask bench
-//! partitions`, `rows` and `collections`. Its bind markers must be of type `bigint`, `text` or `set<bigint>`.
+//! partitions` and others. Its bind markers must be of type `bigint`, `text` or `set<bigint>`.
 //! Prints the measurements as JSON.
 
 use anyhow::{Context, Result, ensure};
@@ -50,6 +50,9 @@ struct Args {
     /// Value that the only cell of the result must have.
     #[arg(long)]
     count: Option<i64>,
+    /// Leave out failed executions instead of stopping.
+    #[arg(long, requires = "seconds")]
+    ignore_errors: bool,
     statement: String,
 }
 
@@ -81,7 +84,7 @@ async fn main() -> Result<()> {
     }
     let rate = latencies.len() as f64 / load.started.elapsed().as_secs_f64();
     latencies.sort_unstable();
-    ensure!(!latencies.is_empty(), "no request was sent");
+    ensure!(!latencies.is_empty(), "no request has succeeded");
     let [p50, p99] = [50, 99].map(|percent| latencies[latencies.len() * percent / 100].as_secs_f64() * 1e3);
     println!("{{\"operations_per_second\": {rate:.4}, \"p50_ms\": {p50:.3}, \"p99_ms\": {p99:.3}}}");
     Ok(())
@@ -102,7 +105,10 @@ impl StatementLoad {
             let scattered =
                 (number + (u64::from(std::process::id()) << 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
             match (seconds, batch) {
-                (Some(_), _) => self.execute(scattered % values).await?,
+                (Some(_), _) => match self.execute(scattered % values).await {
+                    Err(_) if self.args.ignore_errors => continue,
+                    result => result?,
+                },
                 (None, None) => self.execute(number).await?,
                 (None, Some(batch)) => self.execute_batch(number..values.min(number + batch)).await?,
             }
