@@ -40,7 +40,7 @@ pub mod yield_budget;
 // checked versions.
 use std::sync::atomic;
 
-pub use cas::{condition_seeds, fuzz_condition};
+pub use cas::{CasStatement, condition_seeds, fuzz_condition};
 pub use error::QueryError;
 pub use result::{ConditionResult, QueryResponse, QueryResult, QueryRows};
 pub use secret::FileSecret;

@@ -40,7 +40,7 @@ fn session(cluster: &LocalCluster, user: &str, password: &str) -> impl FnMut(&st
 
 /// Creates a schema with a role, rows in SSTables and in the commit log, siblings, a tombstone, a snapshot
 /// and hints. Since format 2, also an altered table with a partition, range tombstones and a batch. Since format
-/// 3, also collections and a user type.
+/// 3, also collections and a user type. Since format 4, also a counter and Paxos state.
 fn populate(dir: &Path) {
     // Some files are written only by a clean shutdown.
     drop(start(dir));
@@ -74,7 +74,10 @@ fn populate(dir: &Path) {
         let values = "l = [2], m = {1.50: 'x'}, s = {{a: 1}, {a: 2}}, u = {a: 3}, v = [4, 5]";
         ask(&format!("UPDATE {mode} SET {values} WHERE {NESTED_KEY}"));
     }
+    ask("CREATE TABLE hits (k int PRIMARY KEY, n counter)");
+    ask("UPDATE hits SET n = n + 1 WHERE k = 1");
     cluster.nodetool_json(1, &["snapshot", "--cluster", "--name", "golden"]);
+    ask("UPDATE hits SET n = n + 20 WHERE k = 1");
     ask("ALTER TYPE item ADD b int");
     for mode in MODES {
         ask(&format!("UPDATE {mode} SET l = [3] + l, s = s - {{{{a: 1}}}}, u.b = 6 WHERE {NESTED_KEY}"));
@@ -176,6 +179,11 @@ fn directories_of_every_format_are_readable() {
         }
         if format >= 3 {
             check_collections(&cluster);
+        }
+        if format >= 4 {
+            session(&cluster, "admin", SUPERUSER)("UPDATE hits SET n = n + 300 WHERE k = 1");
+            let reply = ask("SELECT n FROM hits WHERE k = 1");
+            assert!(reply.contains("ROW\t321"), "{reply}");
         }
         let node = std::fs::read_to_string(dir.path().join("n1/data/node.toml")).unwrap();
         assert!(node.starts_with(&format!("format = {FORMAT}\nwritten_by = ")), "{node}");

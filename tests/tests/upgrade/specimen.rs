@@ -33,6 +33,7 @@ fn opaque(of_type: &str) -> &'static [u8] {
     match of_type.trim_end_matches('>').rsplit("::").next() {
         Some("LayoutChain") => include_bytes!("../../../crates/dunlin-ring/tests/golden/chain-4"),
         Some("Record" | "RecordBytes") => b"\x02sixteen byte id.\x01\x07\x01v",
+        Some("PaxosRecord") => b"\x06\0\0\0\0\0\0\0\x07sixteen byte id.",
         _ => b"bytes",
     }
 }

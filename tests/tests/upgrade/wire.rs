@@ -5,13 +5,14 @@ use crate::specimen::{Variant, specimen};
 use crate::{golden, is_to_be_written};
 use bytes::Bytes;
 use dunlin_cluster::message::MembershipMessage;
+use dunlin_query::CasStatement;
 use dunlin_replication::message::{Envelope, REVISION, ReplicaResponse};
-use dunlin_transport::codec::{CodecError, VERSION};
+use dunlin_transport::codec::{self, CodecError, VERSION};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
-const ROOTS: [&str; 3] = ["Envelope", "Response", "Membership"];
+const ROOTS: [&str; 4] = ["Envelope", "Response", "Membership", "CasStatement"];
 
 /// Returns the encoded specimen of a path in hexadecimal, and the variants encountered in it.
 fn message(path: &str) -> (String, Vec<Variant>) {
@@ -28,6 +29,7 @@ fn message(path: &str) -> (String, Vec<Variant>) {
     match path.split(['.', ':']).next() {
         Some("Envelope") => of(path, Envelope::encode, Envelope::decode),
         Some("Response") => of(path, ReplicaResponse::encode, ReplicaResponse::decode),
+        Some("CasStatement") => of::<CasStatement>(path, codec::encode, codec::decode),
         _ => of(path, MembershipMessage::encode, MembershipMessage::decode),
     }
 }

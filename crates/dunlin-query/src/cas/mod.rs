@@ -11,13 +11,13 @@ mod statement;
 mod stored;
 
 pub use fuzzing::{condition_seeds, fuzz_condition};
+pub use statement::CasStatement;
 
 use crate::error::QueryError;
 use crate::result::QueryResult;
 use crate::services::ClientServices;
 use dunlin_cql::operation::WriteOperation;
 use dunlin_replication::paxos::{CasOutcome, CasRequest};
-use statement::CasStatement;
 use std::sync::Arc;
 
 /// Executes a write that has a [`WriteOperation::cas`], and consumes its changes.

@@ -17,20 +17,20 @@ use std::collections::BTreeSet;
 /// A write with all its values bound. It names columns by id, so it keeps its meaning in a later schema. Its
 /// encoding is part of the internode protocol.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct CasStatement {
+pub struct CasStatement {
     /// Key suffixes in ascending order, with their conditions.
-    pub conditions: Vec<(Bytes, RowCondition)>,
+    pub(super) conditions: Vec<(Bytes, RowCondition)>,
     /// Changes in statement order, with their TTLs in seconds.
-    pub changes: Vec<(ChangeKind, u32)>,
-    pub lists: Vec<ListChange>,
-    pub additions: Vec<Addition>,
+    pub(super) changes: Vec<(ChangeKind, u32)>,
+    pub(super) lists: Vec<ListChange>,
+    pub(super) additions: Vec<Addition>,
     /// See [`CasOperation::writes_statics`].
-    pub writes_statics: bool,
+    pub(super) writes_statics: bool,
 }
 
 impl CasStatement {
     /// Takes the changes out of `write`, without their timestamps.
-    pub fn take_from(write: &mut WriteOperation, cas: &CasOperation) -> CasStatement {
+    pub(super) fn take_from(write: &mut WriteOperation, cas: &CasOperation) -> CasStatement {
         CasStatement {
             conditions: cas
                 .conditions
@@ -45,12 +45,12 @@ impl CasStatement {
     }
 
     /// Returns whether there are conditions on the static row, and on no other.
-    pub fn tests_only_statics(&self) -> bool {
+    pub(super) fn tests_only_statics(&self) -> bool {
         matches!(&self.conditions[..], [(row, _)] if row[..] == [STATICS])
     }
 
     /// Returns what the proposer must read. That includes the written rows, so that the write supersedes them.
-    pub fn reads(&self, table: &TableDef) -> CasReads {
+    pub(super) fn reads(&self, table: &TableDef) -> CasReads {
         let single = |row: &Bytes| is_row(row).then(|| KeyRange::single(row));
         let written = self.changes.iter().filter_map(|(kind, _)| match kind {
             ChangeKind::Write { row, .. } | ChangeKind::DeleteRow { row } => single(row),
@@ -67,7 +67,7 @@ impl CasStatement {
     }
 
     /// Returns the encoding, and a fingerprint that ignores the `generated` columns.
-    pub fn encode(mut self, generated: &BTreeSet<ColumnId>) -> (Bytes, [u8; 16]) {
+    pub(super) fn encode(mut self, generated: &BTreeSet<ColumnId>) -> (Bytes, [u8; 16]) {
         let (encoded, mut hasher, mut fingerprint) = (codec::encode(&self), blake3::Hasher::new(), [0; 16]);
         if generated.is_empty() {
             hasher.update(&encoded);
@@ -96,7 +96,7 @@ impl CasStatement {
     }
 
     /// Decodes a statement, and checks that its indexes are in range and its cells sorted.
-    pub fn decode(bytes: &Bytes) -> Result<CasStatement, QueryError> {
+    pub(super) fn decode(bytes: &Bytes) -> Result<CasStatement, QueryError> {
         let statement = codec::decode(bytes).ok().filter(CasStatement::is_well_formed);
         statement
             .ok_or_else(|| QueryError::not_applied(ErrorCode::Internal, "malformed conditional statement"))
