@@ -2,9 +2,9 @@
 //!
 //! This module has the acceptor and the state that all workers share. The proposer is in `coordinator/cas`.
 
-pub(crate) mod queue;
-mod request;
 pub mod acceptor;
 mod acceptor_reads;
+pub(crate) mod queue;
+mod request;
 
 pub use request::{CasDecision, CasEvaluator, CasInput, CasOutcome, CasReads, CasRequest, SerialRead};
