@@ -12,6 +12,7 @@ const LAYERS: &[&[&str]] = &[
         "dunlin-admin",
         "dunlin-ring",
         "dunlin-gossip",
+        "dunlin-paxos",
         "dunlin-cql",
         "dunlin-native",
         "dunlin-storage",
@@ -23,13 +24,14 @@ const LAYERS: &[&[&str]] = &[
     &["dunlin-frontend"],
     &["dunlin-server", "dunlin-client"],
     &["dunlin-check", "dunlin-backup"],
+    &["dunlin-linearizability"],
     &["dunlin-nodetool"],
     &["dunlin-cli", "dunlin-sim"],
     &["dunlin-tests"],
 ];
 
 /// Crates that exist only for testing and are never part of a product binary.
-const TEST_ONLY: &[&str] = &["dunlin-testkit", "dunlin-sim", "dunlin-tests"];
+const TEST_ONLY: &[&str] = &["dunlin-testkit", "dunlin-linearizability", "dunlin-sim", "dunlin-tests"];
 
 /// Third-party crates, each with the only workspace crates that may depend on it. Unlisted crates are
 /// unrestricted.
@@ -45,8 +47,15 @@ const CONFINED: &[(&str, &[&str])] = &[
 
 /// Crates that perform no I/O: no async runtime, sockets or files. dunlin-admin performs I/O only with its
 /// features.
-const PURE: &[&str] =
-    &["dunlin-types", "dunlin-admin", "dunlin-ring", "dunlin-gossip", "dunlin-cql", "dunlin-native"];
+const PURE: &[&str] = &[
+    "dunlin-types",
+    "dunlin-admin",
+    "dunlin-ring",
+    "dunlin-gossip",
+    "dunlin-paxos",
+    "dunlin-cql",
+    "dunlin-native",
+];
 
 fn layer(name: &str) -> Option<usize> {
     LAYERS.iter().position(|layer| layer.contains(&name))

@@ -66,7 +66,8 @@ impl<'a> GetCall<'a> {
         GetCall { dispatch, table, key, using: CallOptions::default(), timeout: None }
     }
 
-    /// Overrides the client's consistency level for this call.
+    /// Overrides the client's consistency level for this call. [`Consistency::Serial`] makes the read
+    /// linearizable with the conditional writes to its partition.
     pub fn consistency(mut self, level: Consistency) -> GetCall<'a> {
         self.using.consistency = Some(level);
         self
@@ -130,7 +131,7 @@ impl<'a> GetCall<'a> {
                 reply.rows.into_iter().filter_map(|row| decode(&columns, &mut row.into_iter()).transpose());
             Ok(GetResult { values: values.collect::<Result<_, _>>()?, context })
         };
-        self.dispatch.with_schema(self.table, Idempotence::ReadOnly, deadline, statement, decode).await
+        self.dispatch.with_schema(self.table, |_| Idempotence::ReadOnly, deadline, statement, decode).await
     }
 
     fn statement(&self, schema: &TableSchema, selection: &ColumnSelection) -> Result<String, ClientError> {

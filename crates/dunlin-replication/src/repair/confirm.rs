@@ -24,11 +24,13 @@ impl Repairer {
         vnodes: &[TokenRange],
     ) -> Vec<TokenRange> {
         let Some(placed) = view.table(table) else { return vnodes.to_vec() };
+        // `view` may be as old as the last change of ownership, or from a start, when all peers count as down.
+        let current = self.core.views.load();
         let mut unconfirmed = BTreeSet::new();
         let mut by_owner: BTreeMap<HostId, Vec<TokenRange>> = BTreeMap::new();
         for range in vnodes {
             let owners = view.other_owners(placed, range.first);
-            if owners.is_empty() || owners.iter().any(|owner| !view.is_alive(*owner)) {
+            if owners.is_empty() || owners.iter().any(|owner| !current.is_alive(*owner)) {
                 unconfirmed.insert(range.first);
                 continue;
             }
@@ -58,17 +60,25 @@ impl Repairer {
     ) -> Result<Vec<TokenRange>, RepairError> {
         let mut lacking = Vec::new();
         while !ranges.is_empty() {
-            // Placeholder roots suffice: only the list of ranges that need resynchronisation is used.
-            let root = |range: &TokenRange| RangeRoot {
-                range: *range,
-                horizon: Micros(0),
-                root: RepairDigest::default(),
-            };
-            let roots = ranges.iter().take(ROOTS_MAX).map(root).collect();
-            let RootsComparison { compared, needs_resync, .. } = self.compare_roots(params, 0, roots).await?;
+            let RootsComparison { compared, needs_resync, .. } = self.probe(params, ranges).await?;
             lacking.extend(needs_resync.iter().filter_map(|index| ranges.get(*index as usize)));
             ranges = &ranges[compared..];
         }
         Ok(lacking)
+    }
+
+    /// Sends placeholder roots for as many leading `ranges` as fit in one request, to learn the peer's purge
+    /// horizons and where it has lost data.
+    pub(super) async fn probe(
+        &self,
+        params: ExchangeParams,
+        ranges: &[TokenRange],
+    ) -> Result<RootsComparison, RepairError> {
+        let root = |range: &TokenRange| RangeRoot {
+            range: *range,
+            horizon: Micros(0),
+            root: RepairDigest::default(),
+        };
+        self.compare_roots(params, 0, ranges.iter().take(ROOTS_MAX).map(root).collect()).await
     }
 }
