@@ -70,6 +70,7 @@ pub struct PeerLiveness {
     last_response: AtomicU64,
     last_timeout: AtomicU64,
     last_probe: AtomicU64,
+    last_early_vote: AtomicU64,
 }
 
 impl PeerLiveness {
@@ -81,6 +82,16 @@ impl PeerLiveness {
     /// Records that the peer did not respond in time.
     pub fn record_timeout(&self, now: MonoTime) {
         self.last_timeout.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Records that the peer was in the first quorum to respond to a Paxos request that all voters got.
+    pub(crate) fn record_early_vote(&self, now: MonoTime) {
+        self.last_early_vote.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Returns the time of the last call of [`Self::record_early_vote`].
+    pub(crate) fn last_early_vote(&self) -> MonoTime {
+        MonoTime(self.last_early_vote.load(Ordering::Relaxed))
     }
 
     /// Returns whether the peer responded so recently that it can be assumed to be up.

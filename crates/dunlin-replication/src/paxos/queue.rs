@@ -12,6 +12,7 @@ use dunlin_types::{MonoTime, TableId, Token};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
 
@@ -99,6 +100,8 @@ type RegisterQueues = BTreeMap<RegisterId, VecDeque<Arc<Submission>>>;
 pub(crate) struct Proposers {
     pub evaluator: OnceLock<Arc<dyn CasEvaluator>>,
     queues: Striped<Mutex<RegisterQueues>>,
+    /// Number of queues.
+    running: AtomicUsize,
 }
 
 impl Proposers {
@@ -106,10 +109,16 @@ impl Proposers {
         self.queues.get(register.token.0.to_le_bytes()[0].into()).lock()
     }
 
+    /// Returns the number of registers that have a proposer on this node.
+    pub fn running(&self) -> usize {
+        self.running.load(Ordering::Relaxed)
+    }
+
     pub fn push(&self, register: RegisterId, submission: Arc<Submission>) -> Enqueued {
         match self.lock(register).entry(register) {
             Entry::Vacant(entry) => {
                 entry.insert([submission].into());
+                self.running.fetch_add(1, Ordering::Relaxed);
                 Enqueued::First
             }
             Entry::Occupied(queue) if queue.get().len() >= QUEUED_MAX => Enqueued::Full,
@@ -131,8 +140,8 @@ impl Proposers {
     pub fn remove_if_empty(&self, register: RegisterId) -> bool {
         let mut queues = self.lock(register);
         let is_empty = queues.get(&register).is_none_or(VecDeque::is_empty);
-        if is_empty {
-            queues.remove(&register);
+        if is_empty && queues.remove(&register).is_some() {
+            self.running.fetch_sub(1, Ordering::Relaxed);
         }
         is_empty
     }

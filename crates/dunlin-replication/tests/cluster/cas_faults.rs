@@ -7,11 +7,12 @@ use crate::{RequestTestCluster, key, member, member_in};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::handover::losses;
 use dunlin_replication::paxos::CasRequest;
+use dunlin_replication::repair::Repairer;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::schema::Replication;
-use dunlin_types::{ClusterError, ConflictMode, Consistency, ErrorCode, SerialConsistency};
-use futures::future::join_all;
+use dunlin_types::{ClusterError, ConflictMode, Consistency, ErrorCode, SerialConsistency, TokenRanges};
+use futures::future::{join_all, try_join_all};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -61,6 +62,42 @@ fn silent_acceptor_costs_nothing_and_gets_a_hint() {
         cluster.pause(2100).await;
         assert_eq!(cluster.nodes[first].hints.count(), 1);
     });
+}
+
+/// Increments a row in each of 100 partitions at once, all through the proposers of node 0. Returns the milliseconds
+/// and the calls that this took.
+async fn keep_busy(cluster: &RequestTestCluster) -> (u64, usize) {
+    let request = |n| CasRequest { partition: key(&format!("p{n}")), ..cluster.conditional(Increment(0)) };
+    let requests = (0..)
+        .map(request)
+        .filter(|request| cluster.proposers_of(request.partition.as_bytes()) == [0])
+        .take(100);
+    let started = cluster.sim.now_ms();
+    cluster.net.calls.lock().unwrap().clear();
+    try_join_all(requests.map(|request| cluster.cas(0, request))).await.unwrap();
+    let took = cluster.sim.now_ms() - started;
+    cluster.pause(10).await;
+    (took, cluster.net.calls.lock().unwrap().len())
+}
+
+#[test]
+fn busy_proposer_asks_only_a_quorum_until_it_commits() {
+    with_replicas(async |cluster, _| assert_eq!(keep_busy(cluster).await, (6, 100 * (1 + 1 + 2 + 2))));
+}
+
+#[test]
+fn busy_proposer_waits_once_for_a_slow_acceptor() {
+    for (link, first_ms) in
+        [(LinkState::RequestLost, 25 + 6), (LinkState::Slow(100), 25 + 6), (LinkState::Unreachable, 6)]
+    {
+        with_replicas(async |cluster, _| {
+            cluster.link(2, LinkState::Slow(5));
+            keep_busy(cluster).await;
+            cluster.link(2, LinkState::Up);
+            cluster.link(1, link);
+            assert_eq!([keep_busy(cluster).await.0, keep_busy(cluster).await.0], [first_ms, 6], "{link:?}");
+        });
+    }
 }
 
 #[test]
@@ -198,6 +235,20 @@ fn proposer_votes_before_it_sends_and_waits_for_its_fsync() {
         let started = cluster.sim.now_ms();
         cluster.decide(first, Insert(1)).await;
         assert_eq!(cluster.sim.now_ms() - started, 3 * 50);
+    });
+}
+
+#[test]
+fn round_that_spans_a_resync_of_the_proposer_is_repeated() {
+    with_replicas(async |cluster, [first, ..]| {
+        let node = &cluster.nodes[first];
+        let resync = async {
+            cluster.pause(1).await;
+            let repairer = Repairer::new(node.core.clone(), node.observer.clone());
+            repairer.resync(cluster.rows.id.paxos(), &TokenRanges::default()).await.unwrap();
+        };
+        futures::join!(cluster.decide(first, Increment(0)), resync);
+        assert_eq!(cluster.sim.now_ms(), 2 + 6);
     });
 }
 

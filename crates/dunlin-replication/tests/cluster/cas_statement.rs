@@ -70,8 +70,12 @@ impl RequestTestCluster {
 
     /// Returns the replicas of the partition in the order in which they are asked to propose.
     pub fn proposer_order<const N: usize>(&self) -> [usize; N] {
+        self.proposers_of(b"p")
+    }
+
+    pub fn proposers_of<const N: usize>(&self, partition: &[u8]) -> [usize; N] {
         let (view, token) =
-            (self.nodes[0].views.load(), self.layout.token(&self.rows, &prefix(b"p").unwrap()));
+            (self.nodes[0].views.load(), self.layout.token(&self.rows, &prefix(partition).unwrap()));
         let hosts = view.replicas(view.table(self.rows.id).unwrap(), token).hosts;
         std::array::from_fn(|at| self.nodes.iter().position(|node| node.host == hosts[at]).unwrap())
     }

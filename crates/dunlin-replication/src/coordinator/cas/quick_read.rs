@@ -1,6 +1,6 @@
 //! Serial reads of a partition on which no change is in progress: one round from any node, and no write.
 
-use super::round::{decode_vote, send_paxos};
+use super::round::{AcceptorCalls, decode_vote, send_paxos};
 use super::voters::PartitionVoters;
 use crate::coordinator::Coordinator;
 use crate::coordinator::tracker::QuorumProgress;
@@ -54,7 +54,8 @@ impl Coordinator {
         let (core, target) = (&*self.core, &voters.target);
         let request =
             voters.request(PaxosAction::Read, PaxosReads { rows: [slice].into(), receipts: Vec::new() });
-        let mut calls = send_paxos(core, voters, voters.members, &request, deadline);
+        let mut calls = AcceptorCalls::new();
+        send_paxos(core, voters, voters.members, &request, deadline, &mut calls);
         let local = async {
             let own = voters.own_index(voters.members)?;
             let step = begin_step(core, (core.me(), target.view.fence), &request, deadline).await.ok()?;

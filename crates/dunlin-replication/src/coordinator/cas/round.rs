@@ -1,4 +1,7 @@
-//! One Paxos round: the same request to every voter, until a quorum has granted it.
+//! One Paxos round: the same request to the voters, until a quorum has granted it.
+//!
+//! A busy node sends requests that commit nothing to a quorum only, and to the other voters if that fails or is slow
+//! ("thrifty" operation: Moraru et al. 2013, "There Is More Consensus in Egalitarian Parliaments").
 
 use super::voters::PartitionVoters;
 use crate::coordinator::Coordinator;
@@ -9,7 +12,7 @@ use crate::coordinator::tracker::{QuorumProgress, QuorumTally};
 use crate::core::{CallError, ReplicationCore, count, decode_response};
 use crate::hints::HintStore;
 use crate::hot_keys::KeyAccess;
-use crate::message::paxos::{PaxosRequest, PaxosResponse, PaxosVote};
+use crate::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
 use crate::message::{
     Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef,
 };
@@ -18,7 +21,7 @@ use crate::paxos_table::check_may_vote;
 use crate::quorum::Mask;
 use crate::replica_checks::store_rejection;
 use bytes::Bytes;
-use dunlin_paxos::{Ballot, Phase, Preempted};
+use dunlin_paxos::{Ballot, ChangeSet, Phase, Preempted};
 use dunlin_transport::{Lane, TransportError};
 use dunlin_types::runtime::Tagged;
 use dunlin_types::{
@@ -28,6 +31,12 @@ use futures::FutureExt;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Number of running proposers from which a node is busy, and saves work rather than latency.
+const BUSY_PROPOSERS: usize = 8;
+/// Time after which a request that only a quorum got is sent to the other voters.
+const SPARE_VOTERS_DELAY: Duration = Duration::from_millis(25);
 
 /// Calls to other replicas, tagged with their indexes.
 pub(super) type AcceptorCalls = ReplicaCalls<Tagged<usize, Result<Bytes, TransportError>>>;
@@ -105,8 +114,8 @@ impl<'a> PaxosRound<'a> {
         let (core, voters) = (&*self.coordinator.core, self.voters);
         let resyncs = core.resyncs.load(Ordering::SeqCst);
         let own_vote = self.vote_locally().await?;
-        let mut calls = send_paxos(core, voters, voters.members, self.request, self.deadline);
-        self.wait(own_vote, &mut calls).await;
+        let mut calls = AcceptorCalls::new();
+        self.collect_votes(own_vote, &mut calls).await;
         self.finish_in_background(calls, committed);
         if let Err(error) = check_may_vote(core, voters.register.table, voters.register.token) {
             return Err(self.own_rejection(store_rejection(core, error)));
@@ -124,7 +133,8 @@ impl<'a> PaxosRound<'a> {
     /// Sends a request whose votes decide nothing to the given replicas, without waiting.
     pub async fn notify(mut self, replicas: Mask) -> Result<(), BallotError> {
         drop(self.vote_locally().await?);
-        let calls = send_paxos(&self.coordinator.core, self.voters, replicas, self.request, self.deadline);
+        let mut calls = AcceptorCalls::new();
+        self.send_to(replicas, &mut calls);
         self.finish_in_background(calls, None);
         Ok(())
     }
@@ -139,24 +149,71 @@ impl<'a> PaxosRound<'a> {
         step.preempted_by().map_or(Ok(step), |ballot| Err(BallotError::Outdated(ballot)))
     }
 
-    async fn wait(&mut self, own_vote: AcceptorStep<'_>, calls: &mut AcceptorCalls) {
+    fn send_to(&self, replicas: Mask, calls: &mut AcceptorCalls) {
+        send_paxos(&self.coordinator.core, self.voters, replicas, self.request, self.deadline, calls);
+    }
+
+    /// Returns the live voters that get the request only if the others do not grant it soon.
+    fn spare_voters(&self) -> Mask {
+        let is_busy = self.coordinator.proposers.running() >= BUSY_PROPOSERS
+            || self.coordinator.core.runtime.buggify("paxos_thrifty_round");
+        let concerns_all = || match &self.request.action {
+            PaxosAction::Accept { proposal, .. } => {
+                let proposal = proposal.summary().accepted;
+                proposal.closed || !proposal.committed.is_empty()
+            }
+            PaxosAction::Prepare(_) | PaxosAction::Read => false,
+        };
+        if !is_busy || concerns_all() {
+            return 0;
+        }
+        self.voters.members & self.voters.target.replicas.alive & !self.voters.fastest_quorum()
+    }
+
+    async fn collect_votes(&mut self, own_vote: AcceptorStep<'_>, calls: &mut AcceptorCalls) {
         let core = &*self.coordinator.core;
         let mut own_vote = std::pin::pin!(own_vote.finish().fuse());
-        let mut timer = core.runtime.sleep(core.remaining(self.deadline));
+        let mut spare = self.spare_voters();
+        self.send_to(self.voters.members & !spare, calls);
+        let mut timer =
+            core.runtime.sleep(if spare == 0 { core.remaining(self.deadline) } else { SPARE_VOTERS_DELAY });
         // One preemption ends the round: the remaining voters may be down.
         while !self.phase.has_succeeded(self.voters)
             && self.phase.preempted_by().is_none()
             && self.tally.progress() != QuorumProgress::Impossible
             && self.tally.failed() & 1 << self.own == 0
         {
-            tokio::select! {
+            let needs_spare = tokio::select! {
                 biased;
-                vote = &mut own_vote => self.record(self.own, vote.map_err(|rejection| outcome_of(&rejection))),
-                Some((index, response)) = calls.next() => {
-                    self.record(index, decode_vote(core, &self.voters.target, index, response));
+                vote = &mut own_vote => {
+                    self.record(self.own, vote.map_err(|rejection| outcome_of(&rejection)));
+                    false
                 }
-                () = &mut timer => return,
+                Some((index, response)) = calls.next() => {
+                    let vote = decode_vote(core, &self.voters.target, index, response);
+                    let has_failed = vote.is_err();
+                    if !has_failed && spare == 0 {
+                        self.note_if_early(index);
+                    }
+                    self.record(index, vote);
+                    has_failed
+                }
+                () = &mut timer => if spare == 0 { return } else { true },
+            };
+            if needs_spare && spare != 0 {
+                self.send_to(std::mem::take(&mut spare), calls);
+                timer = core.runtime.sleep(core.remaining(self.deadline));
             }
+        }
+    }
+
+    /// Prefers a voter in later rounds if this one still needs its response.
+    fn note_if_early(&self, index: usize) {
+        let RequestTarget { view, replicas, .. } = &self.voters.target;
+        if !self.tally.possible_with(self.tally.done() | 1 << self.own)
+            && let Some(peer) = view.peers.get(&replicas.hosts[index])
+        {
+            peer.liveness.record_early_vote(self.coordinator.core.runtime.mono());
         }
     }
 
@@ -258,14 +315,13 @@ pub(super) fn send_paxos(
     replicas: Mask,
     request: &PaxosRequest,
     deadline: MonoTime,
-) -> AcceptorCalls {
+    calls: &mut AcceptorCalls,
+) {
     let body = || {
         let request = ReplicaRequest::Paxos(Box::new(request.clone()));
         Envelope { from: core.me(), fence: target.view.fence, request }.encode()
     };
-    let mut calls = AcceptorCalls::new();
-    send(core, target, replicas, body, deadline, &mut calls);
-    calls
+    send(core, target, replicas, body, deadline, calls);
 }
 
 fn send(

@@ -11,6 +11,7 @@ use dunlin_types::codec::DecodeError;
 use dunlin_types::limits::KEY_BYTES_MAX;
 use dunlin_types::paxos::{PaxosScope, register_key};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, SerialConsistency, TableDef, TableId};
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 /// A register with its acceptors. A quorum is a majority of those in its scope, in every active ring layout.
@@ -97,6 +98,15 @@ impl PartitionVoters {
     /// lost data is resynchronised from those, and so recovers every vote that a proposer still counts.
     pub fn proposers(&self) -> Mask {
         self.members & self.target.replicas.read_mask()
+    }
+
+    /// Returns a smallest quorum of this node and the live voters that were most recently the first to respond.
+    pub fn fastest_quorum(&self) -> Mask {
+        let RequestTarget { view, replicas, .. } = &self.target;
+        let last_early_vote = |host| view.peers.get(&host).map(|peer| peer.liveness.last_early_vote());
+        self.target
+            .tally()
+            .choose(replicas.live_by(|_, host| (host != view.me, Reverse(last_early_vote(host)))))
     }
 
     /// Returns this node's index among the replicas, if it is one of `among`.
