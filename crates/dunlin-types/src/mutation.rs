@@ -115,6 +115,15 @@ impl ElementChange {
 }
 
 impl ChangeKind {
+    /// Returns whether this deletes a range of rows or a whole partition.
+    pub fn deletes_range_or_partition(&self) -> bool {
+        match self {
+            ChangeKind::DeleteRange(_) => true,
+            ChangeKind::DeleteRow { row } => row.is_empty(),
+            ChangeKind::Write { .. } => false,
+        }
+    }
+
     /// Returns whether this is a write without cells or elements.
     pub fn is_empty(&self) -> bool {
         matches!(self, ChangeKind::Write { cells, elements, .. } if cells.is_empty() && elements.is_empty())

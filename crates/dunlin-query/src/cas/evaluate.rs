@@ -90,11 +90,7 @@ fn changes(
     }
     changes.retain(|change| !change.kind.is_empty());
     // The deletion of a range or of the partition precedes the other changes of a batch.
-    changes.sort_by_key(|change| match &change.kind {
-        ChangeKind::DeleteRange(_) => false,
-        ChangeKind::DeleteRow { .. } => stored.table.is_clustered(),
-        ChangeKind::Write { .. } => true,
-    });
+    changes.sort_by_key(|change| !change.kind.deletes_range_or_partition());
     Ok(changes)
 }
 

@@ -7,7 +7,6 @@ use crate::coordinator::{Coordinator, PutRequest, WriteTime};
 use crate::local::size_limit;
 use crate::message::PAXOS_REVISION;
 use dunlin_types::limits::ROW_BYTES_MAX;
-use dunlin_types::mutation::ChangeKind;
 use dunlin_types::partition::Bundle;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::runtime::boxed;
@@ -90,8 +89,7 @@ fn actor_of(scope: &PaxosScope) -> Actor {
 fn backdate_deletions(request: &mut PutRequest, written: Micros) {
     let changes @ [_, _, ..] = &mut request.mutation.changes[..] else { return };
     for change in changes {
-        let is_partition = matches!(&change.kind, ChangeKind::DeleteRow { row } if row.is_empty());
-        if is_partition || matches!(change.kind, ChangeKind::DeleteRange(_)) {
+        if change.kind.deletes_range_or_partition() {
             change.timestamp = Some(Micros(written.0.saturating_sub(1)));
         }
     }
