@@ -39,6 +39,8 @@ pub(crate) trait Cursor: Send {
     fn position(&self) -> LogPosition {
         LogPosition(0)
     }
+    /// Returns the log position of the last write that changed the current entry.
+    fn changed(&self) -> LogPosition;
 }
 
 /// Start position of a cursor: just below a key of a token. The key need not be stored.

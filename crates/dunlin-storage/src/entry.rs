@@ -205,6 +205,11 @@ impl<C: Cursor + ?Sized> Cursor for MergingCursor<C> {
     fn position(&self) -> LogPosition {
         self.position
     }
+
+    fn changed(&self) -> LogPosition {
+        let versions = self.heads.iter().filter(|head| head.at_current);
+        versions.map(|head| head.cursor.changed()).max().unwrap_or_default()
+    }
 }
 
 #[cfg(test)]
@@ -230,6 +235,9 @@ mod tests {
         }
         fn record(&self) -> &[u8] {
             &self.0[self.1 - 1].2
+        }
+        fn changed(&self) -> LogPosition {
+            LogPosition(0)
         }
     }
 

@@ -80,13 +80,13 @@ mod sstable;
 pub use compaction::CompactionReason;
 pub use compaction::purge::PurgeRule;
 pub use engine::{
-    Backlog, Engine, EngineProgress, EngineProgressCallback, EngineStats, FileCorruption, LockedToken,
-    MaintenanceLane, MaintenanceStep, RecordPin, RunningJob, SstScrubReport, TableContents, TableStats,
-    WriteTimeLookup,
+    Backlog, ChangeSource, ChangeWait, ChangesRead, Engine, EngineProgress, EngineProgressCallback,
+    EngineStats, FileCorruption, LockedToken, MaintenanceLane, MaintenanceStep, RecordPin, RunningJob,
+    SstScrubReport, TableContents, TableStats, WriteTimeLookup,
 };
 pub use error::{EngineError, OpenError};
-pub use log::LogStatistics;
 pub use log::scrub::{LogCorruption, LogScrub, scrub_log};
+pub use log::{LogHistory, LogStatistics};
 pub use observer::{ObserverState, TableObserver};
 pub use options::{CompactionOptions, EngineOptions, Stopwatch, Strategy, TableOptions};
 pub use read_mode::ReadMode;
@@ -106,6 +106,11 @@ use {parking_lot::RwLock, std::sync::atomic};
 /// is durable once [`Engine::durable`] has reached its position. Zero precedes every write.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct LogPosition(pub u64);
+
+impl LogPosition {
+    /// Highest position that a file may record. The log can continue from it without overflow.
+    const STORED_MAX: LogPosition = LogPosition(1 << 62);
+}
 
 /// Result of a point lookup with [`Engine::get`].
 #[derive(Clone, PartialEq, Eq, Debug)]

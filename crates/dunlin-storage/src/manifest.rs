@@ -26,7 +26,9 @@ const CATALOG_VERSION: u32 = 3;
 /// Oldest readable catalog version. It has no table definitions, and all of its tables have files.
 const CATALOG_OLDEST: u32 = 2;
 const MANIFEST_MAGIC: [u8; 4] = *b"DMAN";
-const MANIFEST_VERSION: u32 = 2;
+const MANIFEST_VERSION: u32 = 3;
+/// Oldest readable manifest version. It has no [`Removals`].
+const MANIFEST_OLDEST: u32 = 2;
 
 /// Content of the catalog file: the entry of every table, by id.
 pub(crate) type Catalog = BTreeMap<TableId, TableCatalogEntry>;
@@ -50,6 +52,24 @@ pub(crate) struct Manifest {
     pub(crate) flushed: LogPosition,
     /// Sequence number and level of each SSTable, sorted by sequence number.
     pub(crate) sstables: Vec<(u64, u8)>,
+    pub(crate) removals: Removals,
+}
+
+/// Summary of the records that have left a table, by which a reader of its changes detects a gap.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Removals {
+    /// Highest log position at which a purged record had changed.
+    pub(crate) purged: LogPosition,
+    /// Number of scrubs that lost records.
+    pub(crate) losses: u64,
+}
+
+impl Removals {
+    pub(crate) const NONE: Removals = Removals { purged: LogPosition(0), losses: 0 };
+
+    pub(crate) fn followed_by(self, later: Removals) -> Removals {
+        Removals { purged: self.purged.max(later.purged), losses: self.losses.wrapping_add(later.losses) }
+    }
 }
 
 /// Locks the data directory against engines and offline tools.
@@ -230,6 +250,8 @@ pub(crate) fn write_manifest(
         put_varint(&mut body, sequence);
         body.push(level);
     }
+    put_varint(&mut body, manifest.removals.purged.0);
+    put_varint(&mut body, manifest.removals.losses);
     write(fs, &manifest_path(dir, table), &document::encode(MANIFEST_MAGIC, MANIFEST_VERSION, &body))
 }
 
@@ -237,7 +259,8 @@ pub(crate) fn write_manifest(
 pub(crate) fn read_manifest(fs: &dyn Fs, dir: &str, table: TableId) -> Result<Manifest, OpenError> {
     let path = manifest_path(dir, table);
     let bytes = read(fs, &path)?.ok_or_else(|| EngineError::corrupt(&path, 0, "manifest is missing"))?;
-    let body = document::decode(&path, bytes, MANIFEST_MAGIC, MANIFEST_VERSION)?;
+    let (version, body) =
+        document::decode_since(&path, bytes, MANIFEST_MAGIC, MANIFEST_OLDEST, MANIFEST_VERSION)?;
     let parse = || -> Result<Manifest, DecodeError> {
         let mut reader = ByteReader::new(&body);
         let bad = reader.error("table id");
@@ -261,8 +284,17 @@ pub(crate) fn read_manifest(fs: &dyn Fs, dir: &str, table: TableId) -> Result<Ma
             }
             sstables.push((sequence, level));
         }
+        let mut removals = Removals::NONE;
+        if version > MANIFEST_OLDEST {
+            let bad = reader.error("purged position");
+            removals.purged = LogPosition(reader.varint("purged position")?);
+            if removals.purged > LogPosition::STORED_MAX {
+                return Err(bad);
+            }
+            removals.losses = reader.varint("losses")?;
+        }
         reader.finish("end of manifest")?;
-        Ok(Manifest { next_sequence, flushed, sstables })
+        Ok(Manifest { next_sequence, flushed, sstables, removals })
     };
     parse().map_err(|e| malformed(&path, e))
 }

@@ -27,7 +27,7 @@ proptest! {
             // Some tokens share a shard, some do not.
             let token = token << if token % 2 == 0 { 61 } else { 3 };
             let (logged, visible) = (LogPosition(n - 1), LogPosition(n));
-            grown += memtable.merge(Token(token), &key, &record(written), logged, visible).unwrap();
+            grown += memtable.merge(Token(token), &key, &record(written), logged, visible, |_, _| ()).unwrap();
             let held = expected.entry((token, key)).or_default();
             *held = (held.0.max(written), n);
         }
@@ -61,9 +61,11 @@ fn growing_large_record_does_not_leak_memory() {
         };
         let at = LogPosition(written);
         // Other keys with the same token precede it in the list.
-        grown += memtable.merge(Token(5), &[u8::try_from(written).unwrap()], &record(1), at, at).unwrap();
+        grown += memtable
+            .merge(Token(5), &[u8::try_from(written).unwrap()], &record(1), at, at, |_, _| ())
+            .unwrap();
         let record = record(100_000 * written as usize);
-        grown += memtable.merge(Token(5), b"k", &record, at, at).unwrap();
+        grown += memtable.merge(Token(5), b"k", &record, at, at, |_, _| ()).unwrap();
         let held = memtable.get(Token(5), b"k", |held, _| held == &record[..]);
         assert_eq!(held, Some(true));
     }
@@ -86,7 +88,7 @@ fn set_write(written: u64, elements: std::ops::Range<u64>, clears: bool) -> Reco
 }
 
 fn merge(memtable: &Memtable, record: &Record) -> u64 {
-    memtable.merge(Token(5), b"k", &record.to_bytes(), LogPosition(0), LogPosition(1)).unwrap()
+    memtable.merge(Token(5), b"k", &record.to_bytes(), LogPosition(0), LogPosition(1), |_, _| ()).unwrap()
 }
 
 proptest! {

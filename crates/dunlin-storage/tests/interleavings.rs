@@ -1,7 +1,9 @@
-//! Model-checks group commit, pinned records and the memtable with loom under all thread interleavings with up
-//! to three preemptions, using the production source files.
+//! Model-checks group commit, pinned records, recent changes and the memtable with loom under all thread
+//! interleavings with up to three preemptions, using the production source files.
 #![allow(clippy::unwrap_used)] // Also allowed in helpers outside test functions.
 
+#[path = "interleavings/changes.rs"]
+mod changes;
 #[allow(dead_code, reason = "only the memtable uses it")]
 #[path = "../src/cursor.rs"]
 mod cursor;

@@ -38,6 +38,7 @@ pub mod time;
 pub mod token_bucket;
 pub mod trim;
 pub mod version;
+pub mod watch;
 
 pub use backoff::Backoff;
 pub use consistency::{Consistency, Durability, SerialConsistency};

@@ -2,6 +2,7 @@
 //! pass.
 
 use super::chunk::{ArchiveChunk, read_record};
+use crate::LogPosition;
 use crate::entry::merge_into;
 use crate::error::EngineError;
 use crate::fs::{Fs, create_dirs};
@@ -89,7 +90,7 @@ impl<'a> ArchiveSorter<'a> {
             let mut writer =
                 SstWriter::create(self.fs, path.clone(), table, sequence, Compression::Lz4, BLOCK_BYTES)?;
             for ((token, key), record) in entries {
-                writer.push(token, &key, &record)?;
+                writer.push(token, &key, &record, LogPosition::default())?;
             }
             writer.finish()?;
             self.files.push(SstFile { path, table, sequence });

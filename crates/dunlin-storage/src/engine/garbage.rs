@@ -14,6 +14,7 @@
 use super::job::{BackgroundJob, BackgroundJobKind};
 use super::partition_head::PartitionHead;
 use super::table::LsmState;
+use crate::LogPosition;
 use crate::compaction::CompactionReason;
 use crate::compaction::purge::PurgeRule;
 use crate::entry::{corrupt_record, merge_into};
@@ -30,8 +31,9 @@ use dunlin_types::{Record, Token};
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum FilterDecision {
     Unchanged,
-    /// Write this shorter record instead.
-    Replaced(Bytes),
+    /// Write this shorter record instead. If it includes the versions in other SSTables, it takes over the log
+    /// position of their last change, because a later garbage collection may drop them.
+    Replaced(Bytes, LogPosition),
     /// Drop the entry, because other SSTables already contain or supersede it. Holds the size in bytes that
     /// the key and its merged record still need there.
     Shadowed(usize),
@@ -120,7 +122,7 @@ pub(super) fn collect(
 ) -> Result<FilterDecision, EngineError> {
     // Reads and scrub report corruption in other SSTables. It may hide any version of the key, so only trim.
     let Ok(others) = merge_other_copies(state, sequence, entry) else { return Ok(trim(rule, entry)) };
-    let Some(others) = others else {
+    let Some((others, changed)) = others else {
         let purged = is_purgeable(rule, entry)?
             && match entry.record.first() {
                 Some(&Record::RANGE_TOMBSTONES) => !is_needed(state, |s| s == sequence, entry)?,
@@ -140,10 +142,11 @@ pub(super) fn collect(
         return Ok(trim(rule, entry));
     }
     let merged = rule.and_then(|rule| rule.trim(entry.token, &merged)).unwrap_or_else(|| merged.into());
-    Ok(match trim(rule, entry) {
-        FilterDecision::Replaced(own) if own.len() <= merged.len() => FilterDecision::Replaced(own),
-        _ if merged.len() < entry.record.len() => FilterDecision::Replaced(merged),
-        own => own,
+    let own = trim(rule, entry);
+    Ok(match &own {
+        FilterDecision::Replaced(trimmed, _) if trimmed.len() <= merged.len() => own,
+        _ if merged.len() < entry.record.len() => FilterDecision::Replaced(merged, changed),
+        _ => own,
     })
 }
 
@@ -159,7 +162,7 @@ impl FilterDecision {
     pub(super) fn bytes(&self, entry: EntryRef<'_>) -> usize {
         match self {
             FilterDecision::Unchanged => entry.key.len() + entry.record.len(),
-            FilterDecision::Replaced(record) => entry.key.len() + record.len(),
+            FilterDecision::Replaced(record, _) => entry.key.len() + record.len(),
             FilterDecision::Shadowed(bytes) => *bytes,
             FilterDecision::Purged => 0,
         }
@@ -176,17 +179,20 @@ fn view(record: &[u8]) -> Result<RecordView, EngineError> {
 }
 
 fn trim(rule: Option<&PurgeRule>, entry: EntryRef<'_>) -> FilterDecision {
-    rule.and_then(|rule| rule.trim(entry.token, entry.record))
-        .map_or(FilterDecision::Unchanged, FilterDecision::Replaced)
+    rule.and_then(|rule| rule.trim(entry.token, entry.record)).map_or(FilterDecision::Unchanged, |trimmed| {
+        FilterDecision::Replaced(trimmed, LogPosition::default())
+    })
 }
 
-/// Merges the versions of a key from all SSTables except one. Returns `None` if none of them has the key.
+/// Merges the versions of a key from all SSTables except one, with the log position of their last change.
+/// Returns `None` if none of them has the key.
 fn merge_other_copies(
     state: &LsmState,
     except: u64,
     EntryRef { token, key, .. }: EntryRef<'_>,
-) -> Result<Option<Vec<u8>>, EngineError> {
+) -> Result<Option<(Vec<u8>, LogPosition)>, EngineError> {
     let (hash, mut merged) = (FilterHash::new(token), None::<Vec<u8>>);
+    let mut changed = LogPosition::default();
     for sstable in state
         .sstables
         .covering(token)
@@ -199,7 +205,9 @@ fn merge_other_copies(
                 Ok(())
             }
         };
-        sstable.get_with(token, key, ReadMode::Background, add)?.transpose()?;
+        if sstable.get_with(token, key, ReadMode::Background, add)?.transpose()?.is_some() {
+            changed = changed.max(sstable.changed(token, key, ReadMode::Background)?);
+        }
     }
-    Ok(merged)
+    Ok(merged.map(|merged| (merged, changed)))
 }

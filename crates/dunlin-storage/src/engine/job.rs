@@ -5,12 +5,13 @@
 
 use super::counters::EngineCounters;
 use super::table::{FrozenMemtable, LsmTable, TableIo, VersionEdit};
+use crate::LogPosition;
 use crate::compaction::CompactionReason;
 use crate::compaction::purge::PurgeRule;
 use crate::error::{EngineError, OpenError};
 use crate::fs::Fs;
 use crate::log::CommitLog;
-use crate::manifest;
+use crate::manifest::{self, Removals};
 use crate::observer::TableObserver;
 use crate::sstable::{SsTable, SstShared};
 use dunlin_types::{Token, TokenRange, TokenRanges};
@@ -56,6 +57,8 @@ pub(crate) struct BackgroundJob {
 pub(super) struct JobPartResults {
     pub(super) parts_left: usize,
     pub(super) outputs: Vec<JobOutputFile>,
+    /// Highest log position at which a purged entry had changed.
+    pub(super) purged: LogPosition,
     pub(super) error: Option<EngineError>,
 }
 
@@ -193,7 +196,9 @@ impl BackgroundJob {
             BackgroundJobKind::Compaction(_) => None,
         };
         let (purged, removed) = (self.purge.as_deref(), &self.removed[..]);
-        let edit = VersionEdit { outputs, inputs: &self.inputs, flushed, purged, removed };
+        let losses = u64::from(!self.lost.lock().is_empty());
+        let removals = Removals { purged: self.results.lock().purged, losses };
+        let edit = VersionEdit { outputs, inputs: &self.inputs, flushed, purged, removed, removals };
         self.table.publish(&context.table_io(), edit)
     }
 }

@@ -7,6 +7,7 @@ use super::garbage::{EntryRef, FilterDecision};
 use super::job::{BackgroundJob, BackgroundJobKind, JobContext, JobOutputFile, discard};
 use super::salvage_cursor::SalvageCursor;
 use super::table::LsmTable;
+use crate::LogPosition;
 use crate::cursor::{Cursor, Direction, SeekPosition};
 use crate::entry::MergingCursor;
 use crate::error::EngineError;
@@ -31,6 +32,8 @@ pub(crate) struct JobPart {
     writer: Option<SstWriter>,
     last: Option<Token>,
     outputs: Vec<JobOutputFile>,
+    /// Highest log position at which a purged entry had changed.
+    purged: LogPosition,
 }
 
 impl BackgroundJob {
@@ -38,6 +41,7 @@ impl BackgroundJob {
     /// caller must then call [`BackgroundJob::finish`].
     pub(crate) fn finish_part(&self, part: JobPart, result: Result<(), EngineError>) -> bool {
         let mut results = self.results.lock();
+        results.purged = results.purged.max(part.purged);
         results.outputs.extend(part.into_outputs());
         results.parts_left -= 1;
         if let Err(error) = result {
@@ -64,6 +68,7 @@ impl JobPart {
             writer: None,
             last: None,
             outputs: Vec::new(),
+            purged: LogPosition::default(),
         }
     }
 
@@ -113,13 +118,18 @@ impl JobPart {
                 continue;
             };
             let decision = self.job.filter_entry(EntryRef { token, key, record })?;
+            let mut changed = cursor.changed();
             let record = match &decision {
                 FilterDecision::Unchanged => record,
-                FilterDecision::Replaced(shorter) => {
+                FilterDecision::Replaced(shorter, merged_changed) => {
+                    changed = changed.max(*merged_changed);
                     *done += record.len().saturating_sub(shorter.len()) as u64;
                     &shorter[..]
                 }
                 FilterDecision::Shadowed(_) | FilterDecision::Purged => {
+                    if decision == FilterDecision::Purged {
+                        self.purged = self.purged.max(changed);
+                    }
                     *done += (key.len() + record.len()) as u64;
                     continue;
                 }
@@ -134,7 +144,7 @@ impl JobPart {
                 Some(writer) => writer,
                 None => self.writer.insert(create_writer(&self.job.table, context)?),
             };
-            *done += writer.push(token, key, record)?;
+            *done += writer.push(token, key, record, changed)?;
         }
         self.count(*done - start);
         Ok(true)

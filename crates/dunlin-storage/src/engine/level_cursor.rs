@@ -1,6 +1,7 @@
 //! Cursor over one of the levels 1 and deeper. Their SSTables are disjoint, so only one is open at a time.
 
 use super::table::LsmState;
+use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
 use crate::read_mode::ReadMode;
@@ -85,5 +86,9 @@ impl Cursor for LevelCursor {
 
     fn record(&self) -> &[u8] {
         self.opened().record()
+    }
+
+    fn changed(&self) -> LogPosition {
+        self.opened().changed()
     }
 }

@@ -2,6 +2,9 @@
 
 mod background;
 mod backlog;
+mod change_page;
+mod change_waiters;
+mod changes;
 mod checkpoint_requests;
 mod checkpoints;
 mod compact;
@@ -18,6 +21,7 @@ mod merged_record;
 mod partition_head;
 mod range_delete;
 mod read;
+mod recent_changes;
 mod salvage_cursor;
 mod sample_schedule;
 mod sampler;
@@ -35,8 +39,11 @@ mod write_time;
 
 pub use background::{MaintenanceLane, MaintenanceStep};
 pub use backlog::Backlog;
+pub use change_page::ChangeSource;
+pub use changes::ChangesRead;
 pub use contents::TableContents;
 pub use jobs::RunningJob;
+pub use recent_changes::ChangeWait;
 pub use scrub::SstScrubReport;
 pub(crate) use scrub::quarantine;
 pub use stats::{EngineStats, TableStats};
@@ -49,7 +56,7 @@ use crate::archive::{ArchiveSpool, ArchiveStats};
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, LockGuard, Space, create_dirs, remove_tree};
 use crate::log::frame::LogRecordRef;
-use crate::log::{CommitLog, LogOptions, segment};
+use crate::log::{CommitLog, LogHistory, LogOptions, segment};
 use crate::manifest::{self, Catalog, TABLES, TableCatalogEntry};
 use crate::memtable::ChunkPool;
 use crate::options::{EngineOptions, TableOptions};
@@ -83,6 +90,7 @@ pub struct Engine {
     fs: Arc<dyn Fs>,
     options: EngineOptions,
     log: CommitLog,
+    history: LogHistory,
     archive: Option<ArchiveSpool>,
     tables: ArcSwap<LsmTableMap>,
     token_locks: Arc<TokenLocks>,
@@ -177,6 +185,7 @@ impl Engine {
             fs,
             options,
             log,
+            history: LogHistory::default(),
             archive,
             tables: ArcSwap::from_pointee(tables),
             token_locks: Arc::new(TokenLocks::new(TOKEN_LOCKS)),
@@ -469,7 +478,10 @@ fn open_log(
     tables: &LsmTableMap,
     must_exist: bool,
 ) -> Result<(CommitLog, u64), OpenError> {
-    let log_options = LogOptions::from_engine(options);
+    // Otherwise restored entries would count as changed after every cursor.
+    let LogPosition(start_min) =
+        tables.values().filter_map(|t| t.inherited_position()).max().unwrap_or_default();
+    let log_options = LogOptions { start_min, ..LogOptions::from_engine(options) };
     let replayed_bytes = AtomicU64::new(0);
     let checkpoints =
         options.observer.as_deref().map(|observer| CheckpointRecovery::begin(&**fs, observer, tables));
@@ -491,8 +503,15 @@ fn open_log(
             .map_err(|e| EngineError::corrupt(segment::DIR, logged.position, e.what))?;
         // `logged.position` is the end of the record; one less lies inside it, so its segment is retained.
         let position = LogPosition(logged.position - 1);
-        let grown = table.write(|memtable| {
-            memtable.merge(logged.token, logged.key, logged.record, position, LogPosition::default())
+        let grown = table.write(|memtable, _| {
+            memtable.merge(
+                logged.token,
+                logged.key,
+                logged.record,
+                position,
+                LogPosition::default(),
+                |_, _| (),
+            )
         })?;
         replayed_bytes.fetch_add(grown, Ordering::Relaxed);
         if let Some(checkpoints) = &checkpoints {

@@ -1,6 +1,7 @@
 //! Cursor with which a scrub reads the intact entries of a corrupt SSTable.
 
 use super::job::{BackgroundJob, BackgroundJobKind};
+use crate::LogPosition;
 use crate::compaction::CompactionReason;
 use crate::cursor::Cursor;
 use crate::error::EngineError;
@@ -37,6 +38,10 @@ impl Cursor for SalvageCursor {
 
     fn record(&self) -> &[u8] {
         self.cursor.record()
+    }
+
+    fn changed(&self) -> LogPosition {
+        self.cursor.changed()
     }
 }
 

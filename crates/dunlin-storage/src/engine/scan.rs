@@ -235,13 +235,13 @@ impl Engine {
     }
 }
 
-fn stored_key(key: Bytes) -> Result<Key, EngineError> {
+pub(super) fn stored_key(key: Bytes) -> Result<Key, EngineError> {
     Key::new(key).map_err(|_| EngineError::corrupt(MEMTABLE, 0, "key length must be 1 to 65535 bytes"))
 }
 
 /// Returns the filter for a scan that starts after the given key, and so may miss its partition's range
 /// tombstones, and the log position of their last synced write.
-fn filter_after(
+pub(super) fn filter_after(
     state: &LsmState,
     after: Option<(Token, &[u8])>,
     mode: ReadMode,
@@ -254,7 +254,7 @@ fn filter_after(
     Ok((head.filter(), head.position))
 }
 
-fn cursors(
+pub(super) fn cursors(
     state: &Arc<LsmState>,
     from: &SeekPosition,
     last: Token,

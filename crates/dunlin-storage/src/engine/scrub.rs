@@ -74,6 +74,9 @@ impl Engine {
         })?;
         if let Some(job) = job {
             self.token_locks.unload(table.id);
+            if let Some(recent) = table.recent_changes() {
+                recent.wake_all();
+            }
             scrubbed.rewritten = job.inputs.len() as u64;
             scrubbed.entries = job.entries.load(Ordering::Relaxed);
             scrubbed.lost = job.lost.lock().iter().copied().collect();

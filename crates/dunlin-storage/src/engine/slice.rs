@@ -11,7 +11,7 @@ use crate::cursor::{ANY_TIME, Cursor, Direction, SeekPosition};
 use crate::entry::MergingCursor;
 use crate::error::EngineError;
 use crate::members::{is_prefix, member_key};
-use crate::memtable::{EntryBatch, TokenEntries};
+use crate::memtable::{EntryBatch, EntryPositions, TokenEntries};
 use crate::range_filter::{HIDDEN_ENTRIES_MAX, RangeFilter};
 use crate::read_mode::ReadMode;
 use crate::sstable::{FilterHash, SsTable, SstCursor};
@@ -114,7 +114,7 @@ impl<'a> RowReader<'a> {
             return Ok(CopiedRows::Done);
         }
         let mut batch = EntryBatch::default();
-        self.visit(cursor, |key, row| batch.push(token, key, row, LogPosition::default()))?;
+        self.visit(cursor, |key, row| batch.push(token, key, row, EntryPositions::default()))?;
         Ok(CopiedRows::Many(from, batch))
     }
 

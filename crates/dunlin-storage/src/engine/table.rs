@@ -2,6 +2,7 @@
 
 use super::counters::EngineCounters;
 use super::levels::SstLevels;
+use super::recent_changes::RecentChanges;
 use crate::LogPosition;
 use crate::checkpoint::{self, CheckpointFileEnd, CheckpointStamp};
 use crate::checksum::checksum;
@@ -9,7 +10,7 @@ use crate::compaction::purge::PurgeRule;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, OpenMode};
 use crate::log::CommitLog;
-use crate::manifest::{self, Manifest, TableCatalogEntry};
+use crate::manifest::{self, Manifest, Removals, TableCatalogEntry};
 use crate::memtable::{ChunkPool, Memtable, TokenEntries};
 use crate::observer::{ObserverState, TableObserver};
 use crate::options::{CompactionOptions, Strategy, TableOptions};
@@ -26,7 +27,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Manifest of a table that has no SSTables yet.
-const FIRST_MANIFEST: Manifest = Manifest { next_sequence: 1, flushed: LogPosition(0), sstables: Vec::new() };
+const FIRST_MANIFEST: Manifest =
+    Manifest { next_sequence: 1, flushed: LogPosition(0), sstables: Vec::new(), removals: Removals::NONE };
 /// Number of consecutive maintenance calls that find no compaction to run and no new data, after which a
 /// table counts as idle.
 const IDLE_ROUNDS: u32 = 50;
@@ -47,6 +49,7 @@ pub(crate) struct LsmState {
     /// Immutable memtables, oldest first.
     pub(crate) frozen: Vec<FrozenMemtable>,
     pub(crate) sstables: SstLevels,
+    pub(crate) removals: Removals,
 }
 
 impl LsmState {
@@ -85,6 +88,8 @@ pub(crate) struct VersionEdit<'a> {
     pub(crate) purged: Option<&'a PurgeRule>,
     /// Token ranges in which the outputs may lack other records of the inputs.
     pub(crate) removed: &'a [TokenRange],
+    /// Purges and losses of this edit.
+    pub(crate) removals: Removals,
 }
 
 /// Engine resources that changes to a table's files need.
@@ -107,6 +112,8 @@ struct TableIdleTracker {
 /// State behind the lock that writes hold shared, and that a memtable freeze holds exclusively.
 struct TableWriteGate {
     dropped: bool,
+    /// Present while the table is watched.
+    recent: Option<Arc<RecentChanges>>,
 }
 
 pub(crate) struct LsmTable {
@@ -186,7 +193,12 @@ impl LsmTable {
         sstables: SstLevels,
         chunks: &Arc<ChunkPool>,
     ) -> LsmTable {
-        let state = LsmState { active: Arc::new(Memtable::new(chunks)), frozen: Vec::new(), sstables };
+        let state = LsmState {
+            active: Arc::new(Memtable::new(chunks)),
+            frozen: Vec::new(),
+            sstables,
+            removals: manifest.removals,
+        };
         LsmTable {
             id,
             dir: options.dir.clone(),
@@ -199,7 +211,7 @@ impl LsmTable {
             bytes_flushed: AtomicU64::new(0),
             bytes_compacted: AtomicU64::new(0),
             writes_rejected: AtomicU64::new(0),
-            gate: Padded(RwLock::new(TableWriteGate { dropped: false })),
+            gate: Padded(RwLock::new(TableWriteGate { dropped: false, recent: None })),
             state: ArcSwap::from_pointee(state),
             next_sequence: AtomicU64::new(manifest.next_sequence),
             idle: Mutex::default(),
@@ -216,17 +228,50 @@ impl LsmTable {
         self.state.load()
     }
 
-    /// Runs `write`, which appends to the log and inserts into the given memtable, while holding the lock
-    /// that excludes memtable freezes. Fails if the table was dropped.
-    pub(crate) fn write<R>(
+    /// Runs `write`, which appends to the log and inserts into the given memtable and index, while holding the
+    /// lock that excludes memtable freezes. Fails if the table was dropped.
+    pub(super) fn write<R>(
         &self,
-        write: impl FnOnce(&Memtable) -> Result<R, EngineError>,
+        write: impl FnOnce(&Memtable, Option<&RecentChanges>) -> Result<R, EngineError>,
     ) -> Result<R, EngineError> {
         let gate = self.gate.read();
         if gate.dropped {
             return Err(EngineError::UnknownTable(self.id));
         }
-        write(&self.state.load().active)
+        write(&self.state.load().active, gate.recent.as_deref())
+    }
+
+    /// Waits until the writes in progress have finished.
+    pub(super) fn wait_for_writers(&self) {
+        drop(self.gate.write());
+    }
+
+    /// Returns the index of recent changes, if the table is watched.
+    pub(super) fn recent_changes(&self) -> Option<Arc<RecentChanges>> {
+        self.gate.read().recent.clone()
+    }
+
+    /// Returns the index of recent changes, which is created if necessary.
+    pub(super) fn watch(&self, log: &CommitLog, bytes_max: u64) -> Arc<RecentChanges> {
+        let create = || Arc::new(RecentChanges::new(log.last_record().0, bytes_max));
+        self.gate.write().recent.get_or_insert_with(create).clone()
+    }
+
+    /// Frees the index of recent changes, unless it is in use or was read since the previous call.
+    pub(super) fn unwatch_if_unused(&self) {
+        if self.recent_changes().is_some_and(|recent| !recent.take_was_read()) {
+            // Dropped after the gate is released.
+            let _unused = self.gate.write().recent.take_if(|recent| Arc::strong_count(recent) == 1);
+        }
+    }
+
+    /// Returns the highest log position in the table's files if that may belong to an earlier commit log, as after a
+    /// restore.
+    pub(super) fn inherited_position(&self) -> Option<LogPosition> {
+        let state = self.state();
+        let readable = state.sstables.iter().filter(|(_, s)| s.has_known_range());
+        let highest = readable.map(|(_, s)| s.statistics().changed_max).fold(state.removals.purged, Ord::max);
+        (highest > self.flushed()).then_some(highest)
     }
 
     /// Rejects writes (write stall) while too many memtables await a flush or too many SSTables await
@@ -254,6 +299,9 @@ impl LsmTable {
     pub(crate) fn mark_dropped(&self) -> u64 {
         let mut gate = self.gate.write();
         gate.dropped = true;
+        if let Some(recent) = &gate.recent {
+            recent.wake_all();
+        }
         let state = self.state.load();
         state.frozen.iter().map(|f| &f.memtable).chain([&state.active]).map(|m| m.bytes()).sum()
     }
@@ -369,6 +417,7 @@ impl LsmTable {
             next_sequence: self.next_sequence.load(Ordering::Relaxed),
             flushed: edit.flushed.map_or(*flushed, |f| f.end.max(*flushed)),
             sstables: sstables.iter().map(|(level, s)| (s.sequence(), *level)).collect(),
+            removals: present.removals.followed_by(edit.removals),
         };
         if self.gate.read().dropped {
             return Err(EngineError::UnknownTable(self.id));
@@ -396,7 +445,7 @@ impl LsmTable {
                 return Err(EngineError::UnknownTable(self.id));
             }
             let mut state = LsmState::clone(&self.state.load());
-            state.sstables = SstLevels::new(sstables);
+            (state.sstables, state.removals) = (SstLevels::new(sstables), manifest.removals);
             let keep = |f: &FrozenMemtable| {
                 edit.flushed.is_none_or(|done| !Arc::ptr_eq(&f.memtable, &done.memtable))
             };

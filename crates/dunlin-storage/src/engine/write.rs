@@ -1,6 +1,7 @@
 //! Write path: append to the commit log, then insert into the memtable.
 
 use super::Engine;
+use super::recent_changes::RecentChange;
 use super::table::LsmTable;
 use super::token_locks::PinnedRecords;
 use crate::LogPosition;
@@ -9,6 +10,7 @@ use crate::error::EngineError;
 use crate::members::{check_key, for_each_stored};
 use bytes::Bytes;
 use dunlin_types::{Durability, KeyRef, Record};
+use smallvec::SmallVec;
 use std::sync::atomic::Ordering;
 
 impl Engine {
@@ -124,7 +126,7 @@ impl Engine {
     ) -> Result<LogPosition, EngineError> {
         // The append happens inside `write`, so that the memtable cannot be frozen between the append and the
         // insert.
-        table.write(|memtable| {
+        table.write(|memtable, recent| {
             let position = self.log.append(table.id, token, key, record)?;
             let visible = match durability {
                 Durability::Synced => position,
@@ -133,12 +135,21 @@ impl Engine {
             // `position` is the end of the record; one less lies inside it, so its segment is
             // retained.
             let logged = LogPosition(position.0 - 1);
-            let grown = memtable.merge(token, key, record, logged, visible).map_err(|error| {
+            let mut changes = SmallVec::<[_; 1]>::new();
+            let on_change = |key: &[u8], record: &[u8]| {
+                if recent.is_some() {
+                    changes.push(RecentChange::new(token, key, record));
+                }
+            };
+            let grown = memtable.merge(token, key, record, logged, visible, on_change).map_err(|error| {
                 // The record is already in the log, so the write cannot be reported as simply not applied.
                 let reason = format!("cannot merge a logged record into the memtable: {error}");
                 self.log.close_permanently(reason.clone());
                 EngineError::Unconfirmed(reason)
             })?;
+            if let Some(recent) = recent {
+                recent.add(logged.0, changes.into_iter());
+            }
             // Inside `write`, so that a checkpoint can wait until the observer knows of every logged write.
             if let Some(observer) = &self.options.observer {
                 observer.written(KeyRef { table: table.id, token, key }, record);

@@ -16,6 +16,8 @@ pub(super) struct Appender {
     pub(super) records: u32,
     /// Log position of the buffer's first byte.
     pub(super) start: u64,
+    /// End of the last record appended since the log was opened, or else the position at which it was opened.
+    pub(super) last_record: u64,
     /// Base position of the segment that the frame will be written to.
     pub(super) base: u64,
     /// Number of the current group commit batch. Committers wait for the fsync of their batch.
@@ -71,6 +73,7 @@ impl Appender {
             payload: PayloadWriter::new(),
             records: 0,
             start,
+            last_record: start,
             base,
             batch: 0,
             closed: None,

@@ -17,6 +17,7 @@ mod buffers;
 mod follow;
 pub(crate) mod frame;
 mod group;
+mod history;
 mod housekeeping;
 mod lock_time;
 mod marker;
@@ -28,6 +29,7 @@ mod spares;
 mod statistics;
 mod writer;
 
+pub use history::LogHistory;
 pub(crate) use options::LogOptions;
 pub use statistics::LogStatistics;
 
@@ -101,7 +103,10 @@ impl CommitLog {
         }
         let recovered_end = LogPosition(recovered.segments.last().map_or(0, |s| s.end));
         let id = recovered.segments.last().map_or(1, |s| s.id + 1);
-        let base = recovered.unused.next_multiple_of(block_bytes);
+        let base = recovered.unused.max(options.start_min).next_multiple_of(block_bytes);
+        if recovered.segments.is_empty() {
+            recovered.low = base;
+        }
         let header =
             SegmentHeader { id, base, previous_end: recovered.synced, low: recovered.low, block_bytes };
         let mut blocks = AlignedBuffer::new();
@@ -176,7 +181,13 @@ impl CommitLog {
             payload.put(out, table, token, key, record);
         });
         *records += 1;
-        Ok(LogPosition(appender.end()))
+        appender.last_record = appender.end();
+        Ok(LogPosition(appender.last_record))
+    }
+
+    /// Returns a position at or after the end of every record. Unlike [`CommitLog::end`], a commit always reaches it.
+    pub(crate) fn last_record(&self) -> LogPosition {
+        LogPosition(self.appender.lock().last_record)
     }
 
     /// Returns the current end of the log, a lower bound for the position of the next append.

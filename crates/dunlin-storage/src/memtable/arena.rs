@@ -34,33 +34,44 @@ impl ArenaAddress {
     }
 }
 
+/// Log positions of a memtable entry, or of one write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct EntryPositions {
+    /// End of the last synced write, for which readers wait; zero if there is none.
+    pub(super) visible: LogPosition,
+    /// Last byte of the last write that changed the record.
+    pub(super) changed: LogPosition,
+}
+
 /// Header that precedes the key and record of an arena entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ArenaEntryHeader {
-    pub(super) position: LogPosition,
+    pub(super) positions: EntryPositions,
     pub(super) record_bytes: u32,
     /// Maximum record size that fits without relocating the entry; at least `record_bytes`.
     pub(super) capacity: u32,
     pub(super) key_bytes: u16,
 }
 
-const HEADER_BYTES: usize = 18;
+const HEADER_BYTES: usize = 26;
 /// Capacity that marks an entry whose record is the [`OperandRow`] with the index `record_bytes`.
 const HAS_OPERANDS: u32 = u32::MAX;
 
 impl ArenaEntryHeader {
     fn write(&self, out: &mut [u8]) {
-        out[..8].copy_from_slice(&self.position.0.to_le_bytes());
+        out[..8].copy_from_slice(&self.positions.visible.0.to_le_bytes());
         out[8..12].copy_from_slice(&self.record_bytes.to_le_bytes());
         out[12..16].copy_from_slice(&self.capacity.to_le_bytes());
         out[16..18].copy_from_slice(&self.key_bytes.to_le_bytes());
+        out[18..26].copy_from_slice(&self.positions.changed.0.to_le_bytes());
     }
 
     fn read(bytes: &[u8; HEADER_BYTES]) -> ArenaEntryHeader {
         let read_u32 =
             |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
+        let position = |at| LogPosition(u64::from(read_u32(at)) | u64::from(read_u32(at + 4)) << 32);
         ArenaEntryHeader {
-            position: LogPosition(u64::from(read_u32(0)) | u64::from(read_u32(4)) << 32),
+            positions: EntryPositions { visible: position(0), changed: position(18) },
             record_bytes: read_u32(8),
             capacity: read_u32(12),
             key_bytes: u16::from_le_bytes([bytes[16], bytes[17]]),
@@ -119,7 +130,7 @@ impl Arena {
     pub(super) fn push(
         &mut self,
         pool: &ChunkPool,
-        position: LogPosition,
+        positions: EntryPositions,
         key: &[u8],
         record: &[u8],
         spare: usize,
@@ -149,7 +160,7 @@ impl Arena {
         let start = chunk.len();
         let record_capacity = (length + spare - HEADER_BYTES - key.len()) as u32;
         let header = ArenaEntryHeader {
-            position,
+            positions,
             record_bytes: record.len() as u32,
             capacity: record_capacity,
             key_bytes: key.len() as u16,

@@ -1,5 +1,6 @@
 //! Entries that were copied out of a memtable, so that they can be read without its lock.
 
+use super::arena::EntryPositions;
 use crate::LogPosition;
 use crate::cursor::Cursor;
 use crate::error::EngineError;
@@ -8,7 +9,7 @@ use dunlin_types::Token;
 /// Entry of a batch: its key is at `from..record` of the buffer and its record at `record..end`.
 struct CopiedMemtableEntry {
     token: Token,
-    position: LogPosition,
+    positions: EntryPositions,
     from: usize,
     record: usize,
     end: usize,
@@ -24,12 +25,12 @@ pub(crate) struct EntryBatch {
 }
 
 impl EntryBatch {
-    pub(crate) fn push(&mut self, token: Token, key: &[u8], record: &[u8], position: LogPosition) {
+    pub(crate) fn push(&mut self, token: Token, key: &[u8], record: &[u8], positions: EntryPositions) {
         let from = self.data.len();
         self.data.extend_from_slice(key);
         self.data.extend_from_slice(record);
         let (record, end) = (from + key.len(), self.data.len());
-        self.entries.push(CopiedMemtableEntry { token, position, from, record, end });
+        self.entries.push(CopiedMemtableEntry { token, positions, from, record, end });
     }
 
     /// Returns the number of entries and their size in bytes.
@@ -70,6 +71,10 @@ impl Cursor for EntryBatch {
     }
 
     fn position(&self) -> LogPosition {
-        self.current().position
+        self.current().positions.visible
+    }
+
+    fn changed(&self) -> LogPosition {
+        self.current().positions.changed
     }
 }

@@ -62,7 +62,7 @@ impl MemtableCursor {
                     if count - count_before >= self.expected || bytes - bytes_before > TOKEN_BYTES {
                         return Some(SeekPosition::at(token, cursor.key()));
                     }
-                    self.batch.push(token, cursor.key(), cursor.record(), cursor.position());
+                    self.batch.push(token, cursor.key(), cursor.record(), cursor.positions);
                 }
             }
         }
@@ -97,5 +97,9 @@ impl Cursor for MemtableCursor {
 
     fn position(&self) -> LogPosition {
         self.batch.position()
+    }
+
+    fn changed(&self) -> LogPosition {
+        self.batch.changed()
     }
 }

@@ -14,7 +14,7 @@ mod operands;
 mod shard;
 mod token_cursor;
 
-pub(crate) use arena::ChunkPool;
+pub(crate) use arena::{ChunkPool, EntryPositions};
 pub(crate) use batch::EntryBatch;
 pub(crate) use cursor::MemtableCursor;
 pub(crate) use token_cursor::TokenEntries;
@@ -25,7 +25,7 @@ use crate::LogPosition;
 use crate::error::EngineError;
 use crate::members::for_each_stored;
 use dunlin_types::Token;
-use shard::Shard;
+use shard::{MergeEffect, Shard};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -82,8 +82,9 @@ impl Memtable {
     }
 
     /// Merges a canonically encoded record into the memtable and returns the growth of [`Memtable::bytes`].
-    /// The key and record must be within the engine's size limits. `logged` is a log position at or before
-    /// the record; `visible` is the position that readers must wait for.
+    /// The key and record must be within the engine's size limits. `logged` is the log position of the record's
+    /// last byte; `visible` is the position that readers must wait for. `on_change` is called, under the lock, with
+    /// each key and written record that may have changed an entry.
     ///
     /// The members of a bundle are merged under one acquisition of the lock, so readers see all or none.
     ///
@@ -95,6 +96,7 @@ impl Memtable {
         record: &[u8],
         logged: LogPosition,
         visible: LogPosition,
+        mut on_change: impl FnMut(&[u8], &[u8]),
     ) -> Result<u64, EngineError> {
         let mut shard = self.shards[shard_of(token)].write();
         let before = shard.bytes();
@@ -103,9 +105,14 @@ impl Memtable {
             if self.start.load(Ordering::Relaxed) > logged.0 {
                 self.start.fetch_min(logged.0, Ordering::AcqRel);
             }
+            let effect =
+                shard.merge(&self.pool, token, key, record, EntryPositions { visible, changed: logged })?;
+            if effect != MergeEffect::Unchanged {
+                on_change(key, record);
+            }
             // Counted under the lock: readers skip an empty memtable, and another writer of this key may
             // return as soon as the lock is released.
-            if shard.merge(&self.pool, token, key, record, visible)? {
+            if effect == MergeEffect::Inserted {
                 self.entries.fetch_add(1, Ordering::Relaxed);
             }
             Ok(())

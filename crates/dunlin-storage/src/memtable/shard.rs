@@ -1,10 +1,9 @@
 //! One shard of a memtable: the entries of a range of tokens, under one lock.
 
-use super::arena::{Arena, ArenaAddress, CHUNK_BYTES_MAX, ChunkPool};
+use super::arena::{Arena, ArenaAddress, CHUNK_BYTES_MAX, ChunkPool, EntryPositions};
 use super::key_index::KeyIndex;
 use super::operands::OperandRow;
 use super::token_cursor::{TokenEntries, TokenKeys};
-use crate::LogPosition;
 use crate::error::EngineError;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::raw_record::{JoinResult, RecordView, join};
@@ -34,6 +33,15 @@ enum TokenSlot {
     One(ArenaAddress),
     /// Number of the token's index.
     Many(u32),
+}
+
+/// Effect of a merge on the entry of its key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum MergeEffect {
+    Inserted,
+    /// The record has changed, or has a further operand.
+    Updated,
+    Unchanged,
 }
 
 #[derive(Default)]
@@ -68,37 +76,38 @@ impl Shard {
         TokenEntries { token, arena: &self.arena, keys }
     }
 
-    /// Merges a record that is not a bundle. Returns whether its key is new.
+    /// Merges a record that is not a bundle.
     pub(super) fn merge(
         &mut self,
         pool: &ChunkPool,
         token: Token,
         key: &[u8],
         record: &[u8],
-        visible: LogPosition,
-    ) -> Result<bool, EngineError> {
+        positions: EntryPositions,
+    ) -> Result<MergeEffect, EngineError> {
         let Shard { tree, indexes, index_bytes, entries, arena } = self;
         let full = |arena: &Arena| EngineError::Overloaded { bytes: arena.bytes() };
         let mut store = |arena: &mut Arena, found: Option<ArenaAddress>| match found {
-            Some(at) => {
-                SCRATCH.with_borrow_mut(|scratch| merge_entry(arena, pool, at, visible, key, record, scratch))
-            }
+            Some(at) => SCRATCH
+                .with_borrow_mut(|scratch| merge_entry(arena, pool, at, positions, key, record, scratch)),
             None => arena
-                .push(pool, visible, key, record, 0)
+                .push(pool, positions, key, record, 0)
                 .inspect(|_| *entries += 1)
+                .map(|at| (at, MergeEffect::Inserted))
                 .ok_or_else(|| full(arena)),
         };
         let slot = match tree.entry(token.0) {
             Entry::Vacant(vacant) => {
-                vacant.insert(TokenSlot::One(store(arena, None)?));
-                return Ok(true);
+                vacant.insert(TokenSlot::One(store(arena, None)?.0));
+                return Ok(MergeEffect::Inserted);
             }
             Entry::Occupied(occupied) => occupied.into_mut(),
         };
         let number = match *slot {
             TokenSlot::One(at) if arena.key(at) == key => {
-                *slot = TokenSlot::One(store(arena, Some(at))?);
-                return Ok(false);
+                let (at, effect) = store(arena, Some(at))?;
+                *slot = TokenSlot::One(at);
+                return Ok(effect);
             }
             TokenSlot::One(at) => {
                 let number = u32::try_from(indexes.len()).map_err(|_| full(arena))?;
@@ -112,9 +121,9 @@ impl Shard {
         };
         let index = &mut indexes[number as usize];
         let (place, view) = (index.find(arena, key), RecordView::parse(record).map_err(corrupt)?);
-        let at = store(arena, place.found)?;
+        let (at, effect) = store(arena, place.found)?;
         index.put(arena, place, at, &view);
-        Ok(place.found.is_none())
+        Ok(effect)
     }
 }
 
@@ -136,15 +145,15 @@ fn merge_entry(
     arena: &mut Arena,
     pool: &ChunkPool,
     at: ArenaAddress,
-    visible: LogPosition,
+    positions: EntryPositions,
     key: &[u8],
     record: &[u8],
     scratch: &mut Vec<u8>,
-) -> Result<ArenaAddress, EngineError> {
+) -> Result<(ArenaAddress, MergeEffect), EngineError> {
     let mut header = arena.header(at);
     // Raised even if the stored record wins the merge, and never lowered by a buffered write: readers must
     // wait for every synced write that the entry covers.
-    header.position = header.position.max(visible);
+    header.positions.visible = header.positions.visible.max(positions.visible);
     if arena.operand_row(&header).is_none() && needs_operands(arena.record(at, &header), record) {
         let base = arena.record(at, &header);
         let row = OperandRow::new(base, &RecordView::parse(base).map_err(corrupt)?);
@@ -152,24 +161,26 @@ fn merge_entry(
     }
     if arena.operand_row(&header).is_some() {
         arena.push_operand(&header, record, &RecordView::parse(record).map_err(corrupt)?);
+        header.positions.changed = positions.changed;
         arena.set_header(at, &header);
-        return Ok(at);
+        return Ok((at, MergeEffect::Updated));
     }
-    let outcome = join(arena.record(at, &header), record, scratch).map_err(corrupt)?;
-    let new: &[u8] = match outcome {
-        JoinResult::First => {
+    let stored = arena.record(at, &header);
+    let new: &[u8] = match join(stored, record, scratch).map_err(corrupt)? {
+        JoinResult::Second if record != stored => record,
+        JoinResult::New if scratch != stored => scratch,
+        _ => {
             arena.set_header(at, &header);
-            return Ok(at);
+            return Ok((at, MergeEffect::Unchanged));
         }
-        JoinResult::Second => record,
-        JoinResult::New => scratch,
     };
+    header.positions.changed = positions.changed;
     let is_long = new.len() > SCRATCH_BYTES_MAX;
     let moved = if new.len() > header.capacity as usize {
         let full = EngineError::Overloaded { bytes: arena.bytes() };
         // A record larger than a chunk is likely to keep growing, so reserve 50% extra.
         let spare = if new.len() > CHUNK_BYTES_MAX { new.len() / 2 } else { 0 };
-        let moved = arena.push(pool, header.position, key, new, spare).ok_or(full)?;
+        let moved = arena.push(pool, header.positions, key, new, spare).ok_or(full)?;
         arena.free_dedicated(at);
         moved
     } else {
@@ -181,5 +192,5 @@ fn merge_entry(
     if scratch.capacity() > SCRATCH_BYTES_MAX && !is_long {
         *scratch = Vec::new();
     }
-    Ok(moved)
+    Ok((moved, MergeEffect::Updated))
 }

@@ -1,6 +1,6 @@
 //! Access to the entries of one token, borrowed from a locked shard.
 
-use super::arena::{Arena, ArenaAddress, ArenaEntryHeader};
+use super::arena::{Arena, ArenaAddress, ArenaEntryHeader, EntryPositions};
 use super::key_index::{KeyIndex, KeyLeaf, KeySlot};
 use super::operands::OperandRow;
 use crate::LogPosition;
@@ -29,7 +29,12 @@ impl<'a> TokenEntries<'a> {
     /// Returns a key's encoded record and log position.
     #[inline]
     pub(crate) fn get(&self, key: &[u8]) -> Option<(&'a [u8], LogPosition)> {
-        self.find(key).map(|(at, header)| (self.arena.record(at, &header), header.position))
+        self.find(key).map(|(at, header)| (self.arena.record(at, &header), header.positions.visible))
+    }
+
+    /// Returns the log position of a key's last change.
+    pub(crate) fn changed(&self, key: &[u8]) -> Option<LogPosition> {
+        self.find(key).map(|(_, header)| header.positions.changed)
     }
 
     /// Returns the size of a key's record and operands in bytes, without merging them.
@@ -103,7 +108,7 @@ impl<'a> TokenEntries<'a> {
             key: &[],
             record: &[],
             operand_row: None,
-            position: LogPosition::default(),
+            positions: EntryPositions::default(),
         }
     }
 }
@@ -124,7 +129,7 @@ pub(crate) struct TokenCursor<'a> {
     record: &'a [u8],
     /// Takes the place of `record`, so that operands are merged only if the record is read.
     operand_row: Option<&'a OperandRow>,
-    position: LogPosition,
+    pub(super) positions: EntryPositions,
 }
 
 impl TokenCursor<'_> {
@@ -140,7 +145,7 @@ impl TokenCursor<'_> {
         if self.operand_row.is_none() {
             self.record = self.arena.record(at, &header);
         }
-        self.position = header.position;
+        self.positions = header.positions;
         true
     }
 
@@ -202,6 +207,10 @@ impl Cursor for TokenCursor<'_> {
     }
 
     fn position(&self) -> LogPosition {
-        self.position
+        self.positions.visible
+    }
+
+    fn changed(&self) -> LogPosition {
+        self.positions.changed
     }
 }

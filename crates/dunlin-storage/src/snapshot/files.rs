@@ -1,6 +1,7 @@
 //! Access to a snapshot's SSTables as standalone files, in the snapshot directory or in a backup.
 
 use super::SnapshotTable;
+use crate::LogPosition;
 use crate::checksum::u64_at;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::entry::MergingCursor;
@@ -185,5 +186,9 @@ impl Cursor for RunCursor {
 
     fn record(&self) -> &[u8] {
         self.opened().record()
+    }
+
+    fn changed(&self) -> LogPosition {
+        self.opened().changed()
     }
 }

@@ -1,4 +1,5 @@
-//! Data block format, searchable in place: header, slots, shared key prefix, then keys and records.
+//! Data block format, searchable in place: header, slots, shared key prefix, keys and records, and the log
+//! positions of the entries' last changes. These come last, where gets and scans never load them.
 //!
 //! A slot is one integer with the token in the high bits and the entry offset in the low bits, so the search
 //! and the offset lookup share a cache line. Tokens are stored as deltas from the block's first token.
@@ -11,6 +12,7 @@
 //! what all share.
 
 use super::search::lower_bound;
+use crate::LogPosition;
 use crate::checksum::{u32_at, u64_at};
 use dunlin_types::Token;
 use dunlin_types::codec::put_varint;
@@ -34,11 +36,12 @@ struct BuilderEntry {
     /// End offset of the key in the builder's `bytes`; the record follows up to `record_end`.
     key_end: usize,
     record_end: usize,
+    changed: LogPosition,
 }
 
 impl BlockBuilder {
     /// Appends an entry. Entries must be added in (token, key) order.
-    pub(crate) fn push(&mut self, token: Token, key: &[u8], record: &[u8]) {
+    pub(crate) fn push(&mut self, token: Token, key: &[u8], record: &[u8], changed: LogPosition) {
         self.prefix = match self.entries.first() {
             None => key.len(),
             Some(first) => {
@@ -49,7 +52,7 @@ impl BlockBuilder {
         self.bytes.extend_from_slice(key);
         let key_end = self.bytes.len();
         self.bytes.extend_from_slice(record);
-        self.entries.push(BuilderEntry { token: token.0, key_end, record_end: self.bytes.len() });
+        self.entries.push(BuilderEntry { token: token.0, key_end, record_end: self.bytes.len(), changed });
     }
 
     /// Returns the approximate uncompressed size of the block.
@@ -90,7 +93,9 @@ impl BlockBuilder {
         // Use narrow slots if the largest token delta and offset fit into 64 bits together; 0 selects wide
         // slots.
         let offset_bits = if span >> (64 - log) == 0 { log as u8 } else { 0 };
-        let header = header(count, self.prefix, offset_bits, Token(first), span);
+        let changed_max = self.entries.iter().map(|e| e.changed.0).max().unwrap_or(0);
+        let position_bytes = (u64::BITS - changed_max.leading_zeros()).div_ceil(8) as usize;
+        let header = header(count, self.prefix, offset_bits, position_bytes, Token(first), span);
         out.extend_from_slice(
             &header.expect("a block must be smaller than 4 GiB and its key prefix shorter than 64 KiB"),
         );
@@ -102,17 +107,21 @@ impl BlockBuilder {
         }
         out.extend_from_slice(&self.bytes[..self.prefix]);
         out.extend_from_slice(&data);
+        for entry in &self.entries {
+            out.extend_from_slice(&entry.changed.0.to_le_bytes()[..position_bytes]);
+        }
         self.entries.clear();
         self.bytes.clear();
     }
 }
 
-/// Encodes the header of a block whose last token is `span` above its first. Returns `None` if `count` or
-/// `prefix` is too large.
+/// Encodes the header of a block whose last token is `span` above its first. Returns `None` if a count or
+/// size is too large.
 pub(crate) fn header(
     count: usize,
     prefix: usize,
     offset_bits: u8,
+    position_bytes: usize,
     first: Token,
     span: u64,
 ) -> Option<[u8; HEADER_BYTES]> {
@@ -121,6 +130,7 @@ pub(crate) fn header(
     header[..4].copy_from_slice(&u32::try_from(count).ok()?.to_le_bytes());
     header[4..6].copy_from_slice(&u16::try_from(prefix).ok()?.to_le_bytes());
     header[6] = offset_bits;
+    header[7] = u8::try_from(position_bytes).ok()?;
     header[8..16].copy_from_slice(&first.0.to_le_bytes());
     header[16..].copy_from_slice(&u64::try_from(slope).unwrap_or(u64::MAX).to_le_bytes());
     Some(header)
@@ -162,6 +172,8 @@ pub(crate) struct BlockHeader {
     /// Number of bits that hold the entry offset in each 8-byte slot (token delta and offset); 0 means that
     /// the block uses 12-byte slots.
     offset_bits: u32,
+    /// Size of each log position; 0 before version 5.
+    position_bytes: u8,
     prefix: usize,
     data: usize,
 }
@@ -177,7 +189,7 @@ impl BlockHeader {
         let width = if offset_bits == 0 { WIDE_BYTES } else { NARROW_BYTES };
         let prefix = HEADER_BYTES.checked_add((count + 1).checked_mul(width)?)?;
         let data = prefix.checked_add(prefix_bytes)?;
-        if count == 0 || offset_bits >= 64 || header[7] != 0 || data > bytes.len() {
+        if count == 0 || offset_bits >= 64 || header[7] > 8 || data > bytes.len() {
             return None;
         }
         Some(BlockHeader {
@@ -185,6 +197,7 @@ impl BlockHeader {
             first: u64_at(header, 8)?,
             slope: u64_at(header, 16)?,
             offset_bits,
+            position_bytes: header[7],
             prefix,
             data,
         })
@@ -231,6 +244,7 @@ impl<'a> Block<'a> {
             before = Some(entry);
         }
         let (span, end) = block.slot(shape.count)?;
+        let end = end + block.positions()?.len();
         let starts = block.slot(0)? == (0, 0);
         (starts && end == bytes.len() - shape.data && before?.0.0 - shape.first == span).then_some(block)
     }
@@ -284,6 +298,19 @@ impl<'a> Block<'a> {
             record,
             end,
         })
+    }
+
+    /// Returns the encoded log positions of all entries, or `None` if the block is malformed.
+    pub(crate) fn positions(&self) -> Option<&'a [u8]> {
+        let BlockHeader { count, data, position_bytes, .. } = self.shape;
+        self.bytes.get(data.checked_add(self.slot(count)?.1)?..)?.get(..count * usize::from(position_bytes))
+    }
+
+    /// Returns the log position of the last change of entry `i`; zero if the block has none.
+    pub(crate) fn changed(&self, i: usize) -> LogPosition {
+        let width = usize::from(self.shape.position_bytes);
+        let stored = self.positions().and_then(|all| all.get(i * width..(i + 1) * width)).unwrap_or_default();
+        LogPosition(stored.iter().rfold(0, |high, byte| high << 8 | u64::from(*byte)))
     }
 
     /// Returns the index of the first entry whose token is at least `token`.
@@ -355,7 +382,9 @@ pub(super) mod tests {
 
     pub(crate) fn build(entries: &[(u64, Vec<u8>, Vec<u8>)]) -> Vec<u8> {
         let mut builder = BlockBuilder::default();
-        entries.iter().for_each(|(token, key, record)| builder.push(Token(*token), key, record));
+        entries
+            .iter()
+            .for_each(|(token, key, record)| builder.push(Token(*token), key, record, LogPosition(*token)));
         let mut raw = b"old".to_vec();
         builder.take(&mut raw);
         assert!(builder.first().is_none());
@@ -392,7 +421,7 @@ pub(super) mod tests {
             prop_assert_eq!(block.count(), entries.len());
             for (i, (token, key, record)) in entries.iter().enumerate() {
                 let place = block.entry(i).unwrap();
-                prop_assert_eq!(place.token, Token(*token));
+                prop_assert_eq!((place.token, block.changed(i)), (Token(*token), LogPosition(*token)));
                 prop_assert_eq!([block.prefix(), &raw[place.suffix..place.record]].concat(), &key[..]);
                 prop_assert_eq!(block.find(Token(*token), key), Some(Some(&record[..])));
                 prop_assert_eq!(block.find(Token(*token), b"qq"), Some(None));
@@ -428,7 +457,8 @@ pub(super) mod tests {
         for (span, width) in [(1u64 << 50, NARROW_BYTES), (1 << 57, NARROW_BYTES), (1 << 58, WIDE_BYTES)] {
             // Two entries of 2 + 30 bytes: seven bits of offset.
             let raw = build(&[(5, b"a".to_vec(), vec![1; 30]), (4 + span, b"b".to_vec(), vec![2; 30])]);
-            assert_eq!(raw.len(), HEADER_BYTES + 3 * width + 64, "{span}");
+            let positions = Block::parse(&raw).unwrap().positions().unwrap();
+            assert_eq!(raw.len() - positions.len(), HEADER_BYTES + 3 * width + 64, "{span}");
             assert_eq!(Block::parse(&raw).unwrap().find(Token(4 + span), b"b"), Some(Some(&[2; 30][..])));
         }
     }

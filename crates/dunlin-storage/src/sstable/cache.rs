@@ -210,7 +210,7 @@ mod tests {
 
     fn block(bytes: usize) -> Arc<[u8]> {
         let mut builder = BlockBuilder::default();
-        builder.push(Token(1), b"key", &vec![0; bytes]);
+        builder.push(Token(1), b"key", &vec![0; bytes], Default::default());
         let mut raw = Vec::new();
         builder.take(&mut raw);
         raw.into()

@@ -3,6 +3,7 @@
 use super::block::{BlockEntryOffsets, BlockHeader};
 use super::part::SstPart;
 use super::{SsTable, unpacked};
+use crate::LogPosition;
 use crate::cursor::{Cursor, Direction, SeekPosition};
 use crate::error::EngineError;
 use crate::fs::Advice;
@@ -38,6 +39,8 @@ pub(crate) struct SstCursor {
     shape: BlockHeader,
     /// Entries of the current block that are still to be read.
     entries: std::ops::Range<usize>,
+    /// Index of the current entry in its block.
+    entry: usize,
     current: BlockEntryOffsets,
     /// Buffer in which the current key is assembled if the block has a shared key prefix.
     key: Vec<u8>,
@@ -122,6 +125,7 @@ impl SstCursor {
             number: 0,
             shape: BlockHeader::default(),
             entries: 0..0,
+            entry: 0,
             current: BlockEntryOffsets::default(),
             key: Vec::new(),
             prefix: 0,
@@ -338,7 +342,7 @@ impl Cursor for SstCursor {
                 (self.blocks, self.entries) = (Some(0..0), 0..0);
                 return Ok(false);
             }
-            self.current = place;
+            (self.entry, self.current) = (next, place);
             if self.prefix > 0 {
                 let mut key = std::mem::take(&mut self.key);
                 key.truncate(self.prefix);
@@ -382,5 +386,9 @@ impl Cursor for SstCursor {
     #[inline]
     fn record(&self) -> &[u8] {
         &self.bytes()[self.current.record..self.current.end]
+    }
+
+    fn changed(&self) -> LogPosition {
+        self.shape.with_bytes(self.bytes()).changed(self.entry)
     }
 }

@@ -2,6 +2,7 @@
 //! open.
 
 use super::statistics::{STATISTICS_BYTES, SstStatistics};
+use crate::LogPosition;
 use crate::checksum::{checksum, u32_at, u64_at};
 use crate::error::{EngineError, OpenError};
 use dunlin_types::TableId;
@@ -9,7 +10,7 @@ use dunlin_types::TableId;
 /// Length of the footer, always the last bytes of the file.
 pub(crate) const FOOTER_BYTES: usize = 256;
 const MAGIC: u32 = u32::from_le_bytes(*b"DSST");
-pub(super) const VERSION: u32 = 4;
+pub(super) const VERSION: u32 = 5;
 /// First version with separator keys and statistics of partitions.
 pub(super) const PARTITIONS_VERSION: u32 = 4;
 /// Oldest readable version. Version 2 has no packed blocks.
@@ -91,6 +92,7 @@ impl Footer {
         let used = STATISTICS_AT + STATISTICS_BYTES;
         if statistics.entries == 0
             || statistics.first > statistics.last
+            || statistics.changed_max > LogPosition::STORED_MAX
             || bytes[used..].iter().any(|b| *b != 0)
         {
             return None;
@@ -119,7 +121,7 @@ mod tests {
     fn any_flipped_footer_bit_is_detected() {
         let mut statistics = SstStatistics::new();
         let record = [&[2][..], &[7; 16], &[0, 5]].concat();
-        statistics.add(dunlin_types::Token(9), b"key", &record).unwrap();
+        statistics.add(dunlin_types::Token(9), b"key", &record, LogPosition(8)).unwrap();
         let footer = Footer {
             version: VERSION,
             table: TableId(1),

@@ -29,6 +29,7 @@ pub fn block(data: &[u8]) {
             continue;
         };
         let key = [block.prefix(), data.get(place.suffix..place.record).unwrap_or_default()].concat();
+        block.changed(i);
         let found = block.find(place.token, &key);
         assert!(
             !checked || found == Some(data.get(place.record..place.end)),

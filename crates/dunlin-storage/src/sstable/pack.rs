@@ -146,6 +146,7 @@ pub(crate) fn pack(raw: &[u8], out: &mut Vec<u8>) -> Option<()> {
         fronts.pick(record, out);
         out.extend_from_slice(&record[front..]);
     }
+    out.extend_from_slice(block.positions()?);
     Some(())
 }
 
@@ -184,8 +185,10 @@ pub(crate) fn unpack(mut packed: &[u8], out: &mut [u8]) -> Option<()> {
         at += suffix + front.len() + tail.len();
     }
     put_slot(slots.next()?, offset_bits, delta, at);
-    *head = header(count, prefix, offset_bits, Token(first), delta)?;
-    (at == data.len() && input.is_empty()).then_some(())
+    // What remains of the input are the log positions.
+    data.get_mut(at..).filter(|positions| positions.len() == input.len())?.copy_from_slice(input);
+    *head = header(count, prefix, offset_bits, input.len().checked_div(count)?, Token(first), delta)?;
+    input.len().is_multiple_of(count).then_some(())
 }
 
 /// Consumes a varint length from the start of `input`.

@@ -2,6 +2,7 @@
 
 use super::writer::SstWriter;
 use super::{BlockReadMode, FilterHash, SsTable, SstCursor, SstShared};
+use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
 use crate::fs::Fs;
@@ -29,7 +30,7 @@ impl Probe {
         let mut writer =
             SstWriter::create(fs, "probe.sst".to_owned(), TableId(1), 1, compression, block_bytes)?;
         for (token, key, record) in entries {
-            writer.push(token, &key, &record)?;
+            writer.push(token, &key, &record, LogPosition::default())?;
         }
         writer.finish()?;
         let shared = Arc::new(SstShared::new(cache_bytes, block_bytes));

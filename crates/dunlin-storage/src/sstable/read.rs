@@ -3,6 +3,7 @@
 use super::block::Block;
 use super::part::SstPart;
 use super::{SsTable, direct, unpacked};
+use crate::LogPosition;
 use crate::error::EngineError;
 use crate::fs::FsFile;
 use crate::read_mode::ReadMode;
@@ -49,6 +50,20 @@ impl SsTable {
             latest = latest.max(Some(view.written_max));
         }
         Ok(latest)
+    }
+
+    /// Returns the log position of a key's last change; zero if the key is absent.
+    pub(crate) fn changed(
+        &self,
+        token: Token,
+        key: &[u8],
+        mode: ReadMode,
+    ) -> Result<LogPosition, EngineError> {
+        let Some(number) = self.index(mode)?.find(token, key) else { return Ok(LogPosition(0)) };
+        let (bytes, corrupt) = (self.block(number, mode)?, || self.corrupt_block(number));
+        let block = Block::parse(&bytes).ok_or_else(corrupt)?;
+        let found = block.find(token, key).ok_or_else(corrupt)?;
+        Ok(found.map_or(LogPosition(0), |_| block.changed(block.seek(token, key))))
     }
 
     /// Returns a block if it is in the block cache.

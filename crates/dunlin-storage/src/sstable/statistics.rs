@@ -1,5 +1,6 @@
 //! Per-SSTable statistics, used to pick compactions and purges.
 
+use crate::LogPosition;
 use crate::checksum::{u32_at, u64_at};
 use crate::error::EngineError;
 use crate::members::split_member;
@@ -40,11 +41,13 @@ pub(crate) struct SstStatistics {
     /// Number of last-write-wins rows. If it is zero, a later plain value replaces any record in the SSTable.
     /// Zero before version 4, when no table had both.
     pub(crate) lww_rows: u64,
-    /// Size of the largest last-write-wins row with elements, in bytes. Counted as a field only if there is one.
+    /// Size of the largest last-write-wins row with elements, in bytes.
     pub(crate) collection_bytes_max: u64,
+    /// Highest log position at which an entry has changed. Zero before version 5.
+    pub(crate) changed_max: LogPosition,
 }
 
-const FIELDS: usize = 17;
+const FIELDS: usize = 18;
 /// Number of fields before version 4.
 const FIELDS_MIN: usize = 13;
 /// Size of the encoded statistics in the footer.
@@ -72,6 +75,7 @@ impl SstStatistics {
             static_rows: 0,
             lww_rows: 0,
             collection_bytes_max: 0,
+            changed_max: LogPosition(0),
         }
     }
 
@@ -87,12 +91,19 @@ impl SstStatistics {
             range_tombstones: u64::MAX,
             static_rows: u64::MAX,
             lww_rows: u64::MAX,
+            changed_max: LogPosition(u64::MAX),
             ..SstStatistics::new()
         }
     }
 
     /// Adds the next entry and returns its latest write time. Fails if the record is malformed.
-    pub(crate) fn add(&mut self, token: Token, key: &[u8], record: &[u8]) -> Result<Hlc, EngineError> {
+    pub(crate) fn add(
+        &mut self,
+        token: Token,
+        key: &[u8],
+        record: &[u8],
+        changed: LogPosition,
+    ) -> Result<Hlc, EngineError> {
         let view = RecordView::parse(record).map_err(|e| {
             EngineError::corrupt("a record being written to an SSTable", e.offset as u64, e.what)
         })?;
@@ -101,6 +112,7 @@ impl SstStatistics {
         }
         self.last = token;
         self.entries += 1;
+        self.changed_max = self.changed_max.max(changed);
         self.key_bytes += key.len() as u64;
         self.record_bytes += record.len() as u64;
         self.written_min = self.written_min.min(view.written_min);
@@ -151,8 +163,9 @@ impl SstStatistics {
             self.static_rows,
             self.lww_rows,
             self.collection_bytes_max,
+            self.changed_max.0,
         ];
-        let count = FIELDS as u32 - u32::from(self.collection_bytes_max == 0);
+        let count = FIELDS as u32;
         out.extend_from_slice(&count.to_le_bytes());
         fields.iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
     }
@@ -182,6 +195,7 @@ impl SstStatistics {
             static_rows: field(14)?,
             lww_rows: field(15)?,
             collection_bytes_max: field(16)?,
+            changed_max: LogPosition(field(17)?),
         })
     }
 }

@@ -3,6 +3,7 @@
 
 use super::writer::SstWriter;
 use super::{BlockReadMode, FOOTER_BYTES, FilterHash, SsTable, SstCursor, SstShared, SstStatistics, verify};
+use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
 use crate::fs::memory::FsOperationKind;
@@ -28,12 +29,16 @@ fn record(written: u64, expires: Option<u64>, data: Option<&[u8]>) -> Vec<u8> {
     Record::Latest(LwwRecord::new(HostId([7; 16]), value)).to_bytes().to_vec()
 }
 
+fn position(token: Token) -> LogPosition {
+    LogPosition(token.0 % 1_000_003)
+}
+
 fn write(rows: &SstTestRows, compression: Compression, block_bytes: usize) -> MemFs {
     let fs = MemFs::new();
     let mut writer =
         SstWriter::create(&fs, PATH.to_owned(), TableId(5), 6, compression, block_bytes).unwrap();
     for ((token, key), record) in rows {
-        writer.push(*token, key, record).unwrap();
+        writer.push(*token, key, record, position(*token)).unwrap();
     }
     let bytes = writer.finish().unwrap();
     assert_eq!(bytes, read_file(&fs, PATH).unwrap().len() as u64);
@@ -141,7 +146,7 @@ proptest! {
         prop_assert_eq!(verified(&table), []);
         prop_assert_eq!(collect(SstCursor::salvage(table.clone())).unwrap(), (all, vec![]));
         let mut statistics = SstStatistics::new();
-        rows.iter().for_each(|((token, key), record)| { statistics.add(*token, key, record).unwrap(); });
+        rows.iter().for_each(|((token, key), record)| { statistics.add(*token, key, record, position(*token)).unwrap(); });
         prop_assert_eq!(table.statistics(), &statistics);
     }
 
@@ -299,12 +304,13 @@ fn golden_sstables() {
         let expected = golden(&path, Some(&written));
         assert!(
             compression != Compression::None || written == expected,
-            "{path} differs from the version 4 golden file"
+            "{path} differs from the version 5 golden file"
         );
         assert!(compression == Compression::None || expected.len() < written.len() + 300);
         let before = golden(&format!("before/{name}.sst"), None);
         let third = golden(&format!("version3/{name}.sst"), None);
-        for file in [expected, third, before] {
+        let fourth = golden(&format!("version4/{name}.sst"), None);
+        for file in [expected, fourth, third, before] {
             let fs = MemFs::new();
             fs.open(PATH, OpenMode::CreateNew).unwrap().write_at(0, &file).unwrap();
             let table = open(&fs);
@@ -315,7 +321,7 @@ fn golden_sstables() {
     }
 }
 
-/// Checks the separator keys, the largest partitions and the statistics of version 4.
+/// Checks the separator keys, the largest partitions and the statistics of partitions.
 #[test]
 fn golden_sstable_of_a_partition() {
     let at = |suffix: &[u8]| (Token(9), [b"\0\x01p", suffix].concat());
@@ -327,7 +333,7 @@ fn golden_sstable_of_a_partition() {
     rows.extend((5..25).map(|n| (at(&[key::ROW, n, n]), record(n.into(), None, Some(b"v")))));
     let fs = write(&rows, Compression::None, 200);
     let written = read_file(&fs, PATH).unwrap();
-    assert!(written == golden("partition.sst", Some(&written)), "differs from the version 4 golden file");
+    assert!(written == golden("partition.sst", Some(&written)), "differs from the version 5 golden file");
     let table = open(&fs);
     assert_eq!(verified(&table), []);
     assert_eq!((table.statistics().range_tombstones, table.statistics().static_rows), (1, 1));

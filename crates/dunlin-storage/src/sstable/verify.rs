@@ -139,7 +139,10 @@ impl SstVerifier {
             // The index is ordered, so this also checks the order of entries in different blocks.
             let is_indexed = index.find(place.token, &key) == Some(number)
                 && (i > 0 || index.first(number) == Some(place.token));
-            let written = self.statistics.add(place.token, &key, &raw[place.record..place.end]).ok()?;
+            let written = self
+                .statistics
+                .add(place.token, &key, &raw[place.record..place.end], block.changed(i))
+                .ok()?;
             if filtered
                 || !is_indexed
                 || index.written_max(number, place.token).is_some_and(|at| at < written)

@@ -8,6 +8,7 @@ use super::largest::LargestPartitions;
 use super::part::{BlockCompressor, seal_plain};
 use super::separators::separator;
 use super::statistics::SstStatistics;
+use crate::LogPosition;
 use crate::checksum::checksum;
 use crate::error::EngineError;
 use crate::fs::{Fs, FsFile, OpenMode};
@@ -96,7 +97,13 @@ impl SstWriter {
 
     /// Appends an entry, which must sort after the previous one, and returns its approximate size. Fails if
     /// the record is malformed or the file cannot be written.
-    pub(crate) fn push(&mut self, token: Token, key: &[u8], record: &[u8]) -> Result<u64, EngineError> {
+    pub(crate) fn push(
+        &mut self,
+        token: Token,
+        key: &[u8],
+        record: &[u8],
+        changed: LogPosition,
+    ) -> Result<u64, EngineError> {
         // Readers search by token, and `verify` checks the same order.
         assert!(self.block.last() <= Some(token), "{}: entries must be written in token order", self.path);
         let same_token = self.block.last() == Some(token);
@@ -113,9 +120,9 @@ impl SstWriter {
         if !same_token {
             self.hashes.push(FilterHash::new(token));
         }
-        let written = self.statistics.add(token, key, record)?;
+        let written = self.statistics.add(token, key, record, changed)?;
         self.largest.add(token, key, record);
-        self.block.push(token, key, record);
+        self.block.push(token, key, record, changed);
         if self.block.first() == Some(token) {
             self.index.add_write(written);
         }

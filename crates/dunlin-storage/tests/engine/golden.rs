@@ -5,10 +5,11 @@
 
 use crate::support::{key, latest};
 use dunlin_storage::fs::{Fs, OpenMode, OsFs, create_dirs, parent, read_file};
-use dunlin_storage::{Engine, EngineOptions, Strategy, TableOptions};
+use dunlin_storage::{Engine, EngineOptions, ReadMode, Strategy, TableOptions};
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::schema::Compression;
+use dunlin_types::watch::{ChangeCursor, ChangesRequest, WatchScope};
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, TableId, TokenRange,
 };
@@ -97,10 +98,14 @@ fn golden_files_are_written_and_read() {
         assert!(found == expected, "{path} differs from the golden file");
     }
     check(&Engine::open(Arc::new(copy(&golden, "", &files)), options()).expect("open the golden files"));
-    // Files from earlier versions: catalog 2 (all tables have files and no definition), log 2, SSTable 2.
+    // Version 2 of the catalog (all tables have files and no definition), the log, the manifest and the SSTable.
     let before = copy(&golden, "before/", &files);
     let engine = Engine::open(Arc::new(before), options()).expect("open the previous version's files");
     check(&engine);
+    let (scope, after) = (WatchScope::Tokens(TokenRange::ALL), Some(ChangeCursor::default()));
+    let begun = engine.begin_changes(ChangesRequest { table: TABLE, scope, after, rows: 9, bytes: 999 });
+    let (page, _) = begun.and_then(|begun| engine.read_changes(begun, ReadMode::Blocking)).expect("changes");
+    assert_eq!(page.entries.len(), 5, "entries without a log position are read from the beginning");
     assert_eq!(engine.table_options(TABLE).expect("the table exists").definition, "");
 }
 

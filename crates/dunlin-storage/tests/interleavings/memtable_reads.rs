@@ -16,7 +16,7 @@ fn write_and_read(memtable: &Memtable, written: u64) {
     let value = RecordValue { written: Micros(written), expires: None, data: Some("v".into()) };
     let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value)).to_bytes();
     let at = LogPosition(written);
-    memtable.merge(Token(1), b"k", &record, at, at).unwrap();
+    memtable.merge(Token(1), b"k", &record, at, at, |_, _| ()).unwrap();
     assert_eq!(memtable.get(Token(1), b"k", |_, visible| visible >= at), Some(true));
 }
 

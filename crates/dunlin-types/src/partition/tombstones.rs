@@ -79,8 +79,13 @@ impl RangeTombstones {
     /// Returns the parts that a slice needs: those over the static row and over `rows`, which must be disjoint
     /// and ascending.
     pub fn clipped(&self, rows: &[KeyRange]) -> RangeTombstones {
+        self.within([KeyRange::statics()].iter().chain(rows))
+    }
+
+    /// Returns the parts over `ranges`, which must be disjoint and ascending.
+    pub fn within<'a>(&self, ranges: impl IntoIterator<Item = &'a KeyRange>) -> RangeTombstones {
         let mut clipped = RangeTombstones { intervals: Vec::new(), ..*self };
-        for wanted in [KeyRange::statics()].iter().chain(rows) {
+        for wanted in ranges {
             for (range, written) in self.ending_after(&wanted.start) {
                 let Some(part) = range.intersection(wanted) else { break };
                 clipped.push(&part.start, &part.end, *written);

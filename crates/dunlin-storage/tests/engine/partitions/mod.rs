@@ -1,7 +1,9 @@
 //! Tests of partitions with many rows: slices, bundles and range tombstones.
 
 mod bundles;
+mod changes;
 mod deletion;
+mod mirror;
 mod model;
 mod paxos;
 

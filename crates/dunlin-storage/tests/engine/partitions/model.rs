@@ -24,12 +24,16 @@ const SKEW: u64 = 12;
 
 type Scanned = Vec<(Token, Vec<u8>, Record)>;
 
-struct PartitionModel {
+pub(super) struct PartitionModel {
     rng: EngineTestRng,
     partitions: [BTreeMap<Bytes, Record>; 3],
 }
 
 impl PartitionModel {
+    pub(super) fn new(seed: u64) -> PartitionModel {
+        PartitionModel { rng: EngineTestRng(seed), partitions: Default::default() }
+    }
+
     fn random_members(&mut self, now: u64) -> Vec<Member> {
         let rng = &mut self.rng;
         let (first, written, column) =
@@ -44,7 +48,7 @@ impl PartitionModel {
         }
     }
 
-    fn write(&mut self, engine: &Engine, now: u64) {
+    pub(super) fn write(&mut self, engine: &Engine, now: u64) {
         let number = self.rng.below(3) as usize;
         let members: Vec<_> = (0..=self.rng.below(2)).flat_map(|_| self.random_members(now)).collect();
         let at = PARTITIONS[number];
@@ -129,7 +133,7 @@ impl PartitionModel {
 /// Calls `check` after each step of random histories. No later write is older than the time that it is given.
 fn run_histories(check: impl Fn(&mut PartitionModel, &Engine, u64)) {
     for seed in 0..6 {
-        let mut model = PartitionModel { rng: EngineTestRng(seed), partitions: Default::default() };
+        let mut model = PartitionModel::new(seed);
         let fs = MemFs::new();
         let mut engine = open(&fs);
         for now in 1..120 {
