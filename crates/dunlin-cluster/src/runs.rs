@@ -7,8 +7,8 @@
 //! `docs/decisions/rollback.md`.
 
 use crate::system_file;
-use dunlin_storage::LogPosition;
 use dunlin_storage::fs::Fs;
+use dunlin_storage::{LogHistory, LogPosition};
 use dunlin_types::{Generation, HostId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -129,6 +129,13 @@ impl RunLog {
         let log = RunLog { own, peers: peers.into_iter().collect() };
         log.save(fs)?;
         Ok(log)
+    }
+
+    /// Returns this node's process runs, against which the storage engine checks the cursors of watchers.
+    pub fn log_history(&self) -> LogHistory {
+        let Some((current, earlier)) = self.own.runs.split_last() else { return LogHistory::default() };
+        let earlier = earlier.iter().map(|run| (run.nonce, LogPosition(run.position))).collect();
+        LogHistory { current: current.nonce, earlier }
     }
 
     /// Durably saves the recorded commit log positions, replacing the file `system/runs`.

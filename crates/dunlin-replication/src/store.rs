@@ -14,6 +14,7 @@ use dunlin_types::limits::MUTATION_BYTES_MAX;
 use dunlin_types::partition::Bundle;
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
+use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
     ClusterError, Durability, Hlc, Key, KeyRef, Micros, Record, RecordBytes, TableDef, TableId, Token,
     TokenRange,
@@ -394,6 +395,32 @@ pub trait ReplicaStore: Send + Sync {
         keys: Vec<(Token, Key)>,
         bytes: usize,
     ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>>;
+
+    /// Returns one page of the records that have changed after a cursor, whatever wrote them. The records and
+    /// the cursors are durable, also for buffered writes. The store limits each read, so a page may be short or
+    /// empty although more follows. Like [`ReplicaStore::scan`], it does not check for lost ranges.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ReplicaStore::get_bytes`].
+    fn changes(&self, request: ChangesRequest) -> BoxFuture<'static, Result<ChangesPage, StoreError>>;
+
+    /// Looks up the first keys, at least one, until their records have `bytes` bytes. The records are durable,
+    /// also if they were buffered writes. For a key in a partition, so are all earlier writes to that partition.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ReplicaStore::get_bytes`].
+    fn positions_of(
+        &self,
+        table: TableId,
+        keys: Vec<(Token, Key)>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<RecordPositions, StoreError>>;
+
+    /// Waits until `scope` may have changed after the position of a cursor that [`ReplicaStore::changes`] has
+    /// just returned, or the table is unknown. Later writes outside the scope do not end the wait.
+    fn wait_for_changes(&self, table: TableId, scope: &WatchScope, after: u64) -> BoxFuture<'static, ()>;
 }
 
 /// Result of [`ReplicaStore::update`].

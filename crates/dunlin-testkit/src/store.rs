@@ -1,7 +1,12 @@
 //! In-memory replica store with fault injection.
 
+// The path is explicit because other crates include this file with `#[path]`.
+#[path = "store/changes.rs"]
+mod changes;
+
 use super::partition::read_slice;
 use bytes::Bytes;
+use changes::MemoryChanges;
 use dunlin_replication::message::scan::{ScanSource, ScanStepReply, ScanStepRequest};
 use dunlin_replication::scan_step::{RowVerdict, StepBuilder};
 use dunlin_replication::store::{
@@ -11,6 +16,7 @@ use dunlin_replication::store::{
 use dunlin_storage::TableObserver;
 use dunlin_types::partition::{BundleMember, RangeTombstones, Slice, key};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
+use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
     Durability, Hlc, Key, KeyAddress, KeyRef, Record, RecordBytes, TableDef, TableId, Token, TokenRange,
 };
@@ -30,6 +36,8 @@ type MemoryRecords = BTreeMap<KeyAddress, Record>;
 pub struct MemoryStore {
     runtime: SharedRuntime,
     records: Mutex<MemoryRecords>,
+    /// Lock order: after `records`.
+    changes: watch::Sender<MemoryChanges>,
     observer: OnceLock<Arc<dyn WriteObserver>>,
     table_observer: OnceLock<Arc<dyn TableObserver>>,
     /// Makes reads fail with corruption.
@@ -79,6 +87,7 @@ impl MemoryStore {
         MemoryStore {
             runtime,
             records: Mutex::default(),
+            changes: watch::Sender::new(MemoryChanges::new()),
             observer: OnceLock::new(),
             table_observer: OnceLock::new(),
             corrupt: AtomicBool::new(false),
@@ -118,6 +127,20 @@ impl MemoryStore {
         let records = self.records.lock();
         let inside = records.iter().filter(|(at, _)| at.table == table);
         inside.map(|(at, record)| ((at.token, at.key.clone()), record.clone())).collect()
+    }
+
+    /// Purges all tombstones of a table.
+    pub fn purge(&self, table: TableId) {
+        for (at, _) in
+            self.records.lock().extract_if(.., |at, record| at.table == table && record.is_tombstone())
+        {
+            self.changes.send_modify(|changes| changes.purge(&at));
+        }
+    }
+
+    /// Invalidates all cursors of [`ReplicaStore::changes`], as a restore does.
+    pub fn lose_history(&self) {
+        self.changes.send_modify(|changes| changes.epoch += 1);
     }
 
     /// Blocks reads of keys that start with `prefix` until [`MemoryStore::release`] is called.
@@ -217,7 +240,11 @@ impl MemoryStore {
         observer.inspect(|observer| observer.before_write(at.table, at.token, oldest_deletion));
         let encoded = record.to_bytes();
         let deletes_range = record.range_tombstones().is_some();
-        records.entry(owned(at)).and_modify(|old| old.merge(&record)).or_insert(record);
+        let before = records.get(&owned(at)).cloned();
+        let after = records.entry(owned(at)).and_modify(|old| old.merge(&record)).or_insert(record);
+        if before.as_ref() != Some(after) {
+            self.changes.send_modify(|changes| changes.add(owned(at)));
+        }
         if let Some((prefix, _)) = key::split(at.key) {
             let prefix = KeyRef { key: prefix, ..at };
             remove_covered(records, prefix, if deletes_range { prefix } else { at });
@@ -465,6 +492,28 @@ impl ReplicaStore for MemoryStore {
             }
         });
         self.after(&self.scan_ms, read.and_then(|()| step.finish()))
+    }
+
+    fn changes(&self, request: ChangesRequest) -> BoxFuture<'static, Result<ChangesPage, StoreError>> {
+        let records = self.records.lock();
+        let page = self.changes.borrow().page(&records, &request);
+        self.after(&self.scan_ms, self.readable().map(|()| page))
+    }
+
+    fn positions_of(
+        &self,
+        table: TableId,
+        keys: Vec<(Token, Key)>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<RecordPositions, StoreError>> {
+        let records = self.records.lock();
+        let found = self.changes.borrow().positions_of(&records, table, keys, bytes);
+        self.after(&self.read_ms, self.readable().map(|()| found))
+    }
+
+    fn wait_for_changes(&self, table: TableId, scope: &WatchScope, after: u64) -> BoxFuture<'static, ()> {
+        let (mut changes, scope) = (self.changes.subscribe(), scope.clone());
+        Box::pin(async move { drop(changes.wait_for(|changes| changes.has_any(table, &scope, after)).await) })
     }
 
     fn scan_keys(

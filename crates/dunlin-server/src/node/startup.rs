@@ -56,13 +56,14 @@ impl LocalData {
         identity::check_writable(&**fs, dir)?;
         dunlin_cluster::check_data_directory(&**fs, config.cluster.vnodes, config.cluster.partitioner)?;
         let started = runtime.mono();
-        let engine = tables::open_engine(fs, options, identity.was_rolled_back())
+        let mut engine = tables::open_engine(fs, options, identity.was_rolled_back())
             .map_err(|source| StartError::Store { dir: dir.display().to_string(), source })?;
         let failed = |error| lost_error(config, error);
         create_dirs(&**fs, "system").map_err(failed)?;
         let run = (identity.generation(), runtime.random());
         let runs = RunLog::open(&**fs, run, engine.recovered_end(), identity.was_rolled_back())
             .map_err(|source| StartError::Runs { dir: dir.display().to_string(), source })?;
+        engine.set_history(runs.log_history());
         let lost = Arc::new(LostRanges::open(fs.clone()).map_err(failed)?);
         let store = start_store(parts.store_mode, config, engine, lost.clone(), disk, runtime)?;
         let hints = HintStore::open(fs.clone(), runtime.clone(), settings::hints(config))

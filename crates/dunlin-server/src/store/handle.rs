@@ -11,6 +11,7 @@ use dunlin_replication::store::{
 use dunlin_storage::Engine;
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime, TaskHandle, blocking};
+use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{Durability, Hlc, Key, KeyRef, Record, RecordBytes, TableDef, TableId, Token, TokenRange};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -235,6 +236,25 @@ impl ReplicaStore for StoreHandle {
     ) -> BoxFuture<'static, Result<ScanStepReply, StoreError>> {
         let (core, queue) = (Arc::clone(&self.core), Arc::clone(&self.queue));
         Box::pin(async move { core.scan_step(table, request, &queue).await })
+    }
+
+    fn changes(&self, request: ChangesRequest) -> BoxFuture<'static, Result<ChangesPage, StoreError>> {
+        let (core, queue) = (Arc::clone(&self.core), Arc::clone(&self.queue));
+        Box::pin(async move { core.changes(request, &queue).await })
+    }
+
+    fn positions_of(
+        &self,
+        table: TableId,
+        keys: Vec<(Token, Key)>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<RecordPositions, StoreError>> {
+        let (core, queue) = (Arc::clone(&self.core), Arc::clone(&self.queue));
+        Box::pin(async move { core.positions_of(table, keys, bytes, &queue).await })
+    }
+
+    fn wait_for_changes(&self, table: TableId, scope: &WatchScope, after: u64) -> BoxFuture<'static, ()> {
+        Box::pin(self.core.engine.wait_for_changes(table, scope, after))
     }
 
     fn scan_keys(

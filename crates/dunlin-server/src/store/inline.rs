@@ -83,6 +83,7 @@ impl InlineDriver {
         let runtime = &self.core.runtime;
         loop {
             let maintain = |core: &StoreCore| {
+                core.release_unwatched();
                 core.disk.refresh(&core.engine);
                 core.engine.maintenance(MaintenanceLane::Any)
             };

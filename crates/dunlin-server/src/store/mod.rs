@@ -6,6 +6,7 @@
 //! caches run on the [`ReadPool`].
 
 mod backlog;
+mod changes;
 mod commit_queue;
 pub(crate) mod corruption;
 mod disk;
@@ -44,7 +45,7 @@ use dunlin_storage::{Engine, LockedToken, LogPosition, Strategy, TableOptions};
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::Compaction;
-use dunlin_types::{Durability, Hlc, KeyRef, Record, RecordBytes, TableDef, TableId, Token};
+use dunlin_types::{Durability, Hlc, KeyRef, MonoTime, Record, RecordBytes, TableDef, TableId, Token};
 use meters::Average;
 use row_sizes::RowSizes;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -179,6 +180,8 @@ struct StoreCore {
     sync_time: Average,
     /// Commit log position at the last check for a needed flush.
     flush_checked_at: AtomicU64,
+    /// Time of the last check for tables that are no longer watched.
+    unwatched_released_at: Mutex<MonoTime>,
     /// Observer that is notified of each write.
     observer: OnceLock<Arc<dyn WriteObserver>>,
 }
@@ -205,6 +208,7 @@ impl StoreCore {
             backlog: BacklogMonitor::default(),
             sync_time: Average::default(),
             flush_checked_at: AtomicU64::new(0),
+            unwatched_released_at: Mutex::new(MonoTime(0)),
             observer: OnceLock::new(),
         }
     }

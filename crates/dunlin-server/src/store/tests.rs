@@ -11,6 +11,7 @@ use dunlin_testkit::{InstantRuntime, conformance, run};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::runtime::{MaybeReady, SharedRuntime};
 use dunlin_types::schema::{Compression, ConflictMode};
+use dunlin_types::watch::{ChangesRequest, WatchScope};
 use dunlin_types::{
     Durability, HostId, Key, KeyRef, Micros, Record, RecordBytes, RecordValue, TableDef, TableId, Token,
     TokenRange,
@@ -132,6 +133,12 @@ async fn write_on_other_workers(mode: StoreMode) {
     };
     let (buffered, synced) = (write(0, Durability::Buffered), write(1, Durability::Synced));
     assert_eq!((buffered.await, synced.await, store.waiting()), (Ok(()), Ok(()), 0));
+    // A watcher's cursor never passes a write that a crash could undo.
+    write(0, Durability::Buffered).await.unwrap();
+    let (written, scope) = (store.engine().written(), WatchScope::Tokens(TokenRange::ALL));
+    let request = ChangesRequest { table: TableId(1), scope, after: None, rows: 1, bytes: 1 };
+    handles[1].changes(request).await.unwrap();
+    assert!(store.engine().durable() >= written);
     // After a commit of several writes, a task of the worker wakes the committer.
     for _ in 0..2 {
         let batch = [(); 8].map(|()| write(0, Durability::Synced));

@@ -129,6 +129,7 @@ impl ThreadedDriver {
             if self.flush.run_next(&self.core.engine) {
                 continue;
             }
+            self.core.release_unwatched();
             self.core.disk.refresh(&self.core.engine);
             match self.core.engine.maintenance(MaintenanceLane::Flush) {
                 Ok(step) if step.worked => {

@@ -14,6 +14,7 @@ use dunlin_server::Node;
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
+use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
     ClusterError, Durability, Key, KeyRef, Record, RecordBytes, TableDef, TableId, Token, TokenRange,
 };
@@ -172,6 +173,23 @@ impl ReplicaStore for ColdStore {
         request: ScanStepRequest,
     ) -> BoxFuture<'static, Result<ScanStepReply, StoreError>> {
         self.inner.scan_step(table, request)
+    }
+
+    fn changes(&self, request: ChangesRequest) -> BoxFuture<'static, Result<ChangesPage, StoreError>> {
+        self.inner.changes(request)
+    }
+
+    fn positions_of(
+        &self,
+        table: TableId,
+        keys: Vec<(Token, Key)>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<RecordPositions, StoreError>> {
+        self.inner.positions_of(table, keys, bytes)
+    }
+
+    fn wait_for_changes(&self, table: TableId, scope: &WatchScope, after: u64) -> BoxFuture<'static, ()> {
+        self.inner.wait_for_changes(table, scope, after)
     }
 
     fn scan_keys(

@@ -7,12 +7,14 @@ use dunlin_replication::store::{
     RecordUpdate, ReplicaStore, ScannedRecord, StoreError, TokenRecords, WriteObserver,
 };
 use dunlin_types::record::{LwwRecord, SiblingSet};
+use dunlin_types::watch::{ChangeCursor, ChangeGap, ChangesPage, ChangesRequest, WatchScope};
 use dunlin_types::{
     Actor, ClusterError, Context, Dot, Durability, ErrorCode, Generation, Hlc, HostId, Key, KeyRef, Micros,
     Record, RecordBytes, RecordValue, TableId, Token, TokenRange,
 };
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::task::Waker;
 
 /// Runs all cases. The store must be empty, have the tables `siblings` and `latest` (last write wins), and
 /// have no observer yet.
@@ -31,6 +33,8 @@ pub async fn run(store: &dyn ReplicaStore, siblings: TableId, latest: TableId) {
     written_since_ignores_writes_after_the_call(store, latest).await;
     scan_returns_every_record_once_in_order(store, latest).await;
     observer.is_notified_before_and_after_each_write(store, latest).await;
+    changes_follow_arrival_and_resume_after_any_entry(store, latest).await;
+    only_a_change_in_the_scope_ends_a_wait(store, latest).await;
     store.sync().await.expect("the fsync succeeds");
 }
 
@@ -56,6 +60,56 @@ async fn merge(store: &dyn ReplicaStore, table: TableId, token: Token, key: &Key
     let merged =
         store.merge(KeyRef::new(table, token, &key), &RecordBytes::from_record(record), Durability::Synced);
     merged.await.expect("the merge succeeds");
+}
+
+const WATCHED: WatchScope = WatchScope::Tokens(TokenRange { first: Token(70_001), last: Token(70_009) });
+
+async fn changes(store: &dyn ReplicaStore, table: TableId, after: Option<ChangeCursor>) -> ChangesPage {
+    store.changes(ChangesRequest { table, scope: WATCHED, after, rows: 9, bytes: 999 }).await.expect("a page")
+}
+
+async fn changes_follow_arrival_and_resume_after_any_entry(store: &dyn ReplicaStore, table: TableId) {
+    let tokens = |page: &ChangesPage| Vec::from_iter(page.entries.iter().map(|entry| entry.token.0 - 70_000));
+    merge(store, table, Token(70_001), &key("w"), &record(9, Some("before"))).await;
+    let start = changes(store, table, None).await.next;
+    // The first is outside the scope, and the second changes nothing.
+    for token in [70_000, 70_001, 70_003, 70_002] {
+        let deletion = RecordBytes::from_record(&record(1, None));
+        store
+            .merge(KeyRef::new(table, Token(token), "w"), &deletion, Durability::Buffered)
+            .await
+            .expect("a merge");
+    }
+    for (after, expected) in [(start.clone(), &[3, 2][..]), (ChangeCursor::default(), &[1, 2, 3])] {
+        let page = changes(store, table, Some(after)).await;
+        assert_eq!((&tokens(&page)[..], page.more, page.gap), (expected, false, None));
+        for count in 1..=expected.len() {
+            assert_eq!(tokens(&changes(store, table, page.cursor_after(count)).await), expected[count..]);
+        }
+        let first = page.entries[0].clone();
+        let keys = vec![(Token(70_009), key("w")), (first.token, first.key)];
+        let found = store.positions_of(table, keys, 999).await.expect("a lookup");
+        assert_eq!(
+            (found.epoch, found.records),
+            (start.epoch, vec![None, Some((first.record, first.changed))])
+        );
+    }
+    for forged in
+        [ChangeCursor { epoch: !start.epoch, ..start.clone() }, ChangeCursor { position: u64::MAX, ..start }]
+    {
+        assert_eq!(changes(store, table, Some(forged)).await.gap, Some(ChangeGap::Lost));
+    }
+}
+
+async fn only_a_change_in_the_scope_ends_a_wait(store: &dyn ReplicaStore, table: TableId) {
+    let after = changes(store, table, None).await.next.position;
+    let mut wait = store.wait_for_changes(table, &WATCHED, after);
+    let mut has_ended = || wait.as_mut().poll(&mut std::task::Context::from_waker(Waker::noop())).is_ready();
+    merge(store, table, Token(70_010), &key("w"), &record(1, None)).await;
+    assert!(!has_ended());
+    merge(store, table, Token(70_009), &key("w"), &record(1, None)).await;
+    assert!(has_ended());
+    store.wait_for_changes(table, &WATCHED, after).await;
 }
 
 async fn unwritten_key_and_range_are_empty(store: &dyn ReplicaStore, table: TableId) {
