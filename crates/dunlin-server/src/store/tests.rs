@@ -7,7 +7,7 @@ use dunlin_cluster::LostRanges;
 use dunlin_replication::store::{ReplicaStore, StoreError};
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testkit::fs::{FsFault, MemFs};
-use dunlin_testkit::{InstantRuntime, conformance, run};
+use dunlin_testkit::{InstantRuntime, MemoryStore, conformance, run};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::runtime::{MaybeReady, SharedRuntime};
 use dunlin_types::schema::{Compression, ConflictMode};
@@ -46,7 +46,7 @@ fn table() -> TableDef {
 }
 
 #[test]
-fn both_stores_pass_the_conformance_suite() {
+fn all_stores_pass_the_conformance_suite() {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     tokio.block_on(async {
         let runtime: SharedRuntime = Arc::new(TokioRuntime::new());
@@ -66,6 +66,7 @@ fn both_stores_pass_the_conformance_suite() {
         let inline = StoreHandle::start_inline(other, lost(&fs[1]), disk(&fs[1]), &runtime);
         conformance::store::run(&*inline, TableId(1), TableId(2)).await;
         inline.close().await.unwrap();
+        conformance::store::run(&MemoryStore::new(runtime), TableId(1), TableId(2)).await;
     });
 }
 
