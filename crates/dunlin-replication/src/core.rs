@@ -13,6 +13,8 @@ use crate::store::ReplicaStore;
 use crate::trace::{TraceSessions, TracingTransport};
 use crate::unfinished_registers::UnfinishedRegisters;
 use crate::views::Views;
+use crate::watch::WatchStats;
+use crate::watch::subscriptions::WatchSubscriptions;
 use bytes::Bytes;
 use dunlin_transport::{Lane, Transport, TransportError};
 use dunlin_types::runtime::SharedRuntime;
@@ -70,6 +72,8 @@ pub struct RequestStats {
     pub rows_folded: AtomicU64,
     /// Conditional statements, counter updates and serial reads.
     pub paxos: PaxosStats,
+    /// Polls of `WATCH`.
+    pub watch: WatchStats,
 }
 
 /// Counters of the Paxos requests that this node received from clients, and of its proposers.
@@ -136,6 +140,7 @@ pub struct ReplicationCore {
     pub(crate) resyncs: Arc<AtomicU64>,
     /// Recent traces that native protocol clients requested from this node.
     pub traces: Arc<TraceSessions>,
+    pub(crate) subscriptions: Arc<WatchSubscriptions>,
 }
 
 impl ReplicationCore {
@@ -161,6 +166,7 @@ impl ReplicationCore {
             unfinished: Arc::default(),
             resyncs: Arc::default(),
             traces: Arc::default(),
+            subscriptions: Arc::default(),
         })
     }
 
@@ -191,6 +197,7 @@ impl ReplicationCore {
             unfinished: self.unfinished.clone(),
             resyncs: self.resyncs.clone(),
             traces: self.traces.clone(),
+            subscriptions: self.subscriptions.clone(),
         })
     }
 

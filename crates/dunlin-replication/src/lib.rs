@@ -54,6 +54,7 @@ pub mod view;
 pub mod views;
 #[cfg(test)]
 mod views_tests;
+pub mod watch;
 
 // `views` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
 // versions.

@@ -12,6 +12,7 @@ pub mod repair;
 pub mod rows;
 pub mod scan;
 pub mod trace;
+pub mod watch;
 
 pub use rejection::ReplicaRejection;
 
@@ -33,7 +34,7 @@ use std::sync::{Arc, LazyLock};
 
 /// Revision of the internode protocol, including membership messages. Existing messages never change. A new
 /// variant increments the revision, and is sent only once [`crate::view::View::revision`] has reached it.
-pub const REVISION: u32 = 7;
+pub const REVISION: u32 = 8;
 
 /// First [`REVISION`] with composite keys, clustering columns and changes to a table's columns.
 pub const PARTITIONS_REVISION: u32 = 5;
@@ -43,6 +44,9 @@ pub const COLLECTIONS_REVISION: u32 = 6;
 
 /// First protocol revision with conditional statements, serial reads and counters.
 pub const PAXOS_REVISION: u32 = 7;
+
+/// First protocol revision with `WATCH`.
+pub const WATCH_REVISION: u32 = 8;
 
 /// An internode request with its sender and the ring layouts under which it was sent.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -96,6 +100,8 @@ pub enum ReplicaRequest {
     Paxos(Box<paxos::PaxosRequest>),
     /// Has the replica's proposer decide an operation. Since protocol revision 7.
     Propose(Arc<propose::ProposeRequest>),
+    /// Reads for a poll of `WATCH`, or wakes one. Since protocol revision 8.
+    Watch(Box<watch::WatchMessage>),
 }
 
 /// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
@@ -324,6 +330,8 @@ pub enum ReplicaResponse {
     Paxos(Box<paxos::PaxosResponse>),
     /// Response to `Propose`.
     Proposed(propose::ProposeResult),
+    /// Response to `Watch`.
+    Watch(Box<watch::WatchReply>),
 }
 
 /// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the

@@ -20,6 +20,7 @@ use crate::snapshot::snapshot_local;
 use crate::store::StoreError;
 use crate::trace;
 use crate::unknown_tables::UnknownTables;
+use crate::watch::serve::serve_watch;
 use bytes::Bytes;
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_transport::{Incoming, Lane};
@@ -223,6 +224,11 @@ impl Replica {
                 self.coordinate(*write, (from, fence), timeout).await
             }
             ReplicaRequest::Propose(request) => self.propose(request, (from, fence), timeout).await,
+            ReplicaRequest::Watch(call) => {
+                let reply =
+                    serve_watch(&self.core, (from, fence), *call, self.check_serving().is_ok(), timeout);
+                Ok(ReplicaResponse::Watch(Box::new(boxed(reply).await?)))
+            }
             ReplicaRequest::TraceSession(id) => Ok(ReplicaResponse::TraceSession(self.core.traces.get(id))),
             ReplicaRequest::Ping => self.check_serving().map(|()| ReplicaResponse::Pong),
             ReplicaRequest::Scan(request) => {
@@ -466,6 +472,7 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         ReplicaRequest::Scan(request) => (Some(request.table), None),
         ReplicaRequest::ScanStep(request) => (Some(request.table), None),
         ReplicaRequest::Paxos(request) => (Some(request.at.table.paxos()), None),
+        ReplicaRequest::Watch(call) => (call.action.range().map(|(table, _)| table), None),
         ReplicaRequest::Hints(request) => (None, Some(&request.hints)),
         ReplicaRequest::BatchLog(BatchLogRequest::Store(batch)) => (None, Some(&batch.writes)),
         ReplicaRequest::LookupRequestId(_)

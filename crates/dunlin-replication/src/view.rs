@@ -11,7 +11,9 @@ pub use crate::replica_set::ReplicaSet;
 use crate::speculative_retry::SpeculativeRetry;
 use dunlin_ring::{Fence, Layout, LayoutStamp, Placement};
 use dunlin_types::schema::{Replication, Schema};
-use dunlin_types::{Consistency, HostId, KeyspaceDef, NotReadyReason, TableDef, TableId, Token, TokenRange};
+use dunlin_types::{
+    Consistency, HostId, KeyspaceDef, NotReadyReason, TableDef, TableId, Token, TokenRange, TokenRanges,
+};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -56,6 +58,8 @@ pub struct KeyspaceView {
     /// Vnodes owned by this node, computed lazily. Shared by all tables of the keyspace and all cluster views
     /// with the same placements.
     owned: Arc<OnceLock<Vec<OwnedVnode>>>,
+    /// Result of [`KeyspaceView::replica_groups`], shared like `owned`.
+    groups: Arc<OnceLock<Vec<TokenRanges>>>,
 }
 
 /// A table with its keyspace and speculative retry policy.
@@ -392,8 +396,23 @@ impl KeyspaceView {
             };
             placements(&old.placements) == placements(&placed)
         };
-        let owned = old.filter(same).map(|old| Arc::clone(&old.owned)).unwrap_or_default();
-        KeyspaceView { def: def.clone(), placements: placed, read, owned }
+        let (owned, groups) =
+            old.filter(same).map(|old| (old.owned.clone(), old.groups.clone())).unwrap_or_default();
+        KeyspaceView { def: def.clone(), placements: placed, read, owned, groups }
+    }
+
+    /// Divides the ring into non-empty sets of tokens that have the same replicas in each active ring layout.
+    pub(crate) fn replica_groups(&self) -> &[TokenRanges] {
+        self.groups.get_or_init(|| {
+            let Some(LayoutPlacement { layout, .. }) = self.placements.last() else { return Vec::new() };
+            let mut groups = BTreeMap::<Vec<BTreeSet<&HostId>>, Vec<TokenRange>>::new();
+            for range in layout.vnodes.iter().map(|vnode| layout.range_of(vnode)) {
+                let owners =
+                    self.placements.iter().map(|placed| placed.replicas(range.first).iter().collect());
+                groups.entry(owners.collect()).or_default().push(range);
+            }
+            groups.into_values().map(TokenRanges::from).collect()
+        })
     }
 }
 

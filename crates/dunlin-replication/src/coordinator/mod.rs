@@ -47,6 +47,7 @@ pub mod tracker;
 #[cfg(test)]
 mod tracker_tests;
 mod update_queue;
+mod watch;
 mod write_call;
 
 pub use batch::BatchError;
@@ -72,10 +73,14 @@ use idempotency_cache::IdempotencyCache;
 use std::sync::Arc;
 use std::time::Duration;
 use stragglers::BackgroundCalls;
+use tokio::sync::Semaphore;
 
 // `idempotency_cache` imports these names from here, so that `tests/interleavings.rs` can substitute model-
 // checked versions.
 use parking_lot::{Mutex, MutexGuard};
+
+/// Maximum number of polls of `WATCH` for which one worker reads at a time. Waiting polls do not count.
+const WATCH_ROUNDS_MAX: usize = 32;
 
 /// Coordinates the client reads, writes and scans of one worker. Cheap to clone.
 #[derive(Clone)]
@@ -90,6 +95,7 @@ pub struct Coordinator {
     proposers: Arc<Proposers>,
     /// Time that proposers take for this worker's operations: in the global scope, and in a local one.
     proposal_latency: Arc<[Latency; 2]>,
+    watch_rounds: Arc<Semaphore>,
 }
 
 /// Client request to change one partition.
@@ -199,6 +205,7 @@ impl Coordinator {
             background_calls,
             proposers,
             proposal_latency,
+            watch_rounds: Arc::new(Semaphore::new(WATCH_ROUNDS_MAX)),
         }
     }
 

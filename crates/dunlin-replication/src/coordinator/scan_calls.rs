@@ -21,6 +21,12 @@ use std::sync::Arc;
 /// schema may resolve.
 pub(super) struct ScanFailure(pub Box<ClusterError>, pub RetryReasons);
 
+impl From<Box<ClusterError>> for ScanFailure {
+    fn from(error: Box<ClusterError>) -> ScanFailure {
+        ScanFailure(error, RetryReasons::default())
+    }
+}
+
 /// The reason why a replica returned no result.
 struct ReplicaScanError(ReplicaOutcome, Option<ReplicaRejection>);
 

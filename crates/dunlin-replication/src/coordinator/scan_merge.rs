@@ -143,7 +143,8 @@ fn unbundle(token: Token, prefix: &[u8], bundle: &RecordBytes) -> Result<Vec<Sca
     entries.collect()
 }
 
-fn corrupt(reason: impl std::fmt::Display) -> ScanFailure {
+/// Returns the failure of a read that has received undecodable data.
+pub(super) fn corrupt(reason: impl std::fmt::Display) -> ScanFailure {
     let message =
         format!("a replica returned a corrupt record ({reason}): run nodetool scrub on the replicas");
     ScanFailure(Box::new(ClusterError::new(ErrorCode::ReadFailure, message)), RetryReasons::default())

@@ -121,6 +121,7 @@ fn name_of(request: &ReplicaRequest) -> &'static str {
             PaxosAction::Read => "serial read",
         },
         ReplicaRequest::Propose(_) => "Paxos request",
+        ReplicaRequest::Watch(_) => "watch",
         ReplicaRequest::Ping => "ping",
         _ => "call",
     }

@@ -25,6 +25,9 @@ mod scan;
 mod serving;
 mod sim;
 mod sloppy;
+mod watch;
+mod watch_resets;
+mod watcher;
 mod wide_table;
 mod without_context;
 

@@ -1,0 +1,83 @@
+//! Quorum reads of a round. Unlike those of clients, they include records that the round has already read, and
+//! return durable data only.
+
+use super::owners::{OwnerCalls, WatchRound};
+use crate::coordinator::get::{ReadExecutor, ReadPurpose};
+use crate::coordinator::scan_calls::ScanFailure;
+use crate::coordinator::scan_merge::corrupt;
+use crate::coordinator::tracker::{ReadReply, ReadStep};
+use crate::message::watch::{WatchAction, WatchReply};
+use crate::watch::progress::grace_start;
+use dunlin_types::partition::Slice;
+use dunlin_types::{
+    ClusterError, ErrorCode, HostId, Key, KeyAddress, Micros, RecordBytes, ReplicaOutcome, Token, TokenRange,
+};
+
+impl WatchRound<'_> {
+    /// Returns the time before which deletions may have been purged. Half of the purge margin allows for clock errors.
+    pub fn purgeable_before(&self) -> Micros {
+        let core = &self.coordinator.core;
+        grace_start(&self.table.def, core.config.repair.purge_margin / 2, core.runtime.wall())
+    }
+
+    /// Reads a slice from a quorum, with read repair.
+    pub async fn read_slice(
+        &self,
+        token: Token,
+        partition: &Key,
+        slice: Slice,
+    ) -> Result<Option<RecordBytes>, ScanFailure> {
+        let owners = self.owners(TokenRange { first: token, last: token })?;
+        let mut calls = OwnerCalls::new(self, |reply| match reply {
+            WatchReply::Rows(rows) if rows.iter().all(|rows| rows.check().is_ok()) => Some(rows),
+            _ => None,
+        });
+        let at = KeyAddress { table: self.table.def.id, token, key: partition.clone() };
+        owners.hosts.iter().for_each(|host| calls.send(*host, WatchAction::Rows(at.clone(), slice.clone())));
+        calls.gather(&owners, &[]).await?;
+        self.reconcile(token, partition, calls.replies.into_iter().collect()).await
+    }
+
+    /// Merges the records that a quorum has returned for a key, and returns the result once a quorum stores it.
+    pub async fn reconcile(
+        &self,
+        token: Token,
+        key: &Key,
+        records: Vec<(HostId, Option<RecordBytes>)>,
+    ) -> Result<Option<RecordBytes>, ScanFailure> {
+        let (target, before) = (self.target(token), self.purgeable_before());
+        // Tombstones that cover nothing are not sent back to replicas that have purged them. They would be purged
+        // again at once, and that resets the watchers that have not read them yet.
+        let is_obsolete = records.len() == target.counted_hosts().count()
+            && records.iter().flat_map(|(_, record)| record).all(|record| is_purgeable(record, before));
+        let now = self.coordinator.core.runtime.mono();
+        let mut read =
+            ReadExecutor::new(self.coordinator, target, key, ReadPurpose::Client, now..self.deadline);
+        for (host, record) in records {
+            if let Some(index) = read.target.replicas.index_of(host) {
+                read.tracker.add_reply(index, ReadReply::Record(record));
+                read.outcomes[index] = Some(ReplicaOutcome::Ok);
+            }
+        }
+        let merged = read.tracker.merged().map_err(|_| corrupt("the replicas' records cannot be merged"))?;
+        if is_obsolete || read.tracker.step() == ReadStep::Agreed {
+            return Ok(merged);
+        }
+        if now >= self.deadline {
+            return Err(self.timed_out());
+        }
+        read.reconcile(merged).await.map_err(|error| ScanFailure(error, read.retry_reasons))
+    }
+
+    /// Returns the error of a round that cannot be finished.
+    pub fn timed_out(&self) -> ScanFailure {
+        let message = "the changes could not be read in time: poll again with the same token";
+        let error = ClusterError::new(ErrorCode::ReadTimeout, message);
+        Box::new(ClusterError { consistency: Some(self.level), ..error }).into()
+    }
+}
+
+/// Returns whether everything in a record was deleted or had expired before the given time.
+pub(super) fn is_purgeable(record: &RecordBytes, before: Micros) -> bool {
+    record.view().is_ok_and(|view| view.purgeable_at().is_some_and(|at| at < before))
+}
