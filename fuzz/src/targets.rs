@@ -316,6 +316,7 @@ fn language_seeds() -> Vec<Vec<u8>> {
         "DELETE FROM t WHERE k = 'it''s'; -- comment\nUSE ks;",
         "CREATE TABLE IF NOT EXISTS ks.t (k text PRIMARY KEY, v blob) WITH conflicts = 'siblings' AND gc_grace = 864000;",
         "CREATE KEYSPACE ks WITH replication_factor = 3; /* more */ DESCRIBE ks;",
+        "WATCH JSON v FROM t WHERE k = 'a' LIMIT 10 USING SINCE NOW AND WAIT 5s;",
         "SELECT * FROM ks.t WHERE k IN ('a', 'b') LIMIT 10;",
         "SELECT m[1..2], s[..'a'], u.f[0].g, ttl(m[1]), (list<int>) [k, 1], (ks.p) {x: k} FROM t;",
         "INSERT INTO t (k, v) VALUES ({1, 2}, {'a': [(1, null)], 'b': [{x: {}}]});",

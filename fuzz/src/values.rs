@@ -6,10 +6,12 @@ use dunlin_cql::Literal;
 use dunlin_cql::binds::BoundValue;
 use dunlin_cql::cell_text::parse_cell;
 use dunlin_cql::expression::{Environment, Typer};
-use dunlin_cql::key::{decode_ordered, encode_ordered, is_lossy};
+use dunlin_cql::key::{clustering_intervals, decode_ordered, encode_ordered, is_lossy};
 use dunlin_cql::term::Term;
 use dunlin_cql::value::{validate, value_text};
-use dunlin_types::schema::{ColumnKind, ColumnType as Type, FieldDef, UserType};
+use dunlin_types::partition::{KeyRange, key::ROW};
+use dunlin_types::schema::{ColumnKind, ColumnType as Type, Columns, FieldDef, SortOrder, UserType};
+use dunlin_types::{ConflictMode, TableDef, TableId};
 use std::sync::{Arc, LazyLock};
 
 /// The types, each with a value in JSON.
@@ -91,11 +93,18 @@ pub(super) fn nested_value_seeds() -> Vec<Vec<u8>> {
 
 pub(super) fn ordered_key(data: &[u8]) {
     let mut value = Vec::new();
-    if let Some((ty, key)) = typed(data)
-        && decode_ordered(ty, key, &mut value).is_some()
-    {
+    let Some((ty, key)) = typed(data) else { return };
+    if decode_ordered(ty, key, &mut value).is_some() {
         check_bytes(ty, &value.into());
     }
+    // The same bytes as the bounds of a range deletion.
+    let [a, b] = [SortOrder::Ascending, SortOrder::Descending].map(ColumnKind::Clustering);
+    let columns =
+        [("k", ColumnKind::PartitionKey), ("a", a), ("b", b)].map(|(name, kind)| (name, ty.clone(), kind));
+    let Ok(columns) = Columns::new(columns) else { return };
+    let table = TableDef::new(TableId(1), "ks", "t", columns, ConflictMode::LastWriteWins);
+    let range = KeyRange::with_prefix([&[ROW], key].concat().into());
+    assert!(clustering_intervals(&table, &range).map_or(0, Iterator::count) < 4);
 }
 
 pub(super) fn ordered_key_seeds() -> Vec<Vec<u8>> {

@@ -22,7 +22,9 @@ pub enum AuthRequirement {
 pub fn requirements(operation: &Operation) -> Vec<AuthRequirement> {
     match operation {
         // The outcome of a condition reveals stored data.
-        Operation::Write(write) if write.is_conditional() => vec![modify(write), select(&write.table)],
+        Operation::Write(write) if write.is_conditional() => {
+            vec![modify(write), select_permission(&write.table)]
+        }
         Operation::Write(write) => vec![modify(write)],
         Operation::Batch(batch) => {
             let mut required: Vec<AuthRequirement> =
@@ -31,8 +33,9 @@ pub fn requirements(operation: &Operation) -> Vec<AuthRequirement> {
             required.push(AuthRequirement::Login);
             required
         }
-        Operation::Select(read) => vec![select(&read.table)],
-        Operation::Explain { table, .. } => vec![select(table)],
+        Operation::Select(read) => vec![select_permission(&read.table)],
+        Operation::Watch(watch) => vec![select_permission(&watch.select.table)],
+        Operation::Explain { table, .. } => vec![select_permission(table)],
         Operation::Schema(change) | Operation::SchemaIfNeeded(change) => schema_change_requirements(change),
         // A role may change its own password; every other role change requires a superuser.
         Operation::SetRole {
@@ -66,7 +69,8 @@ fn modify(write: &WriteOperation) -> AuthRequirement {
     AuthRequirement::Permission(Permission::Modify, table(&write.table))
 }
 
-fn select(def: &TableDef) -> AuthRequirement {
+/// Returns the requirement for reading a table.
+pub fn select_permission(def: &TableDef) -> AuthRequirement {
     AuthRequirement::Permission(Permission::Select, table(def))
 }
 

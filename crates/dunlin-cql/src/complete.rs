@@ -10,7 +10,7 @@ use dunlin_types::Consistency;
 use dunlin_types::schema::ColumnType;
 
 /// Keywords that can start a statement.
-pub const STATEMENTS: [&str; 29] = [
+pub const STATEMENTS: [&str; 30] = [
     "ALTER",
     "BEGIN",
     "CONSISTENCY",
@@ -40,8 +40,9 @@ pub const STATEMENTS: [&str; 29] = [
     "TRUNCATE",
     "UPDATE",
     "USE",
+    "WATCH",
 ];
-const USING_OPTIONS: [&str; 10] = [
+const USING_OPTIONS: [&str; 12] = [
     "AFTER",
     "CONSISTENCY",
     "CONTEXT",
@@ -49,9 +50,11 @@ const USING_OPTIONS: [&str; 10] = [
     "PAGE",
     "REQUEST",
     "SERIAL",
+    "SINCE",
     "TIMEOUT",
     "TIMESTAMP",
     "TTL",
+    "WAIT",
 ];
 const COPY_OPTIONS: [&str; 7] = ["delimiter", "encoding", "escape", "header", "quote", "rejects", "source"];
 const TYPE_CONSTRUCTORS: [&str; 6] = ["frozen", "list", "map", "set", "tuple", "vector"];

@@ -110,6 +110,12 @@ impl CqlDuration {
         [self.months.into(), self.days.into(), self.nanos]
     }
 
+    /// Returns the length of time; `None` if it is negative, or has months or days.
+    pub(crate) fn to_std(self) -> Option<std::time::Duration> {
+        let nanos = u64::try_from(self.nanos).ok().filter(|_| self.months == 0 && self.days == 0);
+        nanos.map(std::time::Duration::from_nanos)
+    }
+
     pub(crate) fn is_negative(self) -> bool {
         self.components().iter().any(|component| *component < 0)
     }

@@ -15,7 +15,7 @@ pub fn topics() -> impl Iterator<Item = &'static str> {
 const OVERVIEW: &str = "\
 Dunlin stores tables of rows. Statements end with ;
 
-  data       INSERT  UPDATE  DELETE  SELECT  BATCH
+  data       INSERT  UPDATE  DELETE  SELECT  BATCH  WATCH
   schema     CREATE KEYSPACE | TABLE | TYPE  ALTER  DROP  TRUNCATE  DESCRIBE
   roles      CREATE ROLE  ALTER  DROP  GRANT  REVOKE  LIST
   session    USE  CONSISTENCY  PAGING  TRACING  LOGIN  SHOW  EXPLAIN  QUIT
@@ -64,6 +64,19 @@ SELECT [JSON] [DISTINCT] * | item, ... FROM t [WHERE condition AND ...] [GROUP B
   Results come in pages: while END has page=..., repeat the statement with USING PAGE '...' for the next page.
   Limits count rows; the siblings of a row count as one and stay together.
   SELECT value, CONTEXT(value) FROM kv WHERE key = 'alice';",
+    ),
+    (
+        &["watch"],
+        "\
+WATCH [JSON] * | item, ... FROM t [WHERE condition AND ...] [LIMIT n] [USING SINCE 'token' | NOW AND WAIT 30s AND ...]
+  Waits for changes of a row, a range of rows, a partition, a token range or a table, and returns a page of them.
+  Without SINCE, it begins with all rows; SINCE NOW skips them, and returns a token at once.
+  Intermediate versions of a row may be skipped. The first column is one of:
+  row, delete              the current state of a row; static values are a row without clustering values
+  clear_from, clear_after  rows were deleted, from this bound to the following clear_to or clear_before
+  reset                    discard all rows; the current ones follow
+  more, caught_up          the end of the page: pass its [token] to SINCE, on any node
+  WATCH value FROM kv WHERE key = 'alice';",
     ),
     (
         &["batch", "begin", "apply", "begin batch", "apply batch"],

@@ -55,6 +55,7 @@ pub mod term;
 pub mod type_name;
 pub mod value;
 mod vint;
+pub mod watch;
 
 pub use literal::Literal;
 #[cfg(feature = "planner")]

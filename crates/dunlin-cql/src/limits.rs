@@ -40,11 +40,15 @@ pub const TTL_S_MAX: u32 = 20 * 365 * 86_400;
 /// Maximum `USING TIMEOUT`. No message sent for a statement lives longer; tombstone purging relies on this
 /// limit.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(120);
+/// Maximum `WAIT` of a `WATCH`.
+pub const WATCH_WAIT_MAX: Duration = Duration::from_secs(60);
+/// Default `WAIT` of a `WATCH` in the text protocol.
+pub const WATCH_WAIT_DEFAULT: Duration = Duration::from_secs(30);
 /// Maximum page size, in rows.
 pub const PAGE_ROWS_MAX: u32 = 100_000;
 /// Default page size of a new session, in rows.
 pub const PAGE_ROWS_DEFAULT: u32 = 1000;
-/// Maximum length of a context or page token, in bytes of text.
+/// Maximum length of a context, page or resume token, in bytes of text.
 pub const TOKEN_TEXT_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of characters of the offending text that an error message quotes.
 pub const FOUND_CHARS_MAX: usize = 32;

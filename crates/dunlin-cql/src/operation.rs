@@ -20,7 +20,9 @@ pub use cas::{Addition, CasOperation};
 pub(crate) use in_memory::InMemoryFilter;
 pub use in_memory::InMemoryQuery;
 pub(crate) use read::narrow;
-pub use read::{Grouping, PartitionKeys, Partitions, SelectOperation, SiblingRows, TokenBounds};
+pub use read::{
+    Grouping, PartitionKeys, Partitions, SelectOperation, SiblingRows, TokenBounds, WatchOperation,
+};
 pub use schema::{ColumnChange, FieldChange, RoleChange, SchemaChange, SetRole, TypeChange};
 pub use write::{BatchOperation, ListChange, ListOperation, WriteOperation, WriteOrigin};
 
@@ -33,6 +35,8 @@ pub enum Operation {
     Batch(BatchOperation),
     /// Read from a user table.
     Select(SelectOperation),
+    /// Poll a user table for changes.
+    Watch(Box<WatchOperation>),
     /// Read rows of a system table.
     System(SystemSelect),
     /// Change the schema.

@@ -155,6 +155,10 @@ impl<'a> StatementParser<'a> {
                 self.advance()?;
                 self.select().map(Statement::Select)
             }
+            "WATCH" => {
+                self.advance()?;
+                self.select().map(Statement::Watch)
+            }
             "INSERT" | "UPDATE" | "DELETE" => self.write().map(Statement::Write),
             "BEGIN" => self.batch(),
             "CREATE" => self.create(),

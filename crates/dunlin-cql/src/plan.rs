@@ -20,6 +20,7 @@ mod session;
 mod system;
 mod token;
 mod using;
+mod watch;
 mod write;
 
 #[cfg(test)]
@@ -53,7 +54,7 @@ pub fn plan(statement: Statement, schema: &Schema, session: &SessionState) -> Re
         Statement::Select(select) if lookup.keyspace_of(&select.table) == system_tables::KEYSPACE => {
             system::select(select, session).map(Operation::System)
         }
-        Statement::Select(_) | Statement::Write(_) | Statement::Batch { .. } => {
+        Statement::Select(_) | Statement::Watch(_) | Statement::Write(_) | Statement::Batch { .. } => {
             PreparedStatement::new(statement, schema, session)?.bind(&[], schema, session)
         }
         Statement::Explain(statement) => lookup.explain(statement),

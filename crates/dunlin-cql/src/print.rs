@@ -19,6 +19,7 @@ impl Display for Statement {
             Statement::Use { keyspace } => write!(f, "USE {}", Quoted(keyspace)),
             Statement::Write(write) => write.fmt(f),
             Statement::Select(select) => select.fmt(f),
+            Statement::Watch(select) => select.write_as("WATCH", f),
             Statement::Batch { kind, using, writes } => {
                 let kind = match kind {
                     BatchKind::Logged => "",

@@ -13,7 +13,7 @@ use dunlin_types::{Consistency, SerialConsistency};
 
 pub use data::{
     Bindable, ColumnPart, ColumnUpdate, Comparison, ElementPredicate, IfClause, IfCondition, IfPredicate,
-    Predicate, Relation, SelectStatement, UsingOptions, WriteAction, WriteStatement,
+    Predicate, Relation, SelectStatement, Since, UsingOptions, WriteAction, WriteStatement,
 };
 pub use option::{OptionValue, WithOption};
 pub use role::{RoleStatement, Scope};
@@ -38,6 +38,8 @@ pub enum Statement {
     Write(WriteStatement),
     /// `SELECT`.
     Select(SelectStatement),
+    /// `WATCH`, which has the clauses of a `SELECT`.
+    Watch(SelectStatement),
     /// `BEGIN BATCH ... APPLY BATCH`.
     Batch {
         /// `UNLOGGED`, `COUNTER`, or neither.

@@ -121,7 +121,8 @@ impl fmt::Display for ExpectedSyntax {
             ExpectedSyntax::Type => "a type",
             ExpectedSyntax::Option => "the name of an option",
             ExpectedSyntax::UsingOption => {
-                "[SERIAL] CONSISTENCY, TTL, CONTEXT, AFTER, TIMESTAMP, TIMEOUT, DURABILITY, REQUEST or PAGE"
+                "[SERIAL] CONSISTENCY, TTL, CONTEXT, AFTER, TIMESTAMP, TIMEOUT, DURABILITY, REQUEST, PAGE, \
+                 SINCE or WAIT"
             }
             ExpectedSyntax::Consistency => {
                 "a consistency level (ANY, ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, \

@@ -60,9 +60,8 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
                 // Check for draining before each suspension, which a busy connection reaches when it yields.
                 if polled.is_pending() || self.state.must_yield {
                     self.starts_left = C::STARTS_PER_YIELD;
-                    if self.state.reading && drain.as_mut().poll(context).is_ready() {
-                        (self.state.reading, self.state.starved) = (false, false);
-                        self.codec.on_drain(&mut self.state);
+                    if !self.codec.client().is_draining() && drain.as_mut().poll(context).is_ready() {
+                        self.start_draining();
                         return Poll::Ready(Ok(()));
                     }
                 }
@@ -82,6 +81,15 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
         // All responses are already written, so a peer that is slow to close is not an error.
         timeout(&**self.state.services.runtime(), LINGER, shutdown).await.unwrap_or(Ok(()))?;
         Ok(self.codec.summary())
+    }
+
+    /// Stops reading, and ends the polls of `WATCH`, which may also be waiting after the peer has closed its side.
+    fn start_draining(&mut self) {
+        self.codec.client().set_draining();
+        if std::mem::take(&mut self.state.reading) {
+            self.state.starved = false;
+            self.codec.on_drain(&mut self.state);
+        }
     }
 
     /// Starts the requests that may start now, until the task has to yield.

@@ -1,11 +1,13 @@
 //! Registry of open client connections, as shown to operators.
 
 use dunlin_types::MonoTime;
+use dunlin_types::runtime::{Runtime, timeout};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use tokio::sync::Notify;
 
 /// Maximum length in characters of a stored user name, driver name or driver version.
 const LABEL_CHARS_MAX: usize = 64;
@@ -16,6 +18,9 @@ pub struct ConnectedClient {
     statements: AtomicU64,
     identity: Mutex<ReportedIdentity>,
     gone_at: Mutex<Option<MonoTime>>,
+    is_draining: AtomicBool,
+    /// Notified when `gone_at` or `is_draining` is set.
+    closing: Notify,
 }
 
 /// User and driver reported by a client. Fields that it did not report are empty.
@@ -35,9 +40,34 @@ impl ConnectedClient {
         self.statements.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Records that the client no longer waits for responses from time `at` on, which cancels its long reads.
+    /// Records that the client no longer waits for responses from time `at` on, which ends its long reads and polls.
     pub fn set_gone(&self, at: MonoTime) {
         *self.gone_at.lock() = Some(at);
+        self.closing.notify_waiters();
+    }
+
+    /// Records that the node is closing the connection in order to stop, which ends its polls.
+    pub fn set_draining(&self) {
+        self.is_draining.store(true, Ordering::Release);
+        self.closing.notify_waiters();
+    }
+
+    /// Returns whether [`ConnectedClient::set_draining`] was called.
+    pub fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Acquire)
+    }
+
+    /// Waits until the client is gone or the connection is draining. Cancel-safe.
+    pub(crate) async fn closed(&self, runtime: &dyn Runtime) {
+        loop {
+            let closing = self.closing.notified();
+            let (now, gone_at) = (runtime.mono(), *self.gone_at.lock());
+            match gone_at {
+                _ if self.is_draining() || self.is_gone(now) => return,
+                Some(at) => _ = timeout(runtime, at.since(now), closing).await,
+                None => closing.await,
+            }
+        }
     }
 
     pub(crate) fn is_gone(&self, now: MonoTime) -> bool {

@@ -7,7 +7,7 @@ use crate::logins::AuthenticatedUser;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
-use crate::{cas, ddl, describe, explain, long_read, roles, select, spans, system, write};
+use crate::{cas, ddl, describe, explain, long_read, roles, select, spans, system, watch, write};
 use dunlin_cql::authorization::requirements;
 use dunlin_cql::operation::Partitions;
 use dunlin_cql::{Operation, ReplyCell};
@@ -65,6 +65,7 @@ fn name_of(operation: &Operation) -> (&'static str, Option<Consistency>) {
             };
             (name, Some(select.consistency))
         }
+        Operation::Watch(watch) => ("watch", Some(watch.select.consistency)),
         Operation::Batch(_) => ("batch", None),
         Operation::Schema(_) | Operation::SchemaIfNeeded(_) | Operation::SetRole { .. } => ("schema", None),
         _ => ("other", None),
@@ -113,6 +114,14 @@ async fn dispatch(
                 return outcome;
             }
             outcome
+        }
+        Operation::Watch(request) => {
+            // A poll is shed under overload, but must not keep other statements from running while it waits.
+            drop(permit);
+            watch::release_memory(prepared.reservation.take())?;
+            return boxed(watch::poll(services, request, &prepared.client, login))
+                .await
+                .map(QueryResult::Rows);
         }
         other => {
             let operation = std::mem::replace(other, Operation::Nothing);

@@ -33,6 +33,7 @@ mod spans;
 pub mod statement;
 mod system;
 pub mod trace_export;
+mod watch;
 mod write;
 pub mod yield_budget;
 

@@ -23,13 +23,13 @@ pub(crate) async fn supervise<T>(
 ) -> Result<T, QueryError> {
     tokio::select! {
         biased;
-        Err(error) = watch(services, client, permit) => Err(error),
+        Err(error) = hold_permit(services, client, permit) => Err(error),
         outcome = read => outcome,
     }
 }
 
 /// Holds the read's permit, and fails when the read must stop.
-async fn watch(
+async fn hold_permit(
     services: &ClientServices,
     client: &ConnectedClient,
     permit: AdmissionPermit,

@@ -90,6 +90,8 @@ pub struct ClientSettings {
     pub workers: usize,
     /// Maximum number of client connections.
     pub connections: usize,
+    /// Maximum number of `WATCH` statements in progress on the node.
+    pub watch_polls: usize,
     /// Maximum statement size in bytes.
     pub statement_bytes: usize,
     /// Maximum size in bytes of a written value. Larger values that are already stored remain readable.
@@ -139,6 +141,7 @@ impl Default for ClientSettings {
             },
             workers: 1,
             connections: dunlin_types::limits::CONNECTIONS_MAX,
+            watch_polls: 4096,
             statement_bytes: dunlin_types::limits::STATEMENT_BYTES_MAX,
             value_bytes: dunlin_types::limits::VALUE_BYTES_MAX,
             pipeline: dunlin_types::limits::PIPELINE_MAX,
@@ -203,6 +206,8 @@ pub struct ClientServices {
     pub unsent_budget: Arc<Budget>,
     /// Permits for long-running filters and aggregates.
     pub long_reads: Arc<Semaphore>,
+    /// Permits for `WATCH` statements.
+    pub watch_polls: Arc<Semaphore>,
     /// The superuser's password. If it is set, clients must log in.
     pub superuser: Arc<OnceLock<FileSecret>>,
     pub(crate) passwords: Arc<Passwords>,
@@ -227,6 +232,7 @@ impl ClientServices {
             worker: 0,
             coordinator,
             backend,
+            watch_polls: Arc::new(Semaphore::new(settings.watch_polls)),
             settings: Arc::new(settings),
             stats,
             connected: Arc::default(),
@@ -260,6 +266,7 @@ impl ClientServices {
             traces: self.traces.clone(),
             connection_closed: Notify::new(),
             work_budget: self.work_budget.clone(),
+            watch_polls: self.watch_polls.clone(),
             long_reads: self.long_reads.clone(),
             unsent_budget: self.unsent_budget.clone(),
             superuser: self.superuser.clone(),

@@ -24,6 +24,7 @@ pub(crate) fn begin(
     let table = match operation {
         Operation::Write(write) => Some(write.table.clone()),
         Operation::Select(read) => Some(read.table.clone()),
+        Operation::Watch(watch) => Some(watch.select.table.clone()),
         _ => None,
     };
     let trace = RequestTrace::begin(runtime.clone(), services.coordinator.core().me(), name, started);

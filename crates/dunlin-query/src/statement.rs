@@ -24,7 +24,7 @@ pub struct PlannedStatement {
     /// Maximum time that the statement may wait in the admission control queue.
     pub wait: Duration,
     /// Reservation from the memory budget for large statements.
-    pub _reservation: Option<BudgetReservation>,
+    pub reservation: Option<BudgetReservation>,
     /// The connection that sent the statement.
     pub client: Arc<ConnectedClient>,
     /// The user who sent the statement.
@@ -39,7 +39,10 @@ impl PlannedStatement {
 
     /// Returns whether the statement is a read that may run for any length of time.
     pub fn is_unbounded(&self) -> bool {
-        matches!(&self.operation, Operation::Select(select) if select.is_unbounded())
+        match &self.operation {
+            Operation::Select(select) => select.is_unbounded(),
+            operation => matches!(operation, Operation::Watch(_)),
+        }
     }
 
     /// Gives a conditional statement or counter write a request id if it has none, so that an error can name the id

@@ -113,6 +113,7 @@ pub(crate) fn clients(config: &Config, workers: usize) -> ClientSettings {
         connections: config.limits.connections,
         statement_bytes: config.limits.statement_size_max.to_usize(),
         value_bytes: config.limits.value_size_max.to_usize(),
+        watch_polls: config.limits.watch_polls,
         receive_timeout: Duration::from_secs(config.client.receive_timeout_s),
         idle_timeout: Duration::from_secs(config.client.idle_timeout_s),
         pipeline: config.limits.pipeline,

@@ -38,6 +38,6 @@ pub fn needs_cell(column: &ColumnDef) -> bool {
     matches!(column.kind, ColumnKind::Clustering(_)) && is_lossy(&column.ty)
 }
 
-fn order_mask(column: &ColumnDef) -> u8 {
+pub(super) fn order_mask(column: &ColumnDef) -> u8 {
     if matches!(column.kind, ColumnKind::Clustering(SortOrder::Descending)) { 0xff } else { 0 }
 }

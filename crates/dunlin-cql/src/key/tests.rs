@@ -5,7 +5,8 @@ use crate::Literal;
 use crate::value::decimal::Decimal;
 use crate::value::{validate, value_bytes};
 use bytes::Bytes;
-use dunlin_types::partition::key::ROW;
+use dunlin_types::partition::KeyRange;
+use dunlin_types::partition::key::{ROW, prefix_end, successor};
 use dunlin_types::schema::{ColumnKind, ColumnType, Columns, SortOrder, TableId};
 use dunlin_types::{ConflictMode, TableDef};
 use num_bigint::BigInt;
@@ -186,4 +187,43 @@ fn partition_keys_round_trip() {
     assert!(
         partition_key(&table(&[ColumnType::Blob, ColumnType::Blob], &[]), &[long, Bytes::new()]).is_err()
     );
+}
+
+/// Returns whether `row` is on the inner `side` of a bound, by comparing values in ascending order.
+fn is_within(table: &TableDef, row: &[Bytes], bound: &ClusteringBound, side: Ordering) -> bool {
+    let pairs = table.clustering().iter().zip(row).zip(&bound.prefix);
+    let mut orders = pairs.map(|((column, a), b)| compare(&column.ty, a, b));
+    orders.find(|order| order.is_ne()).map_or(bound.is_inclusive, |order| order == side)
+}
+
+proptest! {
+    #[test]
+    fn intervals_contain_exactly_the_rows_of_their_range(
+        columns in vec((select(key_types().collect::<Vec<_>>()), select(&[SortOrder::Ascending, SortOrder::Descending][..])), 3),
+        samples in vec((edge_bytes(), any::<prop::sample::Index>()), 3),
+        ends in vec((0..27_usize, 0..4_usize, 0..3), 4),
+    ) {
+        let table = table(&[ColumnType::Int], &columns);
+        let value = |column: usize, sample: usize| {
+            let (bytes, index) = &samples[sample % 3];
+            index.get(&values_from(&columns[column].0, bytes)).clone()
+        };
+        let rows: Vec<_> = (0..27).map(|n| [value(0, n / 9), value(1, n / 3), value(2, n)]).collect();
+        let position = |&(row, length, kind): &(usize, usize, i32)| match kind {
+            0 => suffix(&table, &rows[row][..length]),
+            1 => prefix_end(&suffix(&table, &rows[row][..length])),
+            _ => successor(&suffix(&table, &rows[row])),
+        };
+        for (start, end) in ends.iter().flat_map(|start| ends.iter().map(move |end| (start, end))) {
+            let range = KeyRange { start: position(start), end: position(end) };
+            let intervals: Vec<_> = clustering_intervals(&table, &range).unwrap().collect();
+            for row in &rows {
+                let containing = intervals.iter().filter(|[lower, upper]| {
+                    is_within(&table, row, lower, Ordering::Greater) && is_within(&table, row, upper, Ordering::Less)
+                });
+                let expected = usize::from(range.contains(&suffix(&table, row)));
+                prop_assert_eq!(containing.count(), expected, "{:?} in {:?}", row, intervals);
+            }
+        }
+    }
 }

@@ -1,7 +1,7 @@
-//! Planned `SELECT` from a user table.
+//! Planned `SELECT` or `WATCH` on a user table.
 
 use crate::projection::Projection;
-use crate::statement::Comparison;
+use crate::statement::{Comparison, Since};
 use dunlin_types::filter::ColumnFilter;
 use dunlin_types::partition::KeyRanges;
 use dunlin_types::{Consistency, Key, SerialConsistency, TableDef, Token, TokenRange};
@@ -92,6 +92,20 @@ impl SelectOperation {
             _ => None,
         }
     }
+}
+
+/// Planned `WATCH`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct WatchOperation {
+    /// The watched rows: one partition or a token range, without filters. The projection includes the primary key,
+    /// and the limit applies to each page.
+    pub select: SelectOperation,
+    /// Position from which changes are returned; `None` to begin with all rows.
+    pub since: Option<Since>,
+    /// Maximum time to wait for a change.
+    pub wait: Duration,
+    /// Whether the resume token is also returned as the token of the next page, which drivers request by themselves.
+    pub is_paged: bool,
 }
 
 /// What the rows of a group have in common, besides their partition.

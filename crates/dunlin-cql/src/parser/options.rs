@@ -4,7 +4,7 @@ use super::{KEYWORD_BYTES_MAX, ParseResult, StatementParser, upper};
 use crate::duration::CqlDuration;
 use crate::lexer::TokenKind;
 use crate::limits;
-use crate::statement::{Bindable, OptionValue, UsingOptions, WithOption};
+use crate::statement::{Bindable, OptionValue, Since, UsingOptions, WithOption};
 use crate::syntax::ExpectedSyntax;
 use dunlin_types::{Consistency, Durability, SerialConsistency};
 use std::time::Duration;
@@ -73,47 +73,27 @@ impl StatementParser<'_> {
         // As in Cassandra, the last `TTL` or `TIMESTAMP` counts. A replaced bind marker would have no type.
         let is_marker = |replaced| matches!(replaced, Bindable::Marker(_));
         let twice = match name {
-            "CONSISTENCY" => {
-                self.advance()?;
-                using.consistency.replace(self.consistency()?).is_some()
-            }
+            "CONSISTENCY" => using.consistency.replace(self.after_keyword()?.consistency()?).is_some(),
             "SERIAL" => {
                 self.advance()?;
                 self.expect_keyword("CONSISTENCY")?;
                 using.serial.replace(self.serial_consistency()?).is_some()
             }
             "TTL" => {
-                self.advance()?;
-                using.ttl_s.replace(self.bindable(Self::integer)?).is_some_and(is_marker)
+                using.ttl_s.replace(self.after_keyword()?.bindable(Self::integer)?).is_some_and(is_marker)
             }
-            "CONTEXT" => {
-                self.advance()?;
-                using.context.replace(self.bindable(Self::text)?).is_some()
-            }
-            "AFTER" => {
-                self.advance()?;
-                using.after.replace(self.bindable(Self::text)?).is_some()
-            }
-            "TIMESTAMP" => {
-                self.advance()?;
-                using.timestamp_us.replace(self.bindable(Self::integer)?).is_some_and(is_marker)
-            }
-            "TIMEOUT" => {
-                self.advance()?;
-                using.timeout.replace(self.duration()?).is_some()
-            }
-            "DURABILITY" => {
-                self.advance()?;
-                using.durability.replace(self.durability()?).is_some()
-            }
-            "REQUEST" => {
-                self.advance()?;
-                using.request.replace(self.bindable(Self::uuid)?).is_some()
-            }
-            "PAGE" => {
-                self.advance()?;
-                using.page.replace(self.bindable(Self::text)?).is_some()
-            }
+            "CONTEXT" => using.context.replace(self.after_keyword()?.bindable(Self::text)?).is_some(),
+            "AFTER" => using.after.replace(self.after_keyword()?.bindable(Self::text)?).is_some(),
+            "TIMESTAMP" => using
+                .timestamp_us
+                .replace(self.after_keyword()?.bindable(Self::integer)?)
+                .is_some_and(is_marker),
+            "TIMEOUT" => using.timeout.replace(self.after_keyword()?.duration()?).is_some(),
+            "DURABILITY" => using.durability.replace(self.after_keyword()?.durability()?).is_some(),
+            "REQUEST" => using.request.replace(self.after_keyword()?.bindable(Self::uuid)?).is_some(),
+            "PAGE" => using.page.replace(self.after_keyword()?.bindable(Self::text)?).is_some(),
+            "SINCE" => using.since.replace(self.after_keyword()?.bindable(Self::since)?).is_some(),
+            "WAIT" => using.wait.replace(self.after_keyword()?.bindable(Self::duration)?).is_some(),
             _ => return self.fail_only(ExpectedSyntax::UsingOption),
         };
         if twice {
@@ -124,6 +104,16 @@ impl StatementParser<'_> {
             ));
         }
         Ok(())
+    }
+
+    /// Consumes the name of an option.
+    fn after_keyword(&mut self) -> ParseResult<&mut Self> {
+        self.advance()?;
+        Ok(self)
+    }
+
+    fn since(&mut self) -> ParseResult<Since> {
+        if self.accept_keyword("NOW")? { Ok(Since::Now) } else { self.text().map(Since::Token) }
     }
 
     pub(super) fn consistency(&mut self) -> ParseResult<Consistency> {
@@ -148,12 +138,11 @@ impl StatementParser<'_> {
         let TokenKind::Duration(text) = self.current.kind else {
             return self.fail(ExpectedSyntax::Duration);
         };
-        let duration = CqlDuration::parse(text).filter(|duration| duration.months == 0 && duration.days == 0);
-        let nanos = duration
-            .and_then(|duration| u64::try_from(duration.nanos).ok())
+        let duration = CqlDuration::parse(text)
+            .and_then(CqlDuration::to_std)
             .ok_or_else(|| self.error("the duration is out of range"))?;
         self.advance()?;
-        Ok(Duration::from_nanos(nanos))
+        Ok(duration)
     }
 
     fn durability(&mut self) -> ParseResult<Durability> {

@@ -1,4 +1,4 @@
-//! Parsing of `SELECT`.
+//! Parsing of `SELECT` and `WATCH`.
 
 use super::{ParseResult, StatementParser};
 use crate::lexer::TokenKind;
@@ -8,7 +8,7 @@ use crate::syntax::ExpectedSyntax;
 use dunlin_types::schema::SortOrder;
 
 impl StatementParser<'_> {
-    /// Parses the rest of a statement after an already consumed `SELECT`.
+    /// Parses the rest of a statement after an already consumed `SELECT` or `WATCH`.
     pub(super) fn select(&mut self) -> ParseResult<SelectStatement> {
         let (json, distinct) = (self.accept_modifier("JSON")?, self.accept_modifier("DISTINCT")?);
         let items = match self.accept_symbol("*")? {

@@ -81,7 +81,8 @@ fn errors_report_expected_syntax_and_position() {
         "DELETE FROM kv USING COLOR 1 WHERE key = 'a'",
         1,
         22,
-        "expected [SERIAL] CONSISTENCY, TTL, CONTEXT, AFTER, TIMESTAMP, TIMEOUT, DURABILITY, REQUEST or PAGE, found COLOR",
+        "expected [SERIAL] CONSISTENCY, TTL, CONTEXT, AFTER, TIMESTAMP, TIMEOUT, DURABILITY, REQUEST, PAGE, \
+         SINCE or WAIT, found COLOR",
     );
     check_error("SELECT * FROM kv USING TIMEOUT 500", 1, 32, "expected a duration such as 500ms, found 500");
     check_error("SELECT * FROM kv USING REQUEST 'x'", 1, 32, "expected a uuid, found 'x'");
@@ -239,6 +240,8 @@ fn using() -> BoxedStrategy<UsingOptions> {
                 durability: synced
                     .map(|synced| if synced { Durability::Synced } else { Durability::Buffered }),
                 request: request.map(Bindable::Given),
+                since: timeout.map(|_| Bindable::Given(page.clone().map_or(Since::Now, Since::Token))),
+                wait: timeout.map(|timeout| Bindable::Given(timeout * 2)),
                 page: page.map(Bindable::Given),
             }
         })
@@ -500,6 +503,7 @@ fn statement() -> BoxedStrategy<Statement> {
         1 => role(),
         2 => write().prop_map(Statement::Write),
         2 => select().prop_map(Statement::Select),
+        1 => select().prop_map(Statement::Watch),
         1 => batch.prop_map(|(kind, using, writes)| Statement::Batch { kind, using, writes }),
         3 => session(),
     ]

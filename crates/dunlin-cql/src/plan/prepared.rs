@@ -4,6 +4,7 @@ use super::batch::{BatchBuilder, in_batch};
 use super::lookup::Planner;
 use super::select::PreparedSelect;
 use super::session::SessionState;
+use super::watch::PreparedWatch;
 use super::write::PreparedWrite;
 use crate::binds::BoundValue;
 use crate::error::{PlanError, invalid};
@@ -15,7 +16,7 @@ use dunlin_types::mutation::BatchKind;
 use dunlin_types::schema::Schema;
 use std::sync::Arc;
 
-/// A `SELECT` from a user table, a write or a batch, with all names resolved and all terms typed. It is valid
+/// A read of a user table, a write or a batch, with all names resolved and all terms typed. It is valid
 /// for as long as the definitions of its [tables](PreparedStatement::tables) do not change.
 #[derive(Debug)]
 pub struct PreparedStatement {
@@ -26,6 +27,7 @@ pub struct PreparedStatement {
 #[derive(Debug)]
 enum PreparedKind {
     Select(PreparedSelect),
+    Watch(Box<PreparedWatch>),
     Write(PreparedWrite),
     Batch { writes: Vec<PreparedWrite>, using: UsingOptions, kind: BatchKind },
 }
@@ -51,13 +53,14 @@ impl PreparedStatement {
         let (planner, mut markers) = (Planner { schema, session }, Vec::new());
         let kind = match statement {
             Statement::Select(select) => PreparedKind::Select(planner.select(select, &mut markers)?),
+            Statement::Watch(watch) => PreparedKind::Watch(Box::new(planner.watch(watch, &mut markers)?)),
             Statement::Write(write) => PreparedKind::Write(planner.write(write, &mut markers)?),
             Statement::Batch { kind, using, writes } => PreparedKind::Batch {
                 writes: planner.batch(kind, &using, writes, &mut markers)?,
                 using,
                 kind,
             },
-            _ => return Err(invalid("expected SELECT, INSERT, UPDATE, DELETE or a batch")),
+            _ => return Err(invalid("expected SELECT, WATCH, INSERT, UPDATE, DELETE or a batch")),
         };
         Ok(PreparedStatement { kind, markers: in_order(markers) })
     }
@@ -73,6 +76,7 @@ impl PreparedStatement {
     pub fn partition_markers(&self) -> Vec<usize> {
         match &self.kind {
             PreparedKind::Select(select) => select.restrictions.partition_markers(&select.table),
+            PreparedKind::Watch(watch) => watch.select.restrictions.partition_markers(&watch.select.table),
             PreparedKind::Write(write) => write.restrictions.partition_markers(&write.table),
             PreparedKind::Batch { writes, .. }
                 if writes.iter().all(|write| write.table.id == writes[0].table.id) =>
@@ -85,10 +89,11 @@ impl PreparedStatement {
         }
     }
 
-    /// Returns the result columns of a `SELECT`.
+    /// Returns the result columns of a `SELECT` or `WATCH`.
     pub fn columns(&self) -> Option<&[ColumnSpec]> {
         match &self.kind {
             PreparedKind::Select(select) => Some(select.projection.columns()),
+            PreparedKind::Watch(watch) => Some(&watch.columns),
             _ => None,
         }
     }
@@ -102,6 +107,7 @@ impl PreparedStatement {
     pub fn tables(&self) -> impl Iterator<Item = &Arc<TableDef>> {
         let (single, batch) = match &self.kind {
             PreparedKind::Select(select) => (Some(&select.table), &[][..]),
+            PreparedKind::Watch(watch) => (Some(&watch.select.table), &[][..]),
             PreparedKind::Write(write) => (Some(&write.table), &[][..]),
             PreparedKind::Batch { writes, .. } => (None, &writes[..]),
         };
@@ -127,6 +133,7 @@ impl PreparedStatement {
         }
         match &self.kind {
             PreparedKind::Select(select) => select.bind(values, session).map(Operation::Select),
+            PreparedKind::Watch(watch) => watch.bind(values, session).map(Box::new).map(Operation::Watch),
             PreparedKind::Write(write) if !write.restrictions.has_in() => {
                 let mut operation = Operation::Nothing;
                 write.bind(planner, values, environment, |write| {

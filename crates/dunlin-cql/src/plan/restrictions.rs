@@ -214,7 +214,7 @@ impl Restrictions {
     }
 
     /// Explains why the primary key alone cannot serve the restrictions; `None` if it can.
-    fn filtering_reason(&self, table: &TableDef) -> Option<String> {
+    pub fn filtering_reason(&self, table: &TableDef) -> Option<String> {
         let (column, comparison) = match self.filters.first() {
             Some(filter) => (&filter.columns[0], filter.constraint().map(Constraint::comparison)),
             None if self.partition.is_empty() && self.restricts_rows() => {

@@ -3,6 +3,7 @@ mod definitions;
 mod described;
 mod partitions;
 mod roles;
+mod watch;
 
 use super::*;
 use crate::operation::{Partitions, SchemaChange, SelectOperation, WriteOperation};

@@ -1,14 +1,16 @@
 //! Validation and binding of `USING` options and limits.
 
 use crate::binds::BoundValue;
+use crate::duration::CqlDuration;
 use crate::error::{PlanResult, invalid};
 use crate::expression::Typer;
-use crate::limits::{TIMEOUT_MAX, TOKEN_TEXT_BYTES_MAX, TTL_S_MAX};
+use crate::limits::{TIMEOUT_MAX, TOKEN_TEXT_BYTES_MAX, TTL_S_MAX, WATCH_WAIT_MAX};
 use crate::name::Quoted;
-use crate::statement::{Bindable, UsingOptions};
+use crate::statement::{Bindable, Since, UsingOptions};
 use crate::term::Term;
 use dunlin_types::schema::ColumnType;
 use dunlin_types::{ConflictMode, Durability, Micros, TableDef};
+use std::time::Duration;
 use uuid::Uuid;
 
 /// Records the name and type of an option's bind marker, if it has one.
@@ -108,6 +110,26 @@ pub(super) fn limit(
     }
 }
 
+/// Returns the value of `SINCE`; `None` if it is absent, unset or null.
+pub(super) fn since(option: Option<&Bindable<Since>>, values: &[BoundValue]) -> PlanResult<Option<Since>> {
+    let decode = |bytes: &[u8]| Some(Since::Token(str::from_utf8(bytes).ok()?.to_owned()));
+    UsingValue::of(option, "SINCE", values, decode).map(UsingValue::value)
+}
+
+/// Returns the value of `WAIT`; `None` if it is absent, unset or null.
+pub(super) fn wait(
+    option: Option<&Bindable<Duration>>,
+    values: &[BoundValue],
+) -> PlanResult<Option<Duration>> {
+    let decode = |bytes: &[u8]| Some(CqlDuration::from_bytes(bytes)?.to_std().unwrap_or(Duration::MAX));
+    match UsingValue::of(option, "WAIT", values, decode)?.value() {
+        Some(wait) if wait > WATCH_WAIT_MAX => {
+            Err(invalid(format!("WAIT must be between 0s and {}s", WATCH_WAIT_MAX.as_secs())))
+        }
+        wait => Ok(wait),
+    }
+}
+
 impl UsingOptions {
     /// Records the names and types of the options' bind markers, and checks the timeout.
     pub(super) fn prepare(&self, typer: &mut Typer<'_>) -> PlanResult<()> {
@@ -139,8 +161,16 @@ impl UsingOptions {
         }
     }
 
-    /// Rejects options that apply only to writes.
+    fn reject_watch_options(&self) -> PlanResult<()> {
+        if self.since.is_some() || self.wait.is_some() {
+            return Err(invalid("SINCE and WAIT apply only to WATCH"));
+        }
+        Ok(())
+    }
+
+    /// Rejects options that do not apply to `SELECT`.
     pub(super) fn check_for_read(&self) -> PlanResult<()> {
+        self.reject_watch_options()?;
         if self.serial.is_some() {
             return Err(invalid(
                 "SERIAL CONSISTENCY applies only to writes; use CONSISTENCY SERIAL with SELECT",
@@ -164,6 +194,7 @@ impl UsingOptions {
 
     /// Rejects options that apply only to reads.
     pub(super) fn check_for_write(&self) -> PlanResult<()> {
+        self.reject_watch_options()?;
         if self.after.is_some() {
             return Err(invalid("AFTER applies only to SELECT; use CONTEXT with writes"));
         }

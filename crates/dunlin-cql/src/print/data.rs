@@ -4,7 +4,7 @@ use super::{StringLiteral, write_list, write_names};
 use crate::name::Quoted;
 use crate::statement::{
     Bindable, ColumnPart, ColumnUpdate, ElementPredicate, IfClause, IfCondition, IfPredicate, Predicate,
-    Relation, SelectStatement, UsingOptions, WriteAction, WriteStatement,
+    Relation, SelectStatement, Since, UsingOptions, WriteAction, WriteStatement,
 };
 use dunlin_types::schema::SortOrder;
 use std::fmt::{Display, Formatter, Result};
@@ -92,7 +92,13 @@ impl Display for ColumnPart {
 
 impl Display for SelectStatement {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        f.write_str(if self.json { "SELECT JSON " } else { "SELECT " })?;
+        self.write_as("SELECT", f)
+    }
+}
+
+impl SelectStatement {
+    pub(super) fn write_as(&self, keyword: &str, f: &mut Formatter<'_>) -> Result {
+        write!(f, "{keyword} {}", if self.json { "JSON " } else { "" })?;
         if self.distinct {
             f.write_str("DISTINCT ")?;
         }
@@ -201,6 +207,25 @@ impl Display for Bindable<String> {
     }
 }
 
+impl Display for Bindable<Since> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            Bindable::Given(Since::Now) => f.write_str("NOW"),
+            Bindable::Given(Since::Token(token)) => StringLiteral(token).fmt(f),
+            Bindable::Marker(marker) => marker.fmt(f),
+        }
+    }
+}
+
+impl Display for Bindable<Duration> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            Bindable::Given(duration) => Timeout(*duration).fmt(f),
+            Bindable::Marker(marker) => marker.fmt(f),
+        }
+    }
+}
+
 impl Display for Bindable<Uuid> {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
@@ -227,6 +252,8 @@ impl Display for UsingOptions {
             ("DURABILITY", shown(durability.as_ref())),
             ("REQUEST", shown(self.request.as_ref())),
             ("PAGE", shown(self.page.as_ref())),
+            ("SINCE", shown(self.since.as_ref())),
+            ("WAIT", shown(self.wait.as_ref())),
         ];
         let given = options.into_iter().filter_map(|(name, value)| Some((name, value?)));
         for (i, (name, value)) in given.enumerate() {

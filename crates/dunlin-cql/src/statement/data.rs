@@ -114,7 +114,7 @@ pub enum ColumnPart {
     Field(String),
 }
 
-/// Parsed `SELECT` statement.
+/// Parsed `SELECT` or `WATCH` statement.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SelectStatement {
     /// `JSON`: each row is returned as one JSON object.
@@ -232,4 +232,17 @@ pub struct UsingOptions {
     pub request: Option<Bindable<Uuid>>,
     /// `PAGE 'token'`: the position at which a read resumes.
     pub page: Option<Bindable<String>>,
+    /// `SINCE 'token'` or `SINCE NOW`: the position from which `WATCH` returns changes.
+    pub since: Option<Bindable<Since>>,
+    /// `WAIT 5s`: the maximum time for which `WATCH` waits for a change.
+    pub wait: Option<Bindable<Duration>>,
+}
+
+/// Value of the `SINCE` option.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Since {
+    /// `NOW`: existing rows are skipped.
+    Now,
+    /// The resume token of an earlier page.
+    Token(String),
 }

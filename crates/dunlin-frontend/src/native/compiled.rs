@@ -44,7 +44,17 @@ impl CompiledStatement {
             let columns = Some(Arc::new(specs(table.keyspace, table.name, select.columns())));
             return Ok(CompiledStatement { kind: CompiledKind::Virtual(table, select), columns });
         }
-        if !matches!(statement, Statement::Select(_) | Statement::Write(_) | Statement::Batch { .. }) {
+        if matches!(&statement, Statement::Watch(watch) if table_of(&watch.table, &state.keyspace).is_some())
+        {
+            return Err(QueryError::new(
+                ErrorCode::Invalid,
+                "WATCH does not support system tables: use SELECT",
+            ));
+        }
+        if !matches!(
+            statement,
+            Statement::Select(_) | Statement::Watch(_) | Statement::Write(_) | Statement::Batch { .. }
+        ) {
             return Ok(CompiledStatement {
                 kind: CompiledKind::Other(statement, state.keyspace.clone()),
                 columns: None,

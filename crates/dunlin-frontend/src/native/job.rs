@@ -161,8 +161,11 @@ fn in_marker_order<'a>(
         return markers.iter().map(value).collect();
     }
     if values.len() != markers.len() {
+        // gocql sends no values with a kind of statement that it does not know, such as `WATCH`.
+        let hint =
+            if values.is_empty() { "; if the driver omits them, write the values as literals" } else { "" };
         return Err(invalid(format!(
-            "{} values were supplied for {} bind markers",
+            "{} values were supplied for {} bind markers{hint}",
             values.len(),
             markers.len()
         )));

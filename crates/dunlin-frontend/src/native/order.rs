@@ -48,7 +48,7 @@ type AccessKeys = SmallVec<[(u64, AccessMode); 2]>;
 
 impl Access {
     /// Returns the keys that a statement reads or writes and how it uses them, or `None` if it accesses no
-    /// rows.
+    /// rows. A `WATCH` has none either: it must not delay the writes that it waits for, or count as a running read.
     pub(super) fn of(operation: &Operation) -> Option<Access> {
         let writes = match operation {
             Operation::Select(select) => {

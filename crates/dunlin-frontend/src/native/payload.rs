@@ -58,8 +58,10 @@ pub(super) fn apply(
             }
         }
     }
-    if let (Operation::Select(select), true) = (operation, shape.context_in_payload) {
-        select.siblings = sibling_rows(select);
+    match (operation, shape.context_in_payload) {
+        (Operation::Select(select), true) => select.siblings = sibling_rows(select),
+        (Operation::Watch(watch), true) => watch.select.siblings = SiblingRows::All,
+        _ => {}
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use super::tables::{VirtualSelect, is_virtual};
 use dunlin_cql::binds::BoundValue;
 use dunlin_cql::operation::{Describe, SchemaChange, TypeChange, WriteOperation};
 use dunlin_cql::statement::Statement as Parsed;
-use dunlin_cql::statement::{CreateTable, SchemaStatement};
+use dunlin_cql::statement::{CreateTable, SchemaStatement, Since};
 use dunlin_cql::{Operation, PreparedStatement, SessionState, plan};
 use dunlin_native::column::{Column, ColumnSpecs};
 use dunlin_native::request::Parameters;
@@ -114,8 +114,11 @@ pub(super) fn run(
     parameters: &Parameters,
     columns: Option<Arc<ColumnSpecs>>,
 ) -> NativePlan {
-    if let (Operation::Select(select), Some(page)) = (&mut operation, &parameters.page) {
-        select.page = Some(String::from_utf8_lossy(page).into_owned());
+    match (&mut operation, parameters.page.as_deref().map(String::from_utf8_lossy)) {
+        (Operation::Select(select), Some(page)) => select.page = Some(page.into_owned()),
+        // Drivers resend the original `SINCE` with each page.
+        (Operation::Watch(watch), Some(page)) => watch.since = Some(Since::Token(page.into_owned())),
+        _ => {}
     }
     let shape = ResponseFormat { consistency: parameters.consistency, columns, ..ResponseFormat::default() };
     let shape = response_format(&operation, shape);
@@ -141,6 +144,7 @@ fn response_format(operation: &Operation, shape: ResponseFormat) -> ResponseForm
             let only_context = select.projection.is_only_context();
             ResponseFormat { only_context, is_paged: select.page_rows.is_some(), ..shape }
         }
+        Operation::Watch(watch) => ResponseFormat { is_paged: watch.is_paged, ..shape },
         Operation::ListRoles { .. } => {
             let columns = roles::COLUMNS.iter().map(|(name, ty)| Column::new(*name, ty.clone())).collect();
             let (keyspace, table) = ("system_auth".to_owned(), "roles".to_owned());

@@ -547,7 +547,7 @@ impl NativeExecution {
         let wait = services.settings.write_timeout.get() / 2;
         let name = user.as_ref().filter(|_| tracing).map(|user| user.name.clone());
         let mut prepared =
-            PlannedStatement { operation, started, session, wait, _reservation: held, client, login: user };
+            PlannedStatement { operation, started, session, wait, reservation: held, client, login: user };
         async move {
             let mut executed = execute::run(&services, &mut prepared, tracing).await;
             let lines = std::mem::take(&mut executed.trace);

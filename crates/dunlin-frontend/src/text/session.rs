@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Leading keywords of statements that read or write data.
-const DATA_KEYWORDS: [&str; 5] = ["SELECT", "INSERT", "UPDATE", "DELETE", "BEGIN"];
+const DATA_KEYWORDS: [&str; 6] = ["SELECT", "WATCH", "INSERT", "UPDATE", "DELETE", "BEGIN"];
 
 /// Size from which a statement is charged to the memory budget for large statements.
 const LONG_BYTES: usize = 16 << 10;
@@ -124,7 +124,7 @@ impl TextSession {
             started,
             session: self.number,
             wait,
-            _reservation: held,
+            reservation: held,
             client: Arc::clone(&self.client),
             login,
         })

@@ -107,7 +107,7 @@ fn sort_and_limit(request: &SelectOperation, entries: &mut Vec<SortEntry>) {
     entries.truncate(request.limit.map_or(usize::MAX, |limit| limit as usize));
 }
 
-fn size_of_row(row: &[ReplyCell]) -> usize {
+pub(crate) fn size_of_row(row: &[ReplyCell]) -> usize {
     size_of_val(row) + row.iter().map(ReplyCell::approximate_size).sum::<usize>()
 }
 

@@ -14,10 +14,16 @@ mod partition_scan;
 pub(crate) mod row;
 mod scan;
 mod serial;
-mod source;
+pub(crate) mod source;
 mod step;
 
+pub(crate) use buffer::size_of_row;
 pub use cursor::fuzz_page;
+pub(crate) use page::selector_failed;
+pub(crate) use partition::key_too_long;
+pub(crate) use partition_scan::split;
+pub(crate) use scan::token_of;
+pub(crate) use step::RECORDS_PER_YIELD;
 
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::QueryError;

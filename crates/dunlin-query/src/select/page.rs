@@ -339,6 +339,6 @@ impl<'a> ResultPage<'a> {
     }
 }
 
-fn selector_failed(error: PlanError) -> QueryError {
+pub(crate) fn selector_failed(error: PlanError) -> QueryError {
     QueryError::not_applied(error.code, error.message)
 }

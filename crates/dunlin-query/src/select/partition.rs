@@ -231,6 +231,7 @@ impl<'a> PartitionReader<'a> {
             key: &self.key,
             values: &values,
             statics: &statics,
+            has_absent_contexts: true,
         };
         let has_statics = !statics.versions.is_empty() && !request.restricts_rows;
         page.has_advanced = true;
@@ -364,6 +365,6 @@ fn partition_matches(page: &ResultPage<'_>, partition: &PartitionSource<'_>) -> 
     )
 }
 
-fn key_too_long(error: impl std::fmt::Display) -> QueryError {
+pub(crate) fn key_too_long(error: impl std::fmt::Display) -> QueryError {
     QueryError::not_applied(ErrorCode::TooLarge, error.to_string())
 }

@@ -79,7 +79,7 @@ fn encoded<'a>(table: &TableDef, ScannedRecord { key, record, .. }: &'a ScannedR
 }
 
 /// Splits a storage key into prefix and suffix. Without clustering columns, the whole key is the prefix.
-pub(super) fn split<'a>(table: &TableDef, key: &'a Key) -> (&'a [u8], &'a [u8]) {
+pub(crate) fn split<'a>(table: &TableDef, key: &'a Key) -> (&'a [u8], &'a [u8]) {
     let key = key.as_bytes();
     if table.is_clustered() { key::split(key).unwrap_or_default() } else { (key, &[]) }
 }

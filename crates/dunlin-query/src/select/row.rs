@@ -84,6 +84,29 @@ impl RowDecoder<'_> {
         Ok(row)
     }
 
+    /// Returns whether `record` has a cell of a column that a later definition of the table adds.
+    pub fn has_later_column(&self, record: &Bytes) -> Result<bool, DecodeError> {
+        let (last, kind) = (self.table.columns.last_id(), self.table.value_kind);
+        let single =
+            LwwView::parse(record)?.map_or_else(|| only_sibling(record, kind), |view| Ok(Some(view)))?;
+        let Some(view) = single else {
+            let Record::Siblings(set) = Record::decode(record)? else { return Ok(false) };
+            return Ok(sibling_rows(&set, kind, self.now)
+                .iter()
+                .flat_map(Row::cells)
+                .any(|cell| cell.column > last));
+        };
+        if view.is_row && view.value.is_live(self.now) {
+            let mut row = RawRow::open(view.value)?;
+            while let Some((column, _)) = row.next_column()? {
+                if column > last {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
     fn decode_siblings(
         &self,
         record: &Bytes,

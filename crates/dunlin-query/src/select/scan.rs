@@ -76,7 +76,7 @@ pub(super) async fn read(
 }
 
 /// Returns the token of a serialised partition key.
-pub(super) fn token_of(layout: &Layout, table: &TableDef, partition: &Key) -> Token {
+pub(crate) fn token_of(layout: &Layout, table: &TableDef, partition: &Key) -> Token {
     layout.token(table, table.storage_key(partition, &[]).as_ref().unwrap_or(partition))
 }
 

@@ -11,7 +11,7 @@ use dunlin_types::schema::{ColumnDef, ColumnKind};
 use dunlin_types::{Context, HostId, Key, Micros, RecordValue, TableDef, Token};
 
 /// What all result rows of one partition share.
-pub(super) struct PartitionSource<'a> {
+pub(crate) struct PartitionSource<'a> {
     pub services: &'a ClientServices,
     pub table: &'a TableDef,
     pub now: Micros,
@@ -20,18 +20,23 @@ pub(super) struct PartitionSource<'a> {
     /// Values of the partition key; empty if none is selected.
     pub values: &'a [Bytes],
     pub statics: &'a DecodedRow,
+    /// Whether a row without a record is known to be absent, and so has the empty causal context.
+    pub has_absent_contexts: bool,
 }
 
 impl PartitionSource<'_> {
     /// Returns the causal context token of a row, which need not exist.
     pub fn context_token(&self, suffix: &[u8], row: &DecodedRow) -> Option<String> {
+        if row.context.is_none() && !self.has_absent_contexts {
+            return None;
+        }
         let key = Key::new([self.key.as_bytes(), suffix].concat()).ok()?;
         self.services.seal_context(self.table, &key, row.context.as_deref().unwrap_or(&Context::new()))
     }
 }
 
 /// One sibling of one row.
-pub(super) struct VersionSource<'a> {
+pub(crate) struct VersionSource<'a> {
     pub partition: &'a PartitionSource<'a>,
     pub suffix: &'a [u8],
     /// Clustering values; empty if none is selected, and for the static row.

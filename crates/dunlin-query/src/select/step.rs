@@ -12,7 +12,7 @@ const RETURNED_BYTES: u64 = 128 << 10;
 /// Factor by which a step may exceed the previous one. It bounds the work that a digest mismatch wastes.
 const GROWTH_MAX: u64 = 4;
 /// Number of records that a worker adds to a page before it lets other requests run.
-pub(super) const RECORDS_PER_YIELD: usize = 64;
+pub(crate) const RECORDS_PER_YIELD: usize = 64;
 
 /// Returns the conditions that replicas can apply for the page's statement, unless all rows are needed.
 pub(super) fn replica_filter(page: &ResultPage<'_>) -> Option<Arc<ScanFilter>> {

@@ -312,6 +312,8 @@ pub struct LimitsSection {
     pub latency_target_ms: u64,
     /// Maximum milliseconds that a statement waits in the admission queue.
     pub queue_wait_ms: u64,
+    /// Maximum number of `WATCH` statements in progress.
+    pub watch_polls: usize,
     /// Maximum number of concurrent admin requests.
     pub admin_requests: usize,
 }
@@ -327,6 +329,7 @@ impl Default for LimitsSection {
             statements: 8192,
             latency_target_ms: 100,
             queue_wait_ms: 250,
+            watch_polls: 4096,
             admin_requests: 32,
         }
     }

@@ -132,6 +132,7 @@ fn check_numbers(config: &Config, checked: &mut CheckResults) {
         ("limits.statements", bounds.statements as u64, 1 << 20),
         ("limits.latency_target_ms", bounds.latency_target_ms, 60_000),
         ("limits.queue_wait_ms", bounds.queue_wait_ms, 60_000),
+        ("limits.watch_polls", bounds.watch_polls as u64, 1 << 16),
         ("limits.admin_requests", bounds.admin_requests as u64, 1 << 16),
     ] {
         checked.push(check_count(key, value, max));

@@ -106,6 +106,7 @@ const KEYS: &[(&str, &str, KeyEffect)] = &[
     ("limits.statements", "7", Settings),
     ("limits.latency_target_ms", "7", Settings),
     ("limits.queue_wait_ms", "7", Settings),
+    ("limits.watch_polls", "7", Settings),
     ("limits.admin_requests", "1", Start(&[])),
     ("tracing.otlp_address", "'127.0.0.1:4318'", Settings),
     ("tracing.probability", "0.5", Settings),

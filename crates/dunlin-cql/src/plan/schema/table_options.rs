@@ -183,7 +183,11 @@ fn without_effect(name: &str, value: OptionValue) -> PlanResult<Option<KeptOptio
         "bloom_filter_fp_chance" => format!("{:?}", number(name, value, 0.000_067..=1.0)?),
         "caching" => return caching(with::map(name, value)?).map(Some),
         "cdc" => match boolean(name, value)? {
-            true => return Err(invalid("change data capture (cdc = true) is not supported")),
+            true => {
+                return Err(invalid(
+                    "change data capture (cdc = true) is not supported: WATCH works on every table",
+                ));
+            }
             false => return Ok(None),
         },
         "crc_check_chance" => format!("{:?}", number(name, value, 0.0..=1.0)?),

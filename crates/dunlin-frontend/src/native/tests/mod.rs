@@ -9,6 +9,7 @@ mod idioms;
 mod payload;
 mod recreated;
 mod system_schema;
+mod watch;
 mod wire;
 
 use super::NativeServices;

@@ -54,7 +54,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> NativeTestConnection<S> {
 }
 
 /// Starts a listener. Returns its address, the sender that drains it, and its task.
-fn listen(node: &TestNode) -> (std::net::SocketAddr, watch::Sender<bool>, tokio::task::JoinHandle<usize>) {
+pub(super) fn listen(
+    node: &TestNode,
+) -> (std::net::SocketAddr, watch::Sender<bool>, tokio::task::JoinHandle<usize>) {
     let native = Arc::<NativeServices>::default();
     tokio::spawn(native.clone().publish_events(node.services.clone()));
     let services = node.services.clone();
@@ -65,7 +67,7 @@ fn listen(node: &TestNode) -> (std::net::SocketAddr, watch::Sender<bool>, tokio:
     (address, drain, tokio::spawn(listener.serve(draining, Duration::from_secs(5))))
 }
 
-async fn connect(address: std::net::SocketAddr) -> NativeTestConnection {
+pub(super) async fn connect(address: std::net::SocketAddr) -> NativeTestConnection {
     NativeTestConnection { stream: TcpStream::connect(address).await.unwrap(), input: BytesMut::new() }
 }
 

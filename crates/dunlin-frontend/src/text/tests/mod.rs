@@ -15,6 +15,7 @@ mod session;
 mod tls;
 pub(crate) mod types;
 mod unsent;
+mod watch;
 mod wire;
 
 use bytes::Bytes;
@@ -298,6 +299,15 @@ impl TestNode {
 
     pub fn readiness(&self) -> &Readiness {
         &self.backend.readiness
+    }
+
+    /// Returns once exactly `count` polls of `WATCH` are waiting for a change.
+    pub async fn until_polls_waiting(&self, count: u64) {
+        let waiting = || self.services.coordinator.core().stats.watch.polls_waiting.load(Ordering::Relaxed);
+        for _ in (0..10_000).take_while(|_| waiting() != count) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(waiting(), count);
     }
 
     pub fn advance_wall_clock(&self, by: Duration) {

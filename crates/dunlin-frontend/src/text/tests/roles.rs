@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Starts a node with authentication enabled. Returns it with sessions for the superuser and for a role
 /// without permissions.
-async fn node_with_roles() -> (TestNode, TestShell, TestShell) {
+pub(super) async fn node_with_roles() -> (TestNode, TestShell, TestShell) {
     let node = TestNode::start().await;
     node.enable_authentication();
     let (mut admin, mut ann) = (TestShell::new(&node), TestShell::new(&node));

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Values of the `operation` label. The last is for statements rejected before their kind was known.
-const OPERATIONS: [&str; 12] = [
+const OPERATIONS: [&str; 13] = [
     "get",
     "put",
     "delete",
@@ -26,9 +26,12 @@ const OPERATIONS: [&str; 12] = [
     "counter",
     "serial_read",
     "schema",
+    WATCH,
     OTHER,
     REJECTED,
 ];
+/// Only the errors of this operation are recorded: its duration is the time until the next change.
+const WATCH: &str = "watch";
 const OTHER: &str = "other";
 const REJECTED: &str = "refused";
 /// Number of single-key operations, which come first in [`OPERATIONS`].
@@ -71,7 +74,9 @@ impl RequestMetrics {
     ) {
         let row = OPERATIONS.iter().position(|known| *known == operation).unwrap_or(OPERATIONS.len() - 2);
         let mut recorded = self.0.lock();
-        recorded.statements[row][consistency.map_or(LEVELS - 1, |level| level as usize)].observe(took);
+        if operation != WATCH {
+            recorded.statements[row][consistency.map_or(LEVELS - 1, |level| level as usize)].observe(took);
+        }
         if let Some(code) = code {
             *recorded.errors.entry((OPERATIONS[row], code.name())).or_default() += 1;
         }
