@@ -1,6 +1,7 @@
 //! Client connections of the node.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// Response to `clientstats`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -10,6 +11,10 @@ pub struct ClientStatsResponse {
     pub connections: u64,
     /// Open connections, grouped by client.
     pub clients: Vec<ClientGroup>,
+    /// Number of `WATCH` statements that are waiting for a change.
+    pub watch_polls_waiting: u64,
+    /// Number of resets of watchers since startup, by reason.
+    pub watch_resets: BTreeMap<String, u64>,
 }
 
 /// A group of connections with the same address, protocol, TLS use, user and driver.

@@ -8,9 +8,15 @@ use dunlin_terminal::printable;
 const COLUMNS: [&str; 8] =
     ["Address", "Protocol", "SSL", "User", "Driver-Name", "Driver-Version", "Connections", "Requests"];
 
-/// Renders one row per group of similar connections, followed by the total.
+/// Renders one row per group of similar connections, followed by the totals.
 pub fn text(stats: &ClientStatsResponse) -> String {
-    let total = format!("Total connected clients: {}\n", stats.connections);
+    let mut total = format!("Total connected clients: {}\n", stats.connections);
+    if stats.watch_polls_waiting > 0 {
+        total += &format!("Waiting WATCH statements: {}\n", stats.watch_polls_waiting);
+    }
+    for (reason, count) in stats.watch_resets.iter().filter(|(_, count)| **count > 0) {
+        total += &format!("WATCH resets ({}): {count}\n", printable(reason));
+    }
     if stats.clients.is_empty() {
         return total;
     }
@@ -47,11 +53,17 @@ mod tests {
             requests: 70,
             ..ClientGroup::default()
         };
-        let text = text(&ClientStatsResponse { connections: 2, clients: vec![clients] });
+        let text = text(&ClientStatsResponse {
+            connections: 2,
+            clients: vec![clients],
+            watch_polls_waiting: 1,
+            watch_resets: [("lost".to_owned(), 0), ("purged".to_owned(), 3)].into(),
+        });
         assert_eq!(
             text,
             "Address   Protocol  SSL    User  Driver-Name  Driver-Version  Connections  Requests\n\
-             10.0.0.9  native    false  -     gocql        -               2            70\n\nTotal connected clients: 2\n"
+             10.0.0.9  native    false  -     gocql        -               2            70\n\nTotal connected clients: 2\n\
+             Waiting WATCH statements: 1\nWATCH resets (purged): 3\n"
         );
     }
 }

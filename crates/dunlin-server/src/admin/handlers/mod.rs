@@ -26,6 +26,7 @@ mod tombstones;
 mod topology;
 mod traffic;
 mod warnings;
+mod watch;
 mod work;
 mod workers;
 
@@ -90,6 +91,7 @@ impl AdminBackend for AdminApi {
     fn metrics(&self) -> String {
         let mut samples = stats::samples(&self.node, &self.transports);
         samples.extend(paxos::samples(&self.node));
+        samples.extend(watch::samples(&self.node));
         samples.extend(stats::steps(&self.runtimes));
         samples.extend(workers::samples(&self.node, &self.runtimes));
         self.node.metrics.render(samples, crate::observability::process_metrics::samples())

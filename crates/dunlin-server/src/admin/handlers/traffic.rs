@@ -2,7 +2,7 @@
 //! (`proxyhistograms`, `tablehistograms`).
 
 use super::status::named_table;
-use super::work;
+use super::{watch, work};
 use crate::admin::{AdminError, Params};
 use crate::node::Node;
 use crate::observability::keys::partition_text;
@@ -47,7 +47,12 @@ pub(super) fn clients(node: &Node) -> ClientStatsResponse {
             }
         });
     let clients: Vec<ClientGroup> = clients.collect();
-    ClientStatsResponse { connections: clients.iter().map(|kind| kind.connections).sum(), clients }
+    ClientStatsResponse {
+        connections: clients.iter().map(|kind| kind.connections).sum(),
+        clients,
+        watch_polls_waiting: watch::polls_waiting(node),
+        watch_resets: watch::resets(node).map(|(reason, count)| (reason.to_owned(), count)).collect(),
+    }
 }
 
 /// Handles `toppartitions`: the `top=` keys most often read and written recently on this node, in the tables
