@@ -49,6 +49,8 @@ pub struct SelectOperation {
     pub per_partition_limit: Option<u64>,
     /// Maximum number of rows per page; `None` without paging.
     pub page_rows: Option<u32>,
+    /// Whether a page other than the last may have no rows.
+    pub allows_empty_pages: bool,
     /// Token that says where the read resumes, not yet decoded.
     pub page: Option<String>,
     /// Consistency level from the statement, or else from the session.

@@ -219,6 +219,7 @@ impl PreparedSelect {
             limit: limit(self.limit.as_ref(), "LIMIT", values)?,
             per_partition_limit: limit(self.per_partition_limit.as_ref(), "PER PARTITION LIMIT", values)?,
             page_rows: session.page_rows.filter(|_| is_paged),
+            allows_empty_pages: session.allows_empty_pages,
             page: token(using.page.as_ref(), "PAGE", values)?,
             consistency,
             timeout: using.timeout,

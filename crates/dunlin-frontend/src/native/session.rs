@@ -66,6 +66,8 @@ pub struct NativeSession {
     awaits_credentials: bool,
     /// `STARTUP` was received.
     is_started: bool,
+    /// Whether the driver continues after an empty page.
+    allows_empty_pages: bool,
     /// Protocol version and compression of the connection.
     pub(super) format: FrameFormat,
     /// The [`EVENTS`] that the client registered for.
@@ -133,6 +135,7 @@ impl NativeSession {
             aliases: Arc::default(),
             awaits_credentials: false,
             is_started: false,
+            allows_empty_pages: true,
             format: FrameFormat::default(),
             registered: BTreeSet::new(),
         }
@@ -242,6 +245,8 @@ impl NativeSession {
             option("DRIVER_NAME").unwrap_or_default(),
             option("DRIVER_VERSION").unwrap_or_default(),
         );
+        // In the Node.js driver, `for await` silently ends at the first empty page.
+        self.allows_empty_pages = !option("DRIVER_NAME").is_some_and(|name| name.contains("Node.js"));
         if let Some(name) = option("COMPRESSION").filter(|name| !name.is_empty()) {
             let Some(algorithm) = FrameCompression::from_name(name) else {
                 let message = format!("unsupported compression {name}: use lz4 or snappy");
@@ -320,6 +325,7 @@ impl NativeSession {
             consistency: parameters.consistency,
             serial: parameters.serial.and_then(Consistency::serial).unwrap_or_default(),
             page_rows: parameters.page_size.map(|rows| rows.min(PAGE_ROWS_MAX)),
+            allows_empty_pages: self.allows_empty_pages,
             tracing: false,
             protocol: ClientProtocol::Native,
             value_bytes_max: self.services.settings.value_bytes,

@@ -178,10 +178,12 @@ impl<'a> ResultPage<'a> {
             && self.clock.elapsed(self.services) > if is_capped { half.min(FILTERED_PAGE_TIME) } else { half }
     }
 
-    /// An empty page is allowed only if the `LIMIT` spans several pages: otherwise clients expect just one.
+    /// An empty page is allowed only if the client accepts it, and the `LIMIT` spans several pages: otherwise
+    /// clients expect just one.
     pub fn may_end_early(&self) -> bool {
         self.has_advanced
             && self.group.is_none()
+            && (self.live > 0 || self.request.allows_empty_pages)
             && self.page_rows.is_some_and(|rows| self.live > 0 || self.limit.is_none_or(|limit| limit > rows))
     }
 
