@@ -13,6 +13,7 @@ import time
 import uuid
 
 import load
+import watch
 from drivers import Acsylla, Cassandra, plain
 from runner import ask, fail, same, step, until
 
@@ -375,6 +376,8 @@ async def main():
             payloads(session.session)
         async with step("a user type, a vector and a resent list append"):
             await nested_values(session)
+        async with step("WATCH by paging, and resumed from a token"):
+            watch.paging(session.session, KEYSPACE)
         async with step("protocol version 3"):
             await version_3()
     async with step("prepared statements on a recreated table"):

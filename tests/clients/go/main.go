@@ -275,6 +275,7 @@ func main() {
 	step("a batch", quiet(func() { batch(session) }))
 	step("conditional statements and batches", quiet(func() { conditions(session) }))
 	step("counters", quiet(func() { counters(session) }))
+	step("WATCH by paging, and resumed from a token", quiet(func() { watchByPaging(session) }))
 	step("siblings created and resolved", quiet(func() { siblings(session) }))
 	step("prepared statements on a recreated table", quiet(func() { changedTable(session, other) }))
 	step("schema change events", quiet(func() { events(session, other) }))

@@ -5,6 +5,7 @@ import com.datastax.oss.driver.api.core.config.DriverConfigLoader;
 import com.datastax.oss.driver.api.core.config.ProgrammaticDriverConfigLoaderBuilder;
 import com.datastax.oss.driver.api.core.cql.BatchStatement;
 import com.datastax.oss.driver.api.core.cql.BatchType;
+import com.datastax.oss.driver.api.core.cql.Row;
 import com.datastax.oss.driver.api.core.cql.SimpleStatement;
 import com.datastax.oss.driver.api.core.cql.Statement;
 import com.datastax.oss.driver.api.core.data.CqlDuration;
@@ -17,7 +18,10 @@ import java.time.Duration;
 import java.time.Instant;
 import java.time.LocalDate;
 import java.time.LocalTime;
+import java.util.HashMap;
+import java.util.Iterator;
 import java.util.List;
+import java.util.Map;
 import java.util.stream.IntStream;
 
 /**
@@ -145,6 +149,41 @@ public class Steps extends Runner {
         same(session.execute("SELECT n FROM java.views").one().getLong(0), 3L);
     }
 
+    /** Applies changes until the mirror is as expected at the end of a page. Returns that page's token. */
+    static String follow(Iterator<Row> rows, Map<Integer, String> mirror, Map<Integer, String> expected) {
+        for (var end = Instant.now().plusSeconds(30); Instant.now().isBefore(end);) {
+            var row = rows.next();
+            switch (row.getString("[change]")) {
+                case "reset" -> mirror.clear();
+                case "row" -> mirror.put(row.getInt("seq"), row.getString("body"));
+                case "delete" -> mirror.remove(row.getInt("seq"));
+                case "caught_up" -> {
+                    if (mirror.equals(expected)) {
+                        return row.getString("[token]");
+                    }
+                }
+            }
+        }
+        throw new AssertionError("the mirror is " + mirror + ", expected " + expected);
+    }
+
+    static void watchByPaging() {
+        var watch = "WATCH body FROM java.chat WHERE room = ? AND day = 1";
+        IntStream.range(1, 4).forEach(seq -> session.execute(INSERT, "w", 1, seq, "old"));
+        var rows = session.execute(SimpleStatement.newInstance(watch, "w").setPageSize(2)).iterator();
+        var mirror = new HashMap<>(Map.of(-1, "removed by the reset"));
+        follow(rows, mirror, Map.of(1, "old", 2, "old", 3, "old"));
+        // A page without changes must not end the iteration.
+        follow(rows, mirror, Map.copyOf(mirror));
+        session.execute(INSERT, "w", 1, 2, "new");
+        var token = follow(rows, mirror, Map.of(1, "old", 2, "new", 3, "old"));
+
+        session.execute("DELETE FROM java.chat WHERE room = 'w' AND day = 1 AND seq = 1");
+        mirror.put(-1, "kept");
+        var resume = session.prepare(watch + " USING SINCE ? AND WAIT ?").bind("w", token, CqlDuration.from("100ms"));
+        follow(session.execute(resume).iterator(), mirror, Map.of(-1, "kept", 2, "new", 3, "old"));
+    }
+
     static void traces() {
         var traced = session.execute(SimpleStatement.newInstance("SELECT *" + PARTITION).setTracing(true)).getExecutionInfo();
         same(traced.getQueryTrace().getEvents().isEmpty(), false);
@@ -187,6 +226,7 @@ public class Steps extends Runner {
             step("collections, a user type, a vector, a filter and an aggregate", Steps::collections);
             step("conditions and serial reads", Steps::conditions);
             step("counters", Steps::counters);
+            step("WATCH by paging, and resumed from a token", Steps::watchByPaging);
             step("protocol version 3 with Snappy", Steps::version3WithSnappy);
         } else {
             step("the token of a composite key matches the driver's", Steps::routingToken);

@@ -4,6 +4,7 @@
 'use strict';
 
 const { deepStrictEqual: same, ok } = require('node:assert');
+const { isDeepStrictEqual } = require('node:util');
 const { Client, mapping, types } = require('cassandra-driver');
 
 const password = process.env.DUNLIN_SUPERUSER;
@@ -93,6 +94,36 @@ async function counters() {
   same((await firstColumn('SELECT n FROM node.views')).map(String), ['3']);
 }
 
+// Applies changes until the mirror is as expected at the end of a page. Returns that page's token.
+async function follow(rows, mirror, expected) {
+  for (const end = Date.now() + 30000; Date.now() < end;) {
+    const [change, key, value, token] = (await rows.next()).value.values();
+    if (change === 'reset') mirror.clear();
+    if (change === 'row') mirror.set(key, value);
+    if (change === 'delete') mirror.delete(key);
+    if (change === 'caught_up' && isDeepStrictEqual(Object.fromEntries(mirror), expected)) return token;
+  }
+  throw new Error(`the mirror is ${[...mirror]}, expected ${Object.entries(expected)}`);
+}
+
+async function watchByPaging() {
+  const watch = async (...request) => (await client.execute(...request))[Symbol.asyncIterator]();
+  const insert = 'INSERT INTO node.watched (k, v) VALUES (?, ?)';
+  await client.execute('CREATE TABLE node.watched (k text PRIMARY KEY, v text)');
+  for (const key of 'abc') await client.execute(insert, [key, 'old']);
+  const rows = await watch('WATCH * FROM node.watched', [], { fetchSize: 2 });
+  const mirror = new Map([['local', 'removed by the reset']]);
+  await follow(rows, mirror, { a: 'old', b: 'old', c: 'old' });
+  // A page without changes must not end the iteration.
+  await follow(rows, mirror, Object.fromEntries(mirror));
+  await client.execute(insert, ['b', 'new']);
+  const token = await follow(rows, mirror, { a: 'old', b: 'new', c: 'old' });
+
+  await client.execute("DELETE FROM node.watched WHERE k = 'a'");
+  const resumed = await watch('WATCH * FROM node.watched USING SINCE ?', [token], { prepare: true });
+  await follow(resumed, mirror.set('local', 'kept'), { local: 'kept', b: 'new', c: 'old' });
+}
+
 async function mapper() {
   const chat = new mapping.Mapper(client, { models: { Chat: { keyspace: 'node', tables: ['chat'] } } }).forModel('Chat');
   const [key, took] = [{ room: 'b', day: 1, seq: 1 }, types.Duration.fromString('2d3h')];
@@ -128,6 +159,7 @@ async function main() {
     await step('collections, a user type, a vector, a filter and an aggregate', collections);
     await step('conditional statements and batches', conditions);
     await step('counters', counters);
+    await step('WATCH by paging, and resumed from a token', watchByPaging);
     await step('the object mapper', mapper);
     await step('traces of every node', traces);
     await step('protocol version 3', version3);
