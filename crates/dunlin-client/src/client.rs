@@ -1,7 +1,8 @@
 //! The cluster-level client.
 
 use crate::call::{
-    BatchCall, ClusteringBounds, ExecuteCall, GetCall, KeyChange, MultiGetCall, ScanCall, WriteKeyCall,
+    BatchCall, ClusteringBounds, ExecuteCall, GetCall, KeyChange, MultiGetCall, ScanCall, WatchCall,
+    WriteKeyCall,
 };
 use crate::dispatch::Dispatch;
 use crate::error::ClientError;
@@ -309,12 +310,46 @@ impl Client {
         ScanCall::new(&self.dispatch, table, Some(prefix.into()))
     }
 
+    /// Follows the changes of a table, or of some of its rows.
+    ///
+    /// After a row changes, the stream delivers that state or a later one, at least once. **Versions in between may be
+    /// skipped**, and different rows arrive in no particular order. The expiry of a TTL is not a change.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use dunlin_client::{TableChange, WatchUpdate};
+    /// # dunlin_tests::doctest::with_client(async |client, table| {
+    /// client.put(&table, "motd", "hello").await?;
+    ///
+    /// let mut motd = None;
+    /// let mut updates = client.watch(&table).key("motd").stream();
+    /// while let Some(update) = updates.next().await {
+    ///     let WatchUpdate::Batch(batch) = update? else { continue };
+    ///     for change in batch.changes {
+    ///         motd = match change {
+    ///             TableChange::Row { values, .. } => Some(values[0].get_as::<String>("value")?),
+    ///             TableChange::Reset | TableChange::Delete { .. } | TableChange::Clear { .. } => None,
+    ///         };
+    ///     }
+    ///     if batch.is_caught_up {
+    ///         break;
+    ///     }
+    /// }
+    /// assert_eq!(motd.as_deref(), Some("hello"));
+    /// # Ok(()) });
+    /// ```
+    pub fn watch(&self, table: &TableName) -> WatchCall {
+        WatchCall::new(&self.dispatch, table)
+    }
+
     /// Executes one raw statement. Session statements (`USE`, `CONSISTENCY`, ...) are rejected, because
     /// connections are shared.
     ///
     /// A SELECT returns its first page that has rows, or its last page. The timeout applies to each page. An
     /// aggregate or a filter has a connection to itself and, unless a timeout was set,
-    /// [`crate::LONG_QUERY_TIMEOUT`]. Dropping the call cancels it.
+    /// [`crate::LONG_QUERY_TIMEOUT`]. Dropping the call cancels it. A WATCH is a single poll, also on its own
+    /// connection, and its `WAIT` is added to the timeout.
     ///
     /// # Examples
     ///

@@ -7,6 +7,7 @@
 )]
 
 use crate::cluster::NodePool;
+use crate::connection::Connection;
 use crate::error::ClientError;
 use crate::node::{AttemptLimits, OutgoingStatement, PooledNode};
 use crate::peers::PEERS_QUERY;
@@ -163,11 +164,7 @@ impl Dispatch {
         is_long_query: bool,
     ) -> Result<StatementReply, ClientError> {
         let began = Instant::now();
-        let on_peers = |peers: &StatementReply| {
-            if self.discovery {
-                self.cluster.update_from_peers(peers, node);
-            }
-        };
+        let on_peers = |peers: &StatementReply| self.discover(peers, node);
         let outcome = match is_long_query {
             // Boxed to keep the future of every other call small.
             true => Box::pin(node.attempt_long_query(&self.cluster.settings, statement, limits)).await,
@@ -275,6 +272,21 @@ impl Dispatch {
         let found = TableSchema::find(&listed, table).map(Arc::new);
         self.schemas.set(table, found.clone());
         found.ok_or_else(|| ClientError::NoTable { table: table.to_string() })
+    }
+
+    /// Opens a connection that no other call uses.
+    pub(crate) async fn open_dedicated(
+        self: &Arc<Self>,
+        node: &PooledNode,
+    ) -> Result<Connection, ClientError> {
+        self.start_discovery();
+        node.connect(&self.cluster.settings, |peers| self.discover(peers, node)).await
+    }
+
+    fn discover(&self, peers: &StatementReply, reporter: &PooledNode) {
+        if self.discovery {
+            self.cluster.update_from_peers(peers, reporter);
+        }
     }
 
     fn start_discovery(self: &Arc<Self>) {

@@ -14,7 +14,7 @@ use crate::connector::Connector;
 use crate::error::ClientError;
 use crate::peers::listed_peers;
 use crate::reply::{ErrorReply, StatementReply};
-use crate::statement::is_long_query;
+use crate::statement::{is_long_query, watch_wait};
 use crate::stopwatch::DualStopwatch;
 use dunlin_types::ErrorCode;
 use std::time::Duration;
@@ -194,7 +194,7 @@ impl FailoverConnection {
             }
             // Set before sending, because the future may be dropped once the statement is already on its way.
             self.was_sent = true;
-            let outcome = match self.connector.long_query_timeout().filter(|_| is_long_query(statement)) {
+            let outcome = match self.long_timeout(statement) {
                 Some(timeout) => {
                     let began = Instant::now();
                     let outcome = connection.execute_long_query(statement, timeout).await;
@@ -241,6 +241,14 @@ impl FailoverConnection {
     /// the call failed or was cancelled before a reply arrived, the statement may have been applied.
     pub fn was_sent(&self) -> bool {
         self.was_sent
+    }
+
+    /// Returns the timeout of a statement that may take longer than others: a WATCH or a long query.
+    fn long_timeout(&self, statement: &str) -> Option<Duration> {
+        match watch_wait(statement) {
+            Some(wait) => Some(self.connector.timeout().saturating_add(wait)),
+            None => self.connector.long_query_timeout().filter(|_| is_long_query(statement)),
+        }
     }
 
     fn index_after(&self, offset: usize) -> usize {

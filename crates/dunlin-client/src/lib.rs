@@ -17,6 +17,7 @@
 //! connections, and retries on another node when that cannot apply a write twice. [`Connection`] is a single
 //! session with one node, opened by a [`Connector`]. [`FailoverConnection`] is a session that moves to another
 //! node when its node fails. [`reply`] has the types of statement replies. A [`Lease`] is a lock that expires.
+//! [`Client::watch`] follows the changes of a table.
 
 mod address;
 mod builder;
@@ -50,7 +51,10 @@ mod value;
 
 pub use address::{CLIENT_PORT, NodeAddress, ParseAddressError};
 pub use builder::{BuildError, ClientBuilder};
-pub use call::{ConditionalOutcome, GetResult, RowStream, ScanRow, WriteReceipt};
+pub use call::{
+    ChangeBatch, ConditionalOutcome, GetResult, RowStream, ScanRow, TableChange, WatchCall, WatchStream,
+    WatchUpdate, WriteReceipt,
+};
 pub use client::Client;
 pub use connection::Connection;
 pub use connector::{Connector, LONG_QUERY_TIMEOUT};
@@ -75,7 +79,7 @@ pub use row::CqlRow;
 pub use schema::{ColumnSchema, TableSchema};
 pub use statement::StatementTextError;
 pub use tls::{ClientTls, ClientTlsError};
-pub use tokens::{Context, PageToken};
+pub use tokens::{Context, PageToken, ResumeToken};
 pub use value::CqlValue;
 
 /// Includes the examples of the README as doctests.

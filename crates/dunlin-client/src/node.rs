@@ -149,11 +149,11 @@ impl PooledNode {
 
     /// Starts, extends or clears the time for which this node is avoided, depending on whether an attempt on
     /// it failed.
-    pub(crate) fn record_outcome(&self, outcome: Result<&StatementReply, &ClientError>, took: Duration) {
+    pub(crate) fn record_outcome<T>(&self, outcome: Result<&T, &ClientError>, took: Duration) {
         let failed = match outcome {
             Ok(_) => false,
             Err(ClientError::Connect { .. } | ClientError::Handshake { .. }) => true,
-            Err(ClientError::NoResponse { source, .. }) => {
+            Err(ClientError::NoResponse { source, .. } | ClientError::Broken { source, .. }) => {
                 source.kind() != std::io::ErrorKind::TimedOut || took >= SLOW
             }
             Err(ClientError::Failed(failure)) => failure.kind() == Some(ErrorCode::NotReady),
@@ -242,6 +242,20 @@ impl PooledNode {
         }
     }
 
+    /// Opens a connection, and calls `on_peers` with the node's peer list.
+    pub(crate) async fn connect(
+        &self,
+        settings: &PoolSettings,
+        on_peers: impl Fn(&StatementReply),
+    ) -> Result<Connection, ClientError> {
+        let (connection, peers) = open_session(&self.addr, settings).await?;
+        *self.resolved_addr.lock().expect("the address mutex is not poisoned") = connection.peer_addr();
+        if let Some(peers) = peers {
+            on_peers(&peers);
+        }
+        Ok(connection)
+    }
+
     fn no_response_error(&self, source: std::io::Error, statement: &OutgoingStatement) -> ClientError {
         ClientError::NoResponse { addr: self.addr.clone(), source, changes: statement.changes }
     }
@@ -274,11 +288,7 @@ impl ConnectionSlot {
         if let Some(pipe) = held.as_ref().filter(|pipe| !pipe.is_closed()) {
             return Ok(pipe.clone());
         }
-        let (connection, peers) = open_session(&node.addr, settings).await?;
-        *node.resolved_addr.lock().expect("the address mutex is not poisoned") = connection.peer_addr();
-        if let Some(peers) = peers {
-            on_peers(&peers);
-        }
+        let connection = node.connect(settings, on_peers).await?;
         let pipe = Arc::new(SharedConnection::share(connection, settings.in_flight_max));
         *held = Some(pipe.clone());
         Ok(pipe)

@@ -27,7 +27,8 @@ pub(crate) enum Idempotence {
 
 /// Backoff after an attempt that may have been applied or whose replicas failed. Its maximum also limits the
 /// delay that a node requests.
-const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_secs(2) };
+pub(crate) const BACKOFF: Backoff =
+    Backoff { initial: Duration::from_millis(50), max: Duration::from_secs(2) };
 
 /// Returns the delay before the next attempt, or `None` if the statement must not be retried. `failed` is the
 /// number of failed attempts so far (at least 1), and `has_untried` says whether an untried node is

@@ -4,10 +4,13 @@
 //! user. An unterminated statement would absorb the text of the next call. Both cases are detected before
 //! sending, with the server's own splitter.
 
-use dunlin_cql::Splitter;
 use dunlin_cql::lexer::{Lexer, TokenKind};
+use dunlin_cql::limits::WATCH_WAIT_DEFAULT;
 use dunlin_cql::splitter::{statements, without_comments};
+use dunlin_cql::statement::Bindable;
+use dunlin_cql::{Splitter, Statement};
 use std::fmt;
+use std::time::Duration;
 
 /// Reason why a text was rejected without being sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,7 +124,7 @@ pub(crate) fn append_shared(out: &mut Vec<u8>, text: &str) -> Result<(), Stateme
 }
 
 /// Leading keywords of read-only statements.
-const READ_KEYWORDS: [&str; 7] = ["SELECT", "EXPLAIN", "DESCRIBE", "DESC", "SHOW", "HELP", "LIST"];
+const READ_KEYWORDS: [&str; 8] = ["SELECT", "WATCH", "EXPLAIN", "DESCRIBE", "DESC", "SHOW", "HELP", "LIST"];
 
 /// Returns whether the statement is read-only and therefore safe to retry.
 pub(crate) fn is_read_only(text: &str) -> bool {
@@ -148,6 +151,20 @@ pub(crate) fn is_long_query(text: &str) -> bool {
         previous = token;
     }
     false
+}
+
+/// Returns how long a node may wait for a change before it replies, if the statement is a WATCH.
+pub(crate) fn watch_wait(text: &str) -> Option<Duration> {
+    // Other statements are not parsed.
+    let first = Lexer::new(text).next_token().ok()?.kind;
+    if !matches!(first, TokenKind::Word(word) if word.eq_ignore_ascii_case("WATCH")) {
+        return None;
+    }
+    let Ok(Statement::Watch(watch)) = dunlin_cql::parse(text) else { return None };
+    Some(match watch.using.wait {
+        Some(Bindable::Given(wait)) => wait,
+        _ => WATCH_WAIT_DEFAULT,
+    })
 }
 
 /// Returns whether the statement's first word is one of `keywords`.

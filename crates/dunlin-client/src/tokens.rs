@@ -59,3 +59,8 @@ opaque! {
     /// The position at which a scan resumes.
     PageToken
 }
+
+opaque! {
+    /// The position at which a watch resumes, on any node.
+    ResumeToken
+}

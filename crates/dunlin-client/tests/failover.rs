@@ -1,9 +1,10 @@
-//! Tests of a session that moves from node to node.
+//! Tests of sessions and watches, which move from node to node.
 
 // The client is outside the deterministic core: its tests need real sockets and tasks.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, missing_docs)]
 
 mod node;
+mod watch;
 
 use dunlin_client::failover::{FailoverError, FailoverEvent, OnLostReply};
 use dunlin_client::{ClientError, Connector, FailoverConnection};

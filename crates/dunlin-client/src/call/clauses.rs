@@ -5,9 +5,9 @@ use crate::key::CqlKey;
 use crate::schema::{ColumnSchema, TableSchema};
 use crate::value::CqlValue;
 use dunlin_cql::Literal;
-use dunlin_types::{Consistency, Durability, SerialConsistency};
+use dunlin_types::{Consistency, Durability, SerialConsistency, Token};
 use std::fmt::{self, Display, Write as _};
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::time::Duration;
 use uuid::Uuid;
 
@@ -74,6 +74,29 @@ pub(super) fn slice_condition(
     let equal = columns.iter().zip(prefix.iter()).map(|(column, value)| relation(column, "=", value));
     let bounded = bounds.0.iter().map(|(operator, value)| relation(&columns[prefix.len()], operator, value));
     Ok(equal.chain(bounded).collect::<Result<Vec<_>, _>>()?.join(" AND "))
+}
+
+/// Returns the `WHERE` clause of a slice or a token range with a leading space, or nothing for a whole table.
+pub(super) fn where_clause(
+    schema: &TableSchema,
+    prefix: Option<&CqlKey>,
+    bounds: &ClusteringBounds,
+    tokens: Option<&RangeInclusive<Token>>,
+) -> Result<String, ClientError> {
+    let mut relations = Vec::new();
+    if prefix.is_some() || !bounds.is_empty() {
+        relations.push(slice_condition(schema, prefix.unwrap_or(&CqlKey::default()), bounds)?);
+    }
+    if let Some(range) = tokens {
+        let token = format!("TOKEN({})", joined(schema.partition_key(), ", "));
+        relations.push(format!("{token} >= {}", range.start().0));
+        relations.push(match range.end().0 {
+            // To a node, `<= 0` means the end of the ring.
+            0 => format!("{token} < 1"),
+            last => format!("{token} <= {last}"),
+        });
+    }
+    Ok(if relations.is_empty() { String::new() } else { format!(" WHERE {}", relations.join(" AND ")) })
 }
 
 /// The options of a call. [`Display`] formats them as a `USING` clause with a leading space, if any is set.

@@ -33,6 +33,10 @@ impl<'a> ExecuteCall<'a> {
     }
 
     fn deadline(&self) -> CallDeadline {
+        if let Some(wait) = statement::watch_wait(self.statement) {
+            let timeout = self.timeout.unwrap_or(self.dispatch.timeout);
+            return self.dispatch.long_query_deadline(Some(timeout.saturating_add(wait)));
+        }
         match statement::is_long_query(self.statement) {
             true => self.dispatch.long_query_deadline(self.timeout),
             false => self.dispatch.deadline(self.timeout),

@@ -1,6 +1,6 @@
 //! Paged reads of a table or of a partition.
 
-use super::clauses::{CallOptions, ClusteringBounds, joined, slice_condition};
+use super::clauses::{CallOptions, ClusteringBounds, where_clause};
 use super::limits::server_timeout;
 use super::row_stream::{FetchedPage, RowStream, ScanRow};
 use super::selection::{ColumnSelection, DecodeCells, decode_cell, decode_row, decode_value, selectors};
@@ -168,29 +168,14 @@ impl ScanCall {
     fn statement(&self, schema: &TableSchema, page: Option<&PageToken>) -> Result<String, ClientError> {
         let values = self.selection.resolve(schema)?;
         let selectors = selectors(schema, schema.primary_key().iter().chain(values.iter()), self.contexts);
-        let condition = self.where_clause(schema)?;
+        // Only a slice can be reversed, so an empty key is rejected.
+        let prefix = self.prefix.clone().or_else(|| self.is_reversed.then(CqlKey::default));
+        let condition = where_clause(schema, prefix.as_ref(), &self.bounds, self.tokens.as_ref())?;
         let order = if self.is_reversed { reversed_order(schema) } else { String::new() };
         // The page token tracks how much of the limit remains.
         let limit = self.limit.map(|rows| format!(" LIMIT {rows}")).unwrap_or_default();
         let using = CallOptions { page: page.map(|page| page.as_str().to_owned()), ..self.using.clone() };
         Ok(format!("SELECT {selectors} FROM {}{condition}{order}{limit}{using}", self.table))
-    }
-
-    fn where_clause(&self, schema: &TableSchema) -> Result<String, ClientError> {
-        let mut relations = Vec::new();
-        if self.prefix.is_some() || !self.bounds.is_empty() || self.is_reversed {
-            relations.push(slice_condition(schema, &self.prefix.clone().unwrap_or_default(), &self.bounds)?);
-        }
-        if let Some(range) = &self.tokens {
-            let token = format!("TOKEN({})", joined(schema.partition_key(), ", "));
-            relations.push(format!("{token} >= {}", range.start().0));
-            relations.push(match range.end().0 {
-                // To a node, `<= 0` means the end of the ring.
-                0 => format!("{token} < 1"),
-                last => format!("{token} <= {last}"),
-            });
-        }
-        Ok(if relations.is_empty() { String::new() } else { format!(" WHERE {}", relations.join(" AND ")) })
     }
 }
 

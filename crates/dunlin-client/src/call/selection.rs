@@ -76,7 +76,7 @@ pub(super) fn decode_row(
 
 pub(super) fn decode_cell(
     column: &ColumnSchema,
-    cells: &mut ReplyCells,
+    cells: &mut impl Iterator<Item = Option<SharedText>>,
 ) -> Result<Option<CqlValue>, TypeError> {
     cells.next().flatten().map(|cell| CqlValue::from_cell(&column.ty, cell)).transpose()
 }
