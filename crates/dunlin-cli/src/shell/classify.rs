@@ -21,6 +21,8 @@ pub struct StatementClass {
     pub is_text: bool,
     /// The parsed statement if it is a SELECT, whose results are paged.
     pub select: Option<SelectStatement>,
+    /// The parsed statement if it is a WATCH, which is repeated with each new token.
+    pub watch: Option<SelectStatement>,
 }
 
 impl StatementClass {
@@ -70,11 +72,21 @@ impl StatementClass {
         };
         let conditional_table =
             writes.iter().find(|write| write.condition.is_some()).map(|write| write.table.clone());
-        let (select, exactly_once) = match statement {
-            Statement::Select(select) => (Some(select), None),
-            other => (None, ExactlyOnceStatement::of(other)),
+        let (select, watch, exactly_once) = match statement {
+            Statement::Select(select) => (Some(select), None, None),
+            Statement::Watch(watch) => (None, Some(watch), None),
+            other => (None, None, ExactlyOnceStatement::of(other)),
         };
-        StatementClass { changes, exactly_once, conditional_table, changes_schema, setting, is_text, select }
+        StatementClass {
+            changes,
+            exactly_once,
+            conditional_table,
+            changes_schema,
+            setting,
+            is_text,
+            select,
+            watch,
+        }
     }
 }
 

@@ -101,6 +101,9 @@ impl ShellState {
         if let Some(select) = class.select.take() {
             return self.select(ctx, body_ctx, select).await;
         }
+        if let Some(watch) = class.watch.take() {
+            return self.watch(body_ctx, watch).await;
+        }
         let schema = match &class.conditional_table {
             Some(table) => self.schema_for_json(table).await,
             None => Ok(None),

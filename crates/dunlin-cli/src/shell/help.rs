@@ -6,7 +6,8 @@ Shell commands:
   files      COPY  SOURCE
   output     MORE  EXPAND  CLEAR  SHOW HOST
 
-At the prompt quit, exit, help, ?, clear, more and expand need no semicolon, and Enter alone means MORE. Ctrl-C cancels a statement, not the shell.";
+At the prompt quit, exit, help, ?, clear, more and expand need no semicolon, and Enter alone means MORE. Ctrl-C cancels a statement, not the shell.
+WATCH prints changes until Ctrl-C or, with USING WAIT 0s, until it has caught up. It then shows how to resume.";
 
 /// Returns the help text of a built-in command; `None` for topics that the node handles.
 pub fn topic(topic: &str) -> Option<&'static str> {

@@ -24,6 +24,7 @@ mod session;
 mod state;
 mod statements;
 mod terminal;
+mod watch;
 
 use crate::args::{RowFormat, ShellArgs};
 use context::ExecutionStatus;

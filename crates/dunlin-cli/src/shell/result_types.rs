@@ -13,8 +13,20 @@ pub fn result_types(schema: &TableSchema, items: &[Selector]) -> Vec<ColumnType>
 
 /// Returns the types in the result of a conditional statement: `[applied]`, then columns of the table.
 pub fn conditional_types(schema: &TableSchema, reply: &StatementReply) -> Vec<ColumnType> {
-    let of = |name: &String| term_type(schema, &Term::Column(name.clone())).unwrap_or(ColumnType::Text);
-    std::iter::once(ColumnType::Boolean).chain(reply.columns.iter().flatten().skip(1).map(of)).collect()
+    let columns = reply.columns.iter().flatten().skip(1).map(|name| column_type(schema, name));
+    std::iter::once(ColumnType::Boolean).chain(columns).collect()
+}
+
+/// Returns the types in the result of a WATCH, up to its last column, `[token]`, which the selected items precede.
+pub fn watch_types(schema: &TableSchema, items: &[Selector], reply: &StatementReply) -> Vec<ColumnType> {
+    let names = reply.columns.as_deref().unwrap_or_default();
+    let named = names.iter().take(names.len().saturating_sub(items.len() + 1));
+    let selected = result_types(schema, items).into_iter().take(items.len());
+    named.map(|name| column_type(schema, name)).chain(selected).collect()
+}
+
+fn column_type(schema: &TableSchema, name: &str) -> ColumnType {
+    term_type(schema, &Term::Column(name.to_owned())).unwrap_or(ColumnType::Text)
 }
 
 fn term_type(schema: &TableSchema, term: &Term) -> Option<ColumnType> {

@@ -80,6 +80,11 @@ impl ShellSession {
         self.connection.node()
     }
 
+    /// Closes the connection, so that the next statement goes to the next node.
+    pub fn fail_over(&mut self) {
+        self.connection.fail_over();
+    }
+
     /// Returns an unconnected session for COPY, with this session's keyspace, consistency level and login.
     pub fn fork_for_copy(&self) -> FailoverConnection {
         let mut fork = self.connection.fork(0);
