@@ -7,6 +7,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod args;
+mod atomic_file;
 mod backup;
 mod bench;
 mod certs;
@@ -17,7 +18,9 @@ mod output;
 mod server;
 mod settings;
 mod shell;
+mod table_client;
 mod verify;
+mod watch;
 
 use args::{DunlinCli, DunlinCommand};
 use clap::CommandFactory;
@@ -51,6 +54,7 @@ fn main() -> ExitCode {
         DunlinCommand::Put(args) => block_on(oneshot::put(args)),
         DunlinCommand::Delete(args) => block_on(oneshot::delete(args)),
         DunlinCommand::Scan(args) => block_on(oneshot::scan(args)),
+        DunlinCommand::Watch(args) => block_on(watch::run(args)),
         DunlinCommand::Verify(args) => block_on(verify::run(args)),
         DunlinCommand::Backup(args) => block_on(backup::run(args)),
         DunlinCommand::Bench(args) => block_on(bench::run(args)),

@@ -2,61 +2,19 @@
 
 #![allow(clippy::disallowed_methods, reason = "CLI tool: reads files named by the user")]
 
-use crate::args::{DeleteArgs, Format, GetArgs, PutArgs, ScanArgs, TargetArgs};
-use crate::output::{self, json_cell, object};
-use crate::settings::Settings;
-use anyhow::{Context as _, anyhow, ensure};
+use crate::args::{DeleteArgs, Format, GetArgs, PutArgs, ScanArgs};
+use crate::output::{self, members, object};
+use crate::table_client::TableClient;
+use anyhow::{Context as _, ensure};
 use dunlin_client::call::WriteKeyCall;
-use dunlin_client::{
-    Client, ClientError, ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue, ScanRow, TableSchema,
-};
-use dunlin_cql::key_text;
+use dunlin_client::{ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue, ScanRow, TableSchema};
 use dunlin_terminal::{BufferedStdout, errln, outln, printable};
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use serde_json::Value;
 use std::io::{IsTerminal, Read};
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::Instant;
-
-/// Client, table schema and deadline of one key-value subcommand. The deadline also covers connecting and
-/// fetching the schema.
-struct TableClient {
-    settings: Settings,
-    client: Client,
-    schema: Arc<TableSchema>,
-    deadline: Instant,
-}
 
 impl TableClient {
-    async fn open(target: &TargetArgs) -> anyhow::Result<TableClient> {
-        let settings = target.settings()?;
-        let deadline = Instant::now() + settings.timeout;
-        let client = settings.client()?;
-        let schema = client
-            .schema(&target.table)
-            .await
-            .map_err(|error| explain_error(error, settings.timeout, false))?;
-        Ok(TableClient { settings, client, schema, deadline })
-    }
-
-    /// Returns the time remaining until the subcommand's deadline, at least 1 ms.
-    fn remaining(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1))
-    }
-
-    fn explain_error(&self, error: ClientError, is_write: bool) -> anyhow::Error {
-        explain_error(error, self.settings.timeout, is_write)
-    }
-
-    /// Parses a key argument: the values of the primary key or of its first columns, separated by colons.
-    fn parse_key(&self, text: &str) -> anyhow::Result<CqlKey> {
-        let columns = self.schema.primary_key();
-        let values = columns.iter().zip(key_text::split(text, columns.len()));
-        values.map(|(column, value)| Ok(CqlValue::from_text(&column.ty, &value)?)).collect()
-    }
-
     fn key_as_json(&self, key: &CqlKey) -> Value {
         as_json(self.schema.primary_key(), key.iter().map(Some))
     }
@@ -74,26 +32,6 @@ impl TableClient {
         }
         Ok(ExitCode::SUCCESS)
     }
-}
-
-/// Converts a client error to a user-facing error, adding the timeout that applied and whether a write may
-/// have been applied.
-fn explain_error(error: ClientError, timeout: Duration, is_write: bool) -> anyhow::Error {
-    let timed_out = match &error {
-        ClientError::NoResponse { source, .. } | ClientError::Connect { source, .. } => {
-            source.kind() == std::io::ErrorKind::TimedOut
-        }
-        ClientError::Busy { .. } => true,
-        _ => false,
-    };
-    let mut text = error.to_string();
-    if timed_out {
-        text.push_str(&format!(" (--timeout is {} s)", timeout.as_secs_f64()));
-    }
-    if is_write && error.maybe_applied() && !text.contains("may have been applied") {
-        text.push_str("; the write may have been applied");
-    }
-    anyhow!(text)
 }
 
 fn print_json<const N: usize>(members: [(&str, Value); N]) -> anyhow::Result<()> {
@@ -141,16 +79,6 @@ pub async fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
 
 fn values_of(row: &CqlRow) -> impl Iterator<Item = Option<&CqlValue>> {
     row.cells().map(|(_, value)| value)
-}
-
-/// Pairs the name of each column with its value as JSON.
-fn members<'a>(
-    columns: &'a [ColumnSchema],
-    values: impl Iterator<Item = Option<&'a CqlValue>>,
-) -> impl Iterator<Item = (&'a str, Value)> {
-    columns.iter().zip(values).map(|(column, value)| {
-        (&*column.name, value.map(|value| json_cell(&column.ty, &value.to_string())).into())
-    })
 }
 
 /// Converts the value of a single column to a JSON value, and those of several columns to an object.

@@ -20,6 +20,7 @@ fn every_subcommand_has_help() {
         "put",
         "delete",
         "scan",
+        "watch",
         "verify",
         "certs",
         "bench",

@@ -44,6 +44,8 @@ fn large() -> String {
                 "COLUMNS\tstatement\nROW\tCREATE TABLE dunlin.kv (key text PRIMARY KEY, value text);\nEND\trows=1\n".to_owned()
             }
             s if s.starts_with("SELECT data_center") => "COLUMNS\tdata_center\nROW\tdc1\nEND\trows=1\n".to_owned(),
+            s if s.starts_with("WATCH") => "COLUMNS\t[change]\tkey\tvalue\t[token]\nROW\trow\tk\tv\t\\N\n\
+                ROW\tcaught_up\t\\N\t\\N\tt1\nEND\trows=2\n".to_owned(),
             s if s.starts_with("SELECT") => rows.clone(),
             _ => "OK\tcontext=AQEB\n".to_owned(),
         })
@@ -109,6 +111,7 @@ fn every_subcommand_handles_unwritable_output() {
             "put" => vec![at(&["put", "alice", "3 apples"], 0)],
             "delete" => vec![at(&["delete", "alice"], 0)],
             "scan" => vec![at(&["scan"], 0), at(&["scan", "--format", "json"], 0)],
+            "watch" => vec![at(&["watch", "kv", "--until-caught-up"], 0)],
             "verify" => vec![at(&["verify", rows], 1)],
             "certs init" => vec![Invocation::generated(|| owned(&["certs", "init", "--dir", &new()]), 0)],
             "certs issue" => vec![Invocation::generated(

@@ -1,9 +1,11 @@
-//! End-to-end tests of `dunlin get|put|delete|scan` against scripted nodes.
+//! End-to-end tests of `dunlin get|put|delete|scan` against scripted nodes, and of `dunlin watch`.
 
 // These tests use real processes, sockets, threads and files.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, missing_docs)]
 
 mod scripted;
+mod served;
+mod watch;
 
 use scripted::{ReceivedStatements, check, dunlin, dunlin_reading, node, outcome, table};
 use std::net::TcpListener;

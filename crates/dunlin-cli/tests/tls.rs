@@ -35,6 +35,7 @@ fn every_client_subcommand_supports_tls_or_reports_that_it_is_required() {
         &["put", "bob", "1"][..],
         &["get", "alice"],
         &["scan"],
+        &["watch", "kv", "--until-caught-up"],
         &["delete", "bob"],
         &["verify", rows],
         &["shell", "-e", "SELECT * FROM kv"],

@@ -6,6 +6,7 @@ mod certs;
 mod keys;
 mod shell;
 mod target;
+mod watch;
 
 pub use backup::{AdminNode, ArchiveArgs, BackupArgs, BackupCommand, RestoreArgs};
 pub use bench::{BenchArgs, BenchConflictMode, Mix};
@@ -14,6 +15,7 @@ pub use dunlin_terminal::Format;
 pub use keys::{DeleteArgs, GetArgs, PutArgs, ScanArgs};
 pub use shell::{RowFormat, ShellArgs, VerifyArgs};
 pub use target::TargetArgs;
+pub use watch::WatchArgs;
 
 use clap::{Args, Parser, Subcommand};
 use std::ffi::OsString;
@@ -57,6 +59,8 @@ pub enum DunlinCommand {
     Delete(DeleteArgs),
     /// Print every key and value, tab-separated
     Scan(ScanArgs),
+    /// Print a table's rows, and then its changes as they happen, as JSON lines
+    Watch(WatchArgs),
     /// Check that the cluster holds every key and value of a CSV file
     Verify(VerifyArgs),
     /// Create the cluster's certificate authority (CA) and node certificates

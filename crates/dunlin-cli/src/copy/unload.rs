@@ -2,11 +2,11 @@
 
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: writes the user's file and uses real time")]
 
-use super::atomic_file::AtomicFile;
 use super::cqlsh;
 use super::mapping::{Mapping, listed};
 use super::progress::{CopyProgress, STALL_TIMEOUT};
 use super::statement::{CopyColumn, CopyStatement};
+use crate::atomic_file::AtomicFile;
 use anyhow::{Context, bail};
 use dunlin_client::{ClientError, ColumnSchema, FailoverConnection, SharedText, StatementReply, TableSchema};
 use dunlin_terminal::{BufferedStdout, ProgressReporter};

@@ -1,7 +1,7 @@
 //! Formats rows as JSON lines: one object per row, with members in column order.
 
 use bytes::Bytes;
-use dunlin_client::{ColumnType, SharedText};
+use dunlin_client::{ColumnSchema, ColumnType, CqlValue, SharedText};
 use dunlin_cql::cell_text::{brackets, parse_cell};
 use dunlin_cql::value::{element_type, elements, value_text};
 use serde_json::{Number, Value};
@@ -46,6 +46,16 @@ fn json_stored(ty: &ColumnType, value: &Bytes) -> Option<Value> {
         }
         _ => (0..elements.len()).map(json).collect(),
     }
+}
+
+/// Pairs the name of each column with its value as JSON.
+pub fn members<'a>(
+    columns: &'a [ColumnSchema],
+    values: impl Iterator<Item = Option<&'a CqlValue>>,
+) -> impl Iterator<Item = (&'a str, Value)> {
+    columns.iter().zip(values).map(|(column, value)| {
+        (&*column.name, value.map(|value| json_cell(&column.ty, &value.to_string())).into())
+    })
 }
 
 /// Formats rows as one JSON object per line; columns without an entry in `types` are strings.

@@ -3,7 +3,7 @@
 mod json;
 mod table;
 
-pub use json::{json_cell, object};
+pub use json::{json_cell, members, object};
 pub use table::{expanded, framed};
 
 use crate::args::RowFormat;

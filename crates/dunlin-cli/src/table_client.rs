@@ -1,0 +1,68 @@
+//! The client of a subcommand that works on one table.
+
+use crate::args::TargetArgs;
+use crate::settings::Settings;
+use anyhow::anyhow;
+use dunlin_client::{Client, ClientError, CqlKey, CqlValue, TableSchema};
+use dunlin_cql::key_text;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Client, table schema and deadline of one key-value subcommand. The deadline also covers connecting and
+/// fetching the schema.
+pub(crate) struct TableClient {
+    settings: Settings,
+    pub client: Client,
+    pub schema: Arc<TableSchema>,
+    deadline: Instant,
+}
+
+impl TableClient {
+    pub(crate) async fn open(target: &TargetArgs) -> anyhow::Result<TableClient> {
+        let settings = target.settings()?;
+        let deadline = Instant::now() + settings.timeout;
+        let client = settings.client()?;
+        let schema = client
+            .schema(&target.table)
+            .await
+            .map_err(|error| explain_error(error, settings.timeout, false))?;
+        Ok(TableClient { settings, client, schema, deadline })
+    }
+
+    /// Returns the time remaining until the subcommand's deadline, at least 1 ms.
+    pub(crate) fn remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1))
+    }
+
+    pub(crate) fn explain_error(&self, error: ClientError, is_write: bool) -> anyhow::Error {
+        explain_error(error, self.settings.timeout, is_write)
+    }
+
+    /// Parses a key argument: the values of the primary key or of its first columns, separated by colons.
+    pub(crate) fn parse_key(&self, text: &str) -> anyhow::Result<CqlKey> {
+        let columns = self.schema.primary_key();
+        let values = columns.iter().zip(key_text::split(text, columns.len()));
+        values.map(|(column, value)| Ok(CqlValue::from_text(&column.ty, &value)?)).collect()
+    }
+}
+
+/// Converts a client error to a user-facing error, adding the timeout that applied and whether a write may
+/// have been applied.
+fn explain_error(error: ClientError, timeout: Duration, is_write: bool) -> anyhow::Error {
+    let timed_out = match &error {
+        ClientError::NoResponse { source, .. } | ClientError::Connect { source, .. } => {
+            source.kind() == std::io::ErrorKind::TimedOut
+        }
+        ClientError::Busy { .. } => true,
+        _ => false,
+    };
+    let mut text = error.to_string();
+    if timed_out {
+        text.push_str(&format!(" (--timeout is {} s)", timeout.as_secs_f64()));
+    }
+    if is_write && error.maybe_applied() && !text.contains("may have been applied") {
+        text.push_str("; the write may have been applied");
+    }
+    anyhow!(text)
+}
