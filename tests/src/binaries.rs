@@ -13,6 +13,8 @@ pub struct Binaries {
     pub nodetool: PathBuf,
     /// Path of the `xtask` binary, which builds the Debian package.
     pub xtask: PathBuf,
+    /// Path of the client's `sqlite_mirror` example.
+    pub sqlite_mirror: PathBuf,
 }
 
 /// Builds the binaries, once per test process (quick if they are up to date), and returns their paths.
@@ -26,9 +28,9 @@ pub fn binaries() -> &'static Binaries {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo.args(["build", "--quiet", "--locked", "--workspace"]);
         cargo.args(["--bin", "dunlin", "--bin", "nodetool", "--bin", "xtask"]);
-        // Building an example too gives dependencies the same features as in tests, so they are not compiled
+        // Building an example also gives dependencies the same features as in tests, so they are not compiled
         // twice.
-        cargo.args(["--example", "balance"]);
+        cargo.args(["--example", "sqlite_mirror"]);
         cargo.arg("--manifest-path").arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"));
         cargo.env("CARGO_TARGET_DIR", &target_dir);
         if profile_dir.file_name().is_some_and(|name| name == "release") {
@@ -37,7 +39,7 @@ pub fn binaries() -> &'static Binaries {
         let status = cargo.status().expect("cargo runs");
         assert!(status.success(), "failed to build the binaries");
         let [dunlin, nodetool, xtask] = ["dunlin", "nodetool", "xtask"].map(|name| profile_dir.join(name));
-        Binaries { dunlin, nodetool, xtask }
+        Binaries { dunlin, nodetool, xtask, sqlite_mirror: profile_dir.join("examples/sqlite_mirror") }
     })
 }
 

@@ -18,7 +18,7 @@ pub struct LocalCluster {
     pub base_port: u16,
     /// Directory that contains the nodes' configuration and data.
     pub dir: PathBuf,
-    /// Node processes that the test restarted after killing them.
+    /// Node processes that the test added, or restarted after killing them.
     restarted: Vec<Child>,
 }
 
@@ -31,7 +31,7 @@ impl LocalCluster {
     /// Like [`LocalCluster::start`], with extra environment variables for the nodes. Restarted nodes do not
     /// get them.
     pub fn start_with(dir: &Path, nodes: u16, environment: &[(&str, &str)]) -> LocalCluster {
-        let base_port = dunlin_testkit::reserve_ports(10 * nodes);
+        let base_port = dunlin_testkit::reserve_ports(10 * (nodes + 1));
         let mut launcher = Command::new(&binaries().dunlin)
             .args(["local", "--nodes", &nodes.to_string(), "--base-port", &base_port.to_string(), "--dir"])
             .arg(dir)
@@ -120,6 +120,29 @@ impl LocalCluster {
             .spawn()
             .expect("dunlin server starts");
         self.restarted.push(child);
+    }
+
+    /// Configures a new node `i` like node 1, starts it and waits until it serves. Ports are reserved for one node
+    /// after those that the cluster started with.
+    pub fn add_node(&mut self, i: u16) {
+        let mut issue = Command::new(&binaries().dunlin);
+        issue
+            .args(["certs", "issue", &format!("n{i}"), "--san", "127.0.0.1", "--dir"])
+            .arg(self.dir.join("certs"));
+        let issued = issue.output().expect("dunlin certs runs");
+        assert!(issued.status.success(), "{issued:?}");
+        let settings = |node| {
+            let port = self.client(node).port();
+            let addresses = (port..port + 3).map(|port| format!("address = \"127.0.0.1:{port}\""));
+            let names = [format!("\"n{node}\""), format!("/n{node}/"), format!("/n{node}.")];
+            addresses.chain(names).chain([format!("cql_port = {}", port + 3)])
+        };
+        let first = std::fs::read_to_string(self.config(1)).expect("node 1 has a configuration");
+        let config =
+            settings(1).zip(settings(i)).fold(first, |config, (old, new)| config.replace(&old, &new));
+        std::fs::create_dir_all(self.dir.join(format!("n{i}/data"))).expect("the directory is writable");
+        std::fs::write(self.config(i), config).expect("the directory is writable");
+        self.restart(i);
     }
 
     /// Waits until node `i` serves.

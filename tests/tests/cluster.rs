@@ -3,6 +3,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real time, files and threads")]
 
+#[path = "cluster/sqlite_mirror.rs"]
+mod sqlite_mirror;
+
 use dunlin_tests::cluster::{LocalCluster, RawTextConnection, statement, wait_until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
