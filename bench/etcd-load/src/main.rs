@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
 use clap::{Parser, ValueEnum};
 use h2::client::SendRequest;
+use h2::{RecvStream, SendStream};
 use std::future::poll_fn;
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
@@ -15,6 +16,8 @@ use tokio::task::JoinSet;
 enum Mix {
     Put,
     Get,
+    /// Write each key once, and print the delays until a watcher has it, for `cargo xtask bench watch`.
+    Watch,
 }
 
 #[derive(Parser)]
@@ -30,9 +33,14 @@ struct Args {
     keys: u64,
     #[arg(long, value_enum)]
     mix: Mix,
+    /// Index of the host to which the watcher connects.
+    #[arg(long, default_value_t = 0)]
+    watcher: usize,
 }
 
 const VALUE: [u8; 100] = [b'v'; 100];
+/// Pause before each write whose delay is measured.
+const WRITE_PAUSE: Duration = Duration::from_millis(20);
 
 fn main() -> Result<()> {
     let args = Args::parse();
@@ -44,6 +52,10 @@ fn main() -> Result<()> {
 }
 
 async fn run(args: Args) -> Result<()> {
+    if args.mix == Mix::Watch {
+        println!("{:?}", watch_delays(&args).await?);
+        return Ok(());
+    }
     let mut clients = JoinSet::new();
     for number in 0..args.clients {
         let host = args.host[number % args.host.len()].clone();
@@ -89,11 +101,55 @@ async fn client(
         if mix == Mix::Put {
             put_field(&mut message, 2, &VALUE);
         }
-        let method = if mix == Mix::Put { "Put" } else { "Range" };
+        let method = if mix == Mix::Put { "KV/Put" } else { "KV/Range" };
         call(&mut connection, &host, method, &message).await?;
         done += 1;
     }
     Ok(done)
+}
+
+/// Writes through each node in turn. Returns the milliseconds until the watcher has each key, from the write's
+/// acknowledgement (0 if the event came first) and from its request.
+async fn watch_delays(args: &Args) -> Result<Vec<[f64; 2]>> {
+    let host = args.host.get(args.watcher).context("--watcher is not the index of a host")?;
+    let (mut range, mut create) = (BytesMut::new(), BytesMut::new());
+    put_field(&mut range, 1, b"w");
+    put_field(&mut range, 2, b"x");
+    put_field(&mut create, 1, &range);
+    let mut watcher = connect(host).await?;
+    let (_requests, mut events) = send(&mut watcher, host, "Watch/Watch", &create, false).await?;
+    events.data().await.context("etcd did not confirm the watch")??;
+    let (mut writers, mut delays) = (Vec::new(), Vec::new());
+    for host in &args.host {
+        writers.push((connect(host).await?, host));
+    }
+    for number in 0..args.keys {
+        let (key, mut message) = (format!("w{number:08}"), BytesMut::new());
+        put_field(&mut message, 1, key.as_bytes());
+        put_field(&mut message, 2, &VALUE);
+        writers.rotate_left(1);
+        let (writer, host) = &mut writers[0];
+        tokio::time::sleep(WRITE_PAUSE).await;
+        let requested = Instant::now();
+        let put = async { call(writer, host, "KV/Put", &message).await.map(|()| Instant::now()) };
+        let (acknowledged, arrived) = tokio::try_join!(put, arrival(&mut events, key.as_bytes()))?;
+        delays.push(
+            [acknowledged, requested]
+                .map(|start| arrived.saturating_duration_since(start).as_secs_f64() * 1000.0),
+        );
+    }
+    Ok(delays)
+}
+
+/// Reads events until one has the key, and returns that time.
+async fn arrival(events: &mut RecvStream, key: &[u8]) -> Result<Instant> {
+    let mut received = Vec::new();
+    while !received.windows(key.len()).any(|window| window == key) {
+        let data = events.data().await.context("etcd ended the watch")??;
+        events.flow_control().release_capacity(data.len())?;
+        received.extend_from_slice(&data);
+    }
+    Ok(Instant::now())
 }
 
 /// Appends a length-delimited protobuf field, which must be shorter than 128 bytes.
@@ -103,8 +159,15 @@ fn put_field(message: &mut BytesMut, number: u8, bytes: &[u8]) {
     message.put_slice(bytes);
 }
 
-async fn call(connection: &mut SendRequest<Bytes>, host: &str, method: &str, message: &[u8]) -> Result<()> {
-    let request = http::Request::post(format!("http://{host}/etcdserverpb.KV/{method}"))
+/// Starts a gRPC call with its first message.
+async fn send(
+    connection: &mut SendRequest<Bytes>,
+    host: &str,
+    method: &str,
+    message: &[u8],
+    is_last: bool,
+) -> Result<(SendStream<Bytes>, RecvStream)> {
+    let request = http::Request::post(format!("http://{host}/etcdserverpb.{method}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .body(())?;
@@ -114,8 +177,12 @@ async fn call(connection: &mut SendRequest<Bytes>, host: &str, method: &str, mes
     body.put_slice(message);
     poll_fn(|context| connection.poll_ready(context)).await?;
     let (response, mut stream) = connection.send_request(request, false)?;
-    stream.send_data(body.freeze(), true)?;
-    let mut response = response.await?.into_body();
+    stream.send_data(body.freeze(), is_last)?;
+    Ok((stream, response.await?.into_body()))
+}
+
+async fn call(connection: &mut SendRequest<Bytes>, host: &str, method: &str, message: &[u8]) -> Result<()> {
+    let (_request, mut response) = send(connection, host, method, message, true).await?;
     while let Some(data) = response.data().await {
         let length = data?.len();
         response.flow_control().release_capacity(length)?;

@@ -30,6 +30,8 @@ pub(crate) mod stats;
 mod steps;
 mod syscalls;
 mod system;
+mod watch;
+mod watcher;
 
 use crate::process::in_temp_dir;
 use anyhow::Result;
@@ -47,6 +49,7 @@ pub enum Benchmark {
     Partitions(partitions::PartitionsBench),
     Collections(collections::CollectionsBench),
     Conditions(conditions::ConditionsBench),
+    Watch(watch::WatchBench),
     Overload(overload::OverloadBench),
     Failures(failures::FailuresBench),
     Away(away::AwayBench),
@@ -76,6 +79,7 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Partitions(bench) => bench.run(work),
         Benchmark::Collections(bench) => bench.run(work),
         Benchmark::Conditions(bench) => bench.run(work),
+        Benchmark::Watch(bench) => bench.run(work),
         Benchmark::Overload(bench) => bench.run(work),
         Benchmark::Failures(bench) => bench.run(work),
         Benchmark::Away(bench) => bench.run(work),

@@ -12,9 +12,14 @@ impl Measurements {
 
     /// Returns the median (the lower one for an even count), or NaN if there is no measurement.
     pub(crate) fn median(&self) -> f64 {
+        self.percentile(50)
+    }
+
+    /// Returns a percentile by the nearest-rank method, or NaN if there is no measurement.
+    pub(crate) fn percentile(&self, percent: usize) -> f64 {
         let mut sorted = self.0.clone();
         sorted.sort_by(f64::total_cmp);
-        sorted.get(sorted.len().saturating_sub(1) / 2).copied().unwrap_or(f64::NAN)
+        sorted.get((sorted.len() * percent).div_ceil(100).saturating_sub(1)).copied().unwrap_or(f64::NAN)
     }
 
     /// Returns the smallest measurement.
