@@ -19,6 +19,7 @@ mod past;
 mod reach;
 mod rule;
 mod slice;
+mod watch;
 
 pub use assumptions::CheckAssumptions;
 pub use batch::{AtomicBatch, BatchGuarantees};
@@ -34,6 +35,7 @@ pub use history::{
 pub use reach::ReplicationFactors;
 pub use rule::{Rule, Violation};
 pub use slice::rows_read;
+pub use watch::{WatchHistory, check_watchers};
 
 #[cfg(test)]
 mod tests;

@@ -121,6 +121,14 @@ pub enum Rule {
     PaxosStateLeft,
     /// A conditional statement, serial read or increment failed in a run without faults.
     FailedWithoutFault,
+    /// A watcher's mirror differs from the converged table, or has a row outside its scope.
+    MirrorDiffers,
+    /// A page ended in `caught_up`, but the watcher's mirror lacks a change that a quorum read had to include.
+    ChangeMissed,
+    /// A watcher received a state that no quorum read could have returned, or a later read returned an older one.
+    WatchWentBack,
+    /// A watcher was reset although nothing was lost, or keeps receiving changes of an idle table.
+    WatchWaste,
 }
 
 impl Rule {
@@ -164,6 +172,9 @@ impl Rule {
             | Rule::LeaseRevived => 19,
             Rule::WrongTotal => 20,
             Rule::PaxosUnfinished | Rule::PaxosStateLeft | Rule::FailedWithoutFault => 21,
+            Rule::MirrorDiffers | Rule::ChangeMissed => 22,
+            Rule::WatchWentBack => 23,
+            Rule::WatchWaste => 24,
         }
     }
 }
