@@ -160,3 +160,24 @@ impl Engine {
         reached <= end.min(applied)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::recent_changes::RecentChange;
+    use super::*;
+
+    #[test]
+    fn watcher_of_a_partition_skips_the_changes_after_its_last() {
+        let recent = RecentChanges::new(0, u64::MAX);
+        let add =
+            |position, token| recent.add(position, [RecentChange::new(Token(token), b"k", &[])].into_iter());
+        let key = Key::new("k").unwrap();
+        let scope = WatchScope::Partition { token: Token(7), key, rows: Default::default() };
+        let read = |after, until| recent.read(&scope, after, until).map(|(found, end)| (found.len(), end));
+        add(1, 7);
+        assert_eq!(read(0, 1), Some((1, 1)));
+        add(2, 7);
+        (3..=5000).for_each(|position| add(position, 8));
+        assert_eq!(read(1, 5000), Some((1, 5000)));
+    }
+}

@@ -9,13 +9,15 @@ use super::change_waiters::{ChangeWaiterId, ChangeWaiters};
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{Record, Token};
 use smallvec::SmallVec;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 /// Maximum number of changes that a reader examines while it blocks the writers.
 const BATCH_CHANGES: usize = 512;
+/// Number of watched partitions whose last changes are tracked, above which the tracking starts again.
+const TRACKED_PARTITIONS_MAX: usize = 16_384;
 /// Size in bytes above which range tombstones wake all watchers of their partition, instead of being decoded for each.
 const DECODED_BYTES_MAX: usize = 1024;
 
@@ -60,6 +62,9 @@ struct RecentChangesState {
     bytes: u64,
     bytes_max: u64,
     was_read: bool,
+    /// For the tokens of watched partitions, a position after which they have no change. This saves their idle
+    /// watchers from examining all other changes.
+    unchanged_after: BTreeMap<Token, u64>,
     waiters: ChangeWaiters,
 }
 
@@ -74,7 +79,20 @@ impl RecentChangesState {
         (position >= self.start).then(|| self.changes.range(first..))
     }
 
+    /// Returns a position after which the index has no change in `scope`.
+    fn last_change(&mut self, scope: &WatchScope) -> u64 {
+        let latest = self.latest();
+        let WatchScope::Partition { token, .. } = scope else { return latest };
+        if self.unchanged_after.len() > TRACKED_PARTITIONS_MAX {
+            self.unchanged_after.clear();
+        }
+        *self.unchanged_after.entry(*token).or_insert(latest)
+    }
+
     fn insert(&mut self, change: RecentChange) {
+        if let Some(last) = self.unchanged_after.get_mut(&change.token) {
+            *last = change.position.max(*last);
+        }
         self.bytes += change.bytes();
         if change.position > self.latest() {
             self.changes.push_back(change);
@@ -151,8 +169,9 @@ impl RecentChanges {
         after: u64,
         until: u64,
     ) -> Option<(Vec<RecentChange>, u64)> {
-        let state = self.0.lock();
-        let mut changes = state.after(after)?.take_while(|change| change.position <= until);
+        let mut state = self.0.lock();
+        let last = state.last_change(scope).min(until);
+        let mut changes = state.after(after)?.take_while(|change| change.position <= last);
         let batch = changes.by_ref().take(BATCH_CHANGES);
         let found = batch.filter(|change| scope.contains(change.token, &change.key)).cloned().collect();
         Some((found, changes.next().map_or(until, |next| next.position - 1)))
