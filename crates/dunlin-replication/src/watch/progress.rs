@@ -13,6 +13,8 @@ use std::time::Duration;
 const TOKEN_MARGIN: Duration = Duration::from_secs(120);
 /// Time by which a replica's cursor may fall behind those of a quorum before polls wait longer for that replica.
 const LAG_MAX: Duration = Duration::from_secs(30);
+/// Time for which polls do not wait longer for any replica, after one has not responded despite that.
+const LONG_WAIT_PAUSE: Duration = Duration::from_secs(5);
 /// Size in bytes up to which a token lists the ranges that remain to be cleared. Further ones are joined into one.
 const PENDING_BYTES: usize = 1024;
 
@@ -38,6 +40,8 @@ pub(crate) struct WatchProgress {
     pub complete_at: Micros,
     /// Start of the last round that found other owners than its predecessor.
     owners_changed_at: Micros,
+    /// Start of the last round that waited longer for a replica, and got no response.
+    pub long_wait_failed_at: Micros,
 }
 
 /// A watcher's progress through the changes of one replica.
@@ -107,6 +111,7 @@ impl WatchProgress {
             issued_at: now,
             complete_at: now,
             owners_changed_at: now,
+            long_wait_failed_at: Micros(0),
         }
     }
 
@@ -163,10 +168,13 @@ impl WatchProgress {
         }
     }
 
-    /// Returns whether a replica was last read to its end long before a quorum was.
-    pub fn is_lagging(&self, host: HostId) -> bool {
+    /// Returns whether a round at time `now` should wait longer for a replica: because it was last read to its end
+    /// long before a quorum was, or because of a scan, whose old tombstones are skipped only if all replicas respond.
+    pub fn needs_response(&self, host: HostId, now: Micros) -> bool {
         let own = self.replicas.get(&host).map_or(self.started_at, |replica| replica.complete_at);
-        Duration::from_micros(self.complete_at.0.saturating_sub(own.0)) > LAG_MAX
+        let is_lagging = Duration::from_micros(self.complete_at.0.saturating_sub(own.0)) > LAG_MAX;
+        (is_lagging || self.replicas.values().any(|replica| replica.cursor.scan.is_some()))
+            && Duration::from_micros(now.0.abs_diff(self.long_wait_failed_at.0)) > LONG_WAIT_PAUSE
     }
 }
 

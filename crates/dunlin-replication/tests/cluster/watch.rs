@@ -209,3 +209,20 @@ fn poll_needs_a_quorum_of_intact_replicas_and_keeps_its_token() {
         assert_eq!(watcher.catch_up(&cluster).await, ["0"]);
     });
 }
+
+#[test]
+fn silent_replica_delays_only_one_of_many_pages() {
+    let cluster = RequestTestCluster::wide(LastWriteWins);
+    let mut watcher = TestWatcher::new(&cluster, 1);
+    cluster.sim.run(async {
+        watcher.catch_up(&cluster).await;
+        cluster.fill(0..20).await;
+        cluster.link(2, LinkState::RequestLost);
+        cluster.pause(40_000).await;
+        watcher.catch_up(&cluster).await;
+        cluster.fill(20..40).await;
+        let started = cluster.sim.now_ms();
+        assert_eq!(watcher.catch_up(&cluster).await.len(), 40);
+        assert!((250..500).contains(&(cluster.sim.now_ms() - started)));
+    });
+}

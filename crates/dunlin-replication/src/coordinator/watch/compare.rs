@@ -157,7 +157,12 @@ impl WatchRound<'_> {
                 calls.send(*host, WatchAction::Lookup { table, range, keys, bytes });
             }
         }
-        calls.gather(owners, &[]).await?;
+        // An old tombstone is copied to replicas that have purged it unless all of them respond.
+        let purgeable = self.purgeable_before();
+        let is_old = |index: &usize| is_purgeable(&changes[*index].record, purgeable);
+        let wanted = missing.iter().filter(|(_, indexes)| indexes.iter().any(is_old));
+        let wanted = Vec::from_iter(wanted.map(|(host, _)| *host));
+        calls.gather(owners, &wanted).await?;
         let mut complete = changes.len();
         for (host, RecordPositions { epoch, records }) in calls.replies {
             // After a restart, the positions may belong to another history than the cursor.

@@ -163,6 +163,11 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
         Some(host)
     }
 
+    /// Returns whether a call to any of these replicas has not ended.
+    pub fn awaits_any(&self, hosts: &[HostId]) -> bool {
+        hosts.iter().any(|host| self.outstanding.contains(host))
+    }
+
     /// Waits for a quorum, and briefly for the other replicas; longer for those that are `wanted`.
     pub async fn gather(&mut self, owners: &ScopeOwners, wanted: &[HostId]) -> Result<(), ScanFailure> {
         let core = &*self.round.coordinator.core;
@@ -180,7 +185,7 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
         let (met, limit) =
             (core.runtime.mono(), STRAGGLER_WAIT_MAX.min(core.remaining(self.round.deadline) / 4));
         while !self.outstanding.is_empty() {
-            let is_wanted = wanted.iter().any(|host| self.outstanding.contains(host));
+            let is_wanted = self.awaits_any(wanted);
             let wait = if is_wanted { limit } else { met.since(started).max(STRAGGLER_WAIT_MIN).min(limit) };
             if runtime::timeout(&*core.runtime, core.remaining(met.after(wait)), self.receive())
                 .await

@@ -79,6 +79,8 @@ impl<'a> WatchPoll<'a> {
     /// Runs rounds until one has events, or the wait is over.
     pub async fn run(mut self) -> Result<RoundResult, PollFailure> {
         let (coordinator, request, core) = (self.coordinator, self.request, &*self.coordinator.core);
+        // A failed round must not undo earlier ones that have worked through a backlog of duplicates.
+        let mut unfinished = None;
         loop {
             let deadline = core.runtime.mono().after(request.timeout);
             let (mut view, mut retry) = (core.views.load(), LayoutRetry::new(core, deadline));
@@ -87,7 +89,10 @@ impl<'a> WatchPoll<'a> {
                 let round = WatchRound { coordinator, view, table, level: request.consistency, deadline };
                 match self.run_round(&round).await {
                     Err(PollFailure::Read(ScanFailure(error, reasons))) => {
-                        view = retry.next(&round.view, &reasons).await.ok_or(error)?;
+                        let Some(next) = retry.next(&round.view, &reasons).await else {
+                            return unfinished.ok_or(error.into());
+                        };
+                        view = next;
                     }
                     result => break result?,
                 }
@@ -98,7 +103,8 @@ impl<'a> WatchPoll<'a> {
             if !result.events.is_empty() || core.remaining(self.wait_until).is_zero() {
                 return Ok(result);
             }
-            self.progress = result.progress;
+            self.progress = result.progress.clone();
+            unfinished = (unfinished.is_some() || !result.is_caught_up).then_some(result);
             core.runtime.yield_now().await;
         }
     }
@@ -119,9 +125,12 @@ impl<'a> WatchPoll<'a> {
             .hosts
             .iter()
             .copied()
-            .filter(|host| self.is_first || self.progress.is_lagging(*host))
+            .filter(|host| self.is_first || self.progress.needs_response(*host, started))
             .collect();
         calls.gather(&owners, &wanted).await?;
+        if calls.awaits_any(&wanted) {
+            self.progress.long_wait_failed_at = started;
+        }
         while calls.replies.values().all(|(page, _)| is_idle(page)) {
             let pages = calls.replies.iter().map(|(host, (page, _))| (*host, page.clone())).collect();
             let result = boxed(self.build(round, &owners, pages, started)).await?;
