@@ -70,17 +70,28 @@ fn split_by_column(
     })
 }
 
-/// Decodes both ends of a range. Where two values are adjacent, the inclusive bound is preferred.
+/// Decodes both ends of a range.
 fn decode_bounds(
     columns: &[ColumnDef],
     KeyRange { start, end }: &KeyRange,
 ) -> Option<(ClusteringBound, ClusteringBound)> {
-    let inclusive = |prefix| ClusteringBound { prefix, is_inclusive: true };
-    let exclusive = |prefix| ClusteringBound { prefix, is_inclusive: false };
-    let first =
-        starting_at(columns, start).map(inclusive).or_else(|| ending_at(columns, start).map(exclusive));
-    let last = ending_at(columns, end).map(inclusive).or_else(|| starting_at(columns, end).map(exclusive));
+    let first = choose_bound(starting_at(columns, start), || ending_at(columns, start));
+    let last = choose_bound(ending_at(columns, end), || starting_at(columns, end));
     first.zip(last)
+}
+
+/// Chooses between the two forms of a bound between adjacent values. The inclusive one is preferred unless it ends in
+/// an empty value, which drivers decode as null, and so as an open end.
+fn choose_bound(
+    inclusive: Option<KeyValues>,
+    exclusive: impl FnOnce() -> Option<KeyValues>,
+) -> Option<ClusteringBound> {
+    if inclusive.as_ref().is_none_or(|prefix| prefix.last().is_some_and(Bytes::is_empty))
+        && let Some(prefix) = exclusive()
+    {
+        return Some(ClusteringBound { prefix, is_inclusive: false });
+    }
+    inclusive.map(|prefix| ClusteringBound { prefix, is_inclusive: true })
 }
 
 /// Returns the prefix whose rows start at `position`.

@@ -149,6 +149,21 @@ fn collections_are_whole_and_expired_rows_are_deleted_in_both_modes() {
 }
 
 #[test]
+fn bound_below_the_lowest_value_is_not_an_empty_value() {
+    run(async {
+        for (ty, lowest) in [("int", "-2147483648"), ("boolean", "false")] {
+            let table = format!(
+                "(k int, c {ty}, v int, PRIMARY KEY (k, c)) \
+                 WITH CLUSTERING ORDER BY (c DESC) AND conflicts = 'last_write_wins'"
+            );
+            let (_, mut watcher) = watch_new_table(&table, "WATCH * FROM t").await;
+            let delete = format!("DELETE FROM t WHERE k = 1 AND c < {lowest}");
+            watcher.check(&delete, &format!("clear_from 1; clear_before 1 {lowest}")).await;
+        }
+    });
+}
+
+#[test]
 fn counters_and_applied_conditions_are_changes() {
     run(async {
         let (node, mut counter) = watch_new_table("(k int PRIMARY KEY, n counter)", "WATCH n FROM t").await;
