@@ -60,7 +60,7 @@ impl Restrictions {
     ) -> PlanResult<Restrictions> {
         let mut restrictions = Restrictions::collect(table, typer, relations, protocol)?;
         restrictions.arrange(table)?;
-        match restrictions.filtering_reason(table) {
+        match restrictions.filtering_reason(table, true) {
             Some(reason) if !allow_filtering => Err(invalid(format!(
                 "{reason}; the query may read far more rows than it returns: to run it anyway, use ALLOW FILTERING"
             ))),
@@ -142,7 +142,7 @@ impl Restrictions {
     /// Sorts the restrictions into key order and checks that they can be served without filtering.
     pub fn finish(mut self, table: &TableDef) -> PlanResult<Restrictions> {
         self.arrange(table)?;
-        self.filtering_reason(table).map_or(Ok(self), |reason| Err(invalid(reason)))
+        self.filtering_reason(table, true).map_or(Ok(self), |reason| Err(invalid(reason)))
     }
 
     /// Sorts the restrictions into key order, and turns those that the key cannot serve into filters.
@@ -214,7 +214,9 @@ impl Restrictions {
     }
 
     /// Explains why the primary key alone cannot serve the restrictions; `None` if it can.
-    pub fn filtering_reason(&self, table: &TableDef) -> Option<String> {
+    /// The text recommends `IN` only if the statement accepts it.
+    pub fn filtering_reason(&self, table: &TableDef, accepts_in: bool) -> Option<String> {
+        let (all, any) = if accepts_in { ("=, IN", "= or IN") } else { ("=", "=") };
         let (column, comparison) = match self.filters.first() {
             Some(filter) => (&filter.columns[0], filter.constraint().map(Constraint::comparison)),
             None if self.partition.is_empty() && self.restricts_rows() => {
@@ -229,16 +231,16 @@ impl Restrictions {
             }
             (_, None) => format!("rows cannot be looked up by an element of key column {name}"),
             (ColumnKind::PartitionKey, Some(comparison)) if comparison != Comparison::Equal => {
-                format!("partition key column {name} accepts only =, IN and ranges of TOKEN()")
+                format!("partition key column {name} accepts only {all} and ranges of TOKEN()")
             }
             _ if self.partition.is_empty() => {
                 let is_free = |part: &&ColumnDef| self.filters.iter().all(|one| one.columns[0].id != part.id);
                 let missing = Quoted(&table.partition_key().iter().find(is_free).unwrap_or(column).name);
-                format!("partition key column {missing} must be restricted with = or IN to look up {name}")
+                format!("partition key column {missing} must be restricted with {any} to look up {name}")
             }
             _ => {
                 let missing = Quoted(&table.clustering().get(self.prefix_length()).unwrap_or(column).name);
-                format!("key column {missing} must be restricted with = or IN, because it precedes {name}")
+                format!("key column {missing} must be restricted with {any}, because it precedes {name}")
             }
         })
     }

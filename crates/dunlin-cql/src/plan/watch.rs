@@ -51,7 +51,7 @@ impl Planner<'_> {
         let items = with_primary_key(table, statement.items)?;
         // Filters are rejected below, by an error that does not recommend `ALLOW FILTERING`.
         let select = self.select(SelectStatement { items, allow_filtering: true, ..statement }, markers)?;
-        if let Some(reason) = select.restrictions.filtering_reason(table) {
+        if let Some(reason) = select.restrictions.filtering_reason(table, false) {
             return Err(invalid(format!("WATCH does not support filters: {reason}; filter in the client")));
         }
         if select.restrictions.has_in() {

@@ -54,7 +54,8 @@ fn options_can_be_bound_and_default_by_protocol() {
 fn unsupported_clauses_are_named() {
     for (text, expected) in [
         ("WATCH * FROM kv WHERE value = 'a'", "support filters: value is not part of the primary key"),
-        ("WATCH * FROM t WHERE a = 1", "support filters: partition key column k"),
+        ("WATCH * FROM t WHERE a = 1", "filters: partition key column k must be restricted with = to"),
+        ("WATCH * FROM t WHERE k = 1 AND j > 1", "j accepts only = and ranges"),
         ("WATCH * FROM kv ALLOW FILTERING", "support ALLOW FILTERING"),
         ("WATCH * FROM kv WHERE key IN ('a', 'b')", "support IN"),
         ("WATCH * FROM kv WHERE key = 'a' AND TOKEN(key) > 1", "not both"),
