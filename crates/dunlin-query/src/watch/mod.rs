@@ -115,7 +115,8 @@ fn scope(services: &ClientServices, select: &SelectOperation) -> Result<WatchSco
     let has_rows = !table.is_clustered() || !select.rows.is_empty();
     let partition = select.single_partition().filter(|_| has_rows).ok_or_else(empty)?;
     let key = table.storage_key(partition, &[]).map_err(key_too_long)?;
-    let statics = rows::selects_statics(select).then(KeyRange::statics);
+    // Included even without static columns: tokens are bound to the scope, and must outlast the addition of one.
+    let statics = table.is_clustered().then(KeyRange::statics);
     let rows = statics.into_iter().chain(select.rows.iter().cloned()).collect();
     Ok(WatchScope::Partition { token: layout.token(table, &key), key, rows })
 }

@@ -50,7 +50,7 @@ pub(super) async fn of_page(
 }
 
 /// Returns whether changes of static rows are part of the result.
-pub(super) fn selects_statics(select: &SelectOperation) -> bool {
+fn selects_statics(select: &SelectOperation) -> bool {
     select.projection.selected().iter().any(|column| column.kind == ColumnKind::Static)
 }
 
@@ -81,16 +81,16 @@ impl ChangeRows<'_> {
     }
 
     fn add_record(&mut self, key: &Key, record: &Bytes) -> Result<(), QueryError> {
+        // Other nodes may have learned of a new column first. Its value would never be delivered again.
+        if self.decoder.has_later_column(record).map_err(corrupt_record)? {
+            return Err(outdated_schema());
+        }
         let (prefix, suffix) = split(&self.select.table, key);
         let clustering = match suffix {
             [STATICS] if !selects_statics(self.select) => return Ok(()),
             [] | [STATICS] => KeyValues::new(),
             _ => clustering_values(&self.select.table, &key.bytes().slice_ref(suffix))?,
         };
-        // Other nodes may have learned of a new column first. Its value would never be delivered again.
-        if self.decoder.has_later_column(record).map_err(corrupt_record)? {
-            return Err(outdated_schema());
-        }
         let row = self.decoder.decode(record, record, |_| true).map_err(corrupt_record)?;
         let change = if row.versions.is_empty() { WatchChange::Delete } else { WatchChange::Row };
         let partition = Key::new(key.bytes().slice_ref(prefix)).map_err(corrupt_record)?;

@@ -164,6 +164,21 @@ fn bound_below_the_lowest_value_is_not_an_empty_value() {
 }
 
 #[test]
+fn first_static_column_keeps_the_token_valid_and_is_not_skipped() {
+    run(async {
+        for statement in ["WATCH * FROM t WHERE k = 1", "WATCH * FROM t"] {
+            let (node, mut watcher) = watch_new_table("(k int, c int, PRIMARY KEY (k, c))", statement).await;
+            let before = node.services.view();
+            succeed(&mut watcher.shell, "ALTER TABLE t ADD s int STATIC").await;
+            watcher.check("UPDATE t SET s = 2 WHERE k = 1", "row 1 - 2").await;
+            succeed(&mut watcher.shell, "UPDATE t SET s = 3 WHERE k = 1").await;
+            node.backend.views.set(before);
+            assert_eq!(watcher.poll("0s").await, Err(ErrorCode::NotReady));
+        }
+    });
+}
+
+#[test]
 fn counters_and_applied_conditions_are_changes() {
     run(async {
         let (node, mut counter) = watch_new_table("(k int PRIMARY KEY, n counter)", "WATCH n FROM t").await;
