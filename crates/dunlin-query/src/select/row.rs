@@ -20,6 +20,10 @@ impl LiveCells {
         self.0.binary_search_by_key(&column, |cell| cell.0).ok().map(|at| &self.0[at].1)
     }
 
+    pub fn remove(&mut self, columns: &[ColumnDef]) {
+        self.0.retain(|(id, _)| columns.iter().all(|column| column.id != *id));
+    }
+
     pub fn written_max(&self) -> Option<Hlc> {
         self.0.iter().map(|(_, value)| value.written).max()
     }

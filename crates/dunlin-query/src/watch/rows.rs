@@ -91,7 +91,11 @@ impl ChangeRows<'_> {
             [] | [STATICS] => KeyValues::new(),
             _ => clustering_values(&self.select.table, &key.bytes().slice_ref(suffix))?,
         };
-        let row = self.decoder.decode(record, record, |_| true).map_err(corrupt_record)?;
+        let mut row = self.decoder.decode(record, record, |_| true).map_err(corrupt_record)?;
+        // Only the key spells a decimal in the same way for all siblings and deletions of a row.
+        for cells in &mut row.versions {
+            cells.remove(self.select.table.clustering());
+        }
         let change = if row.versions.is_empty() { WatchChange::Delete } else { WatchChange::Row };
         let partition = Key::new(key.bytes().slice_ref(prefix)).map_err(corrupt_record)?;
         self.add(change, &partition, suffix, &clustering, &row)
