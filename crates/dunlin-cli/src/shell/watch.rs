@@ -11,6 +11,7 @@ use super::session::StatementOutcome;
 use super::state::ShellState;
 use dunlin_client::StatementReply;
 use dunlin_cql::Statement;
+use dunlin_cql::limits::WATCH_WAIT_MAX;
 use dunlin_cql::statement::{Bindable, SelectStatement, Since};
 use dunlin_cql::watch::{TOKEN_COLUMN, WatchChange};
 use dunlin_terminal::errln;
@@ -51,7 +52,10 @@ impl ShellState {
         let (mut columns, mut has_caught_up, mut retries) = (None, false, 0);
         loop {
             let mut poll = watch.clone();
-            if !has_caught_up {
+            // An excessive WAIT is sent unchanged, so that the node rejects it before any row is printed.
+            let is_excessive =
+                matches!(poll.using.wait, Some(Bindable::Given(wait)) if wait > WATCH_WAIT_MAX);
+            if !has_caught_up && !is_excessive {
                 poll.using.wait = NO_WAIT;
             }
             let text = format!("{};", Statement::Watch(poll));

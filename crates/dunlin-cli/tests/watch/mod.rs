@@ -144,6 +144,8 @@ fn parts_together_print_each_change_of_a_real_table_once() {
         shell(statement, "");
         assert_eq!(changes(), [format!("{{\"change\":{line}}}")]);
     }
+    let (_, out, err) = outcome(&dunlin(&["shell", &node.host, "-e", "WATCH * FROM t USING WAIT 90s"]));
+    assert!(out.is_empty() && err.contains("WAIT must be between"), "{out}{err}");
     shell("WATCH v AS w FROM t WHERE k = 1 USING WAIT 0s", r#"{"[change]":"row","k":1,"c":0,"w":[1,2]}"#);
     let watch =
         ["watch", "t", "--host", &node.host, "--until-caught-up", "--partition", "5:0", "--print-tokens"];
