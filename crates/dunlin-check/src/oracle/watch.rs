@@ -2,9 +2,8 @@
 
 use super::assumptions::CheckAssumptions;
 use super::check::{FinalValues, check};
-use super::history::{HistoryRead, HistoryWrite, KeyId, RunHistory, write_of};
+use super::history::{Basis, HistoryRead, HistoryWrite, KeyId, RunHistory, write_of};
 use super::rule::{Rule, Violation};
-use dunlin_types::Consistency;
 use std::collections::BTreeMap;
 
 /// What one watcher has received. Each entry has the level and times of its poll, in the order of the polls.
@@ -61,9 +60,12 @@ fn find_returned_value(
     watcher: &WatchHistory,
     terms: CheckAssumptions,
 ) -> Option<Violation> {
-    let is_stable = |write: &HistoryWrite| terms.in_real_time && !write.may_be_double && write.ttl.is_none();
+    // A coordinator repeats a write with a later timestamp if a replica has a concurrent one that is newer.
+    let is_stable = |write: &HistoryWrite| {
+        terms.in_real_time && !write.may_be_double && write.ttl.is_none() && write.basis != Basis::Clock
+    };
     let mut was_removed: BTreeMap<KeyId, BTreeMap<&String, bool>> = BTreeMap::new();
-    for read in watcher.delivered.iter().filter(|read| read.level != Consistency::Any) {
+    for read in &watcher.delivered {
         let known = was_removed.entry(read.key).or_default();
         known.iter_mut().for_each(|(value, removed)| *removed |= !read.values.contains(*value));
         for value in read.values.iter().filter(|value| origin(history, value).is_some_and(is_stable)) {
