@@ -45,6 +45,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("planted", &|| simulate(args, "planted", args.planted_seeds)),
         ("simulation", &|| simulate(args, "sweep", args.seeds)),
         ("simulation-paxos", &|| simulate(args, "sweep --tables paxos", args.seeds / 5)),
+        ("simulation-watch", &|| simulate(args, "sweep --tables watch", args.seeds / 5)),
     ])
 }
 

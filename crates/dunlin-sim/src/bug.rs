@@ -197,6 +197,22 @@ bugs! {
     IncrementRepeated => 20,
     /// Remote acceptors keep one register for all shards of a counter.
     ShardsShareRegister => 20,
+    /// A replica does not report to watchers the records that it got by repair or streaming.
+    RepairUnreported => 22,
+    /// A watcher reads the changes of a new owner from the present instead of from the beginning.
+    NewOwnerReadFromNow => 22,
+    /// A cursor passes changes that did not fit in the page.
+    CursorAhead => 22,
+    /// A replica whose data was restored continues from a cursor of its former commit log.
+    EpochIgnored => 22,
+    /// A replica does not report that it has purged a deletion after a watcher's cursor.
+    PurgeUnreported => 22,
+    /// A replica does not notify a waiting poll of a change.
+    PollNotWoken => 22,
+    /// A watcher gets a state that only a minority of the replicas stores.
+    WatchRepairsNothing => 23,
+    /// Every restart of a replica resets its watchers.
+    ResetAfterRestart => 24,
 }
 
 impl Bug {

@@ -129,7 +129,7 @@ pub fn plan(options: &SimOptions) -> Vec<PlannedFault> {
         if kinds.is_empty() {
             break;
         }
-        let required = options.conditions.and_then(|table| table.topology_change).filter(|_| number == 0);
+        let required = options.topology_change().filter(|_| number == 0);
         let (at, kind) = match required {
             Some(kind) => (rng.between(SECOND, options.duration / 2), kind),
             None => (rng.below(options.duration), KINDS[rng.pick(&kinds)]),
@@ -205,6 +205,14 @@ fn wiped(planned: &[PlannedFault]) -> Option<u32> {
     machines.next().filter(|_| machines.next().is_none())
 }
 
+fn draw_duration(rng: &mut SeededRng) -> Nanos {
+    match rng.below(4) {
+        0 => rng.between(10 * MILLISECOND, SECOND),
+        1 => rng.between(SECOND, 15 * SECOND),
+        _ => rng.between(SECOND / 2, 5 * SECOND),
+    }
+}
+
 fn draw(options: &SimOptions, kind: &str, data_loss_targets: &[u32], rng: &mut SeededRng) -> SimFault {
     let machines = u64::from(options.nodes);
     let machine = match rng.below(machines) as u32 {
@@ -214,11 +222,9 @@ fn draw(options: &SimOptions, kind: &str, data_loss_targets: &[u32], rng: &mut S
         any => any,
     };
     let other = (machine + 1 + rng.below(machines - 1) as u32) % options.nodes;
-    let lasts = match rng.below(4) {
-        0 => rng.between(10 * MILLISECOND, SECOND),
-        1 => rng.between(SECOND, 15 * SECOND),
-        _ => rng.between(SECOND / 2, 5 * SECOND),
-    };
+    // A short run would end before most restores.
+    let speedup = if options.focuses_on_watchers() { 4 } else { 1 };
+    let lasts = draw_duration(rng) / speedup.min(2);
     match kind {
         "power" => SimFault::Power { machine, lasts },
         "kill" => SimFault::Kill { machine, lasts },
@@ -255,12 +261,14 @@ fn draw(options: &SimOptions, kind: &str, data_loss_targets: &[u32], rng: &mut S
         "remove" => SimFault::Remove { machine },
         "wipe" => SimFault::Wipe { machine },
         "replace" => SimFault::Replace { machine, by: machine },
-        "restore" => SimFault::Restore { machine, after: rng.between(SECOND / 2, 15 * SECOND), lasts },
+        "restore" => {
+            SimFault::Restore { machine, after: rng.between(SECOND / 2, 15 * SECOND) / speedup, lasts }
+        }
         "rollback" => SimFault::Rollback {
             machines: 1 << machine | 1 << rng.pick(data_loss_targets),
             stopped: rng.chance(0.3),
             everyone: rng.chance(0.3),
-            after: rng.between(10 * MILLISECOND, 20 * SECOND),
+            after: rng.between(10 * MILLISECOND, 20 * SECOND) / speedup,
             lasts: lasts.min(3 * SECOND),
         },
         "restart-all" => SimFault::RestartAll { order: rng.random(), lasts: lasts.min(3 * SECOND) },

@@ -89,6 +89,22 @@ pub async fn check_paxos_tables(
     SimClient::new(cluster.clone(), workload.clone(), 0).read_final_serial_state(tables).await
 }
 
+/// Waits until the watched tables have converged, and the watchers have compared their mirrors with them.
+///
+/// # Errors
+///
+/// Returns a violation if a table does not converge.
+pub async fn finish_watchers(cluster: &Arc<SimCluster>, workload: &Workload) -> Result<(), Violation> {
+    let tables = workload.watched_tables();
+    for table in &tables {
+        ConvergedTable::wait_for(cluster, table).await?;
+    }
+    while workload.finish_watchers() < tables.len() {
+        cluster.world.sleep(SECOND / 10).await;
+    }
+    Ok(())
+}
+
 /// Checks that every acknowledged write to a recreated table is present.
 async fn check_recreated(
     cluster: &Arc<SimCluster>,

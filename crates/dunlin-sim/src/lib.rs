@@ -24,6 +24,7 @@ mod repair_cost;
 pub mod run;
 pub mod runtime;
 pub mod table_options;
+mod watch_options;
 pub mod workload;
 
 pub use dunlin_check::oracle;

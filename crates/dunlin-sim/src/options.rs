@@ -7,7 +7,7 @@ use crate::fault::{KINDS, WORKER_PORTS};
 use crate::network::NetworkConditions;
 use crate::oracle::{ReplicationFactors, TableMode};
 use crate::random::{RandomPurpose, SeededRng};
-use crate::table_options::{SimCollections, SimConditions, SimTableOptions};
+use crate::table_options::{SimCollections, SimConditions, SimTableOptions, SimWatchers};
 use dunlin_ring::Partitioner;
 use dunlin_types::Consistency;
 use std::ops::RangeInclusive;
@@ -51,6 +51,8 @@ pub struct SimOptions {
     pub collections: Option<SimCollections>,
     /// The tables of registers and counters, if the run has any.
     pub conditions: Option<SimConditions>,
+    /// The watchers, if the run has any.
+    pub watchers: Option<SimWatchers>,
     /// Number of vnodes in the ring.
     pub vnodes: u32,
     /// Interval in which anti-entropy repair covers all data once, in seconds; 0 disables it.
@@ -164,6 +166,7 @@ impl SimOptions {
         // Keep runs with a planted bug as simple as possible: one data center.
         let multi_dc = planted.is_none() && rng.chance(0.25);
         let (nodes, copies) = draw_topology(&mut rng, multi_dc);
+        let may_lose_two = planted.is_none() && copies[0] + copies[1] >= 3;
         let mode = draw_mode(&mut rng, table);
         let gentle = rng.chance(0.1);
         let hints_only = !gentle && rng.chance(0.1);
@@ -185,6 +188,7 @@ impl SimOptions {
             table,
             collections: None,
             conditions: None,
+            watchers: None,
             vnodes: rng.pick(&[16, 32, 64]),
             repair_interval_s: rng.pick(&[5, 10, 20]) * u64::from(!hints_only),
             clients: rng.between(2, 7) as u32,
@@ -223,9 +227,7 @@ impl SimOptions {
                 Partitioner::SipHash
             },
             statements: if gentle { 8192 } else { rng.pick(&[32, 8192, 8192]) },
-            data_loss_machines: 1 + u32::from(
-                planted.is_none() && copies[0] + copies[1] >= 3 && rng.chance(0.3),
-            ),
+            data_loss_machines: 1 + u32::from(may_lose_two && rng.chance(0.3)),
         }
     }
 
@@ -248,6 +250,25 @@ impl SimOptions {
             }
         }
         self
+    }
+
+    /// Draws the replication factors and one of the topology `changes`, and sets as few nodes as that needs. The first
+    /// four changes must lose no disk.
+    pub(crate) fn draw_small_cluster(
+        &mut self,
+        rng: &mut SeededRng,
+        changes: &[&'static str],
+    ) -> &'static str {
+        self.replicas = match rng.below(14) {
+            0 => rng.pick(&[[1, 0], [2, 0], [2, 0], [4, 0], [5, 0]]),
+            1 | 2 => rng.pick(&[[3, 3], [3, 2], [2, 1], [2, 1]]),
+            _ => [3, 0],
+        };
+        let change = rng.pick(if self.replication_factor() < 3 { &changes[..4] } else { changes });
+        let data_centers = if self.replicas[1] == 0 { 1 } else { 2 };
+        let has_extra_nodes = matches!(change, "leave" | "remove") || rng.chance(0.1);
+        self.nodes = self.replication_factor().max(3) + data_centers * u32::from(has_extra_nodes);
+        change
     }
 
     /// Returns options for five idle nodes with the default repair interval, no clients and no faults.
@@ -304,6 +325,21 @@ impl SimOptions {
         self.conditions.is_none_or(|table| table.has_main_table)
     }
 
+    /// Returns whether the run has little else than watchers; see [`SimWatchers::is_focus`].
+    pub fn focuses_on_watchers(&self) -> bool {
+        self.watchers.is_some_and(|watchers| watchers.is_focus)
+    }
+
+    /// Returns whether the run is one of the short ones that test only Paxos or only watchers.
+    pub fn is_short(&self) -> bool {
+        !self.has_main_table() || self.focuses_on_watchers()
+    }
+
+    /// Returns the kind of fault that must change the topology early in the run, if any.
+    pub fn topology_change(&self) -> Option<&'static str> {
+        self.conditions.and_then(|table| table.topology_change).or_else(|| self.watchers?.topology_change)
+    }
+
     /// Returns whether clients have to log in.
     pub fn logs_in(&self) -> bool {
         self.clients_use == Protocols::BothWithLogins
@@ -350,7 +386,7 @@ impl SimOptions {
         let cold = if self.cold_data { ", cold data" } else { "" };
         let kinds: Vec<&str> = self.fault_kinds.iter().map(|kind| KINDS[*kind]).collect();
         format!(
-            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}, {} faults of [{}], {:?}, collections {:?}, conditions {:?}",
+            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}, {} faults of [{}], {:?}, collections {:?}, conditions {:?}, watchers {:?}, grace period {} s",
             self.nodes,
             self.joiners,
             self.workers,
@@ -368,7 +404,9 @@ impl SimOptions {
             kinds.join(" "),
             self.table,
             self.collections,
-            self.conditions
+            self.conditions,
+            self.watchers,
+            self.gc_grace_s
         )
     }
 }

@@ -35,16 +35,8 @@ impl SimOptions {
     #[must_use]
     pub fn with_only_conditions(mut self) -> SimOptions {
         let mut rng = SeededRng::new(self.seed, RandomPurpose::OnlyConditions);
-        self.replicas = match rng.below(14) {
-            0 => rng.pick(&[[1, 0], [2, 0], [2, 0], [4, 0], [5, 0]]),
-            1 | 2 => rng.pick(&[[3, 3], [3, 2], [2, 1], [2, 1]]),
-            _ => [3, 0],
-        };
         let changes = ["join", "join", "leave", "leave", "replace", "remove", "schema"];
-        let change = rng.pick(if self.replication_factor() < 3 { &changes[..4] } else { &changes });
-        let data_centers = if self.replicas[1] == 0 { 1 } else { 2 };
-        let has_extra_nodes = matches!(change, "leave" | "remove") || rng.chance(0.1);
-        self.nodes = self.replication_factor().max(3) + data_centers * u32::from(has_extra_nodes);
+        let change = self.draw_small_cluster(&mut rng, &changes);
         let is_enabled = |kind: &usize| {
             KINDS[*kind] == change || (!UNRELATED_FAULTS.contains(&KINDS[*kind]) && rng.chance(0.5))
         };

@@ -54,6 +54,12 @@ pub enum RandomPurpose {
     Conditions,
     /// Options of a run with nothing but conditional statements.
     OnlyConditions,
+    /// Decision whether the run has watchers.
+    HasWatchers,
+    /// Number of watchers.
+    Watchers,
+    /// Options of a short run with watchers.
+    WatchFocus,
 }
 
 impl From<RandomPurpose> for u64 {
@@ -83,6 +89,9 @@ impl From<RandomPurpose> for u64 {
             RandomPurpose::HasConditions => (44, 0),
             RandomPurpose::Conditions => (45, 0),
             RandomPurpose::OnlyConditions => (46, 0),
+            RandomPurpose::HasWatchers => (47, 0),
+            RandomPurpose::Watchers => (48, 0),
+            RandomPurpose::WatchFocus => (49, 0),
         };
         kind << 32 | u64::from(number)
     }

@@ -3,14 +3,15 @@
 use crate::cluster::{SERVED_ROLLED_BACK, SimCluster, StatementFaultHandler};
 use crate::executor::{MILLISECOND, Nanos, PreemptionCounts, SECOND, SimStopReason, SimWorld};
 use crate::fault::{PlannedFault, SimFault, plan};
-use crate::final_state::{ConvergedTable, check_other_tables, check_paxos_tables};
+use crate::final_state::{ConvergedTable, check_other_tables, check_paxos_tables, finish_watchers};
 use crate::log_check::WarningCollector;
 use crate::network::NetworkStatistics;
 use crate::options::SimOptions;
 use crate::oracle::{
     CheckAssumptions, CheckCounts, ElementAssumptions, FinalValues, KeyId, Rule, Violation, check,
-    check_elements,
+    check_elements, check_watchers,
 };
+use crate::random::{RandomPurpose, SeededRng};
 use crate::repair_cost;
 use crate::runtime::UPDATE_REORDERED;
 use crate::table_options::{SimCollections, TablePreset};
@@ -45,9 +46,13 @@ pub struct SimPlan {
 }
 
 impl SimPlan {
-    /// Derives a plan from a seed, with no planted bug.
+    /// Derives a plan from a seed, with no planted bug. One seed in five has watchers.
     pub fn from_seed(seed: u64) -> SimPlan {
-        SimPlan::from_preset(seed, TablePreset::draw(seed))
+        let mut plan = SimPlan::from_preset(seed, TablePreset::draw(seed));
+        if SeededRng::new(seed, RandomPurpose::HasWatchers).chance(0.2) {
+            plan.options = plan.options.with_watchers();
+        }
+        plan
     }
 
     /// Like [`SimPlan::from_seed`], with the features of the data model that `preset` selects.
@@ -57,6 +62,7 @@ impl SimPlan {
             TablePreset::Collections => options.with_collections(),
             TablePreset::Conditions => options.with_conditions(),
             TablePreset::Paxos => options.with_only_conditions(),
+            TablePreset::Watch => options.focused_on_watchers(),
             TablePreset::Basic | TablePreset::Clustered | TablePreset::Scalar => options,
         })
     }
@@ -69,6 +75,21 @@ impl SimPlan {
 }
 
 impl SimPlan {
+    /// Returns what the checkers may assume of the main table, after the plan has run on `cluster`.
+    fn assumptions(&self, cluster: &SimCluster) -> CheckAssumptions {
+        CheckAssumptions {
+            mode: self.options.mode,
+            copies: self.options.replicas,
+            disks_lost: cluster.disks_lost(),
+            sloppy: self.options.sloppy,
+            clocks_apart: self.clock_skew_max(),
+            in_real_time: cluster.disks_lost() == 0
+                && !self.options.sloppy
+                && !(self.clock_skew_max() > HEALTHY_CLOCK_SKEW_MAX && self.options.purges_tombstones()),
+            fixed_replicas: !cluster.replicas_may_have_moved(),
+        }
+    }
+
     /// Returns the maximum skew between the clocks that nodes use. A single wrong clock is corrected by the
     /// other nodes, to the accuracy of a gossip exchange; there is no bound while nodes are down or several
     /// clocks are wrong.
@@ -169,22 +190,20 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
     let workload: Option<Arc<Workload>> = workload.lock().take();
     let mut history =
         workload.as_ref().map(|w| w.with_history(|history| history.clone())).unwrap_or_default();
+    let mut watchers = workload.as_ref().map(|workload| workload.take_watchers()).unwrap_or_default();
     // Reads may be stale while a rollback is undetected, so exclude those that overlap such a period.
     for window in cluster.undetected_rollbacks() {
-        history.reads.retain(|read| read.completed < window.start || read.invoked > window.end);
+        let watched =
+            watchers.iter_mut().flat_map(|watcher| [&mut watcher.delivered, &mut watcher.caught_up]);
+        for reads in watched.chain([&mut history.reads]) {
+            reads.retain(|read| read.completed < window.start || read.invoked > window.end);
+        }
     }
-    let terms = CheckAssumptions {
-        mode: plan.options.mode,
-        copies: plan.options.replicas,
-        disks_lost: cluster.disks_lost(),
-        sloppy: plan.options.sloppy,
-        clocks_apart: plan.clock_skew_max(),
-        in_real_time: cluster.disks_lost() == 0
-            && !plan.options.sloppy
-            && !(plan.clock_skew_max() > HEALTHY_CLOCK_SKEW_MAX && plan.options.purges_tombstones()),
-        fixed_replicas: !cluster.replicas_may_have_moved(),
-    };
+    let terms = plan.assumptions(&cluster);
     let (found, checked) = check(&history, terms, end.as_ref());
+    if found.is_empty() {
+        violations.extend(check_watchers(&history, &watchers, terms, end.as_ref()));
+    }
     violations.extend(found);
     violations.extend(workload.iter().flat_map(|workload| check_collections(&cluster, workload, terms)));
     violations.extend(workload.iter().flat_map(|workload| check_conditions(&report, workload, terms)));
@@ -295,8 +314,10 @@ impl Scenario {
         if let Some(table) = cluster.options.conditions {
             check_paxos_tables(cluster, &workload, table).await?;
         }
+        let healed = world.now();
+        finish_watchers(cluster, &workload).await?;
         if cluster.options.has_main_table() {
-            self.converge(&workload).await?;
+            self.converge(&workload, healed).await?;
         }
         if cluster.options.collections.is_some() {
             ConvergedTable::wait_for(cluster, COLLECTIONS_TABLE).await?;
@@ -315,10 +336,10 @@ impl Scenario {
         for number in 1..=options.clients {
             self.start_client("client", client(number).run());
         }
-        if options.has_rows() {
+        if options.has_rows() && !options.is_short() {
             self.start_client("cells", extra().fill_cells());
         }
-        if options.clients > 0 {
+        if options.clients > 0 && !options.is_short() {
             self.start_client("pipelines", extra().pipeline_rows());
         }
         if options.table.atomic_batches {
@@ -347,6 +368,14 @@ impl Scenario {
                 let compactions = self.cluster.clone().compact_in_turn((KEYSPACE, COLLECTIONS_TABLE));
                 self.cluster.world.spawn_on_driver("compactions", compactions);
             }
+        }
+        for table in workload.watched_tables() {
+            self.start_client("watcher", extra().watch_table(table));
+        }
+        if options.focuses_on_watchers() && options.purges_tombstones() {
+            self.cluster
+                .world
+                .spawn_on_driver("compactions", self.cluster.clone().compact_in_turn((KEYSPACE, TABLE)));
         }
     }
 
@@ -424,8 +453,7 @@ impl Scenario {
 
     /// Waits for the replicas to converge without client reads, then records the final state and checks that
     /// repair transfers only records that differ.
-    async fn converge(&self, workload: &Workload) -> Result<(), Violation> {
-        let healed = self.cluster.world.now();
+    async fn converge(&self, workload: &Workload, healed: Nanos) -> Result<(), Violation> {
         let table = ConvergedTable::wait_for(&self.cluster, TABLE).await?;
         let shown = |key: KeyId| {
             let row = workload.row(key);
@@ -442,8 +470,8 @@ impl Scenario {
         let healed_in = self.cluster.world.now() - healed;
         self.findings.lock().note_end(healed_in, workload.keys().into_iter().map(shown).collect());
         match self.cluster.options.repair_interval_s {
-            0 => Ok(()),
-            _ => repair_cost::check(&self.cluster, &table).await,
+            1.. if !self.cluster.options.is_short() => repair_cost::check(&self.cluster, &table).await,
+            _ => Ok(()),
         }
     }
 }

@@ -19,7 +19,7 @@ pub(crate) const UPDATE_REORDERED: &str = "update reordered";
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the runs of the regression seeds.
-pub const BUGGIFY_POINTS: [&str; 25] = [
+pub const BUGGIFY_POINTS: [&str; 27] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
@@ -59,6 +59,7 @@ pub const BUGGIFY_POINTS: [&str; 25] = [
     // Stalls a commit log fsync.
     "store_stuck_sync",
     // Delays an update after its record was read from disk.
+    "store_scans_changes",
     "store_slow_pin",
     // Treats the record of an update as not in memory.
     "store_update_misses",
@@ -68,6 +69,8 @@ pub const BUGGIFY_POINTS: [&str; 25] = [
     "stream_small",
     // Delays reporting that streaming has finished.
     "synced_late",
+    // Reads only two changes from each replica in a round of a poll.
+    "watch_short_page",
     // Stores and sends a write without the other siblings, however small they are.
     "write_alone",
 ];

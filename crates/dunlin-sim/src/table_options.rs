@@ -1,5 +1,5 @@
-//! Run parameters for the data model: clustering columns, logged batches, changes of columns, collections and
-//! conditional statements.
+//! Run parameters for the data model: clustering columns, logged batches, changes of columns, collections,
+//! conditional statements and watchers.
 
 use crate::executor::{MILLISECOND, Nanos};
 use crate::oracle::KeyId;
@@ -114,6 +114,19 @@ impl SimConditions {
     }
 }
 
+/// The clients that follow the run's tables with `WATCH`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SimWatchers {
+    /// Number of watchers.
+    pub count: usize,
+    /// Whether the run omits the clients and checks that do not concern watchers, and compacts the main table often.
+    pub is_focus: bool,
+    /// Percentage of the internode requests of polls and writes that are delayed or rejected, in a run with faults.
+    pub request_fault_percent: u64,
+    /// Kind of fault that changes the topology early in the run.
+    pub topology_change: Option<&'static str>,
+}
+
 /// Replacement for the [`SimTableOptions`] that a seed draws.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum TablePreset {
@@ -129,6 +142,8 @@ pub enum TablePreset {
     Conditions,
     /// Only registers and leases, or only counters, in a short run with a topology change.
     Paxos,
+    /// Watchers of any kind of table, in a short run.
+    Watch,
 }
 
 impl TablePreset {
@@ -147,7 +162,7 @@ impl TablePreset {
     pub fn options(self, seed: u64) -> SimTableOptions {
         match self {
             TablePreset::Basic | TablePreset::Paxos => SimTableOptions::default(),
-            TablePreset::Scalar | TablePreset::Collections | TablePreset::Conditions => {
+            TablePreset::Scalar | TablePreset::Collections | TablePreset::Conditions | TablePreset::Watch => {
                 SimTableOptions::draw(seed)
             }
             TablePreset::Clustered => {

@@ -36,17 +36,36 @@ fn regression_seeds_have_no_violations() {
     let (basic, rest) = include_str!("../seeds.txt").split_once("# With --tables scalar:").unwrap();
     let (scalar, rest) = rest.split_once("# With --tables paxos:").unwrap();
     let (paxos, rest) = rest.split_once("# With --tables conditions:").unwrap();
-    let (conditions, drawn) = rest.split_once("# With the tables that the seed draws:").unwrap();
+    let (conditions, rest) = rest.split_once("# With --tables watch:").unwrap();
+    let (watch, drawn) = rest.split_once("# With the tables that the seed draws:").unwrap();
     assert_clean(regression_seeds(basic), |seed| SimPlan::from_preset(seed, TablePreset::Basic));
     assert_clean(regression_seeds(scalar), |seed| SimPlan::from_preset(seed, TablePreset::Scalar));
     assert_clean(regression_seeds(paxos), |seed| SimPlan::from_preset(seed, TablePreset::Paxos));
     assert_clean(regression_seeds(conditions), |seed| SimPlan::from_preset(seed, TablePreset::Conditions));
+    assert_clean(regression_seeds(watch), |seed| SimPlan::from_preset(seed, TablePreset::Watch));
     assert_clean(regression_seeds(drawn), SimPlan::from_seed);
 }
 
 #[test]
 fn fixed_seed_range_has_no_violations() {
     assert_clean((5000..5040).collect(), SimPlan::from_seed);
+}
+
+#[test]
+fn watchers_receive_every_kind_of_change_and_are_deterministic() {
+    let report = |seed| run(&SimPlan::from_preset(seed, TablePreset::Watch));
+    let reports: Vec<_> = (24..40).map(report).collect();
+    reports.iter().for_each(|report| assert_eq!(report.violations, []));
+    for event in [
+        "watcher received siblings",
+        "watcher received a deletion",
+        "watcher received a range deletion",
+        "watcher received a later reset",
+        "watch page received by a native driver",
+    ] {
+        assert!(reports.iter().any(|report| report.coverage.contains_key(event)), "{event}");
+    }
+    assert_eq!(report(24).hash, reports[0].hash);
 }
 
 #[test]

@@ -36,6 +36,9 @@ struct SeedOverrides {
     /// Use these features of the data model. A planted bug has its own.
     #[arg(long)]
     tables: Option<TablePreset>,
+    /// Add watchers to every run.
+    #[arg(long)]
+    watchers: bool,
 }
 
 impl SeedOverrides {
@@ -46,6 +49,9 @@ impl SeedOverrides {
             (None, Some(preset)) => SimPlan::from_preset(seed, preset),
             (None, None) => SimPlan::from_seed(seed),
         };
+        if self.watchers {
+            plan.options = plan.options.with_watchers();
+        }
         if let Some(count) = self.workers.map(usize::from) {
             plan.options.workers = count..=count;
         }
@@ -280,21 +286,30 @@ fn print_new_violations(seed: u64, report: &SimReport, printed: &mut BTreeSet<St
     }
 }
 
-/// Returns the command that runs a seed again with the same workers, tables and planted bug.
+/// Returns the command that runs a seed again with the same workers, tables, watchers and planted bug.
 fn replay_command(options: &SimOptions) -> String {
     let mut command = format!("cargo run --release -p dunlin-sim -- run --seed {}", options.seed);
     command.extend(options.planted.map(|bug| format!(" --planted {bug}")));
     if options.workers.start() == options.workers.end() {
         command += &format!(" --workers {}", options.workers.end());
     }
-    let fits = |preset: &&TablePreset| {
-        let drawn = SimPlan::from_preset(options.seed, **preset).options;
-        (drawn.table, drawn.collections, drawn.conditions)
-            == (options.table, options.collections, options.conditions)
+    let fits = |SimPlan { options: drawn, .. }| {
+        let drawn = if options.watchers.is_some() { drawn.with_watchers() } else { drawn };
+        (drawn.table, drawn.collections, drawn.conditions, drawn.watchers)
+            == (options.table, options.collections, options.conditions, options.watchers)
     };
-    if options.planted.is_none() && !fits(&&TablePreset::draw(options.seed)) {
-        let preset = TablePreset::value_variants().iter().find(fits).and_then(TablePreset::to_possible_value);
-        command.extend(preset.map(|preset| format!(" --tables {}", preset.get_name())));
+    if options.planted.is_none() && !fits(SimPlan::from_seed(options.seed)) {
+        let preset = TablePreset::value_variants()
+            .iter()
+            .find(|preset| fits(SimPlan::from_preset(options.seed, **preset)));
+        command.extend(
+            preset
+                .and_then(TablePreset::to_possible_value)
+                .map(|preset| format!(" --tables {}", preset.get_name())),
+        );
+    }
+    if options.watchers.is_some() && !options.focuses_on_watchers() {
+        command += " --watchers";
     }
     command
 }

@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 /// Interval at which the nodes take turns to flush their memtables, in runs with cold data.
 const FLUSH_INTERVAL: Nanos = SECOND / 5;
-/// Interval at which the nodes take turns to compact a table whose purging is tested.
+/// Interval at which the nodes take turns to compact a table whose purging is tested. Short runs with watchers use
+/// a third of it.
 const COMPACTION_INTERVAL: Nanos = SECOND;
 
 impl SimCluster {
@@ -36,9 +37,7 @@ impl SimCluster {
             SimFault::Leave { machine }
             | SimFault::Remove { machine }
             | SimFault::Replace { machine, .. }
-                if !cluster.options.has_main_table()
-                    && !cluster.is_ready(machine)
-                    && !cluster.is_healed() =>
+                if cluster.options.is_short() && !cluster.is_ready(machine) && !cluster.is_healed() =>
             {
                 cluster.inject_later(SECOND / 5, fault);
             }
@@ -72,7 +71,9 @@ impl SimCluster {
                     self.compact(machine, Some(def.id.paxos()));
                 }
             }
-            self.world.sleep(COMPACTION_INTERVAL).await;
+            self.world
+                .sleep(COMPACTION_INTERVAL / if self.options.focuses_on_watchers() { 3 } else { 1 })
+                .await;
         }
     }
 

@@ -8,12 +8,12 @@ mod duplicate_node;
 mod inject;
 mod inspect;
 mod machine;
-mod paxos_faults;
 #[cfg(test)]
 mod paxos_script;
 mod paxos_state;
 #[cfg(test)]
 mod paxos_tests;
+mod request_faults;
 mod rollback;
 mod site;
 mod startup;

@@ -72,6 +72,11 @@ impl Driver {
                         return rejected;
                     }
                 }
+                // A watch has no last page.
+                DriverResponse::Page(rows, _) if text.starts_with("WATCH") => {
+                    world.trace_event("watch page received by a native driver", &[]);
+                    return CqlReply::rows(Vec::new(), rows);
+                }
                 DriverResponse::Page(rows, state) => {
                     world.trace_event("native: next page fetched", &[]);
                     earlier.extend(rows);

@@ -46,10 +46,10 @@ impl DriverRequest {
             Some("COUNTER") => 2,
             _ => 0,
         };
-        let uses_paxos =
-            !text.starts_with("SELECT") && (text.contains(" IF ") || text.contains(COUNTERS_TABLE));
-        let is_data =
-            ["BEGIN", "INSERT", "UPDATE", "DELETE", "SELECT"].iter().any(|keyword| text.starts_with(keyword));
+        let is_read = text.starts_with("SELECT") || text.starts_with("WATCH");
+        let uses_paxos = !is_read && (text.contains(" IF ") || text.contains(COUNTERS_TABLE));
+        let is_data = is_read
+            || ["BEGIN", "INSERT", "UPDATE", "DELETE"].iter().any(|keyword| text.starts_with(keyword));
         let mut request = DriverRequest {
             is_data,
             batch_type,
@@ -74,6 +74,10 @@ impl DriverRequest {
         }
         if self.uses_paxos {
             self.take_paxos_options(&mut text);
+        }
+        // A driver resumes a watch with a bound token or with the paging state; the `WAIT` selects which.
+        if text.contains("000ms AND SINCE '") {
+            self.page = take_option(&mut text, " AND SINCE ").map(|token| token.replace('\'', "").into());
         }
         self.timestamp = match mode {
             _ if self.is_batch => None,

@@ -1,7 +1,7 @@
 //! Planted bugs, which prove that the checkers detect real faults.
 //!
 //! They are injected where the simulator connects to a node: in client requests and responses (`edge`), in
-//! internode messages (`wire`, `partitions`, `paxos`) and their handling (`handler`, `updates`), and in the
+//! internode messages (`wire`, `partitions`, `paxos`, `watch`) and their handling (`handler`, `updates`), and in the
 //! node's configuration and disk (`node`). The production code contains none of them.
 
 pub(crate) mod edge;
@@ -11,6 +11,7 @@ mod partitions;
 mod paxos;
 pub(crate) mod trees;
 pub(crate) mod updates;
+mod watch;
 pub(crate) mod wire;
 
 use crate::bug::Bug;
@@ -19,7 +20,7 @@ use crate::fault::KINDS;
 use crate::network::NetworkConditions;
 use crate::options::{LONG_GC_GRACE_S, Protocols, SimOptions};
 use crate::oracle::TableMode;
-use crate::table_options::{SimClustering, SimConditions, SimTableOptions};
+use crate::table_options::{SimClustering, SimConditions, SimTableOptions, SimWatchers};
 use dunlin_types::Consistency;
 
 /// Fault kinds that make replicas diverge.
@@ -80,6 +81,7 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
             gc_grace_s: LONG_GC_GRACE_S,
             ..under(&["clock-jump"])
         },
+        _ if bug.oracle() >= 22 => watch_options(drawn, bug),
         _ if bug.oracle() >= 19 => paxos_options(drawn, bug),
         _ => storage_options(drawn, bug),
     }
@@ -202,6 +204,51 @@ fn paxos_options(drawn: SimOptions, bug: Bug) -> SimOptions {
         Bug::ChangeAppliedAfterPurge => SimOptions { duration: 18 * SECOND, ..with_fast_purge(under(&[])) },
         Bug::ShardsShareRegister => SimOptions { nodes: 6, replicas: [3, 3], ..under(PROPOSER_FAULTS) },
         _ => under(PROPOSER_FAULTS),
+    }
+}
+
+/// Like [`options`], for the bugs in `WATCH`. Most have one replica, because any other would report the same changes.
+fn watch_options(drawn: SimOptions, bug: Bug) -> SimOptions {
+    let watchers = SimWatchers { count: 4, is_focus: true, ..SimWatchers::default() };
+    let base = SimOptions {
+        watchers: Some(watchers),
+        mode: TableMode::Siblings,
+        nodes: 4,
+        joiners: 2,
+        replicas: [1, 0],
+        vnodes: 16,
+        clients: 3,
+        think_time: 50 * MILLISECOND,
+        keys_change_every: 2 * SECOND,
+        write_levels: vec![(Consistency::Quorum, 1)],
+        read_levels: vec![(Consistency::Quorum, 1)],
+        gc_grace_s: LONG_GC_GRACE_S,
+        repair_interval_s: 5,
+        duration: 10 * SECOND,
+        faults: 4,
+        sloppy: false,
+        buggify: false,
+        workers: 1..=1,
+        ..drawn
+    };
+    let under = |names: &[&str]| with_faults(&base, names);
+    match bug {
+        Bug::RepairUnreported | Bug::NewOwnerReadFromNow => under(&["join", "leave"]),
+        Bug::EpochIgnored => SimOptions { replicas: [2, 0], ..under(&["restore", "rollback"]) },
+        Bug::PurgeUnreported => SimOptions {
+            gc_grace_s: 0,
+            purge_margin_s: 1,
+            repair_interval_s: 2,
+            mode: TableMode::LastWriteWins,
+            ..under(&[])
+        },
+        Bug::WatchRepairsNothing => SimOptions {
+            watchers: Some(SimWatchers { request_fault_percent: 40, ..watchers }),
+            replicas: [3, 0],
+            ..under(&[])
+        },
+        Bug::ResetAfterRestart => under(&["kill"]),
+        _ => SimOptions { faults: 0, ..under(&[]) },
     }
 }
 

@@ -1,7 +1,7 @@
 //! Bugs planted in internode traffic: a response is faked without sending the request, or the request or
 //! response is altered.
 
-use super::{partitions, paxos};
+use super::{partitions, paxos, watch};
 use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
@@ -31,7 +31,7 @@ pub type OwnNode = Arc<dyn Fn() -> Option<Arc<Node>> + Send + Sync>;
 /// Wraps a node's transport so that outgoing calls exhibit the planted bug.
 pub fn wrap_transport(inner: Arc<dyn Transport>, bug: Option<Bug>, node: OwnNode) -> Arc<dyn Transport> {
     match bug {
-        Some(bug) => Arc::new(BuggyTransport { inner, bug, node }),
+        Some(bug) => Arc::new(BuggyTransport { inner, bug, node, polled: Arc::default() }),
         None => inner,
     }
 }
@@ -40,6 +40,7 @@ struct BuggyTransport {
     inner: Arc<dyn Transport>,
     bug: Bug,
     node: OwnNode,
+    polled: Arc<watch::PolledKeys>,
 }
 
 impl Transport for BuggyTransport {
@@ -58,11 +59,13 @@ impl Transport for BuggyTransport {
         if lane == Lane::Gossip {
             return self.inner.call(to, lane, body, timeout);
         }
-        let (inner, bug, node) = (self.inner.clone(), self.bug, self.node.clone());
+        let (inner, bug, node, polled) =
+            (self.inner.clone(), self.bug, self.node.clone(), self.polled.clone());
         Box::pin(async move {
             let mut envelope =
                 Envelope::decode(&body).expect("a request from a node of this build must decode");
-            if let Some(response) = fake_response(bug, &envelope.request)
+            let fake = polled.fake_response(bug, &envelope.request);
+            if let Some(response) = fake.or_else(|| fake_response(bug, &envelope.request))
                 && !node().is_some_and(|node| paxos::is_exempt(bug, &node, &envelope.request))
             {
                 return Ok(response.encode());
@@ -89,10 +92,12 @@ impl Transport for BuggyTransport {
             };
             let mut response = send().await.map(decode);
             if let Ok(response) = &mut response {
-                if let Some(read) = paxos::substitute_read(bug, &envelope, response) {
+                let read = paxos::substitute_read(bug, &envelope, response);
+                if let Some(read) = read.or_else(|| watch::substitute_read(bug, &envelope, response)) {
                     *response = decode(inner.call(to, lane, read.encode(), timeout).await?);
                 }
                 paxos::alter_response(bug, &envelope.request, response);
+                watch::alter_response(bug, &envelope.request, response);
                 partitions::alter_response(bug, response);
                 if let Some(node) = node().filter(|_| partitions::needs_own_response(bug, &envelope.request))
                 {

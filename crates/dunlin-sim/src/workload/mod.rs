@@ -19,6 +19,7 @@ mod session;
 mod slices;
 mod statement;
 mod topology;
+mod watch;
 mod write;
 
 pub use batches::batch_rows;
@@ -29,7 +30,7 @@ pub use statement::unpadded;
 use crate::executor::{MILLISECOND, Nanos, SECOND};
 use crate::native::Driver;
 use crate::options::SimOptions;
-use crate::oracle::{AtomicBatch, ElementHistory, KeyId, RunHistory};
+use crate::oracle::{AtomicBatch, ElementHistory, KeyId, RunHistory, WatchHistory};
 use dunlin_check::serial::SerialHistory;
 use dunlin_types::Key;
 use parking_lot::Mutex;
@@ -63,6 +64,8 @@ pub struct Workload {
     history: Mutex<RunHistory>,
     elements: Mutex<ElementHistory>,
     serial: Mutex<SerialLog>,
+    /// Histories of the watchers that have finished.
+    watchers: Mutex<Vec<WatchHistory>>,
     timestamps: Mutex<BTreeSet<u64>>,
     recreated: Mutex<Vec<Recreated>>,
     batches: Mutex<Vec<AtomicBatch>>,
@@ -73,6 +76,7 @@ pub struct Workload {
 #[derive(Default)]
 struct WorkloadProgress {
     stop: bool,
+    finish_watchers: bool,
     in_flight: u64,
     started: Nanos,
     extra_clients: u32,
@@ -88,6 +92,7 @@ impl Workload {
             history: Mutex::default(),
             elements: Mutex::default(),
             serial: Mutex::default(),
+            watchers: Mutex::default(),
             timestamps: Mutex::default(),
             recreated: Mutex::default(),
             batches: Mutex::default(),
@@ -110,6 +115,30 @@ impl Workload {
 
     fn is_over(&self) -> bool {
         self.progress.lock().stop
+    }
+
+    /// Returns the table of each watcher.
+    pub fn watched_tables(&self) -> Vec<&'static str> {
+        let options = &self.options;
+        let mut tables = Vec::from_iter(options.collections.map(|_| COLLECTIONS_TABLE));
+        tables.extend(options.conditions.into_iter().flat_map(|table| table.names()));
+        tables.extend(options.has_main_table().then_some(TABLE));
+        tables.into_iter().cycle().take(options.watchers.map_or(0, |watchers| watchers.count)).collect()
+    }
+
+    /// Signals the watchers that their tables have converged. Returns the number of those that have finished.
+    pub fn finish_watchers(&self) -> usize {
+        self.progress.lock().finish_watchers = true;
+        self.watchers.lock().len()
+    }
+
+    fn are_watchers_finishing(&self) -> bool {
+        self.progress.lock().finish_watchers
+    }
+
+    /// Removes and returns what the finished watchers have received from the main table.
+    pub fn take_watchers(&self) -> Vec<WatchHistory> {
+        std::mem::take(&mut self.watchers.lock())
     }
 
     /// Returns the number of statements in flight.

@@ -102,10 +102,11 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
         "CREATE KEYSPACE IF NOT EXISTS {KEYSPACE} WITH replication = {} AND sloppy_quorum = {sloppy};",
         replication(*copies)
     )];
-    if options.has_main_table() {
-        statements.extend([main, table(PIPELINE_TABLE, "a text, b text")]);
+    statements.extend(options.has_main_table().then_some(main));
+    if !options.is_short() {
+        statements.push(table(PIPELINE_TABLE, "a text, b text"));
+        statements.extend(options.has_rows().then(|| table(CELLS_TABLE, &(CELLS.join(" text, ") + " text"))));
     }
-    statements.extend(options.has_rows().then(|| table(CELLS_TABLE, &(CELLS.join(" text, ") + " text"))));
     // The default grace period outlasts the run; a logged batch that is older would not be replayed.
     statements.extend(options.table.atomic_batches.then(|| clustered(BATCHES_TABLE, "v text", mode)));
     statements

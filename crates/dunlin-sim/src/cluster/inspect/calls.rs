@@ -42,7 +42,7 @@ impl Handler for CheckedHandler {
 
 impl CheckedHandler {
     async fn serve(&self, cluster: &SimCluster, incoming: Incoming) -> Bytes {
-        if let Some(rejection) = cluster.disturb_paxos_request(self.machine, &incoming.body).await {
+        if let Some(rejection) = cluster.disturb_request(self.machine, &incoming.body).await {
             return rejection;
         }
         let Some(running) = cluster.running(self.machine) else {

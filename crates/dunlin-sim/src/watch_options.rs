@@ -1,0 +1,69 @@
+//! Options of the runs with watchers.
+
+use crate::executor::{MILLISECOND, SECOND};
+use crate::fault::KINDS;
+use crate::options::{LONG_GC_GRACE_S, Protocols, SimOptions};
+use crate::oracle::TableMode;
+use crate::random::{RandomPurpose, SeededRng};
+use crate::table_options::{SimTableOptions, SimWatchers};
+use dunlin_types::Consistency;
+
+impl SimOptions {
+    /// Adds watchers, unless the run has some, and changes nothing else. There is often only one, because the read
+    /// repairs of one watcher make the replicas report to the others what those may have missed.
+    #[must_use]
+    pub fn with_watchers(mut self) -> SimOptions {
+        let count = SeededRng::new(self.seed, RandomPurpose::Watchers).pick(&[1, 1, 2, 3]);
+        self.watchers.get_or_insert(SimWatchers { count, ..SimWatchers::default() });
+        self
+    }
+
+    /// Makes the run short and its cluster small, with watchers and little else than the writes that they follow.
+    #[must_use]
+    pub fn focused_on_watchers(mut self) -> SimOptions {
+        let mut rng = SeededRng::new(self.seed, RandomPurpose::WatchFocus);
+        if rng.chance(0.08) {
+            return self.with_only_conditions().with_watchers();
+        }
+        let change =
+            self.draw_small_cluster(&mut rng, &["join", "join", "leave", "leave", "replace", "remove"]);
+        let topology_change = rng.chance(0.4).then_some(change);
+        self.fault_kinds =
+            (0..KINDS.len()).filter(|kind| KINDS[*kind] == change || rng.chance(0.5)).collect();
+        self.shorten(&mut rng);
+        if rng.chance(0.12) {
+            self = self.with_collections();
+        }
+        if rng.chance(0.04) {
+            (self.faults, self.buggify, self.statements, self.internode_requests) = (0, false, 8192, 16_384);
+        }
+        let (count, request_fault_percent) = (rng.pick(&[1, 1, 2, 3]), rng.pick(&[0, 0, 10, 30]));
+        SimOptions {
+            watchers: Some(SimWatchers { count, is_focus: true, request_fault_percent, topology_change }),
+            ..self
+        }
+    }
+
+    fn shorten(&mut self, rng: &mut SeededRng) {
+        self.table = SimTableOptions { clustering: self.table.clustering, ..SimTableOptions::default() };
+        self.mode = rng.pick(&[self.mode, self.mode, self.mode, TableMode::LastWriteWins]);
+        self.clients_use = rng.pick(&[Protocols::Text, Protocols::Both]);
+        (self.gentle, self.hints_only, self.extreme_changes) = (false, false, false);
+        (self.vnodes, self.joiners, self.workers) = (16, self.joiners.max(1), 1..=rng.pick(&[1, 1, 2, 3]));
+        (self.clients, self.think_time) = (rng.pick(&[2, 3]), rng.between(30, 120) * MILLISECOND);
+        (self.duration, self.faults) = (rng.between(6, 12) * SECOND, rng.between(2, 8));
+        // Only the last change of a row shows whether one was missed, so rows go out of use soon.
+        self.keys_change_every = rng.between(1, 5) * SECOND;
+        (self.scans, self.double_reads, self.padding_max) = (0.0, 0.0, self.padding_max.min(300));
+        self.write_levels.push((Consistency::One, 3));
+        if self.replication_factor() < 3 {
+            self.data_loss_machines = 1;
+        }
+        // A reset conceals every change that was missed before it, so half of the runs purge nothing.
+        if self.purges_tombstones() {
+            self.gc_grace_s = rng.pick(&[0, 1, 1, 3, LONG_GC_GRACE_S]);
+        }
+        (self.repair_interval_s, self.purge_margin_s) =
+            if self.purges_tombstones() { (2, 1) } else { (5, 5) };
+    }
+}
