@@ -32,6 +32,8 @@ const PREEMPTION_BACKOFF: Backoff =
     Backoff { initial: Duration::from_millis(1), max: Duration::from_millis(100) };
 /// Number of rounds that a competing proposer needs for a write, and for which a preempted one pauses.
 const ROUNDS_PER_WRITE: u32 = 3;
+/// Maximum estimate of the time of those rounds.
+const WRITE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// An operation with the outcome that a proposal gives it.
 type Evaluated = (Arc<Submission>, ProposeOutcome);
@@ -242,14 +244,14 @@ impl PartitionProposer {
             BallotError::Outdated(ballot) | BallotError::Preempted(ballot) => {
                 count(&core.stats.paxos.preemptions);
                 core.runtime.event("paxos_preempted", self.voters.target.token.0, self.preemptions.into());
-                let write_time = self.round_times.unwrap_or_default().0 * ROUNDS_PER_WRITE;
+                // Capped, because a round may have included a pause of the process.
+                let write_time =
+                    (self.round_times.unwrap_or_default().0 * ROUNDS_PER_WRITE).min(WRITE_TIME_MAX);
                 let range = PREEMPTION_BACKOFF.delay(self.preemptions) + write_time;
                 let jitter_us = core.runtime.below(u64::try_from(range.as_micros()).unwrap_or(u64::MAX)) + 1;
                 (self.highest, self.preemptions) =
                     (self.highest.max(ballot), self.preemptions.saturating_add(1));
-                core.runtime
-                    .sleep(write_time.min(ROUND_TIMEOUT_MIN) + Duration::from_micros(jitter_us))
-                    .await;
+                core.runtime.sleep(write_time + Duration::from_micros(jitter_us)).await;
             }
         }
     }
