@@ -7,6 +7,7 @@ use crate::oracle::{Rule, Violation};
 use crate::workload::unpadded;
 use bytes::Bytes;
 use dunlin_replication::repair::summary::Trimming;
+use dunlin_ring::StagedChange;
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::trim::trim_expired;
 use dunlin_types::{HostId as NodeId, Key, KeyRef, Micros, Record, RecordValue, TableId};
@@ -155,6 +156,11 @@ impl SimCluster {
         for number in leaving {
             let Some(running) = self.running(number) else { continue };
             let me = running.node.host();
+            // An abort that was concurrent with the end of the decommission makes the node join again.
+            let chain = running.node.membership.chain();
+            if chain.is_some_and(|chain| matches!(chain.staging().change(me), Some(StagedChange::Join(_)))) {
+                continue;
+            }
             let others = self.active_machines().into_iter().filter(|other| *other != number);
             let removed = others.map(|other| self.running(other)).all(|other| {
                 other.is_some_and(|other| other.node.view().layouts.iter().all(|layout| !layout.contains(me)))
