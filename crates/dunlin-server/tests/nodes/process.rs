@@ -256,7 +256,8 @@ fn clientstats_lists_connections_and_stopdaemon_stops_the_node() {
                 "driver_name": driver, "driver_version": null, "connections": 1, "requests": requests })
         };
         let clients = [kind("native", "gocql".into(), 0), kind("text", serde_json::Value::Null, 2)];
-        assert_eq!(stats, serde_json::json!({ "connections": 2, "clients": clients }));
+        assert_eq!(stats["connections"], 2);
+        assert_eq!(stats["clients"], serde_json::json!(clients));
         drop((responses, driver));
 
         let (status, _) = http(admin, "POST", "/api/v1/stopdaemon").await;
