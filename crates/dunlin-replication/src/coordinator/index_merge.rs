@@ -137,8 +137,7 @@ impl CandidateMerge<'_> {
     }
 
     fn split(self, key: &Key) -> (&[u8], &[u8]) {
-        let key = key.as_bytes();
-        key::split(key).filter(|_| self.request.table.is_clustered()).unwrap_or((key, &[]))
+        self.request.table.split_key(key.as_bytes())
     }
 }
 

@@ -10,7 +10,7 @@ use super::tracker::ReadReply;
 use crate::message::ScanReplicaRequest;
 use crate::message::scan::ScanBatch;
 use crate::store::{RecordPage, ScannedRecord};
-use dunlin_types::partition::{BundleWriter, RawBundle, key};
+use dunlin_types::partition::{BundleWriter, RawBundle};
 use dunlin_types::{ClusterError, ErrorCode, HostId, Key, Record, RecordBytes, ReplicaOutcome, Token};
 use futures::stream::{self, StreamExt};
 use smallvec::SmallVec;
@@ -54,11 +54,9 @@ impl ScanExecutor<'_> {
         self,
         rest: &mut PartitionCopies<'p>,
     ) -> Option<(Token, &'p [u8], PartitionCopies<'p>)> {
-        let is_clustered = self.target.table.def.is_clustered();
-        let partition = |ScannedRecord { token, key, .. }: &'p ScannedRecord| {
-            let split = key::split(key.as_bytes()).filter(|_| is_clustered);
-            (*token, split.map_or(key.as_bytes(), |(prefix, _)| prefix))
-        };
+        let table = &self.target.table.def;
+        let partition =
+            |ScannedRecord { token, key, .. }: &'p ScannedRecord| (*token, table.split_key(key.as_bytes()).0);
         let first = rest.iter().filter_map(|(_, records)| records.first()).map(partition).min()?;
         let mut copies = PartitionCopies::new();
         for (host, records) in rest {

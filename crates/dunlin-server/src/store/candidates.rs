@@ -155,7 +155,7 @@ impl CandidateSearch<'_, '_> {
         let bytes = record.map_or(0, <[u8]>::len);
         self.list.advance(token, key, bytes)?;
         (self.pace)(key.len() + bytes);
-        let (prefix, suffix) = key::split(key).filter(|_| self.table.is_clustered()).unwrap_or((key, &[]));
+        let (prefix, suffix) = self.table.split_key(key);
         let is_on_rows = matches!(self.kind, Some(ColumnKind::Regular | ColumnKind::Clustering(_)));
         let is_candidate = |record: &&[u8]| {
             record.first() != Some(&Record::RANGE_TOMBSTONES)

@@ -6,7 +6,7 @@ use dunlin_cql::key::{clustering_values, partition_values};
 use dunlin_storage::TermExtractor;
 use dunlin_types::TableDef;
 use dunlin_types::codec::DecodeError;
-use dunlin_types::partition::key::{self, STATICS};
+use dunlin_types::partition::key::STATICS;
 use dunlin_types::raw_record::{LwwView, for_each_value};
 use dunlin_types::row::{PLAIN_COLUMN, RawColumn, RawElements, RawRow};
 use dunlin_types::schema::{ColumnId, ColumnKind, IndexDef, IndexId, IndexTarget};
@@ -58,7 +58,7 @@ impl TermExtractor for ColumnTerms {
     }
 
     fn terms(&self, key: &[u8], record: &[u8], emit: &mut dyn FnMut(&[u8])) {
-        let (prefix, suffix) = key::split(key).filter(|_| self.table.is_clustered()).unwrap_or((key, &[]));
+        let (prefix, suffix) = self.table.split_key(key);
         if self.kind != ColumnKind::PartitionKey && (self.kind == ColumnKind::Static) != (suffix == [STATICS])
         {
             return;

@@ -11,7 +11,7 @@ use dunlin_replication::scan_step::RowVerdict;
 use dunlin_types::TableDef;
 use dunlin_types::filter::ValueTest;
 use dunlin_types::partition::KeyRange;
-use dunlin_types::partition::key::{self, STATICS};
+use dunlin_types::partition::key::STATICS;
 use dunlin_types::raw_record::{LwwView, only_sibling};
 use dunlin_types::row::{PLAIN_COLUMN, RawColumn, RawRow};
 use dunlin_types::schema::ColumnDef;
@@ -76,7 +76,7 @@ impl<'a> ReplicaRowFilter<'a> {
 
     /// Decides about the next record. A partition's static row must come before its other rows.
     pub fn verdict(&mut self, key: &[u8], record: &[u8]) -> RowVerdict {
-        let (prefix, suffix) = key::split(key).filter(|_| self.table.is_clustered()).unwrap_or((key, &[]));
+        let (prefix, suffix) = self.table.split_key(key);
         if prefix != self.prefix {
             self.begin_partition(prefix);
         }

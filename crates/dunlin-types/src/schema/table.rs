@@ -191,6 +191,13 @@ impl TableDef {
         !self.clustering().is_empty()
     }
 
+    /// Splits a storage key into prefix and suffix. Without clustering columns, or if the key is malformed, the
+    /// whole key is the prefix.
+    #[inline]
+    pub fn split_key<'k>(&self, key: &'k [u8]) -> (&'k [u8], &'k [u8]) {
+        key::split(key).filter(|_| self.is_clustered()).unwrap_or((key, &[]))
+    }
+
     /// Returns the storage key of the record `suffix` in a partition; an empty suffix gives the key under which
     /// the whole partition is read. Without clustering columns, both are the partition key.
     ///
