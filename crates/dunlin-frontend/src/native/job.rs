@@ -11,11 +11,16 @@ use dunlin_native::request::Parameters;
 use dunlin_native::response::WriteType;
 use dunlin_native::wire::WireValue;
 use dunlin_query::QueryError;
+use dunlin_types::ErrorCode;
 use dunlin_types::mutation::BatchKind;
 use dunlin_types::schema::Schema;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// Maximum number of bytes that markers with the same name add to the values of a request. Binding may copy a
+/// value for each marker, so a small request could otherwise take gigabytes.
+const REPEATED_BYTES_MAX: usize = 16 << 20;
 
 /// A statement with its bound values.
 pub(super) struct JobStatement {
@@ -157,7 +162,13 @@ fn in_marker_order<'a>(
                 .cloned()
                 .ok_or_else(|| invalid(format!("no value supplied for bind marker {name}")))
         };
-        return markers.iter().map(value).collect();
+        let ordered = markers.iter().map(value).collect::<Result<Vec<_>, _>>()?;
+        if total_bytes(&ordered) > total_bytes(values) + REPEATED_BYTES_MAX {
+            let message =
+                format!("bind markers with the same name repeat more than {REPEATED_BYTES_MAX} bytes");
+            return Err(QueryError::new(ErrorCode::TooLarge, message));
+        }
+        return Ok(Cow::Owned(ordered));
     }
     if values.len() != markers.len() {
         // gocql sends no values with a kind of statement that it does not know, such as `WATCH`.
@@ -170,6 +181,10 @@ fn in_marker_order<'a>(
         )));
     }
     Ok(Cow::Borrowed(values))
+}
+
+fn total_bytes(values: &[BoundValue]) -> usize {
+    values.iter().map(|value| if let BoundValue::Value(bytes) = value { bytes.len() } else { 0 }).sum()
 }
 
 #[cfg(test)]
@@ -189,5 +204,16 @@ mod tests {
         assert_eq!(matched(&["b".into(), "a".into()]), Ok(vec![Unset, Null, Unset]));
         assert_eq!(matched(&["c".into(), "a".into()]).unwrap_err(), "no value supplied for bind marker b");
         assert_eq!(matched(&[]).unwrap_err(), "2 values were supplied for 3 bind markers");
+    }
+
+    #[test]
+    fn repeated_named_values_are_limited() {
+        let markers = ["a"; 18].map(|name| ColumnSpec { name: name.to_owned(), ty: ColumnType::Blob });
+        let names = ["a".to_owned()];
+        let values = [BoundValue::Value(vec![0u8; REPEATED_BYTES_MAX / 16].into())];
+        assert!(in_marker_order(&markers[1..], &names, &values).is_ok());
+        assert!(
+            in_marker_order(&markers, &names, &values).is_err_and(|error| error.code == ErrorCode::TooLarge)
+        );
     }
 }
