@@ -253,6 +253,7 @@ impl NativeErrorKind {
             (ProtocolVersion::V3, NativeErrorKind::WriteFailure(counts)) => {
                 NativeErrorKind::WriteTimeout(*counts)
             }
+            (ProtocolVersion::V3, NativeErrorKind::FunctionFailure) => NativeErrorKind::Invalid,
             _ => self.clone(),
         }
     }
@@ -537,6 +538,8 @@ mod tests {
         let expected =
             b"\0\0\0\x01\0\0\0\x01\0\0\0\0\0\x01a\0\0\0\x28org.apache.cassandra.db.marshal.TimeType";
         assert!(body(NativeResponse::Prepared(prepared))[6..].starts_with(expected));
+        let failure = NativeError { kind: NativeErrorKind::FunctionFailure, message: String::new() };
+        assert_eq!(body(NativeResponse::Error(failure)), [0, 0, 0x22, 0, 0, 0]);
     }
 
     #[test]
