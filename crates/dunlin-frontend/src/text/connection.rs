@@ -6,7 +6,7 @@
 
 use super::input::{InputFrame, InputRejection, TextInput, TrailingInput};
 use super::pipeline::Pipeline;
-use super::reply::error_reply;
+use super::reply::{WRITE_TIME_FIELD, error_reply};
 use super::session::TextSession;
 use crate::codec::{
     BACKLOG_BYTES, Codec, ConnectionState, PartialRequest, RECEIVE_BUDGET_EXHAUSTED, RequestStart,
@@ -289,9 +289,11 @@ impl TextCodec {
 
 /// Reserves memory for a reply that is queued behind `waiting` bytes of other unsent replies. Returns the
 /// reply, or an error reply instead if its rows do not fit in the budget for unsent responses.
-fn admit(state: &mut ConnectionState, reply: CqlReply, waiting: usize) -> CqlReply {
+pub(super) fn admit(state: &mut ConnectionState, reply: CqlReply, waiting: usize) -> CqlReply {
     let (bytes, max) = (reply.approximate_size(), state.services.settings.unsent_bytes);
-    if !matches!(reply.body, Body::Rows { .. }) || state.output.reserve(waiting + bytes) {
+    // The reply to an applied write is never replaced, because these errors say that nothing was applied.
+    let is_replaceable = matches!(reply.body, Body::Rows { .. }) && reply.field(WRITE_TIME_FIELD).is_none();
+    if !is_replaceable || state.output.reserve(waiting + bytes) {
         return reply;
     }
     let error = if bytes > max {

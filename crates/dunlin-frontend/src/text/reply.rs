@@ -8,6 +8,9 @@ use dunlin_types::error::WriteApplied;
 /// Version of the text protocol, as reported by `SHOW VERSION`.
 const PROTOCOL_VERSION: &str = "1";
 
+/// Field that ends the rows of a conditional statement if it was applied.
+pub(super) const WRITE_TIME_FIELD: &str = "writetime";
+
 /// Converts the response of an executed statement to a reply.
 pub(crate) fn reply(QueryResponse { outcome, warnings, trace }: QueryResponse) -> CqlReply {
     CqlReply { warnings, trace, body: outcome.map_or_else(error_body, result_body) }
@@ -31,7 +34,7 @@ fn result_body(result: QueryResult) -> Body {
         QueryResult::Conditional(result) => Body::Rows {
             columns: result.columns.into_iter().map(|(name, _)| name).collect(),
             rows: result.rows,
-            end: result.written.iter().map(|time| field("writetime", time.0.to_string())).collect(),
+            end: result.written.iter().map(|time| field(WRITE_TIME_FIELD, time.0.to_string())).collect(),
         },
         QueryResult::Rows(QueryRows { columns, rows, page, context }) => {
             let page = page.map(|page| field("page", page));

@@ -3,7 +3,10 @@
 use super::session::TestShell;
 use super::wire::TextTestClient;
 use super::{TestNode, run};
+use crate::codec::ConnectionState;
+use crate::text::connection::admit;
 use dunlin_query::ClientSettings;
+use dunlin_types::ErrorCode;
 
 const BUDGET: usize = 1 << 20;
 
@@ -51,6 +54,19 @@ fn slow_readers_share_one_budget_and_block_neither_writes_nor_small_reads() {
         assert!(other.text().await.starts_with("COLUMNS"));
         assert!(slow[1].text().await.starts_with("COLUMNS"));
         assert!(node.services.unsent_budget.reserve(BUDGET).is_some(), "the whole budget was released");
+    });
+}
+
+#[test]
+fn applied_conditional_write_keeps_its_reply_without_budget() {
+    run(async {
+        let node = node().await;
+        let mut state = ConnectionState::new(node.services.clone());
+        let insert = "INSERT INTO kv (key, value) VALUES ('9', 'small') IF NOT EXISTS";
+        for expected in [None, Some(ErrorCode::Overloaded)] {
+            let reply = TestShell::new(&node).reply(insert).await;
+            assert_eq!(admit(&mut state, reply, 2 * BUDGET).code(), expected);
+        }
     });
 }
 
