@@ -41,7 +41,7 @@ pub fn restore(dir: &Path, name: &str) -> anyhow::Result<Value> {
     let tables = restored.tables.iter();
     Ok(json!({
         "restored": restored.name,
-        "tables": tables.clone().map(|t| t.dir.trim_start_matches("tables/").replace('/', ".")).collect::<Vec<_>>(),
+        "tables": tables.clone().map(|t| t.dir.strip_prefix("tables/").unwrap_or(&t.dir).replace('/', ".")).collect::<Vec<_>>(),
         "files": tables.clone().map(|t| t.sstables.len()).sum::<usize>(),
         "size_bytes": tables.map(|t| t.bytes()).sum::<u64>(),
         "next": NEXT_STEPS,

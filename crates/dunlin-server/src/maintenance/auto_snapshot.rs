@@ -4,6 +4,7 @@
 //! table, including a node that was down and drops the table when it returns. Hard links make this cheap;
 //! [`expire`] limits the number and age of the snapshots.
 
+use crate::store::table_of_directory;
 pub use dunlin_storage::snapshot::AUTO_SNAPSHOT_PREFIX as PREFIX;
 use dunlin_storage::{Engine, EngineError, EngineSnapshot};
 use dunlin_types::{Micros, TableId};
@@ -34,7 +35,7 @@ pub fn drop_table(
     metadata: Option<&[u8]>,
 ) -> Result<(), EngineError> {
     let Some(options) = engine.table_options(table) else { return Ok(()) };
-    let name = options.dir.trim_start_matches("tables/").replace('/', ".");
+    let name = table_of_directory(&options.dir);
     let snapshot_name = match metadata {
         Some(metadata) => snapshot_table(engine, table, &name, now, metadata)?,
         None => None,

@@ -432,6 +432,11 @@ pub(crate) fn table_directory(keyspace: &str, table: &str) -> String {
     format!("tables/{keyspace}/{table}")
 }
 
+/// Returns `KEYSPACE.TABLE` for a result of [`table_directory`].
+pub(crate) fn table_of_directory(directory: &str) -> String {
+    directory.strip_prefix("tables/").unwrap_or(directory).replace('/', ".")
+}
+
 /// Converts a table definition into the storage engine's table options.
 pub fn table_options(def: &TableDef) -> TableOptions {
     TableOptions {

@@ -10,6 +10,7 @@ use crate::admin::{AdminError, Params};
 use crate::maintenance::auto_snapshot;
 use crate::maintenance::snapshot_metadata::members_only;
 use crate::node::Node;
+use crate::store::table_of_directory;
 use dunlin_admin::{SnapshotMember, SnapshotMetadata, TaskStatus};
 use dunlin_replication::store::StoreError;
 use dunlin_ring::Layout;
@@ -92,10 +93,11 @@ fn find(engine: &Engine, name: &str, table: &str) -> Result<RestoreSource, Engin
         ))
     };
     let snapshot = snapshot.ok_or_else(missing)?;
-    let name_of = |dir: &str| dir.trim_start_matches("tables/").replace('/', ".");
-    let matching: Vec<_> = snapshot.tables.iter().filter(|kept| name_of(&kept.dir) == table).collect();
+    let matching: Vec<_> =
+        snapshot.tables.iter().filter(|kept| table_of_directory(&kept.dir) == table).collect();
     let Some(first) = matching.first() else {
-        let available: Vec<String> = snapshot.tables.iter().map(|kept| name_of(&kept.dir)).collect();
+        let available: Vec<String> =
+            snapshot.tables.iter().map(|kept| table_of_directory(&kept.dir)).collect();
         let available = available.join(", ");
         return Err(EngineError::Rejected(format!(
             "snapshot {name} does not contain table {table}; it contains {available}"

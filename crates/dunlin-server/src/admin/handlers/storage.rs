@@ -6,6 +6,7 @@ use crate::admin::{AdminError, Params};
 use crate::maintenance::cleanup::CleanupPlan;
 use crate::maintenance::{auto_snapshot, fold, snapshot_metadata};
 use crate::node::Node;
+use crate::store::table_of_directory;
 use dunlin_admin::{
     ClusterSnapshot, CorruptRegionInfo, NodeSnapshot, ScrubResult, ScrubbedTable, SnapshotList,
     SnapshotMetadata, TaskStatus, VerifyResult,
@@ -269,7 +270,7 @@ fn summarize(node: &Node, snapshot: &EngineSnapshot) -> dunlin_admin::SnapshotSu
         .map(|t| match view.schema.table_by_id(t.table) {
             Some(def) => format!("{}.{}", def.keyspace, def.name),
             None => {
-                format!("{} (dropped or truncated)", t.dir.trim_start_matches("tables/").replace('/', "."))
+                format!("{} (dropped or truncated)", table_of_directory(&t.dir))
             }
         })
         .collect();
