@@ -162,6 +162,7 @@ fn hint_sstable_and_log_subcommands_work() {
     );
     let tables = stdout_of(&cluster, &["tablestats", "dunlin", "kv"]);
     assert!(tables.contains("dunlin.kv") && tables.contains("SSTable count"), "{tables}");
+    assert!(stdout_of(&cluster, &["tablestats", "dunlin.kv"]).contains("dunlin.kv"));
     assert!(nodetool_err(&cluster, &["tablestats", "dunlin", "none"]).contains("unknown table"));
     query(&cluster, "CREATE TABLE wide (p text, q int, c int, PRIMARY KEY ((p, q), c))");
     for c in 0..5 {

@@ -9,10 +9,13 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Returns the tables selected by `keyspace=` and `table=`, with their Paxos tables; all tables if both are absent.
+/// `keyspace=` alone may have the form `KEYSPACE.TABLE`.
 pub(super) fn tables(node: &Node, params: &Params) -> Result<Vec<TableId>, AdminError> {
     let view = node.view();
-    let (keyspace, table) = (params.get("keyspace"), params.get("table"));
-    let fits = |given: Option<&String>, name: &str| given.is_none_or(|g| g == name);
+    let [keyspace, table] = ["keyspace", "table"].map(|name| params.get(name).map(String::as_str));
+    let qualified = keyspace.filter(|_| table.is_none()).and_then(|name| name.split_once('.'));
+    let (keyspace, table) = if qualified.is_some() { qualified.unzip() } else { (keyspace, table) };
+    let fits = |given: Option<&str>, name: &str| given.is_none_or(|g| g == name);
     let found: Vec<TableId> = view
         .schema
         .tables()
@@ -20,7 +23,7 @@ pub(super) fn tables(node: &Node, params: &Params) -> Result<Vec<TableId>, Admin
         .flat_map(|t| std::iter::once(t.id).chain(t.has_paxos_table.then(|| t.id.paxos())))
         .collect();
     if found.is_empty() && (keyspace.is_some() || table.is_some()) {
-        let name = [keyspace, table].into_iter().flatten().cloned().collect::<Vec<_>>().join(".");
+        let name = [keyspace, table].into_iter().flatten().collect::<Vec<_>>().join(".");
         return Err(AdminError::BadRequest(format!("unknown table {name}")));
     }
     Ok(found)
