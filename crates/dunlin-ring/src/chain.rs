@@ -247,7 +247,7 @@ impl LayoutChain {
     /// reading from it. A member that an operator is removing may have died before committing and is excused:
     /// the other members' commitments prove that it had streamed its data, and they no longer serve reads
     /// under the old ring layout should it still be alive. As with any removal, a majority of the old members
-    /// must remain.
+    /// must remain, unless the removals are forced.
     fn is_complete(&self, layout: &Layout) -> bool {
         let digest = layout.digest();
         let committed = |host: &HostId| self.watermarks.get(host).is_some_and(|m| m.committed(&digest));
@@ -256,13 +256,17 @@ impl LayoutChain {
             return true;
         }
         let gone: Vec<HostId> = missing.iter().chain(&layout.removed).copied().collect();
+        let is_forced = |host: &HostId| matches!(self.staging.change(*host), Some(StagedChange::ForceRemove));
         missing.iter().all(|host| self.staging.is_declared_dead(*host))
             && self.required(layout).any(|host| committed(&host))
-            && leaves_majority(&self.base, &gone)
+            && (leaves_majority(&self.base, &gone) || missing.iter().all(is_forced))
     }
 
     /// Returns the members that an operator is removing, if the change in progress can no longer be replaced by one
     /// without them. It completes without their commitment, so nothing that it depends on may wait for them.
+    ///
+    /// This does not check that a majority remains: that rule keeps two layouts from completing, whereas
+    /// [`Self::has_stale_source`] decides whether the other replicas suffice.
     pub fn excused_members(&self) -> BTreeSet<HostId> {
         let is_irrevocable = self.watermarks.values().any(|marks| marks.commitment().is_some());
         let required = self.candidates.iter().flat_map(|candidate| self.required(candidate));

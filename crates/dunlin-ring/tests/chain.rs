@@ -163,6 +163,26 @@ fn removing_a_member_that_died_before_committing_unblocks_the_layout() {
 }
 
 #[test]
+fn forced_removal_of_a_majority_that_died_before_committing_unblocks_the_layout() {
+    let cluster = ChainCluster::new(3, 3);
+    let (me, other, leaving) = (cluster.hosts[0], cluster.hosts[1], cluster.hosts[2]);
+    let (hosts, mut chain) = ([other, leaving, me], cluster.chains[0].clone());
+    chain.stage(leaving, leaving, StagedChange::Leave).unwrap();
+    assert!(hosts.iter().any(|host| chain.propose(*host, &hosts.into(), &[])));
+    let candidate = chain.newest().digest();
+    assert!(hosts.iter().all(|host| chain.acknowledge(*host)));
+    assert!(hosts.iter().all(|host| chain.set_synced(*host, &candidate)));
+    // Only the last node to advance sees every sync-ack, and commits.
+    assert!(hosts.iter().all(|host| chain.advance(*host)));
+    chain.stage(me, other, StagedChange::Remove).unwrap();
+    chain.stage(me, leaving, StagedChange::ForceRemove).unwrap();
+    assert!(!chain.advance(me), "without a majority, every removal must be forced");
+    chain.stage(me, other, StagedChange::ForceRemove).unwrap();
+    assert!(chain.advance(me));
+    assert_eq!(chain.completed().digest(), candidate);
+}
+
+#[test]
 fn leave_completes_or_can_be_aborted() {
     let mut cluster = ChainCluster::new(3, 3);
     let leaving = cluster.hosts[1];
