@@ -99,8 +99,8 @@ impl RollbackDetector {
             state.detector.record(message.from, current);
         }
         let peer = state.name(message.from);
-        drop(state);
         self.core.verified.clear();
+        drop(state);
         self.runs_changed.notify_one();
         let Some(missed) = missed else { return Ok(()) };
         tracing::error!(
