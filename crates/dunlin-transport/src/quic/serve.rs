@@ -365,6 +365,7 @@ impl ResponseQueue {
         let mut state = self.state.lock();
         state.closed = true;
         state.bytes = Vec::new();
+        self.capacity_freed.notify_one();
     }
 
     async fn wait_for_capacity(&self) {
@@ -400,9 +401,27 @@ async fn write_loop(shared: Arc<TransportShared>, outbox: Arc<ResponseQueue>, mu
         TransportCounters::add(&shared.counters.frames, frames);
         TransportCounters::add(&shared.counters.writes, 1);
         if stream.write_all(&buffer).await.is_err() {
+            // A reader that waits for capacity would otherwise never see that the connection has closed.
+            outbox.close();
             return;
         }
         buffer.clear();
         buffer.shrink_to(BUFFER_KEPT_BYTES);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn closing_a_full_queue_wakes_the_reader() {
+        let outbox = ResponseQueue::default();
+        outbox.state.lock().bytes.resize(UNSENT_BYTES_MAX, 0);
+        let mut context = Context::from_waker(Waker::noop());
+        let mut reader = pin!(outbox.wait_for_capacity());
+        assert!(reader.as_mut().poll(&mut context).is_pending());
+        outbox.close();
+        assert!(reader.as_mut().poll(&mut context).is_ready());
     }
 }
