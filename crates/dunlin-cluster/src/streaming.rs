@@ -12,6 +12,7 @@ use dunlin_replication::transfer::{TransferError, TransferProgress, sync_layout}
 use dunlin_ring::{Layout, LayoutDigest, LayoutStamp};
 use dunlin_types::MonoTime;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
@@ -114,7 +115,7 @@ impl RangeStreamer {
     async fn sync(self: Arc<Self>, layout: Arc<Layout>) {
         let version = layout.version;
         tracing::info!(version, "streaming data for the new ring layout");
-        let lost = self.core.state.lock().removed_members(&layout);
+        let lost: BTreeSet<_> = layout.removed.iter().copied().collect();
         // Wait for a running schema proposal: a change agreed under the old layouts alone must be applied
         // before they are retired.
         self.proposer.wait_for_proposal().await;

@@ -29,7 +29,7 @@ use dunlin_gossip::{Gossip, PeerView, key};
 use dunlin_paxos::Ballot;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::{View, ViewParts};
-use dunlin_ring::{Layout, LayoutChain, LayoutDigest, Member};
+use dunlin_ring::{LayoutChain, LayoutDigest, Member};
 use dunlin_types::runtime::TaskHandle;
 use dunlin_types::schema::{Schema, SchemaStamp};
 use dunlin_types::{HostId, NotReadyReason};
@@ -37,7 +37,7 @@ use join_request::JoinRequest;
 use loss_check::LossCheck;
 use rollback::RollbackState;
 use startup_sync::StartupSync;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -216,11 +216,6 @@ impl MembershipState {
     pub(crate) fn live_members(&self) -> Vec<(HostId, SocketAddr)> {
         let peers = self.gossip.peers().into_iter().filter(|p| p.up);
         peers.filter_map(|p| Some((p.host, p.address?))).collect()
-    }
-
-    /// Returns the members that an operator removed as dead, whose data is abandoned.
-    pub(crate) fn removed_members(&self, layout: &Layout) -> BTreeSet<HostId> {
-        layout.removed.iter().copied().collect()
     }
 }
 
