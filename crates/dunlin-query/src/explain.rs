@@ -3,19 +3,21 @@
 use crate::error::QueryError;
 use crate::result::QueryRows;
 use crate::routing::KeyRoute;
+use crate::select::key_too_long;
 use crate::services::ClientServices;
 use dunlin_cql::ReplyCell;
 use dunlin_replication::view::CountedLayouts;
 use dunlin_ring::Partitioner;
 use dunlin_types::{Consistency, ErrorCode, Key, TableDef};
 
-/// Returns the routing of `key` as rows of `item`, `value` and `note`.
+/// Returns the routing of a serialised partition key as rows of `item`, `value` and `note`.
 pub(crate) fn explain(
     services: &ClientServices,
     table: &TableDef,
-    key: &Key,
+    partition: &Key,
     consistency: Consistency,
 ) -> Result<QueryRows, QueryError> {
+    let key = &table.storage_key(partition, &[]).map_err(key_too_long)?;
     let view = services.view();
     let found = view.table(table.id).and_then(|found| Some((found, KeyRoute::for_key(&view, found, key)?)));
     let Some((found, route)) = found else {

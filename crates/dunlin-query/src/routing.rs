@@ -43,7 +43,7 @@ pub struct RouteReplica {
 }
 
 impl KeyRoute {
-    /// Computes the route of a key; `None` until the node is part of a cluster.
+    /// Computes the route of a storage key or partition prefix; `None` until the node is part of a cluster.
     pub fn for_key(view: &View, table: &TableView, key: &Key) -> Option<KeyRoute> {
         let layout = view.read_layout()?;
         let token = layout.token(&table.def, key);

@@ -328,6 +328,20 @@ fn described_schema_can_be_replayed() {
 }
 
 #[test]
+fn explain_shows_the_token_of_a_partition_with_clustering_columns() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut shell = TestShell::new(&node);
+        shell.check("CREATE TABLE t (k int, c int, PRIMARY KEY (k, c))", "OK\n").await;
+        shell.check("INSERT INTO t (k, c) VALUES (7, 1)", "OK\n").await;
+        let selected = shell.text("SELECT token(k) FROM t WHERE k = 7").await;
+        let token = selected.lines().find_map(|line| line.strip_prefix("ROW\t")).unwrap();
+        let explained = shell.text("EXPLAIN SELECT * FROM t WHERE k = 7").await;
+        assert!(explained.contains(&format!("ROW\ttoken\t{token}\t")), "{explained}");
+    });
+}
+
+#[test]
 fn node_that_is_not_serving_replies_not_ready() {
     run(async {
         let node = TestNode::start().await;
