@@ -55,6 +55,9 @@ impl Planner<'_> {
         for (at, write) in (1..).zip(&writes) {
             counters::check_in_batch(&write.table, kind, has_counters)
                 .map_err(|error| in_batch(error, at))?;
+            if using.request.is_some() {
+                write.check_deterministic_keys().map_err(|error| in_batch(error, at))?;
+            }
         }
         if has_counters || kind == BatchKind::Counter {
             counters::check_options(using)?;

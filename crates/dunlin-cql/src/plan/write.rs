@@ -256,7 +256,15 @@ impl PreparedWrite {
         if using.context.is_some() && (restrictions.has_in() || deletes_range) {
             return Err(invalid("CONTEXT applies to a single row: restrict every primary key column with ="));
         }
-        if using.request.is_some() && !restrictions.is_deterministic() {
+        if using.request.is_some() {
+            self.check_deterministic_keys()?;
+        }
+        Ok(())
+    }
+
+    /// Checks that a retry names the same keys, as `REQUEST` on the statement or its batch requires.
+    pub fn check_deterministic_keys(&self) -> PlanResult<()> {
+        if !self.restrictions.is_deterministic() {
             return Err(invalid(
                 "REQUEST deduplicates retries only if the key is the same, but a function returns a different \
                  key each time: use a literal key",

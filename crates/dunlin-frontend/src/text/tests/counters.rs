@@ -111,6 +111,20 @@ fn retry_with_the_request_id_counts_once_and_completes_a_batch() {
 }
 
 #[test]
+fn batch_with_a_request_id_cannot_generate_its_keys() {
+    let rest = "UPDATE u SET n += 1 WHERE k = uuid(); APPLY BATCH";
+    check(
+        "n",
+        &[
+            ("CREATE TABLE u (k uuid PRIMARY KEY, n counter)", ""),
+            (&format!("BEGIN COUNTER BATCH {REQUEST} {rest}"), "INVALID"),
+            (&format!("BEGIN COUNTER BATCH {rest}"), ""),
+            ("SELECT n FROM u", "1"),
+        ],
+    );
+}
+
+#[test]
 fn misuse_is_rejected() {
     let invalid = [
         "CREATE TABLE u (k counter PRIMARY KEY)",
