@@ -146,7 +146,7 @@ impl TermEncoder {
 }
 
 /// Returns whether an index on whole values of this type can look up a range.
-pub(crate) fn preserves_order(ty: &ColumnType, text: TextOptions) -> bool {
+fn preserves_order(ty: &ColumnType, text: TextOptions) -> bool {
     ty.is_scalar() && text == TextOptions::default()
 }
 

@@ -4,12 +4,12 @@ use super::operand::{Constraint, Operand};
 use super::restrictions::Restrictions;
 use crate::error::PlanResult;
 use crate::expression::Environment;
-use crate::index_term::preserves_order;
+use crate::index_term::TermEncoder;
 use crate::text_options::transform;
 use bytes::Bytes;
 use dunlin_types::TableDef;
 use dunlin_types::filter::{ColumnFilter, Comparison, IndexPredicate, ValueTest};
-use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, IndexDef, IndexTarget, TextOptions};
+use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, IndexTarget, TextOptions};
 
 /// Gives `=`, `CONTAINS` and `CONTAINS KEY` the meaning that the text options of an index define.
 pub(super) fn apply_text_options(table: &TableDef, filters: &mut [ColumnFilter]) {
@@ -39,7 +39,10 @@ pub(super) fn index_predicates(
         let own = filters.iter().chain(&on_clustering).filter(|filter| filter.column == column.id);
         // Two conditions on a collection may hold for different elements.
         let count = if index.target == IndexTarget::Full { 2 } else { 1 };
-        let tests = own.map(|filter| &filter.test).filter(|test| can_look_up(index, &column.ty, test));
+        let can_look_up = |test: &&ValueTest| {
+            TermEncoder::new(&column.ty, index.target, index.text).range([*test]).is_some()
+        };
+        let tests = own.map(|filter| &filter.test).filter(can_look_up);
         let tests: Vec<_> = tests.take(count).cloned().collect();
         if !tests.is_empty() {
             ranked.push((rank(column, &tests), IndexPredicate { index: index.id, column: column.id, tests }));
@@ -72,18 +75,6 @@ fn clustering_filters(
         }
     }
     Ok(filters)
-}
-
-fn can_look_up(index: &IndexDef, ty: &ColumnType, test: &ValueTest) -> bool {
-    match (test, index.target) {
-        (ValueTest::Compare(Comparison::Equal, _), IndexTarget::Full)
-        | (ValueTest::Contains(_), IndexTarget::Values)
-        | (ValueTest::ContainsKey(_), IndexTarget::Keys)
-        | (ValueTest::Entry(..), IndexTarget::Entries) => true,
-        (ValueTest::Compare(..), IndexTarget::Full) => preserves_order(ty, index.text),
-        (ValueTest::Text { target, options, .. }, _) => (*target, *options) == (index.target, index.text),
-        _ => false,
-    }
 }
 
 /// Estimates the share of rows that pass, without statistics; lower is fewer.
