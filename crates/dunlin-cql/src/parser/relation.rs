@@ -57,9 +57,6 @@ impl StatementParser<'_> {
             return Err(self.unsupported("custom index expressions"));
         }
         let name = self.name(ExpectedSyntax::Column)?;
-        if name == "expr" && self.current.kind == TokenKind::Symbol("(") {
-            return Err(self.unsupported("custom index expressions"));
-        }
         let predicate = if self.current.kind == TokenKind::Symbol("[") {
             self.advance()?;
             let key = self.term()?;
