@@ -23,14 +23,14 @@ pub struct QueryResponse {
 pub enum QueryResult {
     /// The statement returns nothing.
     Done,
-    /// One key was written.
+    /// One partition was written.
     Written {
         /// Causal context token that covers the write; `None` for a `last_write_wins` table.
         context: Option<String>,
     },
     /// All writes of a batch were applied.
     Batch {
-        /// Number of writes.
+        /// Number of statements; one with `IN` counts once for each partition.
         applied: u64,
     },
     /// The release version of this node, for `SHOW VERSION`.
@@ -61,7 +61,7 @@ pub struct QueryRows {
     pub columns: Vec<String>,
     /// Rows, each with one cell per column.
     pub rows: Vec<Vec<ReplyCell>>,
-    /// Token of the next page, if a scan has more rows.
+    /// Token of the next page, if there is one.
     pub page: Option<String>,
     /// Causal context token of a single-key read, if it was requested and no column carries it.
     pub context: Option<String>,

@@ -82,9 +82,10 @@ pub struct ClientSettings {
     pub scan_timeout: Duration,
     /// Timeout of a schema change.
     pub schema_timeout: Duration,
-    /// A page of a scan ends after about this many bytes.
+    /// A page of results ends after about this many bytes.
     pub page_bytes: usize,
-    /// A scan with `PAGING OFF` ends after about this many bytes, with a warning and a page token.
+    /// Approximate maximum size in bytes of a result without paging. A scan ends there with a warning and a page
+    /// token; other reads fail.
     pub unpaged_bytes: usize,
     /// Maximum number of keys of one statement that are processed concurrently.
     pub keys_in_parallel: usize,
