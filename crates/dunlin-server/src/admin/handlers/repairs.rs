@@ -114,9 +114,10 @@ impl Repairs {
         }
         work::tables(node, params)?;
         let peer = params.get("peer").map(|p| node.membership.status().host_of(p)).transpose();
+        let (keyspace, table) = work::keyspace_and_table(params);
         let scope = RepairScope {
-            keyspace: params.get("keyspace").cloned(),
-            table: params.get("table").cloned(),
+            keyspace: keyspace.map(str::to_owned),
+            table: table.map(str::to_owned),
             peer: peer.map_err(AdminError::BadRequest)?,
             primary: work::is_flag_set(params, "primary"),
             preview: work::is_flag_set(params, "preview"),

@@ -8,13 +8,17 @@ use dunlin_types::{Durability, HostId, TableId};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Returns the tables selected by `keyspace=` and `table=`, with their Paxos tables; all tables if both are absent.
-/// `keyspace=` alone may have the form `KEYSPACE.TABLE`.
-pub(super) fn tables(node: &Node, params: &Params) -> Result<Vec<TableId>, AdminError> {
-    let view = node.view();
+/// Returns `keyspace=` and `table=`. The first alone may have the form `KEYSPACE.TABLE`.
+pub(super) fn keyspace_and_table(params: &Params) -> (Option<&str>, Option<&str>) {
     let [keyspace, table] = ["keyspace", "table"].map(|name| params.get(name).map(String::as_str));
     let qualified = keyspace.filter(|_| table.is_none()).and_then(|name| name.split_once('.'));
-    let (keyspace, table) = if qualified.is_some() { qualified.unzip() } else { (keyspace, table) };
+    if qualified.is_some() { qualified.unzip() } else { (keyspace, table) }
+}
+
+/// Returns the tables selected by `keyspace=` and `table=`, with their Paxos tables; all tables if both are absent.
+pub(super) fn tables(node: &Node, params: &Params) -> Result<Vec<TableId>, AdminError> {
+    let view = node.view();
+    let (keyspace, table) = keyspace_and_table(params);
     let fits = |given: Option<&str>, name: &str| given.is_none_or(|g| g == name);
     let found: Vec<TableId> = view
         .schema
