@@ -265,8 +265,18 @@ impl Connection {
                  instead (9041 by default)";
             return ClientError::Handshake { addr, what: what.to_owned() };
         }
+        if self.peer_protocol != PeerProtocol::Node && is_native_response(self.reader.unread()) {
+            let what = "the port serves Cassandra's native protocol: use the node's text protocol port instead \
+                 (9041 by default)";
+            return ClientError::Handshake { addr, what: what.to_owned() };
+        }
         ClientError::Protocol { addr, what }
     }
+}
+
+/// Returns whether the peer's first bytes are a response frame of the native protocol, version 3 to 5.
+fn is_native_response(bytes: &[u8]) -> bool {
+    matches!(bytes, [0x83..=0x85, ..])
 }
 
 /// Returns whether the peer's first bytes are a TLS alert or handshake record.
