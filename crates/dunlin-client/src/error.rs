@@ -98,7 +98,7 @@ pub enum ClientError {
         column: String,
     },
     /// A key has too few or too many values for the call. Nothing was sent.
-    #[error("a key of {given} values does not fit this operation: the primary key of {table} is ({columns})")]
+    #[error("a key of length {given} does not fit this operation: the primary key of {table} is ({columns})")]
     KeyLength {
         /// Name of the table.
         table: String,
