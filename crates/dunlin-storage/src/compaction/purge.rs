@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::trim::{ValueKind, trim_expired};
-use dunlin_types::{Hlc, Micros, Token, TokenRange};
+use dunlin_types::{Micros, Token, TokenRange};
 
 /// Per token range of a table, the time (purge horizon) before which tombstones and expired values may be
 /// purged. The rule is not persisted and must be set again after each restart.
@@ -64,10 +64,7 @@ impl PurgeRule {
     /// Returns whether a record is old enough to be purged. Other copies of the key are not considered.
     pub(crate) fn allows(&self, token: Token, record: &RecordView) -> bool {
         let Some(before) = self.horizon(token) else { return false };
-        let Some(gone_at) = record.dead_at else { return false };
-        // A record without values is only a causal context, which has no timestamp, so its age is unknown.
-        let dated = record.written_max > Hlc::default();
-        dated && record.written_max < before && gone_at <= self.now && gone_at < before
+        record.purgeable_at().is_some_and(|at| at < before) && record.dead_at.is_some_and(|at| at <= self.now)
     }
 
     /// Returns the latest time before which tombstones may be purged for any token in `range`.

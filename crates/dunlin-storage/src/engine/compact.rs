@@ -50,13 +50,9 @@ impl Engine {
         on_progress: EngineProgressCallback<'_>,
     ) -> Result<(), EngineError> {
         for table in self.select_tables(table)? {
-            let inputs = |table: &LsmTable| {
+            self.run_exclusive(&table, on_progress, |jobs, table| {
                 let all: Vec<_> = table.state().sstables.iter().map(|(_, s)| s.clone()).collect();
                 let level = if table.strategy() == Strategy::Leveled { LEVEL_MAX } else { 0 };
-                (all, level)
-            };
-            self.run_exclusive(&table, on_progress, |jobs, table| {
-                let (all, level) = inputs(table);
                 // Rewriting a single SSTable gains nothing unless it purges tombstones or changes indexes.
                 let is_current = table.purge_rule().is_none() && table.state().to_reindex().next().is_none();
                 if all.is_empty() || (all.len() == 1 && is_current) {

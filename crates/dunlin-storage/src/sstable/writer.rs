@@ -188,10 +188,10 @@ impl SstWriter {
         let Some(first) = self.block.first() else { return Ok(()) };
         let mut raw = std::mem::take(&mut self.raw);
         self.block.take(&mut raw);
-        let offset = self.written + self.buffer.len() as u64;
+        let offset = self.stored_bytes();
         self.compressor.seal_block(&mut self.buffer, &raw, self.salt, offset);
         self.raw = raw;
-        self.index.push(first, self.written + self.buffer.len() as u64 - offset);
+        self.index.push(first, self.stored_bytes() - offset);
         let buffered: usize = self.secondary.iter().map(SegmentWriter::bytes).sum();
         if buffered as u64 >= self.segment_bytes
             || self.index.blocks() - self.segment_start == SEGMENT_BLOCKS_MAX
@@ -233,9 +233,9 @@ impl SstWriter {
 
     /// Appends the index, filter or directory uncompressed, because they are close to random data.
     fn append_part(&mut self, raw: &[u8]) -> BlockHandle {
-        let offset = self.written + self.buffer.len() as u64;
+        let offset = self.stored_bytes();
         seal_plain(&mut self.buffer, raw, self.salt, offset);
-        BlockHandle { offset, bytes: self.written + self.buffer.len() as u64 - offset }
+        BlockHandle { offset, bytes: self.stored_bytes() - offset }
     }
 
     fn write_out(&mut self) -> Result<(), EngineError> {

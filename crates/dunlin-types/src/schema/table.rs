@@ -216,10 +216,7 @@ impl TableDef {
     /// Returns the serialised partition key within a storage key or a partition prefix. A malformed key is
     /// returned whole.
     pub fn partition_of<'a>(&self, key: &'a [u8]) -> &'a [u8] {
-        let prefixed = key.split_first_chunk().filter(|_| self.is_clustered());
-        prefixed
-            .and_then(|(length, rest)| rest.get(..usize::from(u16::from_be_bytes(*length))))
-            .unwrap_or(key)
+        key::partition_key(key).filter(|_| self.is_clustered()).unwrap_or(key)
     }
 
     /// Returns this definition with other columns. Those that it loses are listed as dropped at `now`.
