@@ -283,8 +283,8 @@ impl Engine {
         part.map_or(Ok(MaintenanceStep::IDLE), |part| self.step_part(part))
     }
 
-    /// Freezes memtables that are full, the largest one under memory pressure, and the oldest one if the
-    /// commit log is too large.
+    /// Freezes memtables that are full, the largest one under memory pressure, the oldest one if the commit
+    /// log is too large, and those that [`Engine::freeze_for_indexes`] selects.
     fn freeze_due(&self) {
         let tables = self.tables.load();
         for table in tables.values() {

@@ -139,7 +139,8 @@ impl Engine {
     /// starting strictly after `after`, until it breaks. `expected` is a hint for the number of entries.
     ///
     /// The scan reads one version of the SSTable set and is unaffected by concurrent flushes and compactions.
-    /// Returns the [`crate::FoundRecord::visible_at`] position for all visited entries.
+    /// Returns the [`crate::FoundRecord::visible_at`] position for the visited entries, except the one at which
+    /// `visitor` breaks: that one must not be returned to a client.
     ///
     /// # Errors
     ///
