@@ -132,6 +132,17 @@ impl BenchDatabase {
         Ok(threads)
     }
 
+    /// Reads a table's files into the page cache, from which other workloads may have displaced them.
+    pub(super) fn load_page_cache(&self, table: &str) {
+        // Cassandra appends the table's id to the name of its directory.
+        let directory = format!("/bench/{table}{}", if self.is_cassandra() { '-' } else { '/' });
+        for_each_file(self.dir(), &|path, mut file| {
+            if path.to_string_lossy().contains(&directory) {
+                let _ = std::io::copy(&mut file, &mut std::io::sink());
+            }
+        });
+    }
+
     /// Runs `action`, and meanwhile evicts the cluster's files from the page cache five times a second.
     pub(super) fn without_page_cache<T: Send>(&self, action: impl FnOnce() -> T + Send) -> T {
         evict(self.dir());
@@ -146,11 +157,19 @@ impl BenchDatabase {
     }
 }
 
-/// Evicts a file, or all files in a directory, from the page cache. Ignores errors, since compactions delete files.
-fn evict(path: &Path) {
-    fs::read_dir(path).into_iter().flatten().flatten().for_each(|entry| evict(&entry.path()));
-    #[cfg(target_os = "linux")]
-    if let Ok(file) = fs::File::open(path) {
-        let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+/// Evicts all files in a directory from the page cache.
+fn evict(directory: &Path) {
+    for_each_file(directory, &|_, _file| {
+        #[cfg(target_os = "linux")]
+        let _ = rustix::fs::fadvise(_file, 0, None, rustix::fs::Advice::DontNeed);
+    });
+}
+
+/// Opens each file below `path`. Ignores errors, since compactions delete files.
+fn for_each_file(path: &Path, action: &dyn Fn(&Path, fs::File)) {
+    if let Ok(entries) = fs::read_dir(path) {
+        entries.flatten().for_each(|entry| for_each_file(&entry.path(), action));
+    } else if let Ok(file) = fs::File::open(path) {
+        action(path, file);
     }
 }

@@ -85,6 +85,7 @@ impl BenchMethod {
         let started = Instant::now();
         let database = start()?;
         let (start_s, empty_mib) = (started.elapsed().as_secs_f64(), database.resident_mib()?);
+        database.prioritise_compilers()?;
         let target = StatementTarget::new(database.host())?;
         // Without durable writes, Dunlin syncs its commit log in the background, but Cassandra writes none.
         workloads::create_keyspace(&target, self.durable || database.is_cassandra())?;
@@ -120,7 +121,6 @@ impl DatabaseRun<'_> {
 
     /// Runs each workload once, and on Cassandra again until its code is compiled.
     fn warm_up(&mut self, workloads: &[&BenchWorkload]) -> Result<()> {
-        self.database.prioritise_compilers()?;
         loop {
             let (started, seconds) = (Instant::now(), self.method.seconds.min(4));
             let share = self.database.compiler_share(|| {
@@ -144,6 +144,9 @@ impl DatabaseRun<'_> {
 
     fn measure(&mut self, workload: &BenchWorkload) -> Result<()> {
         self.database.wait_until_idle()?;
+        if workload.statement.starts_with("SELECT") && !workload.is_cold {
+            self.database.load_page_cache(&workload.table.name);
+        }
         let pids = self.database.pids();
         let read_before = system::disk_read_bytes(&pids)?;
         let (output, micros) =

@@ -59,13 +59,15 @@ impl CassandraBench {
         }
         let bin = self.bin.clone().map_or_else(build::release, Ok)?;
 
-        let start = || BenchCluster::start(&bin, work, NODES).map(BenchDatabase::Dunlin);
-        let mut report = ComparisonReport { workloads, results: vec![method.measure(workloads, start)?] };
+        // Cassandra comes first, so that its long warm-up does not separate the two measurements.
+        let mut report = ComparisonReport { workloads, results: Vec::new() };
         if !self.dunlin_only {
             let settings = CassandraSettings { heap_gib: method.heap, is_durable: method.durable };
             let start = || CassandraCluster::start_with(work, NODES, settings).map(BenchDatabase::Cassandra);
             report.results.push(method.measure(workloads, start)?);
         }
+        let start = || BenchCluster::start(&bin, work, NODES).map(BenchDatabase::Dunlin);
+        report.results.insert(0, method.measure(workloads, start)?);
         let tables = report.markdown(method)?;
         print!("{tables}");
 

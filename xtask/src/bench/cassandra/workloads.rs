@@ -18,7 +18,7 @@ const ALWAYS_NEW: &str = "--values 281474976710656";
 /// A table in the keyspace `bench`, and how it is filled.
 #[derive(Clone, Default)]
 pub(super) struct BenchTable {
-    name: String,
+    pub name: String,
     columns: &'static str,
     indexed: &'static [&'static str],
     /// The columns that an insert sets.
