@@ -162,8 +162,8 @@ pub(crate) fn is_applied(schema: &Schema, change: &SchemaChange) -> bool {
 /// # Errors
 ///
 /// Fails with `AlreadyExists` if the object to create exists, and with `Invalid` if an object that the change
-/// refers to no longer exists. A role change also fails if it exceeds the grant limit or its author's login
-/// has ended.
+/// refers to no longer exists, or is a table that has since been truncated or recreated. A role change also
+/// fails if it exceeds the grant limit or its author's login has ended.
 pub fn apply(
     schema: &Schema,
     change: SchemaChange,
@@ -205,7 +205,7 @@ pub fn apply(
         SchemaChange::AlterTable { from, to } => return alter_table(next, &from, &to, if_needed, stamp),
         SchemaChange::AlterColumns { table, change, if_needed: skips } => {
             let Some(present) = current(schema, &table) else {
-                return no_longer_exists(table_label(&table), if_needed);
+                return not_current(schema, &table, if_needed);
             };
             let altered = alter_columns(schema, present, &change, skips, stamp)?;
             if altered == *present {
@@ -215,7 +215,7 @@ pub fn apply(
         }
         SchemaChange::CreateIndex { table, index } => {
             let Some(present) = current(schema, &table) else {
-                return no_longer_exists(table_label(&table), false);
+                return not_current(schema, &table, false);
             };
             return indexes::create(schema, present, IndexDef { id: IndexId(id), ..index }, if_needed, stamp);
         }
@@ -258,9 +258,9 @@ fn alter_table(
     if_needed: bool,
     stamp: SchemaStamp,
 ) -> Result<SchemaOutcome, (ErrorCode, String)> {
-    // Several nodes may ask for the same Paxos table at once.
+    // Several nodes may ask for the same Paxos table at once, and a dropped or truncated table needs none.
     let adds_paxos_table = to.has_paxos_table && !from.has_paxos_table;
-    if adds_paxos_table && current(&schema, to).is_some_and(|present| present.has_paxos_table) {
+    if adds_paxos_table && current(&schema, to).is_none_or(|present| present.has_paxos_table) {
         return Ok(SchemaOutcome::Unchanged(None));
     }
     change_table(schema, to, if_needed, stamp, |present| Some(present.with_changes(from, to)))
@@ -290,7 +290,7 @@ fn change_table(
     change: impl FnOnce(&TableDef) -> Option<TableDef>,
 ) -> Result<SchemaOutcome, (ErrorCode, String)> {
     let Some(changed) = current(&schema, planned).map(change) else {
-        return no_longer_exists(table_label(planned), if_needed);
+        return not_current(&schema, planned, if_needed);
     };
     schema.set_table(&planned.keyspace, &planned.name, stamp, changed);
     Ok(SchemaOutcome::Changed(schema))
@@ -299,6 +299,24 @@ fn change_table(
 /// Returns the current definition of a table, which may have been altered since a change was planned.
 fn current<'a>(schema: &'a Schema, planned: &TableDef) -> Option<&'a TableDef> {
     schema.table(&planned.keyspace, &planned.name).filter(|table| table.id == planned.id)
+}
+
+/// Returns the result of a change to a table for which [`current`] finds no definition.
+///
+/// If the name has a new id, the change fails even with `IF EXISTS`. It cannot be skipped, because a truncated
+/// table still exists, nor applied, because a recreated one has other columns and grants.
+fn not_current(
+    schema: &Schema,
+    planned: &TableDef,
+    if_needed: bool,
+) -> Result<SchemaOutcome, (ErrorCode, String)> {
+    let what = table_label(planned);
+    match schema.table(&planned.keyspace, &planned.name) {
+        Some(_) => {
+            Err((ErrorCode::Invalid, format!("{what} was truncated or recreated by a concurrent statement")))
+        }
+        None => no_longer_exists(what, if_needed),
+    }
 }
 
 fn table_label(def: &TableDef) -> String {
@@ -311,6 +329,20 @@ mod tests {
     use dunlin_cql::operation::{RoleChange, SetRole};
     use dunlin_types::schema::role::{Permission, Resource};
     use dunlin_types::{HostId, Micros};
+
+    #[test]
+    fn if_exists_does_not_skip_a_truncated_table() {
+        let stamp = (Micros(1), HostId::from_words(1, 1));
+        let planned = default_schema(stamp, 7, 3).shared_table("dunlin", "kv").unwrap().clone();
+        let truncated = default_schema(stamp, 8, 3);
+        let change = SchemaChange::DropTable(planned.clone());
+        let (_, message) = apply(&truncated, change.clone(), true, stamp, 0).unwrap_err();
+        assert!(message.contains("truncated or recreated"), "{message}");
+        assert_eq!(apply(&Schema::default(), change, true, stamp, 0), Ok(SchemaOutcome::Unchanged(None)));
+        let to = TableDef { has_paxos_table: true, ..(*planned).clone() };
+        let add_paxos_table = SchemaChange::AlterTable { from: planned, to };
+        assert_eq!(apply(&truncated, add_paxos_table, true, stamp, 0), Ok(SchemaOutcome::Unchanged(None)));
+    }
 
     #[test]
     fn changes_apply_once() {
