@@ -193,6 +193,7 @@ fn hint_sstable_and_log_subcommands_work() {
     cluster.restart(3);
     wait_until("node 1 sees node 3 up", || cluster.up(1) == 3);
     assert!(nodetool_err(&cluster, &["hints", "wait", "--timeout", "2"]).contains("1 of 1 hints"));
+    assert!(nodetool_err(&cluster, &["hints", "wait", "--target", "typo"]).contains("no node has the name"));
     cluster.nodetool_json(1, &["hints", "resume"]);
     cluster.nodetool_json(1, &["hints", "wait", "--timeout", "60"]);
 }

@@ -2,9 +2,9 @@
 
 use crate::args::HintsCommand;
 use crate::poll;
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use dunlin_admin::client::{self, AdminClient};
-use dunlin_admin::{HintStatusResponse, HintTarget};
+use dunlin_admin::{HintStatusResponse, HintTarget, StatusResponse};
 use dunlin_terminal::ProgressReporter;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ pub struct HintsWaitResult {
 ///
 /// # Errors
 ///
-/// Fails if a request fails or the wait times out.
+/// Fails if a request fails, the target is unknown or the wait times out.
 pub async fn run(
     admin: &mut AdminClient,
     subcommand: &HintsCommand,
@@ -47,6 +47,14 @@ async fn wait(
 ) -> anyhow::Result<Value> {
     let mut now: HintStatusResponse = client::read(&admin.get("/api/v1/hints").await?)?;
     let wanted = |t: &&HintTarget| only.is_none_or(|only| t.target == only || t.host_id == only);
+    // The list has only the nodes that have missed a write.
+    if let Some(only) = only
+        && !now.targets.iter().any(|t| wanted(&t))
+    {
+        let StatusResponse { nodes, .. } = client::read(&admin.get("/api/v1/status").await?)?;
+        let is_known = nodes.iter().any(|node| node.name == only || node.host_id == only);
+        ensure!(is_known, "no node has the name or host id {only:?}");
+    }
     let waited_for: u64 = now.targets.iter().filter(wanted).map(|t| t.count).sum();
     let goal: BTreeMap<String, u64> =
         now.targets.iter().filter(wanted).map(|t| (t.host_id.clone(), t.kept_ever)).collect();
