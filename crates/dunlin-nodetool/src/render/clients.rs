@@ -1,6 +1,6 @@
 //! Output of `nodetool clientstats`, with Cassandra's columns.
 
-use super::format::lines;
+use super::format::{lines, or_dash};
 use comfy_table::{Table, presets};
 use dunlin_admin::{ClientGroup, ClientStatsResponse};
 use dunlin_terminal::printable;
@@ -26,7 +26,6 @@ pub fn text(stats: &ClientStatsResponse) -> String {
 }
 
 fn row(clients: &ClientGroup) -> [String; 8] {
-    let or_dash = |value: &Option<String>| value.as_deref().map_or("-".to_owned(), printable);
     [
         printable(&clients.address),
         printable(&clients.protocol),

@@ -1,6 +1,6 @@
 //! Output of `nodetool explain`: a key's position on the ring and one row per replica.
 
-use super::format::{age, lines, size};
+use super::format::{age, lines, or_dash, size};
 use comfy_table::{Table, presets};
 use dunlin_admin::{ExplainResponse, KeyReplica};
 use dunlin_terminal::printable;
@@ -45,7 +45,7 @@ fn row(replica: &KeyReplica, is_slice: bool) -> [String; 9] {
         printable(&replica.why) + waits,
         contents(replica, is_slice),
         if replica.bytes == 0 { "-".to_owned() } else { size(replica.bytes as u64) },
-        replica.written.as_deref().map_or("-".to_owned(), printable),
+        or_dash(&replica.written),
         replica.hints.to_string(),
         replica.repaired_s_ago.map_or("-".to_owned(), |seconds| age(seconds) + " ago"),
     ]

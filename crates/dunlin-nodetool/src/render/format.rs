@@ -114,6 +114,11 @@ pub(crate) fn size(bytes: u64) -> String {
     ByteSize(bytes).display().iec().to_string()
 }
 
+/// Escapes control characters in a text, or returns a dash if there is no text.
+pub(super) fn or_dash(text: &Option<String>) -> String {
+    text.as_deref().map_or("-".to_owned(), printable)
+}
+
 /// Formats a JSON value for one table cell, escaping control characters.
 pub(crate) fn cell(value: &Value) -> String {
     match value {

@@ -29,7 +29,7 @@ use dunlin_admin::{
     VersionResponse,
 };
 use dunlin_terminal::printable;
-use format::tree;
+use format::{or_dash, tree};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::fmt::Write as _;
@@ -145,9 +145,8 @@ fn removal_started(StagedResponse { name, .. }: &StagedResponse) -> String {
 
 /// Formats one replica of a key. The address comes first, for scripts that need only that.
 fn endpoint_line(ReplicaEndpoint { address, name, up, host_id, rack }: &ReplicaEndpoint) -> String {
-    let known = |text: &Option<String>| text.as_deref().map_or("-".to_owned(), printable);
     let (name, host_id, up) = (printable(name), printable(host_id), if *up { "yes" } else { "no" });
-    format!("{}  host_id={host_id}  name={name}  rack={}  up={up}\n", known(address), known(rack))
+    format!("{}  host_id={host_id}  name={name}  rack={}  up={up}\n", or_dash(address), or_dash(rack))
 }
 
 #[cfg(test)]

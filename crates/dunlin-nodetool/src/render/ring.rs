@@ -1,7 +1,6 @@
 //! Output of `nodetool ring`: one line per vnode, with Cassandra's columns.
 
-use super::format::{lines, size};
-use super::status::or_dash;
+use super::format::{lines, or_dash, size};
 use comfy_table::{Table, presets};
 use dunlin_admin::{NodeStatusEntry, RingResponse};
 use dunlin_terminal::printable;

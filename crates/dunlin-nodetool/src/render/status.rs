@@ -1,6 +1,6 @@
 //! Output of `nodetool status`: Cassandra's node table for each data center, followed by warnings.
 
-use super::format::size;
+use super::format::{or_dash, size};
 use dunlin_admin::{NodeStatusEntry, StatusResponse};
 use dunlin_terminal::printable;
 use std::collections::BTreeMap;
@@ -80,10 +80,6 @@ fn balance(nodes: &[&NodeStatusEntry]) -> Option<String> {
             off(least.0)
         )
     })
-}
-
-pub(super) fn or_dash(text: &Option<String>) -> String {
-    text.as_deref().map_or("-".to_owned(), printable)
 }
 
 #[cfg(test)]
