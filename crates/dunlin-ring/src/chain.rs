@@ -9,7 +9,7 @@
 //!    ([`LayoutChain::propose`]).
 //! 3. Each member that the candidate requires acknowledges it ([`LayoutChain::acknowledge`]) and from then on
 //!    also writes to the candidate's replicas.
-//! 4. Once all have acknowledged, each streams the data it will own ([`LayoutChain::pending_moves`]) and
+//! 4. Once all have acknowledged, each streams the data it will own ([`LayoutChain::candidate_to_sync`]) and
 //!    reports that it has synced ([`LayoutChain::set_synced`]).
 //! 5. A member that sees that all have synced announces this (sync-ack). A member that sees all sync-acks
 //!    commits to the candidate and reads from it. A member that sees that all have committed, except those an
@@ -41,10 +41,9 @@ mod stage;
 use crate::altered::ReplicationOverride;
 use crate::fence::{Fence, LayoutStamp};
 use crate::layout::{Layout, LayoutDigest};
-use crate::moves::{Move, moves};
 use crate::staging::{StagedChange, Staging, leaves_majority};
 use crate::watermarks::Watermarks;
-use dunlin_types::schema::{KeyspaceDef, Replication};
+use dunlin_types::schema::KeyspaceDef;
 use dunlin_types::{ClusterId, HostId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -445,12 +444,6 @@ impl LayoutChain {
         true
     }
 
-    /// Returns whether a proposed ring layout is waiting for this node to call [`Self::acknowledge`].
-    pub fn must_acknowledge(&self, me: HostId) -> bool {
-        let mut copy = self.clone();
-        copy.acknowledge(me)
-    }
-
     /// Returns the proposed ring layout whose data this node should stream now, if any: all members involved
     /// already send their writes to its replicas, and this node has not yet reported that it finished
     /// streaming.
@@ -460,16 +453,6 @@ impl LayoutChain {
         // Until all have acknowledged, a write may go only to the old replicas and be missed by the stream.
         let ready = self.all_required(candidate, |marks| marks.acked(&digest));
         (ready && !self.watermarks(me).synced(&digest)).then_some(candidate)
-    }
-
-    /// Returns the ranges that this node must stream for a topology change, under one replication strategy,
-    /// before calling [`Self::set_synced`]. Returns `None` if no streaming is due, and an empty list if the
-    /// node gains no ranges.
-    pub fn pending_moves(&self, me: HostId, replication: &Replication) -> Option<Vec<Move>> {
-        let candidate = self.candidate_to_sync(me)?;
-        let mut found = moves(&self.base, candidate, replication);
-        found.retain(|m| m.to == me);
-        Some(found)
     }
 
     /// Records that this node has streamed all data that it owns, in every keyspace, under the proposed ring

@@ -38,14 +38,11 @@ fn writes_go_to_both_layouts_until_all_have_synced() {
     assert!(!cluster.chains[0].propose(me, &live, &[]), "one change at a time");
     assert_eq!(cluster.chains[0].write_layouts().len(), 2);
     assert!(cluster.chains[0].acknowledge(me));
-    assert_eq!(
-        cluster.chains[0].pending_moves(me, &THREE),
-        None,
-        "the joining node has not acknowledged yet"
-    );
+    assert_eq!(cluster.chains[0].candidate_to_sync(me), None, "the joining node has not acknowledged yet");
     cluster.exchange(0, 1);
-    assert!(cluster.chains[1].must_acknowledge(joining) && cluster.chains[1].acknowledge(joining));
-    let moves = cluster.chains[1].pending_moves(joining, &THREE).unwrap();
+    assert!(cluster.chains[1].acknowledge(joining));
+    let candidate = cluster.chains[1].candidate_to_sync(joining).unwrap();
+    let moves = moves(cluster.chains[1].completed(), candidate, &THREE);
     assert_eq!(moves.len(), 16, "the joining node streams every vnode");
     assert!(moves.iter().all(|m| m.from == [me] && m.to == joining));
     let digest = cluster.chains[1].newest().digest();
@@ -53,7 +50,7 @@ fn writes_go_to_both_layouts_until_all_have_synced() {
     assert!(!cluster.chains[1].advance(joining), "the first node has not reported that it synced");
     assert_eq!(cluster.chains[1].read_layout(joining).version, 1);
     cluster.exchange(0, 1);
-    assert_eq!(cluster.chains[0].pending_moves(me, &THREE), Some(Vec::new()));
+    assert_eq!(cluster.chains[0].candidate_to_sync(me).unwrap().digest(), digest);
     assert!(cluster.chains[0].set_synced(me, &digest) && cluster.chains[0].advance(me));
     assert_eq!(cluster.chains[0].read_layout(me).version, 1, "the joining node has not sync-acked yet");
     cluster.exchange(0, 1);
@@ -473,7 +470,7 @@ fn a_member_has_nothing_to_join_and_nothing_to_acknowledge() {
     let mut cluster = ChainCluster::new(3, 3);
     let (me, chain) = (cluster.hosts[1], &mut cluster.chains[1]);
     assert_eq!(chain.stage(me, me, StagedChange::Join(member(2))), Ok(false));
-    assert!(!StagedChange::Join(member(2)).ends_membership() && !chain.must_acknowledge(me));
+    assert!(!StagedChange::Join(member(2)).ends_membership() && !chain.acknowledge(me));
 }
 
 #[test]

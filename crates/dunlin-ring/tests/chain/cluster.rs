@@ -47,8 +47,8 @@ impl ChainCluster {
         let me = self.hosts[node];
         let chain = &mut self.chains[node];
         let mut changed = chain.propose(me, live, &[]) | chain.acknowledge(me);
-        if chain.pending_moves(me, &THREE).is_some() {
-            let digest = chain.candidate_to_sync(me).unwrap().digest();
+        if let Some(candidate) = chain.candidate_to_sync(me) {
+            let digest = candidate.digest();
             changed |= chain.set_synced(me, &digest);
         }
         changed | chain.advance(me)
