@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 const FORMAT: u8 = 5;
 const HAD_KEYSPACES: u8 = 1;
 /// Flag in the older formats 1 to 4: the encoding includes the list of abandoned ring layout proposals.
-const HAD_WATERMARKS: u8 = 2;
+const HAD_ABANDONED: u8 = 2;
 
 /// Error for bytes that are not a valid encoding of a [`LayoutChain`], a node's ring and topology state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -102,7 +102,7 @@ impl LayoutChain {
             _ => Staging::decode_legacy(&mut reader)?,
         };
         let watermarks = decode_watermarks(&mut reader, base.digest())?;
-        let abandoned = match format == FORMAT || had(HAD_WATERMARKS) {
+        let abandoned = match format == FORMAT || had(HAD_ABANDONED) {
             true => decode_abandoned(&mut reader)?,
             false => BTreeSet::new(),
         };
