@@ -172,7 +172,8 @@ fn check_name(name: &str) -> Result<(), CertsError> {
         && name.as_bytes()[0].is_ascii_alphanumeric()
         && !name.ends_with('.')
         && !name.contains("..")
-        && name != "ca";
+        // On a file system that ignores case, `CA.key` would replace the CA's key too.
+        && !name.eq_ignore_ascii_case("ca");
     if good { Ok(()) } else { Err(CertsError::Name(name.to_owned())) }
 }
 
@@ -276,7 +277,7 @@ mod tests {
     fn names_are_checked() {
         let dir = tempfile::tempdir().unwrap();
         init_ca(dir.path()).unwrap();
-        for bad in ["", "ca", "../x", "a b", "-a", "a..b", "é", &"x".repeat(64)] {
+        for bad in ["", "ca", "CA", "../x", "a b", "-a", "a..b", "é", &"x".repeat(64)] {
             assert!(matches!(issue(dir.path(), bad, &[]), Err(CertsError::Name(_))), "{bad:?}");
         }
         assert!(matches!(issue(dir.path(), "ok", &["not a host".into()]), Err(CertsError::Host(_))));
