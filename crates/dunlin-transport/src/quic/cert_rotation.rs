@@ -4,7 +4,7 @@
 //! opens a replacement before that, so new certificates take effect without interrupting calls.
 
 use super::dial::{Cause, ConnectionFailure, chain};
-use super::random::random_u64;
+use super::random::jittered;
 use super::shared::TransportShared;
 use crate::tls::{PeerRole, TlsIdentity};
 use quinn::{Connection, VarInt};
@@ -65,8 +65,7 @@ pub(super) async fn wait_until_outdated(
 ) {
     let (chain, since) = (chain(connection), Instant::now());
     loop {
-        let jitter = (random_u64() >> 11) as f64 / (1u64 << 53) as f64;
-        sleep_until(Instant::now() + CHECK_INTERVAL.mul_f64(1.0 - jitter / 2.0)).await;
+        sleep_until(Instant::now() + jittered(CHECK_INTERVAL)).await;
         if !Arc::ptr_eq(&shared.tls.lock(), tls) {
             return;
         }

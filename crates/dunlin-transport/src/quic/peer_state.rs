@@ -1,7 +1,7 @@
 //! State that the dialling side keeps for one peer: its connection, calls in flight and unsent frames.
 
 use super::calls::{CallTable, PendingCall};
-use super::random::random_u64;
+use super::random::jittered;
 use super::stats::PeerStats;
 use crate::interface::{Lane, TransportError};
 use bytes::Bytes;
@@ -118,10 +118,9 @@ impl OutboundState {
     pub(super) fn back_off(&mut self, reason: &str) {
         let now = Instant::now();
         let pause = BACKOFF.delay(self.failures);
-        let jitter = (random_u64() >> 11) as f64 / (1u64 << 53) as f64;
         self.failures = self.failures.saturating_add(1);
         self.last_failure = Some(reason.to_owned());
-        let retry_at = Some(now + pause.mul_f64(1.0 - jitter / 2.0));
+        let retry_at = Some(now + jittered(pause));
         self.link = OutboundLink::Idle { retry_at, last_attempt: Some(now) };
     }
 }
