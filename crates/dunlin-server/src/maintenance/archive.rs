@@ -44,9 +44,11 @@ impl Archiver {
             if (done.is_err() || stats.gaps > gaps) && log_limiter.record(now).is_some() {
                 match &done {
                     Err(error) => tracing::warn!(%error, "failed to archive the commit log"),
-                    Ok(_) => tracing::error!("{GAP_MESSAGE}"),
+                    Ok(_) => {
+                        tracing::error!("{GAP_MESSAGE}");
+                        gaps = stats.gaps;
+                    }
                 }
-                gaps = stats.gaps;
             }
             // A view counts as archived only after a successful write, so a failure retries it.
             archived_view = done.ok().flatten().or(archived_view);
