@@ -4,6 +4,7 @@
 
 use super::calls::ReplicaCalls;
 use super::errors::{ReplicaOutcomes, local_outcome, outcome_of};
+use super::obsolete_tombstones::without_obsolete;
 use super::read_call::{ReadCall, ReadCallKind, ReplicaReadResult};
 use super::stale_layout::{LayoutRetry, RetryReasons};
 use super::target::RequestTarget;
@@ -22,7 +23,8 @@ use dunlin_types::partition::Slice;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::runtime::{MaybeReady, boxed};
 use dunlin_types::{
-    ClusterError, Consistency, Context as Seen, ErrorCode, Key, MonoTime, Record, RecordBytes, ReplicaOutcome,
+    ClusterError, Consistency, Context as Seen, ErrorCode, Key, Micros, MonoTime, Record, RecordBytes,
+    ReplicaOutcome,
 };
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -48,6 +50,8 @@ pub(super) struct ReadExecutor<'a> {
     pub key: &'a Key,
     /// Rows to read, if `key` is the prefix of a partition.
     pub slice: Option<&'a Slice>,
+    /// Whether read repair includes old tombstones that delete nothing on the replicas that were read.
+    pub repairs_obsolete_tombstones: bool,
     purpose: ReadPurpose,
     /// Start time of this attempt.
     started: MonoTime,
@@ -176,6 +180,7 @@ impl<'a> ReadExecutor<'a> {
             core,
             key,
             slice: None,
+            repairs_obsolete_tombstones: false,
             purpose,
             started,
             tracker: ReadTracker::new(target.needs.clone()),
@@ -523,9 +528,15 @@ impl<'a> ReadExecutor<'a> {
         &mut self,
         merged: Option<RecordBytes>,
     ) -> Result<Option<RecordBytes>, Box<ClusterError>> {
-        let missing = merged.as_ref().map(|merged| self.tracker.missing(merged)).unwrap_or_default();
-        // Slices can differ in nothing but where they were cut.
-        if self.slice.is_some() && missing.is_empty() {
+        let before = match self.repairs_obsolete_tombstones {
+            true => Micros(0),
+            false => self.coordinator.purgeable_before(&self.target.table.def),
+        };
+        let needed = merged.as_ref().and_then(|all| without_obsolete(all, self.tracker.records(), before));
+        let Some(needed) = needed else { return Ok(merged) };
+        let missing = self.tracker.missing(&needed);
+        // Slices can differ in nothing but obsolete tombstones, or where they were cut.
+        if missing.is_empty() {
             return Ok(merged);
         }
         count(&self.core.stats.read_repairs);
@@ -534,9 +545,8 @@ impl<'a> ReadExecutor<'a> {
             self.target.token.0,
             self.tracker.tally().done().count_ones().into(),
         );
-        let Some(record) = merged else { return Ok(None) };
-        match self.repair(&record, &missing).await {
-            true => Ok(Some(record)),
+        match self.repair(&needed, &missing).await {
+            true => Ok(merged),
             false => {
                 count(&self.core.stats.timeouts);
                 let mut error = self.failure_error();

@@ -25,6 +25,7 @@ mod liveness;
 mod local_range;
 mod local_update;
 mod mutation;
+mod obsolete_tombstones;
 mod put;
 mod put_latest;
 mod put_siblings;

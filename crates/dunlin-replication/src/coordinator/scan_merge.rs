@@ -86,26 +86,17 @@ impl ScanExecutor<'_> {
             ReadPurpose::Client,
             runtime.mono()..self.deadline,
         );
-        let (now, mut is_live) = (runtime.wall(), false);
         for (host, records) in copies {
             let index =
                 read.target.replicas.index_of(host).ok_or_else(|| corrupt("token outside the range"))?;
             let record = records
                 .first()
                 .map(|first| if is_clustered { bundle(prefix, records) } else { first.record.clone() });
-            if let Some(record) = &record {
-                is_live |= record.view().map_err(corrupt)?.dead_at.is_none_or(|at| at > now);
-            }
             read.tracker.add_reply(index, ReadReply::Record(record));
             read.outcomes[index] = Some(ReplicaOutcome::Ok);
         }
-        let mut merged =
-            read.tracker.merged().map_err(|_| corrupt("the replicas' records cannot be merged"))?;
-        // Otherwise every scan would send back all tombstones that only some replicas have purged.
-        if is_live {
-            merged = read.reconcile(merged).await.map_err(|error| ScanFailure(error, read.retry_reasons))?;
-        }
-        match merged {
+        let merged = read.tracker.merged().map_err(|_| corrupt("the replicas' records cannot be merged"))?;
+        match read.reconcile(merged).await.map_err(|error| ScanFailure(error, read.retry_reasons))? {
             Some(bundle) if is_clustered => unbundle(token, prefix, &bundle),
             merged => {
                 Ok(Vec::from_iter(merged.map(|record| ScannedRecord { token, key: key.clone(), record })))

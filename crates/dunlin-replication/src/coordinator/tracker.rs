@@ -229,6 +229,14 @@ impl ReadTracker {
         Ok(merged)
     }
 
+    /// Returns the full records received.
+    pub(super) fn records(&self) -> impl Iterator<Item = &RecordBytes> {
+        self.replies.iter().filter_map(|(_, reply)| match reply {
+            ReadReply::Record(record) => record.as_ref(),
+            ReadReply::Digest(_) => None,
+        })
+    }
+
     /// Returns the replicas that sent only a digest.
     pub fn digest_only(&self) -> Mask {
         self.replies.iter().filter(|r| matches!(r.1, ReadReply::Digest(_))).fold(0, |mask, r| mask | 1 << r.0)

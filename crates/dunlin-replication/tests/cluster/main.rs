@@ -19,6 +19,7 @@ mod layouts;
 mod lists;
 mod mutations;
 mod net;
+mod obsolete_tombstones;
 mod overload;
 mod preemption;
 mod put;

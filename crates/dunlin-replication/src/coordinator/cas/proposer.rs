@@ -188,7 +188,8 @@ impl PartitionProposer {
         votes: Vec<PaxosVote>,
         next: &mut NextProposal<PartitionChanges>,
     ) -> Result<(), BallotError> {
-        let mut state = QuorumReads::new(reads, votes).map_err(corrupt)?;
+        let purgeable_before = self.coordinator.purgeable_before(self.voters.table());
+        let mut state = QuorumReads::new(reads, votes, purgeable_before).map_err(corrupt)?;
         // Any later quorum will do: it has every change that has left the register.
         while let Some(page) = state.next_page() {
             let request = self.voters.request(PaxosAction::Read, page);

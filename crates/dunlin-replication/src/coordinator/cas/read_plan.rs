@@ -1,6 +1,7 @@
 //! The reads of one round for a batch of operations, and the merge of the voters' results.
 
 use super::rows::{MergedRows, union_of};
+use crate::coordinator::obsolete_tombstones::without_obsolete;
 use crate::message::paxos::{PaxosReads, PaxosVote};
 use crate::message::propose::{ProposedOperation, ProposedWrite};
 use dunlin_types::codec::DecodeError;
@@ -76,6 +77,8 @@ pub(super) struct QuorumReads {
     pub receipts: Vec<Receipt>,
     /// Highest ballot floor.
     pub floor: Micros,
+    /// Time before which deletions may have been purged.
+    purgeable_before: Micros,
     /// The slices that were not read to their end.
     cuts: Vec<(Slice, Cut)>,
     /// Rows that the writes need and that were not read yet.
@@ -87,8 +90,12 @@ pub(super) struct QuorumReads {
 
 impl QuorumReads {
     /// Merges votes that each have a result for every slice of `reads`.
-    pub fn new(reads: PaxosReads, votes: Vec<PaxosVote>) -> Result<QuorumReads, DecodeError> {
-        let mut all = QuorumReads::default();
+    pub fn new(
+        reads: PaxosReads,
+        votes: Vec<PaxosVote>,
+        purgeable_before: Micros,
+    ) -> Result<QuorumReads, DecodeError> {
+        let mut all = QuorumReads { purgeable_before, ..QuorumReads::default() };
         let of_writes = reads.rows.len().checked_sub(1).filter(|_| !reads.receipts.is_empty());
         for (index, slice) in reads.rows.into_iter().enumerate() {
             let Some((slice, cut)) = slice.zip(all.merge_slice(index, &votes)?) else { continue };
@@ -110,7 +117,11 @@ impl QuorumReads {
         let Some(first) = records().flatten().next() else { return Ok(None) };
         let mut merged = first.clone();
         records().flatten().filter(|other| *other != first).try_for_each(|other| merged.join(other))?;
-        records().try_for_each(|own| self.repairs.merge_encoded(merged.missing_from(own).as_ref()))?;
+        if records().any(|own| own != Some(&merged))
+            && let Some(needed) = without_obsolete(&merged, records().flatten(), self.purgeable_before)
+        {
+            records().try_for_each(|own| self.repairs.merge_encoded(needed.missing_from(own).as_ref()))?;
+        }
         let record = merged.decode()?;
         let cut = if let Record::Bundle(bundle) = &record { bundle.cut().cloned() } else { None };
         self.rows.merge(record);

@@ -4,7 +4,7 @@
 //! record at a position that its cursor has passed, so no list of delivered rows is needed.
 
 use super::owners::{OwnerCalls, ScopeOwners, WatchRound};
-use super::read::is_purgeable;
+use crate::coordinator::obsolete_tombstones::is_purgeable;
 use crate::coordinator::scan_merge::corrupt;
 use crate::coordinator::scan_quorums::ScanFailure;
 use crate::coordinator::target::RequestTarget;
@@ -67,7 +67,7 @@ impl ReportedChange {
         let find = |host| self.position_at(host).zip(progress.replicas.get(&host));
         let precedes_start =
             |host| find(host).is_some_and(|(changed, replica)| Some(changed) <= replica.start);
-        if is_purgeable(&self.record, purgeable) {
+        if is_purgeable(self.record.as_slice(), purgeable) {
             // Where it was purged, a write with an older timestamp may have been delivered after it.
             return self.stored.len() == target.counted_hosts().count()
                 && self.stored.iter().all(|(host, found)| found.is_none() || precedes_start(*host));
@@ -159,7 +159,7 @@ impl WatchRound<'_> {
         }
         // An old tombstone is copied to replicas that have purged it unless all of them respond.
         let purgeable = self.purgeable_before();
-        let is_old = |index: &usize| is_purgeable(&changes[*index].record, purgeable);
+        let is_old = |index: &usize| is_purgeable(changes[*index].record.as_slice(), purgeable);
         let wanted = missing.iter().filter(|(_, indexes)| indexes.iter().any(is_old));
         let wanted = Vec::from_iter(wanted.map(|(host, _)| *host));
         calls.gather(owners, &wanted).await?;

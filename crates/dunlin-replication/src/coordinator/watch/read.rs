@@ -7,17 +7,15 @@ use crate::coordinator::scan_merge::corrupt;
 use crate::coordinator::scan_quorums::ScanFailure;
 use crate::coordinator::tracker::{ReadReply, ReadStep};
 use crate::message::watch::{WatchAction, WatchReply};
-use crate::watch::progress::grace_start;
 use dunlin_types::partition::Slice;
 use dunlin_types::{
     ClusterError, ErrorCode, HostId, Key, KeyAddress, Micros, RecordBytes, ReplicaOutcome, Token, TokenRange,
 };
 
 impl WatchRound<'_> {
-    /// Returns the time before which deletions may have been purged. Half of the purge margin allows for clock errors.
+    /// Returns the time before which deletions may have been purged.
     pub fn purgeable_before(&self) -> Micros {
-        let core = &self.coordinator.core;
-        grace_start(&self.table.def, core.config.repair.purge_margin / 2, core.runtime.wall())
+        self.coordinator.purgeable_before(&self.table.def)
     }
 
     /// Reads a slice from a quorum, with read repair.
@@ -45,14 +43,13 @@ impl WatchRound<'_> {
         key: &Key,
         records: Vec<(HostId, Option<RecordBytes>)>,
     ) -> Result<Option<RecordBytes>, ScanFailure> {
-        let (target, before) = (self.target(token), self.purgeable_before());
-        // Tombstones that cover nothing are not sent back to replicas that have purged them. They would be purged
-        // again at once, and that resets the watchers that have not read them yet.
-        let is_obsolete = records.len() == target.counted_hosts().count()
-            && records.iter().flat_map(|(_, record)| record).all(|record| is_purgeable(record, before));
+        let target = self.target(token);
+        let has_all_owners = records.len() == target.counted_hosts().count();
         let now = self.coordinator.core.runtime.mono();
         let mut read =
             ReadExecutor::new(self.coordinator, target, key, ReadPurpose::Client, now..self.deadline);
+        // An owner that has not responded may still have the deleted data, and report it to the watcher later.
+        read.repairs_obsolete_tombstones = !has_all_owners;
         for (host, record) in records {
             if let Some(index) = read.target.replicas.index_of(host) {
                 read.tracker.add_reply(index, ReadReply::Record(record));
@@ -60,7 +57,7 @@ impl WatchRound<'_> {
             }
         }
         let merged = read.tracker.merged().map_err(|_| corrupt("the replicas' records cannot be merged"))?;
-        if is_obsolete || read.tracker.step() == ReadStep::Agreed {
+        if read.tracker.step() == ReadStep::Agreed {
             return Ok(merged);
         }
         if now >= self.deadline {
@@ -75,9 +72,4 @@ impl WatchRound<'_> {
         let error = ClusterError::new(ErrorCode::ReadTimeout, message);
         Box::new(ClusterError { consistency: Some(self.level), ..error }).into()
     }
-}
-
-/// Returns whether everything in a record was deleted or had expired before the given time.
-pub(super) fn is_purgeable(record: &RecordBytes, before: Micros) -> bool {
-    record.view().is_ok_and(|view| view.purgeable_at().is_some_and(|at| at < before))
 }
