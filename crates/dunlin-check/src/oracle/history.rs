@@ -87,8 +87,8 @@ pub struct HistoryWrite {
     /// after it was read.
     #[serde(default)]
     pub is_buffered: bool,
-    /// Whether the write was retried under one request id while replicas were unreachable, or after
-    /// `gc_grace_seconds`. It may then have been applied twice, and reappear after being superseded.
+    /// Whether the write was retried under one request id while replicas were unreachable, or sent more than
+    /// `gc_grace_seconds` after its timestamp. It may then appear after being superseded.
     #[serde(default)]
     pub may_be_double: bool,
     /// Time to live of the value; `None` means no expiry.

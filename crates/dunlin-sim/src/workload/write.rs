@@ -128,7 +128,9 @@ impl SimClient {
             level,
             center: 0,
             is_buffered: buffered,
-            may_be_double: false,
+            // Such a write may arrive after the purge of a later deletion, like a repeated one.
+            may_be_double: timestamp
+                .is_some_and(|at| self.is_beyond_gc_grace(at + options.purge_margin_s * 1_000_000)),
             ttl: ttl_s.map(|seconds| seconds * SECOND),
             invoked: self.now(),
             outcome: WriteOutcome::Unknown,
