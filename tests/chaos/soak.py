@@ -29,7 +29,8 @@ BACKUP_ROUNDS = 4
 STATEMENT_SECONDS_MAX = 7
 # `kill-all` would restart n1, and the model of TTLs needs correct clocks.
 FAULTS = [name for name in faults.FAULTS if name not in ("kill-all", "clock-skew", "clock-jump")]
-SETTINGS = {"storage": {**SMALL_STORE["storage"], "auto_snapshot_keep_s": 60}, "repair": {"interval_s": 120}}
+# A table with conditions purges only when its owners have stayed the same for a repair and the purge margin.
+SETTINGS = {"storage": {**SMALL_STORE["storage"], "auto_snapshot_keep_s": 60}, "repair": {"interval_s": 120, "purge_margin_s": 20}}
 
 
 def join(cluster):
