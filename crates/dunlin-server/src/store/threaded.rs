@@ -201,10 +201,15 @@ impl ThreadedDriver {
     }
 
     fn submit(&self, queue: &JobQueue, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>> {
-        match self.stopping() {
-            true => ready(Err(StoreError::Stopping)),
-            false => queue.add(job),
+        if self.stopping() {
+            return ready(Err(StoreError::Stopping));
         }
+        let result = queue.add(job);
+        // The queue's thread may have exited since the check above.
+        if self.stopping() {
+            queue.reject_all();
+        }
+        result
     }
 }
 
