@@ -69,7 +69,7 @@ fn run(config: Config, example: impl AsyncFnOnce(&str) -> DoctestResult) {
         }
         let address = server.client_addr.to_string();
         let example = async move { example(&address).await.expect("the example succeeds") };
-        server.serve_until(example).await.expect("the node stops");
+        server.serve_until(example).await;
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async { tokio::time::timeout(TIMEOUT, serve).await.expect("the example finishes") });

@@ -35,7 +35,7 @@ async fn main() -> Result<()> {
     let server = Server::start(Config::load(Path::new(file))?, JoinMode::Discover)?;
     let node = server.node.clone();
     let mut report = Ok(Value::Null);
-    server.serve_until(async { report = measure_all(&node, duration).await }).await?;
+    server.serve_until(async { report = measure_all(&node, duration).await }).await;
     println!("{}", report?);
     Ok(())
 }

@@ -106,9 +106,9 @@ async fn run(file: &Path, mut config: Config, until_input_ends: bool, entry: Joi
         stop.wait().await;
         notify::send(notify::STOPPING);
     };
-    let done = server.serve_until(stop_requested).await;
+    server.serve_until(stop_requested).await;
     hangup.abort();
-    done
+    Ok(())
 }
 
 /// A running node together with its internode, client and admin ports.
@@ -210,11 +210,7 @@ impl Server {
 
     /// Serves until `stop` completes or an operator requests a shutdown, then drains the clients and stops
     /// the node.
-    ///
-    /// # Errors
-    ///
-    /// Currently never fails.
-    pub async fn serve_until(self, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
+    pub async fn serve_until(self, stop: impl Future<Output = ()>) {
         let Server {
             node,
             workers,
@@ -254,7 +250,6 @@ impl Server {
         workers.stop().await;
         // The admin port stays open until the end, so that health probes and nodetool work during the drain.
         admin.abort();
-        Ok(())
     }
 }
 

@@ -229,7 +229,7 @@ fn workers_share_the_connections_of_both_ports_and_their_limit() {
             assert_eq!(counts(), [2; 4], "the new connection goes to the worker that lost one");
         };
         let clients = async { tokio::time::timeout(TIMEOUT, clients).await.unwrap() };
-        server.serve_until(clients).await.unwrap();
+        server.serve_until(clients).await;
         for mut connection in open {
             // The read ends only if the drain has closed the connection.
             tokio::time::timeout(TIMEOUT, connection.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
@@ -373,7 +373,7 @@ fn start(certs: &str, set: &[(&str, &str)]) -> String {
             let _unfinished = unfinished_request(admin).await;
             replies.push(http_status(admin, Request::get("/api/v1/version")).await.to_string());
         };
-        server.serve_until(outside).await.unwrap();
+        server.serve_until(outside).await;
         // Keep only the first line of each reply; the rest differs between starts.
         let first = replies.iter().map(|response| response.lines().next().unwrap_or_default());
         first.fold(seen, |seen, line| seen + "\n" + line)

@@ -162,7 +162,7 @@ fn three_nodes_over_quic_serve_clients_and_operators() {
 
         drop(stops);
         for task in tasks {
-            task.await.expect("no panic").expect("a clean stop");
+            task.await.expect("no panic");
         }
     });
 }
@@ -217,7 +217,7 @@ fn expiring_certificate_is_reported_and_reloaded_without_a_restart() {
         assert!(status.contains("200") && body.contains("n1.crt"), "{status} {body}");
         assert!(!warns_of_expiry().await);
         drop(stop);
-        task.await.expect("no panic").expect("a clean stop");
+        task.await.expect("no panic");
     });
 }
 
@@ -263,7 +263,7 @@ fn clientstats_lists_connections_and_stopdaemon_stops_the_node() {
 
         let (status, _) = http(admin, "POST", "/api/v1/stopdaemon").await;
         assert!(status.contains("200"), "{status}");
-        served.await.expect("no panic").expect("a clean stop");
+        served.await.expect("no panic");
     });
 }
 
@@ -314,7 +314,7 @@ fn startup_errors_name_the_cause() {
 /// Runs the server until the `test` future completes.
 async fn while_serving(server: Server, test: impl Future<Output = ()>) {
     until("ready", || server.node.readiness.not_ready_reason().is_none()).await;
-    server.serve_until(test).await.expect("a clean stop");
+    server.serve_until(test).await;
 }
 
 /// Returns the names of samples that lack a HELP or TYPE line.
