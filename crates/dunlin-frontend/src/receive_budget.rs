@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Minimum time without data from a peer before its memory may be reclaimed.
 const SILENT_MIN: Duration = Duration::from_secs(1);
 
-/// Memory budget for partly received statements, shared by all connections.
+/// Memory budget for partly received statements, shared by all connections of a port.
 pub struct ReceiveBudget {
     runtime: SharedRuntime,
     inner: Mutex<ReceiveBudgetState>,

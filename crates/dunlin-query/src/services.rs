@@ -105,7 +105,7 @@ pub struct ClientSettings {
     pub pipeline: usize,
     /// Maximum number of statements executing concurrently on one connection.
     pub pipeline_in_parallel: usize,
-    /// Memory budget in bytes for partly received large statements, across all connections.
+    /// Memory budget in bytes for partly received large statements, for each client port.
     pub input_bytes: usize,
     /// Memory budget in bytes for large statements that are executing or queued.
     pub work_bytes: usize,

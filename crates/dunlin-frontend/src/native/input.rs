@@ -11,7 +11,7 @@ use std::task::Context;
 /// Initial read size. It doubles, up to `READ_BYTES_MAX`, while reads fill the buffer.
 const READ_BYTES_MIN: usize = 1 << 10;
 const READ_BYTES_MAX: usize = 32 << 10;
-/// Bytes of a frame that a connection may buffer without drawing on the node-wide memory budget for partly
+/// Bytes of a frame that a connection may buffer without drawing on its port's memory budget for partly
 /// received requests.
 const FREE_BYTES: usize = 64 << 10;
 

@@ -8,7 +8,7 @@ use dunlin_cql::{Splitter, SyntaxError};
 use std::sync::Arc;
 use std::task::Context;
 
-/// Buffer size that a connection may use without drawing on the node-wide memory budget for partly received
+/// Buffer size that a connection may use without drawing on its port's memory budget for partly received
 /// statements.
 const FREE_BYTES: usize = 64 << 10;
 /// Buffer space reserved for each read.
@@ -21,7 +21,7 @@ const SKIP_FACTOR: usize = 4;
 pub(super) enum InputRejection {
     /// The statement exceeds the size limit.
     TooLong,
-    /// The node's memory for receiving large statements is exhausted.
+    /// The port's memory for receiving large statements is exhausted.
     NoMemory,
 }
 

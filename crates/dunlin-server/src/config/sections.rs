@@ -154,7 +154,7 @@ pub struct AdminSection {
     pub names: Vec<String>,
     /// File containing the admin token that mutating requests must present; if empty, no token is required.
     pub token_file: PathBuf,
-    /// Allows an address other than loopback without a token.
+    /// Allows a wildcard address, and mutating requests from other machines, without a token.
     pub allow_open: bool,
 }
 
