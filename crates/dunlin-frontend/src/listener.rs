@@ -73,7 +73,8 @@ struct ListenerTls {
     /// Handshakes in progress, oldest first, each with the notifier that aborts it.
     handshakes: Mutex<BTreeMap<u64, Arc<Notify>>>,
     /// Maximum number of handshakes in progress; a new one aborts the oldest. Peers that never finish their
-    /// handshake thus occupy at most half of the connections and cannot lock out other clients.
+    /// handshake thus occupy at most a quarter of the connections on each of the two client ports, and cannot
+    /// lock out other clients.
     handshakes_max: usize,
     /// Number of handshakes ever started; supplies their sequence numbers.
     started: AtomicU64,
@@ -108,7 +109,7 @@ impl ClientListener {
             Arc::new(ListenerTls {
                 acceptor,
                 handshakes: Mutex::default(),
-                handshakes_max: (services.settings.connections / 2).max(HANDSHAKES_MIN),
+                handshakes_max: (services.settings.connections / 4).max(HANDSHAKES_MIN),
                 started: AtomicU64::new(0),
                 plaintext_log: Mutex::new(LogLimiter::every(LOG_INTERVAL)),
             })

@@ -123,7 +123,7 @@ fn stalled_handshakes_do_not_block_other_clients() {
             "the oldest stalled handshake is closed"
         );
         let open = port.node.services.stats.connections.load(std::sync::atomic::Ordering::Relaxed);
-        assert!(open <= 101, "{open} connections are open");
+        assert!(open <= 65, "{open} connections are open");
     });
 }
 
