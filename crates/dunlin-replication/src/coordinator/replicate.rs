@@ -382,9 +382,9 @@ impl HintSource {
     fn store(&self, core: &ReplicationCore, hints: &HintStore, index: usize) {
         let host = self.target.replicas.hosts[index];
         if host != core.me()
-            && let Some(Hint { created, at, record }) = self.to_hint()
+            && let Some(hint) = self.to_hint()
         {
-            hints.add(host, at, record, created);
+            hints.add(host, hint);
         }
     }
 }

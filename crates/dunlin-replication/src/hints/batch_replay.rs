@@ -1,9 +1,9 @@
 //! Replay of logged batches. Their records are delivered as hints, so the same rules keep them from restoring
 //! purged data and from being acknowledged under an outdated ring layout.
 
+use super::HintStore;
 use super::delivery::is_leaving;
 use super::intake::is_too_old;
-use super::{HintOrigin, HintStore};
 use crate::batch_log::peers::{BatchPeers, has_enough_copies};
 use crate::core::{ReplicationCore, count};
 use crate::message::batch::LoggedBatch;
@@ -48,7 +48,7 @@ impl HintStore {
                 return;
             };
             for (host, index) in missed {
-                self.push(host, batch.writes[index].clone(), HintOrigin::Write);
+                self.add(host, batch.writes[index].clone());
             }
             count(&log.stats.replayed);
             core.runtime.event("batch_replayed", id.actor.host.short(), id.counter);

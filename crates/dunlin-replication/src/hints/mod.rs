@@ -27,7 +27,7 @@ use crate::message::hints::Hint;
 use crate::reloadable::Reloadable;
 use dunlin_storage::fs::Fs;
 use dunlin_types::runtime::{SharedRuntime, blocking};
-use dunlin_types::{Durability, HostId, KeyAddress, Micros, MonoTime, Record};
+use dunlin_types::{Durability, HostId, MonoTime};
 use parking_lot::Mutex;
 use queue::{DIR, HintQueue};
 use rate_grants::HintRateGrants;
@@ -162,10 +162,10 @@ impl HintStore {
         Ok(Arc::new(hints))
     }
 
-    /// Stores a hint for `target`, of a write that began at `created`. It is written to a file at the next tick, and
-    /// from then on survives a restart. Returns `false` if it was dropped; the counters record the reason.
-    pub fn add(&self, target: HostId, at: KeyAddress, record: Record, created: Micros) -> bool {
-        self.push(target, Hint { created, at, record }, HintOrigin::Write)
+    /// Stores a hint for `target`. It is written to a file at the next tick, and from then on survives a restart.
+    /// Returns `false` if it was dropped; the counters record the reason.
+    pub fn add(&self, target: HostId, hint: Hint) -> bool {
+        self.push(target, hint, HintOrigin::Write)
     }
 
     fn push(&self, host: HostId, hint: Hint, origin: HintOrigin) -> bool {

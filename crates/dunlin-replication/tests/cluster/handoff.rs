@@ -111,22 +111,14 @@ fn hints_older_than_gc_grace_are_dropped_and_counted() {
         cluster.mark_down(0, &[1, 2]);
         let hints = &cluster.nodes[0].hints;
         let late = key("late");
-        hints.add(
-            host(1),
-            KeyAddress { table: cluster.siblings.id, token, key: late.clone() },
-            old.clone(),
-            cluster.wall(),
-        );
+        let at = KeyAddress { table: cluster.siblings.id, token, key: late.clone() };
+        hints.add(host(1), Hint { created: cluster.wall(), at, record: old.clone() });
         let grace = u64::from(cluster.siblings.gc_grace_s) * 1000;
         cluster.pause(grace + 1000).await;
         hints.flush(Durability::Buffered);
+        let at = KeyAddress { table: cluster.siblings.id, token, key: key("k") };
         assert!(
-            !hints.add(
-                host(1),
-                KeyAddress { table: cluster.siblings.id, token, key: key("k") },
-                old.clone(),
-                cluster.wall()
-            ),
+            !hints.add(host(1), Hint { created: cluster.wall(), at, record: old.clone() }),
             "the hint window has passed"
         );
         start_delivery(&cluster, 0);
@@ -220,12 +212,8 @@ fn hints_that_expire_during_delivery_are_dropped() {
         let hints = &cluster.nodes[0].hints;
         let token = cluster.layout.token(&text_table(), &key("k"));
         for name in 0..4 {
-            hints.add(
-                host(1),
-                KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{name}")) },
-                large.clone(),
-                cluster.wall(),
-            );
+            let at = KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{name}")) };
+            hints.add(host(1), Hint { created: cluster.wall(), at, record: large.clone() });
         }
         // At 16 MiB per second, the third hint is due after `gc_grace` has passed.
         cluster.pause(u64::from(cluster.siblings.gc_grace_s) * 1000 - 100).await;
@@ -257,12 +245,8 @@ fn a_hint_for_a_node_that_loses_the_key_goes_to_the_new_owners_too() {
     cluster.sim.run(async {
         let (token, record) = record(&cluster, &key).await;
         let hints = &cluster.nodes[0].hints;
-        hints.add(
-            host(loser),
-            KeyAddress { table: cluster.siblings.id, token, key: key.clone() },
-            record.clone(),
-            cluster.wall(),
-        );
+        let at = KeyAddress { table: cluster.siblings.id, token, key: key.clone() };
+        hints.add(host(loser), Hint { created: cluster.wall(), at, record: record.clone() });
         // Only the joining owner can replace the losing node in the next layout.
         (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
         cluster.link(3, LinkState::RequestLost);

@@ -4,6 +4,7 @@
 use crate::net::LinkState;
 use crate::{RequestTestCluster, host, key, text_table};
 use dunlin_replication::hints::{HintConfig, HintStore, delivery};
+use dunlin_replication::message::hints::Hint;
 use dunlin_storage::fs::{Fs as _, OpenMode};
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::schema::ConflictMode;
@@ -71,12 +72,8 @@ fn hints_survive_a_restart_and_a_crash_after_sync() {
     let token = cluster.layout.token(&text_table(), &key("k"));
     let hints = HintStore::open(fs.clone(), Arc::clone(&runtime), HintConfig::default()).unwrap();
     for name in ["a", "b", "c"] {
-        assert!(hints.add(
-            host(1),
-            KeyAddress { table: cluster.siblings.id, token, key: key(name) },
-            record.clone(),
-            cluster.wall()
-        ));
+        let at = KeyAddress { table: cluster.siblings.id, token, key: key(name) };
+        assert!(hints.add(host(1), Hint { created: cluster.wall(), at, record: record.clone() }));
     }
     hints.flush(Durability::Synced);
     let before = hints.stats();
@@ -104,12 +101,8 @@ fn crash_loses_no_fsynced_hint_and_creates_no_invalid_one() {
         let config = HintConfig { segment_bytes: 400, ..HintConfig::default() };
         let hints = HintStore::open(fs.clone(), Arc::clone(&runtime), config.clone()).unwrap();
         let add = |k: u32| {
-            assert!(hints.add(
-                host(1),
-                KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{k}")) },
-                record.clone(),
-                cluster.wall()
-            ));
+            let at = KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{k}")) };
+            assert!(hints.add(host(1), Hint { created: cluster.wall(), at, record: record.clone() }));
         };
         for k in 0..20 {
             add(k);
@@ -140,12 +133,8 @@ fn hint_window_and_size_limit_are_enforced() {
     let mut keys = 0;
     let mut add = |to: usize| {
         keys += 1;
-        hints.add(
-            host(to),
-            KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{keys}")) },
-            record.clone(),
-            cluster.wall(),
-        )
+        let at = KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{keys}")) };
+        hints.add(host(to), Hint { created: cluster.wall(), at, record: record.clone() })
     };
     assert!(add(1));
     assert!((0..100).any(|_| !add(1)));
@@ -168,8 +157,9 @@ fn total_size_limit_applies_to_the_first_hint_for_another_host() {
     let config = HintConfig { total_bytes_max: 1, ..HintConfig::default() };
     let hints = HintStore::open(Arc::new(MemFs::new()), runtime, config).unwrap();
     let at = KeyAddress { table: cluster.siblings.id, token, key: key("k") };
-    assert!(hints.add(host(1), at.clone(), record.clone(), cluster.wall()));
-    assert!(!hints.add(host(2), at, record, cluster.wall()));
+    let hint = Hint { created: cluster.wall(), at, record };
+    assert!(hints.add(host(1), hint.clone()));
+    assert!(!hints.add(host(2), hint));
     assert_eq!((hints.count(), hints.stats()[1].dropped.bytes), (1, 1));
 }
 
@@ -183,12 +173,8 @@ fn hints_are_dropped_while_the_write_buffer_is_full() {
     let record = dunlin_types::Record::Latest(dunlin_types::record::LwwRecord::new(host(0), value));
     let add = |k: usize| {
         let (table, key) = (cluster.siblings.id, key(&format!("k{k}")));
-        hints.add(
-            host(1 + k % 2),
-            KeyAddress { table, token: dunlin_types::Token(1), key },
-            record.clone(),
-            cluster.wall(),
-        )
+        let at = KeyAddress { table, token: dunlin_types::Token(1), key };
+        hints.add(host(1 + k % 2), Hint { created: cluster.wall(), at, record: record.clone() })
     };
     assert_eq!((0..100).filter(|k| add(*k)).count(), 64);
     assert!(fs.files().is_empty(), "adding a hint must not touch the disk");
@@ -212,23 +198,15 @@ fn hints_for_a_former_owner_go_to_the_current_owners() {
         cluster.nodes[0].hints.truncate(None);
         let token = cluster.layout.token(&text_table(), &key("k"));
         cluster.mark_down(0, &[]);
-        cluster.nodes[0].hints.add(
-            host(12),
-            KeyAddress { table: cluster.siblings.id, token, key: key("k") },
-            record.clone(),
-            cluster.wall(),
-        );
+        let at = KeyAddress { table: cluster.siblings.id, token, key: key("k") };
+        cluster.nodes[0].hints.add(host(12), Hint { created: cluster.wall(), at, record: record.clone() });
         assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);
         assert_eq!(cluster.stored_values(1, &key("k")), ["v"]);
         assert_eq!(cluster.stored_values(2, &key("k")), ["v"]);
         // A hint for a dropped table is discarded.
         let gone = crate::table(77, ConflictMode::Siblings);
-        cluster.nodes[0].hints.add(
-            host(1),
-            KeyAddress { table: gone.id, token, key: key("k") },
-            record.clone(),
-            cluster.wall(),
-        );
+        let at = KeyAddress { table: gone.id, token, key: key("k") };
+        cluster.nodes[0].hints.add(host(1), Hint { created: cluster.wall(), at, record: record.clone() });
         assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);
         assert_eq!(cluster.nodes[0].hints.stats()[0].dropped.table, 1);
     });

@@ -6,6 +6,7 @@ use crate::net::LinkState;
 use crate::scan::scan_all;
 use crate::{RequestTestCluster, host, key, member, text_table};
 use dunlin_replication::coordinator::PutRequest;
+use dunlin_replication::message::hints::Hint;
 use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest,
     ReplicaResponse,
@@ -118,7 +119,7 @@ fn a_hint_that_reached_only_a_former_owner_is_kept() {
     let (cluster, hints) = (&join.cluster, &join.cluster.nodes[join.loser].hints);
     (0..4).for_each(|node| cluster.link(node, LinkState::RequestLost));
     // The target is no member, so the hint goes to the owners, of which only this node is reachable.
-    assert!(hints.add(host(9), join.address(), join.record(), cluster.wall()));
+    assert!(hints.add(host(9), Hint { created: cluster.wall(), at: join.address(), record: join.record() }));
     join.complete_at("local_merge");
     start_delivery(cluster, join.loser);
     assert!(!cluster.sim.run(hints.wait_delivered(None, Duration::from_secs(30))));

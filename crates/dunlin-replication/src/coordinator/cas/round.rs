@@ -12,6 +12,7 @@ use crate::coordinator::tracker::{QuorumProgress, QuorumTally};
 use crate::core::{CallError, ReplicationCore, count, decode_response};
 use crate::hints::HintStore;
 use crate::hot_keys::KeyAccess;
+use crate::message::hints::Hint;
 use crate::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
 use crate::message::{
     Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef,
@@ -308,7 +309,7 @@ impl CommittedRows {
 
     fn store_hint(&self, hints: &HintStore, index: usize) {
         if let Ok(record) = self.rows.decode() {
-            hints.add(self.hosts[index], self.at.clone(), record, self.started);
+            hints.add(self.hosts[index], Hint { created: self.started, at: self.at.clone(), record });
         }
     }
 }
