@@ -20,13 +20,11 @@ impl FoldedRows {
     }
 
     pub(crate) fn insert(&self, table: TableId, key: &Key, before: Micros) {
-        // The key of a scanned record shares the buffer of its whole page.
-        let Ok(key) = Key::new(key.as_bytes().to_vec()) else { return };
         let mut rows = self.0.write();
         if rows.len() >= ROWS_MAX {
             rows.clear();
         }
-        rows.insert((table, key), before);
+        rows.insert((table, key.detached()), before);
     }
 }
 

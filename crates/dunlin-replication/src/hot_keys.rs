@@ -11,7 +11,6 @@
 //! Thaler 2017, "A High-Performance Algorithm for Identifying Frequent Items in Data Streams").
 
 use crate::latencies::LatencyBuckets;
-use bytes::Bytes;
 use dunlin_types::{Key, MonoTime, TableId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -226,10 +225,8 @@ impl FrequentKeys {
         let found = match self.keys.get_mut(&(table, key.clone())) {
             Some(found) => found,
             None => {
-                // Copy the key: it may be a slice that keeps a large statement's buffer alive.
-                let own = Key::new(Bytes::copy_from_slice(key.as_bytes())).unwrap_or_else(|_| key.clone());
                 let new = Frequency { count: self.floor, error: self.floor, variance: 0 };
-                self.keys.entry((table, own)).or_insert(new)
+                self.keys.entry((table, key.detached())).or_insert(new)
             }
         };
         found.count += times;

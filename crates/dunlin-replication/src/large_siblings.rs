@@ -62,7 +62,10 @@ impl LargeSiblingSets {
         } else if let Some(entry) = keys.get_mut(&table_key) {
             entry.size = size;
         } else if keys.len() < KEYS_MAX {
-            keys.insert(table_key, LargeSiblingsEntry { size, reported: false, last_checked: 0 });
+            keys.insert(
+                (table, key.detached()),
+                LargeSiblingsEntry { size, reported: false, last_checked: 0 },
+            );
         }
         self.count.store(keys.len(), Ordering::Relaxed);
     }

@@ -40,6 +40,11 @@ impl Key {
         &self.0
     }
 
+    /// Returns a copy with its own buffer. A clone may keep a whole statement or page in memory.
+    pub fn detached(&self) -> Key {
+        Key(Bytes::copy_from_slice(&self.0))
+    }
+
     /// Returns the key's reference-counted buffer.
     pub fn bytes(&self) -> &Bytes {
         &self.0

@@ -2,7 +2,7 @@
 
 use super::cached_chunks::{Chunk, ChunkGap};
 use super::leaf::LeafRead;
-use super::read::{RepairReader, SlicePages, detached};
+use super::read::{RepairReader, SlicePages};
 use super::tree::RecordHasher;
 use crate::message::repair::{KeySlice, TokenTail};
 use crate::store::{ScannedRecord, StoreError};
@@ -83,7 +83,7 @@ impl<'a> ChunkScan<'a> {
             if let Some(entry) = scan.page.next() {
                 read.add_stored(&entry, self.hasher, trimming, self.rest.horizon)?;
                 if self.hasher.boundary_zeros(&entry.key) >= bits {
-                    break Some(detached(&entry.key));
+                    break Some(entry.key.detached());
                 }
             } else if let Some(page) = scan.pages.next().await? {
                 self.records += page.len() as u64;

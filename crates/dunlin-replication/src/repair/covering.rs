@@ -4,7 +4,7 @@
 //! still has what they delete. For a range tombstone, that is a row under another key. No replica shows what its
 //! own range tombstones cover, so such a row always differs, and each side checks the other's differing rows.
 
-use super::read::{RepairReader, TokenKeyPosition, detached};
+use super::read::{RepairReader, TokenKeyPosition};
 use crate::message::repair::{KeySlice, OldRow, TokenTail};
 use crate::store::StoreError;
 use dunlin_types::partition::{RangeTombstones, key};
@@ -30,7 +30,7 @@ impl RepairReader {
                     page.iter().filter(|e| e.record.as_slice().starts_with(&[Record::RANGE_TOMBSTONES]))
                 {
                     let (deleted, at) =
-                        (RangeTombstones::decode(entry.record.as_slice())?, detached(&entry.key));
+                        (RangeTombstones::decode(entry.record.as_slice())?, entry.key.detached());
                     for (row, latest) in rows.iter().zip(&mut latest) {
                         let time = deleted.deleted_at(&row.key.as_bytes()[prefix.len()..]);
                         let time = time.filter(|time| *time >= row.written_min);

@@ -100,7 +100,7 @@ impl RepairReader {
                 let (view, is_row) = (record.view()?, record.as_slice().starts_with(&[Record::ROW]));
                 listed.push(KeySummary {
                     token,
-                    key: detached(&key),
+                    key: key.detached(),
                     digest: trimming.digest(&record, horizon)?.0,
                     purgeable: view.purgeable_at().is_some_and(|at| at < horizon),
                     old_write: Some(view.written_min).filter(|written| is_row && *written < horizon),
@@ -173,11 +173,6 @@ impl RepairReader {
     pub(super) fn throttle(&self, entries: &[ScannedRecord]) -> impl Future<Output = ()> + use<> {
         self.foreground.throttle(&*self.runtime, entries)
     }
-}
-
-/// Returns a copy of a key that does not keep the buffer of its whole page in memory.
-pub(super) fn detached(key: &Key) -> Key {
-    Key::new(key.as_bytes().to_vec()).expect("a copy of a key has a valid length")
 }
 
 /// The records of a [`KeySlice`], page by page.
