@@ -1,13 +1,11 @@
-//! Dynamo-style replication: coordinator, replica, hinted handoff, read repair, Merkle repair and range
-//! transfer.
+//! Dynamo-style replication: coordinator, replica, hinted handoff, batch log, compare-and-set, watches, read
+//! repair, Merkle repair and range transfer.
 //!
 //! Each node has one [`core::ReplicationCore`] (its runtime, transport, store and settings). A
 //! [`coordinator::Coordinator`] serves clients on top of it, and a [`replica::Replica`] serves other nodes.
 //! Cluster state is supplied as an immutable [`view::View`].
 //!
-//! Write path: `coordinator/put.rs` -> `coordinator/coordinate.rs` (a replica assigns the version) ->
-//! `coordinator/replicate.rs` (sends the record and counts acknowledgements) -> `replica.rs` (on the other
-//! replicas). Read path: `coordinator/get.rs` -> `coordinator/tracker.rs` -> `coordinator/read_repair.rs`.
+//! `ARCHITECTURE.md` follows each kind of request through the modules.
 
 // Lets unit tests compile the source of `dunlin_testkit::MemoryStore`.
 #[cfg(test)]

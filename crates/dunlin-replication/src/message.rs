@@ -1,4 +1,4 @@
-//! Internode messages about records: the requests on the `ReplicaRequest` and `Bulk` lanes, and their responses.
+//! Internode messages about records: the requests on the `Request` and `Bulk` lanes, and their responses.
 //!
 //! Every request is wrapped in an [`Envelope`] that names the sender's layouts, so that a replica with newer
 //! information can reject it. The deadline is carried by the transport call.

@@ -36,7 +36,7 @@ use std::time::Duration;
 /// sides would cost more.
 const DIGEST_FROM_BYTES: usize = 256;
 
-/// Serves requests from other nodes on the `ReplicaRequest` and `Bulk` lanes. Cheap to clone.
+/// Serves requests from other nodes on the `Request` and `Bulk` lanes. Cheap to clone.
 #[derive(Clone)]
 pub struct Replica {
     core: Arc<ReplicationCore>,
