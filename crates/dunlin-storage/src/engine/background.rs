@@ -39,6 +39,10 @@ impl MaintenanceStep {
     const WORKED: MaintenanceStep = MaintenanceStep { worked: true, bytes: 0 };
 }
 
+/// Number of calls to [`Engine::interrupt`] before a long-running call began. Any further one aborts that call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct InterruptCount(u64);
+
 impl Engine {
     /// Runs one bounded step of the pending background work in `lane`. Any number of threads may call this
     /// concurrently; they work in parallel on non-overlapping data.
@@ -80,6 +84,7 @@ impl Engine {
     ///
     /// Fails if the table does not exist, I/O fails, or [`Engine::interrupt`] is called.
     pub fn flush(&self, table: Option<TableId>) -> Result<(), EngineError> {
+        let interrupts = self.interrupt_count();
         for table in self.select_tables(table)? {
             table.freeze(&self.log);
             let goal = table.state().frozen.last().map(|f| f.end);
@@ -94,7 +99,8 @@ impl Engine {
                 if !jobs.any(|job| job.is_flush() && job.table.id == table.id) {
                     start_flush(&mut jobs, &table);
                 }
-                jobs = self.step_or_wait(jobs, |job| job.is_flush() && job.table.id == table.id)?;
+                jobs =
+                    self.step_or_wait(jobs, interrupts, |job| job.is_flush() && job.table.id == table.id)?;
             }
         }
         Ok(())
@@ -104,8 +110,13 @@ impl Engine {
     /// Background work needs no interrupt: it stops when [`Engine::maintenance`] is no longer called.
     pub fn interrupt(&self) {
         self.interrupted.fetch_add(1, Ordering::Relaxed);
-        // Wake the callers that wait in `step_or_wait`, so that they see the new count.
+        // With the lock held, no caller of `step_or_wait` is between its check and its wait.
+        let _jobs = self.jobs.lock();
         self.changed.notify_all();
+    }
+
+    pub(super) fn interrupt_count(&self) -> InterruptCount {
+        InterruptCount(self.interrupted.load(Ordering::Relaxed))
     }
 
     /// Sets or replaces the [`PurgeRule`] that says which of a table's tombstones compaction may drop.
@@ -147,13 +158,16 @@ impl Engine {
     }
 
     /// Runs one step of a flush or compaction that matches `wanted`, or waits for another thread to run one.
-    /// Used by blocking calls; fails if the engine is interrupted in the meantime.
+    /// Used by blocking calls; fails if the engine has been interrupted since `interrupts` was read.
     pub(super) fn step_or_wait<'a>(
         &'a self,
         mut jobs: MutexGuard<'a, BackgroundJobs>,
+        interrupts: InterruptCount,
         wanted: impl Fn(&BackgroundJob) -> bool,
     ) -> Result<MutexGuard<'a, BackgroundJobs>, EngineError> {
-        let before = self.interrupted.load(Ordering::Relaxed);
+        if self.interrupt_count() != interrupts {
+            return Err(EngineError::Interrupted);
+        }
         match jobs.take(wanted) {
             Some(part) => {
                 // A step does disk I/O, during which other threads must be able to take parts.
@@ -162,9 +176,6 @@ impl Engine {
                 jobs = self.jobs.lock();
             }
             None => self.changed.wait(&mut jobs),
-        }
-        if self.interrupted.load(Ordering::Relaxed) != before {
-            return Err(EngineError::Interrupted);
         }
         Ok(jobs)
     }

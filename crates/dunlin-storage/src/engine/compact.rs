@@ -1,7 +1,7 @@
 //! Compaction scheduling: selects the next compaction and checks that it can start.
 
 use super::Engine;
-use super::background::MaintenanceStep;
+use super::background::{InterruptCount, MaintenanceStep};
 use super::job::{BackgroundJob, BackgroundJobKind};
 use super::job_part::JobPart;
 use super::jobs::BackgroundJobs;
@@ -49,8 +49,9 @@ impl Engine {
         table: Option<TableId>,
         on_progress: EngineProgressCallback<'_>,
     ) -> Result<(), EngineError> {
+        let interrupts = self.interrupt_count();
         for table in self.select_tables(table)? {
-            self.run_exclusive(&table, on_progress, |jobs, table| {
+            self.run_exclusive(&table, interrupts, on_progress, |jobs, table| {
                 let all: Vec<_> = table.state().sstables.iter().map(|(_, s)| s.clone()).collect();
                 let level = if table.strategy() == Strategy::Leveled { LEVEL_MAX } else { 0 };
                 // Rewriting a single SSTable gains nothing unless it purges tombstones or changes indexes.
@@ -80,6 +81,7 @@ impl Engine {
     pub(super) fn run_exclusive(
         &self,
         table: &Arc<LsmTable>,
+        interrupts: InterruptCount,
         on_progress: EngineProgressCallback<'_>,
         start: impl FnOnce(
             &mut BackgroundJobs,
@@ -106,7 +108,7 @@ impl Engine {
                 self.finish_cancelled(cancelled)?;
                 jobs = self.jobs.lock();
             } else if jobs.any(is_compaction) {
-                jobs = self.step_or_wait(jobs, is_manual)?;
+                jobs = self.step_or_wait(jobs, interrupts, is_manual)?;
             } else {
                 break;
             }
@@ -134,7 +136,7 @@ impl Engine {
                 drop(jobs);
                 return self.finish_cancelled(rest).and(Err(EngineError::Interrupted));
             }
-            match self.step_or_wait(jobs, |j| j.id == job.id) {
+            match self.step_or_wait(jobs, interrupts, |j| j.id == job.id) {
                 Ok(guard) => jobs = guard,
                 Err(error) => {
                     let rest = self.jobs.lock().cancel(|j| j.id == job.id);

@@ -53,11 +53,12 @@ impl Engine {
         keep: &dyn Fn() -> Option<TokenRanges>,
         on_progress: EngineProgressCallback<'_>,
     ) -> Result<bool, EngineError> {
+        let interrupts = self.interrupt_count();
         let known = Cell::new(false);
         // Flush first, so that log replay cannot restore the deleted data.
         self.flush(Some(table))?;
         let table = self.table(table)?;
-        self.run_exclusive(&table, on_progress, |jobs, table| {
+        self.run_exclusive(&table, interrupts, on_progress, |jobs, table| {
             let state = table.state();
             let Some(kept) = keep() else { return Ok(None) };
             known.set(true);

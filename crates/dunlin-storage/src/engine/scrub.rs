@@ -48,6 +48,7 @@ impl Engine {
         on_loss: impl Fn(&TokenRanges) -> Result<(), EngineError> + Send + Sync + 'static,
         on_progress: EngineProgressCallback<'_>,
     ) -> Result<SstScrubReport, EngineError> {
+        let interrupts = self.interrupt_count();
         let table = self.table(table)?;
         let mut scrubbed = SstScrubReport::default();
         let corrupt: Vec<_> =
@@ -56,7 +57,7 @@ impl Engine {
             return Ok(scrubbed);
         }
         let is_corrupt = |s: &SsTable| corrupt.iter().any(|d| d.sequence() == s.sequence());
-        let job = self.run_exclusive(&table, on_progress, |jobs, table| {
+        let job = self.run_exclusive(&table, interrupts, on_progress, |jobs, table| {
             let state = table.state();
             let all = state.sstables.iter().filter(|(_, s)| is_corrupt(s));
             let inputs: Vec<_> = all.map(|(level, s)| (level, s.clone())).collect();

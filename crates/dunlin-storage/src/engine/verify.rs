@@ -8,7 +8,6 @@ use crate::sstable::verify::{SstCorruption, SstVerifier};
 use dunlin_types::{TableId, TokenRange};
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Progress of a long-running engine call.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -61,7 +60,7 @@ impl Engine {
         table: &LsmTable,
         on_progress: EngineProgressCallback<'_>,
     ) -> Result<Vec<(Arc<SsTable>, Vec<FileCorruption>)>, EngineError> {
-        let before = self.interrupted.load(Ordering::Relaxed);
+        let before = self.interrupt_count();
         let state = table.state();
         let bytes_total = state.sstables.iter().map(|(_, s)| s.file_bytes()).sum();
         let (mut found, mut bytes_done) = (Vec::new(), 0);
@@ -72,7 +71,7 @@ impl Engine {
                 bytes_done += step;
                 let progress = EngineProgress { file: sstable.path().to_owned(), bytes_done, bytes_total };
                 let aborted = on_progress(progress).is_break();
-                if aborted || self.interrupted.load(Ordering::Relaxed) != before {
+                if aborted || self.interrupt_count() != before {
                     return Err(EngineError::Interrupted);
                 }
                 if step == 0 {
