@@ -3,23 +3,21 @@
 
 use super::chunk::{ArchiveChunk, read_record};
 use crate::LogPosition;
-use crate::entry::merge_into;
+use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
 use crate::fs::{Fs, create_dirs};
 use crate::manifest::sstable_path;
-use crate::members::for_each_stored;
+use crate::memtable::{ChunkPool, Memtable, MemtableCursor};
 use crate::snapshot::SstFile;
 use crate::sstable::writer::SstWriter;
 use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::schema::Compression;
 use dunlin_types::{TableId, Token};
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::sync::Arc;
 
 /// Block size of the output SSTables. It is large because they are only read sequentially.
 const BLOCK_BYTES: usize = 16 << 10;
-/// Approximate memory overhead of a buffered entry, in bytes.
-const ENTRY_BYTES: usize = 128;
 /// Name used in place of a file path in error messages.
 const SOURCE: &str = "a commit log archive chunk";
 
@@ -27,8 +25,8 @@ const SOURCE: &str = "a commit log archive chunk";
 pub struct ArchiveSorter<'a> {
     fs: &'a dyn Fs,
     dir: &'a str,
-    buffered: BTreeMap<TableId, BTreeMap<(Token, Vec<u8>), Vec<u8>>>,
-    bytes: usize,
+    buffered: BTreeMap<TableId, Memtable>,
+    bytes: u64,
     bytes_max: usize,
     files: Vec<SstFile>,
 }
@@ -50,26 +48,13 @@ impl<'a> ArchiveSorter<'a> {
         while records.remaining() > 0 {
             let (table, token, key, record) = read_record(&mut records).map_err(corrupt)?;
             if wanted(table) {
-                for_each_stored(key, record, |key, record| {
-                    self.buffer(table, (token, key.to_vec()), record)
-                })?;
+                let empty = || Memtable::new(&Arc::new(ChunkPool::new(0)));
+                let memtable = self.buffered.entry(table).or_insert_with(empty);
+                self.bytes +=
+                    memtable.merge(token, key, record, LogPosition(0), LogPosition(0), |_, _| {})?;
             }
         }
-        if self.bytes >= self.bytes_max { self.spill() } else { Ok(()) }
-    }
-
-    fn buffer(&mut self, table: TableId, at: (Token, Vec<u8>), record: &[u8]) -> Result<(), EngineError> {
-        match self.buffered.entry(table).or_default().entry(at) {
-            Entry::Vacant(free) => {
-                self.bytes += ENTRY_BYTES + free.key().1.len() + free.insert(record.to_vec()).len()
-            }
-            Entry::Occupied(mut existing) => {
-                let before = existing.get().len();
-                merge_into(existing.get_mut(), record, &mut Vec::new(), SOURCE)?;
-                self.bytes += existing.get().len().saturating_sub(before);
-            }
-        }
-        Ok(())
+        if self.bytes >= self.bytes_max as u64 { self.spill() } else { Ok(()) }
     }
 
     /// Spills the remaining records and returns all SSTables that were written.
@@ -84,13 +69,16 @@ impl<'a> ArchiveSorter<'a> {
 
     fn spill(&mut self) -> Result<(), EngineError> {
         create_dirs(self.fs, self.dir).map_err(|e| EngineError::io(format!("create {}", self.dir), &e))?;
-        for (table, entries) in std::mem::take(&mut self.buffered) {
+        for (table, memtable) in std::mem::take(&mut self.buffered).into_iter().filter(|(_, m)| !m.is_empty())
+        {
             let sequence = self.files.len() as u64 + 1;
             let path = sstable_path(self.dir, table, sequence);
             let mut writer =
                 SstWriter::create(self.fs, path.clone(), table, sequence, Compression::Lz4, BLOCK_BYTES)?;
-            for ((token, key), record) in entries {
-                writer.push(token, &key, &record, LogPosition::default())?;
+            let from = SeekPosition::start_of(Token(0));
+            let mut cursor = MemtableCursor::new(Arc::new(memtable), from, Token(u64::MAX), usize::MAX);
+            while cursor.advance()? {
+                writer.push(cursor.token(), cursor.key(), cursor.record(), LogPosition(0))?;
             }
             writer.finish()?;
             self.files.push(SstFile { path, table, sequence });
