@@ -255,7 +255,10 @@ impl FsFile for Upload {
                     upload.wait_for_capacity(PARTS_MAX).await?;
                     upload.put(bytes.into());
                 }
-                UploadState::Finished => {}
+                UploadState::Finished => {
+                    let source = format!("the upload of {name} is already complete").into();
+                    return Err(object_store::Error::NotSupported { source });
+                }
             }
             Ok(())
         })
@@ -323,6 +326,7 @@ mod tests {
             (fs.open("a/large", OpenMode::Truncate).unwrap(), [1, 2, 3, 4].map(|n| vec![n; 3 << 20]));
         pieces.iter().for_each(|piece| file.write_at(0, piece).unwrap());
         file.sync().unwrap();
+        assert!(file.write_at(0, b"late").is_err());
         assert!(read_file(&fs, "a/large").unwrap() == pieces.concat());
         remove_tree(&fs, "a").unwrap();
         assert_eq!(fs.list("").unwrap(), []);

@@ -74,7 +74,8 @@ impl<'a> ArchiveSorter<'a> {
             let sequence = self.files.len() as u64 + 1;
             let path = sstable_path(self.dir, table, sequence);
             let mut writer =
-                SstWriter::create(self.fs, path.clone(), table, sequence, Compression::Lz4, BLOCK_BYTES)?;
+                SstWriter::create(self.fs, path.clone(), table, sequence, Compression::Lz4, BLOCK_BYTES)?
+                    .with_single_sync();
             let from = SeekPosition::start_of(Token(0));
             let mut cursor = MemtableCursor::new(Arc::new(memtable), from, Token(u64::MAX), usize::MAX);
             while cursor.advance()? {
@@ -85,5 +86,39 @@ impl<'a> ArchiveSorter<'a> {
         }
         self.bytes = 0;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archive::chunk::put_record;
+    use crate::checksum::checksum;
+    use crate::fs::MemFs;
+    use crate::log::frame::LogRecordRef;
+    use dunlin_types::record::LwwRecord;
+    use dunlin_types::{HostId, Micros, Record, RecordValue};
+
+    /// Sorts one incompressible value of `words` * 8 bytes and returns the number of syncs.
+    fn syncs(words: u64) -> u64 {
+        let data: Vec<u8> = (0..words).flat_map(|n| checksum(0, &n.to_le_bytes()).to_le_bytes()).collect();
+        let value = RecordValue { written: Micros(1), expires: None, data: Some(data.into()) };
+        let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value)).to_bytes();
+        let logged =
+            LogRecordRef { position: 0, table: TableId(1), token: Token(1), key: b"k", record: &record };
+        let (fs, mut records) = (MemFs::new(), Vec::new());
+        put_record(&mut records, &logged);
+        let (since, until, position) = (Micros(0), Micros(1), LogPosition(0));
+        let mut sorter = ArchiveSorter::new(&fs, "sorted", usize::MAX);
+        sorter
+            .add(&ArchiveChunk { since, until, metadata: Vec::new(), position, records }, |_| true)
+            .unwrap();
+        assert_eq!(sorter.finish().unwrap().len(), 1);
+        fs.statistics().syncs
+    }
+
+    #[test]
+    fn a_large_sstable_is_synced_only_when_complete() {
+        assert_eq!(syncs(300_000), syncs(1));
     }
 }

@@ -57,6 +57,8 @@ pub(crate) struct SstWriter {
     buffer: Vec<u8>,
     /// Number of bytes written to the file.
     written: u64,
+    /// Number of bytes between incremental fsyncs.
+    sync_bytes: u64,
 }
 
 impl SstWriter {
@@ -90,6 +92,7 @@ impl SstWriter {
             segment_bytes: u64::MAX,
             buffer: Vec::new(),
             written: 0,
+            sync_bytes: SYNC_EVERY_BYTES,
         })
     }
 
@@ -100,6 +103,12 @@ impl SstWriter {
             self.segment_bytes = sort_bytes.saturating_mul(indexes.len().min(SORT_BUFFERS_MAX) as u64);
             self.block_bytes = self.block_bytes.min(INDEXED_BLOCK_BYTES_MAX);
         }
+        self
+    }
+
+    /// Makes the writer sync only the finished file, as object storage requires: there, a sync ends the upload.
+    pub(crate) fn with_single_sync(mut self) -> SstWriter {
+        self.sync_bytes = u64::MAX;
         self
     }
 
@@ -201,7 +210,7 @@ impl SstWriter {
         if self.buffer.len() >= BUFFER_BYTES {
             let before = self.written;
             self.write_out()?;
-            if self.written / SYNC_EVERY_BYTES > before / SYNC_EVERY_BYTES {
+            if self.written / self.sync_bytes > before / self.sync_bytes {
                 self.sync()?;
             }
         }
