@@ -17,6 +17,8 @@ const END: &str = ".end.json";
 const CHECKSUM: &str = "checksum";
 /// Maximum number of directory levels between the store's root and a copied snapshot.
 const DEPTH_MAX: usize = 4;
+/// Directory at the top of many file systems that only root can read.
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// Everything that a store holds under one backup name.
 #[derive(Clone, Debug, Default)]
@@ -170,7 +172,10 @@ pub fn find(store: &BackupStore, name: &str) -> anyhow::Result<Backup> {
 fn add_snapshots(store: &BackupStore, dir: &str, depth: usize, found: &mut Backups) -> anyhow::Result<()> {
     for entry in store.entries(dir)? {
         let path = if dir.is_empty() { entry.name.clone() } else { format!("{dir}/{}", entry.name) };
-        if !entry.is_dir || [BACKUPS, SSTABLES, COMMITLOG].contains(&path.as_str()) {
+        if !entry.is_dir
+            || entry.name == LOST_AND_FOUND
+            || [BACKUPS, SSTABLES, COMMITLOG].contains(&path.as_str())
+        {
             continue;
         }
         match snapshot::read(&*store.fs, &path).with_context(|| store.location.clone())? {
@@ -206,4 +211,17 @@ pub fn remove(store: &BackupStore, name: &str, backup: &Backup) -> anyhow::Resul
     let changed =
         if store.fs.remove_dir(&dir).is_err() && !store.names(&dir)?.is_empty() { &dir } else { BACKUPS };
     store.fs.sync_dir(changed).with_context(|| format!("cannot remove {}/{dir}", store.location))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testkit::store_on;
+    use dunlin_testkit::fs::MemFs;
+
+    #[test]
+    fn lost_and_found_is_not_searched_for_snapshots() {
+        let store = store_on(MemFs::new());
+        store.put("lost+found/index", b"not a snapshot index").unwrap();
+        assert!(super::all(&store).unwrap().is_empty());
+    }
 }
