@@ -2,7 +2,7 @@
 
 use crate::completeness::{self, Assessment, BackupProblemKind, Problem};
 use crate::options::AdminOptions;
-use crate::output::{BackupOutput, format_size, format_time};
+use crate::output::{BackupOutput, format_count, format_size, format_time};
 use crate::part::BackupPart;
 use crate::sstables::{self, Inventory};
 use crate::store::BackupStore;
@@ -189,10 +189,9 @@ fn upload(
 ) -> anyhow::Result<()> {
     let sent = format_size(sstables::upload(store, name, from, part, out)?);
     let (node, at) = (&part.of.node, format_time(part.created_us));
-    let (files, all) = (part.files.len(), format_size(part.bytes()));
+    let (files, all) = (format_count(part.files.len() as u64, "SSTable"), format_size(part.bytes()));
     out.line(&format!(
-        "backup {name} has the snapshot of {node} taken at {at}: {files} SSTables, {all}, of which {sent} \
-         were sent"
+        "backup {name} has the snapshot of {node} taken at {at}: {files}, {all}, of which {sent} were sent"
     ))?;
     Ok(())
 }

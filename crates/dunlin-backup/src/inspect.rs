@@ -3,7 +3,7 @@
 use crate::catalog;
 use crate::completeness::{self, Assessment, Problem};
 use crate::forward::{LATEST, RollForward};
-use crate::output::{BackupOutput, format_size, format_time, show_progress};
+use crate::output::{BackupOutput, format_count, format_size, format_time, show_progress};
 use crate::part::BackupPart;
 use crate::sstables::Inventory;
 use crate::store::BackupStore;
@@ -61,7 +61,8 @@ pub fn verify(store: &BackupStore, name: &str, out: &dyn BackupOutput) -> anyhow
     }
     verify_logs(store, &backup, &mut problems, out)?;
     if problems.is_empty() {
-        out.line(&format!("backup {name} is valid: {} nodes, {}", backup.parts.len(), format_size(total)))?;
+        let nodes = format_count(backup.parts.len() as u64, "node");
+        out.line(&format!("backup {name} is valid: {nodes}, {}", format_size(total)))?;
         return Ok(());
     }
     problems.iter().for_each(|problem| out.warn(problem));

@@ -16,6 +16,11 @@ pub trait BackupOutput {
     fn warn(&self, text: &str);
 }
 
+/// Formats a count with a noun, which gets an "s" unless the count is 1.
+pub fn format_count(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// Formats a number of bytes in binary units.
 pub fn format_size(bytes: u64) -> String {
     ByteSize(bytes).display().iec().to_string()

@@ -9,7 +9,7 @@ use crate::completeness::{self, Assessment, BackupProblemKind, Problem};
 use crate::forward::RollForward;
 use crate::loader::{RestoreCheckpoint, RestoreConnection, SnapshotTimes, TableLoad, load_table};
 use crate::options::{AdminOptions, RestoreOptions};
-use crate::output::{BackupOutput, format_time};
+use crate::output::{BackupOutput, format_count, format_time};
 use crate::part::{BackupPart, StoredSstable};
 use crate::sstables::Inventory;
 use crate::store::BackupStore;
@@ -157,7 +157,7 @@ async fn load_tables(
             out.line(&format!("{}: already restored", table.name))?;
             continue;
         }
-        let (name, rest) = (&table.name, if checkpoint.token > 0 { " more" } else { "" });
+        let (name, noun) = (&table.name, if checkpoint.token > 0 { "more key" } else { "key" });
         let mut save_checkpoint = |checkpoint: &RestoreCheckpoint| {
             if has_checkpoints { store.write(&table.checkpoint_path, checkpoint) } else { Ok(()) }
         };
@@ -170,7 +170,7 @@ async fn load_tables(
                  {name} to undo it"
                 )
             })?;
-        out.line(&format!("{name}: {count}{rest} keys"))?;
+        out.line(&format!("{name}: {}", format_count(count, noun)))?;
     }
     Ok(has_checkpoints)
 }
@@ -289,7 +289,7 @@ async fn restore_roles(
         let defined = post(connection, "/api/v1/loadrole", serde_json::to_vec(role)?.into(), out).await;
         let context = || format!("cannot restore role {} (--without-roles skips all roles)", role.name);
         if defined.with_context(context)?.warning.is_none() {
-            out.line(&format!("role {}: {} grants", role.name, role.grants.len()))?;
+            out.line(&format!("role {}: {}", role.name, format_count(role.grants.len() as u64, "grant")))?;
         }
     }
     Ok(())
