@@ -11,10 +11,10 @@
 
 mod aligned;
 mod descriptor;
-// The `MemFs` that `dunlin-testkit` exports implements the `Fs` of another copy of this crate, so unit tests
-// compile their own.
 #[cfg(target_os = "linux")]
 mod direct;
+// The `MemFs` that `dunlin-testkit` exports implements the `Fs` of another copy of this crate, so unit tests
+// compile their own.
 #[cfg(test)]
 #[path = "../../../dunlin-testkit/src/fs/mod.rs"]
 pub mod memory;
