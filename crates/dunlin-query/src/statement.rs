@@ -45,15 +45,18 @@ impl PlannedStatement {
         }
     }
 
-    /// Gives a conditional statement or counter write a request id if it has none, so that an error can name the id
-    /// for a retry. The ids are UUIDs of version 7, which keeps their receipts in time order.
+    /// Gives a conditional statement or counter write a request id if it has none and accepts one, so that an error
+    /// can name the id for a retry. The ids are UUIDs of version 7, which keeps their receipts in time order.
     pub fn ensure_request_id(&mut self, runtime: &dyn Runtime) {
         let writes = match &mut self.operation {
             Operation::Write(write) => std::slice::from_mut(write),
             Operation::Batch(batch) => &mut batch.writes,
             _ => return,
         };
-        if writes.iter().all(|write| write.cas.is_some() && write.request.is_none()) {
+        if writes
+            .iter()
+            .all(|write| write.cas.is_some() && write.request.is_none() && write.accepts_request_id())
+        {
             let [random @ .., _, _, _, _, _, _] =
                 Uuid::from_u64_pair(runtime.random(), runtime.random()).into_bytes();
             let id = uuid::Builder::from_unix_timestamp_millis(runtime.wall().0 / 1000, &random).into_uuid();

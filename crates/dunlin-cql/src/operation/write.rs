@@ -27,6 +27,8 @@ pub struct WriteOperation {
     pub cas: Option<Box<CasOperation>>,
     /// Id from `USING REQUEST`, by which retries of this write are deduplicated.
     pub request: Option<Uuid>,
+    /// Whether a key comes from a function such as `uuid()`, so that a retry would write elsewhere.
+    pub has_generated_key: bool,
     /// Consistency level from the statement, the enclosing batch or the session, in that order.
     pub consistency: Consistency,
     /// Timeout from `USING TIMEOUT`; `None` means the node's default.
@@ -43,6 +45,15 @@ impl WriteOperation {
             _ => true,
         };
         self.table.has_counters() && !self.mutation.changes.iter().any(deletes)
+    }
+
+    /// Returns whether a request id can deduplicate retries of the write. It cannot if a retry names another key, or
+    /// may find another element at a list index. The planner makes the same checks for `USING REQUEST`.
+    pub fn accepts_request_id(&self) -> bool {
+        let has_index = |list: &ListChange| {
+            matches!(list.operation, ListOperation::SetAt(..) | ListOperation::DeleteAt(_))
+        };
+        !self.has_generated_key && (self.cas.is_some() || !self.lists.iter().any(has_index))
     }
 
     /// Returns whether the write has an `IF` clause.

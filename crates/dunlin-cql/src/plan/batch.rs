@@ -215,6 +215,7 @@ fn combine(write: &mut WriteOperation, next: WriteOperation) -> PlanResult<()> {
         Uuid::from_u128(a.as_u128().wrapping_mul(REQUEST_MULTIPLIER).wrapping_add(b.as_u128()))
     };
     write.request = write.request.zip(next.request).map(mix);
+    write.has_generated_key |= next.has_generated_key;
     write.timeout = write.timeout.max(next.timeout);
     if next.durability == Durability::Synced {
         write.durability = Durability::Synced;

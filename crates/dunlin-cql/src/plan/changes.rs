@@ -65,6 +65,7 @@ impl PreparedWrite {
                 lists,
                 cas,
                 request,
+                has_generated_key: self.has_generated_key,
                 consistency: self.consistency(planner).without_paxos(),
                 timeout: using.timeout,
                 durability,

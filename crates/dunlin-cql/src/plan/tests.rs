@@ -95,6 +95,7 @@ fn writes_take_their_defaults_from_session_table_and_keyspace() {
         mutation: mutation(write(&cells), 0),
         contexts: Vec::new(),
         request: None,
+        has_generated_key: false,
         consistency: Consistency::Quorum,
         timeout: None,
         durability: Durability::Synced,

@@ -23,6 +23,8 @@ pub(super) struct PreparedWrite {
     pub table: Arc<TableDef>,
     /// Keys to write; empty for `INSERT JSON`, whose keys are in the document.
     pub restrictions: Restrictions,
+    /// Whether a key comes from a function such as `uuid()`.
+    pub has_generated_key: bool,
     pub effect: WriteEffect,
     pub condition: Option<PreparedIf>,
     pub using: UsingOptions,
@@ -79,7 +81,15 @@ impl Planner<'_> {
         using.check_conflict_mode(table)?;
         using.prepare(&mut typer)?;
         markers.extend(typer.into_markers());
-        let write = PreparedWrite { table: Arc::clone(table), restrictions, effect, condition, using };
+        let has_generated_key = !restrictions.is_deterministic();
+        let write = PreparedWrite {
+            table: Arc::clone(table),
+            restrictions,
+            has_generated_key,
+            effect,
+            condition,
+            using,
+        };
         write.check_keys()?;
         write.check_condition()?;
         Ok(write)
@@ -217,7 +227,7 @@ impl PreparedWrite {
 
     /// Checks that the statement names the keys that its effect and options need.
     fn check_keys(&self) -> PlanResult<()> {
-        let PreparedWrite { table, restrictions, effect, condition, using } = self;
+        let PreparedWrite { table, restrictions, effect, condition, using, .. } = self;
         if matches!(effect, WriteEffect::InsertJson { .. }) {
             return Ok(());
         }
@@ -264,7 +274,7 @@ impl PreparedWrite {
 
     /// Checks that a retry names the same keys, as `REQUEST` on the statement or its batch requires.
     pub fn check_deterministic_keys(&self) -> PlanResult<()> {
-        if !self.restrictions.is_deterministic() {
+        if self.has_generated_key {
             return Err(invalid(
                 "REQUEST deduplicates retries only if the key is the same, but a function returns a different \
                  key each time: use a literal key",

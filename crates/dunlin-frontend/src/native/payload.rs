@@ -4,7 +4,7 @@ use super::reply::{CONTEXT_KEY, ResponseFormat};
 use bytes::Bytes;
 use dunlin_cql::Operation;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
-use dunlin_cql::operation::{SelectOperation, SiblingRows};
+use dunlin_cql::operation::{SelectOperation, SiblingRows, WriteOperation};
 use dunlin_types::ConflictMode;
 use dunlin_types::mutation::ChangeKind;
 use uuid::Uuid;
@@ -41,10 +41,9 @@ pub(super) fn apply(
                 }
                 write.contexts.extend(changes.len().checked_sub(1).map(|row| (row, text.to_owned())));
             }
-            (REQUEST_KEY, value, Operation::Write(write)) => write.request = Some(request_id(value)?),
+            (REQUEST_KEY, value, Operation::Write(write)) => set_request_id(write, value)?,
             (REQUEST_KEY, value, Operation::Batch(batch)) if batch.has_counters() => {
-                let id = request_id(value)?;
-                batch.writes.iter_mut().for_each(|write| write.request = Some(id));
+                batch.writes.iter_mut().try_for_each(|write| set_request_id(write, value))?;
             }
             (CONTEXT_KEY | REQUEST_KEY, ..) => {
                 return Err(format!(
@@ -66,8 +65,17 @@ pub(super) fn apply(
     Ok(())
 }
 
-fn request_id(value: &[u8]) -> Result<Uuid, String> {
-    Uuid::from_slice(value).map_err(|_| format!("custom payload {REQUEST_KEY} must be a 16-byte UUID"))
+fn set_request_id(write: &mut WriteOperation, value: &[u8]) -> Result<(), String> {
+    let id = Uuid::from_slice(value)
+        .map_err(|_| format!("custom payload {REQUEST_KEY} must be a 16-byte UUID"))?;
+    if !write.accepts_request_id() {
+        return Err(format!(
+            "custom payload {REQUEST_KEY} cannot deduplicate a write whose key comes from a function such as \
+             uuid(), or that changes a list by index without IF"
+        ));
+    }
+    write.request = Some(id);
+    Ok(())
 }
 
 /// Returns how a read with a custom payload reports siblings: one row each, plus the causal context if it

@@ -84,3 +84,27 @@ fn request_id_deduplicates_and_invalid_dunlin_payloads_are_rejected() {
         assert_eq!(values(&client.query(SELECT, TestParameters::default()).await), ["second"]);
     });
 }
+
+#[test]
+fn request_id_is_rejected_if_a_retry_would_change_other_data() {
+    run(async {
+        let node = TestNode::start().await;
+        let client = &mut NativeTestClient::new(&node, &Arc::default()).await;
+        for statement in [
+            "CREATE TABLE u (k int, c uuid, n counter, PRIMARY KEY (k, c))",
+            "CREATE TABLE l (k int PRIMARY KEY, v list<int>)",
+        ] {
+            client.query(statement, TestParameters::default()).await;
+        }
+        let update = "UPDATE u SET n += 1 WHERE k = 1 AND c =";
+        for statement in [
+            format!("{update} uuid()"),
+            format!("BEGIN COUNTER BATCH {update} min_timeuuid(0); {update} uuid(); APPLY BATCH"),
+            "DELETE v[0] FROM l WHERE k = 1".to_owned(),
+        ] {
+            let (_, message) =
+                failure(query_with_payload(client, &statement, "dunlin.request", &[1; 16]).await);
+            assert!(message.contains("cannot deduplicate"), "{statement}: {message}");
+        }
+    });
+}
