@@ -49,7 +49,7 @@ impl StatementParser<'_> {
         let is_modifier = self.is_keyword(keyword)
             && match self.peek() {
                 TokenKind::Word(next) => !["FROM", "AS"].iter().any(|word| next.eq_ignore_ascii_case(word)),
-                TokenKind::Symbol(symbol) => !matches!(symbol, "," | "+" | "/" | "%"),
+                TokenKind::Symbol(symbol) => !matches!(symbol, "," | "." | "+" | "/" | "%"),
                 _ => true,
             };
         Ok(is_modifier && self.accept_unlisted_keyword(keyword)?)

@@ -582,3 +582,11 @@ proptest! {
         let _ = parse(&text);
     }
 }
+
+#[test]
+fn selection_from_a_column_named_like_a_modifier_survives_printing() {
+    for text in [r#"SELECT "json"[1] FROM t"#, "SELECT json.a FROM t", "SELECT distinct.a FROM t"] {
+        let statement = parse(text).unwrap();
+        assert_eq!(parse(&statement.to_string()), Ok(statement), "{text}");
+    }
+}

@@ -139,7 +139,7 @@ impl SelectStatement {
 
 /// Writes the first item of a `SELECT`, quoting a leading name that would be read as a keyword there.
 fn write_first_item(f: &mut Formatter<'_>, item: &str) -> Result {
-    match item.split_at(item.find([' ', '(']).unwrap_or(item.len())) {
+    match item.split_at(item.find([' ', '(', '[', '.']).unwrap_or(item.len())) {
         (name @ ("json" | "distinct" | "as"), rest) => write!(f, "\"{name}\"{rest}"),
         _ => f.write_str(item),
     }
