@@ -2,6 +2,7 @@
 
 use super::decimal::{BYTES_MAX, DIGITS_MAX, Decimal};
 use super::error::{TypeError, mismatch};
+use super::validate::{double_bytes, float_bytes};
 use crate::lexer::shorten;
 use crate::literal::Literal;
 use bytes::Bytes;
@@ -12,16 +13,16 @@ use num_bigint::BigInt;
 pub(super) fn from_literal(value_type: &ColumnType, literal: &Literal) -> Result<Bytes, TypeError> {
     match (value_type, literal) {
         (ColumnType::Bigint | ColumnType::Counter, Literal::Integer(n)) => {
-            fixed::<i64>(value_type.clone(), *n).map(|n| copied(&n.to_be_bytes()))
+            fixed::<i64>(value_type, *n).map(|n| copied(&n.to_be_bytes()))
         }
         (ColumnType::Int, Literal::Integer(n)) => {
-            fixed::<i32>(value_type.clone(), *n).map(|n| copied(&n.to_be_bytes()))
+            fixed::<i32>(value_type, *n).map(|n| copied(&n.to_be_bytes()))
         }
         (ColumnType::Smallint, Literal::Integer(n)) => {
-            fixed::<i16>(value_type.clone(), *n).map(|n| copied(&n.to_be_bytes()))
+            fixed::<i16>(value_type, *n).map(|n| copied(&n.to_be_bytes()))
         }
         (ColumnType::Tinyint, Literal::Integer(n)) => {
-            fixed::<i8>(value_type.clone(), *n).map(|n| copied(&n.to_be_bytes()))
+            fixed::<i8>(value_type, *n).map(|n| copied(&n.to_be_bytes()))
         }
         (ColumnType::Double, Literal::Integer(n)) => Ok(copied(&(*n as f64).to_be_bytes())),
         (ColumnType::Float, Literal::Integer(n)) => Ok(copied(&(*n as f32).to_be_bytes())),
@@ -31,14 +32,11 @@ pub(super) fn from_literal(value_type: &ColumnType, literal: &Literal) -> Result
         }
         (ColumnType::Double, Literal::Number(text)) => {
             let x = text.parse::<f64>().map_err(|_| mismatch(value_type, literal))?;
-            // Use a single bit pattern for NaN, so that equal concurrent values have equal bytes.
-            let x = if x.is_nan() { f64::NAN } else { x };
-            in_range(value_type, text, x.is_infinite()).map(|()| copied(&x.to_be_bytes()))
+            in_range(value_type, text, x.is_infinite()).map(|()| double_bytes(x))
         }
         (ColumnType::Float, Literal::Number(text)) => {
             let x = text.parse::<f32>().map_err(|_| mismatch(value_type, literal))?;
-            let x = if x.is_nan() { f32::NAN } else { x };
-            in_range(value_type, text, x.is_infinite()).map(|()| copied(&x.to_be_bytes()))
+            in_range(value_type, text, x.is_infinite()).map(|()| float_bytes(x))
         }
         (ColumnType::Decimal, Literal::Number(text)) => {
             let decimal = parse_decimal(text)?.ok_or_else(|| mismatch(value_type, literal))?;
@@ -74,8 +72,8 @@ fn copied(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
-fn fixed<T: TryFrom<i128>>(value_type: ColumnType, n: i128) -> Result<T, TypeError> {
-    T::try_from(n).map_err(|_| out_of_range(&value_type, &n.to_string()))
+fn fixed<T: TryFrom<i128>>(value_type: &ColumnType, n: i128) -> Result<T, TypeError> {
+    T::try_from(n).map_err(|_| out_of_range(value_type, &n.to_string()))
 }
 
 fn out_of_range(value_type: &ColumnType, text: &str) -> TypeError {
