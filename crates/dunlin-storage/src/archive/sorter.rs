@@ -94,14 +94,14 @@ mod tests {
     use super::*;
     use crate::archive::chunk::put_record;
     use crate::checksum::checksum;
-    use crate::fs::MemFs;
+    use crate::fs::memory::{FsOperationKind, MemFs};
     use crate::log::frame::LogRecordRef;
     use dunlin_types::record::LwwRecord;
     use dunlin_types::{HostId, Micros, Record, RecordValue};
 
-    /// Sorts one incompressible value of `words` * 8 bytes and returns the number of syncs.
-    fn syncs(words: u64) -> u64 {
-        let data: Vec<u8> = (0..words).flat_map(|n| checksum(0, &n.to_le_bytes()).to_le_bytes()).collect();
+    /// Sorts one incompressible value of `count` * 8 bytes and returns the number of syncs.
+    fn syncs(count: u64) -> u64 {
+        let data: Vec<u8> = (0..count).flat_map(|n| checksum(0, &n.to_le_bytes()).to_le_bytes()).collect();
         let value = RecordValue { written: Micros(1), expires: None, data: Some(data.into()) };
         let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value)).to_bytes();
         let logged =
@@ -114,7 +114,7 @@ mod tests {
             .add(&ArchiveChunk { since, until, metadata: Vec::new(), position, records }, |_| true)
             .unwrap();
         assert_eq!(sorter.finish().unwrap().len(), 1);
-        fs.statistics().syncs
+        fs.statistics().operations[&FsOperationKind::Sync]
     }
 
     #[test]
