@@ -284,9 +284,13 @@ pub(super) fn append(
     Ok(())
 }
 
-/// Reads the hints of a segment, stopping at the first corruption.
+/// Reads the hints of a segment, stopping at the first corruption. A missing file has none, so that it does not
+/// block the later segments.
 pub(super) fn read(fs: &dyn Fs, host: HostId, number: u64) -> io::Result<Vec<Hint>> {
-    let bytes = Bytes::from(fs::read_file(fs, &path(host, number))?);
+    let bytes = match fs::read_file(fs, &path(host, number)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        bytes => Bytes::from(bytes?),
+    };
     if !segment::check_header(&bytes, host) {
         return Ok(Vec::new());
     }

@@ -19,7 +19,7 @@ pub struct HintsDropped {
     pub gc_grace: u64,
     /// Discarded because the table was dropped.
     pub table: u64,
-    /// Lost because the segment was corrupt.
+    /// Lost because the segment was corrupt or missing.
     pub corrupt: u64,
     /// Deleted by an operator.
     pub truncated: u64,

@@ -213,6 +213,24 @@ fn hints_for_a_former_owner_go_to_the_current_owners() {
 }
 
 #[test]
+fn a_deleted_segment_does_not_block_delivery() {
+    let mut cluster = RequestTestCluster::new(3, 3);
+    let fs = Arc::new(MemFs::new());
+    cluster.nodes[0] = cluster.make_node(0, fs.clone());
+    cluster.mark_down(0, &[2]);
+    start_delivery(&cluster, 0);
+    cluster.sim.run(async {
+        let hints = &cluster.nodes[0].hints;
+        cluster.put(0, cluster.write(&key("k"), "v", Consistency::Quorum)).await.unwrap();
+        hints.flush(Durability::Synced);
+        fs.remove(&fs.files()[0].0).unwrap();
+        cluster.mark_down(0, &[]);
+        assert!(hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert_eq!(hints.stats()[0].dropped.corrupt, 1);
+    });
+}
+
+#[test]
 fn hints_are_stored_again_once_disk_space_is_freed() {
     let mut cluster = RequestTestCluster::new(3, 3);
     let fs = Arc::new(MemFs::new());
