@@ -76,7 +76,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Semaphore;
-use tree::{LEAF_RECORDS, RecordHasher};
+use tree::{LEAF_RECORDS, LEAVES_LOG2_MAX, RecordHasher};
 use tree_cache::TreeCache;
 
 // `repaired_at` and `tree_cache` import these names from here, so that `tests/interleavings.rs` can
@@ -490,7 +490,7 @@ fn next_batch(differ: &mut impl Iterator<Item = (u64, RangeDiff)>) -> Option<Ran
 
 /// Estimates the number of records in a tree with `2^leaves_log2` leaves.
 fn estimated_records(leaves_log2: u8) -> u64 {
-    LEAF_RECORDS << leaves_log2
+    LEAF_RECORDS << leaves_log2.min(LEAVES_LOG2_MAX)
 }
 
 fn reader(core: &ReplicationCore, observer: &RepairObserver) -> RepairReader {
