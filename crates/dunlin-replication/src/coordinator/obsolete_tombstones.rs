@@ -5,7 +5,7 @@
 
 use super::Coordinator;
 use crate::watch::progress::grace_start;
-use dunlin_types::partition::{BundleWriter, RawBundle, key};
+use dunlin_types::partition::{BundleWriter, RangeTombstones, RawBundle};
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::{Micros, Record, RecordBytes, TableDef};
 
@@ -32,32 +32,34 @@ pub(super) fn without_obsolete<'a>(
         return copies.any(|copy| !is_purgeable(copy.as_slice(), before)).then(|| merged.clone());
     };
     let copies: Vec<_> = copies.filter_map(|copy| RawBundle::parse(copy.as_slice()).ok()).collect();
-    let oldest_stale = copies.iter().filter_map(|copy| oldest_stale_write(copy, &bundle, before)).min();
-    let may_delete_rows = |record: &[u8]| {
+    let stale = stale_writes(&copies, &bundle, before);
+    let deletes_rows = |record: &[u8]| {
         is_range_tombstones(record)
-            && oldest_stale
-                .is_some_and(|at| RecordView::parse(record).is_ok_and(|view| at <= view.written_max))
+            && RangeTombstones::decode(record).is_ok_and(|ranges| {
+                stale.iter().any(|(suffix, written)| ranges.deleted_at(suffix) >= Some(*written))
+            })
     };
     let mut needed = BundleWriter::new(false);
     for (suffix, record) in bundle.members {
         let mut versions = copies.iter().filter_map(|copy| copy.get(suffix));
-        if versions.any(|version| !is_purgeable(version, before)) || may_delete_rows(record) {
+        if versions.any(|version| !is_purgeable(version, before)) || deletes_rows(record) {
             needed.push(suffix, record);
         }
     }
     (!needed.is_empty()).then(|| RecordBytes::new(needed.finish(None)))
 }
 
-/// Returns the earliest write time in the rows of `copy` that the merge has changed, and that are not purgeable.
-fn oldest_stale_write(copy: &RawBundle<'_>, merged: &RawBundle<'_>, before: Micros) -> Option<Micros> {
-    let stale = copy.members.iter().filter(|(suffix, record)| {
-        let is_merged = !key::is_row(suffix) || merged.cut.as_ref().is_none_or(|cut| cut.includes(suffix));
-        is_merged
-            && merged.get(suffix) != Some(record)
-            && !is_range_tombstones(record)
-            && !is_purgeable(record, before)
+/// Returns the suffix and earliest write time of each row in `copies` that differs from `merged` and is not purgeable.
+fn stale_writes<'a>(
+    copies: &[RawBundle<'a>],
+    merged: &RawBundle<'_>,
+    before: Micros,
+) -> Vec<(&'a [u8], Micros)> {
+    let members = copies.iter().flat_map(|copy| copy.members.iter().copied());
+    let stale = members.filter(|&(suffix, record)| {
+        merged.get(suffix) != Some(record) && !is_range_tombstones(record) && !is_purgeable(record, before)
     });
-    stale.filter_map(|(_, record)| RecordView::parse(record).ok()).map(|view| view.written_min).min()
+    stale.filter_map(|(suffix, record)| Some((suffix, RecordView::parse(record).ok()?.written_min))).collect()
 }
 
 fn is_range_tombstones(record: &[u8]) -> bool {

@@ -47,13 +47,14 @@ async fn write<const N: usize>(cluster: &RequestTestCluster, down: &[usize], cha
     cluster.mark_down(0, &[]);
 }
 
-/// Deletes a row and a range, and leaves node 1 without these tombstones and without a new row. Asserts whether each
-/// kind of read, `age_ms` later, sends it the tombstones.
+/// Deletes a row and a range, and leaves node 1 without these tombstones and with a stale third row. Asserts whether
+/// each kind of read, `age_ms` later, sends it the tombstones.
 fn assert_repair(has_deleted_rows: bool, age_ms: u64, sends_tombstones: bool) {
     for kind in [RepairingRead::Slice, RepairingRead::Scan, RepairingRead::Serial] {
         for mode in MODES {
             let cluster = RequestTestCluster::new(2, 2).with_proposers(mode);
             cluster.sim.run(async {
+                write(&cluster, &[], [set(3, 1, "old")]).await;
                 write(&cluster, if has_deleted_rows { &[] } else { &[1] }, [set(1, 1, "a"), set(2, 1, "b")])
                     .await;
                 write(&cluster, &[1], [ChangeKind::DeleteRow { row: suffix(1) }.into(), delete(2..3)]).await;
