@@ -77,9 +77,11 @@ impl Coordinator {
         count(&core.stats.writes);
         let mut known = match request.request_id {
             // At level ANY the write may exist only as a hint, so the cached request id is trusted without
-            // checking a record.
+            // checking a record. A replica must check, because it also caches the ids of failed writes.
             Some(id)
-                if level == Consistency::Any && self.requests.get(id, request.table.id, key).is_some() =>
+                if level == Consistency::Any
+                    && target.replicas.index_of(core.me()).is_none()
+                    && self.requests.get(id, request.table.id, key).is_some() =>
             {
                 return Ok(());
             }

@@ -204,6 +204,21 @@ fn write_rejected_by_the_local_store_is_applied_on_retry() {
 }
 
 #[test]
+fn retry_at_any_applies_a_write_that_was_rejected() {
+    let cluster = RequestTestCluster::new(1, 1);
+    let overloaded = &cluster.nodes[0].store.overloaded;
+    cluster.sim.run(async {
+        let mut write = cluster.write(&key("k"), "v", Consistency::One);
+        (write.table, write.request_id) = (Arc::clone(&cluster.latest), Some(ID));
+        overloaded.store(true, Ordering::SeqCst);
+        cluster.put(0, write.clone()).await.unwrap_err();
+        overloaded.store(false, Ordering::SeqCst);
+        cluster.put(0, PutRequest { consistency: Consistency::Any, ..write }).await.unwrap();
+    });
+    assert_eq!(cluster.nodes[0].store.contents(cluster.latest.id).len(), 1);
+}
+
+#[test]
 fn hint_only_write_is_deduplicated_on_the_node_storing_the_hints() {
     let cluster = RequestTestCluster::new(4, 3);
     let key = cluster.key_at(&cluster.layout, 3, &[1, 2, 3]);
