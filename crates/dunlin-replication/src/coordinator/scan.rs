@@ -112,6 +112,10 @@ impl Coordinator {
                 self.count_records(&batch);
                 Ok(Some(batch))
             }
+            // The read of a slice is retried under the next ring layout.
+            Err(ScanFailure(_, reasons)) if reasons.has_newer_layout() || reasons.has_lagging_replica() => {
+                Ok(None)
+            }
             Err(ScanFailure(error, _))
                 if matches!(error.code, ErrorCode::ReadTimeout | ErrorCode::Unavailable) =>
             {

@@ -139,7 +139,10 @@ pub(super) async fn gather<T, F: Future<Output = Result<T, ReplicaScanError>>>(
         };
         match response {
             Some((host, assigned, Ok(reply))) => {
-                assigned.iter().for_each(|one| quorums[one.target].tally.add_success(one.replica));
+                for ScanAssignment { target, replica, .. } in assigned {
+                    quorums[target].tally.add_success(replica);
+                    quorums[target].outcomes[replica] = Some(ReplicaOutcome::Ok);
+                }
                 replies.push((host, reply));
             }
             Some((host, assigned, Err(ReplicaScanError(outcome, rejection)))) => {

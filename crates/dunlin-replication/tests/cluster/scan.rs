@@ -5,7 +5,7 @@ use crate::{RequestTestCluster, key};
 use dunlin_replication::coordinator::ScanRequest;
 use dunlin_replication::message::scan::ScanBatch;
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, Token, TokenRange};
+use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, ReplicaOutcome, Token, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,6 +103,7 @@ fn unreachable_replica_is_replaced_by_another() {
         cluster.link(3, LinkState::Unreachable);
         let error = scan(&cluster, 0, Consistency::Quorum, None, 100).await.unwrap_err();
         assert!(matches!(error.code, ErrorCode::ReadTimeout | ErrorCode::ReadFailure));
+        assert!(error.replicas.iter().any(|(_, outcome)| *outcome == ReplicaOutcome::Ok), "{error:?}");
         cluster.mark_down(0, &[2, 3]);
         let error = scan(&cluster, 0, Consistency::Quorum, None, 100).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::Unavailable);
