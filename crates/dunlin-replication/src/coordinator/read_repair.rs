@@ -123,8 +123,8 @@ impl ReadExecutor<'_> {
     fn repair_body(&self, record: &RecordBytes) -> Bytes {
         let request = MergeRequest {
             at: self.target.address(self.key.clone()),
-            // Always fsynced: a crash must not undo a value that a read has already returned.
             record: record.clone(),
+            // Always fsynced: a crash must not undo a value that a read has already returned.
             durability: Durability::Synced,
             reason: MergeReason::Repair,
             idempotent: None,

@@ -28,7 +28,7 @@ struct ScanSubRange {
 }
 
 impl Coordinator {
-    /// Reads the next records of a token range. Live rows have the guarantees of [`Coordinator::get`], including
+    /// Reads the next records of a token range. Rows have the guarantees of [`Coordinator::get`], including
     /// read repair. The caller must test them against the filter again. Cancel-safe.
     ///
     /// # Errors

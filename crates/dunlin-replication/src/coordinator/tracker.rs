@@ -48,11 +48,6 @@ impl QuorumTally {
         self.failed &= !(1 << index);
     }
 
-    /// Returns a tally with the same quorum requirements and no responses.
-    pub fn emptied(&self) -> QuorumTally {
-        QuorumTally::new(self.needs.clone())
-    }
-
     /// Returns the replicas that succeeded.
     pub fn done(&self) -> Mask {
         self.done
