@@ -1,6 +1,6 @@
 //! The training run of a profile-guided build. Code that it never reaches is optimised for size, so it covers both
 //! protocols, both conflict modes, several workers, reads that miss the block cache, maintenance, slices,
-//! conditions, counters and indexes.
+//! collections, conditions, counters and indexes.
 
 use crate::build::load_generator;
 use crate::cluster::BenchCluster;

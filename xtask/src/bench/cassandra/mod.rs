@@ -87,15 +87,22 @@ fn page_with(docs: &Path, results: &str) -> Result<String> {
     replace_report(&fs::read_to_string(docs.join("benchmarks.md"))?, "cassandra", results)
 }
 
-/// Runs every workload briefly on small tables, to train a profile-guided build.
+/// Runs every workload, and writes and reads of sets, briefly on small tables, to train a profile-guided build.
 pub(crate) fn train(host: String) -> Result<()> {
     let (target, all) = (StatementTarget::new(host)?, workloads::all(40_000));
     workloads::create_keyspace(&target, true)?;
     workloads::create_tables(&target, &Vec::from_iter(&all))?;
+    let run = |label: &str, options: &str, statement: &str| {
+        eprintln!("training: {label}");
+        // Instrumented nodes are slow, so some requests may time out.
+        target.run(&format!("{options} --seconds 2 --ignore-errors"), statement).map(drop)
+    };
     for workload in &all {
-        eprintln!("training: {}", workload.label);
-        let options = format!("{} --clients {} --seconds 2", workload.options, workload.clients);
-        target.run(&options, &workload.statement)?;
+        let options = format!("{} --clients {}", workload.options, workload.clients);
+        run(&workload.label, &options, &workload.statement)?;
     }
-    Ok(())
+    target.run("", "CREATE TABLE bench.sets (k bigint PRIMARY KEY, s set<bigint>)")?;
+    let options = "--clients 16 --values 2000 --modulo k=50";
+    run("add to a set", options, "UPDATE bench.sets SET s = s + ? WHERE k = ?")?;
+    run("get a set", &format!("{options} --rows 1"), "SELECT s FROM bench.sets WHERE k = ?")
 }
