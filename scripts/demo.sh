@@ -7,6 +7,8 @@
 #
 # Exits with 0 only if every value matches. DUNLIN_BIN_DIR names a directory with built binaries.
 set -euo pipefail
+csv=${1:-}
+case $csv in "" | /*) ;; *) csv=$PWD/$csv ;; esac
 cd "$(dirname "$0")/.."
 work=$(mktemp -d "${TMPDIR:-/tmp}/dunlin-demo.XXXXXX")
 launcher=
@@ -24,7 +26,6 @@ say() { printf '%s\n' "$*"; }
 now() { date +%s%N | sed 's/N$/000000000/'; }
 
 # --- the data set ---------------------------------------------------------------------------------
-csv=${1:-}
 if [ -z "$csv" ]; then
   wordnet=/usr/share/wordnet
   if [ ! -f $wordnet/data.noun ] && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
@@ -113,9 +114,11 @@ for _ in $(seq 1 600); do
     n=$(tool $node --format json hints list | grep -Eo '"count": *[0-9]+' | grep -Eo '[0-9]+' | awk '{ s += $1 } END { print s + 0 }')
     pending=$((pending + n))
   done
-  [ "$pending" = 0 ] && [ "$(tool 1 --format json status | grep -c '"up": *true')" = 3 ] && break
+  up=$(tool 1 --format json status | grep -c '"up": *true' || true)
+  [ "$pending" = 0 ] && [ "$up" = 3 ] && break
   sleep 0.1
 done
+[ "$up" = 3 ] || { say "only $up of 3 nodes are up after the restart"; exit 1; }
 delivered=0
 for node in 1 2; do
   n=$(tool $node --format json hints list | grep -Eo '"delivered": *[0-9]+' | grep -Eo '[0-9]+' | awk '{ s += $1 } END { print s + 0 }')
