@@ -17,6 +17,7 @@ finish() {
   buildah rmi "$image" > /dev/null
 }
 trap finish EXIT
+SECONDS=0
 until inside /usr/bin/nodetool --host "$ip" ready > /dev/null 2>&1; do
   kill -0 $node
   ((SECONDS < 240)) || { echo "timed out waiting until the node is ready"; exit 1; }

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Run by `cargo xtask package deb --test` in a container with systemd: the life cycle of the package and its service.
 set -eu
+wait_until_ready() { timeout 120 sh -c 'until nodetool ready; do sleep 0.2; done'; }
 cd /srv
 dpkg -i dunlin.deb
 dunlin certs init --dir ca
@@ -9,11 +10,11 @@ install -m 640 -g dunlin ca/ca.crt ca/n1.crt ca/n1.key /etc/dunlin/certs/
 sed -i "s/^default_replication_factor = .*/default_replication_factor = 1/" /etc/dunlin/dunlin.toml
 dunlin check-config /etc/dunlin/dunlin.toml
 systemctl enable --now dunlin
-until nodetool ready; do sleep 0.2; done
+wait_until_ready
 dunlin put alice "3 apples"
 systemctl reload dunlin
 systemctl restart dunlin
-until nodetool ready; do sleep 0.2; done
+wait_until_ready
 test "$(dunlin get alice)" = "3 apples"
 systemctl status --no-pager dunlin
 systemctl stop dunlin
