@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dunlin_transport::{Handler, Incoming, Lane, Transport, TransportError};
 use dunlin_types::limits::{MESSAGE_BYTES_MAX, SIBLINGS_BYTES_MAX};
 use dunlin_types::runtime::BoxFuture;
-use futures::future::{Either, join_all, select};
+use futures::future::{Either, join, join_all, select};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -210,6 +210,20 @@ async fn call_to_an_unused_address_fails(a: &dyn Transport, unused: SocketAddr) 
     }
 }
 
+/// Runs `interrupt` while a call is in flight. The call's error must not claim that nothing was sent.
+async fn interrupted_call_has_an_unknown_outcome(
+    a: &dyn Transport,
+    to_b: SocketAddr,
+    interrupt: impl Future<Output = ()>,
+) {
+    let meanwhile = async {
+        assert_eq!(send_call(a, to_b, Lane::Request, "before").await, Ok(Bytes::from("before")));
+        interrupt.await;
+    };
+    let (lost, ()) = join(send_call(a, to_b, Lane::Request, "never"), meanwhile).await;
+    assert!(matches!(lost, Err(TransportError::Broken | TransportError::Timeout)), "{lost:?}");
+}
+
 /// Restarts node `b`, checks that node `a` reconnects to it, and returns the restarted `b`.
 async fn restarted_peer_is_reachable_again(
     harness: &dyn TransportHarness,
@@ -217,11 +231,7 @@ async fn restarted_peer_is_reachable_again(
     b: Arc<dyn Transport>,
 ) -> Arc<dyn Transport> {
     let to_b = b.local_addr();
-    let in_flight = send_call(a, to_b, Lane::Request, "never");
-    assert_eq!(send_call(a, to_b, Lane::Request, "before").await, Ok(Bytes::from("before")));
-    harness.stop(b).await;
-    let lost = in_flight.await;
-    assert!(lost.is_err(), "{lost:?}");
+    interrupted_call_has_an_unknown_outcome(a, to_b, async { harness.stop(b).await }).await;
 
     let b = harness.start("b", Some(to_b)).await;
     listen(harness, &*b);
@@ -241,10 +251,7 @@ async fn restarted_peer_is_reachable_again(
 }
 
 async fn a_closed_transport_fails_calls(a: &dyn Transport, to_b: SocketAddr) {
-    let in_flight = send_call(a, to_b, Lane::Request, "never");
-    a.close();
-    let lost = in_flight.await;
-    assert!(lost.is_err(), "{lost:?}");
+    interrupted_call_has_an_unknown_outcome(a, to_b, async { a.close() }).await;
     let rejected = send_call(a, to_b, Lane::Request, "late").await;
     assert!(matches!(rejected, Err(TransportError::Unreachable(_))), "{rejected:?}");
 }

@@ -55,7 +55,8 @@ impl TransportShared {
         self.endpoint.close(quinn::VarInt::from_u32(0), b"closed");
         let peers = std::mem::take(&mut *self.peers.lock());
         for peer in peers.values() {
-            peer.fail_all(self, &closed_error());
+            // These calls may have been delivered, so `Unreachable` would be wrong.
+            peer.fail_all(self, &TransportError::Broken);
         }
         self.sweep.notify_one();
     }
