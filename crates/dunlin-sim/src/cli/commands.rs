@@ -75,8 +75,8 @@ enum SimCommand {
         /// Name of a bug to plant.
         #[arg(long)]
         planted: Option<String>,
-        /// Inject only the faults with these numbers from the seed's fault plan.
-        #[arg(long, value_delimiter = ',')]
+        /// Inject only the faults with these numbers from the seed's fault plan; without numbers, none.
+        #[arg(long, value_delimiter = ',', num_args = 0..)]
         only: Option<Vec<usize>>,
         /// Print the nodes' log, filtered with RUST_LOG syntax (`info`, `dunlin_cluster=debug`).
         #[arg(long)]
@@ -169,7 +169,7 @@ enum SimCommand {
 ///
 /// # Errors
 ///
-/// Fails if a bug name, log filter or commit hash is invalid, or if `check` or `export` fails.
+/// Fails if a bug name, fault number, log filter or commit hash is invalid, or if `check` or `export` fails.
 pub fn execute(cli: SimCli) -> anyhow::Result<ExitCode> {
     match cli.command {
         SimCommand::Run { seed, planted, only, log, overrides } => {
@@ -208,8 +208,9 @@ fn plan_of(
     let bug = planted.map(|name| Bug::by_name(name).ok_or_else(|| no_such_bug(name))).transpose()?;
     let mut plan = overrides.plan(seed, bug);
     if let Some(only) = only {
-        let kept = only.iter().filter_map(|number| plan.faults.get(*number).cloned());
-        plan.faults = kept.collect();
+        let kept: Option<Vec<_>> = only.iter().map(|number| plan.faults.get(*number).cloned()).collect();
+        let count = plan.faults.len();
+        plan.faults = kept.ok_or_else(|| anyhow::anyhow!("the plan has {count} faults, numbered from 0"))?;
     }
     Ok(plan)
 }
@@ -358,7 +359,12 @@ fn sweep(
 fn determinism(start: u64, seeds: u64, print: bool) -> ExitCode {
     let mut different = 0;
     for seed in start..start + seeds {
-        let first = run_isolated(SimPlan::from_seed(seed)).hash;
+        let report = run_isolated(SimPlan::from_seed(seed));
+        // A panic or deadlock leaves no trace, so two such runs would compare as equal.
+        if report.polls == 0 {
+            return verdict(&SimPlan::from_seed(seed), &report);
+        }
+        let first = report.hash;
         if print {
             println!("{seed} {first:016x}");
             continue;
