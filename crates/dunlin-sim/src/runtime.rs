@@ -58,8 +58,9 @@ pub const BUGGIFY_POINTS: [&str; 27] = [
     "store_slow_sync",
     // Stalls a commit log fsync.
     "store_stuck_sync",
-    // Delays an update after its record was read from disk.
+    // Finds a table's changes by a scan although its index of changes has them.
     "store_scans_changes",
+    // Delays an update after its record was read from disk.
     "store_slow_pin",
     // Treats the record of an update as not in memory.
     "store_update_misses",
