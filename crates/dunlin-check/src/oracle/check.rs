@@ -19,8 +19,6 @@ pub type FinalValues = BTreeMap<KeyId, Vec<String>>;
 /// Counts of what the history checker verified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CheckCounts {
-    /// Number of times that a read, or the final state, was checked for the writes it must include.
-    pub obligations: u64,
     /// Number of reads checked, including the final state of each key.
     pub reads: u64,
 }
@@ -146,7 +144,7 @@ impl<'a> Sweep<'a> {
             }
             if let Some(shown) = &shown[index] {
                 checked.reads += 1;
-                self.check_read(read, shown, &obligations, violations, checked);
+                self.check_read(read, shown, &obligations, violations);
             }
         }
     }
@@ -216,7 +214,6 @@ impl<'a> Sweep<'a> {
         shown: &[usize],
         obligations: &Obligations,
         violations: &mut Vec<Violation>,
-        checked: &mut CheckCounts,
     ) {
         if self.terms.mode == TableMode::LastWriteWins && shown.len() > 1 {
             self.report(violations, Rule::SeveralWinners, read, "several values in a last-write-wins table");
@@ -240,7 +237,6 @@ impl<'a> Sweep<'a> {
             included.join(&self.pasts.may[x]);
         }
         let [written, seen] = obligations.for_reach(self.reach_of(read));
-        checked.obligations += 1;
         if let Some(missed) = written.first_missing_in(&included) {
             self.report(
                 violations,

@@ -27,8 +27,6 @@ pub struct CheckReport {
     pub reads_failed: u64,
     /// Number of reads checked against the consistency rules.
     pub reads_checked: u64,
-    /// Number of times that a read was checked for the writes it must include.
-    pub obligations: u64,
     /// Totals of the register, lock and counter workloads, if they ran.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serial: Option<SerialSummary>,
@@ -59,7 +57,6 @@ impl CheckReport {
             reads_succeeded: record.history.reads.len(),
             reads_failed: record.history.reads_failed,
             reads_checked: verdict.checked.reads,
-            obligations: verdict.checked.obligations,
             serial: (serial != SerialSummary::default()).then_some(serial),
             failures: BTreeMap::new(),
             silences: unavailability_periods(record),
@@ -92,14 +89,13 @@ impl fmt::Display for CheckReport {
         writeln!(
             f,
             "writes: {} acknowledged, {} rejected, {} unknown; reads: {} succeeded, {} failed; {} reads \
-             checked, {} obligations",
+             checked",
             self.writes_acknowledged,
             self.writes_rejected,
             self.writes_unknown,
             self.reads_succeeded,
             self.reads_failed,
             self.reads_checked,
-            self.obligations,
         )?;
         if let Some(serial) = &self.serial {
             writeln!(f, "{serial}")?;

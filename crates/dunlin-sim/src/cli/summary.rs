@@ -16,7 +16,7 @@ pub struct Summary {
     messages: u64,
     writes: [u64; 3],
     reads: [u64; 2],
-    obligations: u64,
+    reads_checked: u64,
     coverage: BTreeMap<&'static str, u64>,
     branches: BTreeMap<&'static str, u64>,
     preemptions: BTreeMap<&'static str, PreemptionCounts>,
@@ -31,7 +31,7 @@ impl Summary {
         self.simulated += report.simulated;
         self.polls += report.polls;
         self.messages += report.network.sent;
-        self.obligations += report.checked.obligations;
+        self.reads_checked += report.checked.reads;
         self.writes.iter_mut().zip(report.writes).for_each(|(sum, n)| *sum += n);
         self.reads.iter_mut().zip(report.reads).for_each(|(sum, n)| *sum += n);
         for (sums, counts) in [(&mut self.coverage, &report.coverage), (&mut self.branches, &report.branches)]
@@ -70,9 +70,9 @@ impl fmt::Display for Summary {
         writeln!(
             f,
             "operations: {}; writes: {acknowledged} acknowledged, {rejected} rejected, {unknown} unknown; \
-             reads: {succeeded} succeeded and verified, {failed} failed; {} obligations",
+             reads: {succeeded} succeeded, {failed} failed; {} reads and final states checked",
             acknowledged + rejected + unknown + succeeded + failed,
-            self.obligations
+            self.reads_checked
         )?;
         let faults: Vec<(&str, u64)> =
             self.of(|what| what.starts_with("fault ")).map(|(what, n)| (&what[6..], n)).collect();

@@ -48,7 +48,7 @@ impl SerialSummary {
                 continue;
             };
             match operation.action {
-                CounterAction::Read(_) => summary.reads += 1,
+                CounterAction::Read(_) | CounterAction::FinalRead(_) => summary.reads += 1,
                 _ => summary.increments += 1,
             }
             summary.longest = summary.longest.max(at.saturating_sub(operation.invoked));
