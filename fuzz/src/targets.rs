@@ -7,9 +7,10 @@ mod values;
 
 use bytes::{Bytes, BytesMut};
 use dunlin_cluster::message::MembershipMessage;
+use dunlin_cql::operation::SchemaChange;
 use dunlin_cql::reply::{CqlReply, ReplyReader};
 use dunlin_cql::value::{value_bytes, value_literal_from_text, value_text};
-use dunlin_cql::{SessionState, Splitter};
+use dunlin_cql::{Operation, SessionState, Splitter};
 use dunlin_native::FrameCompression;
 use dunlin_native::frame::{self, FrameFormat, NativeFrameError};
 use dunlin_native::request::DecodedRequest;
@@ -40,6 +41,7 @@ use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, Key, KeyAddress, KeyRef, Micros, Record, RecordBytes,
     RecordValue, TableId, Token, TokenRange,
 };
+use std::sync::LazyLock;
 
 /// A fuzz target with its seed inputs.
 pub struct FuzzTarget {
@@ -302,6 +304,33 @@ fn frame_seeds() -> Vec<Vec<u8>> {
     vec![[&[12, 0, 0, 0][..], &[1; 12], &[13, 0, 0, 0], &[0; 13]].concat()]
 }
 
+/// The tables that the seeds name. Without them, planning would end at the lookup of the table.
+static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
+    let definitions = [
+        "CREATE KEYSPACE dunlin WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3}",
+        "CREATE KEYSPACE ks WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3}",
+        "CREATE TABLE t (k text PRIMARY KEY, v blob, m map<int, text>, s set<text>, l list<int>)",
+        "CREATE TABLE ks.t (k text, c int, d int, s int STATIC, v text, PRIMARY KEY (k, c, d))",
+        "CREATE TABLE n (k int PRIMARY KEY, v counter)",
+    ];
+    let mut schema = Schema::default();
+    for (text, number) in definitions.into_iter().zip(1..) {
+        let statement = dunlin_cql::parse(text).expect("the definitions are valid");
+        let stamp = (Micros(number), HostId([1; 16]));
+        match dunlin_cql::plan(statement, &schema, &SessionState::default()) {
+            Ok(Operation::Schema(SchemaChange::CreateKeyspace(def))) => {
+                schema.set_keyspace(&def.name.clone(), stamp, Some(def));
+            }
+            Ok(Operation::Schema(SchemaChange::CreateTable(mut def))) => {
+                def.id = TableId(number);
+                schema.set_table(&def.keyspace.clone(), &def.name.clone(), stamp, Some(def));
+            }
+            other => panic!("{text}: {other:?}"),
+        }
+    }
+    schema
+});
+
 /// Splits, parses and plans client input. Every parsed statement must print as text that parses to the same
 /// statement.
 fn language(data: &[u8]) {
@@ -321,7 +350,7 @@ fn statement(bytes: &[u8]) {
     let printed = statement.to_string();
     let again = dunlin_cql::parse(&printed);
     assert_eq!(again.as_ref().map(ToString::to_string), Ok(printed.clone()), "{printed}");
-    let _ = dunlin_cql::plan(statement, &Schema::default(), &SessionState::default());
+    let _ = dunlin_cql::plan(statement, &SCHEMA, &SessionState::default());
 }
 
 fn language_seeds() -> Vec<Vec<u8>> {
@@ -335,6 +364,9 @@ fn language_seeds() -> Vec<Vec<u8>> {
         "SELECT * FROM ks.t WHERE k IN ('a', 'b') LIMIT 10;",
         "SELECT m[1..2], s[..'a'], u.f[0].g, ttl(m[1]), (list<int>) [k, 1], (ks.p) {x: k} FROM t;",
         "INSERT INTO t (k, v) VALUES ({1, 2}, {'a': [(1, null)], 'b': [{x: {}}]});",
+        "SELECT c, count(*) FROM ks.t WHERE k = 'a' AND (c, d) > (1, 2) GROUP BY k, c ORDER BY c DESC;",
+        "UPDATE t SET m[1] = 'a', s = s - {'b'}, l = [1] + l WHERE k = 'a' IF m[2] IN ('c', 'd');",
+        "UPDATE n SET v = v + 1 WHERE k = 1; DELETE FROM ks.t WHERE k = 'a' AND c = 1 AND d < 2;",
         "BEGIN BATCH INSERT INTO t (k, v) VALUES ('a', 'b'); APPLY BATCH;",
         "INSERT INTO t (k, v) VALUES (uuid(), toTimestamp(now())); UPDATE t SET v = -1.50E+9 WHERE k = textAsBlob('a');",
     ]
