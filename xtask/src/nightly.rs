@@ -87,7 +87,9 @@ fn workspaces() -> Result<()> {
     // The default features build RocksDB, which takes 10 to 40 minutes.
     build::cargo("check --manifest-path bench/Cargo.toml --locked --no-default-features --all-targets")
         .run()?;
-    build::cargo("check --manifest-path bench/native-load/Cargo.toml --locked").run()?;
+    for name in ["native-load", "etcd-load"] {
+        build::cargo(&format!("check --manifest-path bench/{name}/Cargo.toml --locked")).run()?;
+    }
     // This workspace has no committed lock file.
     build::cargo("check --manifest-path fuzz/Cargo.toml --all-targets").run()
 }

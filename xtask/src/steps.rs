@@ -47,7 +47,7 @@ impl StepFilter {
                 },
                 |()| "passed".to_owned(),
             );
-            let line = format!("{name:<14}{:>6} s  {outcome}", start.elapsed().as_secs());
+            let line = format!("{name:<18}{:>6} s  {outcome}", start.elapsed().as_secs());
             println!("{line}");
             summary.extend(line.lines().next().map(str::to_owned));
         }
