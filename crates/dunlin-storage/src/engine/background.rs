@@ -78,13 +78,15 @@ impl Engine {
         Ok(MaintenanceStep::IDLE)
     }
 
-    /// Flushes the memtables of one table, or of all tables if `table` is `None`, to SSTables.
+    /// Flushes the memtables of one table, or of all tables if `table` is `None`, to SSTables. A flush of all
+    /// tables skips those that are dropped meanwhile.
     ///
     /// # Errors
     ///
     /// Fails if the table does not exist, I/O fails, or [`Engine::interrupt`] is called.
     pub fn flush(&self, table: Option<TableId>) -> Result<(), EngineError> {
         let interrupts = self.interrupt_count();
+        let skips_dropped = table.is_none();
         for table in self.select_tables(table)? {
             table.freeze(&self.log);
             let goal = table.state().frozen.last().map(|f| f.end);
@@ -95,7 +97,10 @@ impl Engine {
             }
             let mut jobs = self.jobs.lock();
             while due() {
-                self.check_not_dropped(&table)?;
+                match self.check_not_dropped(&table) {
+                    Err(_) if skips_dropped => break,
+                    checked => checked?,
+                }
                 if !jobs.any(|job| job.is_flush() && job.table.id == table.id) {
                     start_flush(&mut jobs, &table);
                 }

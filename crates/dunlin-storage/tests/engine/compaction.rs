@@ -428,7 +428,10 @@ fn concurrent_maintenance_and_manual_operations() {
                 match round % 3 {
                     0 => expect_benign(engine.compact(None)),
                     1 => expect_benign(engine.delete_range(extra(round), TokenRange::ALL)),
-                    _ => expect_benign(engine.snapshot(&format!("s{round}"), Micros(1), &[]).map(drop)),
+                    _ => {
+                        let taken = engine.snapshot(&format!("s{round}"), Micros(1), &[]).map(drop);
+                        assert!(matches!(taken, Ok(()) | Err(EngineError::Interrupted)), "{taken:?}");
+                    }
                 }
             }
         });
