@@ -61,12 +61,26 @@ pub(super) fn read(fs: &dyn Fs) -> io::Result<Vec<LoggedBatch>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         bytes => bytes?,
     };
-    let mut reader = ByteReader::from_slice(bytes.strip_prefix(MAGIC).unwrap_or_default());
-    let mut next = || {
+    let Some(content) = bytes.strip_prefix(MAGIC) else {
+        tracing::warn!(path = PATH, "the batch log has an invalid header; its batches will not be replayed");
+        return Ok(Vec::new());
+    };
+    let mut reader = ByteReader::from_slice(content);
+    let mut ignored_bytes = 0;
+    let next = || {
+        ignored_bytes = reader.remaining();
         let (body, sum): (Bytes, _) = (reader.bytes("batch").ok()?, reader.array("checksum").ok()?);
         (crc32fast::hash(&body).to_le_bytes() == sum).then(|| codec::decode(&body).ok())?
     };
-    Ok(std::iter::from_fn(&mut next).collect())
+    let batches = std::iter::from_fn(next).collect();
+    if ignored_bytes > 0 {
+        tracing::warn!(
+            path = PATH,
+            ignored_bytes,
+            "the batch log has a torn or corrupt batch; it and any later batches will not be replayed"
+        );
+    }
+    Ok(batches)
 }
 
 #[cfg(test)]
