@@ -104,10 +104,16 @@ impl Handover {
         version: u64,
     ) -> Result<(), RepairError> {
         let mut finished = |done: RangeRepairResult| {
-            self.done.insert((table, done.range.first, owner));
+            // An owner rejects records while its ring or schema differs from this node's.
+            if done.outcome.records_rejected == 0 {
+                self.done.insert((table, done.range.first, owner));
+            }
         };
         let with = ExchangeParams { table, host: owner, layout: version, purpose: RepairPurpose::Handover };
         let outcome = repairer.compare(with, ranges, None, &mut finished).await?.outcome;
+        if outcome.records_rejected > 0 {
+            *self.failures.entry(owner).or_default() += 1;
+        }
         if outcome.records_sent > 0 {
             repairer.core().runtime.event("range_sent_to_new_owner", version, outcome.records_sent);
         }
