@@ -16,7 +16,6 @@ use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::row::Row;
 use dunlin_types::trim::ValueKind;
 use dunlin_types::{HostId, Record, RecordValue, TableId, Token, TokenRange};
-use parking_lot::Mutex;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -125,16 +124,16 @@ fn percentiles(latencies: &LatencyBuckets) -> Percentiles {
 
 /// Handles `tablehistograms`: a table's read and write latencies, and the distribution of its rows' sizes on
 /// this node.
-pub(super) async fn table_histograms(node: &Node, params: &Params) -> Result<TableHistograms, AdminError> {
+pub(super) async fn table_histograms(
+    node: &Arc<Node>,
+    params: &Params,
+) -> Result<TableHistograms, AdminError> {
     let def = named_table(node, params)?;
-    let rows = Arc::new(Mutex::new(RowSample::default()));
-    let (found, table, is_row) = (rows.clone(), def.id, def.value_kind == ValueKind::Row);
-    let sample = move |engine: &Engine| {
-        *found.lock() = RowSample::of(engine, table, is_row)?;
-        Ok(())
-    };
-    node.store.run(Box::new(sample)).await.map_err(work::failed)?;
-    let RowSample { sstables, bytes, cells } = std::mem::take(&mut *rows.lock());
+    let (table, is_row) = (def.id, def.value_kind == ValueKind::Row);
+    let sample = work::off_worker(node, move |node| {
+        RowSample::of(node.store.engine(), table, is_row).map_err(|e| AdminError::Failed(e.to_string()))
+    });
+    let RowSample { sstables, bytes, cells } = sample.await?;
     let samplers = samplers(node);
     let times = |access| {
         let mut all = LatencyBuckets::default();
