@@ -49,7 +49,6 @@ fn local(services: &ClientServices, view: &View) -> Vec<Vec<ReplyCell>> {
     let of_member = |text: fn(&dunlin_ring::Member) -> String| {
         member.map_or(ReplyCell::Null, |m| ReplyCell::text(text(m)))
     };
-    let status = services.backend.readiness().not_ready_reason().map_or("normal", NotReadyReason::name);
     vec![vec![
         ReplyCell::text(view.name_of(view.me)),
         ReplyCell::text(view.me.to_string()),
@@ -59,7 +58,7 @@ fn local(services: &ClientServices, view: &View) -> Vec<Vec<ReplyCell>> {
         of_member(|m| m.rack.clone()),
         ReplyCell::text(services.backend.generation(view.me).to_string()),
         ReplyCell::text(env!("CARGO_PKG_VERSION")),
-        ReplyCell::text(status),
+        ReplyCell::text(status(services.backend.readiness().not_ready_reason())),
         ReplyCell::text(layout.version.to_string()),
         ReplyCell::text(layout.vnodes_owned(view.me).to_string()),
         ReplyCell::text(schema_digest(view)),
@@ -67,6 +66,11 @@ fn local(services: &ClientServices, view: &View) -> Vec<Vec<ReplyCell>> {
         of_member(|m| m.internode.to_string()),
         of_member(|m| m.admin.to_string()),
     ]]
+}
+
+/// Returns the `status` of a node: the reason that it reports for not serving clients, or `normal`.
+fn status(reason: Option<NotReadyReason>) -> &'static str {
+    reason.filter(|reason| !reason.affects_only_writes()).map_or("normal", NotReadyReason::name)
 }
 
 /// Returns a prefix of the BLAKE3 hash of the schema's statements. Equal schemas have equal digests.
@@ -90,7 +94,7 @@ fn peers(view: &View) -> Vec<Vec<ReplyCell>> {
                 ReplyCell::text(member.host.to_string()),
                 ReplyCell::text(&member.data_center),
                 ReplyCell::text(&member.rack),
-                ReplyCell::text("normal"),
+                ReplyCell::text(status(view.not_serving.get(&member.host).copied())),
                 ReplyCell::text(view.is_alive(member.host).to_string()),
                 ReplyCell::text(member.client.to_string()),
                 ReplyCell::text(member.internode.to_string()),
