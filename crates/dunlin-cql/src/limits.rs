@@ -14,6 +14,11 @@ pub const NESTED_REFERENCES_MAX: usize = SELECT_ITEMS_MAX;
 pub const TYPE_NESTING_MAX: usize = 2 * dunlin_types::limits::TYPE_DEPTH_MAX;
 /// Maximum height of an expression's syntax tree.
 pub const TERM_NESTING_MAX: usize = 32;
+/// Maximum number of function calls and binary operators in a statement. A worker evaluates them without
+/// yielding.
+pub const CALCULATIONS_MAX: usize = 50_000;
+/// Number of calculations that a call of `exp`, `log` or `log10` counts as. For a `decimal`, it sums a series.
+pub const SERIES_CALCULATIONS: usize = 500;
 /// Maximum number of arguments of a function, or of fields of a tuple.
 pub const ARGUMENTS_MAX: usize = 256;
 /// Maximum number of bind markers in a statement: the native protocol counts values in 16 bits.

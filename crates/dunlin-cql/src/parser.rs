@@ -129,6 +129,8 @@ pub(crate) struct StatementParser<'a> {
     allows_reserved_names: bool,
     /// Number of bind markers so far; `None` if bind markers are not allowed.
     markers: Option<usize>,
+    /// Weighted number of function calls and binary operators so far.
+    calculations: usize,
 }
 
 impl<'a> StatementParser<'a> {
@@ -144,6 +146,7 @@ impl<'a> StatementParser<'a> {
             completing: false,
             allows_reserved_names: false,
             markers: None,
+            calculations: 0,
         })
     }
 

@@ -167,6 +167,16 @@ fn size_of_expressions_and_numbers_is_limited() {
     assert_eq!(error.code, ErrorCode::TooLarge);
 }
 
+#[test]
+fn calculations_in_a_statement_are_limited() {
+    let at_limit = "log(2), ".repeat(100);
+    term(&format!("{at_limit}1")).unwrap();
+    for extra in ["now()", "1 + 1"] {
+        let message = term(&format!("{at_limit}{extra}")).unwrap_err().message;
+        assert!(message.starts_with("more than 50000 function calls and operators"), "{message}");
+    }
+}
+
 /// Generates expressions over extreme values, many of them with type errors.
 fn extreme_expression() -> impl Strategy<Value = String> {
     let words = |text: &'static str| select(text.split(' ').collect::<Vec<_>>());
