@@ -91,6 +91,12 @@ fn paged() -> (String, ReceivedStatements) {
 }
 
 #[test]
+fn usage_error_has_no_escaped_colour_codes() {
+    let shown = spawn_shell("127.0.0.1", Path::new(""), 80, &["--frobnicate"]).exp_eof().unwrap();
+    assert!(shown.contains("--frobnicate") && !shown.contains("\\x1b"), "{shown}");
+}
+
+#[test]
 fn select_does_not_pause_at_an_empty_page() {
     let dir = tempfile::tempdir().unwrap();
     let host = node(|statement| {

@@ -30,9 +30,8 @@ fn report_parse_error(command: &str, error: &clap::Error, json: bool) -> ExitCod
     let status = ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
     if json {
         errln!("{}", crate::status::error_json(text.to_string().trim_end()));
-    } else if std::io::stderr().is_terminal() {
-        errln!("{}", text.ansi().to_string().trim_end());
     } else {
+        // Without colours, whose control characters `errln!` would escape.
         errln!("{}", text.to_string().trim_end());
     }
     status
