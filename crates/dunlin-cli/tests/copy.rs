@@ -287,10 +287,10 @@ fn rows_with_the_same_context_are_loaded_as_siblings() {
         ttl,
     };
     let writes = &table.0.lock().unwrap().writes;
-    assert_eq!(writes["a"], [write("1", None, None)]);
-    assert_eq!(writes["b"], [write("2", Some("before"), Some(60)), write("3", Some("before"), None)]);
+    assert_eq!(writes["a"], [write("1", None, Some(0))]);
+    assert_eq!(writes["b"], [write("2", Some("before"), Some(60)), write("3", Some("before"), Some(0))]);
     // With different contexts, the last row wins.
-    assert_eq!(writes["c"].last(), Some(&write("5", None, None)));
+    assert_eq!(writes["c"].last(), Some(&write("5", None, Some(0))));
 }
 
 /// Starts a node whose table has the given rows, on two pages.

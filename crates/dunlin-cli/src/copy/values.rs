@@ -62,8 +62,8 @@ impl ParsedRecord {
         let has_statics = !mapping.statics.columns.is_empty();
         let has_row = !has_statics
             || clustering.iter().chain(&mapping.regulars.columns).any(|(index, _)| !cells.is_null(*index));
-        let statics = || RecordValues::new(cells, partition, &mapping.statics, None);
-        let row = || RecordValues::new(cells, &mapping.key, &mapping.regulars, mapping.context);
+        let statics = || RecordValues::new(mapping, cells, partition, &mapping.statics, None);
+        let row = || RecordValues::new(mapping, cells, &mapping.key, &mapping.regulars, mapping.context);
         Ok(ParsedRecord {
             statics: has_statics.then(statics).transpose()?,
             row: has_row.then(row).transpose()?,
@@ -73,6 +73,7 @@ impl ParsedRecord {
 
 impl RecordValues {
     fn new(
+        mapping: &Mapping,
         cells: &CsvCells,
         key: &[(usize, ColumnSchema)],
         group: &MappedColumns,
@@ -83,8 +84,13 @@ impl RecordValues {
             columns.iter().map(|(index, column)| literal(column, cell(*index)?.as_deref())).collect()
         };
         let text = |index: Option<usize>| index.map_or(Ok("".into()), |index| cells.text(index));
+        let has_value = |ttl: usize| {
+            let name = mapping.fields[ttl].column();
+            group.columns.iter().any(|(index, column)| *column.name == *name && !cells.is_null(*index))
+        };
         let ttl = match &*text(group.ttl)? {
-            "" => None,
+            // A value without a TTL must not get the table's default. A null says nothing about the row's TTL.
+            "" => group.ttl.is_some_and(has_value).then_some(0),
             ttl => Some(ttl.parse().map_err(|_| format!("the TTL {ttl:?} is not a number of seconds"))?),
         };
         let context = text(context)?.into_owned();
