@@ -40,11 +40,12 @@ use std::process::ExitCode;
 ///
 /// Fails if the arguments do not fit the clusters, or a request still fails after its retries.
 pub async fn run(args: MigrateArgs) -> anyhow::Result<ExitCode> {
-    let is_success = match args.command {
-        MigrateCommand::Check(args) => check::run(args).await?,
-        MigrateCommand::Copy(args) => copy::run(args).await?,
-        // Without its type, a closed pipe is a failure too: success must mean that all rows were compared.
-        MigrateCommand::Verify(args) => verify::run(args).await.map_err(|error| anyhow!(explain(&error)))?,
+    let result = match args.command {
+        MigrateCommand::Check(args) => check::run(args).await,
+        MigrateCommand::Copy(args) => copy::run(args).await,
+        MigrateCommand::Verify(args) => verify::run(args).await,
     };
+    // Without its type, a closed pipe is a failure too: success must mean that everything was checked.
+    let is_success = result.map_err(|error| anyhow!(explain(&error)))?;
     Ok(if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
