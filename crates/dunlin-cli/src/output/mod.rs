@@ -6,21 +6,10 @@ mod table;
 pub use json::{json_cell, members, object};
 pub use table::{expanded, framed};
 
-use crate::args::RowFormat;
 use dunlin_client::{ColumnType, SharedText, StatementReply};
 use dunlin_terminal::printable;
 use std::fmt::Write as _;
 use std::io::IsTerminal;
-
-/// Formats a reply's rows as newline-terminated text; empty if the statement returns no rows.
-pub fn rows(reply: &StatementReply, format: RowFormat) -> String {
-    match (format, &reply.columns) {
-        (_, None) => String::new(),
-        (RowFormat::Table, Some(columns)) => framed(columns, &reply.rows, terminal_width()).0,
-        (RowFormat::Tsv, Some(_)) => tsv(&reply.rows),
-        (RowFormat::Json, Some(columns)) => json::lines(columns, &reply.rows, &[]),
-    }
-}
 
 /// Formats a reply's rows as JSON lines, using `types` for the columns whose types are known.
 pub fn typed_rows(reply: &StatementReply, types: &[ColumnType]) -> String {
@@ -93,13 +82,13 @@ mod tests {
             rows: vec![vec![Some("a".into()), Some("x\ty".into())], vec![Some("b".into()), None]],
             ..StatementReply::default()
         };
-        assert_eq!(rows(&reply, RowFormat::Tsv), "a\tx\\ty\nb\t\\N\n");
+        assert_eq!(tsv(&reply.rows), "a\tx\\ty\nb\t\\N\n");
         assert_eq!(
-            rows(&reply, RowFormat::Json),
+            typed_rows(&reply, &[]),
             "{\"key\":\"a\",\"value\":\"x\\ty\"}\n{\"key\":\"b\",\"value\":null}\n"
         );
-        let table = rows(&reply, RowFormat::Table);
+        let (table, _) = framed(reply.columns.as_ref().unwrap(), &reply.rows, None);
         assert!(table.contains("x⇥y") && table.contains("(null)"), "{table}");
-        assert_eq!(rows(&StatementReply::default(), RowFormat::Table), "");
+        assert_eq!(typed_rows(&StatementReply::default(), &[]), "");
     }
 }

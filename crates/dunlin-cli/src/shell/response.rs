@@ -54,7 +54,7 @@ impl<'a> ResponsePrinter<'a> {
             let text = match self.style.format {
                 RowFormat::Json => output::typed_rows(reply, &self.types),
                 _ if self.class.is_text => output::text(reply),
-                RowFormat::Tsv => output::rows(reply, RowFormat::Tsv),
+                RowFormat::Tsv => output::tsv(&reply.rows),
                 RowFormat::Table if self.style.expanded => {
                     output::expanded(columns, &reply.rows, self.rows + 1)
                 }
