@@ -9,7 +9,7 @@ use std::time::Duration;
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "The file has two columns, key and value, and no header (unless --header). Exits 1 if a key is missing or differs."
+    after_help = "The file has the columns of SELECT * or, with --header, those that its first row names. Exits 1 if a key is missing or differs."
 )]
 pub struct VerifyArgs {
     /// The CSV file
