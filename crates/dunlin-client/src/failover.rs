@@ -277,7 +277,7 @@ impl FailoverConnection {
             let mut rejected = Vec::new();
             let on_rejected = |name, error| {
                 on_event(FailoverEvent::SettingRejected { name, error: &error });
-                rejected.push(name);
+                rejected.push((name, error));
                 Ok(())
             };
             match timeout_at(limit, self.open(index, on_rejected)).await {
@@ -286,9 +286,12 @@ impl FailoverConnection {
                         on_event(FailoverEvent::Connected { node: &self.nodes[index] });
                     }
                     // Otherwise a rejected setting would be replayed and reported again on every reconnect.
-                    self.settings.retain(|(name, _)| !rejected.contains(name));
+                    self.settings.retain(|(name, _)| rejected.iter().all(|(other, _)| other != name));
                     (self.current, self.is_lost) = (index, false);
-                    return Ok(connection);
+                    // The pending statement must not run in another keyspace, or at another consistency level.
+                    let Some((_, error)) = rejected.pop() else { return Ok(connection) };
+                    self.connection = Some(connection);
+                    return Err(FailoverError::Unreachable(ClientError::Failed(error)));
                 }
                 Ok(Err(error)) => failure = FailoverError::Unreachable(error),
                 Err(_) if Instant::now() >= deadline => return Err(FailoverError::TimedOut),

@@ -53,7 +53,7 @@ async fn rejected_setting_fails_connect_and_is_dropped_by_execute() {
     assert!(reported);
     session.fail_over();
     session.connect().await.unwrap();
-    assert_eq!(seen.all(), ["USE shop;", "USE shop;", "SHOW VERSION;"]);
+    assert_eq!(seen.all(), ["USE shop;", "USE shop;"], "the statement must not run without its keyspace");
 }
 
 #[test]

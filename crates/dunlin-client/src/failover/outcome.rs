@@ -40,7 +40,8 @@ pub enum FailoverEvent<'e> {
         /// The connection's error.
         error: &'e ClientError,
     },
-    /// A node rejected a recorded session statement. The session continues without that setting.
+    /// A node rejected a recorded session statement. The pending statement fails, and the session continues without
+    /// that setting.
     SettingRejected {
         /// Name of the setting.
         name: &'static str,
@@ -55,7 +56,7 @@ pub enum FailoverError {
     /// The node replied with an error.
     #[error(transparent)]
     Rejected(ErrorReply),
-    /// No node could be connected to. Holds the error of the last one tried.
+    /// No node could be connected to with the session's settings. Holds the error of the last one tried.
     #[error(transparent)]
     Unreachable(ClientError),
     /// The connection failed before the reply arrived. The statement may have been applied.
