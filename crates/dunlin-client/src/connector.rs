@@ -24,6 +24,9 @@ use tokio::time::timeout;
 /// whole table before it replies.
 pub const LONG_QUERY_TIMEOUT: Duration = Duration::from_secs(3600);
 
+/// Longer timeouts are reduced to this, so that adding one to the current time cannot overflow.
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
+
 /// Opens connections with a common timeout, TLS configuration and login.
 #[derive(Clone)]
 pub struct Connector {
@@ -68,7 +71,7 @@ impl Connector {
 
     /// Returns the connect and reply timeout.
     pub fn timeout(&self) -> Duration {
-        self.timeout
+        self.timeout.min(TIMEOUT_MAX)
     }
 
     /// Sets the connect and reply timeout.

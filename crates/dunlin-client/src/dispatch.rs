@@ -8,6 +8,7 @@
 
 use crate::cluster::NodePool;
 use crate::connection::Connection;
+use crate::connector::TIMEOUT_MAX;
 use crate::error::ClientError;
 use crate::node::{AttemptLimits, OutgoingStatement, PooledNode};
 use crate::peers::PEERS_QUERY;
@@ -83,11 +84,11 @@ impl Dispatch {
 
     /// Returns the deadline for a call that starts now.
     pub(crate) fn deadline(&self, timeout: Option<Duration>) -> CallDeadline {
-        let timeout = timeout.unwrap_or(self.timeout);
+        let timeout = timeout.unwrap_or(self.timeout).min(TIMEOUT_MAX);
         // A call with a short timeout must not cause a shared connection to be closed for the other calls.
         CallDeadline {
             at: Instant::now() + timeout,
-            stall_timeout: timeout.max(self.timeout),
+            stall_timeout: timeout.max(self.timeout).min(TIMEOUT_MAX),
             is_long_query: false,
         }
     }
