@@ -2,7 +2,7 @@
 
 use crate::args::{AdminNode, ArchiveArgs, BackupArgs, BackupCommand, RestoreArgs};
 use dunlin_backup::{AdminOptions, BackupOutput, BackupStore, RestoreOptions};
-use dunlin_terminal::{errln, outln};
+use dunlin_terminal::{errln, ignore_broken_pipe, outln};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ struct TerminalOutput;
 
 impl BackupOutput for TerminalOutput {
     fn line(&self, text: &str) -> anyhow::Result<()> {
-        Ok(outln!("{text}")?)
+        Ok(ignore_broken_pipe(outln!("{text}"))?)
     }
 
     fn warn(&self, text: &str) {

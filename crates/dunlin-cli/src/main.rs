@@ -55,10 +55,10 @@ fn main() -> ExitCode {
         DunlinCommand::Delete(args) => block_on(oneshot::delete(args)),
         DunlinCommand::Scan(args) => block_on(oneshot::scan(args)),
         DunlinCommand::Watch(args) => block_on(watch::run(args)),
-        DunlinCommand::Verify(args) => block_on(verify::run(args)).map_err(as_failure),
-        DunlinCommand::Backup(args) => block_on(backup::run(args)).map_err(as_failure),
+        DunlinCommand::Verify(args) => block_on(verify::run(args)),
+        DunlinCommand::Backup(args) => block_on(backup::run(args)),
         #[cfg(feature = "migrate")]
-        DunlinCommand::Migrate(args) => block_on(dunlin_migrate::run(args)).map_err(as_failure),
+        DunlinCommand::Migrate(args) => block_on(dunlin_migrate::run(args)),
         #[cfg(not(feature = "migrate"))]
         DunlinCommand::Migrate { .. } => Err(anyhow::anyhow!(
             "this binary was built without the migrate subcommand: build it with `--features migrate`"
@@ -71,14 +71,6 @@ fn main() -> ExitCode {
         DunlinCommand::Completions { shell } => completions(shell),
     };
     dunlin_terminal::finish_as("dunlin", format, done)
-}
-
-/// Makes even a closed output pipe a failure, for commands whose success means that all their work is done.
-fn as_failure(error: anyhow::Error) -> anyhow::Error {
-    match error.downcast::<dunlin_terminal::StdoutError>() {
-        Ok(output) => anyhow::anyhow!(dunlin_terminal::explain(&output.into())),
-        Err(other) => other,
-    }
 }
 
 fn completions(shell: clap_complete::Shell) -> anyhow::Result<ExitCode> {

@@ -9,7 +9,7 @@ use crate::copy::records::CsvReader;
 use crate::copy::values::{ParsedRecord, RecordValues, literal};
 use anyhow::{Context, bail};
 use dunlin_client::{ColumnSchema, Connection, SharedText, StatementReply};
-use dunlin_terminal::{ProgressReporter, outln, printable};
+use dunlin_terminal::{ProgressReporter, ignore_broken_pipe, outln, printable};
 use std::collections::{BTreeMap, VecDeque};
 use std::process::ExitCode;
 
@@ -87,7 +87,7 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
             Err(reason) => {
                 results.unreadable += 1;
                 if results.unreadable <= SHOWN_MAX {
-                    outln!("line {}: {}", record.line, printable(&reason))?;
+                    ignore_broken_pipe(outln!("line {}: {}", record.line, printable(&reason)))?;
                 }
                 continue;
             }
@@ -240,14 +240,14 @@ fn report(results: &VerifyResults) -> anyhow::Result<ExitCode> {
     }
     lines.sort_unstable();
     for (_, line) in lines.iter().take(SHOWN_MAX as usize) {
-        outln!("{}", printable(line))?;
+        ignore_broken_pipe(outln!("{}", printable(line)))?;
     }
     let mismatches = results.mismatches.len() as u64 + results.untracked;
-    outln!(
+    ignore_broken_pipe(outln!(
         "checked: {}, mismatches: {mismatches} (missing {missing}, different {different}, with siblings {siblings}), unreadable rows: {}",
         results.checked,
         results.unreadable
-    )?;
+    ))?;
     Ok(if mismatches + results.unreadable == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

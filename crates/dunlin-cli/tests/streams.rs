@@ -53,6 +53,18 @@ fn large() -> String {
 }
 
 #[test]
+fn verify_fails_on_a_mismatch_that_nobody_reads() {
+    let rows = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&rows, "alice,5 apples\n").unwrap();
+    let mut verify = std::process::Command::new(DUNLIN);
+    without_environment(&mut verify);
+    let closed = std::io::pipe().unwrap().1;
+    let done =
+        verify.arg("verify").arg(rows.path()).args(["--host", &large()]).stdout(closed).output().unwrap();
+    assert_eq!((done.status.code(), &done.stderr[..]), (Some(1), &b""[..]));
+}
+
+#[test]
 fn every_subcommand_handles_unwritable_output() {
     let host = large();
     let dir = tempfile::tempdir().unwrap();

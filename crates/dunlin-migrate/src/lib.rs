@@ -28,7 +28,9 @@ mod writer;
 
 pub use args::MigrateArgs;
 
+use anyhow::anyhow;
 use args::MigrateCommand;
+use dunlin_terminal::explain;
 use std::process::ExitCode;
 
 /// Runs a subcommand. Its status is a failure if it has listed unsupported objects, rows that were not copied, or
@@ -38,10 +40,12 @@ use std::process::ExitCode;
 ///
 /// Fails if the arguments do not fit the clusters, or a request still fails after its retries.
 pub async fn run(args: MigrateArgs) -> anyhow::Result<ExitCode> {
-    let is_success = match args.command {
+    let result = match args.command {
         MigrateCommand::Check(args) => check::run(args).await,
         MigrateCommand::Copy(args) => copy::run(args).await,
         MigrateCommand::Verify(args) => verify::run(args).await,
-    }?;
+    };
+    // Without its type, a closed pipe is a failure too: success must mean that everything was checked.
+    let is_success = result.map_err(|error| anyhow!(explain(&error)))?;
     Ok(if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

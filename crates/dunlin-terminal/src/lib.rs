@@ -20,7 +20,7 @@ mod status;
 pub use command_line::parse;
 pub use environment::{InvalidVariable, variable};
 pub use manual::write_manpages;
-pub use output::{BufferedStdout, StdoutError, write_error_line, write_line};
+pub use output::{BufferedStdout, StdoutError, ignore_broken_pipe, write_error_line, write_line};
 pub use printable::{is_bidi_control, printable};
 pub use progress::ProgressReporter;
 pub use status::{Format, explain, finish, finish_as};

@@ -9,7 +9,7 @@ pub struct StdoutError(std::io::Error);
 
 impl StdoutError {
     /// Returns whether the reader closed the pipe, which does not count as a failure of the command.
-    pub fn is_broken_pipe(&self) -> bool {
+    pub(crate) fn is_broken_pipe(&self) -> bool {
         self.0.kind() == ErrorKind::BrokenPipe
     }
 }
@@ -29,6 +29,15 @@ impl std::error::Error for StdoutError {}
 /// Fails if standard output cannot be written.
 pub fn write_line(line: fmt::Arguments<'_>) -> Result<(), StdoutError> {
     writeln!(std::io::stdout(), "{line}").map_err(StdoutError)
+}
+
+/// Ignores a closed pipe, for a command that must finish its work and return its exit status without a reader.
+///
+/// # Errors
+///
+/// Returns any other error of `written`.
+pub fn ignore_broken_pipe(written: Result<(), StdoutError>) -> Result<(), StdoutError> {
+    written.or_else(|error| if error.is_broken_pipe() { Ok(()) } else { Err(error) })
 }
 
 /// Writes text to standard error, escaping control characters; see [`crate::errln!`].

@@ -15,7 +15,7 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use comfy_table::{Table, presets};
 use dunlin_admin::{StatusResponse, http};
-use dunlin_terminal::{ProgressReporter, errln, outln};
+use dunlin_terminal::{ProgressReporter, errln, ignore_broken_pipe, outln};
 use plan::{LocalClusterPlan, NodePlan};
 use process::NodeProcess;
 use signals::Signals;
@@ -94,9 +94,7 @@ async fn supervise(
 
 /// Prints a line to standard output, ignoring a closed pipe.
 fn print_line(text: &str) {
-    if let Err(error) = outln!("{text}")
-        && !error.is_broken_pipe()
-    {
+    if let Err(error) = ignore_broken_pipe(outln!("{text}")) {
         errln!("dunlin local: {error}");
     }
 }
