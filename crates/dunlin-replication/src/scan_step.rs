@@ -66,7 +66,7 @@ impl<'a, F: FnMut(&[u8], &[u8]) -> RowVerdict> StepBuilder<'a, F> {
     #[inline]
     pub fn add(&mut self, token: Token, key: &[u8], record: Option<&[u8]>) -> ControlFlow<()> {
         // Range tombstones are not compared: if replicas show the same rows, none covers a row of another.
-        let record = record.filter(|record| record.first() != Some(&Record::RANGE_TOMBSTONES));
+        let record = record.filter(|record| !Record::is_range_tombstones(record));
         self.examined_bytes += record.map_or(0, |record| key.len() + record.len());
         // Ending a little early, between two partitions, saves the step that would read the rest of one.
         let begins_partition = token != self.last.0;

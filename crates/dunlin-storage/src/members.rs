@@ -57,7 +57,7 @@ pub(crate) fn for_each_stored(
 pub(crate) fn check_key(key: &[u8], record: &[u8]) -> Result<(), EngineError> {
     let what = if key.is_empty() || key.len() > KEY_BYTES_MAX {
         "key length must be 1 to 65535 bytes"
-    } else if record.first() == Some(&Record::RANGE_TOMBSTONES)
+    } else if Record::is_range_tombstones(record)
         && !matches!(split_member(key), Some((_, [key::TOMBSTONES, ..])))
     {
         "the key is not one of range tombstones"

@@ -44,7 +44,7 @@ impl RangeFilter {
         key: &[u8],
         record: &'a [u8],
     ) -> Result<Option<&'a [u8]>, EngineError> {
-        if record.first() == Some(&Record::RANGE_TOMBSTONES) {
+        if Record::is_range_tombstones(record) {
             return self.add(key, record).map(|()| Some(record));
         }
         if !self.periods.is_empty() {

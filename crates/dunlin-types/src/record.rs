@@ -326,6 +326,12 @@ impl Record {
     /// Kind byte that starts the encoding of an acceptor's state.
     pub const PAXOS: u8 = PAXOS_KIND;
 
+    /// Returns whether an encoded record has the kind byte of range tombstones.
+    #[inline]
+    pub fn is_range_tombstones(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&Record::RANGE_TOMBSTONES)
+    }
+
     fn kind(&self) -> u8 {
         match self {
             Record::Siblings(_) => Record::SIBLINGS,

@@ -34,7 +34,7 @@ pub(super) fn without_obsolete<'a>(
     let copies: Vec<_> = copies.filter_map(|copy| RawBundle::parse(copy.as_slice()).ok()).collect();
     let stale = stale_writes(&copies, &bundle, before);
     let deletes_rows = |record: &[u8]| {
-        is_range_tombstones(record)
+        Record::is_range_tombstones(record)
             && RangeTombstones::decode(record).is_ok_and(|ranges| {
                 stale.iter().any(|(suffix, written)| ranges.deleted_at(suffix) >= Some(*written))
             })
@@ -57,11 +57,9 @@ fn stale_writes<'a>(
 ) -> Vec<(&'a [u8], Micros)> {
     let members = copies.iter().flat_map(|copy| copy.members.iter().copied());
     let stale = members.filter(|&(suffix, record)| {
-        merged.get(suffix) != Some(record) && !is_range_tombstones(record) && !is_purgeable(record, before)
+        merged.get(suffix) != Some(record)
+            && !Record::is_range_tombstones(record)
+            && !is_purgeable(record, before)
     });
     stale.filter_map(|(suffix, record)| Some((suffix, RecordView::parse(record).ok()?.written_min))).collect()
-}
-
-fn is_range_tombstones(record: &[u8]) -> bool {
-    record.first() == Some(&Record::RANGE_TOMBSTONES)
 }

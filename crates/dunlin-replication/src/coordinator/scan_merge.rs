@@ -44,7 +44,7 @@ impl ScanExecutor<'_> {
             entries.extend(merged?);
         }
         let examined = u32::try_from(entries.len()).unwrap_or(u32::MAX);
-        entries.retain(|entry| entry.record.as_slice().first() != Some(&Record::RANGE_TOMBSTONES));
+        entries.retain(|entry| !Record::is_range_tombstones(entry.record.as_slice()));
         entries.sort_by(|a, b| (a.token, &a.key).cmp(&(b.token, &b.key)));
         Ok(ScanBatch { entries, counted: 0, examined, last, more, ends_partition: false })
     }

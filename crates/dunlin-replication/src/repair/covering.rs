@@ -26,9 +26,7 @@ impl RepairReader {
             let mut latest: Vec<Option<(Hlc, Key)>> = vec![None; rows.len()];
             let mut pages = self.pages(table, slice);
             while let Some(page) = pages.next().await? {
-                for entry in
-                    page.iter().filter(|e| e.record.as_slice().starts_with(&[Record::RANGE_TOMBSTONES]))
-                {
+                for entry in page.iter().filter(|e| Record::is_range_tombstones(e.record.as_slice())) {
                     let (deleted, at) =
                         (RangeTombstones::decode(entry.record.as_slice())?, entry.key.detached());
                     for (row, latest) in rows.iter().zip(&mut latest) {

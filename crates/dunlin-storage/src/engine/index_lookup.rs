@@ -84,7 +84,7 @@ impl Engine {
 
 impl IndexLookup<'_> {
     fn matches(&self, extractor: Option<&dyn TermExtractor>, key: &[u8], record: &[u8]) -> bool {
-        let Some(extractor) = extractor else { return record.first() != Some(&Record::RANGE_TOMBSTONES) };
+        let Some(extractor) = extractor else { return !Record::is_range_tombstones(record) };
         let (terms, mut matches) = (&self.terms.start()[..]..=&self.terms.end()[..], false);
         extractor.terms(key, record, &mut |term| matches |= terms.contains(&term));
         matches

@@ -34,7 +34,7 @@ pub(super) struct RecentChange {
 impl RecentChange {
     /// Creates a change that has no position yet.
     pub(super) fn new(token: Token, key: &[u8], record: &[u8]) -> RecentChange {
-        let tombstones = (record.first() == Some(&Record::RANGE_TOMBSTONES)).then(|| record.into());
+        let tombstones = Record::is_range_tombstones(record).then(|| record.into());
         RecentChange { position: 0, token, key: SmallVec::from_slice(key), tombstones }
     }
 

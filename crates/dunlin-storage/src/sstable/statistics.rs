@@ -128,7 +128,7 @@ impl SstStatistics {
             self.dead_at_min = self.dead_at_min.min(at);
             self.dead_at_max = self.dead_at_max.max(at);
         }
-        self.range_tombstones += u64::from(record.first() == Some(&Record::RANGE_TOMBSTONES));
+        self.range_tombstones += u64::from(Record::is_range_tombstones(record));
         self.static_rows += u64::from(matches!(split_member(key), Some((_, [STATICS]))));
         self.lww_rows += u64::from(record.first() == Some(&Record::ROW));
         if view.has_elements {

@@ -34,7 +34,7 @@ pub(super) struct ReportedChange {
 
 impl ReportedChange {
     pub fn is_range_deletion(&self) -> bool {
-        is_range_deletion(&self.record)
+        Record::is_range_tombstones(self.record.as_slice())
     }
 
     fn knows(&self, host: HostId) -> bool {
@@ -81,10 +81,6 @@ impl ReportedChange {
     }
 }
 
-fn is_range_deletion(record: &RecordBytes) -> bool {
-    record.as_slice().first() == Some(&Record::RANGE_TOMBSTONES)
-}
-
 /// The changes in the pages of a round.
 pub(super) struct JoinedPages {
     pub changes: Vec<ReportedChange>,
@@ -110,7 +106,8 @@ impl WatchRound<'_> {
                     indexes.push(None);
                     continue;
                 }
-                let identity = (*token, key, is_range_deletion(record).then(|| record.as_slice()));
+                let identity =
+                    (*token, key, Record::is_range_tombstones(record.as_slice()).then(|| record.as_slice()));
                 let index = *by_key.entry(identity).or_insert(changes.len());
                 if index == changes.len() {
                     record.check().map_err(corrupt)?;
