@@ -4,7 +4,6 @@
 //! tombstones of a partition that is read often would never be gone from all replicas.
 
 use super::Coordinator;
-use crate::watch::progress::grace_start;
 use dunlin_types::partition::{BundleWriter, RangeTombstones, RawBundle};
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::{Micros, Record, RecordBytes, TableDef};
@@ -12,7 +11,7 @@ use dunlin_types::{Micros, Record, RecordBytes, TableDef};
 impl Coordinator {
     /// Returns the time before which deletions may have been purged. Half of the purge margin allows for clock errors.
     pub(super) fn purgeable_before(&self, table: &TableDef) -> Micros {
-        grace_start(table, self.core.config.repair.purge_margin / 2, self.core.runtime.wall())
+        table.grace_start(self.core.config.repair.purge_margin / 2, self.core.runtime.wall())
     }
 }
 

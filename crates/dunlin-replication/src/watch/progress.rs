@@ -121,7 +121,7 @@ impl WatchProgress {
             Err(WatchResetReason::Schema)
         } else if self.data_center != new.data_center {
             Err(WatchResetReason::DataCenter)
-        } else if self.issued_at < grace_start(table, TOKEN_MARGIN, new.issued_at) {
+        } else if self.issued_at < table.grace_start(TOKEN_MARGIN, new.issued_at) {
             Err(WatchResetReason::Outdated)
         } else {
             Ok(())
@@ -176,12 +176,6 @@ impl WatchProgress {
         (is_lagging || self.replicas.values().any(|replica| replica.cursor.scan.is_some()))
             && Duration::from_micros(now.0.abs_diff(self.long_wait_failed_at.0)) > LONG_WAIT_PAUSE
     }
-}
-
-/// Returns the time that precedes `now` by the table's `gc_grace` and a margin.
-pub(crate) fn grace_start(table: &TableDef, margin: Duration, now: Micros) -> Micros {
-    let age = Duration::from_secs(table.gc_grace_s.into()).saturating_add(margin);
-    Micros(now.0.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX)))
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use crate::row::MARKER;
 use crate::time::Micros;
 use crate::trim::ValueKind;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Number of dropped columns that a table lists. It bounds the size of the schema.
 const DROPPED_COLUMNS_MAX: usize = 256;
@@ -261,5 +262,11 @@ impl TableDef {
             has_paxos_table: self.has_paxos_table || to.has_paxos_table,
             ..self.clone()
         }
+    }
+
+    /// Returns the time that precedes `now` by the table's `gc_grace` and `margin`, or the epoch.
+    pub fn grace_start(&self, margin: Duration, now: Micros) -> Micros {
+        let age = Duration::from_secs(self.gc_grace_s.into()).saturating_add(margin);
+        Micros(now.0.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX)))
     }
 }
