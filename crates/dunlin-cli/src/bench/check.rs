@@ -6,7 +6,7 @@ use crate::args::{BenchArgs, BenchConflictMode, Format};
 use dunlin_check::oracle::TableMode;
 use dunlin_check::real::{CheckOptions, CheckRun, ClusterUnderTest};
 use dunlin_check::time::{Nanos, SECOND};
-use dunlin_terminal::outln;
+use dunlin_terminal::{ignore_broken_pipe, outln};
 use std::process::ExitCode;
 
 /// Maximum time to wait for faulted nodes to recover.
@@ -40,8 +40,8 @@ pub async fn run(args: &BenchArgs) -> anyhow::Result<ExitCode> {
     let (text, notes) = (|| (format!("checking in {}", run.table()), None), Default::default());
     let report = with_progress(args.format, text, run.run_and_check(&notes, args.history.as_deref())).await?;
     match args.format {
-        Format::Text => outln!("{report}")?,
-        Format::Json => outln!("{:#}", serde_json::json!(report))?,
+        Format::Text => ignore_broken_pipe(outln!("{report}"))?,
+        Format::Json => ignore_broken_pipe(outln!("{:#}", serde_json::json!(report)))?,
     }
     Ok(if report.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
