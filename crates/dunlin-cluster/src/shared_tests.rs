@@ -166,6 +166,16 @@ fn node_is_not_ready_between_joining_and_starting() {
     assert_eq!(reasons(&core), [NotReadyReason::Starting]);
 }
 
+#[test]
+fn sole_member_is_not_ready_while_it_would_reject_reads() {
+    let core = new_node();
+    core.update_state(|state| state.lost_ranges.set_all_lost(true));
+    observe_join(&core, &[], |_| ());
+    assert_eq!(reasons(&core), [NotReadyReason::Starting]);
+    core.update_state(|state| state.lost_ranges.set_all_lost(false));
+    assert_eq!(reasons(&core), []);
+}
+
 fn schema_with_dropped_column() -> Schema {
     let mut table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::Siblings);
     table.columns = table.columns.with_dropped(["value"]).unwrap();

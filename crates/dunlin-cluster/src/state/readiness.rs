@@ -36,6 +36,9 @@ const SERVING_MEMBER_AFTER: Duration = Duration::from_secs(3);
 /// Delay after which a starting node that cannot reach a majority of the cluster becomes ready with the
 /// schema and ring of a majority of its data center, even if none of those nodes is serving.
 const LOCAL_MAJORITY_AFTER: Duration = Duration::from_secs(10);
+/// Maximum time for which the only member of a cluster stays not ready while it has lost ranges. It needs no peer to
+/// clear them, but a full disk can prevent it.
+const SOLE_MEMBER_RESYNC_WAIT: Duration = Duration::from_secs(10);
 /// Maximum number of members listed in a not-ready message.
 const NAMED_MAX: usize = 5;
 
@@ -197,8 +200,8 @@ impl MembershipState {
         }
     }
 
-    /// Describes, for operators, the members with which this starting node must still exchange ring and
-    /// schema before it serves. Returns `None` if it need wait for no more.
+    /// Describes, for operators, what this starting node waits for: usually members with which it must
+    /// still exchange ring and schema. Returns `None` if it need wait for no more.
     fn pending_sync_reason(&mut self, layout: &Layout, runtime: &dyn Runtime) -> Option<String> {
         let is_synced = |host| self.gossip.is_up(host) && self.has_synced_with(host);
         let (synced, missing): (Vec<&Member>, Vec<&Member>) =
@@ -216,6 +219,13 @@ impl MembershipState {
             ));
         }
         let since = *self.startup_sync.majority_since.get_or_insert(runtime.mono());
+        // No other replica could serve the lost ranges meanwhile.
+        if members == 1
+            && !self.lost_ranges.is_empty()
+            && runtime.mono().since(since) < SOLE_MEMBER_RESYNC_WAIT
+        {
+            return Some("it is recovering from a scrub or a restore".to_owned());
+        }
         let may_respond = |host| !self.gossip.state(host).is_some_and(NodeState::is_shut_down);
         let waits = runtime.mono().since(since) < STRAGGLER_WAIT
             && missing.iter().any(|member| may_respond(member.host));

@@ -83,6 +83,8 @@ impl LocalData {
         let NodeParts { config, fs, certificates, names, entry, .. } = parts;
         let WorkerParts { runtime, transport } = &parts.workers[0];
         let LocalData { readiness, identity, lost, store, .. } = self;
+        // Membership decides at once whether the node is ready, which depends on this.
+        lost.set_all_lost(identity.was_rolled_back());
         let membership = Membership::new(MembershipParts {
             runtime: runtime.clone(),
             transport: transport.clone(),
@@ -212,7 +214,6 @@ fn mark_lost_if_restored(engine: &Engine, identity: &Identity, lost: &LostRanges
     if !identity.was_rolled_back() {
         return Ok(());
     }
-    lost.set_all_lost(true);
     lost.add_tables(engine.tables())?;
     tracing::warn!(
         "this node's data was restored from a snapshot: it serves no reads until it has been repaired \
