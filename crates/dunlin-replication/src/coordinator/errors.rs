@@ -80,14 +80,17 @@ impl ConsistencyFailure<'_> {
         Some(error)
     }
 
-    /// Returns a message suffix naming the replicas that reported corruption, or an empty string.
+    /// Returns a message suffix naming the replicas that cannot read their data, or an empty string.
     fn corruption_note(&self) -> String {
         let hosts = self.target.replicas.hosts.iter().zip(self.outcomes);
         let corrupt = hosts.filter(|(_, outcome)| **outcome == Some(ReplicaOutcome::Corrupt));
         let names: Vec<String> = corrupt.map(|(host, _)| self.target.view.name_of(*host)).collect();
         match names.is_empty() {
             true => String::new(),
-            false => format!("; data is corrupt on {}: run `nodetool status` there", names.join(", ")),
+            false => format!(
+                "; data is being resynchronised or is corrupt on {}: run `nodetool status` there",
+                names.join(", ")
+            ),
         }
     }
 

@@ -109,7 +109,7 @@ fn slow_corrupt_or_unreachable_replica_is_replaced_by_another() {
         let error = cluster.get(0, cluster.read(&key("k"), Consistency::All)).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::ReadFailure);
         assert!(error.replicas.contains(&("n0".to_owned(), ReplicaOutcome::Corrupt)), "{error:?}");
-        assert!(error.message.contains("data is corrupt on n0"), "{error}");
+        assert!(error.message.contains("being resynchronised or is corrupt on n0"), "{error}");
         cluster.nodes[0].store.corrupt.store(false, Ordering::SeqCst);
         for node in [1, 2] {
             cluster.link(node, LinkState::Slow(200));
