@@ -58,7 +58,7 @@ impl<V: Ord> Newest<V> {
 pub struct LogCoverage {
     pub node: String,
     /// Time after which the restore needs this node's commit log, in microseconds since the Unix epoch.
-    after_us: u64,
+    pub after_us: u64,
     /// Time up to which the log has no missing chunks, apart from `gaps`.
     covered_us: u64,
     /// End time of the last chunk that will be replayed.

@@ -80,7 +80,9 @@ fn verify_logs(
     let Some(schema) = backup.schema().filter(|_| is_archived) else { return Ok(()) };
     let forward = RollForward::find(store, &backup.parts, schema, LATEST)?;
     for log in forward.logs.values() {
-        out.line(&format!("{}: commit log up to {}", log.node, format_time(log.reached_us)))?;
+        if log.reached_us != log.after_us {
+            out.line(&format!("{}: commit log up to {}", log.node, format_time(log.reached_us)))?;
+        }
         problems.extend(log.read_errors.iter().cloned());
     }
     // A gap only limits how far the backup can be rolled forward; the backup itself is still valid.

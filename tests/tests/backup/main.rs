@@ -353,6 +353,7 @@ fn backup_rolls_forward_to_the_moment_before_a_mistake() {
             &format!("127.0.0.1:{}", lost.admin_port(node)),
         ]);
     }
+    assert!(!backup_ok(&["verify", "night", "--from", store]).contains("n2: commit log up to"));
     for statement in [
         "DELETE FROM shop.orders WHERE k = 'k1'",
         "INSERT INTO shop.orders (k, v) VALUES ('k2', 'changed')",
