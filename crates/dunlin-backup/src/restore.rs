@@ -73,37 +73,36 @@ pub async fn restore(
     let mut tables = tables(options, schema, &backup, &checkpoint_prefix)?;
     let mut snapshot_times: SnapshotTimes =
         parts.iter().map(|part| (part.of.host_id.clone(), part.created_us)).collect();
-    if let Some(forward) = &forward {
-        sort_logs(store, forward, &sorted, &mut tables)?;
-        snapshot_times
-            .extend(forward.logs.iter().map(|(host, log)| (format!("log of {host}"), log.reached_us)));
+    let load = async {
+        if let Some(forward) = &forward {
+            sort_logs(store, forward, &sorted, &mut tables)?;
+            snapshot_times
+                .extend(forward.logs.iter().map(|(host, log)| (format!("log of {host}"), log.reached_us)));
+        }
+        define_keyspaces(&mut connection, options, schema, &tables, out).await?;
+        // Create all tables first, so that a rejected table is detected before any row is written.
+        let mut checkpoints = Vec::new();
+        for table in &tables {
+            let saved = store.read(&table.checkpoint_path)?;
+            checkpoints
+                .push(prepare(&mut connection, table, saved, &snapshot_times, options.merge, out).await?);
+        }
+        // Restore roles before rows, so that the rows are never readable without the logins that protected them.
+        restore_roles(&mut connection, options, schema, out).await?;
+        load_tables(store, &mut connection, &tables, checkpoints, options.partial, out).await
+    };
+    let has_checkpoints = load.await;
+    // Also after a failure, because every attempt sorts the logs again.
+    if forward.is_some()
+        && let Err(error) = remove_tree(&*store.fs, &sorted)
+    {
+        out.warn(&format!("cannot remove {sorted}: {error}"));
     }
-    define_keyspaces(&mut connection, options, schema, &tables, out).await?;
-    // Create all tables first, so that a rejected table is detected before any row is written.
-    let mut checkpoints = Vec::new();
-    for table in &tables {
-        checkpoints.push(
-            prepare(
-                &mut connection,
-                table,
-                store.read(&table.checkpoint_path)?,
-                &snapshot_times,
-                options.merge,
-                out,
-            )
-            .await?,
-        );
-    }
-    // Restore roles before rows, so that the rows are never readable without the logins that protected them.
-    restore_roles(&mut connection, options, schema, out).await?;
-    let has_checkpoints =
-        load_tables(store, &mut connection, &tables, checkpoints, options.partial, out).await?;
-    if !has_checkpoints {
+    if !has_checkpoints? {
         return Ok(());
     }
     // Checkpoints are removed only now: without its checkpoint, a resumed restore would reject a finished
     // table for holding rows.
-    remove_tree(&*store.fs, &sorted).with_context(|| format!("cannot remove {sorted}"))?;
     tables.iter().try_for_each(|table| store.remove(&table.checkpoint_path))
 }
 

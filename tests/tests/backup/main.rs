@@ -387,6 +387,8 @@ fn backup_rolls_forward_to_the_moment_before_a_mistake() {
     assert!(backup_err(&restore(&too_early)).contains("restore an earlier backup"));
     assert!(backup_err(&restore(&too_late)).contains("the commit log of n3 ends at"));
     backup_ok(&restore(&moment));
+    // A rejected restore must leave nothing in `restoring/`, which is checked below.
+    assert!(backup_err(&restore(&moment)).contains("already holds rows"));
     let mut connection = RawTextConnection::open(fresh.client(2)).expect("node 2 accepts");
     assert_eq!(tables.map(|table| rows(&mut connection, table)), before);
 
