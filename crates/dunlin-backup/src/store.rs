@@ -60,8 +60,8 @@ impl BackupStore {
             let objects = open_s3(url)?;
             objects.list(BACKUPS).with_context(|| {
                 format!(
-                    "cannot access {location}: check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION \
-                     and AWS_ENDPOINT"
+                    "cannot access {location}: check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, \
+                     AWS_ENDPOINT and AWS_ALLOW_HTTP, and that the bucket exists"
                 )
             })?;
             return Ok(BackupStore { fs: objects.clone(), objects: Some(objects), location });
