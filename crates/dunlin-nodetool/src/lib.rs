@@ -28,7 +28,7 @@ use clap::CommandFactory;
 use dunlin_admin::client::{self, AdminAddress, AdminClient};
 use dunlin_admin::{ClusterSnapshot, InfoResponse, TaskStatus, VerifyResult};
 use dunlin_check::real::CheckReport;
-use dunlin_terminal::{BufferedStdout, Format, ProgressReporter, StdoutError};
+use dunlin_terminal::{BufferedStdout, Format, ProgressReporter, StdoutError, ignore_broken_pipe};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -287,10 +287,10 @@ fn ready(info: &Value) -> anyhow::Result<Value> {
     }
 }
 
+/// Writes to standard output. A closed pipe is ignored, so that it cannot hide a failure that is reported later.
 fn write(text: &[u8]) -> Result<(), StdoutError> {
     let mut out = BufferedStdout::new();
-    out.write(text)?;
-    out.flush()
+    ignore_broken_pipe(out.write(text).and_then(|()| out.flush()))
 }
 
 fn print(cli: &NodetoolCli, response: &Value) -> anyhow::Result<String> {
