@@ -42,10 +42,9 @@ pub async fn run(
     for node in &nodes {
         let host =
             node.client.clone().with_context(|| format!("{} does not advertise a client port", node.name))?;
-        connector
-            .connect(&host)
-            .await
-            .with_context(|| format!("cannot connect to the client port of {}", node.name))?;
+        // Only a statement reveals that the port requires TLS or a login.
+        let probe = async { connector.connect(&host).await?.execute("SELECT * FROM system.local;").await };
+        probe.await.with_context(|| format!("cannot connect to the client port of {}", node.name))?;
         hosts.push(host);
     }
     let options = CheckOptions {
