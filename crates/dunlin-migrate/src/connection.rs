@@ -215,7 +215,6 @@ fn server_error(error: &ExecutionError) -> Option<(&DbError, &String)> {
 /// Describes why a connection failed, and names the options that may help.
 fn explain_connect_error(error: &NewSessionError, access: &ClusterAccess) -> String {
     use scylla::errors::ConnectionSetupRequestErrorKind as Setup;
-    use tokio_rustls::rustls::{CertificateError, Error as Tls};
 
     let NewSessionError::MetadataError(MetadataError::ConnectionPoolError(ConnectionPoolError::Broken {
         last_connection_error: cause,
@@ -238,11 +237,7 @@ fn explain_connect_error(error: &NewSessionError, access: &ClusterAccess) -> Str
             ),
         },
         ConnectionError::IoError(io) => match io.get_ref().and_then(|inner| inner.downcast_ref()) {
-            Some(Tls::InvalidCertificate(CertificateError::NotValidForNameContext { .. })) => {
-                format!("{io}; --{prefix}-tls-any-name accepts it")
-            }
-            Some(Tls::InvalidCertificate(_)) => format!("{io}; check --{prefix}-tls-ca"),
-            Some(_) => format!("{io}; omit --{prefix}-tls-ca if this port does not use TLS"),
+            Some(failure) => format!("{io}; {}", tls::handshake_hint(failure, prefix)),
             None => io.to_string(),
         },
         other => other.to_string(),

@@ -9,7 +9,9 @@ use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
 use tokio_rustls::rustls::crypto::{self, WebPkiSupportedAlgorithms, aws_lc_rs};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use tokio_rustls::rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+};
 
 /// Returns the TLS configuration, or `None` for unencrypted connections.
 pub(crate) fn client_config(access: &ClusterAccess) -> Result<Option<Arc<ClientConfig>>> {
@@ -35,6 +37,24 @@ pub(crate) fn client_config(access: &ClusterAccess) -> Result<Option<Arc<ClientC
         .with_client_auth_cert(certificates(certificate)?, key)
         .with_context(|| format!("cannot use the client certificate {}", certificate.display()))?;
     Ok(Some(Arc::new(config)))
+}
+
+/// Says what may help after a failed handshake. `prefix` is the first word of the options' names.
+pub(crate) fn handshake_hint(error: &Error, prefix: &str) -> String {
+    match error {
+        Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }) => {
+            format!("--{prefix}-tls-any-name accepts it")
+        }
+        Error::InvalidCertificate(CertificateError::Other(_)) => {
+            "check that the node's certificate has X.509 version 3 and is not marked as a CA".to_owned()
+        }
+        Error::InvalidCertificate(_) => format!("check --{prefix}-tls-ca"),
+        Error::AlertReceived(_) => format!(
+            "the node may require a --{prefix}-tls-cert that it trusts, and must allow TLS 1.3, or TLS 1.2 with \
+             ECDHE and AES-GCM or ChaCha20"
+        ),
+        _ => format!("omit --{prefix}-tls-ca if this port does not use TLS"),
+    }
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
@@ -96,5 +116,24 @@ impl ServerCertVerifier for IssuerVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio_rustls::rustls::{AlertDescription, InvalidMessage, OtherError};
+
+    #[test]
+    fn the_hint_depends_on_why_the_handshake_failed() {
+        let unusable = CertificateError::Other(OtherError(Arc::new(std::fmt::Error)));
+        for (error, hint) in [
+            (Error::AlertReceived(AlertDescription::HandshakeFailure), "--from-tls-cert"),
+            (Error::InvalidCertificate(unusable), "version 3"),
+            (Error::InvalidCertificate(CertificateError::UnknownIssuer), "check --from-tls-ca"),
+            (Error::InvalidMessage(InvalidMessage::InvalidContentType), "omit --from-tls-ca"),
+        ] {
+            assert!(handshake_hint(&error, "from").contains(hint), "{error}");
+        }
     }
 }
