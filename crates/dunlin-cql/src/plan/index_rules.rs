@@ -9,7 +9,7 @@ use crate::error::{PlanResult, invalid};
 use crate::name::Quoted;
 use crate::statement::Comparison;
 use dunlin_types::TableDef;
-use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, IndexDef, IndexKind, IndexTarget};
+use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, IndexDef, IndexKind, IndexTarget, SortOrder};
 use std::collections::BTreeSet;
 
 /// The clauses other than `WHERE` that the rules depend on.
@@ -38,7 +38,7 @@ impl<'a> ColumnRelation<'a> {
         let supports = move |index: &IndexDef| match self.constraint {
             None | Some(Constraint::Compare(Comparison::Equal, _)) => index.is_stored(),
             Some(Constraint::Compare(_, Operand::Single(_))) => {
-                index.kind == IndexKind::StorageAttached && supports_ranges(&self.column.ty)
+                index.kind == IndexKind::StorageAttached && supports_ranges(self.column)
             }
             Some(_) => false,
         };
@@ -67,7 +67,7 @@ impl<'a> ColumnRelation<'a> {
             None if self.column.is_multi_cell => {
                 format!("there is no index on {}({name})", self.target.name())
             }
-            Some(Constraint::Compare(_, Operand::Single(_))) if supports_ranges(ty) => {
+            Some(Constraint::Compare(_, Operand::Single(_))) if supports_ranges(self.column) => {
                 format!("a range of {name} needs an index that was created with USING 'sai'")
             }
             Some(Constraint::Compare(_, Operand::Single(_))) | None => {
@@ -78,9 +78,14 @@ impl<'a> ColumnRelation<'a> {
     }
 }
 
-fn supports_ranges(ty: &ColumnType) -> bool {
+fn supports_ranges(column: &ColumnDef) -> bool {
     use ColumnType::{Ascii, Blob, Boolean, Text, Uuid};
-    ty.is_scalar() && !matches!(ty, Text | Ascii | Blob | Boolean | Uuid)
+    match &column.ty {
+        Text | Ascii | Blob | Boolean => false,
+        // Cassandra makes this exception, so applications may depend on it.
+        Uuid => column.kind == ColumnKind::Clustering(SortOrder::Descending),
+        other => other.is_scalar(),
+    }
 }
 
 /// Checks that the primary key or indexes serve the restrictions, unless filtering is allowed.
