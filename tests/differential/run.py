@@ -28,6 +28,8 @@ from protocol import Connection  # noqa: E402
 REPORTS = ROOT / "target" / "differential"
 DIFFERENCES_PER_SCRIPT_MAX = 10
 INDEX_BUILD_POLLS_MAX = 600
+# A documented difference: an index on a clustering column makes Cassandra reject some multi-column relations.
+TUPLE_FILTER_ERROR = re.compile("Multi-column slice restrictions cannot be used|Multicolumn IN filters")
 GENERATORS = {"plain": Generator, "conditions": ConditionGenerator, "counters": CounterGenerator, "indexes": IndexGenerator}
 
 
@@ -98,7 +100,8 @@ def record_without_indexes(address, steps):
     with_options = re.findall(r"(\w+)\W+ USING 'sai' WITH", " ".join(step.get("cql", "") for step in steps))
     for step, filtered in zip(others, record(address, [without_index(step) for step in others])):
         step.pop("without_indexes", None)
-        if is_read(step) and "message" not in step | filtered and result(step["expected"]) != result(filtered["expected"]):
+        is_comparable = "message" not in filtered and ("message" not in step or TUPLE_FILTER_ERROR.match(step["message"]))
+        if is_read(step) and is_comparable and result(step["expected"]) != result(filtered["expected"]):
             if not set(with_options) & set(re.findall(r'(\w+)"? (?:=|IN|CONTAINS) ', step["cql"])):
                 step["without_indexes"] = result(filtered["expected"])
 
