@@ -1,0 +1,66 @@
+#!/usr/bin/env bash
+# Apache Cassandra 5.0.9 (Maven Central; needs Maven and Java 17) and cassandra-driver 3.30.1 (PyPI)
+#
+# Expected: creating an index does not change the result of a query.
+# What happens: once the static column s has a legacy index, k = 1 AND s = 1 ends after its first page.
+# Why it matters: rows are missing without an error, so a compatible store cannot use the result as a reference.
+set -euo pipefail
+dir=$(mktemp -d)
+server=
+trap '[ -z "$server" ] || { kill -9 "$server"; wait "$server"; } 2>/dev/null || true; rm -rf "$dir"' EXIT
+cd "$dir"
+cat >pom.xml <<'XML'
+<project><modelVersion>4.0.0</modelVersion><groupId>local</groupId><artifactId>finding</artifactId><version>1</version>
+<dependencies><dependency><groupId>org.apache.cassandra</groupId><artifactId>cassandra-all</artifactId>
+<version>5.0.9</version></dependency></dependencies></project>
+XML
+{ mvn -q -B dependency:copy-dependencies -DoutputDirectory=jars &&
+  python3 -m pip install --quiet --disable-pip-version-check --no-deps --target lib cassandra-driver==3.30.1 \
+    geomet==1.1.0 click==8.5.1 Deprecated==1.3.1 wrapt==2.5.2; } >install.log 2>&1 \
+  || { cat install.log; echo "could not install the packages"; exit 2; }
+
+ip=127.77.$((RANDOM % 250)).1
+cat >cassandra.yaml <<YAML
+partitioner: Murmur3Partitioner
+endpoint_snitch: SimpleSnitch
+commitlog_sync: batch
+listen_address: $ip
+rpc_address: $ip
+seed_provider: [{class_name: org.apache.cassandra.locator.SimpleSeedProvider, parameters: [{seeds: $ip}]}]
+YAML
+echo '<configuration><root level="OFF"/></configuration>' >logback.xml
+java=$(compgen -G '/usr/lib/jvm/java-17-*/bin/java' | head -1) || java=java
+"$java" --add-opens=java.base/{java.{io,lang,lang.reflect,math,net,nio,util,util.concurrent,util.concurrent.atomic},jdk.internal.{misc,ref},sun.nio.ch}=ALL-UNNAMED \
+  -javaagent:"$(echo jars/jamm-*.jar)" -Xmx512m -XX:TieredStopAtLevel=1 -Dcassandra-foreground=yes -Dcassandra.storagedir="$dir" \
+  -Dcassandra.skip_wait_for_gossip_to_settle=0 -cp '.:jars/*' org.apache.cassandra.service.CassandraDaemon >server.log 2>&1 &
+server=$!
+deadline=$((SECONDS + 300))
+until (: <"/dev/tcp/$ip/9042") 2>/dev/null; do
+  kill -0 "$server" && ((SECONDS < deadline)) || { tail server.log; echo "Cassandra did not start"; exit 2; }
+  sleep 1
+done
+
+PYTHONPATH=lib python3 - "$ip" <<'PY'
+import sys
+import time
+
+from cassandra.cluster import Cluster
+
+with Cluster([sys.argv[1]], protocol_version=4, connect_timeout=60, control_connection_timeout=60) as cluster:
+    session = cluster.connect()
+    for statement in [
+        "CREATE KEYSPACE ks WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}",
+        "CREATE TABLE ks.t (k int, c int, s int STATIC, v int, PRIMARY KEY (k, c))",
+        "UPDATE ks.t SET s = 1, v = 1 WHERE k = 1 AND c IN (1, 2, 3, 4, 5)",
+    ]:
+        session.execute(statement, timeout=60)
+    session.default_fetch_size = 2
+    query = "SELECT k FROM ks.t WHERE k = 1 AND s = 1 ALLOW FILTERING"
+    before = len(session.execute(query, timeout=60).all())
+    session.execute("CREATE INDEX ON ks.t (s)", timeout=60)
+    time.sleep(10)
+    after = len(session.execute(query, timeout=60).all())
+print(f"{query}: {before} rows without the index, {after} with it")
+if (before, after) != (5, 2):
+    sys.exit("CHANGED: expected five rows without the index, and two with it")
+PY
