@@ -158,8 +158,9 @@ impl CandidateSearch<'_, '_> {
         let (prefix, suffix) = self.table.split_key(key);
         let is_on_rows = matches!(self.kind, Some(ColumnKind::Regular | ColumnKind::Clustering(_)));
         let is_candidate = |record: &&[u8]| {
+            let is_unwanted_static = is_on_rows && suffix == [STATICS];
             !Record::is_range_tombstones(record)
-                && !(is_on_rows && suffix == [STATICS])
+                && !is_unwanted_static
                 && self.request.tokens.overlaps(TokenRange { first: token, last: token })
                 && verdict(&mut self.leading, key, record) != RowVerdict::Skip
         };
