@@ -164,8 +164,9 @@ impl Engine {
         let is_compaction = |job: &BackgroundJob| !job.is_flush();
         let mut jobs = self.jobs.lock();
         let mut tables: Vec<_> = self.tables.load().values().cloned().collect();
-        // The table closest to a write stall comes first.
-        tables.sort_by_key(|t| std::cmp::Reverse(t.state().sstables.level0().len()));
+        // The table closest to a write stall comes first. Each count is read once, because a flush can
+        // change it meanwhile, and a sort panics if its keys change.
+        tables.sort_by_cached_key(|t| std::cmp::Reverse(t.state().sstables.level0().len()));
         let is_level0 =
             |job: &BackgroundJob| matches!(job.kind, BackgroundJobKind::Compaction(CompactionReason::Level0));
         let near_stall = |t: &Arc<LsmTable>, jobs: &BackgroundJobs| {
