@@ -1,8 +1,11 @@
 //! Tests of table creation and drop, data directory locking, and concurrent use of one engine.
 
-use crate::support::{EngineDriver, TABLES, all, key, latest, table_options, tiny, update, value};
+use crate::support::{
+    EngineDriver, EngineTestRng, TABLES, all, key, latest, table_options, tiny, update, value,
+};
 use dunlin_storage::fs::{Fs, OsFs};
-use dunlin_storage::{Engine, EngineError, EngineOptions, MaintenanceLane, OpenError};
+use dunlin_storage::{CompactionOptions, Engine, EngineError, EngineOptions, MaintenanceLane, OpenError};
+use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::row::Row;
 use dunlin_types::{
@@ -216,4 +219,31 @@ fn threads_share_an_engine() {
     drop(engine);
     let engine = Engine::open(fs, options).expect("open");
     assert_eq!(check(&engine), rows);
+}
+
+/// A sort of more than 20 items can panic if a key changes meanwhile, as the number of a table's SSTables does.
+#[test]
+fn tables_are_ranked_for_compaction_while_flushes_end() {
+    const FLUSHES: u64 = 2000;
+    let compaction = CompactionOptions { level0_min: 100, level0_max: 200, ..tiny().compaction };
+    let options = EngineOptions { compaction, ..EngineOptions::small() };
+    let engine = Engine::open(Arc::new(MemFs::new()), options).expect("open");
+    let tables: Vec<TableId> = (1..=200).map(TableId).collect();
+    tables.iter().for_each(|&t| engine.create_table(t, table_options(t)).expect("create"));
+    std::thread::scope(|scope| {
+        let flusher = scope.spawn(|| {
+            let mut rng = EngineTestRng(1);
+            for n in 0..FLUSHES {
+                let (table, (token, key)) = (tables[rng.below(200) as usize], key(n));
+                let record =
+                    latest(RecordValue { written: Micros(n), expires: None, data: Some("v".into()) });
+                engine.merge(KeyRef::new(table, token, &key), &record, Durability::Buffered).expect("merge");
+                engine.flush(Some(table)).expect("flush");
+            }
+        });
+        while !flusher.is_finished() {
+            engine.maintenance(MaintenanceLane::Compaction).expect("maintenance");
+        }
+    });
+    assert_eq!(engine.stats().tables.iter().map(|table| table.sstable_entries).sum::<u64>(), FLUSHES);
 }
