@@ -150,17 +150,18 @@ impl RollForward {
         self.members.offer(origin, origin.layout_version, reported_us);
     }
 
+    /// Returns one message for each node with chunks to replay, which says when they end.
+    pub fn log_ends(&self) -> impl Iterator<Item = String> {
+        let logs = self.logs.values().filter(|log| !log.is_empty());
+        logs.map(|log| format!("{}: commit log up to {}", log.node, format_time(log.reached_us)))
+    }
+
     /// Returns one message for each gap, unreadable chunk or missing stretch in the commit logs.
     pub fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         let last_us = self.logs.values().map(|log| log.reached_us).max().unwrap_or_default();
-        for (
-            host,
-            LogCoverage {
-                node, after_us, covered_us, reached_us, gaps, pause, read_errors: corruption, ..
-            },
-        ) in &self.logs
-        {
+        for (host, log) in &self.logs {
+            let LogCoverage { node, covered_us, reached_us, gaps, pause, read_errors, .. } = log;
             let gap = |(from, to): &(u64, u64)| {
                 format!(
                     "the commit log of {node} has a gap from {} to {}",
@@ -168,7 +169,7 @@ impl RollForward {
                     format_time(*to)
                 )
             };
-            problems.extend(corruption.iter().cloned().chain(gaps.iter().map(gap)));
+            problems.extend(read_errors.iter().cloned().chain(gaps.iter().map(gap)));
             problems.extend(pause.map(|(from, to)| {
                 let (from, to) = (format_time(from), format_time(to));
                 format!(
@@ -179,7 +180,7 @@ impl RollForward {
             if *covered_us >= self.until_us {
                 continue;
             }
-            if reached_us == after_us {
+            if log.is_empty() {
                 problems.push(format!(
                     "no archived commit log for {node}: check storage.archive and `dunlin backup archive`"
                 ));
@@ -219,6 +220,10 @@ impl RollForward {
 }
 
 impl LogCoverage {
+    fn is_empty(&self) -> bool {
+        self.reached_us == self.after_us
+    }
+
     /// Passes each archived commit log chunk of `host` between `reached_us` and `until_us` to `visit` once,
     /// recording gaps and read errors.
     fn read(

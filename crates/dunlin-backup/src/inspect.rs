@@ -79,12 +79,8 @@ fn verify_logs(
     let is_archived = backup.parts.iter().any(|part| part.of.archived_us.is_some());
     let Some(schema) = backup.schema().filter(|_| is_archived) else { return Ok(()) };
     let forward = RollForward::find(store, &backup.parts, schema, LATEST)?;
-    for log in forward.logs.values() {
-        if log.reached_us != log.after_us {
-            out.line(&format!("{}: commit log up to {}", log.node, format_time(log.reached_us)))?;
-        }
-        problems.extend(log.read_errors.iter().cloned());
-    }
+    forward.log_ends().try_for_each(|line| out.line(&line))?;
+    problems.extend(forward.logs.values().flat_map(|log| log.read_errors.iter().cloned()));
     // A gap only limits how far the backup can be rolled forward; the backup itself is still valid.
     forward
         .problems()

@@ -9,7 +9,7 @@ use crate::completeness::{self, Assessment, BackupProblemKind, Problem};
 use crate::forward::RollForward;
 use crate::loader::{RestoreCheckpoint, RestoreConnection, SnapshotTimes, TableLoad, load_table};
 use crate::options::{AdminOptions, RestoreOptions};
-use crate::output::{BackupOutput, format_count, format_time};
+use crate::output::{BackupOutput, format_count};
 use crate::part::{BackupPart, StoredSstable};
 use crate::sstables::Inventory;
 use crate::store::BackupStore;
@@ -193,9 +193,7 @@ fn roll_forward(
              in the logs of a quorum of its replicas)"
         );
     }
-    for log in forward.logs.values() {
-        out.line(&format!("{}: commit log up to {}", log.node, format_time(log.reached_us)))?;
-    }
+    forward.log_ends().try_for_each(|line| out.line(&line))?;
     Ok(forward)
 }
 

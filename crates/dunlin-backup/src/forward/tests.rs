@@ -51,6 +51,14 @@ fn replayed(store: &BackupStore, forward: &RollForward) -> anyhow::Result<Vec<u6
 }
 
 #[test]
+fn end_of_log_is_reported_only_if_a_chunk_is_replayed() {
+    let (node, store, _) = archived(&[1, 2]);
+    assert_eq!(forward(&store, 2).log_ends().count(), 0);
+    upload_pending(&store, &node, &mut BTreeSet::new(), &Silent).expect("a round");
+    assert_eq!(forward(&store, 2).log_ends().count(), 1);
+}
+
+#[test]
 fn chunk_discarded_by_node_during_upload_is_not_an_error() {
     for (kind, expected) in [(FsOperationKind::Open, &[3][..]), (FsOperationKind::Remove, &[2, 3])] {
         let (node, store, _) = archived(&[1, 2, 3]);
