@@ -179,7 +179,7 @@ impl Repairer {
     }
 
     /// Discards the cached trees and repair times of dropped tables and of vnodes that this node no longer
-    /// owns.
+    /// owns, and the repair times with nodes that have left the cluster.
     pub async fn drop_unowned(&self) {
         let RepairObserver { trees, repair_times, .. } = &*self.observer;
         let tables: BTreeSet<TableId> = trees.tables().into_iter().chain(repair_times.tables()).collect();
@@ -194,6 +194,7 @@ impl Repairer {
             };
             trees.retain(table, is_owned);
             repair_times.retain(table, is_owned);
+            repair_times.retain_peers(table, |peer| view.peers.contains_key(peer));
             self.core.runtime.yield_now().await;
         }
     }

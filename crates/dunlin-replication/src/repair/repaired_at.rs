@@ -312,6 +312,15 @@ impl RepairTimes {
         }
     }
 
+    /// Discards a table's repair times and unfinished exchanges with nodes for which `is_member` returns `false`.
+    /// Purge limits and purge horizons stay as they are.
+    pub fn retain_peers(&self, table: TableId, is_member: impl Fn(&HostId) -> bool) {
+        for (_, vnode) in self.vnodes.lock().range_mut((table, Token(0))..=(table, Token(u64::MAX))) {
+            vnode.by_peer.retain(|peer, _| is_member(peer));
+            vnode.running.retain(|(exchange, _)| is_member(&exchange.peer));
+        }
+    }
+
     /// Returns the repair records of all tracked vnodes.
     pub fn records(&self) -> RepairRecords {
         let mut records = RepairRecords::new();

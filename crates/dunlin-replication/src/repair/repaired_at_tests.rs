@@ -118,6 +118,20 @@ fn purge_limit_rises_and_falls_with_the_repair_time() {
 }
 
 #[test]
+fn former_members_are_discarded_and_the_purge_limit_stays() {
+    let times = RepairTimes::default();
+    compare(&times, 1, 100);
+    compare(&times, 2, 50);
+    times.allow(TABLE, RANGE, &peers(&[1, 2]), Micros(40));
+    times.begin(TABLE, RANGE, exchange(2, 7), Micros(200));
+    times.retain_peers(TABLE, |peer| *peer == host(1));
+    times.ended(TABLE, RANGE, exchange(2, 7));
+    let record = VnodeRepairRecord { range: RANGE, with: vec![(host(1), Micros(100))], horizon: Micros(40) };
+    assert_eq!(times.records()[&TABLE], [record]);
+    assert_eq!(allowed(&times), [(RANGE, Micros(40))]);
+}
+
+#[test]
 fn repair_records_are_saved_and_restored() {
     let times = RepairTimes::default();
     compare(&times, 1, 100);
