@@ -224,17 +224,17 @@ fn threads_share_an_engine() {
 /// A sort of more than 20 items can panic if a key changes meanwhile, as the number of a table's SSTables does.
 #[test]
 fn tables_are_ranked_for_compaction_while_flushes_end() {
-    const FLUSHES: u64 = 2000;
-    let compaction = CompactionOptions { level0_min: 100, level0_max: 200, ..tiny().compaction };
+    const FLUSHES: u64 = 4000;
+    let compaction = CompactionOptions { level0_min: 4, level0_max: 200, ..tiny().compaction };
     let options = EngineOptions { compaction, ..EngineOptions::small() };
     let engine = Engine::open(Arc::new(MemFs::new()), options).expect("open");
-    let tables: Vec<TableId> = (1..=200).map(TableId).collect();
+    let tables: Vec<TableId> = (1..=32).map(TableId).collect();
     tables.iter().for_each(|&t| engine.create_table(t, table_options(t)).expect("create"));
     std::thread::scope(|scope| {
         let flusher = scope.spawn(|| {
             let mut rng = EngineTestRng(1);
             for n in 0..FLUSHES {
-                let (table, (token, key)) = (tables[rng.below(200) as usize], key(n));
+                let (table, (token, key)) = (tables[rng.below(32) as usize], key(n));
                 let record =
                     latest(RecordValue { written: Micros(n), expires: None, data: Some("v".into()) });
                 engine.merge(KeyRef::new(table, token, &key), &record, Durability::Buffered).expect("merge");
