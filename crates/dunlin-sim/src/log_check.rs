@@ -43,6 +43,8 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("the disk is full: released the reserved space", DISK),
     ("failed to delete a hint segment file", DISK),
     ("failed to read a hint segment", DISK),
+    // A failed append can leave part of a batch, which was not acknowledged.
+    ("the batch log has a torn or corrupt batch", DISK),
     // A starting node runs on to the end of its step after the power has failed.
     ("failed to read system/held", &["power-at-operation"]),
     ("failed to remove an incomplete snapshot", DISK),
