@@ -258,6 +258,8 @@ def a_random_table_is_copied(m, seed):
     for step in Generator(seed).script(300):
         if "batch" in step or not step.get("cql", "SELECT").startswith("SELECT"):
             m.source.response(step)
+        # Short TTLs must end before the copy, which cannot read the TTL of a row with only a key.
+        time.sleep(step.get("sleep", 0))
     m.run("copy")
     m.run("verify --write-times")
 
