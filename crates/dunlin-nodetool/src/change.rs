@@ -123,7 +123,11 @@ async fn wait(
         let status: StatusResponse = client::read(&admin.poll("/api/v1/status").await?)?;
         let changes = &status.transition.changes;
         let waits = match host {
-            Some(host) => changes.iter().any(|change| change.host_id.as_deref() == Some(host)),
+            // A status is not one snapshot: a change can end after the states were read.
+            Some(host) => {
+                changes.iter().any(|change| change.host_id.as_deref() == Some(host))
+                    || status.nodes.iter().any(|node| node.host_id == host && node.state == "leaving")
+            }
             None => !changes.is_empty() || status.layout.active > 1,
         };
         if !waits {

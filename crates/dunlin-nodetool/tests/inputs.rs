@@ -8,6 +8,7 @@ mod scripted;
 use scripted::{admin, nodetool, outcome, sample_response};
 use serde_json::json;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 #[test]
@@ -93,6 +94,19 @@ fn interrupted_wait_reports_that_the_change_continues() {
     for part in ["continues", "nodetool wait", "nodetool abort n4"] {
         assert!(err.contains(part), "{part} in {err}");
     }
+}
+
+#[test]
+fn removal_that_ends_during_a_status_request_succeeds() {
+    let has_left = AtomicBool::new(false);
+    let port = admin(move |endpoint| {
+        let state =
+            if has_left.fetch_or(endpoint == "status", Ordering::SeqCst) { "left" } else { "leaving" };
+        json!({ "version": "1", "staged": true, "name": "n4", "host_id": "h4",
+            "nodes": [{ "name": "n4", "host_id": "h4", "state": state }] })
+    });
+    let (status, out, err) = outcome(&nodetool(&["--port", &port, "removenode", "n4", "--wait"], &[]));
+    assert!(status == 0 && out.contains("has left"), "{out}{err}");
 }
 
 #[test]
