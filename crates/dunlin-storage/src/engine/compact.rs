@@ -326,6 +326,36 @@ fn purgeable(statistics: &SstStatistics, tried: Option<Micros>, before: Micros) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{EngineOptions, TableOptions};
+    use dunlin_testkit::fs::MemFs;
+    use dunlin_types::record::LwwRecord;
+    use dunlin_types::schema::Compression;
+    use dunlin_types::{Durability, HostId, KeyRef, Record, RecordValue, Token};
+    use std::sync::atomic::Ordering;
+
+    #[test]
+    fn compaction_of_stale_postings_includes_a_flush_that_ends_while_it_is_chosen() {
+        let (engine, id) =
+            (Engine::open(Arc::new(MemFs::new()), EngineOptions::small()).unwrap(), TableId(1));
+        let options = TableOptions {
+            dir: "tables/ks/t".to_owned(),
+            compression: Compression::None,
+            compaction: Strategy::Leveled,
+            definition: String::new(),
+        };
+        engine.create_table(id, options).unwrap();
+        let table = engine.table(id).unwrap();
+        let [before, after] = [1, 2].map(|time| {
+            let value = RecordValue { written: Micros(time), expires: None, data: Some("v".into()) };
+            let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
+            engine.merge(KeyRef::new(id, Token(1), "k"), &record, Durability::Buffered).unwrap();
+            engine.flush(None).unwrap();
+            engine.candidates(&table, &engine.jobs.lock())
+        });
+        table.stale_postings.compaction_due.store(true, Ordering::Release);
+        assert!(engine.choose_for_indexes(&table, &before).is_none());
+        assert_eq!(engine.choose_for_indexes(&table, &after).map(|plan| plan.inputs.len()), Some(2));
+    }
 
     #[test]
     fn estimates_purgeable_entries() {

@@ -124,7 +124,13 @@ impl Engine {
             });
         }
         let due = &table.stale_postings.compaction_due;
-        if !due.load(Ordering::Acquire) || !table.state().frozen.is_empty() {
+        if !due.load(Ordering::Acquire) {
+            return None;
+        }
+        // The compaction needs the SSTable of the memtable that was frozen for it. That flush may still be running,
+        // or have ended after the candidates were listed.
+        let state = table.state();
+        if !state.frozen.is_empty() || state.sstables.iter().count() != candidates.len() {
             return None;
         }
         due.store(false, Ordering::Relaxed);
