@@ -70,6 +70,6 @@ pub use schema::sink::SchemaSink;
 pub use seeds::{NameResolver, NoNameResolver};
 pub use state::join_request::JoinMode;
 pub use state::loss_check::{BlockedChangeReport, accept_flag};
-pub use status::{ClusterStatus, ObservedNode};
+pub use status::{ClusterStatus, ObservedNode, TopologySnapshot};
 pub use streaming::{RangeStreamer, StreamProgress, SyncProgress};
 pub use topology::Topology;

@@ -50,6 +50,16 @@ impl ObservedNode {
     }
 }
 
+/// The nodes and the topology changes at one moment, so that they agree with each other.
+pub struct TopologySnapshot {
+    /// All known nodes, as returned by [`ClusterStatus::nodes`].
+    pub nodes: Vec<ObservedNode>,
+    /// Ring layouts and staged changes, or `None` if this node is not part of a cluster yet.
+    pub chain: Option<LayoutChain>,
+    /// Staged changes that are blocked because they would lose data.
+    pub blocked: Vec<BlockedChangeReport>,
+}
+
 /// Reports the state of the cluster as this node sees it.
 pub struct ClusterStatus {
     core: Arc<MembershipCore>,
@@ -62,10 +72,24 @@ impl ClusterStatus {
 
     /// Returns all known nodes, including this one, sorted by name and host id.
     pub fn nodes(&self) -> Vec<ObservedNode> {
-        let now = self.core.runtime.mono();
         let (skews, _) = self.skews();
-        let ahead = |host| skews.iter().find(|skew| skew.host == host).map(|skew| skew.ahead_us);
+        self.observe_nodes(&self.core.state.lock(), &skews)
+    }
+
+    /// Returns all known nodes together with the topology changes that determine their states.
+    pub fn topology(&self) -> TopologySnapshot {
+        let (skews, _) = self.skews();
         let state = self.core.state.lock();
+        TopologySnapshot {
+            nodes: self.observe_nodes(&state, &skews),
+            chain: state.chain.clone(),
+            blocked: state.loss_check.blocked.clone(),
+        }
+    }
+
+    fn observe_nodes(&self, state: &MembershipState, skews: &[Skew]) -> Vec<ObservedNode> {
+        let now = self.core.runtime.mono();
+        let ahead = |host| skews.iter().find(|skew| skew.host == host).map(|skew| skew.ahead_us);
         let mut hosts: Vec<HostId> =
             state.gossip.peers().iter().map(|p| p.host).chain([state.me()]).collect();
         hosts.extend(
@@ -77,7 +101,7 @@ impl ClusterStatus {
         );
         hosts.sort_unstable();
         hosts.dedup();
-        let seen = hosts.into_iter().map(|host| observe_node(&state, host, now));
+        let seen = hosts.into_iter().map(|host| observe_node(state, host, now));
         let mut nodes: Vec<ObservedNode> =
             seen.map(|node| ObservedNode { clock_ahead_us: ahead(node.host), ..node }).collect();
         nodes.sort_by(|a, b| (&a.name, a.host).cmp(&(&b.name, b.host)));
@@ -128,11 +152,6 @@ impl ClusterStatus {
             .into_iter()
             .map(|host| (host, state.gossip.value(host, key::SCHEMA_DIGEST)))
             .collect()
-    }
-
-    /// Returns the staged topology changes that are blocked because they would lose data.
-    pub fn blocked_changes(&self) -> Vec<BlockedChangeReport> {
-        self.core.state.lock().loss_check.blocked.clone()
     }
 
     /// Returns whether some of the `lost` ranges could be refetched only from replicas that are being removed

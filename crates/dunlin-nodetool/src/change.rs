@@ -123,7 +123,7 @@ async fn wait(
         let status: StatusResponse = client::read(&admin.poll("/api/v1/status").await?)?;
         let changes = &status.transition.changes;
         let waits = match host {
-            // A status is not one snapshot: a change can end after the states were read.
+            // An older server can still report the state of a change that it no longer lists.
             Some(host) => {
                 changes.iter().any(|change| change.host_id.as_deref() == Some(host))
                     || status.nodes.iter().any(|node| node.host_id == host && node.state == "leaving")

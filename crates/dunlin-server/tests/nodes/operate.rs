@@ -189,6 +189,35 @@ fn fewer_nodes_than_replicas_is_rejected_and_pending_changes_can_be_aborted() {
 }
 
 #[test]
+fn node_states_and_pending_changes_of_a_status_agree() {
+    run(async {
+        let (hub, nodes) = cluster(3).await;
+        // No change completes while n2 is down.
+        hub.cut(address(2), true);
+        until("n2 is down", || !nodes[2].view().is_alive(nodes[1].host())).await;
+        let (node, (sender, mut seen)) = (nodes[2].clone(), tokio::sync::watch::channel(false));
+        let reader = std::thread::spawn(move || {
+            while !sender.is_closed() {
+                let StatusResponse { nodes, transition, .. } = status(&node);
+                let is_leaving = nodes.iter().any(|node| node.state == "leaving");
+                let leaves = transition.changes.iter().any(|change| change.describe() == "n3 leaves");
+                assert_eq!(is_leaving, leaves, "{nodes:?} {transition:?}");
+                sender.send_replace(is_leaving);
+            }
+        });
+        for _ in 0..10 {
+            act(&nodes[2], "decommission", &[("force", "true")]).await.unwrap();
+            seen.wait_for(|is_leaving| *is_leaving).await.unwrap();
+            act(&nodes[2], "abort", &[("host", "n3")]).await.unwrap();
+            seen.wait_for(|is_leaving| !is_leaving).await.unwrap();
+        }
+        drop(seen);
+        reader.join().unwrap();
+        join_all(nodes.iter().map(|node| node.stop())).await;
+    });
+}
+
+#[test]
 fn explain_reports_each_replica_of_a_key() {
     run(async {
         let unrepaired = |i| {

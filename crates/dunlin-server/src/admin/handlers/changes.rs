@@ -5,7 +5,7 @@ use crate::node::Node;
 use crate::observability::metrics::MetricSample;
 use bytesize::ByteSize;
 use dunlin_admin::{StreamingStatus, TopologyChange, Transition};
-use dunlin_cluster::{BlockedChangeReport, StreamProgress};
+use dunlin_cluster::{BlockedChangeReport, StreamProgress, TopologySnapshot};
 use dunlin_cql::describe;
 use dunlin_gossip::key;
 use dunlin_replication::view::View;
@@ -18,27 +18,31 @@ const ESTIMATE_THRESHOLD_DIVISOR: u64 = 20;
 
 /// Returns the pending topology changes and their progress; empty if there are none.
 pub(super) fn transition(node: &Node) -> Transition {
-    let Some(chain) = node.membership.chain() else { return Transition::default() };
-    let view = node.view();
-    let mut changes = pending(&chain, &view);
-    for BlockedChangeReport { subject, reason } in node.membership.status().blocked_changes() {
-        let is_subject = |change: &&mut TopologyChange| match &subject {
+    transition_in(&node.membership.status().topology(), &node.view())
+}
+
+/// Returns the pending topology changes of a snapshot, and their progress.
+pub(super) fn transition_in(topology: &TopologySnapshot, view: &View) -> Transition {
+    let Some(chain) = &topology.chain else { return Transition::default() };
+    let mut changes = pending(chain, view);
+    for BlockedChangeReport { subject, reason } in &topology.blocked {
+        let is_subject = |change: &&mut TopologyChange| match subject {
             ChangeSubject::Host(host) => change.host_id == Some(host.to_string()),
             ChangeSubject::Keyspace(name) => change.host_id.is_none() && change.name == *name,
         };
         if let Some(change) = changes.iter_mut().find(is_subject) {
-            change.blocked = Some(reason);
+            change.blocked = Some(reason.clone());
         }
     }
-    if changes.is_empty() && !is_moving(&chain, &view) {
+    if changes.is_empty() && !is_moving(chain, view) {
         return Transition::default();
     }
-    let seen = node.membership.status().nodes().into_iter().filter(|n| n.up);
+    let seen = topology.nodes.iter().filter(|n| n.up);
     let copying = seen.filter_map(|n| {
         let progress = n.value(key::COPYING)?.parse().ok()?;
         Some(streaming_status(n.name.clone(), progress)).filter(|copying| copying.ranges > 0)
     });
-    Transition { waits_for: waits_for(&chain, &view), copying: copying.collect(), changes }
+    Transition { waits_for: waits_for(chain, view), copying: copying.collect(), changes }
 }
 
 /// Returns whether a topology change is moving data: some ring layout that receives writes differs in
@@ -56,9 +60,9 @@ fn is_moving(chain: &LayoutChain, view: &View) -> bool {
 
 /// Returns the number of ring layouts (versions of the token ring) to report as in effect: all of them while
 /// a topology change is pending or data is moving, otherwise at most one.
-pub(super) fn active(node: &Node) -> usize {
-    let (view, chain) = (node.view(), node.membership.chain());
-    let waits = chain.is_some_and(|chain| !pending(&chain, &view).is_empty() || is_moving(&chain, &view));
+pub(super) fn active(topology: &TopologySnapshot, view: &View) -> usize {
+    let chain = topology.chain.as_ref();
+    let waits = chain.is_some_and(|chain| !pending(chain, view).is_empty() || is_moving(chain, view));
     if waits { view.layouts.len() } else { view.layouts.len().min(1) }
 }
 

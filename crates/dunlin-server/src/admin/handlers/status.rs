@@ -21,9 +21,10 @@ use std::net::{IpAddr, SocketAddr};
 
 /// Handles `status`: all nodes, warnings and pending topology changes.
 pub(super) fn status(node: &Node) -> StatusResponse {
+    let topology = node.membership.status().topology();
     let view = node.view();
     let me = node.host();
-    let seen = node.membership.status().nodes();
+    let seen = &topology.nodes;
     let layout = view.read_layout();
     let owned = layout.map(|l| ownership(l)).unwrap_or_default();
     let own_load = load_bytes(node.store.engine());
@@ -63,8 +64,8 @@ pub(super) fn status(node: &Node) -> StatusResponse {
     StatusResponse {
         nodes,
         attention: super::warnings::lines(node),
-        transition: super::changes::transition(node),
-        layout: LayoutSummary { version, active: super::changes::active(node) },
+        transition: super::changes::transition_in(&topology, &view),
+        layout: LayoutSummary { version, active: super::changes::active(&topology, &view) },
         cluster_name: node.config.cluster.name.clone(),
     }
 }
