@@ -39,8 +39,8 @@ class Resources:
                              log, disk_usage(data) - log, checked])
         print(f"{self.node}:", ", ".join(f"{value:.4g} {name}" for name, value in zip(SLACK, self.samples[-1])))
 
-    def report(self, minutes):
-        """Prints the means of each third of the run. Raises Failed if the run is long enough, and a resource keeps growing."""
+    def summarize(self):
+        """Prints the means of each third of the run, and returns the names of the resources that keep growing."""
         third, growing = len(self.samples) // 3, []
         if third:
             print(f"\n| {self.node} | first third | second | last | maximum | trend per hour after the first |\n|---|---|---|---|---|---|")
@@ -50,6 +50,11 @@ class Resources:
                 print(f"| {name} | {first:.1f} | {second:.1f} | {last:.1f} | {max(values):.1f} | {slope:+.1f} |")
                 if last > GROWTH_MAX * second + SLACK[name]:
                     growing.append(name)
+        return growing
+
+    def report(self, minutes):
+        """Prints the summary. Raises Failed if the run is long enough, and a resource keeps growing."""
+        growing = self.summarize()
         if minutes < VERDICT_MINUTES_MIN:
             print(f"\nno verdict on resources: that needs --minutes {VERDICT_MINUTES_MIN} or more")
         elif growing:

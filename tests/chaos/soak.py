@@ -116,8 +116,12 @@ class Soak:
             if load.poll() is not None and left > 60:
                 raise Failed("the bulk load has ended early")
             print(f"{time.strftime('%T')} round {number + 1}, {left / 60:.1f} minutes left")
-            self.run_round(number, min(ROUND_SECONDS, max(20, int(left))))
-            self.audit(f"round-{number + 1}" if number % BACKUP_ROUNDS == 0 and "backup" not in self.args.skip else None)
+            try:
+                self.run_round(number, min(ROUND_SECONDS, max(20, int(left))))
+                self.audit(f"round-{number + 1}" if number % BACKUP_ROUNDS == 0 and "backup" not in self.args.skip else None)
+            except BaseException:
+                self.resources.summarize()
+                raise
             self.resources.sample()
         with self.paused():
             print(f"\nran for {(time.monotonic() - started) / 60:.1f} minutes\n")
