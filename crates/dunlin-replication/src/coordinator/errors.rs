@@ -29,8 +29,9 @@ impl ConsistencyFailure<'_> {
     /// Returns UNAVAILABLE: too few replicas are up, so the request was not sent.
     pub fn unavailable(&self, applied: Option<WriteApplied>) -> Box<ClusterError> {
         let (required, alive) = self.tally.shortfall(self.target.replicas.alive);
+        let (level, topology_note) = (self.target.level, self.topology_note());
         let message =
-            format!("{} needs {required} live replicas, but only {alive} are available", self.target.level);
+            format!("{level} needs {required} live replicas, but only {alive} are available{topology_note}");
         self.error(ErrorCode::Unavailable, message, applied, (required, 0))
     }
 
@@ -51,8 +52,9 @@ impl ConsistencyFailure<'_> {
         let action = if write { "acknowledged" } else { "responded" };
         let when = if timed_out { " in time" } else { "" };
         let message = format!(
-            "{} needs {required} replicas, {received} {action}{when}{corruption_note}",
-            self.target.level
+            "{} needs {required} replicas, {received} {action}{when}{}{corruption_note}",
+            self.target.level,
+            self.topology_note()
         );
         // A failed write may still have reached some replicas.
         self.error(code, message, write.then_some(WriteApplied::Maybe), (required, received))
@@ -78,6 +80,16 @@ impl ConsistencyFailure<'_> {
             self.error(ErrorCode::Overloaded, message.to_owned(), Some(WriteApplied::No), (required, 0));
         error.retry_after_ms = Some(retry_after_ms);
         Some(error)
+    }
+
+    /// Returns a message suffix if the level applies to several sets of owners, or an empty string. The counts
+    /// in an error are those of one set.
+    fn topology_note(&self) -> &'static str {
+        let RequestTarget { replicas, needs, .. } = self.target;
+        match needs.len() > 1 && replicas.layouts.iter().any(|owners| *owners != replicas.read_mask()) {
+            true => "; during a topology change, both the old and the new owners must meet the level",
+            false => "",
+        }
     }
 
     /// Returns a message suffix naming the replicas that cannot read their data, or an empty string.

@@ -172,6 +172,10 @@ fn fewer_nodes_than_replicas_is_rejected_and_pending_changes_can_be_aborted() {
         })
         .await;
         assert_eq!(transition().changes[0].describe(), "n3 leaves");
+        until("both layouts are active", || nodes[0].view().layouts.len() > 1).await;
+        let reply = nodes[0].session().execute("SELECT * FROM dunlin.kv WHERE key = 'k'").await.to_bytes();
+        let reply = String::from_utf8_lossy(&reply);
+        assert!(reply.contains("only 1 are available; during a topology change"), "{reply}");
         act(&nodes[0], "abort", &[("host", "n3")]).await.unwrap();
         let is_over = || transition().changes.is_empty() && status(&nodes[0]).layout.active == 1;
         until("the decommission is aborted while n2 is down", is_over).await;
