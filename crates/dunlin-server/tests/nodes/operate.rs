@@ -193,6 +193,24 @@ fn fewer_nodes_than_replicas_is_rejected_and_pending_changes_can_be_aborted() {
 }
 
 #[test]
+fn rejected_changes_name_their_subject_and_cause() {
+    run(async {
+        let (_hub, nodes) = cluster(3).await;
+        act(&nodes[2], "decommission", &[("force", "true")]).await.unwrap();
+        until("n3 has left", || is_converged(&nodes[..2], 2)).await;
+        for (endpoint, subject, expected) in [
+            ("removenode", "n2", "node n2 is up"),
+            ("abort", "dunlin", "no replication change of keyspace dunlin"),
+            ("abort", "n3", "in progress for n3"),
+        ] {
+            let rejected = act(&nodes[0], endpoint, &[("host", subject)]).await.unwrap_err().to_string();
+            assert!(rejected.contains(expected), "{rejected}");
+        }
+        join_all(nodes.iter().map(|node| node.stop())).await;
+    });
+}
+
+#[test]
 fn node_states_and_pending_changes_of_a_status_agree() {
     run(async {
         let (hub, nodes) = cluster(3).await;

@@ -36,15 +36,19 @@ pub(super) async fn replace(node: &Node, params: &Params) -> Result<StagedRespon
 pub(super) async fn decommission(node: &Node, params: &Params) -> Result<StagedResponse, AdminError> {
     let host = node.host();
     check_enough_nodes_remain(node, host, StagedChange::Leave, params)?;
-    let name = node.view().name_of(host);
+    let name = node.config.node.name.clone();
     staged(name, Some(host), node.membership.topology().decommission(&accepted(params)).await)
 }
 
 /// Handles `removenode`: removes the dead node `host=`. Requires `force=true` if too few nodes would remain.
 pub(super) async fn remove(node: &Node, params: &Params) -> Result<StagedResponse, AdminError> {
     let host = work::host(node, params)?;
+    let name = name_of(node, host);
+    // Checked first, because the next error advises `force`, which does not remove a live node.
+    if node.membership.status().nodes().iter().any(|seen| seen.host == host && seen.up) {
+        return staged(name, Some(host), Err(OperateError::IsUp(host)));
+    }
     check_enough_nodes_remain(node, host, StagedChange::ForceRemove, params)?;
-    let name = node.view().name_of(host);
     // `force` may only mean that fewer replicas are accepted, which is no promise that the node will never
     // return.
     let vouched = work::is_flag_set(params, "force") && plan::leaves_no_majority(node, host)?;
@@ -64,13 +68,20 @@ pub(super) async fn abort(node: &Node, params: &Params) -> Result<StagedResponse
         let chain = node.membership.chain();
         let altered =
             chain.iter().flat_map(|chain| chain.pending_keyspaces()).any(|(altered, _)| altered == *name);
-        altered && node.membership.status().host_of(name).is_err()
+        (altered || node.view().schema.keyspace(name).is_some())
+            && node.membership.status().host_of(name).is_err()
     });
     if let Some(keyspace) = keyspace {
         return staged(keyspace.clone(), None, node.membership.topology().abort_replication(keyspace).await);
     }
     let host = work::host(node, params)?;
-    staged(node.view().name_of(host), Some(host), node.membership.topology().abort_change(host).await)
+    staged(name_of(node, host), Some(host), node.membership.topology().abort_change(host).await)
+}
+
+/// Returns the name of a node, which need not be a member, or its host id if it is unknown.
+fn name_of(node: &Node, host: HostId) -> String {
+    let seen = node.membership.status().nodes().into_iter().find(|seen| seen.host == host);
+    seen.map_or_else(|| host.to_string(), |seen| seen.name)
 }
 
 fn staged(
