@@ -166,8 +166,8 @@ impl Resync {
                 let records = done.outcome.records_received;
                 match done.peers {
                     0 => {
-                        tracing::info!(%keyspace, table = %name, "local data needed resynchronisation, but no other node has a replica to repair \
-                             it from")
+                        tracing::info!(%keyspace, table = %name, "local data needed resynchronisation, but this node no longer owns it \
+                             or has its only replica")
                     }
                     _ => {
                         tracing::info!(%keyspace, table = %name, records, deleted = done.deleted, "stale data was resynchronised from every other replica")
