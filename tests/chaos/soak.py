@@ -110,22 +110,25 @@ class Soak:
         load, started = self.start_bulk_load(), time.monotonic()
         for workload in self.workloads:
             workload.start()
+        try:
+            self.run_rounds(load, started)
+        except BaseException:
+            self.resources.summarize()
+            raise
+        with self.paused():
+            print(f"\nran for {(time.monotonic() - started) / 60:.1f} minutes\n")
+            self.report(json.loads(load.communicate()[0])["mixes"][0])
+
+    def run_rounds(self, load, started):
         for number in itertools.count():
             if (left := 60 * self.args.minutes - (time.monotonic() - started)) <= 0:
                 break
             if load.poll() is not None and left > 60:
                 raise Failed("the bulk load has ended early")
             print(f"{time.strftime('%T')} round {number + 1}, {left / 60:.1f} minutes left")
-            try:
-                self.run_round(number, min(ROUND_SECONDS, max(20, int(left))))
-                self.audit(f"round-{number + 1}" if number % BACKUP_ROUNDS == 0 and "backup" not in self.args.skip else None)
-            except BaseException:
-                self.resources.summarize()
-                raise
+            self.run_round(number, min(ROUND_SECONDS, max(20, int(left))))
+            self.audit(f"round-{number + 1}" if number % BACKUP_ROUNDS == 0 and "backup" not in self.args.skip else None)
             self.resources.sample()
-        with self.paused():
-            print(f"\nran for {(time.monotonic() - started) / 60:.1f} minutes\n")
-            self.report(json.loads(load.communicate()[0])["mixes"][0])
 
     def run_round(self, number, seconds):
         """Makes one change, and then injects faults, while the checker's clients contend for keys."""
