@@ -326,8 +326,8 @@ fn purgeable(statistics: &SstStatistics, tried: Option<Micros>, before: Micros) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fs::MemFs;
     use crate::{EngineOptions, TableOptions};
-    use dunlin_testkit::fs::MemFs;
     use dunlin_types::record::LwwRecord;
     use dunlin_types::schema::Compression;
     use dunlin_types::{Durability, HostId, KeyRef, Record, RecordValue, Token};
