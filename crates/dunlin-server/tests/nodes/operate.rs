@@ -197,7 +197,7 @@ fn rejected_changes_name_their_subject_and_cause() {
     run(async {
         let (_hub, nodes) = cluster(3).await;
         act(&nodes[2], "decommission", &[("force", "true")]).await.unwrap();
-        until("n3 has left", || is_converged(&nodes[..2], 2)).await;
+        until("n3 has left", || status(&nodes[0]).nodes.iter().any(|node| node.state == "left")).await;
         for (endpoint, subject, expected) in [
             ("removenode", "n2", "node n2 is up"),
             ("abort", "dunlin", "no replication change of keyspace dunlin"),
