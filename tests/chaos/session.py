@@ -1,5 +1,6 @@
 """A client for either protocol that never retries, so that its caller knows the outcome of every attempt."""
 
+import re
 import socket
 import struct
 import sys
@@ -28,6 +29,8 @@ class Temporary(OSError):
 class TextConnection:
     TEMPORARY = {"UNAVAILABLE", "OVERLOADED", "NOT_READY", "DISK_FULL", "STALE",
                  "READ_TIMEOUT", "READ_FAILURE", "WRITE_TIMEOUT", "WRITE_FAILURE"}
+    # A schema change that cannot be saved fails with INTERNAL (docs/errors.md). No fault explains another cause.
+    NOT_SAVED = re.compile("ERROR\tINTERNAL\t.*(No space left on device|the disk is full)")
 
     def __init__(self, ip):
         self.socket = socket.create_connection((ip, 9041), RESPONSE_TIMEOUT)
@@ -45,7 +48,8 @@ class TextConnection:
             if tag == "ROW":
                 rows.append([None if cell == r"\N" else cell for cell in fields])
             elif tag == "ERROR":
-                raise Temporary(line, "applied=no" not in fields) if fields[0] in self.TEMPORARY else Failed(f"{cql}: {line}")
+                is_temporary = fields[0] in self.TEMPORARY or self.NOT_SAVED.match(line)
+                raise Temporary(line, "applied=no" not in fields) if is_temporary else Failed(f"{cql}: {line}")
             elif tag in ("OK", "END"):
                 return rows, dict(field.split("=", 1) for field in fields).get("page")
         raise ConnectionError("the server closed the connection")
