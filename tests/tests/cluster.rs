@@ -377,3 +377,20 @@ fn second_node_on_the_same_data_directory_is_rejected() {
     assert_eq!(second.status.code(), Some(1), "{message}");
     assert!(message.contains("another process") && message.contains("n1"), "{message}");
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn huge_pages_are_disabled_unless_the_configuration_allows_them() {
+    let may_use_huge_pages = |environment: &[(&str, &str)]| {
+        let dir = tempfile::tempdir().expect("a directory");
+        let cluster = LocalCluster::start_with(dir.path(), 1, environment);
+        let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).expect("a status");
+        status.contains("THP_enabled:\t1")
+    };
+    if !std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists() {
+        eprintln!("SKIPPED: this kernel has no transparent huge pages");
+        return;
+    }
+    assert!(!may_use_huge_pages(&[]));
+    assert!(may_use_huge_pages(&[("DUNLIN_NODE__HUGE_PAGES", "true")]));
+}

@@ -53,6 +53,8 @@ pub struct NodeSection {
     /// Number of workers, the threads that serve requests: 1 to 32, or 0 for three quarters of the cores that
     /// the process may use.
     pub workers: usize,
+    /// Whether Linux may back the node's memory with transparent huge pages, which trades memory for speed.
+    pub huge_pages: bool,
 }
 
 impl Default for NodeSection {
@@ -64,6 +66,7 @@ impl Default for NodeSection {
             data_center: String::new(),
             weight: 100,
             workers: 0,
+            huge_pages: false,
         }
     }
 }

@@ -8,6 +8,7 @@
 
 mod advertised;
 mod check;
+mod huge_pages;
 mod notify;
 mod otlp;
 mod resolve;
@@ -63,6 +64,7 @@ pub fn serve(file: &Path, until_input_ends: bool, entry: JoinMode) -> anyhow::Re
     let config = Config::load(file)?;
     log::start(&config.log)?;
     abort_on_panic();
+    huge_pages::allow(config.node.huge_pages);
     let tokio = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

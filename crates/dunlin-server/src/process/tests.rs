@@ -41,7 +41,10 @@ const TLS: KeyEffect = Start(&[("client.tls", "true")]);
 const OPEN_CLIENT: KeyEffect = Start(&[("client.address", "'0.0.0.0:0'")]);
 const OPEN_ADMIN: KeyEffect = Start(&[("admin.address", "'0.0.0.0:0'")]);
 
-/// Every key, with a non-default value and the place where its effect is observed.
+/// Keys that affect the whole process, so that `tests/tests/cluster.rs` checks them on a real one.
+const PROCESS_KEYS: &[&str] = &["node.huge_pages"];
+
+/// Every other key, with a non-default value and the place where its effect is observed.
 const KEYS: &[(&str, &str, KeyEffect)] = &[
     ("cluster.name", "'other'", Settings),
     ("cluster.seeds", "['127.0.0.1:7000']", Settings),
@@ -121,7 +124,7 @@ fn every_key_has_an_effect() {
     let all = all.iter().flat_map(|(section, keys)| {
         keys.as_table().unwrap().keys().map(move |key| format!("{section}.{key}"))
     });
-    for key in all {
+    for key in all.filter(|key| !PROCESS_KEYS.contains(&key.as_str())) {
         assert!(KEYS.iter().any(|(known, ..)| *known == key), "no test covers the effect of {key}");
     }
     let certs = certificates(&["n1"]);
