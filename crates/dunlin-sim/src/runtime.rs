@@ -19,7 +19,7 @@ pub(crate) const UPDATE_REORDERED: &str = "update reordered";
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the runs of the regression seeds.
-pub const BUGGIFY_POINTS: [&str; 27] = [
+pub const BUGGIFY_POINTS: [&str; 28] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
@@ -38,6 +38,8 @@ pub const BUGGIFY_POINTS: [&str; 27] = [
     "paxos_last_proposer",
     // Sends a Paxos request to a quorum only, as a busy node does.
     "paxos_thrifty_round",
+    // Proposes a new ring layout although a member is down or has not received the change, as earlier builds do.
+    "propose_early",
     // Delays proposing a new ring layout.
     "propose_late",
     // Sends the speculative read immediately.

@@ -5,6 +5,7 @@
 //! `join`, `readiness`, `admission`, `resync` and `verification`.
 
 mod admission;
+mod change_start;
 mod data_center;
 mod debounce;
 pub(crate) mod down_log;

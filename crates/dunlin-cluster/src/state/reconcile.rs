@@ -102,11 +102,13 @@ impl MembershipState {
         let (live, may_advance) = (self.gossip.live(), self.may_advance());
         self.draft();
         self.stage_join_request();
+        let waits_for_members = self.draft.as_ref().is_some_and(|chain| self.waits_for_members(chain));
         let Some(chain) = &mut self.draft else { return };
         let waiting = if chain.in_transition() { 0 } else { chain.pending_changes().count() };
         let load = self.gossip.state(me).and_then(|own| own.text(key::LOAD)?.parse().ok()).unwrap_or(0);
         let debouncing = self.join_request.debouncer.should_wait(waiting, load, runtime.mono());
         if !debouncing
+            && (!waits_for_members || runtime.buggify("propose_early"))
             && !runtime.buggify("propose_late")
             && self.loss_check.propose(chain, me, live, &self.schema)
         {

@@ -16,6 +16,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 async fn cluster(count: u16) -> (Arc<Hub>, Vec<Arc<Node>>) {
     cluster_of(count, |i| config(i, 3)).await
@@ -166,13 +167,18 @@ fn fewer_nodes_than_replicas_is_rejected_and_pending_changes_can_be_aborted() {
         act(&nodes[0], "abort", &[("host", "dunlin")]).await.unwrap();
         until("the keyspace change is aborted", || transition().changes.is_empty()).await;
 
+        // This time, n2 goes down after the change has started.
+        hub.drop_bulk_calls.store(true, Ordering::Relaxed);
+        hub.cut(address(2), false);
         act(&nodes[2], "decommission", &[("force", "true")]).await.unwrap();
+        until("both layouts are active", || nodes[0].view().layouts.len() > 1).await;
+        hub.cut(address(2), true);
+        hub.drop_bulk_calls.store(false, Ordering::Relaxed);
         until("the decommission is waiting for n2", || {
             transition().waits_for == ["n2"] && transition().changes.len() == 1
         })
         .await;
         assert_eq!(transition().changes[0].describe(), "n3 leaves");
-        until("both layouts are active", || nodes[0].view().layouts.len() > 1).await;
         let reply = nodes[0].session().execute("SELECT * FROM dunlin.kv WHERE key = 'k'").await.to_bytes();
         let reply = String::from_utf8_lossy(&reply);
         assert!(reply.contains("only 1 are available; during a topology change"), "{reply}");
@@ -188,6 +194,30 @@ fn fewer_nodes_than_replicas_is_rejected_and_pending_changes_can_be_aborted() {
         until("all three nodes are up again", || is_converged(&nodes, 3)).await;
         let described = ok(&nodes[0], "DESCRIBE KEYSPACE dunlin").await;
         assert!(described.contains("'replication_factor': 3"), "{described}");
+        join_all(nodes.iter().map(|node| node.stop())).await;
+    });
+}
+
+#[test]
+fn change_that_waits_for_a_down_node_does_not_affect_requests() {
+    run(async {
+        let (hub, nodes) = cluster(3).await;
+        // The proposer, which has the lowest host id, stays up.
+        let mut by_host: Vec<_> = (1..).zip(&nodes).collect();
+        by_host.sort_by_key(|(_, node)| node.host());
+        let [(_, proposer), (_, leaving), (down, _)] = by_host[..] else { unreachable!() };
+        hub.cut(address(down), true);
+        // The failure detector has not noticed yet.
+        act(leaving, "decommission", &[("force", "true")]).await.unwrap();
+        for node in [proposer, leaving] {
+            let is_waiting = || status(node).transition.waits_for == [format!("n{down}")];
+            until("the decommission is waiting for the down node", is_waiting).await;
+            // Among the new owners, a quorum would need that node.
+            ok(node, "INSERT INTO dunlin.kv (key, value) VALUES ('k', 'v')").await;
+            assert!(ok(node, "SELECT value FROM dunlin.kv WHERE key = 'k'").await.contains("ROW\tv\n"));
+        }
+        hub.cut(address(down), false);
+        until("the node has left", || status(proposer).nodes.iter().any(|node| node.state == "left")).await;
         join_all(nodes.iter().map(|node| node.stop())).await;
     });
 }

@@ -28,6 +28,8 @@ pub struct Hub {
     blocked_links: Mutex<BTreeSet<(SocketAddr, SocketAddr)>>,
     /// Whether messages that propagate the committed schema are dropped.
     pub drop_schema_messages: AtomicBool,
+    /// Whether calls on the `Bulk` lane are dropped, so that a topology change starts but cannot complete.
+    pub drop_bulk_calls: AtomicBool,
     /// Total bytes of requests and responses on the `Bulk` lane.
     pub bulk_bytes: AtomicU64,
 }
@@ -70,10 +72,12 @@ impl Transport for HubTransport {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let cut = self.hub.cut.lock().iter().any(|c| *c == to || *c == self.address);
-        let lost = || {
-            lane == Lane::Gossip && self.hub.drop_schema_messages.load(Ordering::Relaxed) && {
+        let lost = || match lane {
+            Lane::Gossip if self.hub.drop_schema_messages.load(Ordering::Relaxed) => {
                 matches!(MembershipMessage::decode(&body), Ok(MembershipMessage::Schema(_)))
             }
+            Lane::Bulk => self.hub.drop_bulk_calls.load(Ordering::Relaxed),
+            _ => false,
         };
         let (forward, back) = ((self.address, to), (to, self.address));
         let cut = cut || lost() || self.hub.blocked_links.lock().contains(&forward);
