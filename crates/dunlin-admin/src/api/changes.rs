@@ -25,8 +25,8 @@ pub struct TopologyChange {
     /// Kind of change: `join`, `leave`, `remove`, `replace`, `update` (weight, rack or addresses), or a
     /// keyspace's new replication.
     pub change: String,
-    /// Set if the change is blocked because it would lose data: names the keyspaces, the share of their
-    /// ranges, and the remedy.
+    /// Set if the change is blocked because it would lose data or leave no majority: gives the details and the
+    /// remedy.
     pub blocked: Option<String>,
 }
 

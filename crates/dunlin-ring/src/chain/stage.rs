@@ -111,9 +111,13 @@ impl LayoutChain {
         }
     }
 
-    /// Fails if removing `host` in addition to the pending removals would leave no majority of the current
-    /// members.
-    fn check_majority_without(&self, host: HostId) -> Result<(), StageError> {
+    /// Checks that a majority of the current members remains if `host` is removed in addition to the pending
+    /// removals.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StageError::NoMajority`] otherwise.
+    pub fn check_majority_without(&self, host: HostId) -> Result<(), StageError> {
         let pending_removals =
             self.staging.pending(&self.base).filter(|(h, c)| c.declares_dead() && *h != host);
         let removed: Vec<HostId> = pending_removals.map(|(h, _)| h).chain([host]).collect();

@@ -223,6 +223,30 @@ fn change_that_waits_for_a_down_node_does_not_affect_requests() {
 }
 
 #[test]
+fn removal_that_loses_its_majority_is_reported_as_blocked() {
+    run(async {
+        let (hub, nodes) = cluster(3).await;
+        [2, 3].into_iter().for_each(|i| hub.cut(address(i), true));
+        until("n2 and n3 are down", || nodes[0].view().alive.len() == 1).await;
+        let remove = async |name| act(&nodes[0], "removenode", &[("host", name), ("force", "true")]).await;
+        let blocked = || -> Vec<String> {
+            status(&nodes[0]).transition.changes.into_iter().filter_map(|change| change.blocked).collect()
+        };
+        remove("n2").await.unwrap();
+        assert_eq!(blocked(), [""; 0]);
+        remove("n3").await.unwrap();
+        let reasons = blocked();
+        assert!(
+            reasons.len() == 1 && reasons[0].ends_with("`nodetool removenode n2 --force`"),
+            "{reasons:?}"
+        );
+        remove("n2").await.unwrap();
+        until("n1 is the only member", || is_converged(&nodes[..1], 1)).await;
+        join_all(nodes.iter().map(|node| node.stop())).await;
+    });
+}
+
+#[test]
 fn rejected_changes_name_their_subject_and_cause() {
     run(async {
         let (_hub, nodes) = cluster(3).await;

@@ -10,6 +10,7 @@ use dunlin_cql::describe;
 use dunlin_gossip::key;
 use dunlin_replication::view::View;
 use dunlin_ring::{ChangeSubject, Layout, LayoutChain, ReplicationOverride, StagedChange};
+use dunlin_types::HostId;
 use std::sync::Arc;
 
 /// The remaining streaming time and size are estimated only once `1 / ESTIMATE_THRESHOLD_DIVISOR` of the
@@ -79,7 +80,7 @@ pub(super) fn pending(chain: &LayoutChain, view: &View) -> Vec<TopologyChange> {
             change => change.name(),
         }
         .to_owned(),
-        blocked: None,
+        blocked: missing_majority(chain, host, change, view),
     });
     // A change back to the current replication is an aborted change, so it is not listed.
     let is_unchanged = |name: &str, to: &ReplicationOverride| {
@@ -92,6 +93,18 @@ pub(super) fn pending(chain: &LayoutChain, view: &View) -> Vec<TopologyChange> {
             TopologyChange { name: name.to_owned(), change, ..TopologyChange::default() }
         });
     hosts.chain(keyspaces).collect()
+}
+
+/// Explains why an unforced removal or a replacement cannot apply, if later removals have left it no majority.
+fn missing_majority(chain: &LayoutChain, host: HostId, change: &StagedChange, view: &View) -> Option<String> {
+    let needs_majority = change.declares_dead() && *change != StagedChange::ForceRemove;
+    (needs_majority && chain.check_majority_without(host).is_err()).then(|| {
+        let name = view.name_of(host);
+        format!(
+            "the pending removals leave no majority of the members. If {name} will never return, run \
+             `nodetool removenode {name} --force`"
+        )
+    })
 }
 
 /// Returns the sorted names of the members that a topology change must wait for: those that are down and not
