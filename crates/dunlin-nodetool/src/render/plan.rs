@@ -14,10 +14,10 @@ pub fn text(plan: &PlanResponse) -> String {
     let mut out = String::new();
     let _ = match (change.as_str(), staged.as_slice()) {
         ("", []) => return "No topology change is staged or in progress.\n".to_owned(),
-        ("", staged) => writeln!(out, "In progress: {}", staged.join("; ")),
+        ("", staged) => writeln!(out, "Pending: {}", staged.join("; ")),
         (change, []) => writeln!(out, "If {change} (preview only):"),
         (change, staged) => {
-            writeln!(out, "If {change}, after the changes in progress ({}):", staged.join("; "))
+            writeln!(out, "If {change}, after the pending changes ({}):", staged.join("; "))
         }
     };
     let mut table = Table::new();
@@ -66,7 +66,7 @@ fn line(
     };
     let places = data_centers.iter().map(|(center, PlanDataCenter { replicas, racks, vnodes_by_rack })| {
         let of = vnodes_by_rack.len();
-        format!("in {center} every key has {replicas} replicas on {racks} of {of} racks")
+        format!("in {center} every key has at least {replicas} replicas on {racks} of {of} racks")
     });
     let lost = match ranges_without_copy {
         0 => String::new(),
@@ -119,7 +119,8 @@ mod tests {
              16  8 ranges, about 8.0 MiB on disk  -\nn2    dc1/r1  8 -> \
              0   -                                8 ranges, size unknown on this \
              node\nn3    dc1/r1  8        -                                -\n\nshop: 8 ranges are streamed, \
-             about 8.0 MiB on disk; in dc1 every key has 2 replicas on 1 of 1 racks\n! n3 is down\n"
+             about 8.0 MiB on disk; in dc1 every key has at least 2 replicas on 1 of 1 racks\n\
+             ! n3 is down\n"
         );
         assert!(text(&PlanResponse::default()).starts_with("No topology change"));
     }
