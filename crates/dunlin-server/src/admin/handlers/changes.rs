@@ -100,9 +100,13 @@ fn missing_majority(chain: &LayoutChain, host: HostId, change: &StagedChange, vi
     let needs_majority = change.declares_dead() && *change != StagedChange::ForceRemove;
     (needs_majority && chain.check_majority_without(host).is_err()).then(|| {
         let name = view.name_of(host);
+        let then = match change {
+            StagedChange::Replace(new) => format!(", and restart {} without --replace", new.name),
+            _ => String::new(),
+        };
         format!(
             "the pending removals leave no majority of the members. If {name} will never return, run \
-             `nodetool removenode {name} --force`"
+             `nodetool removenode {name} --force`{then}"
         )
     })
 }
