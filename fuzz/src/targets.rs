@@ -1,7 +1,7 @@
 //! Fuzz targets for every decoder of data from disk, network or users. No decoder may panic on any input, and
 //! accepted input must round-trip.
 
-// The path is explicit because `tests/tests/fuzz.rs` also includes this file.
+// The path is explicit because `tests/tests/integration/fuzz.rs` also includes this file.
 #[path = "values.rs"]
 mod values;
 

@@ -13,7 +13,8 @@
     reason = "a benchmark program that prints a table and may panic on any error"
 )]
 
-#[path = "../tests/support/mod.rs"]
+#[allow(dead_code, clippy::unwrap_used, reason = "the example uses a part of the test support")]
+#[path = "../tests/integration/support.rs"]
 mod support;
 
 use dunlin_gossip::{Gossip, GossipConfig, GossipEvent, key};

@@ -12,7 +12,8 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a program that prints a table")]
 
-#[path = "../tests/ring/mod.rs"]
+#[allow(dead_code, clippy::unwrap_used, reason = "the example uses a part of the test support")]
+#[path = "../tests/integration/ring.rs"]
 mod ring;
 
 use dunlin_ring::{Layout, Placement, moves};

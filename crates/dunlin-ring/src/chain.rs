@@ -21,7 +21,7 @@
 //! *blocked*: no member acknowledges it any more, and writes may ignore it. Any two candidates require a
 //! common member, because a removal that leaves no majority is not applied unless forced, so at most one
 //! candidate can complete. The changes of a losing candidate stay staged and go into a later layout.
-//! `tests/chain_model.rs` checks every order of events in a small cluster.
+//! `tests/integration/chain_model/` checks every order of events in a small cluster.
 //!
 //! A member that knows a higher candidate permanently *abandons* the lower ones, except those it has
 //! sync-acked. No member has committed or will ever commit to an abandoned candidate, so writes may ignore it

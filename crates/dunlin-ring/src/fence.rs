@@ -3,7 +3,7 @@
 //!
 //! Nodes learn of layouts at different times. A write and a read that both reach their quorums still share a
 //! replica, because replicas reject requests made without knowledge of a relevant layout.
-//! `tests/chain_model.rs` checks these rules in every reachable state of a small cluster.
+//! `tests/integration/chain_model/` checks these rules in every reachable state of a small cluster.
 
 use crate::layout::Layout;
 use serde::{Deserialize, Serialize};

@@ -41,7 +41,7 @@ const TLS: KeyEffect = Start(&[("client.tls", "true")]);
 const OPEN_CLIENT: KeyEffect = Start(&[("client.address", "'0.0.0.0:0'")]);
 const OPEN_ADMIN: KeyEffect = Start(&[("admin.address", "'0.0.0.0:0'")]);
 
-/// Keys that affect the whole process, so that `tests/tests/cluster.rs` checks them on a real one.
+/// Keys that affect the whole process, so that `tests/tests/integration/cluster/` checks them on a real one.
 const PROCESS_KEYS: &[&str] = &["node.huge_pages"];
 
 /// Every other key, with a non-default value and the place where its effect is observed.

@@ -1,0 +1,15 @@
+//! Tests of the `dunlin` command, against scripted and real nodes.
+
+#![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests use real time, files and threads")]
+
+mod command;
+mod copy;
+mod local;
+mod prompt;
+mod scripted;
+mod served;
+mod shell;
+mod shell_retry;
+mod streams;
+mod subcommands;
+mod tls;

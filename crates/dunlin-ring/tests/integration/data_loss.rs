@@ -1,0 +1,196 @@
+//! Tests that no layout drops the last replica of a range unless an operator accepted the loss.
+
+use dunlin_ring::{ChangeSubject, DataLoss, LayoutChain, LossCause, Member, StageError, StagedChange};
+use dunlin_types::HostId;
+use dunlin_types::schema::{KeyspaceDef, Replication};
+use crate::ring::{bootstrap_with, join, keyspace, member_in};
+use std::collections::BTreeSet;
+
+/// Nodes 1 to 4 are in dc1, all others in dc2.
+fn node(number: u64) -> Member {
+    Member { weight: 100, ..member_in(number, "r1", if number <= 4 { "dc1" } else { "dc2" }) }
+}
+
+fn host(number: u64) -> HostId {
+    node(number).host
+}
+
+fn cluster(nodes: u64) -> LayoutChain {
+    LayoutChain::bootstrap(join(&bootstrap_with(64, node(1)), (2..=nodes).map(node).collect()))
+}
+
+fn in_center(name: &str, factor: u32) -> Replication {
+    Replication::NetworkTopology([(name.to_owned(), factor)].into())
+}
+
+fn in_dc2(factor: u32) -> [KeyspaceDef; 1] {
+    [KeyspaceDef { replication: in_center("dc2", factor), ..keyspace(1) }]
+}
+
+/// Stages a change with the data loss check, as an operator command does.
+fn stage_as_operator(
+    chain: &mut LayoutChain,
+    (number, change): (u64, StagedChange),
+    keyspaces: &[KeyspaceDef],
+    accepted: &[&str],
+) -> Result<(), Vec<DataLoss>> {
+    let (by, accepted) = (host(number), accepted.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>());
+    match chain.stage_checked(by, &ChangeSubject::Host(by), keyspaces, &accepted, |chain| {
+        chain.stage(by, by, change)
+    }) {
+        Ok(_) => Ok(()),
+        Err(StageError::DataLoss(losses)) => Err(losses),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+/// Runs the protocol to completion on nodes 1 to 9, except `down`. All nodes share one chain.
+fn converge(chain: &mut LayoutChain, keyspaces: &[KeyspaceDef], down: &[u64]) {
+    let live: BTreeSet<HostId> = (1..=9).filter(|number| !down.contains(number)).map(host).collect();
+    for _ in 0..12 {
+        for &me in &live {
+            chain.propose(me, &live, keyspaces);
+            chain.acknowledge(me);
+            if let Some(digest) = chain.candidate_to_sync(me).map(|layout| layout.digest()) {
+                chain.set_synced(me, &digest);
+            }
+            chain.advance(me);
+        }
+    }
+}
+
+fn blocked(chain: &LayoutChain, keyspaces: &[KeyspaceDef]) -> Vec<ChangeSubject> {
+    chain.forecast(keyspaces).blocked.into_iter().map(|blocked| blocked.subject).collect()
+}
+
+#[test]
+fn every_change_that_drops_the_last_copy_is_rejected_until_the_loss_is_accepted() {
+    let update = |member| StagedChange::Join(member);
+    let changes = [
+        (5, StagedChange::Leave, LossCause::NoOwner),
+        (5, StagedChange::Remove, LossCause::NoOwner),
+        (5, StagedChange::ForceRemove, LossCause::NoOwner),
+        (5, StagedChange::Replace(node(9)), LossCause::NoSource),
+        (5, update(Member { weight: 1, ..node(5) }), LossCause::NoOwner),
+        (5, update(Member { data_center: "DC2".into(), ..node(5) }), LossCause::NoOwner),
+        // Other nodes' weights leave the only node of dc2 without a vnode.
+        (1, update(Member { weight: u32::MAX, ..node(1) }), LossCause::NoOwner),
+        (9, update(Member { weight: u32::MAX, data_center: "dc1".into(), ..node(9) }), LossCause::NoOwner),
+    ];
+    for (number, change, cause) in changes {
+        let (mut chain, keyspaces) = (cluster(5), in_dc2(1));
+        let down: &[u64] = if change.declares_dead() { &[5] } else { &[] };
+        let losses =
+            stage_as_operator(&mut chain, (number, change.clone()), &keyspaces, &["other"]).unwrap_err();
+        let found: Vec<_> =
+            losses.iter().map(|loss| (loss.keyspace.as_str(), loss.cause, loss.vnodes)).collect();
+        assert_eq!(found, [("ks", cause, 64)], "{change:?}");
+        assert_eq!(chain, cluster(5), "a rejected change must leave the chain unchanged");
+
+        // Changes from a node's configuration are staged unchecked; the proposer performs the check.
+        chain.stage(host(number), host(number), change.clone()).unwrap();
+        converge(&mut chain, &keyspaces, down);
+        assert_eq!(chain.newest(), cluster(5).newest(), "{change:?}");
+        assert_eq!(blocked(&chain, &keyspaces), [ChangeSubject::Host(host(number))]);
+
+        stage_as_operator(&mut chain, (number, change.clone()), &keyspaces, &["ks"]).unwrap();
+        let mut chain = LayoutChain::decode(&chain.encode()).unwrap();
+        assert_eq!(chain.pending_keyspaces().count(), 0, "an acceptance must not count as a keyspace change");
+        converge(&mut chain, &keyspaces, down);
+        assert_eq!((chain.completed().version, chain.pending_changes().count()), (3, 0), "{change:?}");
+    }
+}
+
+#[test]
+fn a_rejection_names_the_keyspace_the_share_and_the_remedy() {
+    let losses =
+        stage_as_operator(&mut cluster(4), (4, StagedChange::Remove), &[keyspace(1)], &[]).unwrap_err();
+    assert_eq!(
+        losses[0].to_string(),
+        "keyspace ks would lose 25% of its ranges (16 of 64): their only replicas are on n4 (if a disk is intact, \
+         start that node again and decommission it instead)"
+    );
+    stage_as_operator(&mut cluster(4), (4, StagedChange::Leave), &[keyspace(1)], &[]).unwrap();
+    stage_as_operator(&mut cluster(4), (4, StagedChange::Remove), &[keyspace(2)], &[]).unwrap();
+}
+
+#[test]
+fn only_one_of_two_jointly_unsafe_changes_proceeds() {
+    for (change, down) in [(StagedChange::Leave, &[][..]), (StagedChange::Remove, &[5, 6])] {
+        let (mut here, mut there, keyspaces) = (cluster(6), cluster(6), in_dc2(2));
+        stage_as_operator(&mut here, (5, change.clone()), &keyspaces, &[]).unwrap();
+        stage_as_operator(&mut here.clone(), (6, change.clone()), &keyspaces, &[]).unwrap_err();
+        stage_as_operator(&mut there, (6, change), &keyspaces, &[]).unwrap();
+        here.merge(&there);
+        converge(&mut here, &keyspaces, down);
+        assert_eq!([5, 6].iter().filter(|number| here.newest().contains(host(**number))).count(), 1);
+        assert_eq!(blocked(&here, &keyspaces).len(), 1);
+    }
+}
+
+#[test]
+fn a_keyspace_does_not_move_to_a_data_center_whose_last_node_leaves() {
+    let (mut chain, keyspaces) = (cluster(5), [keyspace(3)]);
+    chain.stage(host(5), host(5), StagedChange::Leave).unwrap();
+    chain.stage_keyspace(host(1), &keyspaces[0], in_center("dc2", 1));
+    converge(&mut chain, &keyspaces, &[]);
+    assert_eq!(*chain.completed().replication_of(&keyspaces[0]), Replication::Simple(3));
+    assert_eq!(blocked(&chain, &keyspaces), [ChangeSubject::Keyspace("ks".into())]);
+}
+
+#[test]
+fn a_blocked_change_delays_no_other_and_goes_ahead_once_it_is_safe() {
+    let (mut chain, keyspaces) = (cluster(5), in_dc2(1));
+    chain.stage(host(5), host(5), StagedChange::Leave).unwrap();
+    stage_as_operator(&mut chain, (4, StagedChange::Leave), &keyspaces, &[]).unwrap();
+    converge(&mut chain, &keyspaces, &[]);
+    assert!(!chain.completed().contains(host(4)) && chain.completed().contains(host(5)));
+    chain.stage(host(6), host(6), StagedChange::Join(node(6))).unwrap();
+    converge(&mut chain, &keyspaces, &[]);
+    assert!(chain.completed().contains(host(6)) && !chain.completed().contains(host(5)));
+}
+
+#[test]
+fn an_acceptance_covers_one_change_of_one_host() {
+    let (mut chain, keyspaces) = (cluster(6), [keyspace(1)]);
+    stage_as_operator(&mut chain, (6, StagedChange::Remove), &keyspaces, &["ks"]).unwrap();
+    stage_as_operator(&mut chain, (5, StagedChange::Remove), &keyspaces, &[]).unwrap_err();
+    assert_eq!(
+        blocked(&chain, &[KeyspaceDef { id: 8, ..keyspace(1) }]).len(),
+        1,
+        "the keyspace was created again"
+    );
+    chain.abort(host(6)).unwrap();
+    stage_as_operator(&mut chain, (6, StagedChange::Remove), &keyspaces, &[]).unwrap_err();
+}
+
+#[test]
+fn a_candidate_that_was_proposed_under_a_stale_schema_is_replaced() {
+    let (mut chain, keyspaces) = (cluster(5), in_dc2(1));
+    let live: BTreeSet<HostId> = (1..=5).map(host).collect();
+    chain.stage(host(5), host(5), StagedChange::Leave).unwrap();
+    assert!(chain.propose(*live.first().unwrap(), &live, &[]));
+    assert_eq!(chain.unaccepted_loss(chain.newest(), &keyspaces).len(), 1);
+    converge(&mut chain, &keyspaces, &[]);
+    assert!(!chain.in_transition() && chain.completed().contains(host(5)));
+}
+
+/// A member that had moved on to the layout without the removal must be able to return and finish.
+#[test]
+fn an_abort_does_not_hold_back_a_layout_that_a_member_has_committed_to() {
+    let (mut chain, keyspaces) = (cluster(3), [keyspace(1)]);
+    let live = [host(1), host(2)];
+    stage_as_operator(&mut chain, (3, StagedChange::Remove), &keyspaces, &["ks"]).unwrap();
+    assert!(live.iter().any(|me| chain.propose(*me, &live.into(), &keyspaces)));
+    let candidate = chain.newest().clone();
+    assert!(live.iter().all(|me| chain.acknowledge(*me)));
+    assert!(live.iter().all(|me| chain.set_synced(*me, &candidate.digest())));
+    assert!(chain.advance(host(1)));
+
+    let mut committed = chain.clone();
+    assert!(committed.advance(host(2)) && committed.watermarks(host(2)).commitment().is_some());
+    chain.abort(host(3)).unwrap();
+    assert_eq!(chain.unaccepted_loss(&candidate, &keyspaces).len(), 1, "the abort withdrew the acceptance");
+    chain.merge(&committed);
+    assert_eq!(chain.unaccepted_loss(&candidate, &keyspaces), []);
+}

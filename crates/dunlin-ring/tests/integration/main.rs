@@ -1,0 +1,12 @@
+//! Tests of the ring, replica placement and the layout chain.
+
+#![allow(clippy::unwrap_used, reason = "test code may unwrap")]
+
+mod balance;
+mod bytes;
+mod chain;
+mod chain_model;
+mod data_loss;
+mod preview;
+mod ring;
+mod walk;

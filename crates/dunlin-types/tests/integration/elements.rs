@@ -1,0 +1,197 @@
+//! Tests of rows with multi-cell columns: merge laws, encoding, and siblings.
+
+use bytes::Bytes;
+use dunlin_types::mutation::{ElementChange, ElementOperation};
+use dunlin_types::record::{LwwRecord, SiblingSet};
+use dunlin_types::row::{Row, sibling_rows};
+use dunlin_types::trim::{ValueKind, trim_expired};
+use dunlin_types::{Actor, Generation, HostId, Micros, Record, RecordBytes, RecordValue};
+use proptest::prelude::*;
+use std::collections::BTreeSet;
+
+const CLEAR: ElementChange = ElementChange { column: 1, operation: ElementOperation::Clear };
+
+fn change(element: u16, data: Option<Bytes>) -> ElementChange {
+    ElementChange {
+        column: 1,
+        operation: ElementOperation::Set { path: element.to_be_bytes().to_vec().into(), data },
+    }
+}
+
+fn add(element: u16) -> ElementChange {
+    change(element, Some(Bytes::new()))
+}
+
+fn write(host: u8, at: u64, expires: Option<u64>, elements: &[ElementChange]) -> LwwRecord {
+    let mut row = Row::default();
+    row.add_elements(HostId([host; 16]), Micros(at), expires.map(Micros), elements);
+    LwwRecord { is_row: true, ..row.to_record() }
+}
+
+fn live(row: &Row) -> BTreeSet<u16> {
+    let cells = row.cells().iter().filter(|cell| cell.latest.value.data.is_some());
+    cells.map(|cell| u16::from_be_bytes(cell.path[..].try_into().unwrap())).collect()
+}
+
+fn joined(a: &RecordBytes, b: &RecordBytes) -> RecordBytes {
+    let mut both = a.clone();
+    both.join(b).unwrap();
+    both
+}
+
+/// Generates the merge of a few writes and row deletions, with many equal timestamps.
+fn record() -> impl Strategy<Value = LwwRecord> {
+    let element = (0u16..5, prop::option::of(0u8..2))
+        .prop_map(|(at, data)| change(at, data.map(|byte| vec![byte].into())));
+    let element = (1u16..3, prop_oneof![1 => Just(CLEAR), 5 => element])
+        .prop_map(|(column, change)| ElementChange { column, ..change });
+    let one = (0u8..4, 0u64..7, prop::option::of(8u64..12), prop::collection::vec(element, 0..6));
+    let one = one.prop_map(|(host, at, expires, elements)| match elements.is_empty() {
+        true => LwwRecord::row(
+            HostId([host; 16]),
+            &RecordValue { written: Micros(at), expires: None, data: None },
+        ),
+        false => write(host, at, expires, &elements),
+    });
+    prop::collection::vec(one, 1..5).prop_map(|writes| LwwRecord::merge_as_rows(writes.iter()).unwrap())
+}
+
+fn encoded() -> impl Strategy<Value = RecordBytes> {
+    record().prop_map(|record| RecordBytes::from_record(&Record::Latest(record)))
+}
+
+/// Writes to the replica `host` of a `siblings` table, superseding all that it has.
+fn upsert(set: &mut SiblingSet, host: u8, at: u64, elements: &[ElementChange]) {
+    let (host, written) = (HostId([host; 16]), Micros(at));
+    let sent = Row::from_writes([(&[][..], elements, None)].into_iter()).to_value(Micros(0), HostId::NONE);
+    let mut row = Row::decode(host, &RecordValue { written, ..sent }).unwrap();
+    row.inherit(combined(set), host, true, |_| true);
+    set.write(
+        &set.seen().clone(),
+        Actor { host, generation: Generation(1) },
+        at,
+        row.to_value(written, host),
+    );
+}
+
+fn combined(set: &SiblingSet) -> Row {
+    Row::combine(sibling_rows(set, ValueKind::Row, Micros(0)), Micros(0))
+}
+
+proptest! {
+    #[test]
+    fn merge_is_commutative_associative_and_idempotent(a in encoded(), b in encoded(), c in encoded()) {
+        let ab = joined(&a, &b);
+        prop_assert_eq!(&joined(&b, &a), &ab);
+        prop_assert_eq!(joined(&ab, &c), joined(&a, &joined(&b, &c)));
+        prop_assert_eq!(&joined(&ab, &a), &ab);
+    }
+
+    #[test]
+    fn encoded_rows_merge_like_decoded_ones(a in record(), b in record()) {
+        let mut row = a.to_row().unwrap();
+        row.merge(b.to_row().unwrap());
+        prop_assert_eq!(LwwRecord::merge_as_rows([&a, &b].into_iter()).unwrap().to_row().unwrap(), row);
+    }
+
+    #[test]
+    fn trimmed_row_wins_a_merge(a in encoded()) {
+        if let Some(trimmed) = trim_expired(a.as_slice(), ValueKind::Row, Micros(10)).unwrap().record.map(RecordBytes::new) {
+            prop_assert_eq!(joined(&a, &trimmed), trimmed);
+        }
+    }
+
+    #[test]
+    fn decoding_a_corrupt_row_does_not_panic(mut a in record(), at: prop::sample::Index, byte: u8) {
+        let mut data = a.value.data.map_or(vec![0], Vec::from);
+        *at.get_mut(&mut data) = byte;
+        a.value.data = Some(data.into());
+        let _ = a.to_row();
+    }
+
+    #[test]
+    fn siblings_behave_like_an_observed_remove_set(steps in prop::collection::vec((0u8..3, 0usize..7), 1..60)) {
+        // Each replica has its record, and the additions and removals that it knows.
+        let mut replicas = <[(SiblingSet, BTreeSet<u16>, BTreeSet<u16>); 3]>::default();
+        for (step, (host, action)) in (1u16..).zip(steps) {
+            let other = replicas[action % 3].clone();
+            let (set, added, removed) = &mut replicas[usize::from(host)];
+            match (action, added.difference(removed).next().copied()) {
+                (0..3, _) => {
+                    set.merge(&other.0);
+                    added.extend(other.1);
+                    removed.extend(other.2);
+                }
+                (3, _) => {
+                    upsert(set, host, step.into(), &[CLEAR]);
+                    removed.clone_from(added);
+                }
+                (4, Some(first)) => {
+                    upsert(set, host, step.into(), &[change(first, None)]);
+                    removed.insert(first);
+                }
+                _ => {
+                    upsert(set, host, step.into(), &[add(step)]);
+                    added.insert(step);
+                }
+            }
+            prop_assert_eq!(live(&combined(set)), &*added - &*removed);
+        }
+    }
+}
+
+#[test]
+fn overwrite_deletes_only_earlier_elements_of_its_column() {
+    let other = ElementChange { column: 2, ..add(9) };
+    let writes = [
+        write(1, 4, None, &[add(1), other]),
+        write(1, 5, None, &[add(2)]),
+        write(2, 5, None, &[CLEAR, add(3)]),
+    ];
+    assert_eq!(live(&LwwRecord::merge_as_rows(writes.iter()).unwrap().to_row().unwrap()), [2, 3, 9].into());
+    assert_eq!(live(&write(1, 0, None, &[CLEAR, add(1)]).to_row().unwrap()), [1].into());
+}
+
+#[test]
+fn repeated_overwrites_do_not_grow_a_row() {
+    let (mut row, mut set) = (Row::default(), SiblingSet::default());
+    upsert(&mut set, 1, 1, &[add(1)]);
+    let mut stale = set.clone();
+    for at in 2..400u16 {
+        row.merge(write(1, at.into(), None, &[CLEAR, add(at)]).to_row().unwrap());
+        upsert(&mut set, 1, at.into(), &[CLEAR, add(at)]);
+    }
+    assert_eq!((row.cells().len(), combined(&set).cells().len()), (2, 131));
+    upsert(&mut stale, 2, 500, &[add(500)]);
+    set.merge(&stale);
+    assert_eq!(live(&combined(&set)), [399, 500].into());
+}
+
+#[test]
+fn elements_store_time_differences_and_each_host_once() {
+    let writes = [write(7, 998, None, &[add(1), add(2), add(4)]), write(8, 1000, None, &[change(3, None)])];
+    let expected: [&[u8]; 7] = [
+        &[0, 1, 1, 16, 41],
+        &[97, 2, 0, 1, 3, 0],
+        &[7; 16],
+        &[0],
+        &[1, 2, 0, 2, 0],
+        &[96, 2, 0, 3, 4, 1],
+        &[97, 2, 0, 4, 3, 6, 0],
+    ];
+    assert_eq!(LwwRecord::merge_as_rows(writes.iter()).unwrap().value.data.unwrap(), expected.concat());
+}
+
+#[test]
+fn overwrite_of_a_sibling_frees_the_space_of_large_elements() {
+    let operation = ElementOperation::Set { path: vec![7; 1 << 20].into(), data: Some(Bytes::new()) };
+    let mut set = SiblingSet::default();
+    upsert(&mut set, 1, 1, &[add(1), ElementChange { column: 1, operation }]);
+    let mut concurrent = set.clone();
+    upsert(&mut concurrent, 2, 2, &[add(2)]);
+    upsert(&mut concurrent, 2, 3, &[add(3)]);
+    upsert(&mut set, 1, 9, &[CLEAR, add(9)]);
+    assert!(Record::Siblings(set.clone()).to_bytes().len() < 200);
+    set.merge(&concurrent);
+    assert_eq!(live(&combined(&set)), [2, 3, 9].into());
+}

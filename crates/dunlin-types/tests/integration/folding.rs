@@ -1,0 +1,185 @@
+//! Tests of the folding of collections.
+
+use bytes::Bytes;
+use dunlin_types::fold::{FoldRule, fold_new_sibling};
+use dunlin_types::raw_record::{Shadowed, shadow};
+use dunlin_types::record::{LwwRecord, SiblingSet, ValueKind};
+use dunlin_types::row::{Row, RowCell};
+use dunlin_types::schema::ConflictMode;
+use dunlin_types::{
+    Actor, Context, Generation, HostId, Micros, Record, RecordBytes, RecordValue, TableDef, TableId,
+};
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+const HOST: HostId = HostId([1; 16]);
+
+fn at(time: u64) -> Micros {
+    Micros(1_800_000_000_000_000 + time)
+}
+
+fn cell(path: &[u8], time: u64, is_live: bool) -> RowCell {
+    let value = RecordValue { written: at(time), expires: None, data: is_live.then(Bytes::new) };
+    RowCell { column: 1, path: Bytes::copy_from_slice(path), latest: LwwRecord::new(HOST, value) }
+}
+
+fn record(cells: impl IntoIterator<Item = RowCell>) -> Record {
+    Record::Latest(LwwRecord { is_row: true, ..Row::from_iter(cells).to_record() })
+}
+
+fn fold(record: &Record, before: u64) -> Record {
+    let mut table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins);
+    table.value_kind = ValueKind::Row;
+    let rule = FoldRule { table: &table, before: at(before), elements_min: 1, retention_us: 100 };
+    rule.fold(record).unwrap_or_else(|| record.clone())
+}
+
+/// Merges records, and checks that merging their encodings has the same result.
+fn merged<'a>(records: impl IntoIterator<Item = &'a Record>) -> Record {
+    let merge = |mut all: Record, next: Record| {
+        let mut encoded = RecordBytes::from_record(&all);
+        encoded.join(&RecordBytes::from_record(&next)).unwrap();
+        all.merge(&next);
+        assert_eq!(encoded, RecordBytes::from_record(&all));
+        all
+    };
+    records.into_iter().cloned().reduce(merge).unwrap()
+}
+
+fn live(record: &Record, now: u64) -> Vec<RowCell> {
+    let Record::Latest(latest) = record else { panic!("not a row") };
+    latest
+        .to_row()
+        .unwrap()
+        .cells()
+        .iter()
+        .filter(|cell| cell.latest.value.visible(at(now)).is_some())
+        .cloned()
+        .collect()
+}
+
+/// Generates a write of an element, or a deletion of an element, a collection or the row.
+fn write() -> impl Strategy<Value = Record> {
+    let element = (1..3u16, vec(0..2u8, 1..3), 0..20u64, any::<bool>(), prop::option::of(1..9u64));
+    prop_oneof![
+        20 => element.prop_map(|(column, path, time, is_live, ttl)| {
+            let mut cell = RowCell { column, ..cell(&path, time, is_live) };
+            cell.latest.value.expires = ttl.filter(|_| is_live).map(|ttl| at(time + ttl));
+            record([cell])
+        }),
+        1 => (0..20u64).prop_map(|time| record([cell(&[], time, false)])),
+        1 => (0..20u64).prop_map(|time| Record::Latest(LwwRecord::row(HOST, &cell(&[], time, false).latest.value))),
+    ]
+}
+
+fn folded() -> impl Strategy<Value = Record> {
+    (vec(write(), 1..8), 0..25u64).prop_map(|(writes, before)| fold(&merged(&writes), before))
+}
+
+fn after_range_deletion(record: &Record, time: u64) -> Option<Record> {
+    let mut rest = Vec::new();
+    match shadow(&record.to_bytes(), at(time), &mut rest).unwrap() {
+        Shadowed::No => Some(record.clone()),
+        Shadowed::Partly => Some(Record::decode_slice(&rest).unwrap()),
+        Shadowed::Fully => None,
+    }
+}
+
+proptest! {
+    #[test]
+    fn folded_rows_obey_the_merge_laws(a in folded(), b in folded(), c in folded(), before in 0..25u64) {
+        let all = merged([&a, &b, &c]);
+        prop_assert_eq!(&merged([&c, &merged([&b, &a])]), &all);
+        prop_assert_eq!(&merged([&a, &merged([&c, &b]), &all]), &all);
+        prop_assert_eq!(merged([&all, &fold(&all, before)]), fold(&all, before));
+    }
+
+    #[test]
+    fn range_deletion_commutes_with_merging(a in folded(), b in folded(), time in 0..20u64) {
+        let parts: Vec<_> = [&a, &b].into_iter().filter_map(|part| after_range_deletion(part, time)).collect();
+        prop_assert_eq!(after_range_deletion(&merged([&a, &b]), time), (!parts.is_empty()).then(|| merged(&parts)));
+    }
+
+    /// Each replica has the elements from before its horizon, but only some of the deletions and later writes.
+    #[test]
+    fn folds_at_different_horizons_change_no_live_cell(writes in vec(write(), 1..20), replicas in vec((0..22u64, any::<u32>()), 1..4)) {
+        let unfolded = merged(&writes);
+        let (mut all, mut now) = (unfolded.clone(), 0);
+        for (horizon, mask) in replicas {
+            let is_required = |write: &Record| write.written_max() < at(horizon) && !live(write, 0).is_empty();
+            let known = writes.iter().enumerate().filter(|(n, write)| (mask | 1) >> n & 1 == 1 || is_required(write));
+            all.merge(&fold(&merged(known.map(|(_, write)| write)), horizon));
+            now = now.max(horizon);
+        }
+        prop_assert_eq!(live(&all, now), live(&unfolded, now));
+    }
+}
+
+#[test]
+fn size_stays_bounded_under_churn() {
+    let mut row = record([cell(b"first", 0, true)]);
+    for time in 1..500u64 {
+        let path = |time: u64| time.reverse_bits().to_be_bytes();
+        row.merge(&record([cell(&path(time), time, true), cell(&path(time.saturating_sub(3)), time, false)]));
+        row = fold(&row, time + 1);
+        assert!(row.to_bytes().len() < 400, "{row:?}");
+    }
+    assert_eq!(live(&row, 0).len(), 4);
+}
+
+#[test]
+fn backdated_collections_are_not_folded() {
+    let removal = |written, received| {
+        let mut cell = cell(b"a", 0, false);
+        (cell.latest.value.written, cell.latest.host) = (written, HostId::from_local_deletion_time(received));
+        record([cell])
+    };
+    let is_folded = |record: Record, before| fold(&record, before) != record;
+    assert!(!is_folded(removal(Micros(7), Micros(0)), 500), "a version number");
+    assert!(!is_folded(removal(at(0), at(101)), 500), "older than the retention when it was received");
+    assert!(!is_folded(removal(at(0), at(50)), 50), "not received before the horizon");
+    assert!(is_folded(removal(at(0), at(50)), 51));
+}
+
+#[test]
+fn sibling_keeps_the_tombstones_that_hide_inherited_elements() {
+    let (mut set, actor) = (SiblingSet::default(), Actor { host: HOST, generation: Generation(1) });
+    let mut row = Row::from_iter([cell(b"a", 2, false), cell(b"b", 2, false), cell(b"c", 9, false)]);
+    set.write(&Context::new(), actor, 1, row.to_value(at(9), HOST));
+    let alone = Record::Siblings(set.clone());
+    assert!(merged([&alone, &fold(&alone, 5)]).to_bytes().len() < alone.to_bytes().len());
+
+    set.write(&Context::new(), actor, 2, Row::from_iter([cell(b"a", 1, true)]).to_value(at(3), HOST));
+    fold_new_sibling(&mut row, &set, ValueKind::Row, at(5));
+    assert_eq!(row.cells(), [cell(b"a", 2, false), cell(b"c", 9, false)]);
+    let both = Record::Siblings(set);
+    assert_eq!(fold(&both, 5), both);
+}
+
+#[test]
+fn folding_waits_until_the_ranges_are_smaller_than_the_tombstones() {
+    let with_live_every =
+        |step: u64| record((0..200 * step).map(|n| cell(&n.to_be_bytes(), 1, n.is_multiple_of(step))));
+    let growth = |row: Record| fold(&row, 5).to_bytes().len().cmp(&row.to_bytes().len());
+    assert!(growth(with_live_every(2)).is_eq());
+    assert!(growth(with_live_every(5)).is_lt());
+}
+
+#[test]
+fn few_large_elements_are_folded() {
+    let row = record([cell(b"a", 1, true), cell(b"b", 1, true), cell(&vec![7; 1 << 20], 2, false)]);
+    assert!(fold(&row, 5).to_bytes().len() < 200);
+}
+
+#[test]
+fn row_that_can_be_purged_is_left_to_compaction() {
+    let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins);
+    let mut expiring = cell(b"a", 1, true);
+    expiring.latest.value.expires = Some(at(7));
+    for last in [expiring, cell(b"a", 7, false)] {
+        let row = RecordBytes::from_record(&record([last, cell(b"b", 2, false)]));
+        let rule =
+            |before| FoldRule { table: &table, before: at(before), elements_min: 1, retention_us: 100 };
+        assert!(rule(6).is_candidate(&row) && !rule(8).is_candidate(&row));
+    }
+}

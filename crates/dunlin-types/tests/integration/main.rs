@@ -1,0 +1,13 @@
+//! Tests of versions, records, rows and the schema.
+
+#![allow(clippy::unwrap_used, reason = "test code may unwrap")]
+
+mod elements;
+mod folding;
+mod partitions;
+mod paxos_records;
+mod records;
+mod rows;
+mod runtime;
+mod schema;
+mod versions;

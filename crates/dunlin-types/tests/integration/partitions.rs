@@ -1,0 +1,180 @@
+//! Merge laws and encodings of range tombstones, bundles, and rows mixed with plain values.
+
+use bytes::Bytes;
+use dunlin_types::partition::{Bundle, BundleMember, BundleWriter, Cut, KeyRange, RangeTombstones, key};
+use dunlin_types::raw_record::{Shadowed, shadow};
+use dunlin_types::record::LwwRecord;
+use dunlin_types::row::Row;
+use dunlin_types::{HostId, Micros, Record, RecordBytes, RecordValue};
+use proptest::prelude::*;
+use proptest::{collection, option};
+
+const ROWS: u8 = 8;
+
+fn suffix(row: u8) -> Bytes {
+    vec![key::ROW, row].into()
+}
+
+fn range(start: u8, end: u8) -> KeyRange {
+    KeyRange { start: suffix(start), end: suffix(end) }
+}
+
+fn value(written: u64, expires: Option<u64>, data: Option<Bytes>) -> RecordValue {
+    RecordValue { written: Micros(written), expires: expires.map(Micros), data }
+}
+
+fn plain(written: u64, expires: Option<u64>, data: Option<u8>) -> Record {
+    Record::Latest(LwwRecord::new(HostId::NONE, value(written, expires, data.map(|byte| vec![byte].into()))))
+}
+
+/// Merges decoded records, and checks that merging their encodings gives the same.
+fn merged(a: &Record, b: &Record) -> Record {
+    let (mut record, mut bytes) = (a.clone(), RecordBytes::from_record(a));
+    record.merge(b);
+    bytes.join(&RecordBytes::from_record(b)).unwrap();
+    assert_eq!(bytes.decode().unwrap(), record);
+    let view = bytes.view().unwrap();
+    assert_eq!(
+        (view.written_max, view.tombstone, view.oldest_deletion),
+        (record.written_max(), record.is_tombstone(), record.oldest_deletion())
+    );
+    record
+}
+
+fn check_laws([a, b, c]: &[Record; 3]) {
+    let all = merged(&merged(a, b), c);
+    assert_eq!(merged(a, b), merged(b, a));
+    assert_eq!(merged(a, &merged(b, c)), all);
+    assert_eq!(merged(&all, a), all);
+}
+
+fn local_time() -> impl Strategy<Value = Micros> {
+    (0u64..3).prop_map(|n| Micros(n * 10))
+}
+
+fn row_tombstone(at: u64, local: Micros) -> Record {
+    Record::Latest(LwwRecord::row(HostId::from_local_deletion_time(local), &value(at, None, None)))
+}
+
+fn row() -> impl Strategy<Value = Record> {
+    let cells = collection::btree_map(0u16..3, option::of((0u8..2).prop_map(|b| Bytes::from(vec![b]))), 1..4);
+    let write = (option::weighted(0.8, cells), 0u64..6, option::of(7u64..9), local_time()).prop_map(
+        |(cells, at, expires, local)| {
+            let Some(cells) = cells else { return row_tombstone(at, local) };
+            let mut row =
+                Row::from_cells(HostId::NONE, Micros(at), expires.map(Micros), &Vec::from_iter(cells));
+            row.set_local_deletion_time(local);
+            Record::Latest(LwwRecord { is_row: true, ..row.to_record() })
+        },
+    );
+    collection::vec(write, 1..3).prop_map(|writes| writes.into_iter().reduce(|a, b| merged(&a, &b)).unwrap())
+}
+
+fn row_or_plain() -> impl Strategy<Value = Record> {
+    prop_oneof![
+        row(),
+        (0u64..6, option::of(7u64..9), option::of(0u8..2))
+            .prop_map(|(at, expires, data)| plain(at, expires, data))
+    ]
+}
+
+fn bundle(reversed: bool) -> impl Strategy<Value = Record> {
+    let deletion = (0..ROWS, 1..ROWS, (0u64..6).prop_map(Micros), local_time()).prop_map(
+        |(start, length, at, local)| {
+            let ranges =
+                RangeTombstones::new(range(start, start + length), at).with_local_deletion_time(local);
+            (key::tombstones_suffix(at, 1), Record::RangeTombstones(ranges))
+        },
+    );
+    let member = prop_oneof![1 => deletion, 3 => ((0..ROWS).prop_map(suffix), row())];
+    (collection::vec(member, 0..8), option::of(0..ROWS)).prop_map(move |(members, last)| {
+        Record::Bundle(Bundle::new(members, last.map(|last| Cut::after_row(&suffix(last), reversed))))
+    })
+}
+
+proptest! {
+    #[test]
+    fn range_tombstones_keep_the_latest_time_of_each_row(
+        deletions in collection::vec((0..ROWS, 0..ROWS, 0u64..4), 0..8),
+    ) {
+        let add = |mut all: RangeTombstones, (start, end, at): &(u8, u8, u64)| {
+            all.merge(&RangeTombstones::new(range(*start, *end), Micros(*at)));
+            all
+        };
+        let all = deletions.iter().fold(RangeTombstones::default(), add);
+        prop_assert_eq!(&deletions.iter().rfold(RangeTombstones::default(), add), &all);
+        let parts: Vec<_> = deletions.iter().map(|one| add(RangeTombstones::default(), one)).collect();
+        prop_assert_eq!(&RangeTombstones::union(&parts), &all);
+        let clipped = all.clipped(&[range(1, 3), range(3, 4), range(6, 7)]);
+        for row in 0..ROWS {
+            let latest = deletions.iter().filter(|d| (d.0..d.1).contains(&row)).map(|d| Micros(d.2)).max();
+            prop_assert_eq!(all.deleted_at(&suffix(row)), latest);
+            prop_assert_eq!(clipped.deleted_at(&suffix(row)), latest.filter(|_| matches!(row, 1..4 | 6)));
+        }
+        for record in [all, clipped].map(Record::RangeTombstones) {
+            prop_assert_eq!(Record::decode(&record.to_bytes()), Ok(record));
+        }
+    }
+
+    #[test]
+    fn bundles_merge_in_any_order(
+        bundles in any::<bool>().prop_flat_map(|reversed| [(); 3].map(|()| bundle(reversed))),
+    ) {
+        check_laws(&bundles);
+    }
+
+    #[test]
+    fn plain_values_and_rows_merge_in_any_order(records in [(); 3].map(|()| row_or_plain())) {
+        check_laws(&records);
+    }
+
+    #[test]
+    fn range_tombstone_has_the_same_effect_on_encoded_rows(mut record in row(), at in 0u64..6) {
+        let (bytes, mut out) = (record.to_bytes(), Vec::new());
+        let left = match shadow(&bytes, Micros(at), &mut out).unwrap() {
+            Shadowed::No => Some(bytes),
+            Shadowed::Partly => Some(out.into()),
+            Shadowed::Fully => None,
+        };
+        prop_assert_eq!(left, record.retain_after(Micros(at)).then(|| record.to_bytes()));
+    }
+
+    #[test]
+    fn corrupt_bundle_is_rejected_or_canonical(record in bundle(false), at: prop::sample::Index, byte: u8) {
+        let mut bytes = record.to_bytes().to_vec();
+        *at.get_mut(&mut bytes) = byte;
+        let bytes = RecordBytes::new(bytes.into());
+        prop_assert_eq!(bytes.check().is_ok(), bytes.decode().is_ok());
+        prop_assert!(bytes.decode().ok().is_none_or(|record| record.to_bytes() == bytes.as_slice()));
+    }
+}
+
+#[test]
+fn merged_bundle_ends_at_the_nearer_cut() {
+    let read = |rows: &[u8], reversed| {
+        let mut writer = BundleWriter::new(reversed);
+        rows.iter().for_each(|row| writer.push(&suffix(*row), &plain(1, None, Some(*row)).to_bytes()));
+        let cut = Cut::after_row(&suffix(*rows.last().unwrap()), reversed);
+        Record::decode(&writer.finish(Some(&cut))).unwrap()
+    };
+    assert_eq!(merged(&read(&[1, 3], false), &read(&[2, 5], false)), read(&[1, 2, 3], false));
+    assert_eq!(merged(&read(&[3, 1], true), &read(&[5, 2], true)), read(&[5, 3, 2], true));
+}
+
+#[test]
+fn equal_client_timestamps_are_ordered_as_in_cassandra() {
+    let ascending =
+        [(None, Some(5)), (None, Some(255)), (Some(8), Some(1)), (Some(9), Some(0)), (None, None)];
+    for pair in ascending.map(|(expires, data)| plain(1, expires, data)).windows(2) {
+        assert_eq!(merged(&pair[0], &pair[1]), pair[1]);
+    }
+}
+
+#[test]
+fn row_keeps_the_latest_local_deletion_time_when_later_cells_expire() {
+    let deleted = merged(&row_tombstone(1, Micros(30)), &row_tombstone(1, Micros(20)));
+    for (expires, expected) in [(Some(9), Some(30)), (Some(40), Some(40)), (None, None)] {
+        let row = RecordBytes::from_record(&merged(&deleted, &plain(2, expires, Some(0))));
+        assert_eq!(row.view().unwrap().purgeable_at(), expected.map(Micros));
+    }
+}

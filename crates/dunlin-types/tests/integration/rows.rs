@@ -1,0 +1,70 @@
+//! Tests of row semantics and of rejecting invalid row encodings.
+
+use bytes::Bytes;
+use dunlin_types::record::LwwRecord;
+use dunlin_types::row::{MARKER, Row};
+use dunlin_types::{HostId, Micros, Record, RecordBytes, RecordValue};
+
+const HOST: HostId = HostId([1; 16]);
+
+fn value(written: u64, data: Bytes) -> RecordValue {
+    RecordValue { written: Micros(written), expires: None, data: Some(data) }
+}
+
+fn write(written: u64, cells: &[(u16, Option<&'static str>)]) -> RecordValue {
+    value(written, Row::encode_write(cells.iter().map(|(column, data)| (*column, data.map(Bytes::from)))))
+}
+
+fn row(written: u64, cells: &[(u16, Option<&'static str>)]) -> Row {
+    Row::decode(HOST, &write(written, cells)).unwrap()
+}
+
+#[test]
+fn marker_and_cell_tombstones_are_not_counted_as_values() {
+    let cells = [(MARKER, Some("")), (1, Some("a")), (2, None), (3, Some("c")), (4, Some("d"))];
+    assert_eq!(row(1, &cells).value_count(), 3);
+}
+
+#[test]
+fn fill_from_ignores_timestamps() {
+    let mut later = row(1, &[(1, Some("new"))]);
+    later.fill_from(row(9, &[(1, Some("old")), (2, Some("kept"))]));
+    let data = |column| later.cell(column, Micros(0)).and_then(|value| value.data.clone());
+    assert_eq!([1, 2].map(data), [Some("new".into()), Some("kept".into())]);
+}
+
+#[test]
+fn row_tombstone_deletes_cells_with_the_same_timestamp() {
+    for (deleted, survives) in [(4, true), (5, false)] {
+        let mut row = row(5, &[(1, Some("a"))]);
+        row.merge(
+            Row::decode(HOST, &RecordValue { written: Micros(deleted), expires: None, data: None }).unwrap(),
+        );
+        assert_eq!(row.is_visible(Micros(0)), survives);
+    }
+}
+
+#[test]
+fn written_min_is_the_time_of_the_oldest_cell() {
+    let mut record = Record::Latest(LwwRecord::row(HOST, &write(3, &[(1, Some("a"))])));
+    record.merge(&Record::Latest(LwwRecord::row(HOST, &write(8, &[(2, Some("b"))]))));
+    let view = RecordBytes::from_record(&record).view().unwrap();
+    assert_eq!((view.written_min, view.written_max), (Micros(3), Micros(8)));
+}
+
+#[test]
+fn unsorted_cells_and_unknown_flags_are_rejected() {
+    let opens = |bytes: &'static [u8]| Row::decode(HOST, &value(1, bytes.into())).is_ok();
+    assert!(opens(&[0, 2, 1, 0, 2, 0]));
+    assert!(!opens(&[0, 2, 1, 0, 1, 0]) && !opens(&[0, 2, 2, 0, 1, 0]) && !opens(&[0, 1, 1, 16]));
+}
+
+#[test]
+fn later_corrupt_row_wins_in_either_merge_order() {
+    let corrupt = |written| Record::Latest(LwwRecord::row(HOST, &value(written, "no row".into())));
+    for (mine, theirs) in [(1, 2), (2, 1)] {
+        let mut record = corrupt(mine);
+        record.merge(&corrupt(theirs));
+        assert_eq!(record, corrupt(2));
+    }
+}

@@ -1,0 +1,21 @@
+//! Tests of the whole project: repository rules, real processes, packages and Docker.
+
+#![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests use real time, files and threads")]
+
+mod alerts;
+mod backup;
+mod cluster;
+mod compare_and_set;
+mod differential;
+mod docker;
+mod fuzz;
+mod monitoring;
+mod nodetool;
+mod packages;
+mod page;
+mod restart;
+mod secrets;
+mod tidy;
+mod traces;
+mod upgrade;
+mod workers;

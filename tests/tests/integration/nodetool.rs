@@ -1,0 +1,197 @@
+//! Tests of the nodetool subcommands that need a real cluster.
+
+use dunlin_tests::binaries::binaries;
+use dunlin_tests::cluster::{LocalCluster, scrape, statement, wait_until};
+use std::process::{Command, Stdio};
+
+/// Runs a nodetool subcommand, asserts exit status 1 and returns all its output.
+fn nodetool_err(cluster: &LocalCluster, args: &[&str]) -> String {
+    let output = cluster.nodetool(1, args);
+    assert_eq!(output.status.code(), Some(1), "{args:?}: {output:?}");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+fn query(cluster: &LocalCluster, text: &str) -> String {
+    statement(cluster.client(1), text).expect("a reply")
+}
+
+#[test]
+fn consistency_check_passes_on_a_healthy_cluster_and_detects_forged_values() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut cluster = LocalCluster::start(dir.path(), 3);
+    let keyspace = |cluster: &LocalCluster| {
+        let all = query(cluster, "DESCRIBE KEYSPACES");
+        all.split_whitespace().find(|name| name.starts_with("check_")).map(str::to_owned)
+    };
+    let report = cluster.nodetool_json(1, &["selftest", "--seconds", "3"]);
+    assert!(
+        report["writes_acknowledged"].as_u64() > Some(0) && report["reads_checked"].as_u64() > Some(0),
+        "{report}"
+    );
+    assert_eq!(keyspace(&cluster), None);
+
+    let history = dir.path().join("history");
+    let mut check = Command::new(&binaries().dunlin)
+        .args([
+            "bench",
+            "--check",
+            "--clients",
+            "8",
+            "--seconds",
+            "3",
+            &cluster.client(2).to_string(),
+            "--history",
+        ])
+        .arg(&history)
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("dunlin runs");
+    wait_until("the check finishes", || {
+        for (name, key) in keyspace(&cluster).iter().flat_map(|name| (0..32).map(move |key| (name, key))) {
+            query(&cluster, &format!("INSERT INTO {name}.t (k, v) VALUES ('k{key}', 'forged')"));
+        }
+        check.try_wait().expect("a status").is_some()
+    });
+    let output = check.wait_with_output().expect("the check has exited");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.code() == Some(1) && stdout.contains("UnwrittenValue"), "{stdout}");
+    assert!(keyspace(&cluster).is_some(), "the keyspace is kept for inspection");
+    assert!(std::fs::read_to_string(history).expect("a history").contains("forged"));
+
+    cluster.kill(3);
+    assert!(nodetool_err(&cluster, &["selftest"]).contains("n3"));
+}
+
+#[test]
+fn reloadable_settings_change_at_runtime_and_others_are_rejected() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = LocalCluster::start_with(dir.path(), 3, &[("DUNLIN_REPAIR__INTERVAL_S", "0")]);
+    let from_file = cluster.nodetool_json(1, &["config"]);
+    // Check all nodes, because only one replica of each pair initiates their repair exchanges.
+    let counts = || {
+        [1, 2, 3].map(|node| {
+            scrape(&cluster, node)
+                .lines()
+                .find(|line| line.starts_with("dunlin_repair_comparisons_total"))
+                .map(str::to_owned)
+        })
+    };
+    let before = counts();
+    let live = [
+        ("storage.compaction_bytes_per_second", "7 MiB"),
+        ("replication.read_timeout_ms", "701"),
+        ("replication.write_timeout_ms", "702"),
+        ("replication.hints_window_s", "703"),
+        ("replication.hints_target_size_max", "8 MiB"),
+        ("replication.hints_rate", "9 MiB"),
+        ("repair.interval_s", "1"),
+        ("tracing.probability", "0.5"),
+        ("log.level", "warn"),
+    ];
+    let restart = nodetool_err(&cluster, &["config", "set", "storage.block_cache_size", "1GiB"]);
+    assert!(
+        restart.contains("restart") && restart.trim_end().ends_with(&live.map(|set| set.0).join(", ")),
+        "{restart}"
+    );
+    for (key, value) in live {
+        for node in 1..=3 {
+            cluster.nodetool_json(node, &["config", "set", key, value]);
+        }
+        let got = cluster.nodetool_json(1, &["config", "get", key]);
+        assert_eq!(got["value"].to_string().trim_matches('"'), value, "{got}");
+    }
+    wait_until("background repair has started", || counts() != before);
+    for (key, value, expected) in [
+        ("repair.intervall_s", "1", "did you mean repair.interval_s?"),
+        ("repair.interval_s", "soon", "not a whole number"),
+        ("replication.read_timeout_ms", "0", "must be 1 to"),
+    ] {
+        assert!(nodetool_err(&cluster, &["config", "set", key, value]).contains(expected), "{key}");
+    }
+    cluster.signal(1, "HUP");
+    wait_until("the configuration file is in effect again", || {
+        cluster.nodetool_json(1, &["config"]) == from_file
+    });
+}
+
+#[test]
+fn all_flag_queries_every_node_and_names_those_that_are_down() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut cluster = LocalCluster::start(dir.path(), 3);
+    let all = cluster.nodetool_json(2, &["info", "--all"]);
+    assert_eq!([0, 1, 2].map(|at| &all["nodes"][at]["answer"]["name"]), ["n1", "n2", "n3"]);
+    cluster.nodetool_json(1, &["--all", "config", "set", "repair.interval_s", "77"]);
+    assert_eq!(cluster.nodetool_json(3, &["config", "get", "repair.interval_s"])["value"], 77);
+    assert!(nodetool_err(&cluster, &["stopdaemon", "--all"]).contains("does not support --all"));
+    cluster.nodetool_json(1, &["snapshot", "--name", "a"]);
+    assert!(!cluster.nodetool(1, &["--all", "clearsnapshot", "a"]).status.success());
+    assert_eq!(cluster.nodetool_json(1, &["clearsnapshot", "--all"])["snapshots_cleared"], 1);
+    cluster.kill(3);
+    wait_until("top shows the hints", || {
+        query(&cluster, "INSERT INTO kv (key, value) VALUES ('k', 'v')");
+        let nodes = &cluster.nodetool_json(2, &["top", "--every", "0.1"])["nodes"];
+        nodes[2]["state"] == "down" && nodes[0]["hints"].as_u64() > Some(0) && nodes[1]["reads_per_s"] == 0.0
+    });
+    wait_until("explain lists the nodes that consider n3 down", || {
+        String::from_utf8_lossy(&cluster.nodetool(1, &["explain", "dunlin", "kv", "k"]).stdout)
+            .contains("no (down to n1, n2)")
+    });
+    let output = nodetool_err(&cluster, &["ready", "--all"]);
+    assert!(output.contains("== n2 ==\nready : yes") && output.contains("ready failed on n3"), "{output}");
+}
+
+#[test]
+fn hint_sstable_and_log_subcommands_work() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut cluster = LocalCluster::start(dir.path(), 3);
+    let stdout_of = |cluster: &LocalCluster, args: &[&str]| {
+        String::from_utf8(cluster.nodetool(1, args).stdout).expect("text")
+    };
+    assert!(stdout_of(&cluster, &["join", "--wait"]).contains("n1 is a member"));
+    assert!(nodetool_err(&cluster, &["replace", "n1"]).contains("a new node named n1"));
+    assert_eq!(stdout_of(&cluster, &["setlogginglevel", "warn"]), "log.level is now warn (was info)\n");
+
+    query(&cluster, "INSERT INTO kv (key, value) VALUES ('k', 'v') USING CONSISTENCY ALL");
+    cluster.nodetool_json(1, &["flush"]);
+    cluster.nodetool_json(1, &["cleanup"]);
+    assert!(
+        stdout_of(&cluster, &["getsstables", "dunlin", "kv", "k"]).trim_end().ends_with(".sst"),
+        "cleanup keeps data that the node owns"
+    );
+    let tables = stdout_of(&cluster, &["tablestats", "dunlin", "kv"]);
+    assert!(tables.contains("dunlin.kv") && tables.contains("SSTable count"), "{tables}");
+    assert!(stdout_of(&cluster, &["tablestats", "dunlin.kv"]).contains("dunlin.kv"));
+    assert!(nodetool_err(&cluster, &["tablestats", "dunlin", "none"]).contains("unknown table"));
+    query(&cluster, "CREATE TABLE wide (p text, q int, c int, PRIMARY KEY ((p, q), c))");
+    for c in 0..5 {
+        query(
+            &cluster,
+            &format!("INSERT INTO wide (p, q, c) VALUES ('p', {}, {c}) USING CONSISTENCY ALL", c % 2),
+        );
+    }
+    cluster.nodetool_json(1, &["flush"]);
+    let largest =
+        &cluster.nodetool_json(1, &["tablestats", "dunlin", "wide"])["tables"][0]["largest_partitions"];
+    assert!(
+        largest[0]["key"] == "p:0" && largest[0]["records"] == 3 && largest[1]["key"] == "p:1",
+        "{largest}"
+    );
+
+    let hints = |cluster: &LocalCluster| cluster.nodetool_json(1, &["hints"])["targets"][0].clone();
+    let keep_one = |cluster: &LocalCluster| {
+        query(cluster, "INSERT INTO kv (key, value) VALUES ('k', 'w')");
+        wait_until("a hint is stored", || hints(cluster)["count"] == 1);
+    };
+    cluster.kill(3);
+    keep_one(&cluster);
+    cluster.nodetool_json(1, &["hints", "truncate"]);
+    assert_eq!(hints(&cluster)["count"], 0);
+    keep_one(&cluster);
+    cluster.nodetool_json(1, &["hints", "pause"]);
+    cluster.restart(3);
+    wait_until("node 1 sees node 3 up", || cluster.up(1) == 3);
+    assert!(nodetool_err(&cluster, &["hints", "wait", "--timeout", "2"]).contains("1 of 1 hints"));
+    assert!(nodetool_err(&cluster, &["hints", "wait", "--target", "typo"]).contains("no node has the name"));
+    cluster.nodetool_json(1, &["hints", "resume"]);
+    cluster.nodetool_json(1, &["hints", "wait", "--timeout", "60"]);
+}

@@ -1,0 +1,89 @@
+//! Finds cycles in the import graph.
+
+use super::imports::ImportGraph;
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// Describes each set of files that depend on each other (a strongly connected component): one line for each
+/// dependency within the set, with the items that cause it. Paths are printed relative to `root`.
+pub fn describe_cycles(graph: &ImportGraph<'_>, root: &Path) -> Vec<Vec<String>> {
+    let relative = |file: &Path| file.strip_prefix(root).unwrap_or(file).display().to_string();
+    let describe = |component: BTreeSet<&Path>| {
+        let mut lines = Vec::new();
+        for from in &component {
+            for (to, items) in graph[from].iter().filter(|(to, _)| component.contains(*to)) {
+                let items = Vec::from_iter(items.iter().copied()).join(", ");
+                lines.push(format!("{} -> {}: {items}", relative(from), relative(to)));
+            }
+        }
+        lines
+    };
+    components(graph).into_iter().map(describe).collect()
+}
+
+/// Returns the strongly connected components that have more than one file.
+fn components<'a>(graph: &ImportGraph<'a>) -> BTreeSet<BTreeSet<&'a Path>> {
+    let component = |file: &&'a Path| {
+        let mut files = reachable(graph, file);
+        files.retain(|other| reachable(graph, other).contains(file));
+        files
+    };
+    let in_cycle = graph.keys().filter(|file| reachable(graph, file).contains(*file));
+    in_cycle.map(component).collect()
+}
+
+/// Returns the files that `start` depends on, directly or not.
+fn reachable<'a>(graph: &ImportGraph<'a>, start: &'a Path) -> BTreeSet<&'a Path> {
+    let (mut reached, mut pending) = (BTreeSet::new(), vec![start]);
+    while let Some(file) = pending.pop() {
+        pending.extend(graph[file].keys().copied().filter(|next| reached.insert(*next)));
+    }
+    reached
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tidy::imports::import_graph;
+
+    /// Returns the cycles of a small crate, after appending `extra` to the file `to`.
+    fn cycles_with(to: &str, extra: &str) -> Vec<Vec<String>> {
+        let files = [
+            ("lib.rs", "mod store; mod wire; pub use store::{Log, Store};"),
+            ("store/mod.rs", "mod log; pub use log::Log; pub struct Store; fn f(s: Store) { s.log(); }"),
+            ("store/log.rs", "use super::Store; use crate::tidy::wire::{self, Frame}; impl Store { fn log() {} }"),
+            ("wire.rs", "pub struct Frame;"),
+        ];
+        let source = |(name, text): (&str, &str)| {
+            (Path::new("src").join(name), format!("{text} {}", if name == to { extra } else { "" }))
+        };
+        describe_cycles(&import_graph(&files.map(source)), Path::new("src"))
+    }
+
+    #[test]
+    fn cycle_is_found_through_every_form_of_path() {
+        for extra in [
+            "use crate::tidy::Log;",
+            "use crate::tidy::{store::{Log as Journal}};",
+            "use super::store; fn f() { store::Log::open(); }",
+            "fn f(_: crate::tidy::store::log::Log) {}",
+            "mod inner { use super::super::Log; }",
+        ] {
+            let expected = ["store/log.rs -> wire.rs: Frame", "wire.rs -> store/log.rs: Log"];
+            assert_eq!(cycles_with("wire.rs", extra), [expected], "{extra}");
+        }
+    }
+
+    #[test]
+    fn parent_that_uses_an_item_of_its_dependent_child_is_a_cycle() {
+        let expected = ["store/log.rs -> store/mod.rs: Store", "store/mod.rs -> store/log.rs: Log"];
+        assert_eq!(cycles_with("store/mod.rs", "fn g(_: Log) {}"), [expected]);
+    }
+
+    #[test]
+    fn reexports_method_calls_comments_and_tests_are_not_dependencies() {
+        for extra in ["", "pub(crate) use crate::tidy::Log;", "// crate::tidy::Log", "#[cfg(test)] use crate::tidy::Log;"] {
+            assert!(cycles_with("wire.rs", extra).is_empty(), "{extra}");
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Rules for dependencies: crate layers, confined and unused crates, versions, licences and bans.
+
+use crate::tidy::{fail_if_any, metadata, root, sources};
+use cargo_metadata::DependencyKind;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Crate layers, lowest first. A crate may depend only on lower layers; crates of layer 1 never depend on
+/// each other.
+const LAYERS: &[&[&str]] = &[
+    &["dunlin-types", "dunlin-terminal", "xtask"],
+    &[
+        "dunlin-admin",
+        "dunlin-ring",
+        "dunlin-gossip",
+        "dunlin-paxos",
+        "dunlin-cql",
+        "dunlin-native",
+        "dunlin-storage",
+        "dunlin-transport",
+    ],
+    &["dunlin-replication"],
+    &["dunlin-cluster", "dunlin-testkit"],
+    &["dunlin-query"],
+    &["dunlin-frontend"],
+    &["dunlin-server", "dunlin-client"],
+    &["dunlin-check", "dunlin-backup", "dunlin-migrate"],
+    &["dunlin-linearizability"],
+    &["dunlin-nodetool"],
+    &["dunlin-cli", "dunlin-sim"],
+    &["dunlin-tests"],
+];
+
+/// Crates that exist only for testing and are never part of a product binary.
+const TEST_ONLY: &[&str] = &["dunlin-testkit", "dunlin-linearizability", "dunlin-sim", "dunlin-tests"];
+
+/// Third-party crates, each with the only workspace crates that may depend on it. Unlisted crates are
+/// unrestricted.
+const CONFINED: &[(&str, &[&str])] = &[
+    ("bincode", &["dunlin-transport"]),
+    ("quinn", &["dunlin-transport"]),
+    ("rustls", &["dunlin-transport"]),
+    ("rcgen", &["dunlin-transport"]),
+    ("axum", &["dunlin-server"]),
+    ("object_store", &["dunlin-backup"]),
+    ("scylla", &["dunlin-migrate"]),
+    ("rustyline", &["dunlin-cli"]),
+];
+
+/// Crates that perform no I/O: no async runtime, sockets or files. dunlin-admin performs I/O only with its
+/// features.
+const PURE: &[&str] = &[
+    "dunlin-types",
+    "dunlin-admin",
+    "dunlin-ring",
+    "dunlin-gossip",
+    "dunlin-paxos",
+    "dunlin-cql",
+    "dunlin-native",
+];
+
+fn layer(name: &str) -> Option<usize> {
+    LAYERS.iter().position(|layer| layer.contains(&name))
+}
+
+#[test]
+fn crates_depend_on_lower_layers_only() {
+    let metadata = metadata();
+    let mut found = Vec::new();
+    for package in metadata.workspace_packages() {
+        let Some(mine) = layer(&package.name) else {
+            found.push(format!("{} is not assigned to a layer", package.name));
+            continue;
+        };
+        for dependency in &package.dependencies {
+            if let Some(theirs) = layer(&dependency.name)
+                && theirs >= mine
+                && dependency.kind == DependencyKind::Normal
+            {
+                found.push(format!("{} -> {}", package.name, dependency.name));
+            }
+        }
+    }
+    fail_if_any("a crate may depend only on lower layers", found);
+}
+
+#[test]
+fn product_crates_do_not_depend_on_test_support() {
+    let metadata = metadata();
+    let mut found = Vec::new();
+    for package in metadata.workspace_packages() {
+        for dependency in package.dependencies.iter().filter(|d| d.kind != DependencyKind::Development) {
+            if TEST_ONLY.contains(&dependency.name.as_str()) && !TEST_ONLY.contains(&package.name.as_str()) {
+                found.push(format!("{} -> {}", package.name, dependency.name));
+            }
+        }
+    }
+    fail_if_any("a product crate may use dunlin-testkit and dunlin-sim only as dev-dependencies", found);
+}
+
+#[test]
+fn confined_dependencies_stay_confined() {
+    let metadata = metadata();
+    let mut found = Vec::new();
+    for package in metadata.workspace_packages() {
+        for dependency in package.dependencies.iter().filter(|d| d.kind == DependencyKind::Normal) {
+            if let Some((_, allowed)) = CONFINED.iter().find(|(name, _)| *name == dependency.name)
+                && !allowed.contains(&package.name.as_str())
+            {
+                found.push(format!("{} depends on {}; only {allowed:?} may", package.name, dependency.name));
+            }
+            if PURE.contains(&package.name.as_str())
+                && !(package.name == "dunlin-admin" && dependency.optional)
+                && ["tokio", "quinn", "axum", "rustix", "hyper"].contains(&dependency.name.as_str())
+            {
+                found.push(format!("{} must not do I/O, but depends on {}", package.name, dependency.name));
+            }
+        }
+    }
+    fail_if_any("I/O libraries may be used only by the crates at the I/O boundary", found);
+}
+
+#[test]
+fn dependencies_are_used() {
+    let metadata = metadata();
+    let sources = sources();
+    let mut found = Vec::new();
+    // Skip dunlin-tests: its dependencies also serve the fuzz targets that it compiles.
+    for package in metadata.workspace_packages().into_iter().filter(|package| package.name != "dunlin-tests")
+    {
+        let directory = package.manifest_path.parent().expect("a manifest is in a directory");
+        let own: Vec<&String> =
+            sources.iter().filter(|(path, _)| path.starts_with(directory)).map(|(_, text)| text).collect();
+        for dependency in &package.dependencies {
+            let name = dependency.name.replace('-', "_");
+            if !own.iter().any(|text| text.contains(&name)) {
+                found.push(format!("{}: {}", package.name, dependency.name));
+            }
+        }
+    }
+    fail_if_any("these dependencies are unused: remove them", found);
+}
+
+#[test]
+fn versions_are_pinned_in_the_root_manifest() {
+    let mut found = Vec::new();
+    for package in metadata().workspace_packages() {
+        let text = std::fs::read_to_string(&package.manifest_path).expect("manifests are readable");
+        let dependencies = text.split("dependencies]").skip(1);
+        for section in dependencies {
+            for line in section.lines().take_while(|l| !l.starts_with('[')) {
+                if line.contains('=') && !line.contains("workspace = true") {
+                    found.push(format!("{}: {line}", package.manifest_path));
+                }
+            }
+        }
+    }
+    fail_if_any("dependency versions belong in the root manifest", found);
+}
+
+/// Reads a list from deny.toml, so that it is enforced even on machines without cargo-deny.
+fn deny_list(after: &str) -> Vec<String> {
+    let text = std::fs::read_to_string(root().join("deny.toml")).expect("deny.toml exists");
+    let section = text.split(after).nth(1).expect("the section exists");
+    let list = &section[..section.find("\n]").expect("the list ends")];
+    list.split('"').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+#[test]
+fn licences_are_allowed() {
+    let allowed: BTreeSet<String> = deny_list("allow = [").into_iter().collect();
+    assert!(allowed.contains("MIT"));
+    let mut found = Vec::new();
+    for package in &metadata().packages {
+        let Some(expression) = &package.license else {
+            found.push(format!("{} declares no licence", package.name));
+            continue;
+        };
+        // A choice (OR, and the old slash) needs one allowed side; AND needs all of them.
+        let ok = expression
+            .replace('/', " OR ")
+            .split(" OR ")
+            .any(|side| side.replace(['(', ')'], "").split(" AND ").all(|one| allowed.contains(one.trim())));
+        if !ok {
+            found.push(format!("{}: {expression}", package.name));
+        }
+    }
+    fail_if_any("every dependency's licence must be allowed in deny.toml", found);
+}
+
+#[test]
+fn banned_and_outdated_crates_are_absent() {
+    let text = std::fs::read_to_string(root().join("deny.toml")).expect("deny.toml exists");
+    let mut whole = BTreeSet::new();
+    let mut floors = BTreeMap::new();
+    for line in text.lines().filter(|l| l.trim_start().starts_with("{ crate = ") && !l.contains("wrappers")) {
+        let spec = line.split('"').nth(1).expect("a quoted name");
+        match spec.split_once("@<") {
+            Some((name, version)) => {
+                floors.insert(
+                    name.to_owned(),
+                    cargo_metadata::semver::Version::parse(version).expect("a version"),
+                );
+            }
+            None => {
+                whole.insert(spec.to_owned());
+            }
+        }
+    }
+    assert!(floors.len() >= 5 && whole.contains("openssl-sys"));
+    let mut found = Vec::new();
+    for package in &metadata().packages {
+        if whole.contains(package.name.as_str())
+            || floors.get(package.name.as_str()).is_some_and(|floor| package.version < *floor)
+        {
+            found.push(format!("{} {}", package.name, package.version));
+        }
+    }
+    fail_if_any("these crates are banned by deny.toml", found);
+}
