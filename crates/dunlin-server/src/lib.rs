@@ -1,8 +1,8 @@
-//! The Dunlin node: configuration, local store, startup and shutdown, admin HTTP, metrics and background
+//! The Dunlin node: configuration, startup and shutdown, admin HTTP, metrics and background
 //! maintenance.
 //!
 //! [`process`] is the process entry point. It runs a [`node`], as does the simulator. Start reading at
-//! [`node`], then [`dunlin_cluster`] (how nodes form a cluster), [`store`] (how a write becomes durable) and
+//! [`node`], then [`dunlin_cluster`] (how nodes form a cluster), [`dunlin_store`] (how a write becomes durable) and
 //! [`dunlin_query`] (how a statement becomes a request).
 
 pub mod admin;
@@ -18,10 +18,8 @@ mod reload;
 mod requests;
 pub mod runtime;
 mod settings;
-pub mod store;
 mod tables;
 mod worker_ports;
 
 pub use admin::AdminApi;
 pub use node::{Node, NodeParts, StartError, Worker, WorkerParts};
-pub use store::StoreMode;

@@ -23,7 +23,7 @@ use crate::observability::siblings;
 use crate::readiness::Readiness;
 use crate::requests;
 use crate::settings::{self, VERSION};
-use crate::store::{LocalStore, corruption};
+use dunlin_store::{LocalStore, corruption};
 use crate::worker_ports;
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::Identity;

@@ -1,11 +1,11 @@
 //! The node as seen by client sessions: readiness, schema changes and request metrics.
 //!
 //! A single [`Readiness`] decides whether the node serves. [`dunlin_cluster::Membership`] marks it not
-//! ready while this node is not a member or knows too little about its cluster, [`crate::store::Disk`] while
+//! ready while this node is not a member or knows too little about its cluster, [`dunlin_store::Disk`] while
 //! the store rejects writes, and [`crate::Node::drain`] before shutdown.
 
 use crate::observability::metrics::RequestMetrics;
-use crate::store::LocalStore;
+use dunlin_store::LocalStore;
 use dunlin_cluster::Membership;
 use dunlin_cql::operation::SchemaChange;
 use dunlin_query::ClientBackend;

@@ -2,7 +2,7 @@
 
 use crate::config::{ClientSection, Config, ConfigError};
 use crate::maintenance::auto_snapshot::AutoSnapshotPolicy;
-use crate::store::{StoreMode, ThreadOptions};
+use dunlin_store::{StoreMode, ThreadOptions};
 use dunlin_cluster::{JoinMode, MembershipSettings};
 use dunlin_query::ClientSettings;
 use dunlin_query::admission::AdmissionSettings;

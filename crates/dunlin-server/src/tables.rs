@@ -3,7 +3,7 @@
 use crate::maintenance::auto_snapshot;
 
 use crate::maintenance::snapshot_metadata::members_only;
-use crate::store::{LocalStore, table_directory, table_options, term_extractors};
+use dunlin_store::{LocalStore, table_directory, table_options, term_extractors};
 use dunlin_cluster::SchemaSink;
 use dunlin_replication::view::View;
 use dunlin_storage::fs::Fs;

@@ -19,7 +19,7 @@ const STAGES: &[(&str, &[&str])] = &[
         &["cql::splitter", "cql::parser", "cql::lexer", "cql::literal", "cql::name", "::input::"],
     ),
     ("planning and response encoding", &["dunlin_cql::", "dunlin_protocol::"]),
-    ("storage engine", &["dunlin_storage::", "server::store::"]),
+    ("storage engine", &["dunlin_storage::", "dunlin_store::"]),
     ("digests", &["Record::digest", "blake3"]),
     ("internode message encoding", &["transport::codec", "bincode", "replication::message"]),
     ("QUIC", &["quinn", "rustls", "aws_lc"]),

@@ -16,7 +16,7 @@ const LEVELS: [(&str, LevelFilter); 7] = [
 const LEVEL_NAMES: &str = "off, error, warn, info, debug or trace";
 
 /// Log targets that can have their own level: the node's crates and the dependencies that log.
-const LOG_TARGETS: [&str; 17] = [
+const LOG_TARGETS: [&str; 18] = [
     "dunlin_admin",
     "dunlin_cluster",
     "dunlin_cql",
@@ -28,6 +28,7 @@ const LOG_TARGETS: [&str; 17] = [
     "dunlin_ring",
     "dunlin_server",
     "dunlin_storage",
+    "dunlin_store",
     "dunlin_transport",
     "dunlin_types",
     "quinn",

@@ -4,7 +4,7 @@
 //! table, including a node that was down and drops the table when it returns. Hard links make this cheap;
 //! [`expire`] limits the number and age of the snapshots.
 
-use crate::store::table_of_directory;
+use dunlin_store::table_of_directory;
 pub use dunlin_storage::snapshot::AUTO_SNAPSHOT_PREFIX as PREFIX;
 use dunlin_storage::{Engine, EngineError, EngineSnapshot};
 use dunlin_types::{Micros, TableId};
@@ -122,7 +122,7 @@ mod tests {
         let record = Record::Latest(LwwRecord::new(HostId::from_words(1, 1), value));
         let at = Micros(1_767_225_600_000_000);
         for id in 1..=3 {
-            engine.create_table(TableId(id), crate::store::table_options(def)).unwrap();
+            engine.create_table(TableId(id), dunlin_store::table_options(def)).unwrap();
             if id != 2 {
                 engine.merge(KeyRef::new(TableId(id), Token(1), "k"), &record, Durability::Synced).unwrap();
             }

@@ -16,7 +16,7 @@
 //! may have to queue behind other long-running work.
 
 use super::held_ranges::{self, FILE, GainedRanges, HeldRanges};
-use crate::store::{LocalStore, run_job};
+use dunlin_store::{LocalStore, run_job};
 use dunlin_cluster::identity::Identity;
 use dunlin_cluster::{LostRanges, Membership};
 use dunlin_replication::repair::Repairer;

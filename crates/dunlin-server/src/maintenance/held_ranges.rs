@@ -93,7 +93,7 @@ mod tests {
         let (host, table) = (HostId::from_words(1, 1), TableId(1));
         let schema = dunlin_cluster::schema::default_schema((Micros(1), host), 1, 3);
         engine
-            .create_table(table, crate::store::table_options(schema.table("dunlin", "kv").unwrap()))
+            .create_table(table, dunlin_store::table_options(schema.table("dunlin", "kv").unwrap()))
             .unwrap();
         let value = RecordValue { written: Micros(1), expires: None, data: Some("x".into()) };
         let record = Record::Latest(LwwRecord::new(host, value));

@@ -9,7 +9,7 @@
 //! overstate what was repaired, so all vnodes are repaired again.
 
 use super::paxos_purge::PaxosPurgeLimits;
-use crate::store::LocalStore;
+use dunlin_store::LocalStore;
 use dunlin_cluster::{LostRanges, Membership, system_file};
 use dunlin_replication::repair::Repairer;
 use dunlin_replication::repair::repaired_at::{RepairRecords, RepairTimes, VnodeRepairRecord};

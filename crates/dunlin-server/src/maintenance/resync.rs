@@ -1,7 +1,7 @@
 //! Resynchronisation: refetches token ranges whose local data is lost or stale from every other replica.
 //! Until that is done, the local replica of those ranges serves no reads and is not sent to other nodes.
 
-use crate::store::{LocalStore, run_job};
+use dunlin_store::{LocalStore, run_job};
 use dunlin_cluster::{LostMark, LostRanges, Membership};
 use dunlin_replication::repair::Repairer;
 use dunlin_replication::view::View;

@@ -1,7 +1,7 @@
 //! Checkpoints of the Merkle trees while repair computes leaves, and at a clean stop. Flushes and compactions
 //! write their own.
 
-use crate::store::{LocalStore, run_job};
+use dunlin_store::{LocalStore, run_job};
 use dunlin_storage::EngineError;
 use dunlin_types::LogLimiter;
 use dunlin_types::runtime::SharedRuntime;

@@ -2,7 +2,7 @@
 
 use crate::certificates::Certificates;
 use crate::config::{Config, ConfigError};
-use crate::store::StoreMode;
+use dunlin_store::StoreMode;
 use dunlin_cluster::identity::IdentityError;
 use dunlin_cluster::{JoinMode, MembershipError, NameResolver};
 use dunlin_storage::OpenError;

@@ -6,7 +6,7 @@ use crate::maintenance::purge::TombstonePurger;
 use crate::readiness::Readiness;
 use crate::requests;
 use crate::settings;
-use crate::store::{Disk, LocalStore, StoreHandle, StoreMode};
+use dunlin_store::{Disk, LocalStore, StoreHandle, StoreMode};
 use crate::tables::{self, EngineTables};
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};

@@ -83,7 +83,7 @@ fn open_files() -> Option<u64> {
 #[cfg(target_os = "linux")]
 mod tests {
     use crate::observability::metrics::Metrics;
-    use crate::store::Meters;
+    use dunlin_store::Meters;
 
     #[test]
     fn process_metrics_are_plausible() {

@@ -1,7 +1,7 @@
 //! Monitors keys with many or large siblings and reports them to operators until they are resolved.
 
 use super::keys::storage_key_literals;
-use crate::store::{LocalStore, ReadPriority};
+use dunlin_store::{LocalStore, ReadPriority};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::large_siblings::SiblingSetSize;
 use dunlin_replication::view::View;

@@ -25,7 +25,7 @@ use crate::config::Config;
 use crate::node::{Node, NodeParts};
 use crate::observability::log;
 use crate::settings;
-use crate::store::StoreMode;
+use dunlin_store::StoreMode;
 use anyhow::Context;
 use dunlin_cluster::{JoinMode, identity};
 use dunlin_frontend::native::NativeServices;

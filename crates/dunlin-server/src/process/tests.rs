@@ -4,7 +4,7 @@ use super::Server;
 use crate::config::Config;
 use crate::observability::log;
 use crate::settings;
-use crate::store::StoreMode;
+use dunlin_store::StoreMode;
 use KeyEffect::{Log, Settings, SettingsWith, Start};
 use dunlin_admin::http::HttpConnection;
 use dunlin_cluster::JoinMode;

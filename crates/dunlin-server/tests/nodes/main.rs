@@ -21,6 +21,7 @@ mod roles;
 mod schema;
 mod slices;
 mod storage;
+mod store;
 mod support;
 mod trees;
 mod workers;

@@ -8,7 +8,8 @@ use crate::planted;
 use crate::runtime::SimRuntime;
 use dunlin_query::FileSecret;
 use dunlin_server::config::{Config, Size};
-use dunlin_server::{Node, NodeParts, StoreMode, WorkerParts};
+use dunlin_server::{Node, NodeParts, WorkerParts};
+use dunlin_store::StoreMode;
 use std::sync::Arc;
 
 impl SimCluster {

@@ -3,7 +3,7 @@
 use super::SimCluster;
 use crate::executor::{Nanos, SECOND};
 use crate::oracle::{Rule, Violation};
-use dunlin_server::store::term_extractors;
+use dunlin_store::term_extractors;
 use dunlin_storage::{Engine, EngineError};
 use dunlin_types::schema::IndexId;
 use dunlin_types::{TableDef, TokenRange};

@@ -4,7 +4,7 @@ use crate::bug::Bug;
 use dunlin_replication::message::index::{CandidateOutput, IndexCandidate};
 use dunlin_replication::message::{ReplicaRequest, ReplicaResponse};
 use dunlin_server::Node;
-use dunlin_server::store::term_extractors;
+use dunlin_store::term_extractors;
 use dunlin_storage::TermExtractor;
 use dunlin_types::Key;
 use dunlin_types::schema::IndexId;

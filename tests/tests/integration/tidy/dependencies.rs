@@ -20,7 +20,7 @@ const LAYERS: &[&[&str]] = &[
     ],
     &["dunlin-replication"],
     &["dunlin-cluster", "dunlin-testkit"],
-    &["dunlin-query"],
+    &["dunlin-store", "dunlin-query"],
     &["dunlin-frontend"],
     &["dunlin-server", "dunlin-client"],
     &["dunlin-check", "dunlin-backup", "dunlin-migrate"],

@@ -165,6 +165,7 @@ const NARROWING_CASTS: &[(&str, usize)] = &[
     ("transport", 5),
     ("replication", 15),
     ("cluster", 2),
+    ("store", 0),
     ("query", 0),
     ("frontend", 2),
     ("server", 0),

@@ -1,7 +1,7 @@
 //! Statistics of the read pool, as JSON for `nodetool tpstats` and as samples for `/metrics`.
 
 use crate::observability::metrics::MetricSample;
-use crate::store::{ReadPool, ReadPoolStats, ReadPriority};
+use dunlin_store::{ReadPool, ReadPoolStats, ReadPriority};
 use serde_json::{Value, json};
 
 const PRIORITIES: [(&str, ReadPriority); 2] =

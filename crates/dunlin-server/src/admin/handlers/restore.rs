@@ -10,7 +10,7 @@ use crate::admin::{AdminError, Params};
 use crate::maintenance::auto_snapshot;
 use crate::maintenance::snapshot_metadata::members_only;
 use crate::node::Node;
-use crate::store::table_of_directory;
+use dunlin_store::table_of_directory;
 use dunlin_admin::{SnapshotMember, SnapshotMetadata, TaskStatus};
 use dunlin_replication::store::StoreError;
 use dunlin_ring::Layout;

@@ -6,7 +6,7 @@ use crate::admin::{AdminError, Params};
 use crate::maintenance::cleanup::CleanupPlan;
 use crate::maintenance::{auto_snapshot, fold, snapshot_metadata};
 use crate::node::Node;
-use crate::store::table_of_directory;
+use dunlin_store::table_of_directory;
 use dunlin_admin::{
     ClusterSnapshot, CorruptRegionInfo, NodeSnapshot, ScrubResult, ScrubbedTable, SnapshotList,
     SnapshotMetadata, TaskStatus, VerifyResult,

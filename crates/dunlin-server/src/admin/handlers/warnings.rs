@@ -2,7 +2,7 @@
 
 use super::changes;
 use crate::node::Node;
-use crate::store::corruption;
+use dunlin_store::corruption;
 use dunlin_cluster::schema::too_few_nodes;
 use dunlin_gossip::key;
 use dunlin_replication::large_siblings::SiblingSetSize;

@@ -12,7 +12,7 @@ mod sample;
 pub use requests::{ByOperation, RequestMetrics};
 pub use sample::{MetricSample, SampleValue};
 
-use crate::store::Meters;
+use dunlin_store::Meters;
 use dunlin_types::MonoTime;
 use parking_lot::Mutex;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};

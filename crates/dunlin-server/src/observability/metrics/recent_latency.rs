@@ -45,7 +45,7 @@ impl Metrics {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Meters;
+    use dunlin_store::Meters;
     use dunlin_replication::latencies::LatencyBuckets;
     use dunlin_types::Consistency;
 

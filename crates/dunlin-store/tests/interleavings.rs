@@ -6,11 +6,11 @@
 mod job_queue;
 #[path = "../../dunlin-testkit/src/loom_sync.rs"]
 mod loom_sync;
-#[path = "../src/store/notifier.rs"]
+#[path = "../src/notifier.rs"]
 mod notifier;
 #[path = "interleavings/readers.rs"]
 mod readers;
-#[path = "../src/store/waiters.rs"]
+#[path = "../src/waiters.rs"]
 mod waiters;
 
 use dunlin_replication::store::StoreError;

@@ -1,7 +1,7 @@
 //! No read stays queued while a read thread sleeps or could be started, and all threads end when they are
 //! dropped. Loom reports either failure as a deadlock.
 
-#[path = "../../src/store/read_threads.rs"]
+#[path = "../../src/read_threads.rs"]
 mod read_threads;
 
 use crate::loom_sync::{Condvar, Mutex, MutexGuard, model, spawn};

@@ -24,7 +24,7 @@ struct ResolvedCondition<'a> {
 }
 
 /// Filter for the records of one step. In its methods, `None` means that a match cannot be decided.
-pub(super) struct ReplicaRowFilter<'a> {
+pub(crate) struct ReplicaRowFilter<'a> {
     table: &'a TableDef,
     filter: &'a ScanFilter,
     /// Conditions by the kind of their column, each sorted by column id.

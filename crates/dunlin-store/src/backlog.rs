@@ -1,6 +1,6 @@
 //! Reports tables whose flushes or compactions are behind: in `nodetool status`, the log and gossip.
 
-use crate::store::corruption::name_of;
+use crate::corruption::name_of;
 use dunlin_replication::view::View;
 use dunlin_storage::{Backlog, Engine};
 use dunlin_types::{MonoTime, TableId};
@@ -21,7 +21,7 @@ pub struct BacklogMonitor {
 
 impl BacklogMonitor {
     /// Returns one warning for each table that is rejecting writes or did so recently.
-    pub(crate) fn warnings(&self, engine: &Engine, view: &View, now: MonoTime) -> Vec<String> {
+    pub fn warnings(&self, engine: &Engine, view: &View, now: MonoTime) -> Vec<String> {
         self.backlogged(engine.backlog(), now).iter().map(|backlog| describe(view, backlog)).collect()
     }
 

@@ -5,7 +5,7 @@ use super::StoreCore;
 use super::commit_queue::CommitQueue;
 use super::error::store_error;
 use super::read_pool::ReadPriority;
-use super::row_filter::ReplicaRowFilter;
+use super::filter::ReplicaRowFilter;
 use dunlin_replication::message::scan::{ScanOutput, ScanSource, ScanStepReply, ScanStepRequest};
 use dunlin_replication::scan_step::{RowVerdict, StepBuilder};
 use dunlin_replication::store::StoreError;

@@ -17,7 +17,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 
 /// Adds the candidates of a step to `list`, and returns the log position that must be durable before they are sent.
 /// `pace` is called with the size of each examined record.
-pub(super) fn find_candidates(
+pub(crate) fn find_candidates(
     engine: &Engine,
     table: &TableDef,
     request: &IndexStepRequest,

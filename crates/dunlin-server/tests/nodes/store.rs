@@ -1,13 +1,13 @@
-//! Tests of the store implementations: conformance, shutdown races and background threads.
+//! Tests of the store on the production runtime: conformance, shutdown races and background threads.
 #![allow(clippy::disallowed_methods, reason = "the store's own threads are under test")]
 
-use super::{Disk, LocalStore, StoreCore, StoreHandle, StoreMode, ThreadOptions, table_options};
-use crate::runtime::TokioRuntime;
+use dunlin_store::{Disk, LocalStore, StoreHandle, StoreMode, ThreadOptions, table_options};
+use dunlin_server::runtime::TokioRuntime;
 use dunlin_cluster::LostRanges;
 use dunlin_replication::store::{ReplicaStore, StoreError};
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testkit::fs::{FsFault, MemFs};
-use dunlin_testkit::{InstantRuntime, MemoryStore, conformance, run};
+use dunlin_testkit::{MemoryStore, conformance};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::runtime::{MaybeReady, SharedRuntime};
 use dunlin_types::schema::{Compression, ConflictMode};
@@ -149,22 +149,6 @@ async fn write_on_other_workers(mode: StoreMode) {
     store.close().await.unwrap();
     assert_eq!(last.await, Ok(()));
     assert_eq!(write(0, Durability::Synced).await, Err(StoreError::Stopping));
-}
-
-#[test]
-fn write_that_starts_to_wait_after_the_last_commit_completes() {
-    let (runtime, fs): (SharedRuntime, _) = (Arc::new(InstantRuntime::default()), Arc::new(MemFs::new()));
-    let engine = Arc::new(Engine::open(fs.clone(), EngineOptions::small()).unwrap());
-    engine.create_table(TableId(1), table_options(&table())).unwrap();
-    let core = StoreCore::new(engine, lost(&fs), disk(&fs), runtime.clone(), runtime, 1);
-    let queue = core.add_queue(|| ());
-    let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
-    let record = RecordBytes::from_record(&Record::Latest(LwwRecord::new(HostId([1; 16]), value)));
-    let at = KeyRef::new(TableId(1), Token(7), "k");
-    let position = core.apply_merge(at, &record, Durability::Synced, &queue).unwrap();
-    assert!(!core.has_reached(position, Durability::Synced));
-    core.finish().unwrap();
-    assert_eq!(run(core.add_waiter(position, Durability::Synced, &queue)), Ok(()));
 }
 
 #[test]

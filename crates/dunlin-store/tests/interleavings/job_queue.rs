@@ -1,8 +1,8 @@
 //! Every queued job runs, one at a time and in order.
 
-#[path = "../../src/store/error.rs"]
+#[path = "../../src/error.rs"]
 mod error;
-#[path = "../../src/store/jobs.rs"]
+#[path = "../../src/jobs.rs"]
 mod jobs;
 
 use crate::loom_sync::{Mutex, model, spawn};

@@ -2,7 +2,7 @@
 //! it needs the disk. All others are background reads, like the steps of scans.
 
 use super::StoreCore;
-use super::candidates::find_candidates;
+use super::filter::find_candidates;
 use super::commit_queue::CommitQueue;
 use super::error::store_error;
 use super::read_pool::ReadPriority;

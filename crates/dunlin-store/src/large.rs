@@ -2,8 +2,8 @@
 //!
 //! When it accepts a write, a coordinator sees only the siblings in its local replica. Concurrent writes
 //! through other nodes are combined later, by merges that do not read the record. The store therefore tracks
-//! large writes, and large records seen by reads, scans and repair; [`crate::observability::siblings`] then looks up these
-//! keys and reports them.
+//! large writes, and large records seen by reads, scans and repair; the node's sibling monitor then
+//! looks up these keys and reports them.
 
 use dunlin_replication::large_siblings::SiblingSetSize;
 use dunlin_types::limits::{REPLICATION_FACTORS_SUM_MAX, SIBLINGS_BYTES_MAX};
@@ -54,7 +54,7 @@ impl LargeRecords {
     }
 
     /// Returns at most `limit` keys suspected of having large siblings, largest first, and clears the list.
-    pub(crate) fn take(&self, limit: usize) -> Vec<KeyAddress> {
+    pub fn take(&self, limit: usize) -> Vec<KeyAddress> {
         let mut keys: Vec<_> = std::mem::take(&mut *self.keys.lock()).into_iter().collect();
         keys.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
         keys.into_iter().take(limit).map(|(at, _)| at).collect()

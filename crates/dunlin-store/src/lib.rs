@@ -2,20 +2,19 @@
 //!
 //! Writes go into the engine's log buffer and memtable on the caller's thread, which is fast. A *committer*
 //! then makes them durable in groups and signals each worker, whose [`StoreHandle`] wakes the waiting requests.
-//! [`threaded`] runs the committer on its own thread, and [`inline`] runs it on virtual time. Reads that miss the
+//! `threaded` runs the committer on its own thread, and `inline` runs it on virtual time. Reads that miss the
 //! caches run on the [`ReadPool`].
 
 mod backlog;
-mod candidates;
 mod changes;
 mod commit_queue;
-pub(crate) mod corruption;
+pub mod corruption;
 mod disk;
 mod error;
+mod filter;
 mod handle;
 mod index_step;
-mod index_terms;
-pub mod inline;
+mod inline;
 mod jobs;
 #[cfg(test)]
 mod jobs_tests;
@@ -30,13 +29,12 @@ mod read_pool_tests;
 mod read_threads;
 #[cfg(test)]
 mod read_threads_tests;
-mod row_filter;
 mod row_sizes;
 mod scan_step;
 mod snapshot;
 #[cfg(test)]
 mod tests;
-pub mod threaded;
+mod threaded;
 mod update;
 mod waiters;
 
@@ -65,9 +63,9 @@ use {
 
 pub use backlog::BacklogMonitor;
 pub use disk::Disk;
-pub(crate) use error::store_error;
+use error::store_error;
 pub use handle::StoreHandle;
-pub use index_terms::term_extractors;
+pub use filter::term_extractors;
 pub use jobs::EngineJob;
 pub use large::LargeRecords;
 pub use meters::Meters;
@@ -154,7 +152,7 @@ pub trait LocalStore: ReplicaStore {
 /// # Errors
 ///
 /// Fails if the store is stopping or has too many jobs. The job has then not run.
-pub(crate) async fn run_job<T: Send + 'static>(
+pub async fn run_job<T: Send + 'static>(
     store: &dyn LocalStore,
     job: impl FnOnce(&Engine) -> T + Send + 'static,
 ) -> Result<T, StoreError> {
@@ -428,12 +426,12 @@ impl StoreCore {
 }
 
 /// Returns the directory of a table's files, relative to the data directory.
-pub(crate) fn table_directory(keyspace: &str, table: &str) -> String {
+pub fn table_directory(keyspace: &str, table: &str) -> String {
     format!("tables/{keyspace}/{table}")
 }
 
 /// Returns `KEYSPACE.TABLE` for a result of [`table_directory`].
-pub(crate) fn table_of_directory(directory: &str) -> String {
+pub fn table_of_directory(directory: &str) -> String {
     directory.strip_prefix("tables/").unwrap_or(directory).replace('/', ".")
 }
 

@@ -10,18 +10,19 @@ use std::fmt;
 const FILES_NAMED_MAX: usize = 3;
 
 /// Corrupt SSTables of one table.
-pub(crate) struct TableCorruption {
-    pub(crate) table: TableId,
+pub struct TableCorruption {
+    /// The table.
+    pub table: TableId,
     /// Keyspace name and table name.
     name: (String, String),
     /// Paths of the corrupt files, relative to the data directory.
-    pub(crate) files: Vec<String>,
+    pub files: Vec<String>,
     /// Whether this node is the only replica of some range of the table.
-    pub(crate) is_only_replica: bool,
+    pub is_only_replica: bool,
 }
 
 /// Returns the corruption detected so far by reads, compactions and `verify`, grouped by table.
-pub(crate) fn find(engine: &Engine, view: &View) -> Vec<TableCorruption> {
+pub fn find(engine: &Engine, view: &View) -> Vec<TableCorruption> {
     let mut files: BTreeMap<TableId, Vec<String>> = BTreeMap::new();
     for (table, file) in engine.corrupt_sstables() {
         files.entry(table).or_default().push(file);
@@ -37,7 +38,7 @@ pub(crate) fn find(engine: &Engine, view: &View) -> Vec<TableCorruption> {
 
 /// Returns the keyspace and table name for a table id, or `?` and the id if the schema has no such table. A Paxos
 /// table has the name of its base table, by which `nodetool` selects it.
-pub(crate) fn name_of(view: &View, table: TableId) -> (String, String) {
+pub fn name_of(view: &View, table: TableId) -> (String, String) {
     let def = view.schema.table_by_id(view.table(table).and_then(|table| table.base).unwrap_or(table));
     def.map_or_else(|| ("?".to_owned(), table.to_string()), |def| (def.keyspace.clone(), def.name.clone()))
 }

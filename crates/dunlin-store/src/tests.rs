@@ -1,0 +1,28 @@
+//! Tests of the store's internals. Those that need real threads and tasks are in `dunlin-server`.
+
+use super::*;
+use dunlin_storage::EngineOptions;
+use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::{InstantRuntime, run};
+use dunlin_types::record::LwwRecord;
+use dunlin_types::schema::ConflictMode;
+use dunlin_types::{HostId, Micros, RecordValue};
+
+#[test]
+fn write_that_starts_to_wait_after_the_last_commit_completes() {
+    let (runtime, fs): (SharedRuntime, _) = (Arc::new(InstantRuntime::default()), Arc::new(MemFs::new()));
+    let engine = Arc::new(Engine::open(fs.clone(), EngineOptions::small()).unwrap());
+    let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins);
+    engine.create_table(table.id, table_options(&table)).unwrap();
+    let lost = Arc::new(LostRanges::open(fs.clone()).unwrap());
+    let disk = Disk::open(fs, Arc::default(), 0);
+    let core = StoreCore::new(engine, lost, disk, runtime.clone(), runtime, 1);
+    let queue = core.add_queue(|| ());
+    let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
+    let record = RecordBytes::from_record(&Record::Latest(LwwRecord::new(HostId([1; 16]), value)));
+    let at = KeyRef::new(TableId(1), Token(7), "k");
+    let position = core.apply_merge(at, &record, Durability::Synced, &queue).unwrap();
+    assert!(!core.has_reached(position, Durability::Synced));
+    core.finish().unwrap();
+    assert_eq!(run(core.add_waiter(position, Durability::Synced, &queue)), Ok(()));
+}
