@@ -51,7 +51,7 @@ mod tests {
         let files = [
             ("lib.rs", "mod store; mod wire; pub use store::{Log, Store};"),
             ("store/mod.rs", "mod log; pub use log::Log; pub struct Store; fn f(s: Store) { s.log(); }"),
-            ("store/log.rs", "use super::Store; use crate::tidy::wire::{self, Frame}; impl Store { fn log() {} }"),
+            ("store/log.rs", "use super::Store; use crate::wire::{self, Frame}; impl Store { fn log() {} }"),
             ("wire.rs", "pub struct Frame;"),
         ];
         let source = |(name, text): (&str, &str)| {
@@ -63,10 +63,10 @@ mod tests {
     #[test]
     fn cycle_is_found_through_every_form_of_path() {
         for extra in [
-            "use crate::tidy::Log;",
-            "use crate::tidy::{store::{Log as Journal}};",
+            "use crate::Log;",
+            "use crate::{store::{Log as Journal}};",
             "use super::store; fn f() { store::Log::open(); }",
-            "fn f(_: crate::tidy::store::log::Log) {}",
+            "fn f(_: crate::store::log::Log) {}",
             "mod inner { use super::super::Log; }",
         ] {
             let expected = ["store/log.rs -> wire.rs: Frame", "wire.rs -> store/log.rs: Log"];
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn reexports_method_calls_comments_and_tests_are_not_dependencies() {
-        for extra in ["", "pub(crate) use crate::tidy::Log;", "// crate::tidy::Log", "#[cfg(test)] use crate::tidy::Log;"] {
+        for extra in ["", "pub(crate) use crate::Log;", "// crate::Log", "#[cfg(test)] use crate::Log;"] {
             assert!(cycles_with("wire.rs", extra).is_empty(), "{extra}");
         }
     }
