@@ -256,6 +256,7 @@ fn message_seeds() -> Vec<Vec<u8>> {
         ReplicaRequest::Read(ReadRequest {
             at: KeyAddress { table, token, key: key() },
             wanted: ReplicaReadKind::Digest,
+            slice: None,
         }),
         ReplicaRequest::Scan(ScanReplicaRequest {
             table,
@@ -279,6 +280,7 @@ fn message_seeds() -> Vec<Vec<u8>> {
     requests.push(ReplicaRequest::LookupRequestId(RequestIdLookup {
         at: KeyAddress { table, token, key: key() },
         id: [4; 16],
+        rows: Vec::new(),
     }));
     requests.extend(scan_steps(table, token, &key()));
     let envelope = |request| Envelope { from: HostId([1; 16]), fence: Fence::default(), request };

@@ -5,9 +5,6 @@
 //! would misread. Each node records that revision as *required*, and from then on rejects such builds.
 
 use crate::system_file;
-use dunlin_replication::message::{
-    COLLECTIONS_REVISION, INDEX_REVISION, PARTITIONS_REVISION, PAXOS_REVISION,
-};
 use dunlin_storage::fs::Fs;
 use dunlin_types::ClusterId;
 use dunlin_types::schema::Schema;
@@ -15,6 +12,11 @@ use std::io;
 
 const FILE: &str = "system/revision";
 const HEAD: &str = "dunlin revision 1\n";
+
+pub(crate) const PARTITIONS_REVISION: u32 = 5;
+pub(crate) const COLLECTIONS_REVISION: u32 = 6;
+pub(crate) const PAXOS_REVISION: u32 = 7;
+pub(crate) const INDEX_REVISION: u32 = 9;
 
 /// The revisions that introduced new kinds of schemas and records.
 pub(crate) const DATA_REVISIONS: [u32; 4] =

@@ -3,13 +3,11 @@
 
 use crate::clocks::ClusterClock;
 use crate::identity::Identity;
+use crate::revision::{COLLECTIONS_REVISION, INDEX_REVISION, PARTITIONS_REVISION, PAXOS_REVISION};
 use crate::schema::acceptor::SchemaAcceptor;
 use crate::shared::MembershipCore;
 use crate::{JoinMode, LostRanges, MembershipParts, MembershipSettings, NoNameResolver, RunLog, SchemaSink};
 use bytes::Bytes;
-use dunlin_replication::message::{
-    COLLECTIONS_REVISION, INDEX_REVISION, PARTITIONS_REVISION, PAXOS_REVISION,
-};
 use dunlin_replication::view::View;
 use dunlin_ring::{Layout, LayoutChain, Member, Partitioner, VnodeCount};
 use dunlin_storage::fs::{Fs, create_dirs};

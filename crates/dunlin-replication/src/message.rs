@@ -17,14 +17,14 @@ pub mod watch;
 
 pub use rejection::ReplicaRejection;
 
-use crate::store::{RecordPage, ScannedRecord, SnapshotRequest};
+use crate::store::{RecordPage, SnapshotRequest};
 use bytes::Bytes;
 use dunlin_ring::Fence;
 use dunlin_transport::codec::{self, CodecError};
 use dunlin_types::partition::Slice;
 use dunlin_types::{
-    ClusterError, Consistency, Context, Dot, Durability, Hlc, HostId, Key, KeyAddress, Micros, Record,
-    RecordBytes, TableId, Token, TokenRange,
+    ClusterError, Consistency, Context, Dot, Durability, Hlc, HostId, Key, KeyAddress, Record, RecordBytes,
+    TableId, Token, TokenRange,
 };
 use hints::{HintsRequest, HintsResponse};
 use repair::{RepairRequest, RepairResponse};
@@ -36,21 +36,6 @@ use std::sync::{Arc, LazyLock};
 /// Revision of the internode protocol, including membership messages. Existing messages never change. A new
 /// variant increments the revision, and is sent only once [`crate::view::View::revision`] has reached it.
 pub const REVISION: u32 = 9;
-
-/// First [`REVISION`] with composite keys, clustering columns and changes to a table's columns.
-pub const PARTITIONS_REVISION: u32 = 5;
-
-/// First protocol revision with collections, user types, vectors and filtering on replicas.
-pub const COLLECTIONS_REVISION: u32 = 6;
-
-/// First protocol revision with conditional statements, serial reads and counters.
-pub const PAXOS_REVISION: u32 = 7;
-
-/// First protocol revision with `WATCH`.
-pub const WATCH_REVISION: u32 = 8;
-
-/// First protocol revision with secondary indexes.
-pub const INDEX_REVISION: u32 = 9;
 
 /// An internode request with its sender and the ring layouts under which it was sent.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -67,10 +52,10 @@ pub struct Envelope {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ReplicaRequest {
     /// Coordinates a write to a `siblings` table. Not idempotent: never resent once it may have arrived.
-    Coordinate(CoordinateRequest),
+    Coordinate(Box<SiblingWrite>),
     /// Merges a record into the replica. Idempotent.
     Merge(MergeRequest),
-    /// Reads the replica's record for a key, or its digest.
+    /// Reads the replica's record for a key, or a slice of a partition.
     Read(ReadRequest),
     /// Reads a page of the replica's records.
     Scan(ScanReplicaRequest),
@@ -84,29 +69,22 @@ pub enum ReplicaRequest {
     Ping,
     /// Takes a snapshot of all tables.
     Snapshot(SnapshotRequest),
-    /// Wraps the encoded [`Envelope`] of a traced request. Since protocol revision 2.
+    /// Wraps the encoded [`Envelope`] of a traced request.
     Traced(Bytes),
-    /// Like `Read`, for rows of the partition whose prefix is the key. Since protocol revision 5.
-    Slice(ReadRequest, Slice),
-    /// Like `Coordinate`, for the writes that it cannot express. Since protocol revision 5.
-    CoordinateRows(Box<SiblingWrite>),
-    /// Like `LookupRequestId`, for a write to the rows with these suffixes in a `siblings` table. Since protocol
-    /// revision 5.
-    LookupRows(RequestIdLookup, Vec<Bytes>),
-    /// Fetches a trace from the node that recorded it. Since protocol revision 5.
+    /// Fetches a trace from the node that recorded it.
     TraceSession(trace::TraceId),
-    /// Changes the batch log. Since protocol revision 5.
+    /// Changes the batch log.
     BatchLog(batch::BatchLogRequest),
-    /// Executes one step of a client's scan. Since protocol revision 6.
+    /// Executes one step of a client's scan.
     ScanStep(Box<scan::ScanStepRequest>),
     /// Executes one step of a Paxos acceptor. Unlike other requests, it may have taken effect even if it is
-    /// rejected. Since protocol revision 7.
+    /// rejected.
     Paxos(Box<paxos::PaxosRequest>),
-    /// Has the replica's proposer decide an operation. Since protocol revision 7.
+    /// Has the replica's proposer decide an operation.
     Propose(Arc<propose::ProposeRequest>),
-    /// Reads for a poll of `WATCH`, or wakes one. Since protocol revision 8.
+    /// Reads for a poll of `WATCH`, or wakes one.
     Watch(Box<watch::WatchMessage>),
-    /// Executes one step of a query that uses an index. Since protocol revision 9.
+    /// Executes one step of a query that uses an index.
     IndexStep(Box<index::IndexStepRequest>),
 }
 
@@ -127,27 +105,6 @@ pub struct SiblingWrite {
     pub durability: Durability,
 }
 
-/// A write of one key, forwarded to the replica that will assign its version.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct CoordinateRequest {
-    /// Table to write to.
-    pub table: TableId,
-    /// Key to write.
-    pub key: Key,
-    /// Value to store; `None` writes a tombstone.
-    pub value: Option<Bytes>,
-    /// Expiry time of the value, if it has a TTL.
-    pub expires: Option<Micros>,
-    /// Causal context that the client has read; `None` makes the write an upsert.
-    pub context: Option<Context>,
-    /// Request id that makes a client's retry idempotent.
-    pub request_id: Option<RequestId>,
-    /// Consistency level: the number of acknowledgements to wait for.
-    pub consistency: Consistency,
-    /// Durability that a replica must reach before it acknowledges.
-    pub durability: Durability,
-}
-
 /// Reason for merging a record, which determines how a replica that is not an owner, or has a full disk,
 /// treats it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -158,18 +115,8 @@ pub enum MergeReason {
     /// write, but accepted when the disk is too full for clients.
     Repair,
     /// Like [`MergeReason::Write`], for a `last_write_wins` write with the client's timestamp. That is never
-    /// adjusted, so the replica does not look for a later one. Since protocol revision 4.
+    /// adjusted, so the replica does not look for a later one.
     TimestampedWrite,
-}
-
-impl MergeReason {
-    /// Returns this reason, or its substitute if not all members support it at protocol `revision`.
-    pub(crate) fn supported_at(self, revision: u32) -> MergeReason {
-        match self {
-            MergeReason::TimestampedWrite if revision < 4 => MergeReason::Write,
-            reason => reason,
-        }
-    }
 }
 
 /// Request to merge a record into a replica.
@@ -233,6 +180,24 @@ pub struct RequestIdLookup {
     pub at: KeyAddress,
     /// Request id to look up.
     pub id: RequestId,
+    /// Key suffixes of the rows, if the write is a bundle in a `siblings` table; empty otherwise.
+    pub rows: Vec<Bytes>,
+}
+
+/// What a replica knows about the write with a given request id.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Lookup {
+    /// The replica does not know the id, or its record does not cover the write.
+    Unknown,
+    /// The replica has the write, or a version that superseded it later.
+    Applied(KnownWrite),
+    /// The replica already had a later timestamp when the `last_write_wins` write arrived.
+    Superseded,
+    /// The replica knows the id, but could not read the record in time.
+    Busy {
+        /// Suggested delay before retrying, in milliseconds.
+        retry_after_ms: u32,
+    },
 }
 
 /// A previously applied write, as found on a replica by its request id.
@@ -245,13 +210,15 @@ pub struct KnownWrite {
     pub record: Record,
 }
 
-/// Request to read one key from a replica.
+/// Request to read one key or one slice from a replica.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ReadRequest {
     /// Table, token and key to read.
     pub at: KeyAddress,
     /// Form in which the record should be returned.
     pub wanted: ReplicaReadKind,
+    /// Rows to read as a bundle. The key is then the prefix of their partition.
+    pub slice: Option<Slice>,
 }
 
 /// Form in which a replica returns a record.
@@ -261,8 +228,7 @@ pub enum ReplicaReadKind {
     Record,
     /// The record's digest; a short record is returned in full instead.
     Digest,
-    /// The record without its siblings' data; a short record is returned in full instead. Since protocol
-    /// revision 3.
+    /// The record without its siblings' data; a short record is returned in full instead.
     Versions,
 }
 
@@ -287,12 +253,9 @@ pub type RecordDigest = Option<[u8; 16]>;
 /// Response to a [`ReplicaRequest`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ReplicaResponse {
-    /// Response to `Coordinate`: the context for the client, or the write's error. The error is also the response
-    /// to `LookupRequestId` from a replica that knows the id but cannot read the record in time; earlier builds
-    /// ignore it.
+    /// Response to `Coordinate`: the context for the client, or the write's error.
     Coordinated(Result<Context, Box<ClusterError>>),
-    /// Response to `Merge`: the record is merged with the requested durability. Also the response to
-    /// `LookupRequestId` for a write that was superseded on arrival.
+    /// Response to `Merge`: the record is merged with the requested durability.
     Merged {
         /// For a client's `last_write_wins` write: the timestamp that the replica already had, if not earlier
         /// than the write's.
@@ -303,29 +266,21 @@ pub enum ReplicaResponse {
     /// Response to a `Read` that requested a digest.
     Digest(RecordDigest),
     /// Response to `Scan`: one page of records.
-    Entries {
-        /// Records in (token, key) order.
-        entries: Vec<ScannedRecord>,
-        /// Whether more records may follow the last entry.
-        truncated: bool,
-    },
+    Page(RecordPage),
     /// The request was rejected and nothing was applied.
     Rejected(ReplicaRejection),
     /// Response to `Repair`.
     Repair(RepairResponse),
     /// Response to `Hints`.
     Hints(HintsResponse),
-    /// Response to `LookupRequestId`; `None` if the replica does not know the write.
-    KnownWrite(Option<KnownWrite>),
+    /// Response to `LookupRequestId`.
+    Lookup(Lookup),
     /// Response to `Ping`.
     Pong,
     /// Response to `Snapshot`: `Ok` once the snapshot is durable, or an error message.
     Snapshot(Result<(), String>),
     /// Response to `Traced`: the encoded inner response and the spans recorded while handling it.
     Traced(Bytes, Vec<trace::Span>),
-    /// Response to `Scan`: a page that ends at the given position, among rows that a range tombstone covers.
-    /// Since protocol revision 5.
-    EntriesUpTo(Vec<ScannedRecord>, (Token, Key)),
     /// Response to `TraceSession`; `None` if the trace is no longer stored.
     TraceSession(Option<Arc<trace::TraceSession>>),
     /// Response to `BatchLog`: the batch is stored durably, or removed.
@@ -346,9 +301,9 @@ pub enum ReplicaResponse {
 /// request. The variant order must match, because both types share one encoding.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) enum RequestRef<'a> {
-    Coordinate(&'a CoordinateRequest),
+    Coordinate(&'a SiblingWrite),
     Merge(&'a MergeRequest),
-    Read { at: KeyAddress<&'a Key>, wanted: ReplicaReadKind },
+    Read { at: KeyAddress<&'a Key>, wanted: ReplicaReadKind, slice: Option<&'a Slice> },
 }
 
 impl RequestRef<'_> {
@@ -375,27 +330,10 @@ impl Envelope {
     }
 }
 
-impl From<RecordPage> for ReplicaResponse {
-    fn from(RecordPage { entries, more, resume }: RecordPage) -> ReplicaResponse {
-        match resume.filter(|_| more) {
-            Some(position) => ReplicaResponse::EntriesUpTo(entries, position),
-            None => ReplicaResponse::Entries { entries, truncated: more },
-        }
-    }
-}
-
 impl ReplicaResponse {
     /// Returns the page of a response to `Scan`; `None` for any other response.
     pub fn into_page(self) -> Option<RecordPage> {
-        match self {
-            ReplicaResponse::Entries { entries, truncated } => {
-                Some(RecordPage { entries, more: truncated, resume: None })
-            }
-            ReplicaResponse::EntriesUpTo(entries, position) => {
-                Some(RecordPage { entries, more: true, resume: Some(position) })
-            }
-            _ => None,
-        }
+        if let ReplicaResponse::Page(page) = self { Some(page) } else { None }
     }
 
     /// Encodes the response for the transport.
@@ -423,9 +361,10 @@ impl ReplicaResponse {
 mod tests {
     use super::hints::{Hint, HintOutcome, HintsPurpose};
     use super::*;
+    use crate::store::ScannedRecord;
     use dunlin_ring::LayoutStamp;
     use dunlin_types::record::SiblingSet;
-    use dunlin_types::{Actor, Generation, RecordValue};
+    use dunlin_types::{Actor, Generation, Micros, RecordValue};
     use proptest::prelude::*;
 
     fn record(data: Vec<u8>) -> Record {
@@ -466,19 +405,25 @@ mod tests {
                 created: Micros(1),
                 metadata: Bytes::from_static(b"{}"),
             }),
-            ReplicaRequest::Coordinate(CoordinateRequest {
+            ReplicaRequest::Coordinate(Box::new(SiblingWrite {
                 table: TableId(1),
                 key: key.clone(),
-                value: Some(Bytes::from_static(b"v")),
-                expires: Some(Micros(4)),
-                context: Some(context.clone()),
+                rows: smallvec::smallvec![RowWrite {
+                    key: key.clone(),
+                    value: Some(Bytes::from_static(b"v")),
+                    is_row: false,
+                    is_partial: false,
+                    expires: Some(Micros(4)),
+                    context: Some(context.clone()),
+                }],
                 request_id: Some([8; 16]),
                 consistency: Consistency::EachQuorum,
                 durability: Durability::Buffered,
-            }),
+            })),
             ReplicaRequest::Read(ReadRequest {
                 at: KeyAddress { table: TableId(1), token: Token(2), key: key.clone() },
                 wanted: ReplicaReadKind::Digest,
+                slice: None,
             }),
             ReplicaRequest::Scan(ScanReplicaRequest {
                 table: TableId(1),
@@ -499,6 +444,7 @@ mod tests {
             ReplicaRequest::LookupRequestId(RequestIdLookup {
                 at: KeyAddress { table: TableId(1), token: Token(2), key: key.clone() },
                 id: [7; 16],
+                rows: vec![Bytes::from_static(b"r")],
             }),
         ];
         for request in requests {
@@ -519,12 +465,8 @@ mod tests {
         let (at, wanted) =
             (KeyAddress { table: TableId(1), token: Token(2), key: &key }, ReplicaReadKind::Digest);
         let owned = KeyAddress { table: at.table, token: at.token, key: key.clone() };
-        let read = envelope(ReplicaRequest::Read(ReadRequest { at: owned, wanted }));
-        assert_eq!(RequestRef::Read { at, wanted }.encode(read.from, read.fence), read.encode());
-        assert!(
-            read.encode().ends_with(&[2, 1, 2, 1, b'k', 1]),
-            "the encoding is compatible with older builds, which read three fields and a flag"
-        );
+        let read = envelope(ReplicaRequest::Read(ReadRequest { at: owned, wanted, slice: None }));
+        assert_eq!(RequestRef::Read { at, wanted, slice: None }.encode(read.from, read.fence), read.encode());
         let merge = merge("k", vec![1]);
         let ReplicaRequest::Merge(request) = &merge.request else { panic!("{merge:?}") };
         assert_eq!(RequestRef::Merge(request).encode(merge.from, merge.fence), merge.encode());
@@ -538,14 +480,14 @@ mod tests {
             )))),
             ReplicaResponse::Merged { superseded_by: None },
             ReplicaResponse::Merged { superseded_by: Some(Micros(7)) },
-            ReplicaResponse::KnownWrite(Some(KnownWrite {
+            ReplicaResponse::Lookup(Lookup::Applied(KnownWrite {
                 mark: WriteMark::Time(Micros(3)),
                 record: record(vec![2]),
             })),
             ReplicaResponse::Record(None),
             ReplicaResponse::Record(Some(RecordBytes::from_record(&record(vec![3; 300])))),
             ReplicaResponse::Digest(Some([4; 16])),
-            ReplicaResponse::Entries { entries: vec![entry], truncated: true },
+            ReplicaResponse::Page(RecordPage { entries: vec![entry], more: true, resume: None }),
             ReplicaResponse::Rejected(ReplicaRejection::StaleLayout(LayoutStamp { version: 4, digest: 5 })),
             ReplicaResponse::Hints(HintsResponse {
                 outcomes: vec![HintOutcome::Accepted, HintOutcome::Rejected],

@@ -19,7 +19,7 @@ pub(crate) fn all_decodable(entries: &[ScannedRecord]) -> bool {
 }
 
 /// One page of records from a range scan.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct RecordPage {
     /// Records in (token, key) order.
     pub entries: Vec<ScannedRecord>,

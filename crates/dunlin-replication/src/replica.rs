@@ -24,7 +24,6 @@ use crate::watch::serve::serve_watch;
 use bytes::Bytes;
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_transport::{Incoming, Lane};
-use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, boxed};
 use dunlin_types::{
     Hlc, HostId, Key, MonoTime, Record, RecordBytes, TableDef, TableId, Token, TokenRange, runtime,
@@ -136,9 +135,8 @@ impl Replica {
         [request.limit, request.bytes] = [limit, bytes].map(|max| u32::try_from(max).unwrap_or(u32::MAX));
         let response =
             self.handle(Envelope { from, fence, request: ReplicaRequest::Scan(request) }, timeout).await;
-        if let ReplicaResponse::Entries { entries, .. } | ReplicaResponse::EntriesUpTo(entries, _) = &response
-        {
-            foreground.throttle(runtime, entries).await;
+        if let ReplicaResponse::Page(page) = &response {
+            foreground.throttle(runtime, &page.entries).await;
         }
         response
     }
@@ -153,10 +151,7 @@ impl Replica {
     fn start(&self, Envelope { from, fence, request }: Envelope, timeout: Duration) -> StartedRequest<'_> {
         let started = match request {
             ReplicaRequest::Merge(request) => self.merge(from, fence, request),
-            ReplicaRequest::Read(request) => self.read(from, fence, request, None, timeout),
-            ReplicaRequest::Slice(request, slice) if slice.is_valid() => {
-                self.read(from, fence, request, Some(&slice), timeout)
-            }
+            ReplicaRequest::Read(request) => self.read(from, fence, request, timeout),
             ReplicaRequest::Paxos(request) => Ok(StartedRequest::Other(boxed(async move {
                 self.vote((from, fence), &request, timeout)
                     .await
@@ -208,18 +203,8 @@ impl Replica {
         request: ReplicaRequest,
         timeout: Duration,
     ) -> Result<ReplicaResponse, ReplicaRejection> {
-        let lookup = |request, rows: Vec<Bytes>| async move {
-            let found = self.coordinator.lookup_request_id(request, &rows, timeout).await;
-            found.map_err(|error| store_rejection(&self.core, error))
-        };
         match request {
-            ReplicaRequest::Coordinate(request) => {
-                self.check_serving()?;
-                let kind = self.core.views.peek().table(request.table).map(|table| table.def.value_kind);
-                let write = SiblingWrite::from_single(request, kind.ok_or(ReplicaRejection::UnknownTable)?);
-                self.coordinate(write, (from, fence), timeout).await
-            }
-            ReplicaRequest::CoordinateRows(write) => {
+            ReplicaRequest::Coordinate(write) => {
                 self.check_serving()?;
                 self.coordinate(*write, (from, fence), timeout).await
             }
@@ -234,8 +219,10 @@ impl Replica {
             ReplicaRequest::Scan(_) | ReplicaRequest::ScanStep(_) | ReplicaRequest::IndexStep(_) => {
                 self.handle_scan((from, fence), request, timeout).await
             }
-            ReplicaRequest::LookupRequestId(request) => lookup(request, Vec::new()).await,
-            ReplicaRequest::LookupRows(request, rows) => lookup(request, rows).await,
+            ReplicaRequest::LookupRequestId(request) => {
+                let found = self.coordinator.lookup_request_id(&request, timeout).await;
+                found.map(ReplicaResponse::Lookup).map_err(|error| store_rejection(&self.core, error))
+            }
             ReplicaRequest::Hints(request) => {
                 boxed(self.coordinator.hints.receive(&self.core, from, fence, request))
                     .await
@@ -251,12 +238,11 @@ impl Replica {
             ReplicaRequest::Snapshot(request) => {
                 Ok(ReplicaResponse::Snapshot(snapshot_local(&*self.core.local.store, request).await))
             }
-            // Nested traces are invalid; merges, reads, votes and valid slices are handled in `start`.
+            // Nested traces are invalid; merges, reads and votes are handled in `start`.
             ReplicaRequest::Traced(_)
             | ReplicaRequest::Merge(_)
             | ReplicaRequest::Paxos(_)
-            | ReplicaRequest::Read(_)
-            | ReplicaRequest::Slice(..) => Err(ReplicaRejection::Malformed),
+            | ReplicaRequest::Read(_) => Err(ReplicaRejection::Malformed),
         }
     }
 
@@ -270,7 +256,7 @@ impl Replica {
         match request {
             ReplicaRequest::Scan(request) => {
                 let ranges = (request.table, &[request.range][..]);
-                self.scan(sender, ranges, timeout, |_| local.scan(request)).await.map(Into::into)
+                self.scan(sender, ranges, timeout, |_| local.scan(request)).await.map(ReplicaResponse::Page)
             }
             ReplicaRequest::ScanStep(step) if step.is_valid() => {
                 let ranges = (step.table, &[step.source.tokens()][..]);
@@ -400,12 +386,14 @@ impl Replica {
         from: HostId,
         fence: Fence,
         request: ReadRequest,
-        slice: Option<&Slice>,
         timeout: Duration,
     ) -> Result<StartedRequest<'_>, ReplicaRejection> {
-        let ReadRequest { at, wanted } = request;
+        let ReadRequest { at, wanted, slice } = request;
+        if slice.as_ref().is_some_and(|slice| !slice.is_valid()) {
+            return Err(ReplicaRejection::Malformed);
+        }
         check_read(&self.core, &self.core.views.peek(), from, fence, at.table, &[at.token])?;
-        let record = match self.core.local.read(at.borrowed(), slice) {
+        let record = match self.core.local.read(at.borrowed(), slice.as_ref()) {
             // Dropped when the sender stops waiting, so that an overloaded disk does not serve abandoned reads.
             MaybeReady::Pending(read) => {
                 let shared = self.core.runtime.clone();
@@ -482,10 +470,9 @@ fn without_data(record: RecordBytes, table: &TableDef) -> RecordBytes {
 fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
     let (one, hints) = match request {
         ReplicaRequest::Coordinate(request) => (Some(request.table), None),
-        ReplicaRequest::CoordinateRows(write) => (Some(write.table), None),
-        ReplicaRequest::Merge(MergeRequest { at, .. })
-        | ReplicaRequest::Read(ReadRequest { at, .. })
-        | ReplicaRequest::Slice(ReadRequest { at, .. }, _) => (Some(at.table), None),
+        ReplicaRequest::Merge(MergeRequest { at, .. }) | ReplicaRequest::Read(ReadRequest { at, .. }) => {
+            (Some(at.table), None)
+        }
         ReplicaRequest::Scan(request) => (Some(request.table), None),
         ReplicaRequest::ScanStep(request) => (Some(request.table), None),
         ReplicaRequest::IndexStep(request) => (Some(request.table), None),
@@ -494,7 +481,6 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         ReplicaRequest::Hints(request) => (None, Some(&request.hints)),
         ReplicaRequest::BatchLog(BatchLogRequest::Store(batch)) => (None, Some(&batch.writes)),
         ReplicaRequest::LookupRequestId(_)
-        | ReplicaRequest::LookupRows(..)
         | ReplicaRequest::BatchLog(BatchLogRequest::Remove(_))
         | ReplicaRequest::Repair(_)
         | ReplicaRequest::Propose(_)

@@ -2,9 +2,9 @@
 
 use super::MembershipState;
 use crate::message::gossiped_value;
+use crate::revision::PARTITIONS_REVISION;
 use crate::revision::{BUILD_TOO_OLD, DATA_REVISIONS, announced, required_by};
 use dunlin_gossip::{Delta, key};
-use dunlin_replication::message::PARTITIONS_REVISION;
 use dunlin_types::HostId;
 use dunlin_types::schema::Schema;
 use std::collections::BTreeSet;

@@ -3,7 +3,6 @@
 use super::page::ResultPage;
 use crate::error::QueryError;
 use dunlin_replication::coordinator::{IndexScanRequest, ScanRequest};
-use dunlin_replication::message::INDEX_REVISION;
 use dunlin_replication::message::index::IndexStepRequest;
 use dunlin_replication::message::scan::{ScanBatch, ScanFilter, ScanSource, ScanStepRequest};
 use dunlin_types::filter::{ColumnFilter, ValueTest};
@@ -33,7 +32,6 @@ pub(super) async fn read_step(
     let (table, consistency, limit) =
         (Arc::clone(&request.table), request.consistency.without_paxos(), size.records());
     let leading = page.indexes.leading(request, matches!(source, ScanSource::Partition { .. }));
-    let leading = leading.filter(|_| page.services.view().revision >= INDEX_REVISION);
     let step = match (source, replica_filter(page), leading) {
         (source, Some(filter), Some((position, predicate))) => {
             let step = IndexScanRequest {

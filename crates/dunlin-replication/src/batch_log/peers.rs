@@ -2,7 +2,7 @@
 
 use crate::core::{ReplicationCore, decode_response};
 use crate::message::batch::{BatchId, BatchLogRequest, LoggedBatch};
-use crate::message::{Envelope, PARTITIONS_REVISION, ReplicaRequest, ReplicaResponse};
+use crate::message::{Envelope, ReplicaRequest, ReplicaResponse};
 use crate::peer::PeerNode;
 use crate::view::View;
 use dunlin_transport::Lane;
@@ -28,7 +28,7 @@ impl BatchPeers {
     /// Chooses live members that are not leaving: preferably serving ones, in this data centre, on other racks.
     /// Ties go by the id, so that repeated attempts choose the same nodes.
     pub fn choose(view: &View, id: BatchId) -> BatchPeers {
-        let Some(layout) = view.newest_layout().filter(|_| view.revision >= PARTITIONS_REVISION) else {
+        let Some(layout) = view.newest_layout() else {
             return BatchPeers(Vec::new());
         };
         let mut peers: Vec<_> =

@@ -164,7 +164,7 @@ fn close_ended_incarnations(set: &mut SiblingSet, actor: Actor, local: &impl Loc
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::CoordinateRequest;
+    use crate::message::rows::RowWrite;
     use dunlin_types::schema::ConflictMode;
     use dunlin_types::{Consistency, Context, Durability, HostId, Key, RecordValue, TableId};
 
@@ -210,12 +210,19 @@ mod tests {
         let actor = Actor { host: HostId::from_words(1, 2), generation: Generation(7) };
         for (complete, kept) in [(true, false), (false, true)] {
             let table = &TableDef::key_value(TableId(1), "ks", "t", ConflictMode::Siblings);
-            let request = CoordinateRequest {
-                table: table.id,
-                key: Key::new("k").expect("a key"),
+            let key = Key::new("k").expect("a key");
+            let row = RowWrite {
+                key: key.clone(),
                 value: Some("new".into()),
+                is_row: false,
+                is_partial: false,
                 expires: None,
                 context: Some(Context::new()),
+            };
+            let write = SiblingWrite {
+                table: table.id,
+                key,
+                rows: [row].into(),
                 request_id: None,
                 consistency: Consistency::One,
                 durability: Durability::Synced,
@@ -224,7 +231,7 @@ mod tests {
                 actor,
                 dots: &AtomicU64::new(5),
                 table,
-                write: &SiblingWrite::from_single(request, table.value_kind),
+                write: &write,
                 now: Hlc::default(),
                 requests: &IdempotencyCache::new(1),
                 observed: &Observed::Rows([PriorState::Nothing].into()),

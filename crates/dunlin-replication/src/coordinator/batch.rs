@@ -69,13 +69,8 @@ impl Coordinator {
                 .map(|request| request.timeout)
                 .fold(core.config.repair.purge_margin / 4, Duration::max),
         );
-        let revision = core.views.peek().revision;
-        let begin = |time| BatchPreparation {
-            open: self.hints.batches.begin(core.actor),
-            time,
-            revision,
-            bytes: 0.into(),
-        };
+        let begin =
+            |time| BatchPreparation { open: self.hints.batches.begin(core.actor), time, bytes: 0.into() };
         let mut batch = begin(self.write_time());
         let mut parts = self.prepare_parts(&batch, requests, end).await?;
         if let Some(latest) = parts.iter().filter_map(|part| part.latest).max() {
@@ -105,7 +100,7 @@ impl Coordinator {
         let mut parts = Vec::with_capacity(requests.len());
         let prepare = |index: usize| async move {
             let request = &requests[index];
-            batch.reserve(request, request.validate(batch.time.wall, batch.revision)?)?;
+            batch.reserve(request, request.validate(batch.time.wall)?)?;
             boxed(self.prepare_part(batch, (index, request), self.step_deadline(request, end))).await
         };
         for first in (0..requests.len()).step_by(PARTS_IN_PARALLEL) {

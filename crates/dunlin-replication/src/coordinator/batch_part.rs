@@ -29,8 +29,6 @@ const DOTS_MAX: usize = 8;
 pub(super) struct BatchPreparation {
     pub open: OpenBatch,
     pub time: WriteTime,
-    /// Protocol revision for which the requests were validated.
-    pub revision: u32,
     /// Size of the keys and values that the batch writes or has read, in bytes.
     pub bytes: AtomicUsize,
 }
@@ -120,7 +118,7 @@ impl Coordinator {
         request: &PutRequest,
         deadline: MonoTime,
     ) -> Result<SiblingWrite, Box<ClusterError>> {
-        let named = request.sibling_write(batch.time.wall, batch.revision)?;
+        let named = request.sibling_write(batch.time.wall)?;
         let (mut reader, mut deletions) = (RangeReader::new(request, &named), PerRow::new());
         while !reader.is_done() {
             deletions.extend(reader.next_page(self, deadline).await?);
@@ -169,7 +167,7 @@ impl Coordinator {
         part: &BatchPart<'_>,
     ) -> Result<VersionedWrite, Box<ClusterError>> {
         let (None, Some((write, rows))) = (&part.known, &part.siblings) else {
-            return Ok(self.stamp(part.request, part.known.clone(), batch.time, batch.revision));
+            return Ok(self.stamp(part.request, part.known.clone(), batch.time));
         };
         let (table, dot, mut sets) = (&part.target.table.def, batch.open.id, PerRow::new());
         for (row, ReadRow { set, is_complete }) in write.rows.iter().zip(rows) {

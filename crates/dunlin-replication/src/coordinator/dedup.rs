@@ -9,17 +9,17 @@
 
 use super::Coordinator;
 use super::calls::ReplicaCalls;
+use super::errors::not_applied;
 use super::target::RequestTarget;
 use crate::core::decode_response;
 use crate::message::{
-    Envelope, KnownWrite, ReplicaRequest, ReplicaResponse, RequestId, RequestIdLookup, WriteMark,
+    Envelope, KnownWrite, Lookup, ReplicaRequest, ReplicaResponse, RequestId, RequestIdLookup, WriteMark,
 };
 use crate::peer::PeerNode;
 use crate::quorum::Mask;
 use crate::store::StoreError;
 use bytes::Bytes;
 use dunlin_transport::Lane;
-use dunlin_types::error::WriteApplied;
 use dunlin_types::partition::Bundle;
 use dunlin_types::runtime::timeout;
 use dunlin_types::{ClusterError, ErrorCode, Key, KeyRef, MonoTime, Record};
@@ -39,25 +39,25 @@ struct LookupResponses {
     not_applied: Mask,
     /// Whether a replica already had a later timestamp when the write first arrived.
     was_superseded: bool,
-    /// Error of a node that knows the request id, but could not read its record in time.
-    unchecked: Option<Box<ClusterError>>,
+    /// Retry delay in milliseconds, from a node that knows the request id but could not read its record in time.
+    busy: Option<u32>,
 }
 
 impl LookupResponses {
-    fn record(&mut self, index: usize, response: ReplicaResponse) {
+    fn record(&mut self, index: usize, response: Lookup) {
         match response {
-            ReplicaResponse::KnownWrite(Some(recalled)) => {
+            Lookup::Applied(recalled) => {
                 // The write may have been repeated with a later timestamp that reached only some replicas, so
                 // keep the latest.
                 let both = self.found.take().into_iter().chain([recalled]);
                 self.found = both.max_by_key(|known| (known.record.written_max(), known.mark.time()));
             }
-            ReplicaResponse::KnownWrite(None) => self.not_applied |= 1 << index,
-            ReplicaResponse::Merged { .. } => {
-                (self.not_applied, self.was_superseded) = (self.not_applied | 1 << index, true)
+            Lookup::Unknown => self.not_applied |= 1 << index,
+            Lookup::Superseded => {
+                self.not_applied |= 1 << index;
+                self.was_superseded = true;
             }
-            ReplicaResponse::Coordinated(Err(error)) => self.unchecked = Some(error),
-            _ => {}
+            Lookup::Busy { retry_after_ms } => self.busy = Some(retry_after_ms),
         }
     }
 
@@ -84,27 +84,26 @@ impl Coordinator {
         deadline: MonoTime,
     ) -> Result<Option<KnownWrite>, Box<ClusterError>> {
         let core = &self.core;
-        let request = RequestIdLookup { at: target.address(key.clone()), id };
+        let request = RequestIdLookup { at: target.address(key.clone()), id, rows: rows.to_vec() };
         let mut lookup = LookupResponses::default();
-        if let Ok(response) = self.lookup_request_id(request.clone(), rows, core.remaining(deadline)).await {
+        if let Ok(response) = self.lookup_request_id(&request, core.remaining(deadline)).await {
             // A node that is no longer a replica may still store the write.
             match (target.replicas.index_of(core.me()), response) {
                 (Some(index), response) => lookup.record(index, response),
-                (None, ReplicaResponse::KnownWrite(found)) => lookup.found = found,
-                (None, ReplicaResponse::Coordinated(Err(error))) => lookup.unchecked = Some(error),
+                (None, Lookup::Applied(found)) => lookup.found = Some(found),
+                (None, Lookup::Busy { retry_after_ms }) => lookup.busy = Some(retry_after_ms),
                 (None, _) => {}
             }
         }
         let is_elsewhere = lookup.found.is_none();
         if !lookup.is_conclusive() {
-            let request = match rows {
-                [] => ReplicaRequest::LookupRequestId(request),
-                _ => ReplicaRequest::LookupRows(request, rows.to_vec()),
-            };
-            self.query_peers(target, request, &mut lookup, deadline).await;
+            self.query_peers(target, ReplicaRequest::LookupRequestId(request), &mut lookup, deadline).await;
         }
-        if let (None, Some(mut error)) = (&lookup.found, lookup.unchecked) {
-            error.consistency = Some(target.level);
+        if let (None, Some(retry_after_ms)) = (&lookup.found, lookup.busy) {
+            let message = "a replica is too busy to check whether this request was already applied: retry later \
+                           with the same request id";
+            let mut error = not_applied(ErrorCode::Overloaded, message, target.level);
+            error.retry_after_ms = Some(retry_after_ms);
             return Err(error);
         }
         // If the write was superseded on some replica and cannot have met its level on the rest, it must be
@@ -117,37 +116,26 @@ impl Coordinator {
         Ok(found)
     }
 
-    /// Looks up a request id on this node, and returns the response to a `LookupRequestId` request, for
-    /// which the caller waits for at most `wait`.
+    /// Looks up a request id on this node, for a caller that waits for at most `wait`.
     pub(crate) async fn lookup_request_id(
         &self,
-        request: RequestIdLookup,
-        rows: &[Bytes],
+        RequestIdLookup { at, id, rows }: &RequestIdLookup,
         wait: Duration,
-    ) -> Result<ReplicaResponse, StoreError> {
-        let RequestIdLookup { at, id } = request;
-        let Some(write) = self.requests.get(id, at.table, &at.key) else {
-            return Ok(match self.requests.superseded_by(id, at.table, &at.key) {
-                None => ReplicaResponse::KnownWrite(None),
-                superseded_by => ReplicaResponse::Merged { superseded_by },
-            });
+    ) -> Result<Lookup, StoreError> {
+        let Some(write) = self.requests.get(*id, at.table, &at.key) else {
+            let superseded_by = self.requests.superseded_by(*id, at.table, &at.key);
+            return Ok(superseded_by.map_or(Lookup::Unknown, |_| Lookup::Superseded));
         };
         // A cached id counts only if the stored record covers the write. The read gets half of the time: without
         // a response, the caller would take this node for unreachable and apply the write again.
         let read = self.read_covering(at.borrowed(), rows, write.mark);
-        let record = match timeout(&*self.core.runtime, wait / 2, read).await {
+        Ok(match timeout(&*self.core.runtime, wait / 2, read).await {
             None | Some(Err(StoreError::Overloaded)) => {
-                let message = "a replica is too busy to check whether this request was already applied: retry \
-                               later with the same request id";
-                let mut error = ClusterError::new(ErrorCode::Overloaded, message);
-                error.applied = Some(WriteApplied::No);
-                error.retry_after_ms = Some(self.retry_after_ms());
-                return Ok(ReplicaResponse::Coordinated(Err(Box::new(error))));
+                Lookup::Busy { retry_after_ms: self.retry_after_ms() }
             }
-            Some(record) => record?,
-        };
-
-        Ok(ReplicaResponse::KnownWrite(record.map(|record| KnownWrite { mark: write.mark, record })))
+            Some(record) => record?
+                .map_or(Lookup::Unknown, |record| Lookup::Applied(KnownWrite { mark: write.mark, record })),
+        })
     }
 
     /// Returns the record for a [`KnownWrite`], if the local replica has the write or what superseded it.
@@ -201,7 +189,7 @@ impl Coordinator {
                 if response.is_ok() {
                     pending.retain(|(other, _)| *other != index);
                 }
-                if let Ok(response) = decode_response(response) {
+                if let Ok(ReplicaResponse::Lookup(response)) = decode_response(response) {
                     lookup.record(index, response);
                 }
             }

@@ -11,10 +11,6 @@ use dunlin_types::limits::ROW_BYTES_MAX;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, NotReadyReason, ReplicaOutcome, TableDef};
 use smallvec::SmallVec;
 
-/// First internode protocol revision in which a replica that reports overload has certainly not applied the
-/// write. Older builds also report overload when they apply a write but cannot wait for the commit log.
-const OVERLOAD_UNAPPLIED_SINCE: u32 = 3;
-
 /// Outcome of a request at each replica, by replica index; `None` while no response has arrived.
 pub(crate) type ReplicaOutcomes = SmallVec<[Option<ReplicaOutcome>; 6]>;
 
@@ -63,14 +59,9 @@ impl ConsistencyFailure<'_> {
     /// Returns OVERLOADED with `applied=no` if every live replica rejected a write for overload. The caller checks that
     /// no earlier attempt can have applied it.
     pub fn overloaded(&self, retry_after_ms: u32) -> Option<Box<ClusterError>> {
-        let RequestTarget { view, replicas, .. } = self.target;
-        let rejected = |(host, outcome): (&HostId, &Option<ReplicaOutcome>)| match outcome {
-            Some(ReplicaOutcome::Overloaded) => *host == view.me || view.revision >= OVERLOAD_UNAPPLIED_SINCE,
-            other => *other == Some(ReplicaOutcome::Down),
-        };
-        if !self.outcomes.contains(&Some(ReplicaOutcome::Overloaded))
-            || !replicas.hosts.iter().zip(self.outcomes).all(rejected)
-        {
+        let rejected =
+            |outcome: &Option<_>| matches!(outcome, Some(ReplicaOutcome::Overloaded | ReplicaOutcome::Down));
+        if !self.outcomes.contains(&Some(ReplicaOutcome::Overloaded)) || !self.outcomes.iter().all(rejected) {
             return None;
         }
         let message = "every live replica is overloaded: retry later, and check `nodetool status` for a compaction \
@@ -202,7 +193,6 @@ pub(crate) fn rejection_error(
             ErrorCode::DiskFull
         }
         ReplicaRejection::NotServing(_)
-        | ReplicaRejection::NotReady
         | ReplicaRejection::StaleLayout(_)
         | ReplicaRejection::Behind(_)
         | ReplicaRejection::NotOwner(_) => ErrorCode::NotReady,
@@ -246,7 +236,6 @@ pub(crate) fn outcome_of(rejection: &ReplicaRejection) -> ReplicaOutcome {
         ReplicaRejection::Overloaded { .. } => ReplicaOutcome::Overloaded,
         ReplicaRejection::UnknownTable => ReplicaOutcome::UnknownTable,
         ReplicaRejection::NotServing(obstacle) => ReplicaOutcome::NotServing(*obstacle),
-        ReplicaRejection::NotReady => ReplicaOutcome::NotServing(NotReadyReason::Starting),
         ReplicaRejection::DiskFull => ReplicaOutcome::NotServing(NotReadyReason::DiskFull),
         ReplicaRejection::ReadOnly(_) => ReplicaOutcome::NotServing(NotReadyReason::LogClosed),
         ReplicaRejection::Corrupt(_) => ReplicaOutcome::Corrupt,

@@ -12,9 +12,7 @@ use super::tracker::{ReadReply, ReadStep, ReadTracker};
 use super::{Coordinator, GetRequest, read_at_any_error};
 use crate::core::{ReplicationCore, count, decode_response};
 use crate::hot_keys::KeyAccess;
-use crate::message::{
-    Envelope, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef,
-};
+use crate::message::{ReplicaReadKind, ReplicaRejection, ReplicaResponse, RequestRef};
 use crate::quorum::{Mask, is_strong};
 use crate::view::{ReplicaSet, View};
 use bytes::Bytes;
@@ -448,12 +446,8 @@ impl<'a> ReadExecutor<'a> {
     }
 
     fn request_body(&self, wanted: ReplicaReadKind) -> Bytes {
-        let (from, fence) = (self.core.me(), self.target.view.fence);
-        let Some(slice) = self.slice else {
-            return RequestRef::Read { at: self.target.address(self.key), wanted }.encode(from, fence);
-        };
-        let read = ReadRequest { at: self.target.address(self.key.clone()), wanted };
-        Envelope { from, fence, request: ReplicaRequest::Slice(read, slice.clone()) }.encode()
+        let request = RequestRef::Read { at: self.target.address(self.key), wanted, slice: self.slice };
+        request.encode(self.core.me(), self.target.view.fence)
     }
 
     fn handle_response(&mut self, (index, response): (usize, ReplicaReadResult)) {

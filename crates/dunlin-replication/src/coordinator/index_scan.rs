@@ -21,8 +21,7 @@ const EXTRA_CANDIDATES: u32 = 8;
 
 impl Coordinator {
     /// Like [`Coordinator::scan`], but examines only the rows that meet the leading predicate on some replica. Also
-    /// returns whether all replicas that responded have built the index. Requires
-    /// [`INDEX_REVISION`](crate::message::INDEX_REVISION). Cancel-safe.
+    /// returns whether all replicas that responded have built the index. Cancel-safe.
     ///
     /// # Errors
     ///

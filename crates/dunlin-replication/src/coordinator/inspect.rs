@@ -3,9 +3,7 @@
 
 use super::Coordinator;
 use crate::message::trace::{TraceId, TraceSession};
-use crate::message::{
-    Envelope, PARTITIONS_REVISION, ReadRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse,
-};
+use crate::message::{Envelope, ReadRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
 use crate::view::View;
 use dunlin_transport::Lane;
 use dunlin_types::partition::Slice;
@@ -26,8 +24,9 @@ impl Coordinator {
         timeout: Duration,
     ) -> Vec<Result<Option<Record>, String>> {
         let read_one = |host: &HostId| {
-            let request = ReadRequest { at: at.clone(), wanted: ReplicaReadKind::Record };
-            self.read_replica(view, *host, request, slice, timeout)
+            let request =
+                ReadRequest { at: at.clone(), wanted: ReplicaReadKind::Record, slice: slice.cloned() };
+            self.read_replica(view, *host, request, timeout)
         };
         join_all(hosts.iter().map(read_one)).await
     }
@@ -37,7 +36,7 @@ impl Coordinator {
     pub async fn read_trace(&self, id: TraceId, timeout: Duration) -> Option<Arc<TraceSession>> {
         let (core, view) = (&self.core, self.core.views.load());
         let recorded_it = |host: HostId| id.ends_with(&host.0[..6]);
-        if recorded_it(core.me()) || view.revision < PARTITIONS_REVISION {
+        if recorded_it(core.me()) {
             return core.traces.get(id);
         }
         let peer = view.peers.values().find(|peer| recorded_it(peer.host) && view.is_alive(peer.host))?;
@@ -54,20 +53,16 @@ impl Coordinator {
         view: &View,
         host: HostId,
         request: ReadRequest,
-        slice: Option<&Slice>,
         timeout: Duration,
     ) -> Result<Option<Record>, String> {
         let core = &self.core;
         let record = if host == core.me() {
-            let read = core.local.read(request.at.borrowed(), slice);
+            let read = core.local.read(request.at.borrowed(), request.slice.as_ref());
             read.await.map_err(|error| error.to_string())?
         } else {
             let peer = view.peers.get(&host).filter(|_| view.is_alive(host));
             let peer = peer.ok_or(ReplicaOutcome::Down.name())?;
-            let request = match slice {
-                Some(slice) => ReplicaRequest::Slice(request, slice.clone()),
-                None => ReplicaRequest::Read(request),
-            };
+            let request = ReplicaRequest::Read(request);
             let body = Envelope { from: core.me(), fence: view.fence, request }.encode();
             match core.call(peer, Lane::Request, body, timeout).await {
                 Ok(ReplicaResponse::Record(record)) => record,

@@ -68,7 +68,6 @@ impl ReplicationCore {
         let body = Envelope { from: self.me(), fence: view.fence, request: ReplicaRequest::Ping }.encode();
         match self.call(peer, Lane::Request, body, wait.clamp(PING_TIMEOUT_MIN, PING_TIMEOUT_MAX)).await {
             Ok(ReplicaResponse::Rejected(ReplicaRejection::NotServing(_))) => false,
-            // An older build rejects the ping as malformed, which still shows that it is up.
             Ok(_) => true,
             Err(_) => {
                 peer.liveness.record_timeout(self.runtime.mono());

@@ -2,8 +2,6 @@
 
 use super::PutRequest;
 use super::errors::not_applied;
-use crate::message::PARTITIONS_REVISION;
-use crate::message::rows::has_added_columns;
 use bytes::Bytes;
 use dunlin_types::limits::{
     KEY_BYTES_MAX, MUTATION_BYTES_MAX, MUTATION_CHANGES_MAX, TIMESTAMP_AHEAD_MAX_US, VALUE_BYTES_MAX,
@@ -72,30 +70,23 @@ impl PutRequest {
         })
     }
 
-    /// Returns whether every write must be a plain value, because a member cannot merge those with rows yet.
-    pub(super) fn is_plain_only(&self, revision: u32) -> bool {
-        revision < PARTITIONS_REVISION
-            && self.table.value_kind == ValueKind::Plain
-            && !has_added_columns(&self.table)
-    }
-
     /// Returns the plain value or tombstone as which a change is stored; `None` if it is stored as a row.
-    pub(super) fn plain_value(&self, change: &Change, revision: u32) -> Option<Option<Bytes>> {
+    pub(super) fn plain_value(&self, change: &Change) -> Option<Option<Bytes>> {
         let cells = if let ChangeKind::Write { cells, .. } = &change.kind { &cells[..] } else { &[] };
         match cells {
             _ if self.table.value_kind == ValueKind::Row || !change.kind.elements().is_empty() => None,
             [(MARKER, Some(_)), (PLAIN_COLUMN, value @ Some(_))] => Some(value.clone()),
-            _ => self.is_plain_only(revision).then(|| cells.last().and_then(|(_, value)| value.clone())),
+            _ => None,
         }
     }
 
     /// Checks the request against the limits and the clock. Returns the size of its keys and values in bytes.
-    pub(super) fn validate(&self, wall: Micros, revision: u32) -> Result<usize, Box<ClusterError>> {
+    pub(super) fn validate(&self, wall: Micros) -> Result<usize, Box<ClusterError>> {
         let (changes, mut bytes) = (&self.mutation.changes, 0);
         self.check_size("the write to one partition", changes.len(), MUTATION_CHANGES_MAX, "rows")?;
         let prefix = self.mutation.partition.as_bytes().len() + 2 * usize::from(self.table.is_clustered());
         for change in changes {
-            if let Some(reason) = self.invalid_reason(change, wall, revision) {
+            if let Some(reason) = self.invalid_reason(change, wall) {
                 return Err(not_applied(ErrorCode::Invalid, reason, self.consistency));
             }
             let (suffix, value) = match &change.kind {
@@ -115,7 +106,7 @@ impl PutRequest {
         self.check_size("the write to one partition", bytes, MUTATION_BYTES_MAX, "bytes").map(|()| bytes)
     }
 
-    fn invalid_reason(&self, change: &Change, wall: Micros, revision: u32) -> Option<String> {
+    fn invalid_reason(&self, change: &Change, wall: Micros) -> Option<String> {
         if let Some(Micros(at)) = change.timestamp
             && at > wall.0.saturating_add(TIMESTAMP_AHEAD_MAX_US)
         {
@@ -126,13 +117,9 @@ impl PutRequest {
         let reason = match &change.kind {
             ChangeKind::DeleteRange(_) if !self.table.is_clustered() => "a range needs clustering columns",
             ChangeKind::DeleteRange(_) if change.context.is_some() => "a context belongs to a single row",
-            ChangeKind::Write { cells, elements, .. } if elements.is_empty() => match &cells[..] {
-                [] => "a write must set or delete a column",
-                [(MARKER, _)] | [(MARKER, _), (_, None)] if self.is_plain_only(revision) => {
-                    "a row without a value cannot be inserted until every node is upgraded"
-                }
-                _ => return None,
-            },
+            ChangeKind::Write { cells, elements, .. } if cells.is_empty() && elements.is_empty() => {
+                "a write must set or delete a column"
+            }
             _ => return None,
         };
         Some(reason.to_owned())

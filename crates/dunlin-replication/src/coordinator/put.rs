@@ -43,18 +43,17 @@ impl Coordinator {
         let access = (KeyAccess::Write, request.table.id, &request.mutation.partition);
         let _in_flight = core.foreground.enter(&*core.runtime, started, access);
         let deadline = started.after(request.timeout);
-        let (wall, revision) =
-            (time.map_or_else(|| core.runtime.wall(), |time| time.wall), core.views.peek().revision);
-        request.validate(wall, revision)?;
+        let wall = time.map_or_else(|| core.runtime.wall(), |time| time.wall);
+        request.validate(wall)?;
         if request.mutation.changes.is_empty() {
             return Ok(PutOutcome::default());
         }
         if request.table.conflicts == ConflictMode::LastWriteWins {
             let tick = || if request.needs_timestamp() { core.clock.tick(wall) } else { wall };
             let time = time.unwrap_or_else(|| WriteTime { wall, written: tick() });
-            return self.put_latest(request, time, revision, deadline).await.map(|()| PutOutcome::default());
+            return self.put_latest(request, time, deadline).await.map(|()| PutOutcome::default());
         }
-        let write = request.sibling_write(wall, revision)?;
+        let write = request.sibling_write(wall)?;
         if request.ranges().next().is_some() {
             return boxed(self.put_with_ranges(request, &write, deadline))
                 .await

@@ -7,7 +7,7 @@ use super::target::RequestTarget;
 use super::{Coordinator, PutRequest, WriteTime};
 use crate::core::count;
 use crate::local::later_write;
-use crate::message::{IdempotentWrite, KnownWrite, MergeReason, PARTITIONS_REVISION, WriteMark};
+use crate::message::{IdempotentWrite, KnownWrite, MergeReason, WriteMark};
 use bytes::Bytes;
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::partition::{Bundle, RangeTombstones, key};
@@ -63,7 +63,6 @@ impl Coordinator {
         &self,
         request: &PutRequest,
         mut time: WriteTime,
-        revision: u32,
         deadline: MonoTime,
     ) -> Result<(), Box<ClusterError>> {
         let (core, level, key) = (&self.core, request.consistency, &request.key()?);
@@ -95,7 +94,7 @@ impl Coordinator {
             time.written = core.clock.tick_after(later, time.wall);
         }
         for is_repeated in [false, true] {
-            let write = self.stamp(request, known.take(), time, revision);
+            let write = self.stamp(request, known.take(), time);
             let mut fanout = self.fanout_for(request, &target, key, &write, deadline);
             drop(write);
             // The first round succeeded, so a failure of the second must not report `applied=no`.
@@ -124,7 +123,7 @@ impl Coordinator {
         let mut fanout =
             WriteFanout::new(self, Arc::clone(target), (key, &write.record), request.durability, deadline);
         fanout.write.idempotent = request.request_id.map(|id| IdempotentWrite { id, mark: write.mark });
-        fanout.write.reason = write.reason.supported_at(target.view.revision);
+        fanout.write.reason = write.reason;
         fanout
     }
 
@@ -149,7 +148,6 @@ impl Coordinator {
         request: &PutRequest,
         known: Option<KnownWrite>,
         time: WriteTime,
-        revision: u32,
     ) -> VersionedWrite {
         if let Some(mut known) = known {
             // A later timestamp in the stored row does not prove that it has the elements of this write.
@@ -158,11 +156,11 @@ impl Coordinator {
             if let WriteMark::Time(written) = known.mark
                 && (has_elements || matches!(known.record, Record::Bundle(_)))
             {
-                known.record = self.latest_record(request, WriteTime { written, ..time }, revision);
+                known.record = self.latest_record(request, WriteTime { written, ..time });
             }
             return known.into();
         }
-        let record = self.latest_record(request, time, revision);
+        let record = self.latest_record(request, time);
         let (written, reason) = match request.needs_timestamp() {
             true => (time.written, MergeReason::Write),
             false => (record.written_max(), MergeReason::TimestampedWrite),
@@ -171,9 +169,9 @@ impl Coordinator {
     }
 
     /// Merges the changes of a request into the record of their only row, or into a bundle.
-    fn latest_record(&self, request: &PutRequest, time: WriteTime, revision: u32) -> Record {
+    fn latest_record(&self, request: &PutRequest, time: WriteTime) -> Record {
         let changes = &request.mutation.changes;
-        let record_of = |change| self.latest_row(request, change, time, revision);
+        let record_of = |change| self.latest_row(request, change, time);
         if let ([change], Some(_)) = (&changes[..], request.only_row()) {
             return Record::Latest(record_of(change));
         }
@@ -193,7 +191,7 @@ impl Coordinator {
                 && !range.is_empty()
             {
                 let written = change.timestamp.unwrap_or(time.written);
-                let local = self.local_deletion_time(change, time.wall, revision).unwrap_or_default();
+                let local = self.local_deletion_time(change, time.wall).unwrap_or_default();
                 let deleted = RangeTombstones::new(range.clone(), written).with_local_deletion_time(local);
                 let suffix =
                     key::tombstones_suffix(written.max(local), self.core.config.tombstone_period_bits);
@@ -206,12 +204,11 @@ impl Coordinator {
         Record::Bundle(Bundle::new(members, None))
     }
 
-    fn latest_row(&self, request: &PutRequest, change: &Change, time: WriteTime, revision: u32) -> LwwRecord {
+    fn latest_row(&self, request: &PutRequest, change: &Change, time: WriteTime) -> LwwRecord {
         let (written, expires) = (change.timestamp.unwrap_or(time.written), expiry(change, time.wall));
-        let is_from_client = change.timestamp.is_some() && revision >= PARTITIONS_REVISION;
-        let host = if is_from_client { HostId::NONE } else { self.core.me() };
-        let local_deletion = || self.local_deletion_time(change, time.wall, revision);
-        match (request.plain_value(change, revision), &change.kind) {
+        let host = if change.timestamp.is_some() { HostId::NONE } else { self.core.me() };
+        let local_deletion = || self.local_deletion_time(change, time.wall);
+        match (request.plain_value(change), &change.kind) {
             (Some(data), _) => {
                 LwwRecord::new(host, RecordValue { written, expires: data.as_ref().and(expires), data })
             }
@@ -232,9 +229,9 @@ impl Coordinator {
 
     /// Returns `wall` if a change is backdated: its timestamp is more than a quarter of the purge margin before
     /// that. Other tombstones need no local deletion time, because the margin covers the difference.
-    fn local_deletion_time(&self, change: &Change, wall: Micros, revision: u32) -> Option<Micros> {
+    fn local_deletion_time(&self, change: &Change, wall: Micros) -> Option<Micros> {
         let age = Duration::from_micros(wall.0.saturating_sub(change.timestamp?.0));
-        (age > self.core.config.repair.purge_margin / 4 && revision >= PARTITIONS_REVISION).then_some(wall)
+        (age > self.core.config.repair.purge_margin / 4).then_some(wall)
     }
 
     /// Returns the local replica's timestamp of a key, if this node is a replica and it is at or after `since`.

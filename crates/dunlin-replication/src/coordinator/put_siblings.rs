@@ -6,7 +6,7 @@ use super::local_update::{CoordinateError, CoordinatedWrite};
 use super::stale_layout::{LayoutRetry, RetryReasons};
 use super::target::RequestTarget;
 use crate::core::{CallError, count};
-use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef, SiblingWrite};
+use crate::message::{ReplicaRejection, ReplicaResponse, RequestRef, SiblingWrite};
 use crate::quorum::is_strong;
 use dunlin_transport::Lane;
 use dunlin_types::error::WriteApplied;
@@ -149,7 +149,7 @@ impl Coordinator {
 
     async fn forward(
         &self,
-        RequestTarget { view, table, .. }: &RequestTarget,
+        RequestTarget { view, .. }: &RequestTarget,
         host: HostId,
         request: &SiblingWrite,
         deadline: MonoTime,
@@ -159,13 +159,7 @@ impl Coordinator {
         };
         count(&self.core.stats.forwarded_writes);
         self.core.runtime.event("write_forwarded", host.short(), 0);
-        let body = match request.to_single(&table.def) {
-            Some(single) => RequestRef::Coordinate(&single).encode(self.core.me(), view.fence),
-            None => {
-                let request = ReplicaRequest::CoordinateRows(Box::new(request.clone()));
-                Envelope { from: self.core.me(), fence: view.fence, request }.encode()
-            }
-        };
+        let body = RequestRef::Coordinate(request).encode(self.core.me(), view.fence);
         match self.core.call(peer, Lane::Request, body, self.core.remaining(deadline)).await? {
             ReplicaResponse::Coordinated(Ok(context)) => Ok(Ok(context)),
             ReplicaResponse::Coordinated(Err(error)) => Ok(Err(CoordinateError::Failed(error))),

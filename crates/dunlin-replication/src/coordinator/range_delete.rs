@@ -7,8 +7,8 @@ use super::errors::not_applied;
 use super::read_before_write::as_write_error;
 use super::sibling_write::PerRow;
 use super::{Coordinator, GetRequest, PutRequest, WriteTime};
+use crate::message::SiblingWrite;
 use crate::message::rows::RowWrite;
-use crate::message::{PARTITIONS_REVISION, SiblingWrite};
 use dunlin_types::codec::DecodeError;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{RANGE_TOMBSTONES_BYTES_MAX, RANGE_TOMBSTONES_MAX};
@@ -211,8 +211,7 @@ impl Coordinator {
         let read =
             GetRequest { consistency, timeout: request.timeout / 4, ..request.read_of(prefix, Some(slice)) };
         let Ok(stored) = self.read_for(request, &read).await else { return Ok(()) };
-        let mut merged =
-            self.stamp(request, None, WriteTime { written, wall: written }, PARTITIONS_REVISION).record;
+        let mut merged = self.stamp(request, None, WriteTime { written, wall: written }).record;
         stored.iter().for_each(|stored| merged.merge(stored));
         let (before, after) = (stored.as_ref().map(periods).unwrap_or_default(), periods(&merged));
         let fits = |size: fn(&RangeTombstones) -> usize, max: usize| {

@@ -14,16 +14,12 @@ use super::target::RequestTarget;
 use crate::message::rows::RowWrite;
 use crate::message::{ReplicaReadKind, SiblingWrite};
 use crate::store::check_rows_read;
-use crate::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::runtime::boxed;
 use dunlin_types::{ClusterError, Consistency, Context, ErrorCode, HostId, MonoTime, Record, RecordBytes};
 use futures::future::try_join_all;
 use std::sync::Arc;
-
-/// First protocol revision in which replicas understand [`ReplicaReadKind::Versions`].
-const VERSIONS_REVISION: u32 = 3;
 
 /// Maximum number of rows of one write that are read at a time.
 pub(super) const ROWS_IN_PARALLEL: usize = 32;
@@ -65,12 +61,8 @@ impl<'a> PriorRead<'a> {
         PriorRead { level, needs_rows: true, covering: write.context.as_ref() }
     }
 
-    fn wanted(&self, view: &View) -> ReplicaReadKind {
-        if self.needs_rows || view.revision < VERSIONS_REVISION {
-            ReplicaReadKind::Record
-        } else {
-            ReplicaReadKind::Versions
-        }
+    fn wanted(&self) -> ReplicaReadKind {
+        if self.needs_rows { ReplicaReadKind::Record } else { ReplicaReadKind::Versions }
     }
 }
 
@@ -185,7 +177,7 @@ impl Coordinator {
             let table = self.table_view(&view, &target.table.def).map_err(|e| as_write_error(e, level))?;
             let target =
                 RequestTarget::of_read_before_write(Arc::clone(&view), table, target.token, read.level);
-            let purpose = ReadPurpose::BeforeWrite(read.wanted(&view));
+            let purpose = ReadPurpose::BeforeWrite(read.wanted());
             let mut executor =
                 ReadExecutor::new(self, target, &write.key, purpose, self.core.runtime.mono()..deadline);
             let result = match executor.run(read.covering).await {

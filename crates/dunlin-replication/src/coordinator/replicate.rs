@@ -163,7 +163,6 @@ impl<'a> WriteFanout<'a> {
             error.applied = Some(WriteApplied::Maybe);
             return Err(Box::new(error));
         };
-        self.write.reason = self.write.reason.supported_at(target.view.revision);
         self.target = Arc::new(target);
         Ok(())
     }

@@ -10,8 +10,8 @@ use super::stale_layout::LayoutRetry;
 use super::target::RequestTarget;
 use super::{Coordinator, ScanRequest, read_at_any_error};
 use crate::core::count;
+use crate::message::ScanReplicaRequest;
 use crate::message::scan::{ScanBatch, ScanFilter, ScanOutput, ScanSource, ScanStepRequest};
-use crate::message::{COLLECTIONS_REVISION, ScanReplicaRequest};
 use crate::view::{ReplicaSet, View};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, TableDef, Token, TokenRange};
 use std::sync::Arc;
@@ -185,7 +185,7 @@ impl ScanExecutor<'_> {
         filter: Option<&Arc<ScanFilter>>,
     ) -> Result<Option<ScanBatch>, ScanFailure> {
         let core = self.coordinator.core();
-        if self.target.view.revision < COLLECTIONS_REVISION || core.runtime.buggify("scan_unfiltered") {
+        if core.runtime.buggify("scan_unfiltered") {
             return Ok(None);
         }
         let records_max =

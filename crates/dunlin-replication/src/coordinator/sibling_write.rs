@@ -4,8 +4,8 @@
 
 use super::PutRequest;
 use super::mutation::{expiry, row_of};
-use crate::message::rows::{RowWrite, has_added_columns};
-use crate::message::{CoordinateRequest, SiblingWrite};
+use crate::message::SiblingWrite;
+use crate::message::rows::RowWrite;
 use bytes::Bytes;
 use dunlin_types::limits::{MUTATION_CHANGES_MAX, MUTATION_SIBLING_ROWS_MAX};
 use dunlin_types::mutation::{Change, ChangeKind};
@@ -22,18 +22,14 @@ pub(super) type PerRow<T> = SmallVec<[T; 1]>;
 
 impl PutRequest {
     /// Returns the write to the rows that the request names. Other rows in its ranges have yet to be read.
-    pub(super) fn sibling_write(
-        &self,
-        wall: Micros,
-        revision: u32,
-    ) -> Result<SiblingWrite, Box<ClusterError>> {
+    pub(super) fn sibling_write(&self, wall: Micros) -> Result<SiblingWrite, Box<ClusterError>> {
         let key = self.key()?;
         let rows = match (&self.mutation.changes[..], self.only_row()) {
-            ([change], Some(row)) => smallvec![self.row_write(key.clone(), row, &[change], wall, revision)],
+            ([change], Some(row)) => smallvec![self.row_write(key.clone(), row, &[change], wall)],
             _ => {
                 let mut rows = PerRow::new();
                 for (row, changes) in self.changes_by_row()? {
-                    rows.push(self.row_write(self.key_of(row)?, row, &changes, wall, revision));
+                    rows.push(self.row_write(self.key_of(row)?, row, &changes, wall));
                 }
                 rows
             }
@@ -65,14 +61,7 @@ impl PutRequest {
         Ok(by_row)
     }
 
-    fn row_write(
-        &self,
-        key: Key,
-        suffix: &[u8],
-        changes: &[&Change],
-        wall: Micros,
-        revision: u32,
-    ) -> RowWrite {
+    fn row_write(&self, key: Key, suffix: &[u8], changes: &[&Change], wall: Micros) -> RowWrite {
         // One upsert makes the combined write an upsert.
         let context = changes.iter().try_fold(Context::new(), |mut all, change| {
             all.join(change.context.as_ref()?);
@@ -81,8 +70,7 @@ impl PutRequest {
         let is_row = self.table.value_kind == ValueKind::Row;
         let mut write = RowWrite { key, value: None, is_row, is_partial: false, expires: None, context };
         let Some(last @ Change { kind: ChangeKind::Write { .. }, .. }) = changes.last() else { return write };
-        match self.plain_value(last, revision).filter(|_| changes.len() == 1 || self.is_plain_only(revision))
-        {
+        match self.plain_value(last).filter(|_| changes.len() == 1) {
             Some(value) => (write.expires, write.value) = (value.as_ref().and(expiry(last, wall)), value),
             None => {
                 let row = combine(&self.table, suffix, changes, wall).to_value(Micros(0), HostId::NONE);
@@ -110,28 +98,6 @@ fn combine(table: &TableDef, suffix: &[u8], changes: &[&Change], wall: Micros) -
 }
 
 impl SiblingWrite {
-    /// Converts a write of one key of a table with the given kind of values.
-    pub(crate) fn from_single(request: CoordinateRequest, kind: ValueKind) -> SiblingWrite {
-        let CoordinateRequest { table, key, value, expires, context, request_id, consistency, durability } =
-            request;
-        let is_row = kind == ValueKind::Row;
-        let rows =
-            smallvec![RowWrite { key: key.clone(), value, is_row, is_partial: false, expires, context }];
-        SiblingWrite { table, key, rows, request_id, consistency, durability }
-    }
-
-    /// Returns the message that every protocol revision understands, if it can express this write.
-    pub(super) fn to_single(&self, table: &TableDef) -> Option<CoordinateRequest> {
-        let [row] = &self.rows[..] else { return None };
-        if self.is_bundle() || row.is_row != (table.value_kind == ValueKind::Row) || has_added_columns(table)
-        {
-            return None;
-        }
-        let RowWrite { key, value, expires, context, .. } = row.clone();
-        let SiblingWrite { table, request_id, consistency, durability, .. } = *self;
-        Some(CoordinateRequest { table, key, value, expires, context, request_id, consistency, durability })
-    }
-
     fn is_bundle(&self) -> bool {
         !matches!(&self.rows[..], [row] if row.key == self.key)
     }

@@ -29,9 +29,6 @@ pub enum ReplicaRejection {
     /// The disk is too full for client writes.
     #[error("the disk is full")]
     DiskFull,
-    /// Sent by older builds instead of [`ReplicaRejection::NotServing`].
-    #[error("the replica is not ready")]
-    NotReady,
     /// The replica's store failed.
     #[error("the replica failed: {0}")]
     Failed(String),
@@ -47,7 +44,7 @@ pub enum ReplicaRejection {
     /// The replica's data is unreadable or incomplete.
     #[error("the replica's data is corrupt: {0}")]
     Corrupt(String),
-    /// The write adds elements to a row that has reached its size limit. Since protocol revision 6.
+    /// The write adds elements to a row that has reached its size limit.
     #[error("the row is too large")]
     RowTooLarge,
 }

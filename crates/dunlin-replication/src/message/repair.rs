@@ -265,7 +265,7 @@ pub enum RepairRequest {
         /// Completed ranges; at most [`ROOTS_MAX`].
         ranges: Vec<TokenRange>,
     },
-    /// Like `List`, for tables with clustering columns. Response: `KeyLists`. Since revision 5, like the following.
+    /// Like `List`, for tables with clustering columns. Response: `KeyLists`.
     ListKeys {
         /// Table being compared.
         table: TableId,

@@ -59,7 +59,7 @@ use crate::message::repair::{
     DifferingRange, LISTED_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RepairPurpose, RepairRequest,
     RepairResponse,
 };
-use crate::message::{Envelope, PARTITIONS_REVISION, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::unowned_writes::UnownedWrites;
 use crate::view::OwnedVnode;
 use crate::views::Views;
@@ -437,12 +437,11 @@ impl Repairer {
         Ok(())
     }
 
-    /// Returns how messages name a table's records. Tables with clustering columns exist only once all members
-    /// know the messages that name records by key.
+    /// Returns how messages name a table's records. Naming by key suits every table, so it is used for one that
+    /// this node does not know yet.
     fn naming(&self, table: TableId) -> RecordNaming {
         let view = self.core.views.peek();
-        match view.table(table).map_or(view.revision >= PARTITIONS_REVISION, |table| table.def.is_clustered())
-        {
+        match view.table(table).is_none_or(|table| table.def.is_clustered()) {
             true => RecordNaming::ByKey,
             false => RecordNaming::ByKeyHash,
         }

@@ -11,16 +11,12 @@ use dunlin_types::trim::{Trimmed, ValueKind, trim_expired};
 use dunlin_types::{Micros, RecordBytes, TableId};
 use std::ops::RangeInclusive;
 
-/// First internode protocol revision in which nodes can merge and compare records whose expired cells and
-/// siblings were removed (trimmed).
-const TRIM_SINCE: u32 = 3;
-
 /// Policy for trimming expired data from a table's records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Trimming {
     /// Whether the table's values are rows or plain bytes.
     pub kind: ValueKind,
-    /// Whether all members support trimming. Until they do, nothing is trimmed and records are compared as stored.
+    /// Whether the table is known. Until it is, nothing is trimmed and records are compared as stored.
     pub enabled: bool,
 }
 
@@ -30,7 +26,7 @@ impl Trimming {
     pub fn of(view: &View, table: TableId) -> Trimming {
         let def = view.table(table).map(|table| &table.def);
         let kind = def.map_or(ValueKind::Plain, |def| def.value_kind);
-        Trimming { kind, enabled: def.is_some() && view.revision >= TRIM_SINCE }
+        Trimming { kind, enabled: def.is_some() }
     }
 
     /// Returns a record's digest without the data that expired before `horizon`, and the range of `horizon`
@@ -47,7 +43,7 @@ impl Trimming {
         Ok(match trimmed {
             None => (record.digest(), horizons),
             Some(trimmed) if self.enabled => (RecordBytes::new(trimmed).digest(), horizons),
-            // The digest will change when the last member is upgraded, so it is never cached.
+            // The digest will change once the table is known, so it is never cached.
             Some(_) => (record.digest(), Micros(u64::MAX)..=Micros(0)),
         })
     }

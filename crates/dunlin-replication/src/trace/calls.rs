@@ -14,11 +14,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Protocol revision that introduced [`ReplicaRequest::Traced`]. Until all nodes support it, calls are timed
-/// only on the calling side.
-const TRACED_SINCE: u32 = 2;
 /// Maximum size of a message that is wrapped for tracing. Wrapping copies the message, and must not push it
-/// over any build's size limit.
+/// over the transport's size limit.
 const WRAPPED_BYTES_MAX: usize = 32 << 20;
 
 /// Transport wrapper that records a span for each call of a traced request.
@@ -28,7 +25,7 @@ pub(crate) struct TracingTransport {
 }
 
 impl TracingTransport {
-    /// Opens the span of a call, and wraps the message if the peer supports reporting its own spans.
+    /// Opens the span of a call, and wraps the message so that the peer reports its own spans.
     fn open(&self, trace: &RequestTrace, to: SocketAddr, body: &mut Bytes) -> Option<usize> {
         let view = self.views.load();
         // A dead node and its replacement may share an address; prefer the live one.
@@ -36,7 +33,7 @@ impl TracingTransport {
         let host = peers.max_by_key(|peer| view.is_alive(peer.host))?.host;
         let envelope = Envelope::decode(body).ok()?;
         let span = trace.open(SpanKind::Client(host), name_of(&envelope.request))?;
-        if body.len() <= WRAPPED_BYTES_MAX && view.revision >= TRACED_SINCE {
+        if body.len() <= WRAPPED_BYTES_MAX {
             *body = Envelope { request: ReplicaRequest::Traced(body.clone()), ..envelope }.encode();
         }
         Some(span)
@@ -103,18 +100,18 @@ pub(crate) async fn serve<F: Future<Output = ReplicaResponse>>(
 
 fn name_of(request: &ReplicaRequest) -> &'static str {
     match request {
-        ReplicaRequest::Coordinate(_) | ReplicaRequest::CoordinateRows(_) => "forwarded write",
+        ReplicaRequest::Coordinate(_) => "forwarded write",
         ReplicaRequest::Merge(merge) if merge.reason == MergeReason::Repair && merge.idempotent.is_none() => {
             "read repair"
         }
         ReplicaRequest::Merge(_) => "write",
+        ReplicaRequest::Read(read) if read.slice.is_some() => "slice",
         ReplicaRequest::Read(read) if read.wanted == ReplicaReadKind::Digest => "digest read",
         ReplicaRequest::Read(_) => "read",
-        ReplicaRequest::Slice(..) => "slice",
         ReplicaRequest::Scan(_) | ReplicaRequest::ScanStep(_) => "scan",
         ReplicaRequest::IndexStep(_) => "index lookup",
         ReplicaRequest::Hints(_) => "hint",
-        ReplicaRequest::LookupRequestId(_) | ReplicaRequest::LookupRows(..) => "request id lookup",
+        ReplicaRequest::LookupRequestId(_) => "request id lookup",
         ReplicaRequest::BatchLog(_) => "batch log",
         ReplicaRequest::Paxos(request) => match request.action {
             PaxosAction::Prepare(_) => "Paxos prepare",

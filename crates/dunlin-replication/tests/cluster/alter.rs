@@ -1,11 +1,9 @@
-//! Writes to a table of plain values while nodes differ in their schema or protocol revision.
+//! Writes to a table of plain values while nodes differ in their schema.
 
 use crate::net::LinkState;
 use crate::wide_table::set_in;
 use crate::{EditWrite, RequestTestCluster, insert, key};
 use bytes::Bytes;
-use dunlin_replication::message::PARTITIONS_REVISION;
-use dunlin_replication::view::View;
 use dunlin_types::schema::{ColumnKind, ColumnType};
 use dunlin_types::{Consistency, Record, TableDef};
 
@@ -60,15 +58,10 @@ fn replica_that_has_not_heard_of_an_added_column_keeps_its_cells() {
 }
 
 #[test]
-fn updates_are_plain_values_until_all_members_can_merge_rows() {
-    for (revision, has_siblings) in
-        [PARTITIONS_REVISION - 1, PARTITIONS_REVISION].into_iter().flat_map(|r| [(r, false), (r, true)])
-    {
+fn update_of_a_plain_value_is_stored_as_a_row() {
+    for has_siblings in [false, true] {
         let mut cluster = RequestTestCluster::new(1, 1);
         cluster.rows = if has_siblings { cluster.siblings.clone() } else { cluster.latest.clone() };
-        let mut view = View::build(cluster.parts(0, &[]), None);
-        view.revision = revision;
-        cluster.nodes[0].views.set(view);
         let is_row_after = |change| {
             cluster.sim.run(cluster.put(0, cluster.mutate("k", [change]))).unwrap();
             match cluster.nodes[0].store.peek(&key("k")).unwrap() {
@@ -77,7 +70,7 @@ fn updates_are_plain_values_until_all_members_can_merge_rows() {
             }
         };
         assert!(!is_row_after(insert("a".into()).into()));
-        assert_eq!(is_row_after(set_in(Bytes::new(), 1, "b")), revision == PARTITIONS_REVISION);
+        assert!(is_row_after(set_in(Bytes::new(), 1, "b")));
         assert_eq!(cluster.stored_texts(0), ["b"]);
     }
 }

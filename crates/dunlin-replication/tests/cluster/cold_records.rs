@@ -6,7 +6,6 @@ use dunlin_replication::message::{
     Envelope, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
 use dunlin_replication::replica::Replica;
-use dunlin_replication::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::schema::Replication;
 use dunlin_types::{Consistency, ErrorCode, Key, KeyAddress, Micros};
@@ -43,7 +42,7 @@ fn replica_abandons_a_read_when_its_sender_stops_waiting() {
     let read = |timeout_ms| {
         let token = view.layouts[0].token(&text_table(), &key("k"));
         let at = KeyAddress { table: cluster.latest.id, token, key: key("k") };
-        let request = ReplicaRequest::Read(ReadRequest { at, wanted: ReplicaReadKind::Record });
+        let request = ReplicaRequest::Read(ReadRequest { at, wanted: ReplicaReadKind::Record, slice: None });
         let envelope = Envelope { from: host(1), fence: view.fence, request };
         cluster.sim.run(replica.handle(envelope, Duration::from_millis(timeout_ms)))
     };
@@ -134,15 +133,10 @@ fn replica_that_loses_the_range_while_waiting_does_not_apply_the_write() {
 }
 
 #[test]
-fn write_with_a_client_timestamp_reads_nothing_once_all_members_support_that() {
-    for (revision, reads) in [(4, 0), (3, 1)] {
-        let cluster = cold(RequestTestCluster::new(2, 2));
-        let mut view = View::build(cluster.parts(0, &[]), None);
-        view.revision = revision;
-        cluster.nodes[0].views.set(view);
-        cluster.sim.run(cluster.put(0, latest_write(&cluster, Some(Micros(1))))).unwrap();
-        assert_eq!([0, 1].map(|node| disk_reads(&cluster, node)), [0, reads], "revision {revision}");
-    }
+fn write_with_a_client_timestamp_reads_nothing() {
+    let cluster = cold(RequestTestCluster::new(2, 2));
+    cluster.sim.run(cluster.put(0, latest_write(&cluster, Some(Micros(1))))).unwrap();
+    assert_eq!([0, 1].map(|node| disk_reads(&cluster, node)), [0, 0]);
 }
 
 #[test]

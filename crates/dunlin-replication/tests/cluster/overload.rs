@@ -3,7 +3,6 @@
 use crate::net::LinkState;
 use crate::{RequestTestCluster, key};
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, TableDef};
 use std::sync::Arc;
@@ -64,16 +63,4 @@ fn write_that_one_replica_may_have_applied_has_an_unknown_outcome() {
             );
         });
     }
-}
-
-#[test]
-fn overload_rejection_from_an_older_build_may_have_been_applied() {
-    let cluster = RequestTestCluster::new(3, 3);
-    overload(&cluster, &[0, 1, 2]);
-    let mut view = View::build(cluster.parts(0, &[]), None);
-    view.revision = 2;
-    cluster.nodes[0].views.set(view);
-    cluster.sim.run(async {
-        assert_eq!(fail(&cluster, 0, &cluster.latest).await.applied, Some(WriteApplied::Maybe))
-    });
 }

@@ -139,7 +139,11 @@ fn a_read_of_a_range_that_was_just_given_away_is_repeated() {
 #[test]
 fn a_replica_rejects_a_read_of_a_range_that_it_has_just_given_away() {
     let join = Join::new();
-    let request = ReplicaRequest::Read(ReadRequest { at: join.address(), wanted: ReplicaReadKind::Record });
+    let request = ReplicaRequest::Read(ReadRequest {
+        at: join.address(),
+        wanted: ReplicaReadKind::Record,
+        slice: None,
+    });
     join.assert_rejected_after("local_read", request);
 }
 

@@ -38,6 +38,9 @@ pub fn wrap(world: &Arc<SimWorld>, node: &Node, worker: usize, inner: Arc<dyn Ha
 fn read_directly(engine: &Weak<Engine>, incoming: &Incoming) -> Option<(RecordBytes, bool)> {
     let envelope = Envelope::decode(&incoming.body).ok().filter(|_| incoming.lane == Lane::Request)?;
     let (ReplicaRequest::Read(read), engine) = (envelope.request, engine.upgrade()?) else { return None };
+    if read.slice.is_some() {
+        return None;
+    }
     let found = engine.get_bytes(read.at.borrowed()).ok()??;
     Some((RecordBytes::new(found.record), found.visible_at <= engine.durable()))
 }

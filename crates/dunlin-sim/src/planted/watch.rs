@@ -26,7 +26,7 @@ impl PolledKeys {
                 }
                 _ => {}
             },
-            ReplicaRequest::Read(read) => _ = polled.remove(&read.at.key),
+            ReplicaRequest::Read(read) if read.slice.is_none() => _ = polled.remove(&read.at.key),
             ReplicaRequest::Merge(merge)
                 if merge.reason == MergeReason::Repair && polled.contains(&merge.at.key) =>
             {

@@ -191,8 +191,12 @@ fn fake_response(bug: Bug, request: &ReplicaRequest) -> Option<ReplicaResponse> 
 /// Alters a request before it is sent, as the planted bug requires.
 fn alter_request(bug: Bug, request: &mut ReplicaRequest) {
     match (bug, request) {
-        (Bug::ContextIgnored, ReplicaRequest::Coordinate(write)) => write.context = Some(Context::new()),
-        (Bug::ForwardedAsUpsert, ReplicaRequest::Coordinate(write)) => write.context = None,
+        (Bug::ContextIgnored, ReplicaRequest::Coordinate(write)) => {
+            write.rows.iter_mut().for_each(|row| row.context = Some(Context::new()));
+        }
+        (Bug::ForwardedAsUpsert, ReplicaRequest::Coordinate(write)) => {
+            write.rows.iter_mut().for_each(|row| row.context = None);
+        }
         (Bug::ForwardedAtOne, ReplicaRequest::Coordinate(write)) => write.consistency = Consistency::One,
         (_, ReplicaRequest::Merge(merge)) => match (bug, merge.reason) {
             (Bug::ReplicaBuffers, _) => merge.durability = Durability::Buffered,
@@ -211,21 +215,21 @@ fn alter_response(bug: Bug, request: &ReplicaRequest, mut response: DecodedCallR
         (Bug::TimeoutAcknowledges, ReplicaRequest::Merge(_), Err(_))
         | (Bug::RejectionAcknowledges, ReplicaRequest::Merge(_), Ok(ReplicaResponse::Rejected(_)))
         | (Bug::SupersededUnreported, _, Ok(ReplicaResponse::Merged { .. })) => return Ok(MERGED),
-        (Bug::ReadErrorAsNotFound, ReplicaRequest::Read(_), Err(_) | Ok(ReplicaResponse::Rejected(_))) => {
+        (Bug::ReadErrorAsNotFound, ReplicaRequest::Read(read), Err(_) | Ok(ReplicaResponse::Rejected(_)))
+            if read.slice.is_none() =>
+        {
             return Ok(ReplicaResponse::Record(None));
         }
         (Bug::ReadOmitsTombstones, _, Ok(ReplicaResponse::Record(record))) => {
             drop(record.take_if(|r| is_deleted(r)))
         }
-        (Bug::ScanOmitsTombstones, _, Ok(ReplicaResponse::Entries { entries, truncated: false })) => {
-            entries.retain(|entry| !is_deleted(&entry.record));
+        (Bug::ScanOmitsTombstones, _, Ok(ReplicaResponse::Page(page))) if !page.more => {
+            page.entries.retain(|entry| !is_deleted(&entry.record));
         }
         (Bug::ScanEndsEarly, _, Ok(ReplicaResponse::ScanStep(reply))) => {
             drop(reply.batch.as_mut().and_then(|batch| batch.entries.pop()))
         }
-        (Bug::ScanEndsEarly, _, Ok(ReplicaResponse::Entries { entries, truncated: false })) => {
-            drop(entries.pop())
-        }
+        (Bug::ScanEndsEarly, _, Ok(ReplicaResponse::Page(page))) if !page.more => drop(page.entries.pop()),
         (
             Bug::StreamingTruncated,
             ReplicaRequest::Repair(RepairRequest::List { purpose: RepairPurpose::Transfer, .. }),

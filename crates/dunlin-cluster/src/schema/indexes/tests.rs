@@ -1,12 +1,12 @@
 //! Tests of changes to indexes, also when they were planned concurrently. The statements that Cassandra accepts
 //! and rejects are in `tests/differential/recorded/index-definitions.jsonl`.
 
+use crate::revision::INDEX_REVISION;
 use crate::revision::required_by;
 use crate::schema::is_applied;
 use crate::schema::test_support::{commit, planned, run, schema_of};
 use dunlin_cql::authorization::{AuthRequirement, requirements};
 use dunlin_cql::{Operation, describe};
-use dunlin_replication::message::INDEX_REVISION;
 use dunlin_types::schema::role::{Permission, Resource};
 use dunlin_types::schema::{INDEXES_MAX, IndexDef, IndexId, IndexKind, Schema, Similarity, TextOptions};
 

@@ -5,7 +5,6 @@ use crate::coordinator::range_delete::RangeReader;
 use crate::coordinator::row_update::RowUpdate;
 use crate::coordinator::{Coordinator, PutRequest, WriteTime};
 use crate::local::size_limit;
-use crate::message::PAXOS_REVISION;
 use dunlin_types::limits::ROW_BYTES_MAX;
 use dunlin_types::partition::Bundle;
 use dunlin_types::paxos::PaxosScope;
@@ -26,7 +25,7 @@ impl Coordinator {
         time: WriteTime,
         scope: &PaxosScope,
     ) -> Result<Option<Record>, Box<ClusterError>> {
-        request.validate(time.wall, PAXOS_REVISION)?;
+        request.validate(time.wall)?;
         if request.mutation.changes.is_empty() {
             return Ok(None);
         }
@@ -39,7 +38,7 @@ impl Coordinator {
             if !request.table.has_counters() {
                 backdate_deletions(&mut request, time.written);
             }
-            let record = in_bundle(&request, self.stamp(&request, None, time, PAXOS_REVISION).record);
+            let record = in_bundle(&request, self.stamp(&request, None, time).record);
             if request.table.has_multi_cell_columns() && current.is_some_and(|old| overfills(&record, old)) {
                 return Err(row_too_large(&request.table, request.consistency));
             }
@@ -56,7 +55,7 @@ impl Coordinator {
         actor: Actor,
     ) -> Result<Record, Box<ClusterError>> {
         let (core, table) = (&self.core, &*request.table);
-        let mut write = request.sibling_write(time.wall, PAXOS_REVISION)?;
+        let mut write = request.sibling_write(time.wall)?;
         if let (Some(Record::Bundle(rows)), Some(_)) = (current, request.ranges().next()) {
             let mut reader = RangeReader::new(request, &write);
             let deletions = reader.deletions_in(rows)?;

@@ -13,7 +13,6 @@ mod read;
 use self::poll::{PollFailure, WatchPoll};
 use super::Coordinator;
 use crate::core::count;
-use crate::message::WATCH_REVISION;
 use crate::watch::progress::WatchProgress;
 use crate::watch::token::WatchTokens;
 use crate::watch::{PAGE_ROWS_MAX, WAIT_MAX, WatchEvent, WatchPage, WatchRequest, WatchStart};
@@ -29,20 +28,14 @@ impl Coordinator {
     ///
     /// # Errors
     ///
-    /// Fails if the token is not one of this cluster, table and scope, a member runs a build without `WATCH`, the
-    /// table was dropped, or too few replicas of any watched token are up or respond in time.
+    /// Fails if the token is not one of this cluster, table and scope, the table was dropped, or too few
+    /// replicas of any watched token are up or respond in time.
     pub async fn watch(&self, mut request: WatchRequest) -> Result<WatchPage, Box<ClusterError>> {
         let is_local = request.consistency.is_local();
         request.consistency = if is_local { Consistency::LocalQuorum } else { Consistency::Quorum };
         (request.limit, request.wait) = (request.limit.clamp(1, PAGE_ROWS_MAX), request.wait.min(WAIT_MAX));
         let (core, table, view) = (&self.core, &*request.table, self.core.views.load());
         self.table_view(&view, table)?;
-        if view.revision < WATCH_REVISION {
-            let message = format!(
-                "WATCH needs protocol revision {WATCH_REVISION} on every member: finish the upgrade first"
-            );
-            return Err(Box::new(ClusterError::new(ErrorCode::Invalid, message)));
-        }
         let layout = view.newest_layout().expect("`table_view` fails without a layout");
         let tokens = WatchTokens::new(layout, table, &request.scope);
         let data_center = is_local.then_some(view.data_center.as_str());

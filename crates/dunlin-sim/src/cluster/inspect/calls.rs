@@ -86,14 +86,11 @@ fn layout_version_of(body: &Bytes) -> Option<u64> {
     let Envelope { fence, request, .. } = Envelope::decode(body).ok()?;
     match request {
         ReplicaRequest::Read(_)
-        | ReplicaRequest::Slice(..)
         | ReplicaRequest::Scan(_)
         | ReplicaRequest::IndexStep(_)
         | ReplicaRequest::ScanStep(_) => Some(fence.read),
         ReplicaRequest::Merge(merge) if merge.reason != MergeReason::Repair => Some(fence.newest.version),
-        ReplicaRequest::Coordinate(_) | ReplicaRequest::CoordinateRows(_) | ReplicaRequest::Paxos(_) => {
-            Some(fence.newest.version)
-        }
+        ReplicaRequest::Coordinate(_) | ReplicaRequest::Paxos(_) => Some(fence.newest.version),
         _ => None,
     }
 }
