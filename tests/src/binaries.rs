@@ -13,7 +13,7 @@ pub struct Binaries {
     pub nodetool: PathBuf,
     /// Path of the `xtask` binary, which builds the Debian package.
     pub xtask: PathBuf,
-    /// Path of the client's `sqlite_mirror` example.
+    /// Path of the client's `sqlite_mirror` example, which is built only with the feature `sqlite`.
     pub sqlite_mirror: PathBuf,
 }
 
@@ -30,7 +30,10 @@ pub fn binaries() -> &'static Binaries {
         cargo.args(["--bin", "dunlin", "--bin", "nodetool", "--bin", "xtask"]);
         // Building an example also gives dependencies the same features as in tests, so they are not compiled
         // twice.
-        cargo.args(["--example", "sqlite_mirror"]);
+        cargo.args(["--example", "rows"]);
+        if cfg!(feature = "sqlite") {
+            cargo.args(["--example", "sqlite_mirror", "--features", "dunlin-tests/sqlite"]);
+        }
         cargo.arg("--manifest-path").arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"));
         cargo.env("CARGO_TARGET_DIR", &target_dir);
         if profile_dir.file_name().is_some_and(|name| name == "release") {

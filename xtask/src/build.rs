@@ -7,7 +7,7 @@ use std::process::Command;
 
 /// Cargo arguments that give dependencies the features they have under `cargo test --workspace`, so that they are not
 /// compiled a second time. Selecting any example enables the dev-dependencies.
-pub const TEST_FEATURES: &str = "--workspace --example balance";
+pub const TEST_FEATURES: &str = "--workspace --example rows";
 
 /// Creates a cargo command.
 pub(crate) fn cargo(args: &str) -> Command {

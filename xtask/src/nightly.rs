@@ -41,6 +41,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("workspaces", &workspaces),
         ("macos", &macos),
         ("clients", &clients),
+        ("sqlite", &sqlite),
         ("book", &book),
         ("migration", &|| migration(args)),
         ("upgrade", &upgrade),
@@ -109,6 +110,11 @@ fn clients() -> Result<()> {
     ensure!(has_venv, "not installed: Python's venv module (Debian package python3-venv)");
     println!("the drivers are downloaded into a temporary directory and into target/");
     script("python3", "tests/clients/run.py")?.env("DUNLIN_REQUIRE_TOOLS", "1").run()
+}
+
+/// Tests the client's example `sqlite_mirror`, which other builds leave out because it compiles SQLite.
+fn sqlite() -> Result<()> {
+    build::cargo("test --workspace --locked --features dunlin-tests/sqlite --test integration sqlite_mirror::").run()
 }
 
 fn book() -> Result<()> {

@@ -1,6 +1,6 @@
 //! Keeps a SQLite copy of the table `example_messages` up to date.
 //!
-//! `cargo run -p dunlin-client --example sqlite_mirror -- 127.0.0.1:9041 mirror.db`
+//! `cargo run -p dunlin-client --features sqlite-example --example sqlite_mirror -- 127.0.0.1:9041 mirror.db`
 //!
 //! Change the table in `dunlin shell`, and read the copy with `sqlite3 mirror.db 'SELECT * FROM messages'`. Each batch
 //! of changes is committed together with its resume token, so the program can be killed and restarted at any time.

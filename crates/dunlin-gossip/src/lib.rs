@@ -11,7 +11,7 @@
 //!
 //! Start with [`membership::Gossip`], then [`state`] (per-node state), [`digest`] and [`delta`] (message
 //! contents), [`phi`] (the failure detector) and [`peers`] (peer selection). Message size is bounded: in
-//! large clusters, `membership/digest_selection.rs` chooses which nodes a digest lists. `examples/scale.rs`
+//! large clusters, `membership/digest_selection.rs` chooses which nodes a digest lists. `benches/scale.rs`
 //! measures the resulting behaviour.
 
 pub mod config;

@@ -94,8 +94,6 @@ pub use read_mode::ReadMode;
 pub use salvage::{DirectoryScrub, FileLoss, rebuild_catalog, scrub_directory};
 pub use snapshot::{EngineSnapshot, SnapshotTable};
 pub use sstable::PartitionSize;
-#[doc(hidden)]
-pub use sstable::probe;
 pub use terms::TermExtractor;
 
 use dunlin_types::{Key, Record, RecordBytes, Token};

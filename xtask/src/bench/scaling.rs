@@ -4,24 +4,17 @@ use super::stats::{Measurements, table_header, thousands};
 use super::system::thread_cpu_times;
 use crate::build;
 use crate::cluster::BenchCluster;
-use crate::load::{LoadResult, generator, number};
-use crate::process::{RunCommand, command};
+use crate::load::{LoadResult, generator};
 use anyhow::Result;
-use rustix::process::Signal;
-use serde_json::Value;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// The workloads, as `examples/scaling.rs` of `dunlin-cli` names them.
+/// The values of `--mix` that are measured.
 const WORKLOADS: [&str; 2] = ["get", "put"];
-const WORKERS_VARIABLE: &str = "DUNLIN_NODE__WORKERS";
-/// Number of workers for the measurement over TCP, whatever the number of cores.
-const SPREAD_WORKERS: &str = "8";
 
-/// Measure how the throughput of one node grows with its workers
+/// Measure how the throughput of one node grows with its workers, and how evenly they share the work
 ///
-/// The load is generated inside the node's process, on each worker, so that no core goes to a load generator. It covers
-/// parsing, coordination and storage, but no sockets or internode calls. A second measurement, over TCP with 8 workers,
-/// shows the share of the node's CPU time that its busiest thread takes.
+/// The load generator takes cores from the node, so the rates show its scaling only while the machine has cores to
+/// spare. The CPU time per request and the share of the busiest thread are meaningful on any machine.
 #[derive(clap::Args)]
 pub struct ScalingBench {
     /// Numbers of workers; the first is the base of the ratios [default: powers of two up to the number of cores]
@@ -39,16 +32,16 @@ pub struct ScalingBench {
 #[derive(Clone, Default)]
 struct ScalingStats {
     rate: Measurements,
-    /// CPU time of the process per request, in microseconds.
+    /// CPU time of the node per request, in microseconds.
     cpu: Measurements,
-    /// Share of that time, in percent, for which a request holds locks that all workers take.
-    locked: Measurements,
+    /// Share of that time, in percent, that the busiest thread takes.
+    busiest: Measurements,
 }
 
 impl ScalingBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
-        let bin = build::release_of("--bin dunlin --bin nodetool --example scaling")?;
+        let bin = build::release()?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let counts = match self.workers.is_empty() {
             true => (0..=5).map(|power| 1 << power).filter(|&count| usize::from(count) <= cores).collect(),
@@ -58,65 +51,41 @@ impl ScalingBench {
         for round in 1..=self.runs {
             eprintln!("round {round} of {}", self.runs);
             for (index, &workers) in counts.iter().enumerate() {
-                let report = self.run_in_process(&bin, work, workers)?;
+                let setting = workers.to_string();
+                let env = [("DUNLIN_NODE__WORKERS", setting.as_str())];
+                let cluster = BenchCluster::start_with_env(&bin, work, 1, &env)?;
                 for (workload, stats) in WORKLOADS.iter().zip(&mut stats) {
-                    let figure = |name| number(&report, &format!("/{workload}/{name}"));
-                    stats[index].rate.push(figure("requests_per_second")?);
-                    stats[index].cpu.push(figure("cpu_us")?);
-                    stats[index].locked.push(100.0 * figure("locked_us")? / figure("cpu_us")?);
+                    self.measure(&cluster, workload, workers, &mut stats[index])?;
                 }
+                cluster.remove()?;
             }
         }
-        let columns = "workload | workers | requests/s | ÷ base | CPU per request (µs) | ÷ base | \
-                       share under locks that all workers take";
+        let columns =
+            "workload | workers | requests/s | ÷ base | CPU per request (µs) | ÷ base | busiest thread's share";
         println!("{}", table_header(columns));
         for (workload, stats) in WORKLOADS.iter().zip(&stats) {
-            for (workers, ScalingStats { rate, cpu, locked }) in counts.iter().zip(stats) {
+            for (workers, ScalingStats { rate, cpu, busiest }) in counts.iter().zip(stats) {
                 let rates = format!("{} | {}", thousands(rate.median()), rate.ratio_to(&stats[0].rate));
                 let times = format!("{:.2} | {}", cpu.median(), cpu.ratio_to(&stats[0].cpu));
-                println!("| {workload} | {workers} | {rates} | {times} | {:.1} % |", locked.median());
+                println!("| {workload} | {workers} | {rates} | {times} | {:.0} % |", busiest.median());
             }
         }
-        self.print_spread(&bin, work)
+        Ok(())
     }
 
-    /// Creates a node, runs it inside the load generator, and returns that program's report.
-    fn run_in_process(&self, bin: &Path, work: &Path, workers: u16) -> Result<Value> {
-        let mut cluster = BenchCluster::start(bin, work, 1)?;
-        cluster.stop_node(1, Signal::TERM)?;
-        let report = command(bin.join("examples/scaling"), &self.seconds.to_string())
-            .arg(cluster.node_dir(1).join("dunlin.toml"))
-            .env(WORKERS_VARIABLE, workers.to_string())
-            .read_json()?;
-        cluster.remove()?;
-        Ok(report)
-    }
-
-    fn print_spread(&self, bin: &Path, work: &Path) -> Result<()> {
-        let columns =
-            format!("{SPREAD_WORKERS} workers, 16 connections a node | busiest thread's share of CPU time");
-        println!("\n{}", table_header(&columns));
-        for nodes in [1, 3] {
-            let cluster =
-                BenchCluster::start_with_env(bin, work, nodes, &[(WORKERS_VARIABLE, SPREAD_WORKERS)])?;
-            let pid = cluster.pids()[0];
-            for workload in WORKLOADS {
-                let options = format!(
-                    "--mix {workload} --clients {} --pipeline 16 --keys 20000 --seconds {}",
-                    16 * nodes,
-                    self.seconds
-                );
-                let before = thread_cpu_times(pid)?;
-                LoadResult::measure(&mut generator(bin, &cluster.hosts(nodes), &options))?;
-                let used: Measurements = thread_cpu_times(pid)?
-                    .into_iter()
-                    .map(|(thread, micros)| micros - before.get(&thread).unwrap_or(&0.0))
-                    .collect();
-                let share = 100.0 * used.max() / used.0.iter().sum::<f64>();
-                println!("| {workload}, {nodes} node{} | {share:.0} % |", if nodes == 1 { "" } else { "s" });
-            }
-            cluster.remove()?;
-        }
+    fn measure(&self, cluster: &BenchCluster, mix: &str, workers: u16, stats: &mut ScalingStats) -> Result<()> {
+        // Enough requests in flight on each worker to fill the time of an fsync.
+        let clients = 16 * workers;
+        let options = format!("--mix {mix} --clients {clients} --pipeline 32 --keys 20000 --seconds {}", self.seconds);
+        let pid = cluster.pids()[0];
+        let before = thread_cpu_times(pid)?;
+        let result = LoadResult::measure(&mut generator(&cluster.bin, &cluster.hosts(1), &options))?;
+        let since = |(thread, micros): (PathBuf, f64)| micros - before.get(&thread).unwrap_or(&0.0);
+        let used: Measurements = thread_cpu_times(pid)?.into_iter().map(since).collect();
+        let total: f64 = used.0.iter().sum();
+        stats.rate.push(result.rate);
+        stats.cpu.push(total / result.requests());
+        stats.busiest.push(100.0 * used.max() / total);
         Ok(())
     }
 }

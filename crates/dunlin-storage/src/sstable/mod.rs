@@ -20,7 +20,6 @@ mod largest;
 mod pack;
 mod part;
 mod posting_cursor;
-pub mod probe;
 mod read;
 mod search;
 mod segment;

@@ -1,7 +1,7 @@
 //! Simulates gossip among 10, 100 and 1,000 nodes (or the given counts) on virtual time, and measures
 //! propagation speed, bandwidth and failure detection. Prints the table in docs/benchmarks.md.
 //!
-//! `cargo run --release -p dunlin-gossip --example scale -- [NODES | NODES:LOST_PERCENT]...`
+//! `cargo bench -p dunlin-gossip --bench scale -- [NODES | NODES:LOST_PERCENT]...`
 //!
 //! Nodes tick every 200 ms, each at its own offset. Messages arrive instantly; each is lost with the given
 //! probability and is not retried. Byte counts are those of the encoded messages, excluding transport
@@ -13,7 +13,7 @@
     reason = "a benchmark program that prints a table and may panic on any error"
 )]
 
-#[allow(dead_code, clippy::unwrap_used, reason = "the example uses a part of the test support")]
+#[allow(dead_code, clippy::unwrap_used, reason = "the benchmark uses a part of the test support")]
 #[path = "../tests/integration/support.rs"]
 mod support;
 
@@ -197,7 +197,8 @@ fn measure(count: usize, loss_percent: u64) {
 
 fn main() {
     let mut rows: Vec<(usize, Vec<u64>)> = Vec::new();
-    for text in std::env::args().skip(1) {
+    // `cargo bench` adds `--bench` to the arguments.
+    for text in std::env::args().skip(1).filter(|text| text != "--bench") {
         rows.push(match text.split_once(':') {
             Some((nodes, loss)) => (nodes.parse().unwrap(), vec![loss.parse().unwrap()]),
             None => (text.parse().unwrap(), LOSSES.to_vec()),

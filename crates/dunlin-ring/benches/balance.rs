@@ -3,7 +3,7 @@
 //! Prints the table in docs/benchmarks.md:
 //!
 //! ```text
-//! cargo run --release -p dunlin-ring --example balance
+//! cargo bench -p dunlin-ring --bench balance
 //! ```
 //!
 //! Every strategy uses 1,024 partitions or tokens in total, three replicas and uniformly distributed keys.
@@ -12,7 +12,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a program that prints a table")]
 
-#[allow(dead_code, clippy::unwrap_used, reason = "the example uses a part of the test support")]
+#[allow(dead_code, clippy::unwrap_used, reason = "the benchmark uses a part of the test support")]
 #[path = "../tests/integration/ring.rs"]
 mod ring;
 
