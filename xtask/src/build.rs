@@ -58,10 +58,3 @@ pub(crate) fn debug() -> Result<PathBuf> {
         Ok(target_dir().join("debug"))
     })
 }
-
-/// Builds one of the load generators in `bench/`, which are separate workspaces, and returns its path.
-pub(crate) fn load_generator(name: &str) -> Result<PathBuf> {
-    let directory = root().join("bench").join(name);
-    cargo("build --release --locked --target-dir target").current_dir(&directory).run()?;
-    Ok(directory.join("target/release").join(name))
-}

@@ -35,8 +35,8 @@ impl LoadResult {
         LoadResult::parse(&generator.read()?)
     }
 
-    /// Parses the first workload of a report, which may be surrounded by other output. The load generators in `bench/`
-    /// print a single workload.
+    /// Parses the first workload of a report, which may be surrounded by other output. `bench/native-load` prints a
+    /// single workload.
     pub(crate) fn parse(output: &str) -> Result<LoadResult> {
         let start = output.find('{').with_context(|| format!("no report in the output: {output}"))?;
         let report: Value = serde_json::Deserializer::from_str(&output[start..])
@@ -54,6 +54,11 @@ impl LoadResult {
     /// Returns the total number of requests.
     pub(crate) fn requests(&self) -> f64 {
         self.rate * self.seconds
+    }
+
+    /// Returns a number at the top level of the report.
+    pub(crate) fn field(&self, name: &str) -> Result<f64> {
+        number(&self.json, &format!("/{name}"))
     }
 
     /// Returns a latency percentile (`p50`, `p99`) in milliseconds from the histogram `reads`, `writes` or `served`.

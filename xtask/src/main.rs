@@ -11,6 +11,7 @@ mod cluster;
 mod differential;
 mod fuzz;
 mod load;
+mod native_load;
 mod nightly;
 mod package;
 mod previous;

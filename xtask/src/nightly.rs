@@ -88,9 +88,7 @@ fn workspaces() -> Result<()> {
     // The default features build RocksDB, which takes 10 to 40 minutes.
     build::cargo("check --manifest-path bench/Cargo.toml --locked --no-default-features --all-targets")
         .run()?;
-    for name in ["native-load", "etcd-load"] {
-        build::cargo(&format!("check --manifest-path bench/{name}/Cargo.toml --locked")).run()?;
-    }
+    build::cargo("check --manifest-path bench/native-load/Cargo.toml --locked").run()?;
     // This workspace has no committed lock file.
     build::cargo("check --manifest-path fuzz/Cargo.toml --all-targets").run()
 }
@@ -114,7 +112,10 @@ fn clients() -> Result<()> {
 
 /// Tests the client's example `sqlite_mirror`, which other builds leave out because it compiles SQLite.
 fn sqlite() -> Result<()> {
-    build::cargo("test --workspace --locked --features dunlin-tests/sqlite --test integration sqlite_mirror::").run()
+    build::cargo(
+        "test --workspace --locked --features dunlin-tests/sqlite --test integration sqlite_mirror::",
+    )
+    .run()
 }
 
 fn book() -> Result<()> {

@@ -1,109 +1,234 @@
-//! Closed-loop load generator for Cassandra's native protocol, using prepared statements of the `scylla` Rust
-//! driver. Each client sends its next statement after the previous response. Prints the fields of `dunlin
-//! bench --format json` that `cargo xtask bench native` reads.
+//! The load generator for the native protocol: executes one prepared CQL statement many times at QUORUM, on Dunlin
+//! or Cassandra, for `cargo xtask bench`. Its bind markers must be of type `bigint`, `text`, `set<bigint>`, `blob` or
+//! `vector<float, N>`; all are derived from one number. Prints the measurements as JSON.
 
 use anyhow::{Context, Result, ensure};
-use clap::{Parser, ValueEnum};
+use clap::Parser;
 use scylla::client::PoolSize;
 use scylla::client::session::Session;
 use scylla::client::session_builder::SessionBuilder;
+use scylla::frame::response::result::{ColumnSpec, ColumnType, NativeType};
+use scylla::response::PagingState;
 use scylla::statement::Consistency;
+use scylla::statement::batch::{Batch, BatchType};
 use scylla::statement::prepared::PreparedStatement;
-use std::num::NonZeroUsize;
+use scylla::value::CqlValue;
+use std::num::{NonZeroU64, NonZeroUsize};
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Mix {
-    Put,
-    Get,
-}
+/// Number of times that a batch is repeated, a second apart, while the cluster is overloaded.
+const RETRIES_MAX: u32 = 30;
 
 #[derive(Parser)]
 struct Args {
     /// Address of one node; the driver discovers the others.
     #[arg(long)]
     host: String,
-    /// Number of statements in flight.
-    #[arg(long, default_value_t = 64)]
+    /// Number of requests in flight.
+    #[arg(long, default_value_t = 1)]
     clients: usize,
-    /// Number of connections per node.
-    #[arg(long, default_value = "22")]
-    connections: NonZeroUsize,
-    #[arg(long, default_value_t = 4)]
-    seconds: u64,
-    #[arg(long, default_value_t = 20_000)]
-    keys: u64,
-    #[arg(long, value_enum)]
-    mix: Mix,
-    /// KEYSPACE.TABLE, with the columns key and value.
+    /// Number of connections to each node [default: the driver's].
     #[arg(long)]
-    table: String,
+    connections: Option<NonZeroUsize>,
+    /// Number of values of the bind marker: FIRST, FIRST + 1 and so on.
+    #[arg(long, default_value_t = 1)]
+    values: u64,
+    /// The first value.
+    #[arg(long, default_value_t = 0)]
+    first: u64,
+    /// Take the value of a bind marker modulo a number.
+    #[arg(long, value_name = "MARKER=N", value_parser = parse_modulus)]
+    modulo: Vec<(String, NonZeroU64)>,
+    /// Hash the value of this bind marker, so that values are not written in their order.
+    #[arg(long, value_name = "MARKER")]
+    hash: Option<String>,
+    /// Size of a blob, half of which is incompressible.
+    #[arg(long, default_value_t = 100)]
+    blob_bytes: usize,
+    /// Pad the text of this bind marker to the size of a blob.
+    #[arg(long, value_name = "MARKER")]
+    pad: Option<String>,
+    /// Use the consistency level ONE.
+    #[arg(long)]
+    one: bool,
+    /// Use scattered values for this long, instead of each value once.
+    #[arg(long)]
+    seconds: Option<u64>,
+    /// Number of statements in each unlogged batch.
+    #[arg(long, conflicts_with = "seconds")]
+    batch: Option<u64>,
+    /// Number of rows that each execution must return.
+    #[arg(long)]
+    rows: Option<usize>,
+    /// Value that the only cell of the result must have.
+    #[arg(long)]
+    count: Option<i64>,
+    /// Leave out failed executions instead of stopping.
+    #[arg(long, requires = "seconds")]
+    ignore_errors: bool,
+    statement: String,
+}
+
+fn parse_modulus(text: &str) -> Result<(String, NonZeroU64)> {
+    let (marker, modulus) = text.split_once('=').context("expected MARKER=N")?;
+    Ok((marker.to_owned(), modulus.parse()?))
+}
+
+/// Maps different numbers to different pseudo-random ones (the output function of SplitMix64).
+fn hash(number: u64) -> u64 {
+    let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    number ^ (number >> 31)
+}
+
+struct StatementLoad {
+    args: Args,
+    session: Session,
+    statement: PreparedStatement,
+    started: Instant,
+    /// Number of executions that have been started.
+    executions: AtomicU64,
+    /// Number of failures that have been ignored.
+    errors: AtomicU64,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     let args = Args::parse();
-    ensure!(args.clients > 0 && args.keys > 0, "--clients and --keys must be above 0");
-    let session = SessionBuilder::new()
-        .known_node(&args.host)
-        .pool_size(PoolSize::PerHost(args.connections))
-        .build()
-        .await
-        .with_context(|| format!("connecting to {}", args.host))?;
-    let text = match args.mix {
-        Mix::Put => format!("INSERT INTO {} (key, value) VALUES (?, ?)", args.table),
-        Mix::Get => format!("SELECT value FROM {} WHERE key = ?", args.table),
-    };
-    let mut statement = session.prepare(text).await?;
-    statement.set_consistency(Consistency::Quorum);
-    let (session, statement) = (Arc::new(session), Arc::new(statement));
-    let mut clients = JoinSet::new();
-    let started = Instant::now();
-    for number in 1..=args.clients as u64 {
-        let (session, statement) = (Arc::clone(&session), Arc::clone(&statement));
-        clients.spawn(client(
-            session,
-            statement,
-            number,
-            args.mix,
-            args.keys,
-            Duration::from_secs(args.seconds),
-        ));
-    }
-    let mut done = 0;
+    ensure!(args.values > 0 && args.batch != Some(0), "--values and --batch must be above 0");
+    let pool = args.connections.map_or_else(PoolSize::default, PoolSize::PerHost);
+    let session = SessionBuilder::new().known_node(&args.host).pool_size(pool).build().await;
+    let session = session.with_context(|| format!("connecting to {}", args.host))?;
+    let mut statement = session.prepare(args.statement.as_str()).await?;
+    statement.set_consistency(if args.one { Consistency::One } else { Consistency::Quorum });
+    // Only the timeouts of the server are to end a long scan.
+    statement.set_request_timeout(Some(Duration::from_secs(3600)));
+    let load = Arc::new(StatementLoad {
+        args,
+        session,
+        statement,
+        started: Instant::now(),
+        executions: 0.into(),
+        errors: 0.into(),
+    });
+    let mut clients: JoinSet<_> = (0..load.args.clients).map(|_| Arc::clone(&load).client()).collect();
+    let mut latencies = Vec::new();
     while let Some(ended) = clients.join_next().await {
-        done += ended??;
+        latencies.extend(ended??);
     }
-    let seconds = started.elapsed().as_secs_f64();
-    println!("{{\"operations_per_second\": {:.1}, \"seconds\": {seconds:.3}}}", done as f64 / seconds);
+    let seconds = load.started.elapsed().as_secs_f64();
+    let rate = latencies.len() as f64 / seconds;
+    latencies.sort_unstable();
+    ensure!(!latencies.is_empty(), "no request has succeeded");
+    let [p50, p99] = [50, 99].map(|percent| latencies[latencies.len() * percent / 100].as_secs_f64() * 1e3);
+    let (operations, errors) = (latencies.len(), load.errors.load(Ordering::Relaxed));
+    println!(
+        "{{\"operations\": {operations}, \"errors\": {errors}, \"operations_per_second\": {rate:.4}, \
+         \"seconds\": {seconds:.6}, \"p50_ms\": {p50:.3}, \"p99_ms\": {p99:.3}}}"
+    );
     Ok(())
 }
 
-/// Runs one client for `time` and returns the number of completed statements.
-async fn client(
-    session: Arc<Session>,
-    statement: Arc<PreparedStatement>,
-    number: u64,
-    mix: Mix,
-    keys: u64,
-    time: Duration,
-) -> Result<u64> {
-    let value = "v".repeat(100);
-    let end = Instant::now() + time;
-    let (mut random, mut done) = (number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1, 0);
-    while Instant::now() < end {
-        // xorshift64.
-        random ^= random << 13;
-        random ^= random >> 7;
-        random ^= random << 17;
-        let key = format!("key{:08}", random % keys);
-        match mix {
-            Mix::Put => session.execute_unpaged(&statement, (&key, &value)).await?,
-            Mix::Get => session.execute_unpaged(&statement, (&key,)).await?,
-        };
-        done += 1;
+impl StatementLoad {
+    /// Sends requests one after another, and returns their latencies.
+    async fn client(self: Arc<Self>) -> Result<Vec<Duration>> {
+        let Args { values, seconds, batch, .. } = self.args;
+        let mut latencies = Vec::new();
+        loop {
+            let (number, sent) =
+                (self.executions.fetch_add(batch.unwrap_or(1), Ordering::Relaxed), Instant::now());
+            if seconds.map_or(number >= values, |seconds| self.started.elapsed().as_secs() >= seconds) {
+                return Ok(latencies);
+            }
+            // The process id keeps one run from reading only what the previous one has cached.
+            let scattered =
+                (number + (u64::from(std::process::id()) << 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
+            match (seconds, batch) {
+                (Some(_), _) => match self.execute(scattered % values).await {
+                    Err(error) if self.args.ignore_errors => {
+                        if self.errors.fetch_add(1, Ordering::Relaxed) == 0 {
+                            eprintln!("first failure: {error:#}");
+                        }
+                        continue;
+                    }
+                    result => result?,
+                },
+                (None, None) => self.execute(number).await?,
+                (None, Some(batch)) => self.execute_batch(number..values.min(number + batch)).await?,
+            }
+            latencies.push(sent.elapsed());
+        }
     }
-    Ok(done)
+
+    fn bound(&self, number: u64) -> Vec<CqlValue> {
+        let value = self.args.first + number;
+        self.statement.get_variable_col_specs().iter().map(|marker| self.bind(marker, value)).collect()
+    }
+
+    fn bind(&self, marker: &ColumnSpec<'_>, mut value: u64) -> CqlValue {
+        if let Some((_, modulus)) = self.args.modulo.iter().find(|(name, _)| name == marker.name()) {
+            value %= *modulus;
+        }
+        if self.args.hash.as_deref() == Some(marker.name()) {
+            value = hash(value);
+        }
+        let random = (1..).flat_map(|index| hash(hash(value).wrapping_add(index)).to_le_bytes());
+        match marker.typ() {
+            ColumnType::Collection { .. } => CqlValue::Set(vec![CqlValue::BigInt(value.cast_signed())]),
+            ColumnType::Native(NativeType::Text) if self.args.pad.as_deref() == Some(marker.name()) => {
+                CqlValue::Text(format!("{value:v<width$}", width = self.args.blob_bytes))
+            }
+            ColumnType::Native(NativeType::Text) => CqlValue::Text(format!("key-{value}")),
+            ColumnType::Native(NativeType::Blob) => {
+                let mut blob = vec![0; self.args.blob_bytes];
+                blob[..self.args.blob_bytes / 2].iter_mut().zip(random).for_each(|(byte, new)| *byte = new);
+                CqlValue::Blob(blob)
+            }
+            ColumnType::Vector { dimensions, .. } => {
+                let elements = random.map(|byte| CqlValue::Float(f32::from(byte) / 255.0 - 0.5));
+                CqlValue::Vector(elements.take(usize::from(*dimensions)).collect())
+            }
+            _ => CqlValue::BigInt(value.cast_signed()),
+        }
+    }
+
+    /// Executes the statement, and fetches all its pages.
+    async fn execute(&self, number: u64) -> Result<()> {
+        let (mut rows, mut page) = (0, ControlFlow::Continue(PagingState::start()));
+        while let ControlFlow::Continue(state) = page {
+            let (result, next) =
+                self.session.execute_single_page(&self.statement, self.bound(number), state).await?;
+            if let Ok(result) = result.into_rows_result() {
+                rows += result.rows_num();
+                if let Some(expected) = self.args.count
+                    && let Some((count,)) = result.maybe_first_row::<(i64,)>()?
+                {
+                    ensure!(count == expected, "the statement returned {count} instead of {expected}");
+                }
+            }
+            page = next.into_paging_control_flow();
+        }
+        if let Some(expected) = self.args.rows {
+            ensure!(rows == expected, "the statement returned {rows} rows instead of {expected}");
+        }
+        Ok(())
+    }
+
+    async fn execute_batch(&self, numbers: Range<u64>) -> Result<()> {
+        let mut batch = Batch::new(BatchType::Unlogged);
+        batch.set_consistency(Consistency::Quorum);
+        numbers.clone().for_each(|_| batch.append_statement(self.statement.clone()));
+        let values: Vec<_> = numbers.map(|number| self.bound(number)).collect();
+        let mut retries = 0;
+        while let Err(error) = self.session.batch(&batch, &values).await {
+            ensure!(retries < RETRIES_MAX, error);
+            retries += 1;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        Ok(())
+    }
 }

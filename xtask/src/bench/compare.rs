@@ -1,37 +1,50 @@
-//! Throughput and CPU time of several builds, and of etcd.
+//! Throughput and CPU time of several builds.
 
-use super::etcd::EtcdCluster;
 use super::stats::{Measurements, table_header};
 use super::system;
-use crate::build;
 use crate::cluster::BenchCluster;
-use crate::load::{RunningLoad, generator};
-use crate::process::{RunCommand, absolute, command, is_installed, sleep};
+use crate::load::{LoadResult, RunningLoad, generator};
+use crate::native_load::KeyValueTable;
+use crate::process::{RunCommand, absolute, command, sleep};
 use anyhow::Result;
 use std::path::{Path, PathBuf};
 
-/// A workload: the operation, the number of clients, and further options with their description.
-type CompareCase = (&'static str, u32, &'static str, &'static str);
+/// The load generator of a workload.
+#[derive(Clone, Copy, PartialEq)]
+enum CaseLoad {
+    /// `dunlin bench`, with these further options.
+    Text(&'static str),
+    /// Prepared statements on a table with this conflict mode.
+    Native(&'static str),
+}
+
+/// A workload: the operation, the number of clients, the load generator, and the description of its options.
+type CompareCase = (&'static str, u32, CaseLoad, &'static str);
 
 /// The first two differ only in the conflict mode; their ratio is printed too.
 const CASES: &[CompareCase] = &[
-    ("put", 64, "", ""),
-    ("put", 64, "--conflicts last_write_wins", ", last_write_wins"),
-    ("put", 256, "", ""),
-    ("put", 64, "--durability buffered", ", buffered"),
-    ("get", 64, "", ""),
-    ("get", 256, "", ""),
-    ("put", 1, "", ""),
-    ("get", 1, "", ""),
-    ("put", 50, "--pipeline 16", ", 16 pipelined"),
-    ("get", 50, "--pipeline 16", ", 16 pipelined"),
-    ("get", 64, "--consistency ONE", ", at ONE"),
+    ("put", 64, CaseLoad::Text(""), ""),
+    ("put", 64, CaseLoad::Text("--conflicts last_write_wins"), ", last_write_wins"),
+    ("put", 256, CaseLoad::Text(""), ""),
+    ("put", 64, CaseLoad::Text("--durability buffered"), ", buffered"),
+    ("get", 64, CaseLoad::Text(""), ""),
+    ("get", 64, CaseLoad::Text("--conflicts last_write_wins"), ", last_write_wins"),
+    ("get", 256, CaseLoad::Text(""), ""),
+    ("put", 1, CaseLoad::Text(""), ""),
+    ("get", 1, CaseLoad::Text(""), ""),
+    ("put", 50, CaseLoad::Text("--pipeline 16"), ", 16 pipelined"),
+    ("get", 50, CaseLoad::Text("--pipeline 16"), ", 16 pipelined"),
+    ("get", 64, CaseLoad::Text("--consistency ONE"), ", at ONE"),
+    ("put", 96, CaseLoad::Native("siblings"), ", native"),
+    ("put", 96, CaseLoad::Native("last_write_wins"), ", native, last_write_wins"),
+    ("get", 96, CaseLoad::Native("siblings"), ", native"),
+    ("get", 96, CaseLoad::Native("last_write_wins"), ", native, last_write_wins"),
 ];
 
-/// Compare the throughput and CPU time of builds with a base build, and with etcd if it is installed
+/// Compare the throughput and CPU time of builds with a base build, in both protocols and conflict modes
 ///
 /// A machine's speed changes within a minute, so all clusters run at once and take turns for each workload. A ratio is
-/// the median of the rounds' ratios, followed by their range. The first new build generates all load.
+/// the median of the rounds' ratios, followed by their range. The first new build generates the text protocol's load.
 #[derive(clap::Args)]
 pub struct CompareBench {
     /// Directory with the binaries of the base build
@@ -49,12 +62,12 @@ pub struct CompareBench {
     /// Measure only this operation
     #[arg(long, value_parser = ["put", "get"])]
     only: Option<String>,
-    /// Do not measure etcd
-    #[arg(long)]
-    no_etcd: bool,
+    /// Measure only this protocol
+    #[arg(long, value_parser = ["text", "native"])]
+    protocol: Option<String>,
 }
 
-/// The measurements of one system under one workload.
+/// The measurements of one build under one workload.
 #[derive(Clone, Default)]
 struct CompareStats {
     rate: Measurements,
@@ -67,25 +80,20 @@ struct CompareRow {
     case: CompareCase,
     /// The base build, then the new builds.
     builds: Vec<CompareStats>,
-    etcd: CompareStats,
 }
 
 impl CompareBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
-        let has_etcd = !self.no_etcd && is_installed("etcd");
-        let etcd_load = has_etcd.then(|| build::load_generator("etcd-load")).transpose()?;
         // Where permitted, real-time priority keeps other processes from disturbing the measurements.
         command("chrt", &format!("-r -p 1 {}", std::process::id())).succeeds();
-        let cases = CASES.iter().filter(|(mix, ..)| self.only.as_ref().is_none_or(|only| only == mix));
         let builds = vec![CompareStats::default(); 1 + self.new.len()];
-        let mut rows: Vec<_> = cases
-            .map(|&case| CompareRow { case, builds: builds.clone(), etcd: CompareStats::default() })
-            .collect();
+        let cases = CASES.iter().filter(|case| self.includes(case));
+        let mut rows: Vec<_> = cases.map(|&case| CompareRow { case, builds: builds.clone() }).collect();
         let before = system::foreign_and_total_ticks()?;
         for round in 1..=self.runs {
             eprintln!("round {round} of {}", self.runs);
-            self.run_round(round, &mut rows, etcd_load.as_deref(), work)?;
+            self.run_round(round, &mut rows, work)?;
         }
         let after = system::foreign_and_total_ticks()?;
         let foreign = 100.0 * (after.0 - before.0) / (after.1 - before.1);
@@ -97,60 +105,69 @@ impl CompareBench {
         Ok(())
     }
 
-    fn run_round(
-        &self,
-        round: usize,
-        rows: &mut [CompareRow],
-        etcd_load: Option<&Path>,
-        work: &Path,
-    ) -> Result<()> {
+    fn includes(&self, (mix, _, load, _): &CompareCase) -> bool {
+        let protocol = if matches!(load, CaseLoad::Text(_)) { "text" } else { "native" };
+        self.only.as_ref().is_none_or(|only| only == mix)
+            && self.protocol.as_ref().is_none_or(|only| only == protocol)
+    }
+
+    fn run_round(&self, round: usize, rows: &mut [CompareRow], work: &Path) -> Result<()> {
         let builds = std::iter::once(&self.base).chain(&self.new);
         let clusters = builds.map(|bin| BenchCluster::start(bin, work, 3)).collect::<Result<Vec<_>>>()?;
-        let etcd = etcd_load.map(|generator| EtcdCluster::start(generator, work)).transpose()?;
         for row in rows {
-            let (mix, clients, extra, _) = row.case;
-            let options = format!("--mix {mix} --clients {clients} --seconds {}", self.seconds);
             // The order rotates, so that no build is always first.
             for build in (0..clusters.len()).map(|turn| (turn + round) % clusters.len()) {
-                let (cluster, options) = (&clusters[build], format!("{options} --keys 20000 {extra}"));
-                let load = RunningLoad::start(&mut generator(&self.new[0], &cluster.hosts(3), &options))?;
-                // Only the measured seconds count, not creating, filling and dropping the table.
-                let ((), micros) = system::cpu_time(&cluster.pids(), || {
-                    sleep(self.seconds.into());
-                    Ok(())
-                })?;
-                let result = load.finish()?;
+                let (result, micros) = self.measure(&clusters[build], row.case)?;
                 row.builds[build].rate.push(result.rate);
                 row.builds[build].cpu.push(micros / result.requests());
-            }
-            if let Some(etcd) =
-                etcd.as_ref().filter(|_| !extra.contains("pipeline") && !extra.contains("conflicts"))
-            {
-                let (result, micros) = system::cpu_per_request(&etcd.pids(), &mut etcd.generator(&options))?;
-                row.etcd.rate.push(result.rate);
-                row.etcd.cpu.push(micros);
             }
         }
         clusters.into_iter().try_for_each(BenchCluster::remove)
     }
+
+    /// Runs a workload, and returns its result and the nodes' CPU time in microseconds. Creating, filling and
+    /// dropping the table do not count.
+    fn measure(
+        &self,
+        cluster: &BenchCluster,
+        (mix, clients, load, _): CompareCase,
+    ) -> Result<(LoadResult, f64)> {
+        let options = format!("--clients {clients} --seconds {}", self.seconds);
+        match load {
+            CaseLoad::Text(extra) => {
+                let options = format!("--mix {mix} {options} --keys 20000 {extra}");
+                let load = RunningLoad::start(&mut generator(&self.new[0], &cluster.hosts(3), &options))?;
+                let ((), micros) = system::cpu_time(&cluster.pids(), || {
+                    sleep(self.seconds.into());
+                    Ok(())
+                })?;
+                Ok((load.finish()?, micros))
+            }
+            CaseLoad::Native(conflicts) => {
+                let table = KeyValueTable::create(cluster.ip(1), conflicts)?;
+                let measured = system::cpu_time(&cluster.pids(), || {
+                    LoadResult::measure(&mut table.command(mix, &options))
+                })?;
+                table.remove()?;
+                Ok(measured)
+            }
+        }
+    }
 }
 
 fn print_table(rows: &[CompareRow], build: usize) {
-    let columns =
-        "workload | base/s | new/s | new ÷ base | new ÷ etcd | CPU per request (µs): base | new | etcd";
+    let columns = "workload | base/s | new/s | new ÷ base | CPU per request (µs): base | new";
     println!("{}", table_header(columns));
-    for CompareRow { case: (mix, clients, _, description), builds, etcd } in rows {
+    for CompareRow { case: (mix, clients, _, description), builds } in rows {
         let (base, new) = (&builds[0], &builds[build]);
         println!(
-            "| {mix}, {clients} client{}{description} | {:.0} | {:.0} | {} | {} | {:.0} | {:.0} | {} |",
+            "| {mix}, {clients} client{}{description} | {:.0} | {:.0} | {} | {:.0} | {:.0} |",
             if *clients == 1 { "" } else { "s" },
             base.rate.median(),
             new.rate.median(),
             new.rate.ratio_to(&base.rate),
-            new.rate.ratio_to(&etcd.rate),
             base.cpu.median(),
             new.cpu.median(),
-            if etcd.cpu.0.is_empty() { "–".to_owned() } else { format!("{:.0}", etcd.cpu.median()) },
         );
     }
     if let [siblings, last_write_wins, ..] = rows

@@ -8,25 +8,19 @@ mod changes;
 mod chart;
 mod cluster;
 mod cold;
-mod collections;
 mod compare;
-mod conditions;
 mod data;
 mod drivers;
 mod engines;
-mod etcd;
 mod failures;
 mod instructions;
 mod native;
 mod operations;
 mod overload;
-mod partitions;
 mod report;
 mod restart;
-mod rows;
 mod scaling;
 mod stages;
-mod statement_load;
 pub(crate) mod stats;
 mod steps;
 mod syscalls;
@@ -47,10 +41,6 @@ pub enum Benchmark {
     Scaling(scaling::ScalingBench),
     Cold(cold::ColdBench),
     Restart(restart::RestartBench),
-    Rows(rows::RowsBench),
-    Partitions(partitions::PartitionsBench),
-    Collections(collections::CollectionsBench),
-    Conditions(conditions::ConditionsBench),
     Watch(watch::WatchBench),
     Overload(overload::OverloadBench),
     Failures(failures::FailuresBench),
@@ -78,10 +68,6 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Scaling(bench) => bench.run(work),
         Benchmark::Cold(bench) => bench.run(work),
         Benchmark::Restart(bench) => bench.run(work),
-        Benchmark::Rows(bench) => bench.run(work),
-        Benchmark::Partitions(bench) => bench.run(work),
-        Benchmark::Collections(bench) => bench.run(work),
-        Benchmark::Conditions(bench) => bench.run(work),
         Benchmark::Watch(bench) => bench.run(work),
         Benchmark::Overload(bench) => bench.run(work),
         Benchmark::Failures(bench) => bench.run(work),

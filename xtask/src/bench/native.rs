@@ -5,7 +5,7 @@ use super::system::cpu_per_request;
 use crate::build;
 use crate::cluster::BenchCluster;
 use crate::load::generator;
-use crate::process::command;
+use crate::native_load::KeyValueTable;
 use anyhow::Result;
 use std::path::Path;
 
@@ -28,24 +28,24 @@ pub struct NativeBench {
 impl NativeBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
-        let native_load = build::load_generator("native-load")?;
         let cluster = BenchCluster::start(&build::release()?, work, 3)?;
-        cluster.execute(
-            "CREATE TABLE dunlin.load (key text PRIMARY KEY, value text) WITH conflicts = 'last_write_wins'",
-        )?;
+        let table = KeyValueTable::create(cluster.ip(1), "last_write_wins")?;
         // For each case and protocol: the rates, and the CPU times per request.
         let mut results: [[[Measurements; 2]; 2]; CASES.len()] = Default::default();
         for _ in 0..self.runs {
             for ((mix, clients, pipeline), protocols) in CASES.iter().zip(&mut results) {
-                let common =
-                    format!("--table dunlin.load --seconds {} --keys 20000 --mix {mix}", self.seconds);
-                let text = format!("{common} --keep --clients {clients} --pipeline {pipeline}");
+                let seconds = format!("--seconds {}", self.seconds);
+                let text = format!(
+                    "{seconds} --table dunlin.load_last_write_wins --keys 20000 --mix {mix} --keep --clients {clients} \
+                     --pipeline {pipeline}"
+                );
                 // The driver's connections are counted per node.
-                let (host, in_flight, connections) = (cluster.ip(1), clients * pipeline, clients.div_ceil(3));
-                let native =
-                    format!("{common} --host {host} --clients {in_flight} --connections {connections}");
-                let loads =
-                    [generator(&cluster.bin, &cluster.hosts(3), &text), command(&native_load, &native)];
+                let native = format!(
+                    "{seconds} --clients {} --connections {}",
+                    clients * pipeline,
+                    clients.div_ceil(3)
+                );
+                let loads = [generator(&cluster.bin, &cluster.hosts(3), &text), table.command(mix, &native)];
                 for (mut load, [rate, cpu]) in loads.into_iter().zip(protocols) {
                     let (result, micros) = cpu_per_request(&cluster.pids(), &mut load)?;
                     rate.push(result.rate);

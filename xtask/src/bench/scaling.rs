@@ -60,8 +60,7 @@ impl ScalingBench {
                 cluster.remove()?;
             }
         }
-        let columns =
-            "workload | workers | requests/s | ÷ base | CPU per request (µs) | ÷ base | busiest thread's share";
+        let columns = "workload | workers | requests/s | ÷ base | CPU per request (µs) | ÷ base | busiest thread's share";
         println!("{}", table_header(columns));
         for (workload, stats) in WORKLOADS.iter().zip(&stats) {
             for (workers, ScalingStats { rate, cpu, busiest }) in counts.iter().zip(stats) {
@@ -73,10 +72,17 @@ impl ScalingBench {
         Ok(())
     }
 
-    fn measure(&self, cluster: &BenchCluster, mix: &str, workers: u16, stats: &mut ScalingStats) -> Result<()> {
+    fn measure(
+        &self,
+        cluster: &BenchCluster,
+        mix: &str,
+        workers: u16,
+        stats: &mut ScalingStats,
+    ) -> Result<()> {
         // Enough requests in flight on each worker to fill the time of an fsync.
         let clients = 16 * workers;
-        let options = format!("--mix {mix} --clients {clients} --pipeline 32 --keys 20000 --seconds {}", self.seconds);
+        let options =
+            format!("--mix {mix} --clients {clients} --pipeline 32 --keys 20000 --seconds {}", self.seconds);
         let pid = cluster.pids()[0];
         let before = thread_cpu_times(pid)?;
         let result = LoadResult::measure(&mut generator(&cluster.bin, &cluster.hosts(1), &options))?;

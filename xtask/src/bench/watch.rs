@@ -1,25 +1,24 @@
-//! `WATCH`: the cost of idle watchers, the latency compared with etcd, and the throughput.
+//! `WATCH`: the cost of idle watchers, the latency, and the throughput.
 
-use super::etcd::EtcdCluster;
 use super::stats::{Measurements, table_header};
 use super::system::cpu_time;
 use super::watcher::{BenchConnection, BenchWatcher};
 use crate::build;
 use crate::cluster::BenchCluster;
 use crate::load::{LoadResult, RunningLoad, generator};
-use crate::process::{RunCommand, absolute, is_installed, timed};
+use crate::process::{absolute, timed};
 use anyhow::{Context, Result, anyhow, ensure};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Pause before each write whose latency is measured. `etcd-load` uses the same.
+/// Pause before each write whose latency is measured.
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
 /// `WAIT` of a watcher under load, which is also how late it may notice that the load has ended.
 const SHORT_WAIT: Duration = Duration::from_millis(20);
 
-/// Measure WATCH: idle watchers, latency (also of etcd, if it is installed), and a watcher under load
+/// Measure WATCH: idle watchers, latency, and a watcher under load
 ///
 /// Three nodes at QUORUM. The writes go to random new keys, so no change is coalesced, and a watcher that keeps up has
 /// the rate of the writes. A watcher's rate counts distinct rows, until it has caught up. Takes about two minutes.
@@ -70,8 +69,6 @@ impl WatchBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
         let bin = self.bin.clone().map_or_else(build::release, Ok)?;
-        let has_etcd = self.writes > 0 && is_installed("etcd");
-        let etcd_load = has_etcd.then(|| build::load_generator("etcd-load")).transpose()?;
         let cluster =
             BenchCluster::start_with_env(&bin, work, 3, &[("DUNLIN_STORAGE__AUTO_SNAPSHOT", "false")])?;
         if self.watchers > 0 {
@@ -80,14 +77,7 @@ impl WatchBench {
         if self.writes > 0 {
             let columns = "delay (ms) | from the acknowledgement: p50 | p99 | from the request: p50 | p99";
             println!("{}", table_header(columns));
-            print_delays("Dunlin", |node| self.delays(&cluster, node))?;
-        }
-        if let Some(program) = etcd_load {
-            let etcd = EtcdCluster::start(&program, work)?;
-            print_delays("etcd", |node| {
-                let options = format!("--mix watch --keys {} --watcher {}", self.writes, node - 1);
-                Ok(serde_json::from_value(etcd.generator(&options).read_json()?)?)
-            })?;
+            print_delays(|node| self.delays(&cluster, node))?;
         }
         if self.runs > 0 {
             self.throughput(&cluster)?;
@@ -235,12 +225,12 @@ fn follow_load(
 }
 
 /// Measures with the watcher at each node, and prints the percentiles of all delays.
-fn print_delays(name: &str, measure: impl Fn(usize) -> Result<Vec<[f64; 2]>>) -> Result<()> {
+fn print_delays(measure: impl Fn(usize) -> Result<Vec<[f64; 2]>>) -> Result<()> {
     let delays = (1..=3).map(measure).collect::<Result<Vec<_>>>()?.concat();
     let cells = [0, 1].map(|start| {
         let delays: Measurements = delays.iter().map(|pair| pair[start]).collect();
         format!("{:.2} | {:.2}", delays.median(), delays.percentile(99))
     });
-    println!("| {name} | {} |", cells.join(" | "));
+    println!("| one watcher | {} |", cells.join(" | "));
     Ok(())
 }

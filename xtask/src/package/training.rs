@@ -2,10 +2,10 @@
 //! protocols, both conflict modes, several workers, reads that miss the block cache, maintenance, slices,
 //! collections, conditions, counters and indexes.
 
-use crate::build::load_generator;
 use crate::cluster::BenchCluster;
 use crate::load::{RunningLoad, generator};
-use crate::process::{RunCommand, command, sleep};
+use crate::native_load::KeyValueTable;
+use crate::process::{RunCommand, sleep};
 use anyhow::Result;
 use std::path::Path;
 
@@ -26,7 +26,6 @@ const SETTINGS: &[(&str, &str)] =
 
 /// Runs the workloads on three nodes of the instrumented binaries in `bin`, which write their counters when they exit.
 pub(super) fn run(bin: &Path, work: &Path) -> Result<()> {
-    let native_load = load_generator("native-load")?;
     let cluster = BenchCluster::start_with_env(bin, work, 3, SETTINGS)?;
     for workload in WORKLOADS {
         eprintln!("training: {workload}");
@@ -38,13 +37,10 @@ pub(super) fn run(bin: &Path, work: &Path) -> Result<()> {
         }
         load.finish()?;
     }
-    cluster.execute(
-        "CREATE TABLE dunlin.load (key text PRIMARY KEY, value text) WITH conflicts = 'last_write_wins'",
-    )?;
+    let table = KeyValueTable::create(cluster.ip(1), "last_write_wins")?;
     for mix in ["put", "get"] {
         eprintln!("training: {mix} over the native protocol");
-        let options = format!("--host {} --table dunlin.load --connections 2 --mix {mix}", cluster.ip(1));
-        command(&native_load, &options).read()?;
+        table.command(mix, "--clients 64 --connections 2 --seconds 4").read()?;
     }
     crate::bench::cassandra::train(cluster.ip(1))?;
     cluster.remove()

@@ -1,12 +1,13 @@
 //! Fills, warms up and measures one cluster.
 
 use super::database::BenchDatabase;
-use super::workloads::{self, BenchWorkload};
-use crate::bench::statement_load::{RATE, StatementTarget};
+use super::tables;
+use super::workloads::BenchWorkload;
 use crate::bench::stats::Measurements;
 use crate::bench::system;
-use anyhow::{Context, Result};
-use serde_json::Value;
+use crate::load::LoadResult;
+use crate::native_load::NativeLoad;
+use anyhow::Result;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
@@ -71,7 +72,7 @@ pub(super) struct DatabaseResults {
 struct DatabaseRun<'a> {
     method: &'a BenchMethod,
     database: BenchDatabase,
-    target: StatementTarget,
+    target: NativeLoad,
     results: DatabaseResults,
 }
 
@@ -86,14 +87,14 @@ impl BenchMethod {
         let database = start()?;
         let (start_s, empty_mib) = (started.elapsed().as_secs_f64(), database.resident_mib()?);
         database.prioritise_compilers()?;
-        let target = StatementTarget::new(database.host())?;
+        let target = NativeLoad::new(database.host())?;
         // Without durable writes, Dunlin syncs its commit log in the background, but Cassandra writes none.
-        workloads::create_keyspace(&target, self.durable || database.is_cassandra())?;
+        tables::create_keyspace(&target, self.durable || database.is_cassandra())?;
         let mut run = DatabaseRun { method: self, database, target, results: DatabaseResults::default() };
         // Cold reads come last, because they evict the other tables too.
         let (cold, cached): (Vec<_>, Vec<_>) = workloads.iter().partition(|workload| workload.is_cold);
         for phase in [cached, cold].iter().filter(|phase| !phase.is_empty()) {
-            workloads::create_tables(&run.target, phase)?;
+            tables::create(&run.target, phase.iter().map(|workload| &workload.table))?;
             if phase.iter().any(|workload| workload.is_cold) {
                 run.database.flush()?;
             }
@@ -111,7 +112,7 @@ impl BenchMethod {
 }
 
 impl DatabaseRun<'_> {
-    fn load(&self, workload: &BenchWorkload, clients: u32, seconds: u32) -> Result<Value> {
+    fn load(&self, workload: &BenchWorkload, clients: u32, seconds: u32) -> Result<LoadResult> {
         // Cassandra's conditional statements time out under contention.
         let errors = if self.database.is_cassandra() { "--ignore-errors" } else { "" };
         let options = format!("{} --clients {clients} --seconds {seconds} {errors}", workload.options);
@@ -151,15 +152,14 @@ impl DatabaseRun<'_> {
         let read_before = system::disk_read_bytes(&pids)?;
         let (output, micros) =
             system::cpu_time(&pids, || self.load(workload, workload.clients, self.method.seconds))?;
-        let field = |name: &str| output[name].as_f64().with_context(|| format!("the load has no {name}"));
-        let (rate, p99_ms, requests) = (field(RATE)?, field("p99_ms")?, field("operations")?);
+        let (rate, p99_ms, requests) = (output.rate, output.field("p99_ms")?, output.field("operations")?);
         eprintln!("{}: {rate:.0}/s, p99 {p99_ms:.1} ms, {:.0} µs of CPU", workload.name, micros / requests);
         let results = self.results.workloads.entry(workload.name).or_default();
         results.rate.push(rate);
         results.p99_ms.push(p99_ms);
         results.cpu_us.push(micros / requests);
         results.disk_kib.push((system::disk_read_bytes(&pids)? - read_before) / 1024.0 / requests);
-        results.errors += field("errors")?;
+        results.errors += output.field("errors")?;
         Ok(())
     }
 }

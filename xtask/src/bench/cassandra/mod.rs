@@ -3,14 +3,15 @@
 mod database;
 mod measure;
 mod output;
+mod tables;
 mod workloads;
 
 use super::report::replace_report;
-use super::statement_load::StatementTarget;
 use super::system;
 use crate::build;
 use crate::cassandra::{self, CassandraCluster, CassandraSettings};
 use crate::cluster::BenchCluster;
+use crate::native_load::NativeLoad;
 use crate::process::{RunCommand, absolute, command, root};
 use anyhow::Result;
 use database::{BenchDatabase, NODES};
@@ -26,7 +27,8 @@ use std::path::{Path, PathBuf};
 /// and Maven, which downloads Cassandra. The data is in the temporary directory: set TMPDIR to a directory on a disk.
 #[derive(clap::Args)]
 pub struct CassandraBench {
-    /// Prefixes of the workloads to run: put, get, single, slice, condition, counter, index, ann, cold [default: all]
+    /// Prefixes of the workloads to run: put, get, single, slice, partition, queue, collection, scan, condition,
+    /// counter, index, ann, cold [default: all]
     workloads: Vec<String>,
     #[command(flatten)]
     method: BenchMethod,
@@ -87,22 +89,18 @@ fn page_with(docs: &Path, results: &str) -> Result<String> {
     replace_report(&fs::read_to_string(docs.join("benchmarks.md"))?, "cassandra", results)
 }
 
-/// Runs every workload, and writes and reads of sets, briefly on small tables, to train a profile-guided build.
+/// Runs every workload briefly on small tables, to train a profile-guided build.
 pub(crate) fn train(host: String) -> Result<()> {
-    let (target, all) = (StatementTarget::new(host)?, workloads::all(40_000));
-    workloads::create_keyspace(&target, true)?;
-    workloads::create_tables(&target, &Vec::from_iter(&all))?;
-    let run = |label: &str, options: &str, statement: &str| {
-        eprintln!("training: {label}");
-        // Instrumented nodes are slow, so some requests may time out.
-        target.run(&format!("{options} --seconds 2 --ignore-errors"), statement).map(drop)
-    };
+    let target = NativeLoad::new(host)?;
+    let all = workloads::all(40_000);
+    tables::create_keyspace(&target, true)?;
+    tables::create(&target, all.iter().map(|workload| &workload.table))?;
     for workload in &all {
-        let options = format!("{} --clients {}", workload.options, workload.clients);
-        run(&workload.label, &options, &workload.statement)?;
+        eprintln!("training: {}", workload.label);
+        // Instrumented nodes are slow, so some requests may time out.
+        let options =
+            format!("{} --clients {} --seconds 2 --ignore-errors", workload.options, workload.clients);
+        target.run(&options, &workload.statement)?;
     }
-    target.run("", "CREATE TABLE bench.sets (k bigint PRIMARY KEY, s set<bigint>)")?;
-    let options = "--clients 16 --values 2000 --modulo k=50";
-    run("add to a set", options, "UPDATE bench.sets SET s = s + ? WHERE k = ?")?;
-    run("get a set", &format!("{options} --rows 1"), "SELECT s FROM bench.sets WHERE k = ?")
+    Ok(())
 }

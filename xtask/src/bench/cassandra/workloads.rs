@@ -1,6 +1,6 @@
-//! The tables and statements of the comparison, which are the same for both databases.
+//! The workloads of the comparison, which are the same for both databases.
 
-use crate::bench::statement_load::StatementTarget;
+use super::tables::BenchTable;
 use crate::bench::stats::thousands;
 use anyhow::Result;
 
@@ -10,30 +10,10 @@ pub(super) const CLIENTS: u32 = 96;
 const PAGE_ROWS: u64 = 100;
 /// Number of times that each row of the overwritten table is overwritten.
 const OVERWRITES: u64 = 100;
-/// Number of rows that one run of the load generator writes, between two reports of progress.
-const FILL_STEP: u64 = 250_000;
 /// Option of the load generator for values that practically never repeat.
 const ALWAYS_NEW: &str = "--values 281474976710656";
 
-/// A table in the keyspace `bench`, and how it is filled.
-#[derive(Clone, Default)]
-pub(super) struct BenchTable {
-    pub name: String,
-    columns: &'static str,
-    indexed: &'static [&'static str],
-    /// The columns that an insert sets.
-    written: &'static str,
-    /// Options of the load generator that derive the columns from a number.
-    binding: String,
-    /// Number of inserts in each pass. A pass starts when the previous one is complete.
-    passes: Vec<u64>,
-}
-
 impl BenchTable {
-    fn new(name: &str, columns: &'static str, written: &'static str, rows: u64) -> BenchTable {
-        BenchTable { name: name.to_owned(), columns, written, passes: vec![rows], ..BenchTable::default() }
-    }
-
     /// Returns a table in which `u` is unique and `g` has `groups` different values.
     fn users(name: &str, indexed: &'static [&'static str], rows: u64, groups: u64) -> BenchTable {
         let table =
@@ -41,34 +21,10 @@ impl BenchTable {
         BenchTable { indexed, binding: format!("--hash u --modulo g={groups}"), ..table }
     }
 
-    pub(super) fn is_indexed(&self) -> bool {
-        !self.indexed.is_empty()
-    }
-
-    fn insert(&self) -> String {
-        let markers = vec!["?"; self.written.split(',').count()].join(", ");
-        format!("INSERT INTO bench.{} ({}) VALUES ({markers})", self.name, self.written)
-    }
-
-    /// Creates the table and its indexes, and fills it.
-    fn create(&self, target: &StatementTarget) -> Result<()> {
-        let BenchTable { name, columns, binding, .. } = self;
-        target.run("", &format!("CREATE TABLE bench.{name} ({columns})"))?;
-        for column in self.indexed {
-            target.run("", &format!("CREATE INDEX ON bench.{name} ({column}) USING 'sai'"))?;
-        }
-        let (mut done, total) = (0, self.passes.iter().sum::<u64>());
-        for pass in &self.passes {
-            let end = done + pass;
-            while done < end {
-                let count = FILL_STEP.min(end - done);
-                let options = format!("{binding} --clients 16 --batch 10 --first {done} --values {count}");
-                target.run(&options, &self.insert())?;
-                done += count;
-                eprintln!("filling {name}: {done} of {total} writes");
-            }
-        }
-        Ok(())
+    /// Returns a table whose rows are spread over `partitions` partitions.
+    fn clustered(name: &str, rows: u64, partitions: u64) -> BenchTable {
+        BenchTable::new(name, "p bigint, c bigint, v blob, PRIMARY KEY (p, c)", "p, c, v", rows)
+            .bound_by(format!("--modulo p={partitions}"))
     }
 
     /// Returns a workload on this table, whose name replaces `$` in the statement.
@@ -79,7 +35,7 @@ impl BenchTable {
             table: self.clone(),
             clients: CLIENTS,
             options: format!("{} {options}", self.binding),
-            statement: statement.replace('$', &format!("bench.{}", self.name)),
+            statement: self.statement(statement),
             baseline: None,
             is_cold: false,
         }
@@ -98,7 +54,7 @@ pub(super) struct BenchWorkload {
     /// Other options of the load generator.
     pub options: String,
     pub statement: String,
-    /// The workload that does the same without an index, or without overwrites.
+    /// The workload that does the same in a simpler way, such as without an index.
     pub baseline: Option<&'static str>,
     /// Whether the data is kept out of the page cache.
     pub is_cold: bool,
@@ -116,10 +72,20 @@ impl BenchWorkload {
 
 /// Returns all workloads, for large tables of `rows` rows; at least 2,000.
 pub(super) fn all(rows: u64) -> Vec<BenchWorkload> {
-    [plain(rows), conditions(rows), indexes(rows), vectors(rows), vec![cold(rows)]]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        plain(rows),
+        partitions(rows),
+        queues(rows),
+        collections(rows),
+        scans(rows),
+        conditions(rows),
+        indexes(rows),
+        vectors(rows),
+        vec![cold(rows)],
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 /// Returns the number of different values of a column whose values are common.
@@ -131,27 +97,130 @@ fn plain(rows: u64) -> Vec<BenchWorkload> {
     let table = BenchTable::users("plain", &[], rows, groups(rows));
     let (new, existing) = (format!("--first {rows} {ALWAYS_NEW}"), format!("--values {rows} --rows 1"));
     let get = "SELECT v FROM $ WHERE k = ?";
-    let partitions = rows / 20 / PAGE_ROWS;
-    let columns = "p bigint, c bigint, v blob, PRIMARY KEY (p, c)";
-    let mut wide = BenchTable::new("wide", columns, "p, c, v", partitions * PAGE_ROWS);
-    wide.binding = format!("--modulo p={partitions}");
-    let slices = format!("--values {partitions} --rows {PAGE_ROWS}");
     vec![
-        table.workload("put", "put", &new, &table.insert()),
+        table.workload("put", "put", &new, &table.write),
         table.workload("get", "get", &existing, get),
-        table.workload("single-put", "put, 1 client", &new, &table.insert()).with_clients(1),
+        table.workload("single-put", "put, 1 client", &new, &table.write).with_clients(1),
         table.workload("single-get", "get, 1 client", &existing, get).with_clients(1),
-        wide.workload("slice", "slice of 100 rows", &slices, "SELECT c, v FROM $ WHERE p = ? LIMIT 100"),
+    ]
+}
+
+fn partitions(rows: u64) -> Vec<BenchWorkload> {
+    let partitions = rows / 20 / PAGE_ROWS;
+    let small_rows = partitions * PAGE_ROWS;
+    let small = BenchTable::clustered("wide", small_rows, partitions);
+    let large = BenchTable::clustered("one_partition", rows, 1);
+    let get = "SELECT v FROM $ WHERE p = ? AND c = ?";
+    let slices = format!("--values {partitions} --rows {PAGE_ROWS}");
+    let long_slices = format!("--values {} --rows {PAGE_ROWS}", rows - PAGE_ROWS);
+    let forward = "SELECT c, v FROM $ WHERE p = ? AND c >= ? LIMIT 100";
+    let reversed = "SELECT c, v FROM $ WHERE p = ? AND c < ? ORDER BY c DESC LIMIT 100";
+    // The writes have a table of their own, so that the slices do not read their overwrites.
+    let written = BenchTable::clustered("appended", 0, partitions);
+    vec![
+        small.workload("slice", "slice of 100 rows", &slices, "SELECT c, v FROM $ WHERE p = ? LIMIT 100"),
+        written
+            .workload("partition-put", "put in a partition", ALWAYS_NEW, &written.write)
+            .compared_with("put"),
+        small
+            .workload("partition-get", "get in a partition", &format!("--values {small_rows} --rows 1"), get)
+            .compared_with("get"),
+        large
+            .workload(
+                "partition-large-get",
+                "get in a large partition",
+                &format!("--values {rows} --rows 1"),
+                get,
+            )
+            .compared_with("get"),
+        large.workload("partition-large-slice", "slice of a large partition", &long_slices, forward),
+        large
+            .workload(
+                "partition-large-reversed",
+                "reversed slice of a large partition",
+                &format!("--first {PAGE_ROWS} {long_slices}"),
+                reversed,
+            )
+            .compared_with("partition-large-slice"),
+    ]
+}
+
+fn queues(rows: u64) -> Vec<BenchWorkload> {
+    // Cassandra fails a read that passes 100,000 tombstones.
+    let deleted = (rows / 40).min(50_000);
+    let head = |name: &'static str, label, deletion| {
+        let table = BenchTable::clustered(&name.replace('-', "_"), deleted + PAGE_ROWS, 1);
+        let table = BenchTable { deletion: Some(deletion), ..table };
+        // A queue has one consumer.
+        table.workload(name, label, "--rows 1", "SELECT c, v FROM $ WHERE p = ? LIMIT 1").with_clients(1)
+    };
+    let range = (format!("DELETE FROM $ WHERE p = ? AND c < {deleted}"), 1);
+    let each_row = ("DELETE FROM $ WHERE p = ? AND c = ?".to_owned(), deleted);
+    vec![
+        head("queue-range", "queue head behind a range deletion", range),
+        head("queue-rows", "queue head behind row deletions", each_row),
+    ]
+}
+
+fn collections(rows: u64) -> Vec<BenchWorkload> {
+    let elements = rows / 10;
+    // The additions rewrite existing elements, so that each set keeps its size.
+    let add = |(name, size): (&'static str, u64)| {
+        let sets = elements.div_ceil(size);
+        let write = "UPDATE $ SET s = s + ? WHERE k = ?".to_owned();
+        let table = BenchTable::written_by(
+            &name.replace('-', "_"),
+            "k bigint PRIMARY KEY, s set<bigint>",
+            write,
+            elements,
+        )
+        .bound_by(format!("--modulo k={sets}"));
+        let label = format!("add to a set of {}", thousands((elements / sets) as f64));
+        table.workload(name, &label, &format!("--values {elements}"), &table.write).compared_with("put")
+    };
+    let count = elements / PAGE_ROWS;
+    let write = "UPDATE $ SET m[?] = ? WHERE k = ?".to_owned();
+    let maps =
+        BenchTable::written_by("maps", "k bigint PRIMARY KEY, m map<text, bigint>", write, count * PAGE_ROWS)
+            .bound_by(format!("--modulo k={count}"));
+    let options = format!("--values {count} --rows 1");
+    let get =
+        maps.workload("collection-map", "get a map of 100 entries", &options, "SELECT m FROM $ WHERE k = ?");
+    let sizes = [("collection-small", 10), ("collection-medium", 1000), ("collection-large", 100_000)];
+    sizes.into_iter().map(add).chain([get]).collect()
+}
+
+fn scans(rows: u64) -> Vec<BenchWorkload> {
+    // Few enough for Cassandra to count them within its timeout.
+    let partitions = rows / 10 / PAGE_ROWS;
+    let rows = partitions * PAGE_ROWS;
+    let columns = "p bigint, c bigint, kind bigint, v blob, PRIMARY KEY (p, c)";
+    let table = BenchTable::new("events", columns, "p, c, kind, v", rows)
+        .bound_by(format!("--modulo p={partitions} --modulo kind=100"));
+    let scan = |name, label: &str, options: String, statement| {
+        let label = format!("{label} of {} rows", thousands(rows as f64));
+        table.workload(name, &label, &options, statement).with_clients(1)
+    };
+    let filter = "SELECT p, c FROM $ WHERE kind = 99 ALLOW FILTERING";
+    vec![
+        scan("scan-count", "count", format!("--rows 1 --count {rows}"), "SELECT count(*) FROM $"),
+        scan("scan-filter", "filter for 1 %", format!("--rows {}", rows / 100), filter),
     ]
 }
 
 fn conditions(rows: u64) -> Vec<BenchWorkload> {
     let names = BenchTable::new("names", "k bigint PRIMARY KEY, v blob", "k, v", 1);
     let counters = BenchTable::new("counters", "k bigint PRIMARY KEY, n counter", "", 0);
-    let (insert, update) = (names.insert() + " IF NOT EXISTS", "UPDATE $ SET v = ? WHERE k = ? IF EXISTS");
+    let (insert, update) =
+        (format!("{} IF NOT EXISTS", names.write), "UPDATE $ SET v = ? WHERE k = ? IF EXISTS");
+    let new = format!("{ALWAYS_NEW} --rows 1");
     let increment = "UPDATE $ SET n = n + 1 WHERE k = ?";
     vec![
-        names.workload("condition-insert", "IF NOT EXISTS", &format!("{ALWAYS_NEW} --rows 1"), &insert),
+        names.workload("condition-insert", "IF NOT EXISTS", &new, &insert).compared_with("put"),
+        names
+            .workload("condition-single", "IF NOT EXISTS, 1 client", &new, &insert)
+            .with_clients(1)
+            .compared_with("single-put"),
         names.workload("condition-hot", "IF EXISTS on one row", "--rows 1", update).with_clients(12),
         counters.workload(
             "counter-many",
@@ -186,7 +255,7 @@ fn indexes(rows: u64) -> Vec<BenchWorkload> {
     };
     let new = format!("--first {rows} {ALWAYS_NEW}");
     vec![
-        unique.workload("index-put", "put with an index", &new, &unique.insert()).compared_with("put"),
+        unique.workload("index-put", "put with an index", &new, &unique.write).compared_with("put"),
         lookup(&unique, "index-unique", "lookup of a unique value", 0, rows),
         page(&common, "index-page", "page of a common value"),
         lookup(&fresh, "index-fresh-unique", "lookup, fresh table", 0, few),
@@ -236,23 +305,6 @@ pub(super) fn select(rows: u64, prefixes: &[String]) -> Result<Vec<BenchWorkload
     }
     workloads.retain(|workload| prefixes.is_empty() || selected.contains(&workload.name));
     Ok(workloads)
-}
-
-/// Creates the keyspace `bench`, with three replicas.
-pub(super) fn create_keyspace(target: &StatementTarget, durable_writes: bool) -> Result<()> {
-    let replication = "replication = {'class': 'SimpleStrategy', 'replication_factor': 3}";
-    target.run(
-        "",
-        &format!("CREATE KEYSPACE bench WITH {replication} AND durable_writes = {durable_writes}"),
-    )?;
-    Ok(())
-}
-
-/// Creates and fills the tables of the workloads.
-pub(super) fn create_tables(target: &StatementTarget, workloads: &[&BenchWorkload]) -> Result<()> {
-    let mut names = std::collections::BTreeSet::new();
-    let tables = workloads.iter().map(|workload| &workload.table);
-    tables.filter(|table| names.insert(&table.name)).try_for_each(|table| table.create(target))
 }
 
 #[cfg(test)]
