@@ -7,8 +7,6 @@
 
 pub mod key;
 pub mod oracle;
-pub mod random;
 pub mod real;
 pub mod serial;
-pub mod time;
 pub mod token;

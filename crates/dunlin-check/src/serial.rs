@@ -5,8 +5,8 @@
 //! writes a value of its own.
 
 use crate::oracle::{KeyId, WriteOutcome};
-use crate::time::Nanos;
 use dunlin_types::Consistency;
+use dunlin_types::time::Nanos;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of increments of one counter. Each adds its own power of two, so a total identifies them.

@@ -2,7 +2,7 @@
 
 use crate::key::KeyClass;
 use crate::oracle::{KeyId, ObservedContext};
-use crate::random::SeededRng;
+use dunlin_types::random::SeededRng;
 use std::collections::BTreeMap;
 
 /// Maximum number of causal context tokens kept per key.

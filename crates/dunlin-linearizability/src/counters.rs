@@ -6,8 +6,8 @@
 use crate::search::{SequentialOperation, linearize};
 use dunlin_check::oracle::{CheckAssumptions, Rule, Violation, WriteOutcome};
 use dunlin_check::serial::{CounterAction, CounterOperation};
-use dunlin_check::time::Nanos;
 use dunlin_types::Consistency;
+use dunlin_types::time::Nanos;
 
 pub(crate) fn check(operations: &[CounterOperation], assumptions: CheckAssumptions) -> Result<(), Violation> {
     let mut counter =

@@ -6,7 +6,7 @@
 use crate::search::SequentialOperation;
 use dunlin_check::oracle::Rule;
 use dunlin_check::serial::{RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow};
-use dunlin_check::time::{Nanos, SECOND};
+use dunlin_types::time::{Nanos, SECOND};
 use std::collections::BTreeMap;
 use std::fmt;
 

@@ -4,7 +4,7 @@ use crate::register_model::RegisterStep;
 use crate::search::linearize;
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_check::serial::{RegisterCondition, RegisterOperation, RegisterResponse};
-use dunlin_check::time::Nanos;
+use dunlin_types::time::Nanos;
 use std::collections::BTreeSet;
 
 /// Rules that the model has beyond those of a plain register.

@@ -3,7 +3,7 @@
 //! Porcupine's own timeout needs a clock and threads. Without it, the search runs on the calling thread.
 
 use dunlin_check::oracle::{Rule, Violation};
-use dunlin_check::time::Nanos;
+use dunlin_types::time::Nanos;
 use porcupine_rs::{Model, Operation};
 use std::fmt::Debug;
 use std::hash::Hash;

@@ -8,9 +8,9 @@ use dunlin_check::serial::{
     CounterAction, CounterOperation, RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow,
     SerialHistory,
 };
-use dunlin_check::time::SECOND;
 use dunlin_linearizability::check_serial;
 use dunlin_types::Consistency;
+use dunlin_types::time::SECOND;
 
 const APPLIED: RegisterResponse = Applied(None);
 

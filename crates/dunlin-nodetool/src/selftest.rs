@@ -7,8 +7,8 @@ use dunlin_admin::StatusResponse;
 use dunlin_admin::client::{AdminClient, read};
 use dunlin_check::oracle::TableMode;
 use dunlin_check::real::{CheckOptions, CheckRun, ClusterUnderTest, connector};
-use dunlin_check::time::{Nanos, SECOND};
 use dunlin_terminal::ProgressReporter;
+use dunlin_types::time::{Nanos, SECOND};
 use serde_json::{Value, json};
 
 /// Number of test clients. Each sends at most 50 requests per second, a small load for a production cluster.

@@ -1,6 +1,6 @@
 //! Record of the file operations that a node's workers waited for, for [`Rule::DiskWaitOnWorker`].
 
-use crate::oracle::{Rule, Violation};
+use dunlin_check::oracle::{Rule, Violation};
 use dunlin_testkit::fs::{FsOperation, FsOperationKind};
 use std::backtrace::Backtrace;
 use std::collections::BTreeMap;

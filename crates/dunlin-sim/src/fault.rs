@@ -5,9 +5,10 @@ mod kinds;
 pub use kinds::KINDS;
 pub(crate) use kinds::{DATA_LOSS_KINDS, WORKER_PORTS};
 
-use crate::executor::{MILLISECOND, Nanos, SECOND};
 use crate::options::SimOptions;
-use crate::random::{RandomPurpose, SeededRng};
+use crate::random::RandomPurpose;
+use dunlin_types::random::SeededRng;
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 
 /// Fault kinds that release a node's name for reuse.
 const FREES_NAMES: [&str; 4] = ["leave", "remove", "wipe", "replace"];
@@ -281,22 +282,5 @@ fn draw(options: &SimOptions, kind: &str, data_loss_targets: &[u32], rng: &mut S
         "compact" => SimFault::Compact { machines: rng.random() as u32 | rng.random() as u32 },
         "recreate" => SimFault::Recreate { machine, isolate: rng.chance(0.4), lasts: lasts + 4 * SECOND },
         _ => SimFault::Burst { machine, statements: rng.between(50, 400) },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn fault_plan_is_determined_by_the_options() {
-        let mut kinds = [0; KINDS.len()];
-        for seed in 0..200 {
-            let options = SimOptions::draw(seed, None);
-            assert_eq!(plan(&options), plan(&SimOptions::draw(seed, None)));
-            assert!(plan(&options).is_sorted_by_key(|planned| planned.at));
-            options.fault_kinds.iter().for_each(|kind| kinds[*kind] += 1);
-        }
-        assert!(kinds.iter().all(|times| *times > 50), "{kinds:?}");
     }
 }

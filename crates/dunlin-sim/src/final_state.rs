@@ -1,14 +1,15 @@
 //! Checks of the converged records of the workload's tables, after all faults have ended.
 
 use crate::cluster::{ConvergedRecords, SimCluster};
-use crate::executor::{Nanos, SECOND};
-use crate::oracle::{BatchGuarantees, Rule, Violation};
+use crate::oracle::BatchGuarantees;
 use crate::table_options::SimConditions;
 use crate::workload::{
     ALTERED_TABLE, BATCHES_TABLE, KEYSPACE, REINSERTED_TABLE, Recreated, SimClient, Workload, batch_rows,
     stored_values,
 };
+use dunlin_check::oracle::{Rule, Violation};
 use dunlin_types::consistency::majority;
+use dunlin_types::time::{Nanos, SECOND};
 use dunlin_types::{Key, TableDef};
 use std::sync::Arc;
 

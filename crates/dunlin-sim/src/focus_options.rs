@@ -1,12 +1,13 @@
 //! Options of the runs with watchers or indexes.
 
-use crate::executor::{MILLISECOND, SECOND};
 use crate::fault::KINDS;
 use crate::options::{LONG_GC_GRACE_S, Protocols, SimOptions};
-use crate::oracle::TableMode;
-use crate::random::{RandomPurpose, SeededRng};
+use crate::random::RandomPurpose;
 use crate::table_options::{SimClustering, SimFocus, SimIndexes, SimTableOptions};
+use dunlin_check::oracle::TableMode;
 use dunlin_types::Consistency;
+use dunlin_types::random::SeededRng;
+use dunlin_types::time::{MILLISECOND, SECOND};
 
 impl SimOptions {
     /// Adds watchers, unless the run has some, and changes nothing else. There is often only one, because the read

@@ -1,8 +1,9 @@
 //! Log checker: collects the warnings and errors that nodes log, and reports those that no injected fault
 //! explains.
 
-use crate::executor::{MachineId, Nanos, SECOND, current_time_and_machine};
-use crate::oracle::{Rule, Violation};
+use dunlin_check::oracle::{Rule, Violation};
+use dunlin_testkit::executor::{MachineId, current_time_and_machine};
+use dunlin_types::time::{Nanos, SECOND};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -169,35 +170,5 @@ impl Visit for MessageVisitor {
         if field.name() == "message" {
             self.0 = format!("{value:?}");
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn violated_rules(injected: &[&str], healed: Option<Nanos>) -> Vec<Rule> {
-        let warnings = WarningCollector::default();
-        warnings.collect(|| {
-            tracing::info!("all is well");
-            tracing::warn!(path = "a", "failed to write hints to disk");
-        });
-        let found = warnings.violations(|fault| injected.contains(&fault), healed);
-        found.into_iter().map(|violation| violation.rule).collect()
-    }
-
-    #[test]
-    fn warnings_are_collected_in_every_run() {
-        assert_eq!(violated_rules(&[], None), [Rule::UnexpectedWarning]);
-        assert_eq!(violated_rules(&[], None), [Rule::UnexpectedWarning]);
-    }
-
-    #[test]
-    fn warning_is_a_violation_unless_a_fault_explains_it() {
-        assert_eq!(violated_rules(&["full-disk"], None), []);
-        assert_eq!(violated_rules(&["split"], None), [Rule::UnexpectedWarning]);
-        let warnings = WarningCollector::default();
-        warnings.collect(|| tracing::error!("something new"));
-        assert_eq!(warnings.violations(|_| true, None).len(), 1);
     }
 }

@@ -2,14 +2,15 @@
 //! Groce et al. 2012).
 
 use crate::bug::Bug;
-use crate::executor::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 use crate::fault::{KINDS, WORKER_PORTS};
-use crate::network::NetworkConditions;
-use crate::oracle::{ReplicationFactors, TableMode};
-use crate::random::{RandomPurpose, SeededRng};
+use crate::random::RandomPurpose;
 use crate::table_options::{SimCollections, SimConditions, SimFocus, SimIndexes, SimTableOptions};
+use dunlin_check::oracle::{ReplicationFactors, TableMode};
 use dunlin_ring::Partitioner;
+use dunlin_testkit::network::NetworkConditions;
 use dunlin_types::Consistency;
+use dunlin_types::random::SeededRng;
+use dunlin_types::time::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 use std::ops::RangeInclusive;
 
 /// A `gc_grace_seconds` value longer than any run. With a shorter one, a hint may expire before delivery,

@@ -1,11 +1,12 @@
 //! Options of the runs with conditional statements and counters.
 
-use crate::executor::{MILLISECOND, SECOND};
 use crate::fault::KINDS;
 use crate::options::{Protocols, SimOptions};
-use crate::oracle::TableMode;
-use crate::random::{RandomPurpose, SeededRng};
+use crate::random::RandomPurpose;
 use crate::table_options::{SimConditions, SimTableOptions};
+use dunlin_check::oracle::TableMode;
+use dunlin_types::random::SeededRng;
+use dunlin_types::time::{MILLISECOND, SECOND};
 
 /// Kinds of fault that need other tables or the spare machine.
 const UNRELATED_FAULTS: [&str; 3] = ["burst", "recreate", "duplicate-node"];

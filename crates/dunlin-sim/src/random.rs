@@ -1,21 +1,11 @@
 //! Seeded randomness, split into independent streams by purpose, so that an extra draw in one stream does not
 //! affect the others.
 
-pub use dunlin_check::random::{SeededRng, hash};
-
 /// Purpose of a random stream. Each variant, and each number within a variant, has its own stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RandomPurpose {
     /// Run options: nodes, tables and fault weights.
     Options,
-    /// Order in which ready tasks are polled.
-    Schedule,
-    /// Delay, loss and duplication of messages.
-    Network,
-    /// Random numbers that the node with this number draws through its runtime.
-    Node(u32),
-    /// Decisions whether to force a rare code path at a buggify point.
-    Buggify,
     /// Disk faults of the machine with this number.
     Disk(u32),
     /// Fault plan: the kind, time and target of each fault.
@@ -24,10 +14,6 @@ pub enum RandomPurpose {
     Client(u32),
     /// Decision whether the run ends with extreme topology changes.
     Topology,
-    /// Whether and for how long a step is suspended at a preemption point.
-    Preemption,
-    /// Duration of blocking work.
-    Blocking,
     /// Number of workers at each start of the machine with this number.
     Workers(u32),
     /// Workers that the clients connect to.
@@ -70,18 +56,13 @@ pub enum RandomPurpose {
 
 impl From<RandomPurpose> for u64 {
     fn from(purpose: RandomPurpose) -> u64 {
+        // 2 to 5, 32 and 33 are the kinds of `dunlin_testkit::executor::RandomStream`.
         let (kind, number) = match purpose {
             RandomPurpose::Options => (1, 0),
-            RandomPurpose::Schedule => (2, 0),
-            RandomPurpose::Network => (3, 0),
-            RandomPurpose::Node(n) => (4, n),
-            RandomPurpose::Buggify => (5, 0),
             RandomPurpose::Disk(n) => (6, n),
             RandomPurpose::Faults => (7, 0),
             RandomPurpose::Client(n) => (8, n),
             RandomPurpose::Topology => (31, 0),
-            RandomPurpose::Preemption => (32, 0),
-            RandomPurpose::Blocking => (33, 0),
             RandomPurpose::Workers(n) => (34, n),
             RandomPurpose::Connections => (35, 0),
             RandomPurpose::WorkerOptions => (36, 0),
@@ -103,19 +84,5 @@ impl From<RandomPurpose> for u64 {
             RandomPurpose::IndexFocus => (52, 0),
         };
         kind << 32 | u64::from(number)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn streams_are_reproducible_and_independent() {
-        let draw = |seed, purpose| SeededRng::new(seed, purpose).random();
-        assert_eq!(draw(1, RandomPurpose::Network), draw(1, RandomPurpose::Network));
-        assert_ne!(draw(1, RandomPurpose::Network), draw(2, RandomPurpose::Network));
-        assert_ne!(draw(1, RandomPurpose::Node(0)), draw(1, RandomPurpose::Node(1)));
-        assert_ne!(draw(1, RandomPurpose::Node(0)), draw(1, RandomPurpose::Disk(0)));
     }
 }

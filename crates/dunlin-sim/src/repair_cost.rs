@@ -6,7 +6,7 @@
 
 use crate::cluster::SimCluster;
 use crate::final_state::ConvergedTable;
-use crate::oracle::{Rule, Violation};
+use dunlin_check::oracle::{Rule, Violation};
 use dunlin_types::row::{MARKER, Row};
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, Key, KeyRef, Record, RecordBytes, RecordValue, Token,

@@ -1,25 +1,25 @@
 //! Executes one simulation run, from its seed to its report.
 
 use crate::cluster::{SERVED_ROLLED_BACK, SimCluster, StatementFaultHandler};
-use crate::executor::{MILLISECOND, Nanos, PreemptionCounts, SECOND, SimStopReason, SimWorld};
 use crate::fault::{PlannedFault, SimFault, plan};
 use crate::final_state::{
     ConvergedTable, HEAL_WITHIN, check_other_tables, check_paxos_tables, finish_watchers,
 };
 use crate::log_check::WarningCollector;
-use crate::network::NetworkStatistics;
 use crate::options::SimOptions;
-use crate::oracle::{
-    CheckAssumptions, CheckCounts, ElementAssumptions, FinalValues, KeyId, Rule, Violation, check,
-    check_elements, check_watchers,
-};
-use crate::random::{RandomPurpose, SeededRng};
+use crate::oracle::{ElementAssumptions, check_elements, check_watchers};
+use crate::random::RandomPurpose;
 use crate::repair_cost;
-use crate::runtime::UPDATE_REORDERED;
 use crate::table_options::{SimCollections, TablePreset};
 use crate::workload::{COLLECTIONS_TABLE, KEYSPACE, SimClient, TABLE, Workload, unpadded};
+use dunlin_check::oracle::{CheckAssumptions, CheckCounts, FinalValues, KeyId, Rule, Violation, check};
 use dunlin_linearizability::check_serial;
+use dunlin_testkit::executor::UPDATE_REORDERED;
+use dunlin_testkit::executor::{PreemptionCounts, SimStopReason, SimWorld};
+use dunlin_testkit::network::NetworkStatistics;
 use dunlin_types::consistency::majority;
+use dunlin_types::random::SeededRng;
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -156,7 +156,7 @@ impl ScenarioFindings {
 
 /// Runs a plan on the current thread and verifies the resulting history.
 pub fn run(plan: &SimPlan) -> SimReport {
-    run_in(&SimWorld::new(plan.options.seed, plan.options.planted), plan)
+    run_in(&SimWorld::new(plan.options.seed), plan)
 }
 
 /// Like [`run`], in a new world that the caller has created with the plan's seed and planted bug.

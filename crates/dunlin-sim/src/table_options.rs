@@ -1,10 +1,11 @@
 //! Run parameters for the data model: clustering columns, logged batches, changes of columns, collections,
 //! conditional statements and indexes.
 
-use crate::executor::{MILLISECOND, Nanos};
-use crate::oracle::KeyId;
-use crate::random::{RandomPurpose, SeededRng};
+use crate::random::RandomPurpose;
+use dunlin_check::oracle::KeyId;
+use dunlin_types::random::SeededRng;
 use dunlin_types::schema::SortOrder;
+use dunlin_types::time::{MILLISECOND, Nanos};
 use std::ops::Range;
 
 /// Features of the data model that a run uses. The default is none of them.

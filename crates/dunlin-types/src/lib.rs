@@ -26,6 +26,7 @@ pub mod mutation;
 pub mod not_ready;
 pub mod partition;
 pub mod paxos;
+pub mod random;
 pub mod ranges;
 pub mod raw_record;
 pub mod record;

@@ -5,6 +5,15 @@ use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+/// A time since the start of a recorded or simulated run, or a duration, in nanoseconds.
+pub type Nanos = u64;
+/// One microsecond in nanoseconds.
+pub const MICROSECOND: Nanos = 1_000;
+/// One millisecond in nanoseconds.
+pub const MILLISECOND: Nanos = 1_000_000;
+/// One second in nanoseconds.
+pub const SECOND: Nanos = 1_000_000_000;
+
 /// Wall-clock time in microseconds since the Unix epoch. It comes from one node's clock, which may be wrong
 /// or jump.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]

@@ -2,8 +2,8 @@
 
 use super::history::TableMode;
 use super::reach::{ReplicaReach, ReplicationFactors};
-use crate::time::Nanos;
 use dunlin_types::Consistency;
+use dunlin_types::time::Nanos;
 use serde::{Deserialize, Serialize};
 
 /// Properties of the table and the run that determine which guarantees the checker may assume.

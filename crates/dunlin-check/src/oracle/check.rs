@@ -8,9 +8,9 @@ use super::history::{
 use super::past::Pasts;
 use super::reach::{ReplicaReach, ReplicationFactors};
 use super::rule::{Rule, Violation};
-use crate::time::Nanos;
 use dunlin_types::Consistency;
 use dunlin_types::consistency::majority;
+use dunlin_types::time::Nanos;
 use std::collections::BTreeMap;
 
 /// The values of each key after all injected faults have ended and the replicas have converged.

@@ -1,7 +1,7 @@
 //! The history of a run: every client request with its outcome.
 
-use crate::time::Nanos;
 use dunlin_types::Consistency;
+use dunlin_types::time::Nanos;
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 

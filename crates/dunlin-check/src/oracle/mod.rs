@@ -10,32 +10,21 @@
 //! write invoked before it completed. Keys written only with contexts are checked exactly.
 
 mod assumptions;
-mod batch;
 mod bits;
 mod check;
-mod elements;
 mod history;
 mod past;
 mod reach;
 mod rule;
-mod slice;
-mod watch;
 
 pub use assumptions::CheckAssumptions;
-pub use batch::{AtomicBatch, BatchGuarantees};
 pub use check::{CheckCounts, FinalValues, check};
-pub use elements::{
-    ElementAddress, ElementAssumptions, ElementCondition, ElementEffect, ElementHistory, ElementRead,
-    ElementResult, ElementRow, ElementWrite, check_elements,
-};
 pub use history::{
     Basis, HistoryRead, HistoryWrite, KeyId, ObservedContext, RunHistory, TableMode, WriteId, WriteOutcome,
     value_of, write_of,
 };
 pub use reach::ReplicationFactors;
 pub use rule::{Rule, Violation};
-pub use slice::rows_read;
-pub use watch::{WatchHistory, check_watchers};
 
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use super::assumptions::CheckAssumptions;
 use super::bits::WriteBitSet;
 use super::history::{Basis, HistoryWrite, WriteOutcome};
 use super::reach::ReplicaReach;
-use crate::time::Nanos;
+use dunlin_types::time::Nanos;
 
 /// The writes of one key, numbered from 0 in invocation order, each with the sets of writes that it
 /// superseded.

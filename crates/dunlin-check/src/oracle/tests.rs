@@ -443,29 +443,6 @@ fn rule_13_server_timestamp_supersedes_earlier_acknowledged_writes() {
 }
 
 #[test]
-fn a_watcher_may_skip_versions_but_neither_go_back_nor_stay_behind() {
-    // Write 1 is acknowledged; write 2 and a deletion have unknown outcomes.
-    let rules = |delivered: &[&[WriteId]], mirror: &[WriteId]| {
-        let mut run = HistoryBuilder::default();
-        run.put(Quorum, Basis::Timestamp(1), acked);
-        run.put(Quorum, Basis::Timestamp(2), acked);
-        run.put(Quorum, Basis::Timestamp(3), maybe);
-        run.write(Quorum, Basis::Timestamp(4), maybe, true);
-        for shown in delivered.iter().chain([&mirror]) {
-            run.read(Quorum, shown);
-        }
-        let caught_up = run.history.reads.split_off(delivered.len());
-        let watcher = WatchHistory { delivered: std::mem::take(&mut run.history.reads), caught_up };
-        let terms = CheckAssumptions { mode: TableMode::LastWriteWins, ..TERMS };
-        check_watchers(&run.history, &[watcher], terms, None).first().map(|violation| violation.rule)
-    };
-    assert_eq!(rules(&[&[1], &[1], &[]], &[]), None);
-    assert_eq!(rules(&[&[2], &[1]], &[1]), Some(Rule::WatchWentBack));
-    assert_eq!(rules(&[&[1], &[], &[1]], &[1]), Some(Rule::WatchWentBack));
-    assert_eq!(rules(&[], &[0]), Some(Rule::ChangeMissed));
-}
-
-#[test]
 fn filtered_read_omits_only_values_that_do_not_match() {
     let check = |selected: WriteId, shown: &[WriteId], second: fn(u64) -> WriteOutcome| {
         let mut builder = HistoryBuilder::default();

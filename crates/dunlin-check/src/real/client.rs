@@ -5,11 +5,11 @@ use crate::key::{KeyClass, class_of, key_text};
 use crate::oracle::{
     Basis, HistoryRead, HistoryWrite, KeyId, ObservedContext, TableMode, WriteOutcome, value_of, write_of,
 };
-use crate::random::SeededRng;
-use crate::time::{MILLISECOND, Nanos};
 use crate::token::Tokens;
 use dunlin_client::{ClientError, Context, CqlValue};
 use dunlin_types::Consistency;
+use dunlin_types::random::SeededRng;
+use dunlin_types::time::{MILLISECOND, Nanos};
 use std::time::Duration;
 
 /// Maximum pause between two statements; the mean is one seventh of this.

@@ -5,8 +5,8 @@
 
 use super::record::RunRecord;
 use crate::oracle::{KeyId, WriteOutcome, write_of};
-use crate::time::Nanos;
 use dunlin_types::Consistency;
+use dunlin_types::time::Nanos;
 use std::io::{self, Write};
 
 /// The operation format of an exported Jepsen history.

@@ -7,9 +7,9 @@
 )]
 
 use super::record::{Note, RunRecord};
-use crate::time::Nanos;
 use anyhow::Context;
 use dunlin_client::{Client, ClientTls, Connector};
+use dunlin_types::time::Nanos;
 use parking_lot::Mutex;
 use std::fs::File;
 use std::future::Future;

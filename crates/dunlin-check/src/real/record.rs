@@ -6,8 +6,8 @@ use crate::oracle::{
     WriteId, check,
 };
 use crate::serial::{CounterAction, CounterOperation, INCREMENTS_MAX, RegisterOperation, SerialHistory};
-use crate::time::Nanos;
 use anyhow::{Context, ensure};
+use dunlin_types::time::Nanos;
 use serde::{Deserialize, Serialize};
 use std::io::BufRead;
 

@@ -4,7 +4,7 @@ use super::record::{RunRecord, SerialChecker};
 use super::serial::SerialSummary;
 use super::unavailability::{Unavailability, unavailability_periods};
 use crate::oracle::CheckAssumptions;
-use crate::time::{Nanos, SECOND};
+use dunlin_types::time::{Nanos, SECOND};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;

@@ -4,8 +4,8 @@ use super::nodes::ClusterUnderTest;
 use super::record::SerialChecker;
 use crate::oracle::{KeyId, RunHistory, TableMode};
 use crate::serial::SerialHistory;
-use crate::time::Nanos;
 use dunlin_client::{ClientError, TableName};
+use dunlin_types::time::Nanos;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 

@@ -2,8 +2,8 @@
 
 use super::record::RunRecord;
 use crate::oracle::WriteOutcome;
-use crate::time::Nanos;
 use dunlin_types::Consistency;
+use dunlin_types::time::Nanos;
 use serde::{Deserialize, Serialize};
 
 /// The longest periods without successful requests between one noted event (such as an injected fault) and

@@ -5,8 +5,8 @@ use super::table::{REPLICAS, nodes_per_data_centre};
 use crate::args::{BenchArgs, BenchConflictMode, Format};
 use dunlin_check::oracle::TableMode;
 use dunlin_check::real::{CheckOptions, CheckRun, ClusterUnderTest};
-use dunlin_check::time::{Nanos, SECOND};
 use dunlin_terminal::{ignore_broken_pipe, outln};
+use dunlin_types::time::{Nanos, SECOND};
 use std::process::ExitCode;
 
 /// Maximum time to wait for faulted nodes to recover.

@@ -1,8 +1,8 @@
 //! Executes many runs, each on its own thread so that no thread-local state leaks between runs.
 
-use crate::executor::SimWorld;
-use crate::oracle::{Rule, Violation};
 use crate::run::{SimPlan, SimReport, run_in};
+use dunlin_check::oracle::{Rule, Violation};
+use dunlin_testkit::executor::SimWorld;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -19,12 +19,12 @@ const STALLED_CHECKS_MAX: u32 = 60;
 /// Runs one simulation on a new thread. A panic or a deadlock in a node is reported as a violation; the thread
 /// of a deadlocked run is abandoned.
 pub fn run_isolated(plan: SimPlan) -> SimReport {
-    let world = SimWorld::new(plan.options.seed, plan.options.planted);
+    let world = SimWorld::new(plan.options.seed);
     supervise(&world, PROGRESS_INTERVAL, move |world| run_in(world, &plan))
 }
 
 /// Calls `run` on a new thread, and checks every `interval` that `world` makes progress.
-fn supervise(
+pub fn supervise(
     world: &Arc<SimWorld>,
     interval: Duration,
     run: impl FnOnce(&Arc<SimWorld>) -> SimReport + Send + 'static,
@@ -81,28 +81,4 @@ pub fn run_all(
             });
         }
     });
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::executor::SECOND;
-
-    #[test]
-    fn preemption_point_under_a_lock_is_reported() {
-        let report = supervise(&SimWorld::new(1, None), Duration::from_millis(2), |world| {
-            let (host, lock) = (world.add_host(), Arc::new(Mutex::new(())));
-            world.start_process(host);
-            let inner = world.clone();
-            let holder = async move {
-                let (_held, wanted) = (lock.lock(), lock.clone());
-                inner.spawn_on_worker(host, 1, "waiter", Box::pin(async move { drop(wanted.lock()) }));
-                (0..100).for_each(|_| inner.preempt(host, "under_lock"));
-            };
-            world.spawn(host, "holder", Box::pin(holder));
-            world.run(SECOND, || false);
-            SimReport::default()
-        });
-        assert_eq!(Vec::from_iter(report.violations.iter().map(|v| v.rule)), [Rule::Deadlock]);
-    }
 }

@@ -2,16 +2,16 @@
 
 #![allow(clippy::disallowed_methods, reason = "reads and writes history files")]
 
-use crate::executor::SECOND;
-use crate::oracle::TableMode;
 use anyhow::Context;
 use clap::{Args, ValueEnum};
+use dunlin_check::oracle::TableMode;
 use dunlin_check::real::{
     CheckOptions, CheckReport, CheckRun, ClusterUnderTest, JepsenFormat, RunRecord, SerialLoad, block_on,
     connector,
 };
 use dunlin_client::NodeAddress;
 use dunlin_linearizability::check_serial;
+use dunlin_types::time::SECOND;
 use std::fs::File;
 use std::io::{BufReader, BufWriter};
 use std::path::{Path, PathBuf};

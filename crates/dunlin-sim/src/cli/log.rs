@@ -1,6 +1,6 @@
 //! Prints a run's log to standard error, with the virtual time and the machine of each line.
 
-use crate::executor::{MachineId, current_time_and_machine};
+use dunlin_testkit::executor::{MachineId, current_time_and_machine};
 use std::fmt;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;

@@ -7,6 +7,6 @@ mod commands;
 mod log;
 mod summary;
 
-pub use batch::{run_all, run_isolated};
+pub use batch::{run_all, run_isolated, supervise};
 pub use clock::SimStopwatch;
 pub use commands::{SimCli, execute};

@@ -1,9 +1,10 @@
 //! Summary statistics of a batch of runs.
 
-use crate::executor::{Nanos, PreemptionCounts};
+use crate::buggify::BUGGIFY_POINTS;
 use crate::fault::KINDS;
 use crate::run::SimReport;
-use crate::runtime::BUGGIFY_POINTS;
+use dunlin_testkit::executor::PreemptionCounts;
+use dunlin_types::time::Nanos;
 use std::collections::BTreeMap;
 use std::fmt;
 

@@ -1,9 +1,9 @@
 //! Abort fault: an operator aborts a pending topology or replication change, which is later requested again.
 
 use super::SimCluster;
-use crate::executor::{MILLISECOND, Nanos, SECOND};
 use dunlin_ring::{LayoutChain, StagedChange};
 use dunlin_types::HostId as NodeId;
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use std::sync::Arc;
 
 /// Pending change that can be aborted.

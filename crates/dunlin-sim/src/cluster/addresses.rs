@@ -1,10 +1,11 @@
 //! Machine addresses, seed lists and simulated name resolution.
 
 use super::SimCluster;
-use crate::executor::{SECOND, SimWorld};
 use crate::options::SeedLists;
 use dunlin_cluster::NameResolver;
+use dunlin_testkit::executor::SimWorld;
 use dunlin_types::runtime::BoxFuture;
+use dunlin_types::time::SECOND;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ const NAME_RESOLVES_AT: u64 = 2 * SECOND;
 
 impl SimCluster {
     /// Returns the current address of a machine.
-    pub(super) fn address(&self, number: u32) -> SocketAddr {
+    pub fn address(&self, number: u32) -> SocketAddr {
         SocketAddr::from(([10, 0, *self.machine(number).moves.lock(), number as u8 + 1], 7000))
     }
 

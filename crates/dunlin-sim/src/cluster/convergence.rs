@@ -2,13 +2,13 @@
 
 use super::stored::stored_keys;
 use super::{RunningNode, SimCluster, inspect};
-use crate::executor::{MILLISECOND, Nanos, SECOND};
-use crate::oracle::{Rule, Violation};
 use crate::workload::unpadded;
 use bytes::Bytes;
+use dunlin_check::oracle::{Rule, Violation};
 use dunlin_replication::repair::summary::Trimming;
 use dunlin_ring::StagedChange;
 use dunlin_types::raw_record::RecordView;
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::trim::trim_expired;
 use dunlin_types::{HostId as NodeId, Key, KeyRef, Micros, Record, RecordValue, TableId};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,6 @@
 //! Faults that destroy fsynced data, and the operator actions that recover from them.
 
 use super::SimCluster;
-use crate::executor::{Nanos, SECOND};
 use crate::planted;
 use dunlin_cluster::{JoinMode, Membership};
 use dunlin_server::AdminApi;
@@ -9,6 +8,7 @@ use dunlin_server::admin::{AdminBackend, Params};
 use dunlin_storage::snapshot;
 use dunlin_storage::{EngineOptions, scrub_directory};
 use dunlin_types::TableId;
+use dunlin_types::time::{Nanos, SECOND};
 use dunlin_types::{HostId as NodeId, Micros};
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,7 +140,7 @@ impl SimCluster {
     }
 
     /// Flushes and compacts one or all tables of a node, like `nodetool flush` followed by `nodetool compact`.
-    pub(crate) fn compact(&self, machine: u32, table: Option<TableId>) {
+    pub fn compact(&self, machine: u32, table: Option<TableId>) {
         let Some(running) = self.running(machine) else { return };
         let engine = running.node.store.engine();
         match engine.flush(table).and_then(|()| engine.compact(table)) {
@@ -244,7 +244,7 @@ impl SimCluster {
         }
         self.end_power_loss(machine);
         let fs = self.disk(machine).fs();
-        if planted::node::conceal_log_corruption(&self.world, fs) {
+        if planted::node::conceal_log_corruption(self.options.planted, fs) {
             return;
         }
         match scrub_directory(fs, &EngineOptions::small()).map(|scrub| scrub.lost_data()) {

@@ -2,7 +2,7 @@
 //! an empty data directory.
 
 use super::SimCluster;
-use crate::executor::Nanos;
+use dunlin_types::time::Nanos;
 use std::sync::Arc;
 
 impl SimCluster {

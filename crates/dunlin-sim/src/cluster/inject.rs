@@ -2,11 +2,11 @@
 
 use super::SimCluster;
 use crate::bug::Bug;
-use crate::executor::{Nanos, SECOND};
 use crate::fault::{PlannedFault, SimFault};
-use crate::network::SimLink;
 use crate::planted;
 use dunlin_cluster::OperateError;
+use dunlin_testkit::network::SimLink;
+use dunlin_types::time::{Nanos, SECOND};
 use std::sync::Arc;
 
 /// Interval at which the nodes take turns to flush their memtables, in runs with cold data.
@@ -18,7 +18,7 @@ const COMPACTION_INTERVAL: Nanos = SECOND;
 impl SimCluster {
     /// Schedules the planned faults, each at its offset from now.
     pub fn schedule_faults(self: &Arc<Self>, plan: &[PlannedFault]) {
-        if matches!(self.world.planted(), Some(Bug::PurgedEarly | Bug::PaxosStatePurgedEarly)) {
+        if matches!(self.options.planted, Some(Bug::PurgedEarly | Bug::PaxosStatePurgedEarly)) {
             self.world.spawn_on_driver("premature tombstone purge", planted::node::purge_early(self.clone()));
         }
         if self.options.cold_data {

@@ -2,12 +2,13 @@
 
 use super::Site;
 use crate::disk::SimDisk;
-use crate::executor::{MachineId, SimWorld};
 use crate::native::SimClientPort;
-use crate::random::{RandomPurpose, SeededRng};
+use crate::random::RandomPurpose;
 use dunlin_cluster::JoinMode;
 use dunlin_replication::repair::tree_cache::TreeCache;
 use dunlin_server::Node;
+use dunlin_testkit::executor::{MachineId, SimWorld};
+use dunlin_types::random::SeededRng;
 use parking_lot::Mutex;
 use std::sync::Arc;
 

@@ -8,11 +8,7 @@ mod duplicate_node;
 mod inject;
 mod inspect;
 mod machine;
-#[cfg(test)]
-mod paxos_script;
 mod paxos_state;
-#[cfg(test)]
-mod paxos_tests;
 mod request_faults;
 mod rollback;
 mod site;
@@ -25,15 +21,18 @@ pub use convergence::{ConvergedRecords, NotConverged};
 pub(crate) use rollback::SERVED_ROLLED_BACK;
 pub use site::Site;
 
+use crate::bug::Bug;
 use crate::disk::SimDisk;
-use crate::executor::{MILLISECOND, MachineId, Nanos, SECOND, SimWorld};
 use crate::fault::SimFault;
 use crate::native::SimClientPort;
-use crate::network::Network;
 use crate::options::SimOptions;
-use crate::oracle::{Rule, Violation};
-use crate::random::{RandomPurpose, SeededRng};
+use crate::random::RandomPurpose;
+use dunlin_check::oracle::{Rule, Violation};
 use dunlin_server::node::Node;
+use dunlin_testkit::executor::{MachineId, SimWorld};
+use dunlin_testkit::network::Network;
+use dunlin_types::random::SeededRng;
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use machine::Machine;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -83,6 +82,9 @@ impl SimCluster {
     /// Creates the machines of a cluster without starting any node.
     pub fn new(world: Arc<SimWorld>, options: SimOptions) -> Arc<SimCluster> {
         let network = Network::new(world.clone(), options.network_conditions);
+        if options.planted == Some(Bug::TaskLeaked) {
+            world.leak_tasks("hints");
+        }
         let spare = options.nodes + options.joiners;
         let machines: Vec<Machine> = (0..=spare).map(|number| Machine::new(&world, number)).collect();
         // Normal startup never runs a node on the spare machine; see `start_duplicate_node`.
@@ -127,11 +129,13 @@ impl SimCluster {
         &self.machines[number as usize]
     }
 
-    fn host(&self, number: u32) -> MachineId {
+    /// Returns the machine with the given number.
+    pub fn host(&self, number: u32) -> MachineId {
         self.machine(number).host
     }
 
-    fn disk(&self, number: u32) -> &SimDisk {
+    /// Returns the disk of a machine.
+    pub fn disk(&self, number: u32) -> &SimDisk {
         &self.machine(number).disk
     }
 
@@ -208,7 +212,7 @@ impl SimCluster {
 
     /// Crashes a machine's process, with a power loss if `power` is set. Returns whether a process was
     /// running.
-    fn crash(&self, number: u32, power: bool) -> bool {
+    pub fn crash(&self, number: u32, power: bool) -> bool {
         let is_up = self.world.is_up(self.host(number));
         if is_up {
             self.reap(number, power);

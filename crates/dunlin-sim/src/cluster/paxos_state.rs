@@ -1,10 +1,10 @@
 //! Checks of the nodes' Paxos tables after all faults have ended.
 
 use super::SimCluster;
-use crate::executor::{Nanos, SECOND};
-use crate::oracle::{Rule, Violation};
+use dunlin_check::oracle::{Rule, Violation};
 use dunlin_server::Node;
 use dunlin_storage::ReadMode;
+use dunlin_types::time::{Nanos, SECOND};
 use dunlin_types::{Record, TokenRange};
 use std::sync::Arc;
 

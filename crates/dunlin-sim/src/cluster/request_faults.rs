@@ -2,10 +2,10 @@
 //! and rarely give consecutive rounds different quorums.
 
 use super::SimCluster;
-use crate::executor::{MILLISECOND, Nanos};
 use bytes::Bytes;
 use dunlin_replication::message::hints::HintsPurpose;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_types::time::{MILLISECOND, Nanos};
 
 /// Maximum delay of a request.
 const DELAY_MAX: Nanos = 400 * MILLISECOND;

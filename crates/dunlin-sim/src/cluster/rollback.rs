@@ -2,8 +2,8 @@
 //! restarts.
 
 use super::SimCluster;
-use crate::executor::{MILLISECOND, Nanos};
 use dunlin_testkit::fs::MemFs;
+use dunlin_types::time::{MILLISECOND, Nanos};
 use std::ops::Range;
 use std::sync::Arc;
 

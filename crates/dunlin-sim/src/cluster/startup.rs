@@ -2,14 +2,14 @@
 
 use super::{SimCluster, inspect};
 use crate::native::{PASSWORD, SimClientPort};
-use crate::network::SimTransport;
 use crate::options::Protocols;
 use crate::planted;
-use crate::runtime::SimRuntime;
 use dunlin_query::FileSecret;
 use dunlin_server::config::{Config, Size};
 use dunlin_server::{Node, NodeParts, WorkerParts};
 use dunlin_store::StoreMode;
+use dunlin_testkit::executor::SimRuntime;
+use dunlin_testkit::network::SimTransport;
 use std::sync::Arc;
 
 impl SimCluster {
@@ -30,11 +30,11 @@ impl SimCluster {
             return;
         }
         self.scrub_offline(number);
-        if let Err(error) = planted::node::before_start(&self.world, machine.disk.fs()) {
+        if let Err(error) = planted::node::before_start(self.options.planted, machine.disk.fs()) {
             tracing::info!(machine = number, %error, "failed to alter the disk for the planted bug");
         }
         let trees = machine.trees.lock().take();
-        if let Err(error) = planted::trees::save_stale(self.world.planted(), machine.disk.fs(), trees) {
+        if let Err(error) = planted::trees::save_stale(self.options.planted, machine.disk.fs(), trees) {
             tracing::info!(machine = number, %error, "failed to save trees for the planted bug");
         }
         let process = self.world.start_process(machine.host);
@@ -73,7 +73,7 @@ impl SimCluster {
             let transport = if worker == 0 { main.clone() } else { main.bind_worker(worker)? };
             let cluster = Arc::downgrade(self);
             let node = Arc::new(move || Some(cluster.upgrade()?.running(number)?.node));
-            let transport = planted::wire::wrap_transport(transport, self.world.planted(), node);
+            let transport = planted::wire::wrap_transport(transport, self.options.planted, node);
             Some(WorkerParts { runtime: runtime.of_worker(worker), transport })
         };
         (0..count as usize).map(create).collect()
@@ -94,11 +94,12 @@ impl SimCluster {
                 let in_progress = Arc::default();
                 for (worker, address) in addresses.into_iter().enumerate() {
                     self.network.wrap_handler(address, |handler| {
-                        let handler = planted::handler::wrap(&self.world, &node, worker, handler);
+                        let handler =
+                            planted::handler::wrap(self.options.planted, &self.world, &node, worker, handler);
                         let runtime =
                             SimRuntime::new(self.world.clone(), machine.host, process).of_worker(worker);
                         let handler =
-                            planted::updates::wrap(self.world.planted(), (&node, worker), runtime, handler);
+                            planted::updates::wrap(self.options.planted, (&node, worker), runtime, handler);
                         inspect::checked_handler(
                             Arc::downgrade(self),
                             number,
@@ -148,7 +149,7 @@ impl SimCluster {
             // The simulator's store scales this minimum down to a few blocks.
             config.storage.block_cache_size = Size::mib(1);
         }
-        planted::node::configure(&self.world, &mut config);
+        planted::node::configure(self.options.planted, &mut config);
         config
     }
 }

@@ -1,11 +1,11 @@
 //! Checks of the secondary indexes that nodes store.
 
 use super::SimCluster;
-use crate::executor::{Nanos, SECOND};
-use crate::oracle::{Rule, Violation};
-use dunlin_store::term_extractors;
+use dunlin_check::oracle::{Rule, Violation};
 use dunlin_storage::{Engine, EngineError};
+use dunlin_store::term_extractors;
 use dunlin_types::schema::IndexId;
+use dunlin_types::time::{Nanos, SECOND};
 use dunlin_types::{TableDef, TokenRange};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

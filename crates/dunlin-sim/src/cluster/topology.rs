@@ -6,9 +6,9 @@
 
 use super::site::Site;
 use super::{NotConverged, RunningNode, SimCluster};
-use crate::executor::{MILLISECOND, Nanos, SECOND};
 use dunlin_cluster::{JoinMode, OperateError};
 use dunlin_ring::{LayoutChain, StageError};
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use std::sync::Arc;
 
 /// Time limit for the other nodes to detect that a node is down.

@@ -2,7 +2,6 @@
 //! them closes it.
 
 use super::response::DriverResponse;
-use crate::executor::{MachineId, SimWorld};
 use dunlin_cql::CqlReply;
 use dunlin_cql::reply::ReplyReader;
 use dunlin_frontend::native::NativeServices;
@@ -14,6 +13,7 @@ use dunlin_native::request::opcode;
 use dunlin_native::wire::{put_bytes, put_string};
 use dunlin_query::ClientServices;
 use dunlin_server::{Node, Worker};
+use dunlin_testkit::executor::{MachineId, SimWorld};
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};

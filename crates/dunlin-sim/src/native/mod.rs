@@ -8,13 +8,13 @@ mod response;
 
 pub use connection::{PASSWORD, ROLE, SimClientPort};
 
-use crate::executor::{MachineId, SimWorld};
-use crate::oracle::TableMode;
 use bytes::Bytes;
 use connection::DriverConnection;
+use dunlin_check::oracle::TableMode;
 use dunlin_cql::{Body, CqlReply};
 use dunlin_native::request::opcode;
 use dunlin_native::wire::put_bytes;
+use dunlin_testkit::executor::{MachineId, SimWorld};
 use parking_lot::Mutex;
 use request::DriverRequest;
 use response::DriverResponse;

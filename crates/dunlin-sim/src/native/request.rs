@@ -1,9 +1,9 @@
 //! Encoding of workload statements as a driver sends them: values, consistency level and timestamp separate
 //! from the text.
 
-use crate::oracle::TableMode;
 use crate::table_options::COUNTERS_TABLE;
 use bytes::Bytes;
+use dunlin_check::oracle::TableMode;
 use dunlin_native::frame::flags;
 use dunlin_native::request::{consistency_code, opcode};
 use dunlin_native::wire::{put_bytes, put_int, put_short, put_short_bytes, put_string};

@@ -2,17 +2,24 @@
 //! before the client does.
 
 use crate::bug::Bug;
-use crate::executor::{MachineId, SimWorld};
 use dunlin_cql::{Body, CqlReply, ReplyCell};
 use dunlin_server::{Node, Worker};
+use dunlin_testkit::executor::{MachineId, SimWorld};
 
 /// [`Bug::WriteDuplicated`] repeats one in this many writes.
 const REPEATED_EVERY: u64 = 4;
 
 /// Executes a statement on a worker of a node, applying the planted bug if there is one.
-pub async fn execute(world: &SimWorld, host: MachineId, node: &Node, worker: usize, text: &str) -> CqlReply {
+pub async fn execute(
+    planted: Option<Bug>,
+    world: &SimWorld,
+    host: MachineId,
+    node: &Node,
+    worker: usize,
+    text: &str,
+) -> CqlReply {
     let worker = &node.workers[worker];
-    let Some(bug) = world.planted() else { return worker.session().execute(text).await };
+    let Some(bug) = planted else { return worker.session().execute(text).await };
     let is_write = text.contains("INSERT") || text.contains("DELETE");
     if bug == Bug::WriteDuplicated && is_write && world.random(host).is_multiple_of(REPEATED_EVERY) {
         worker.session().execute(&rewrite(text, " AND REQUEST", |_| String::new())).await;
@@ -47,11 +54,11 @@ pub fn alter_page(bug: Option<Bug>, earlier: &[Vec<ReplyCell>], page: &mut Vec<V
 
 /// Executes pipelined statements concurrently if [`Bug::PipelineUnordered`] is planted; `None` otherwise.
 pub async fn execute_unordered(
-    world: &SimWorld,
+    planted: Option<Bug>,
     worker: &Worker,
     statements: &[String],
 ) -> Option<Vec<CqlReply>> {
-    if world.planted() != Some(Bug::PipelineUnordered) {
+    if planted != Some(Bug::PipelineUnordered) {
         return None;
     }
     let execute = |text| async move { worker.session().execute(text).await };
@@ -60,7 +67,7 @@ pub async fn execute_unordered(
 
 /// Rewrites a statement's text so that it behaves as if the node had `bug`. `copies` is the replication
 /// factor, and `now` the timestamp to add, in microseconds.
-fn rewrite_statement(bug: Bug, text: &str, is_write: bool, copies: u32, now: u64) -> String {
+pub fn rewrite_statement(bug: Bug, text: &str, is_write: bool, copies: u32, now: u64) -> String {
     let with_level = |change: &dyn Fn(&str) -> String| {
         rewrite(text, "CONSISTENCY", |level| format!("CONSISTENCY {}", change(level)))
     };
@@ -134,28 +141,5 @@ async fn context_of_all(worker: &Worker, write: &str) -> Option<String> {
     match worker.session().execute(&select).await.body {
         Body::Rows { rows, .. } => Some(rows.first()?.first()?.to_text()?.to_string()),
         _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const WRITE: &str =
-        "INSERT INTO t (k, v) VALUES ('k', 'v') USING CONSISTENCY QUORUM AND TIMESTAMP 5 AND TTL 1;";
-
-    #[test]
-    fn only_the_targeted_clause_is_rewritten() {
-        let untimed = WRITE.replace(" AND TIMESTAMP 5", "");
-        assert_eq!(rewrite_statement(Bug::TimestampIgnored, WRITE, true, 3, 7), untimed);
-        assert_eq!(rewrite_statement(Bug::NewerWriteIgnored, WRITE, true, 3, 7), WRITE);
-        let stamped = untimed.replace("QUORUM", "QUORUM AND TIMESTAMP 7");
-        assert_eq!(rewrite_statement(Bug::NewerWriteIgnored, &untimed, true, 3, 7), stamped);
-        assert_eq!(
-            rewrite_statement(Bug::WriteQuorumShort, WRITE, true, 3, 7),
-            WRITE.replace("QUORUM", "ONE")
-        );
-        assert_eq!(rewrite_statement(Bug::WriteQuorumShort, WRITE, true, 1, 7), WRITE);
-        assert_eq!(rewrite_statement(Bug::ReadOneOnly, WRITE, true, 3, 7), WRITE);
     }
 }

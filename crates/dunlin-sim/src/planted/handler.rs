@@ -1,15 +1,16 @@
 //! Bugs planted in the handler for a worker's incoming internode requests.
 
 use crate::bug::Bug;
-use crate::executor::{Nanos, SECOND, SimWorld};
 use bytes::Bytes;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_ring::Fence;
 use dunlin_server::Node;
 use dunlin_storage::Engine;
+use dunlin_testkit::executor::SimWorld;
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::RecordBytes;
 use dunlin_types::runtime::BoxFuture;
+use dunlin_types::time::{Nanos, SECOND};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -18,9 +19,15 @@ use std::sync::{Arc, Weak};
 const VIEW_LAG: Nanos = 3 * SECOND;
 
 /// Wraps the internode handler of a node's worker if the planted bug affects its incoming calls.
-pub fn wrap(world: &Arc<SimWorld>, node: &Node, worker: usize, inner: Arc<dyn Handler>) -> Arc<dyn Handler> {
+pub fn wrap(
+    planted: Option<Bug>,
+    world: &Arc<SimWorld>,
+    node: &Node,
+    worker: usize,
+    inner: Arc<dyn Handler>,
+) -> Arc<dyn Handler> {
     let (world, engine) = (world.clone(), Arc::downgrade(node.store.engine()));
-    match world.planted() {
+    match planted {
         Some(Bug::FenceIgnored) => {
             Arc::new(Unfenced { inner, world, lag: Nanos::MAX, first_rejected: Mutex::default() })
         }

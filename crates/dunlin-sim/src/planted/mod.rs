@@ -4,7 +4,7 @@
 //! internode messages (`wire`, `partitions`, `paxos`, `watch`, `indexes`) and their handling (`handler`, `updates`),
 //! and in the node's configuration and disk (`node`). The production code contains none of them.
 
-pub(crate) mod edge;
+pub mod edge;
 pub(crate) mod handler;
 mod indexes;
 pub(crate) mod node;
@@ -16,13 +16,13 @@ mod watch;
 pub(crate) mod wire;
 
 use crate::bug::Bug;
-use crate::executor::{MILLISECOND, SECOND};
 use crate::fault::KINDS;
-use crate::network::NetworkConditions;
 use crate::options::{LONG_GC_GRACE_S, Protocols, SimOptions};
-use crate::oracle::TableMode;
 use crate::table_options::{SimClustering, SimConditions, SimFocus, SimIndexes, SimTableOptions};
+use dunlin_check::oracle::TableMode;
+use dunlin_testkit::network::NetworkConditions;
 use dunlin_types::Consistency;
+use dunlin_types::time::{MILLISECOND, SECOND};
 
 /// Fault kinds that make replicas diverge.
 const DIVERGENCE_FAULTS: &[&str] = &["one-way", "cut", "loss", "delay"];

@@ -3,7 +3,6 @@
 
 use crate::bug::Bug;
 use crate::cluster::SimCluster;
-use crate::executor::{MILLISECOND, SimWorld};
 use dunlin_replication::view::View;
 use dunlin_server::Node;
 use dunlin_server::config::{Config, Size};
@@ -12,6 +11,7 @@ use dunlin_storage::fuzzing::reseal_log;
 use dunlin_storage::snapshot::RESTORED;
 use dunlin_storage::{Engine, EngineOptions, PurgeRule};
 use dunlin_testkit::fs::MemFs;
+use dunlin_types::time::MILLISECOND;
 use dunlin_types::{Micros, NotReadyReason, TokenRange};
 use std::io;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use std::sync::atomic::Ordering;
 const DOTS_MAX: u64 = 30;
 
 /// Changes a node's configuration as needed to produce the run's planted (deliberately injected) bug.
-pub fn configure(world: &SimWorld, config: &mut Config) {
-    match world.planted() {
+pub fn configure(planted: Option<Bug>, config: &mut Config) {
+    match planted {
         Some(Bug::HintsAndRepairOff) => {
             config.repair.interval_s = 0;
             config.replication.hints_target_size_max = Size(0);
@@ -41,8 +41,8 @@ pub fn configure(world: &SimWorld, config: &mut Config) {
 /// # Errors
 ///
 /// Fails if the restore marker exists but cannot be removed.
-pub fn before_start(world: &SimWorld, fs: &MemFs) -> io::Result<()> {
-    match world.planted() {
+pub fn before_start(planted: Option<Bug>, fs: &MemFs) -> io::Result<()> {
+    match planted {
         Some(Bug::RestoreUndetected) => match fs.remove(RESTORED) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -53,26 +53,26 @@ pub fn before_start(world: &SimWorld, fs: &MemFs) -> io::Result<()> {
 
 /// If [`Bug::LogUnchecked`] is planted, makes a corrupt commit log pass its checks, provided that a node can
 /// start with the result. Returns whether it did.
-pub fn conceal_log_corruption(world: &SimWorld, fs: &MemFs) -> bool {
+pub fn conceal_log_corruption(planted: Option<Bug>, fs: &MemFs) -> bool {
     let starts = |copy: MemFs| {
         reseal_log(&copy).is_ok() && Engine::open(Arc::new(copy), EngineOptions::small()).is_ok()
     };
-    world.planted() == Some(Bug::LogUnchecked) && starts(fs.fork()) && reseal_log(fs).is_ok()
+    planted == Some(Bug::LogUnchecked) && starts(fs.fork()) && reseal_log(fs).is_ok()
 }
 
 /// Just before a node receives a client statement, alters its state if [`Bug::ServesEarly`],
 /// [`Bug::DeletedRowsIndexed`] or [`Bug::DotsReused`] is planted.
-pub fn before_statement(world: &SimWorld, node: &Node) {
+pub fn before_statement(planted: Option<Bug>, node: &Node) {
     let is_not_alone =
         |view: Arc<View>| view.peers.keys().any(|host| *host != view.me && view.is_alive(*host));
-    if world.planted() == Some(Bug::ServesEarly) && is_not_alone(node.view()) {
+    if planted == Some(Bug::ServesEarly) && is_not_alone(node.view()) {
         node.readiness.clear(NotReadyReason::Starting);
     }
-    if world.planted() == Some(Bug::DeletedRowsIndexed) {
+    if planted == Some(Bug::DeletedRowsIndexed) {
         super::indexes::index_deleted_rows(node);
     }
     let dots = &node.coordinator().core().dots;
-    if world.planted() == Some(Bug::DotsReused) && dots.load(Ordering::Relaxed) >= DOTS_MAX {
+    if planted == Some(Bug::DotsReused) && dots.load(Ordering::Relaxed) >= DOTS_MAX {
         dots.store(0, Ordering::Relaxed);
     }
 }
@@ -80,7 +80,7 @@ pub fn before_statement(world: &SimWorld, node: &Node) {
 /// Periodically makes every storage engine purge tombstones by age alone, for [`Bug::PurgedEarly`]. For
 /// [`Bug::PaxosStatePurgedEarly`], it does so only in Paxos tables, and compacts them.
 pub async fn purge_early(cluster: Arc<SimCluster>) {
-    let is_paxos = cluster.world.planted() == Some(Bug::PaxosStatePurgedEarly);
+    let is_paxos = cluster.options.planted == Some(Bug::PaxosStatePurgedEarly);
     loop {
         for running in cluster.running_all() {
             let now = Micros(cluster.world.wall_micros(running.host));

@@ -1,10 +1,10 @@
 //! Bugs planted in the internode messages of tables with clustering columns.
 
 use crate::bug::Bug;
-use crate::executor::WALL_START_MICROS;
 use bytes::Bytes;
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::message::{MergeReason, ReplicaRequest, ReplicaResponse};
+use dunlin_testkit::executor::WALL_START_MICROS;
 use dunlin_types::partition::{Bundle, Cut};
 use dunlin_types::{Micros, Record, RecordBytes};
 

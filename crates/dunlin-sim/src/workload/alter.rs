@@ -7,11 +7,11 @@ use super::client::SimClient;
 use super::statement::UsingClause;
 use super::{ALTERED_TABLE, KEYSPACE, RECONNECT, TABLE};
 use crate::cluster::RunningNode;
-use crate::executor::SECOND;
-use crate::oracle::{Rule, Violation};
+use dunlin_check::oracle::{Rule, Violation};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_types::Consistency;
 use dunlin_types::schema::ColumnId;
+use dunlin_types::time::SECOND;
 use std::collections::BTreeMap;
 
 /// Value columns. The first always exists; the others sort before and after it in `SELECT *`.

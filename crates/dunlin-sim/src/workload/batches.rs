@@ -5,12 +5,13 @@ use super::client::SimClient;
 use super::rows::SimRow;
 use super::statement::{self, UsingClause};
 use super::{BATCHES_TABLE, KEYSPACE, RECONNECT, TIMEOUTS_MS};
-use crate::executor::{MILLISECOND, SECOND};
 use crate::fault::SimFault;
-use crate::oracle::{AtomicBatch, BatchGuarantees, Violation, WriteOutcome};
+use crate::oracle::{AtomicBatch, BatchGuarantees};
+use dunlin_check::oracle::{Violation, WriteOutcome};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_types::Consistency;
 use dunlin_types::schema::SortOrder;
+use dunlin_types::time::{MILLISECOND, SECOND};
 use futures::future::join;
 
 /// Returns the rows that a batch inserts.

@@ -7,10 +7,10 @@
 use super::client::SimClient;
 use super::statement::{self, CELLS, UsingClause};
 use super::{RECONNECT, TIMEOUTS_MS};
-use crate::executor::SECOND;
-use crate::oracle::{Rule, Violation, WriteOutcome};
+use dunlin_check::oracle::{Rule, Violation, WriteOutcome};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_types::Consistency;
+use dunlin_types::time::SECOND;
 use futures::future::join_all;
 
 impl SimClient {

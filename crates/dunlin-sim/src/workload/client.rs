@@ -5,13 +5,16 @@ use super::session::execute_in_session;
 use super::statement::{self, UsingClause};
 use super::{CLIENT_TIMEOUT, KEYSPACE, RECONNECT, TIMEOUTS_MS, Workload};
 use crate::cluster::{RunningNode, SimCluster};
-use crate::executor::{Nanos, SECOND};
 use crate::options::{Protocols, pick_level};
-use crate::oracle::{HistoryRead, KeyId, ObservedContext, ReplicationFactors, Rule, TableMode, Violation};
 use crate::planted::{self, edge};
-use crate::random::{RandomPurpose, SeededRng};
+use crate::random::RandomPurpose;
+use dunlin_check::oracle::{
+    HistoryRead, KeyId, ObservedContext, ReplicationFactors, Rule, TableMode, Violation,
+};
 use dunlin_check::token::Tokens;
 use dunlin_cql::CqlReply;
+use dunlin_types::random::SeededRng;
+use dunlin_types::time::{Nanos, SECOND};
 use futures::future::{Either, FutureExt, select};
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -243,7 +246,7 @@ impl SimClient {
         let (workload, is_native) = (self.workload.clone(), self.is_native);
         tracing::debug!(node = node.config.node.name, worker, text, "client sends statement");
         let statement = async move {
-            planted::node::before_statement(&world, &node);
+            planted::node::before_statement(workload.options.planted, &node);
             let options = &workload.options;
             if is_native {
                 workload.driver.execute(&world, host, &port, options.mode, &owned_text, page_rows).await
@@ -253,11 +256,11 @@ impl SimClient {
                     options.logs_in(),
                     &owned_text,
                     page_rows,
-                    world.planted(),
+                    options.planted,
                 )
                 .await
             } else {
-                edge::execute(&world, host, &node, worker, &owned_text).await
+                edge::execute(options.planted, &world, host, &node, worker, &owned_text).await
             }
         };
         let reply = self.run_in_process(&running, worker, statement);
@@ -315,7 +318,7 @@ impl SimClient {
         match result {
             Ok(Some((values, token))) => {
                 if let Some(text) = token {
-                    let shown = values.iter().filter_map(|v| crate::oracle::write_of(v)).collect();
+                    let shown = values.iter().filter_map(|v| dunlin_check::oracle::write_of(v)).collect();
                     self.tokens.remember(key, text, ObservedContext { shown, at: completed });
                 }
                 if values.len() > 1 {

@@ -3,10 +3,9 @@
 //! Its columns are the set `s`, the list `l`, the map `m`, the user type `u`, and the texts `a` and `b`.
 
 use super::{COLLECTIONS_TABLE, KEYSPACE};
-use crate::oracle::{
-    ElementAddress, ElementCondition, ElementEffect, ElementResult, ElementRow, KeyId, WriteId, write_of,
-};
+use crate::oracle::{ElementAddress, ElementCondition, ElementEffect, ElementResult, ElementRow};
 use crate::table_options::SimCollections;
+use dunlin_check::oracle::{KeyId, WriteId, write_of};
 use dunlin_cql::ReplyCell;
 
 /// Number of rows in the table.

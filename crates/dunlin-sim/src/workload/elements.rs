@@ -5,12 +5,12 @@ use super::element_text::{self, MAP_KEYS, ROWS};
 use super::statement::{self, UsingClause};
 use super::{RECONNECT, SHORT_TIMEOUTS_MS};
 use crate::cluster::RunningNode;
-use crate::executor::{SECOND, WALL_START_MICROS};
-use crate::oracle::{
-    ElementAddress, ElementEffect, ElementWrite, KeyId, TableMode, Violation, WriteId, WriteOutcome,
-};
+use crate::oracle::{ElementAddress, ElementEffect, ElementWrite};
 use crate::table_options::SimCollections;
+use dunlin_check::oracle::{KeyId, TableMode, Violation, WriteId, WriteOutcome};
+use dunlin_testkit::executor::WALL_START_MICROS;
 use dunlin_types::Consistency;
+use dunlin_types::time::SECOND;
 
 /// Columns to write, each as often as it is listed.
 const WRITTEN_COLUMNS: [char; 10] = ['s', 's', 's', 'l', 'l', 'm', 'm', 'u', 'a', 'b'];

@@ -5,13 +5,12 @@ use super::element_text::{self, ROWS};
 use super::statement::UsingClause;
 use super::{FINAL_ATTEMPTS_MAX, FINAL_LEVELS, SHORT_TIMEOUTS_MS, TIMEOUTS_MS};
 use crate::cluster::RunningNode;
-use crate::executor::SECOND;
-use crate::oracle::{
-    ElementAddress, ElementCondition, ElementRead, ElementResult, KeyId, Rule, Violation, WriteId,
-};
+use crate::oracle::{ElementAddress, ElementCondition, ElementRead, ElementResult};
 use crate::table_options::SimCollections;
+use dunlin_check::oracle::{KeyId, Rule, Violation, WriteId};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_types::Consistency;
+use dunlin_types::time::SECOND;
 use std::ops::Range;
 
 /// Page sizes, in rows.

@@ -6,12 +6,12 @@ use super::index_text::{self, MainTableFilter};
 use super::slices::{LIMITS, PAGE_ROWS, ReturnedRow};
 use super::{FINAL_ATTEMPTS_MAX, FINAL_LEVELS, RECONNECT};
 use crate::cluster::RunningNode;
-use crate::executor::SECOND;
 use crate::options::pick_level;
-use crate::oracle::{HistoryRead, KeyId, Rule, Violation, WriteId, WriteOutcome, value_of};
 use crate::table_options::SimIndexes;
+use dunlin_check::oracle::{HistoryRead, KeyId, Rule, Violation, WriteId, WriteOutcome, value_of};
 use dunlin_types::Consistency;
 use dunlin_types::schema::SortOrder;
+use dunlin_types::time::SECOND;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 

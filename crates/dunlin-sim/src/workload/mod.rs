@@ -29,12 +29,13 @@ pub use client::SimClient;
 pub use rows::{SimRow, stored_values};
 pub use statement::unpadded;
 
-use crate::executor::{MILLISECOND, Nanos, SECOND};
 use crate::native::Driver;
 use crate::options::SimOptions;
-use crate::oracle::{AtomicBatch, ElementHistory, KeyId, RunHistory, WatchHistory};
+use crate::oracle::{AtomicBatch, ElementHistory, WatchHistory};
+use dunlin_check::oracle::{KeyId, RunHistory};
 use dunlin_check::serial::SerialHistory;
 use dunlin_types::schema::IndexId;
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::{Consistency, Key};
 use parking_lot::Mutex;
 use serial_log::SerialLog;

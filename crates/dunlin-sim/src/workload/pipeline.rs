@@ -9,11 +9,11 @@ use super::client::SimClient;
 use super::statement::{self, UsingClause};
 use super::{KEYSPACE, PIPELINE_TABLE, RECONNECT, TIMEOUTS_MS};
 use crate::cluster::RunningNode;
-use crate::executor::SECOND;
-use crate::oracle::{Rule, Violation, WriteOutcome};
 use crate::planted::edge;
+use dunlin_check::oracle::{Rule, Violation, WriteOutcome};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_types::Consistency;
+use dunlin_types::time::SECOND;
 
 /// Maximum number of writes after the first write in one round of pipelined statements.
 const WRITES_MAX: u64 = 4;
@@ -47,7 +47,7 @@ impl SimClient {
     }
 
     /// Returns whether, in this run, a QUORUM write must supersede the earlier QUORUM writes of its key; see
-    /// [`crate::oracle::CheckAssumptions::in_real_time`].
+    /// [`dunlin_check::oracle::CheckAssumptions::in_real_time`].
     fn guarantees_order(&self) -> bool {
         let options = &self.workload.options;
         self.cluster.disks_lost() == 0
@@ -140,7 +140,8 @@ impl SimClient {
         let (world, workload) = (self.cluster.world.clone(), self.workload.clone());
         let is_native = workload.options.logs_in() || self.rng.chance(0.5);
         let replies = async move {
-            match edge::execute_unordered(&world, &node.workers[worker], &statements).await {
+            match edge::execute_unordered(workload.options.planted, &node.workers[worker], &statements).await
+            {
                 Some(replies) => replies,
                 None if is_native => {
                     workload.driver.pipeline(&world, host, &port, workload.options.mode, &statements).await

@@ -1,10 +1,10 @@
 //! Random selections of rows within a partition, for slices and range deletions.
 
 use super::rows::clustering_text;
-use crate::oracle::KeyId;
-use crate::random::SeededRng;
 use crate::table_options::SimClustering;
 use dunlin_check::key::key_text;
+use dunlin_check::oracle::KeyId;
+use dunlin_types::random::SeededRng;
 
 /// Rows of one partition of the main table, and the `WHERE` clause that selects them.
 pub(super) struct RowSelection {

@@ -9,11 +9,11 @@
 use super::client::SimClient;
 use super::{KEYSPACE, Recreated, TIMEOUTS_MS};
 use crate::cluster::SimCluster;
-use crate::executor::{MILLISECOND, Nanos, SECOND};
 use crate::fault::SimFault;
-use crate::oracle::{Rule, Violation};
+use dunlin_check::oracle::{Rule, Violation};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_ring::{Layout, Member};
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::{Consistency, Key, TableId};
 use std::sync::Arc;
 

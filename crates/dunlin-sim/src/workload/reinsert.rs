@@ -9,9 +9,10 @@ use super::client::SimClient;
 use super::rows::SimRow;
 use super::statement::UsingClause;
 use super::{KEYSPACE, REINSERTED_TABLE};
-use crate::executor::{Nanos, SECOND, WALL_START_MICROS};
+use dunlin_testkit::executor::WALL_START_MICROS;
 use dunlin_types::Consistency;
 use dunlin_types::schema::SortOrder;
+use dunlin_types::time::{Nanos, SECOND};
 use futures::future::join_all;
 
 /// Number of rows in a run.

@@ -1,6 +1,6 @@
 //! State shared by the clients of the registers and counters.
 
-use crate::oracle::KeyId;
+use dunlin_check::oracle::KeyId;
 use dunlin_check::serial::{INCREMENTS_MAX, RegisterOperation, RegisterResponse, SerialHistory};
 use std::collections::BTreeMap;
 

@@ -5,13 +5,13 @@ use super::{
     ALTERED_TABLE, BATCHES_TABLE, CELLS_TABLE, KEYSPACE, PIPELINE_TABLE, REINSERTED_TABLE, SIDE_TABLE, TABLE,
     element_text, index_text,
 };
-use crate::executor::Nanos;
 use crate::native::{PASSWORD, ROLE};
 use crate::options::{Protocols, SimOptions};
-use crate::oracle::{KeyId, ReplicationFactors, WriteId, WriteOutcome, value_of, write_of};
 use crate::table_options::{REGISTERS_TABLE, SimConditions};
+use dunlin_check::oracle::{KeyId, ReplicationFactors, WriteId, WriteOutcome, value_of, write_of};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_types::schema::SortOrder;
+use dunlin_types::time::Nanos;
 use dunlin_types::{Consistency, ErrorCode};
 use std::collections::BTreeMap;
 

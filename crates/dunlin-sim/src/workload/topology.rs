@@ -8,8 +8,8 @@ use super::KEYSPACE;
 use super::client::SimClient;
 use crate::bug::Bug;
 use crate::cluster::{RunningNode, Site};
-use crate::executor::SECOND;
-use crate::oracle::{Rule, Violation};
+use dunlin_check::oracle::{Rule, Violation};
+use dunlin_types::time::SECOND;
 use dunlin_types::{ErrorCode, Key, KeyRef};
 
 const KEYSPACES: [&str; 3] = ["one", "two", "local"];
@@ -41,7 +41,7 @@ impl SimClient {
         let mut accepted = vec!["dunlin".to_owned()];
         accepted.extend(KEYSPACES.into_iter().filter(|_| self.rng.chance(0.25)).map(str::to_owned));
         let mut passed = accepted.clone();
-        if self.cluster.world.planted() == Some(Bug::DataLossUnchecked) {
+        if self.cluster.options.planted == Some(Bug::DataLossUnchecked) {
             passed.extend(KEYSPACES.map(str::to_owned));
         }
         for _ in 0..self.rng.between(2, 7) {

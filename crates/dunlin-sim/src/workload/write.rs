@@ -6,13 +6,14 @@ use super::ranges::RowSelection;
 use super::rows::class_of_row;
 use super::statement::{self, UsingClause};
 use crate::cluster::RunningNode;
-use crate::executor::{MILLISECOND, Nanos, SECOND, WALL_START_MICROS};
 use crate::options::pick_level;
-use crate::oracle::{Basis, HistoryWrite, KeyId, ObservedContext, WriteId, WriteOutcome};
 use dunlin_check::key::KeyClass;
+use dunlin_check::oracle::{Basis, HistoryWrite, KeyId, ObservedContext, WriteId, WriteOutcome};
 use dunlin_check::token::ObservedToken;
 use dunlin_cql::CqlReply;
+use dunlin_testkit::executor::WALL_START_MICROS;
 use dunlin_types::Consistency;
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use std::collections::BTreeSet;
 
 /// Maximum number of attempts for a write with a request id.

@@ -1,12 +1,12 @@
 //! Tests of the guarantees that hold when wall clocks are off by hours.
 
+use dunlin_check::oracle::TableMode;
 use dunlin_sim::bug::Bug;
 use dunlin_sim::cli::run_all;
-use dunlin_sim::executor::SECOND;
 use dunlin_sim::fault::{KINDS, PlannedFault, SimFault};
 use dunlin_sim::options::SimOptions;
-use dunlin_sim::oracle::TableMode;
 use dunlin_sim::run::{SimPlan, run};
+use dunlin_types::time::SECOND;
 
 /// Returns the violations from a few seeds whose only faults are clock jumps: on one machine if `gentle`,
 /// otherwise on any.

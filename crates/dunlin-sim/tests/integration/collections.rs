@@ -1,11 +1,11 @@
 //! Tests that the statements on collections succeed, and that folding happens. A workload whose statements
 //! were all rejected would violate no rule.
 
-use dunlin_sim::executor::SECOND;
+use dunlin_check::oracle::TableMode;
 use dunlin_sim::options::{Protocols, SimOptions};
-use dunlin_sim::oracle::TableMode;
 use dunlin_sim::run::{SimPlan, run};
 use dunlin_sim::table_options::{SimCollections, SimTableOptions};
+use dunlin_types::time::SECOND;
 
 #[test]
 fn statements_on_collections_succeed_in_both_conflict_modes_and_protocols() {

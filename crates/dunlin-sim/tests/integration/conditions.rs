@@ -1,11 +1,11 @@
 //! Tests that conditional statements and counters succeed under contention and through topology changes. A workload
 //! whose statements were all rejected would violate no rule of the history.
 
-use dunlin_sim::executor::{MILLISECOND, SECOND};
+use dunlin_check::oracle::TableMode;
 use dunlin_sim::options::{Protocols, SimOptions};
-use dunlin_sim::oracle::TableMode;
 use dunlin_sim::run::{SimPlan, run};
 use dunlin_sim::table_options::{SimConditions, TablePreset};
+use dunlin_types::time::{MILLISECOND, SECOND};
 
 /// Runs eight busy clients without faults, so that any failed statement is a violation.
 fn assert_no_failure(mode: TableMode, is_clustered: bool, waits_for_purge: bool) {

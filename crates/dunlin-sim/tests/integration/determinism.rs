@@ -1,7 +1,12 @@
 //! Tests that a seed produces the same run when repeated in one process and in another process.
 
 use dunlin_sim::cli::run_isolated;
+use dunlin_sim::fault::{KINDS, plan};
+use dunlin_sim::options::SimOptions;
+use dunlin_sim::random::RandomPurpose;
 use dunlin_sim::run::SimPlan;
+use dunlin_testkit::executor::RandomStream;
+use dunlin_types::random::SeededRng;
 use std::process::Command;
 
 /// `cargo xtask nightly` checks more seeds.
@@ -30,4 +35,25 @@ fn seeds_produce_the_same_trace_in_every_process() {
 #[test]
 fn different_seeds_produce_different_traces() {
     assert_ne!(hash(1), hash(2));
+}
+
+#[test]
+fn fault_plan_is_determined_by_the_options() {
+    let mut kinds = [0; KINDS.len()];
+    for seed in 0..200 {
+        let options = SimOptions::draw(seed, None);
+        assert_eq!(plan(&options), plan(&SimOptions::draw(seed, None)));
+        assert!(plan(&options).is_sorted_by_key(|planned| planned.at));
+        options.fault_kinds.iter().for_each(|kind| kinds[*kind] += 1);
+    }
+    assert!(kinds.iter().all(|times| *times > 50), "{kinds:?}");
+}
+
+#[test]
+fn streams_are_reproducible_and_independent() {
+    let draw = |seed, purpose: u64| SeededRng::new(seed, purpose).random();
+    assert_eq!(draw(1, RandomStream::Network.into()), draw(1, RandomStream::Network.into()));
+    assert_ne!(draw(1, RandomStream::Network.into()), draw(2, RandomStream::Network.into()));
+    assert_ne!(draw(1, RandomStream::Node(0).into()), draw(1, RandomStream::Node(1).into()));
+    assert_ne!(draw(1, RandomStream::Node(0).into()), draw(1, RandomPurpose::Disk(0).into()));
 }

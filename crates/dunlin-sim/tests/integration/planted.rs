@@ -6,6 +6,7 @@
 use dunlin_sim::bug::Bug;
 use dunlin_sim::cli::run_all;
 use dunlin_sim::planted;
+use dunlin_sim::planted::edge::rewrite_statement;
 use dunlin_sim::run::SimPlan;
 use std::collections::BTreeSet;
 
@@ -96,4 +97,19 @@ caught! {
     detects_unbuilt_index_treated_as_empty: Bug::MissingIndexMeansEmpty,
     detects_candidate_from_one_sstable: Bug::CandidateFromOneSource,
     detects_postings_of_deleted_rows: Bug::DeletedRowsIndexed,
+}
+
+const WRITE: &str =
+    "INSERT INTO t (k, v) VALUES ('k', 'v') USING CONSISTENCY QUORUM AND TIMESTAMP 5 AND TTL 1;";
+
+#[test]
+fn only_the_targeted_clause_is_rewritten() {
+    let untimed = WRITE.replace(" AND TIMESTAMP 5", "");
+    assert_eq!(rewrite_statement(Bug::TimestampIgnored, WRITE, true, 3, 7), untimed);
+    assert_eq!(rewrite_statement(Bug::NewerWriteIgnored, WRITE, true, 3, 7), WRITE);
+    let stamped = untimed.replace("QUORUM", "QUORUM AND TIMESTAMP 7");
+    assert_eq!(rewrite_statement(Bug::NewerWriteIgnored, &untimed, true, 3, 7), stamped);
+    assert_eq!(rewrite_statement(Bug::WriteQuorumShort, WRITE, true, 3, 7), WRITE.replace("QUORUM", "ONE"));
+    assert_eq!(rewrite_statement(Bug::WriteQuorumShort, WRITE, true, 1, 7), WRITE);
+    assert_eq!(rewrite_statement(Bug::ReadOneOnly, WRITE, true, 3, 7), WRITE);
 }

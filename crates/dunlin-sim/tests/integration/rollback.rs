@@ -1,10 +1,10 @@
 //! Tests that a disk replaced with an older copy is detected, and that no data on the other replicas is lost.
 
 use dunlin_sim::cli::run_all;
-use dunlin_sim::executor::SECOND;
 use dunlin_sim::fault::{PlannedFault, SimFault};
 use dunlin_sim::options::SimOptions;
 use dunlin_sim::run::SimPlan;
+use dunlin_types::time::SECOND;
 
 /// Returns a plan with three nodes that purge tombstones within seconds, and the given fault.
 fn plan(seed: u64, fault: SimFault) -> SimPlan {

@@ -3,10 +3,11 @@
 
 use dunlin_sim::cli::run_all;
 use dunlin_sim::cluster::SimCluster;
-use dunlin_sim::executor::{MILLISECOND, Nanos, SECOND, SimStopReason, SimWorld};
 use dunlin_sim::fault::SimFault;
 use dunlin_sim::options::SimOptions;
 use dunlin_sim::run::SimPlan;
+use dunlin_testkit::executor::{SimStopReason, SimWorld};
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -50,7 +51,7 @@ async fn serving_after(cluster: &Arc<SimCluster>, killed: &[u32], back: &[u32], 
 
 #[test]
 fn restarted_nodes_serve_while_the_other_data_center_is_down() {
-    let world = SimWorld::new(1, None);
+    let world = SimWorld::new(1);
     // Machines 0, 2 and 4 are dc1.
     let cluster =
         SimCluster::new(world.clone(), SimOptions { nodes: 6, replicas: [3, 3], ..SimOptions::idle(0) });

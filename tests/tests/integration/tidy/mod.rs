@@ -195,7 +195,8 @@ fn narrowing_casts_do_not_increase() {
 #[test]
 fn simulator_lists_every_buggify_point() {
     let sources = sources_in(&["crates"]);
-    let product = sources.iter().filter(|(path, _)| !path.starts_with(root().join("crates/dunlin-sim")));
+    let support = ["dunlin-sim", "dunlin-testkit"].map(|name| root().join("crates").join(name));
+    let product = sources.iter().filter(|(path, _)| !support.iter().any(|support| path.starts_with(support)));
     let points = product.flat_map(|(_, text)| text.split(concat!(".bugg", "ify(\"")).skip(1));
     let marked: BTreeSet<&str> = points.filter_map(|rest| rest.split('"').next()).collect();
     let (_, list) = sources

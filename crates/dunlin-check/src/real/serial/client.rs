@@ -5,15 +5,15 @@
 
 use super::statement::{ROWS, all_rows, cell, conditional, conditional_response};
 use crate::oracle::{KeyId, WriteOutcome};
-use crate::random::SeededRng;
 use crate::real::state::{CheckRun, failure_kind};
 use crate::serial::{
     CounterAction, CounterOperation, INCREMENTS_MAX, RegisterCondition, RegisterOperation, RegisterResponse,
     RegisterRow,
 };
-use crate::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_client::{ClientError, StatementReply};
 use dunlin_types::Consistency;
+use dunlin_types::random::SeededRng;
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use futures::future::join_all;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;

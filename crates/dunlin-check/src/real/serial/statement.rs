@@ -1,8 +1,8 @@
 //! Converts register operations to CQL, and replies to the responses of a history.
 
 use crate::serial::{RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow};
-use crate::time::SECOND;
 use dunlin_client::StatementReply;
+use dunlin_types::time::SECOND;
 use std::str::FromStr;
 
 /// Number of rows in the partition of a register.

@@ -2,7 +2,7 @@
 
 use crate::oracle::WriteOutcome;
 use crate::serial::{CounterAction, RegisterResponse, SerialHistory};
-use crate::time::{Nanos, SECOND};
+use dunlin_types::time::{Nanos, SECOND};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

@@ -2,8 +2,8 @@
 //! already retired, or exceed its concurrency limit.
 
 use crate::cluster::SimCluster;
-use crate::oracle::Rule;
 use bytes::Bytes;
+use dunlin_check::oracle::Rule;
 use dunlin_replication::message::{Envelope, MergeReason, ReplicaRequest, ReplicaResponse};
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::runtime::BoxFuture;

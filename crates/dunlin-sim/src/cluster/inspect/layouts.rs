@@ -4,7 +4,7 @@
 use super::layout_tracker::{RequiredTransfer, StoredRecords};
 use crate::cluster::stored::range_deleted_at;
 use crate::cluster::{RunningNode, SimCluster};
-use crate::oracle::Rule;
+use dunlin_check::oracle::Rule;
 use dunlin_replication::view::View;
 use dunlin_ring::{LayoutStamp, Member};
 use dunlin_types::consistency::majority;

@@ -13,8 +13,8 @@ pub(super) use queues::check_drained;
 pub(super) use trees::check_trees;
 
 use super::SimCluster;
-use crate::executor::{MILLISECOND, Nanos};
 use dunlin_types::Key;
+use dunlin_types::time::{MILLISECOND, Nanos};
 use std::sync::Arc;
 
 /// Interval between inspections. States that come and go within one interval are not checked.

@@ -1,7 +1,7 @@
 //! Queue checks: a node's queues must stay within their configured limits and be empty after the node stops.
 
 use crate::cluster::SimCluster;
-use crate::oracle::{Rule, Violation};
+use dunlin_check::oracle::{Rule, Violation};
 use dunlin_server::Node;
 
 impl SimCluster {

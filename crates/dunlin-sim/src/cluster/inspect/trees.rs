@@ -1,7 +1,7 @@
 //! Merkle tree check: every leaf that a node takes for valid must match the node's records.
 
 use crate::cluster::SimCluster;
-use crate::oracle::{Rule, Violation};
+use dunlin_check::oracle::{Rule, Violation};
 use dunlin_replication::repair::leaf::LeafRead;
 use dunlin_replication::repair::summary::Trimming;
 use dunlin_replication::repair::tree::{RecordHasher, slice};

@@ -1,13 +1,13 @@
 //! Sends statements that use Paxos, and retries them at other nodes.
 
 use crate::cluster::RunningNode;
-use crate::executor::{MILLISECOND, Nanos, SECOND};
-use crate::oracle::{Rule, Violation};
 use crate::table_options::SimConditions;
 use crate::workload::client::SimClient;
 use crate::workload::serial_log::LateRetry;
 use crate::workload::statement::{self, UsingClause};
+use dunlin_check::oracle::{Rule, Violation};
 use dunlin_cql::CqlReply;
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::{Consistency, ErrorCode};
 
 /// Maximum number of attempts of a statement with a request id.

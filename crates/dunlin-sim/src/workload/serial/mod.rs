@@ -8,8 +8,8 @@ mod registers;
 
 use super::RECONNECT;
 use super::client::SimClient;
-use crate::oracle::Violation;
 use crate::table_options::SimConditions;
+use dunlin_check::oracle::Violation;
 
 impl SimClient {
     /// Uses registers and counters until the workload ends or a reply is invalid; returns that violation.

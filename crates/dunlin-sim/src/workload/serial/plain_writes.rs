@@ -1,11 +1,11 @@
 //! Plain and conditional statements in turn. At QUORUM, and without concurrency, they are linearizable together.
 
 use super::attempts::SerialRoute;
-use crate::executor::WALL_START_MICROS;
-use crate::oracle::{TableMode, Violation};
 use crate::table_options::SimConditions;
 use crate::workload::client::SimClient;
+use dunlin_check::oracle::{TableMode, Violation};
 use dunlin_check::serial::RegisterOperation;
+use dunlin_testkit::executor::WALL_START_MICROS;
 use dunlin_types::Consistency;
 
 /// Distance by which a client's timestamp is in the future, in microseconds.

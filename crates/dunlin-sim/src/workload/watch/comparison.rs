@@ -3,12 +3,12 @@
 use super::mirror::{MirrorKey, MirrorRows};
 use super::scope::row_id;
 use super::watcher::SimWatcher;
-use crate::executor::{Nanos, SECOND};
-use crate::oracle::{HistoryWrite, Rule, Violation, write_of};
 use crate::table_options::REGISTERS_TABLE;
 use crate::workload::statement::UsingClause;
 use crate::workload::{COLLECTIONS_TABLE, TABLE};
+use dunlin_check::oracle::{HistoryWrite, Rule, Violation, write_of};
 use dunlin_cql::Body;
+use dunlin_types::time::{Nanos, SECOND};
 use dunlin_types::{Consistency, ErrorCode};
 
 /// Time within which the watcher of an idle table must stop receiving changes, and the table must be read.

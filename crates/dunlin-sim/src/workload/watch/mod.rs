@@ -6,8 +6,8 @@ mod scope;
 mod watcher;
 
 use super::client::SimClient;
-use crate::executor::{MILLISECOND, Nanos, SECOND};
-use crate::oracle::Violation;
+use dunlin_check::oracle::Violation;
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use mirror::SimMirror;
 use watcher::SimWatcher;
 

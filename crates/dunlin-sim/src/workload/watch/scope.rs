@@ -1,12 +1,12 @@
 //! Random choice of what a watcher follows.
 
 use super::mirror::{MirrorColumns, MirrorKey};
-use crate::oracle::{KeyId, TableMode};
 use crate::table_options::{COUNTERS_TABLE, REGISTERS_TABLE};
 use crate::workload::client::SimClient;
 use crate::workload::ranges::RowSelection;
 use crate::workload::rows::SimRow;
 use crate::workload::{COLLECTIONS_TABLE, KEYSPACE, TABLE, Workload, element_text};
+use dunlin_check::oracle::{KeyId, TableMode};
 
 /// Decides whether the row of the main table with the given id is watched.
 type RowPredicate = Box<dyn Fn(KeyId) -> bool + Send + Sync>;

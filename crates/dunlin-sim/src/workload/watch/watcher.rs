@@ -3,12 +3,13 @@
 use super::mirror::{MirrorChange, MirrorPage, SimMirror};
 use super::scope::{SimScope, mirror_key, row_id};
 use crate::cluster::RunningNode;
-use crate::executor::{Nanos, SECOND};
-use crate::oracle::{HistoryRead, KeyId, Rule, Violation, WatchHistory};
+use crate::oracle::WatchHistory;
 use crate::workload::client::SimClient;
 use crate::workload::statement::UsingClause;
 use crate::workload::{RECONNECT, TABLE, TIMEOUTS_MS};
+use dunlin_check::oracle::{HistoryRead, KeyId, Rule, Violation};
 use dunlin_cql::{Body, CqlReply};
+use dunlin_types::time::{Nanos, SECOND};
 use dunlin_types::{Consistency, ErrorCode};
 
 /// Time within which a waiting poll must return an acknowledged write, in a run without faults.

@@ -1,0 +1,63 @@
+//! The buggify points of the production code.
+
+/// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
+/// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
+/// renaming a point changes the runs of the regression seeds.
+pub const BUGGIFY_POINTS: [&str; 28] = [
+    // Delays acknowledging a new ring layout.
+    "acknowledge_late",
+    // Replaces the dots of logged batches with a version vector entry although there are few.
+    "batch_dots_replaced_early",
+    // Replays a logged batch without waiting for its coordinator to remove it.
+    "batch_replayed_early",
+    // Responds to a digest read with a digest even if the record is small.
+    "digest_of_short",
+    // Forwards a write although this node is a replica.
+    "forward_although_replica",
+    // Gives up a Paxos ballot between two rounds.
+    "paxos_ballot_abandoned",
+    // Tries the next proposer while the first one is still working.
+    "paxos_early_failover",
+    // Prefers the last proposer of a partition instead of the first.
+    "paxos_last_proposer",
+    // Sends a Paxos request to a quorum only, as a busy node does.
+    "paxos_thrifty_round",
+    // Proposes a new ring layout although a member is down or has not received the change, as earlier builds do.
+    "propose_early",
+    // Delays proposing a new ring layout.
+    "propose_late",
+    // Sends the speculative read immediately.
+    "read_early_speculation",
+    // Reverses the order in which replicas are read.
+    "read_order_reversed",
+    // Limits a step of a scan to three records.
+    "scan_short_step",
+    // Merges a step of a scan on the coordinator without comparing digests first.
+    "scan_unfiltered",
+    // Limits a gossip digest to four nodes.
+    "small_digests",
+    // Delays broadcasting a ring change.
+    "spread_late",
+    // Delays handling the remaining replica responses of a write.
+    "spread_linger_delay",
+    // Slows a commit log fsync.
+    "store_slow_sync",
+    // Stalls a commit log fsync.
+    "store_stuck_sync",
+    // Finds a table's changes by a scan although its index of changes has them.
+    "store_scans_changes",
+    // Delays an update after its record was read from disk.
+    "store_slow_pin",
+    // Treats the record of an update as not in memory.
+    "store_update_misses",
+    // Streams one record per page.
+    "stream_by_record",
+    // Streams a range that a Merkle exchange would otherwise transfer.
+    "stream_small",
+    // Delays reporting that streaming has finished.
+    "synced_late",
+    // Reads only two changes from each replica in a round of a poll.
+    "watch_short_page",
+    // Stores and sends a write without the other siblings, however small they are.
+    "write_alone",
+];

@@ -1,0 +1,120 @@
+//! Compares the result of each query with the model of the elements.
+
+use super::history::{ElementHistory, ElementRead, ElementResult, ElementRow};
+use super::model::{ElementAssumptions, ModelElement};
+use dunlin_check::oracle::{KeyId, Rule, TableMode, Violation};
+
+/// Checks a history, and returns at most one violation for each query.
+pub fn check_elements(history: &ElementHistory, terms: ElementAssumptions) -> Vec<Violation> {
+    let elements: Vec<_> =
+        (0..history.writes.len()).filter_map(|id| ModelElement::of(&history.writes, id, terms)).collect();
+    let check = |read| ElementReadCheck { elements: &elements, terms, read }.run().err();
+    history.reads.iter().filter_map(check).collect()
+}
+
+struct ElementReadCheck<'a> {
+    elements: &'a [ModelElement<'a>],
+    terms: ElementAssumptions,
+    read: &'a ElementRead,
+}
+
+impl ElementReadCheck<'_> {
+    fn run(&self) -> Result<(), Violation> {
+        let returned = match &self.read.result {
+            ElementResult::Count(count) => return self.check_count(*count),
+            ElementResult::Rows(returned) => returned,
+        };
+        returned.iter().try_for_each(|row| self.check_returned(row))?;
+        self.read.rows.clone().try_for_each(|row| {
+            let siblings: Vec<_> = returned.iter().filter(|sibling| sibling.row == row).collect();
+            self.check_passed(row, &siblings)
+        })
+    }
+
+    /// Checks that a returned row has only elements that may be present.
+    fn check_returned(&self, returned: &ElementRow) -> Result<(), Violation> {
+        let (read, row) = (self.read, returned.row);
+        if !read.rows.contains(&row) || !returned.matches(&read.filter) {
+            return self.fail(Rule::FilterMismatch, &format!("row {row} does not match"));
+        }
+        for (at, value) in returned.elements.iter().enumerate() {
+            let element = self.of_row(row).find(|element| element.value() == *value);
+            let rule = match element {
+                None => Rule::UnwrittenValue,
+                Some(_) if returned.elements[..at].contains(value) => Rule::ElementRepeated,
+                Some(element) if element.is_expired(read) => Rule::ExpiredValueRead,
+                Some(element) if !element.is_removed(read) => continue,
+                Some(_) if read.filter.is_empty() => Rule::ElementResurrected,
+                Some(_) => Rule::FilteredRowStale,
+            };
+            return self.fail(rule, &format!("row {row} has {value:?}, which is {element:?}"));
+        }
+        Ok(())
+    }
+
+    /// Checks that `siblings`, which the query returned for a row, lack nothing.
+    fn check_passed(&self, row: KeyId, siblings: &[&ElementRow]) -> Result<(), Violation> {
+        let (is_filtered, has_siblings) =
+            (!self.read.filter.is_empty(), self.terms.mode == TableMode::Siblings);
+        match siblings {
+            [_, _, ..] if !has_siblings => self.fail(Rule::SliceOrder, &format!("row {row} is repeated")),
+            [] if is_filtered && self.must_match(row) => {
+                self.fail(Rule::FilteredRowMissed, &format!("row {row} is missing"))
+            }
+            // An element may be in a sibling that does not match.
+            _ if is_filtered && (has_siblings || siblings.is_empty()) => Ok(()),
+            _ => {
+                let is_returned = |value| siblings.iter().any(|sibling| sibling.elements.contains(&value));
+                let lost = self.required(row).find(|element| !is_returned(element.value()));
+                let rule = if is_filtered { Rule::FilteredRowStale } else { Rule::ElementLost };
+                lost.map_or(Ok(()), |element| self.fail(rule, &format!("row {row} lacks {element:?}")))
+            }
+        }
+    }
+
+    fn check_count(&self, count: usize) -> Result<(), Violation> {
+        let least = self.read.rows.clone().filter(|row| self.must_match(*row)).count();
+        let most = self.read.rows.clone().filter(|row| self.may_match(*row)).count();
+        match (least..=most).contains(&count) {
+            true => Ok(()),
+            false => self.fail(Rule::WrongCount, &format!("the count must be from {least} to {most}")),
+        }
+    }
+
+    /// Returns whether a row exists and satisfies the filter throughout the query.
+    fn must_match(&self, row: KeyId) -> bool {
+        // The elements of concurrent writes may be in different siblings.
+        let is_beside = |last: &ModelElement<'_>, other: &ModelElement<'_>| {
+            self.terms.mode == TableMode::LastWriteWins
+                || last.id == other.id
+                || self.terms.has_seen(last.write, other.write)
+        };
+        self.required(row).any(|last| {
+            self.read.filter.iter().all(|predicate| {
+                self.required(row).any(|other| predicate.accepts(other.value()) && is_beside(last, other))
+            })
+        })
+    }
+
+    fn may_match(&self, row: KeyId) -> bool {
+        let possible =
+            self.of_row(row).filter(|each| !each.is_removed(self.read) && !each.is_expired(self.read));
+        let possible = ElementRow { row, elements: possible.map(ModelElement::value).collect() };
+        !possible.elements.is_empty() && possible.matches(&self.read.filter)
+    }
+
+    /// Returns the elements that were sent to a row before the query completed.
+    fn of_row(&self, row: KeyId) -> impl Iterator<Item = &ModelElement<'_>> {
+        self.elements
+            .iter()
+            .filter(move |each| each.write.row == row && each.write.invoked <= self.read.completed)
+    }
+
+    fn required(&self, row: KeyId) -> impl Iterator<Item = &ModelElement<'_>> {
+        self.of_row(row).filter(|element| element.is_required(self.read))
+    }
+
+    fn fail(&self, rule: Rule, detail: &str) -> Result<(), Violation> {
+        Err(Violation { rule, message: format!("{detail} in {:?}", self.read) })
+    }
+}

@@ -1,0 +1,15 @@
+//! Checkers of batches, slices, collections and watchers, which only the simulator's workloads need. They build
+//! on the history of single keys and its checker, [`dunlin_check::oracle`].
+
+mod batch;
+mod elements;
+mod slice;
+mod watch;
+
+pub use batch::{AtomicBatch, BatchGuarantees};
+pub use elements::{
+    ElementAddress, ElementAssumptions, ElementCondition, ElementEffect, ElementHistory, ElementRead,
+    ElementResult, ElementRow, ElementWrite, check_elements,
+};
+pub use slice::rows_read;
+pub use watch::{WatchHistory, check_watchers};
