@@ -5,8 +5,7 @@
 //! are shared between that workload and the simulator's. This crate neither injects faults nor inspects node
 //! internals.
 
-pub mod key;
 pub mod oracle;
 pub mod real;
 pub mod serial;
-pub mod token;
+pub mod workload;

@@ -77,6 +77,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
                 self.codec.yield_now(&self.state).await;
             }
         }
+        debug_assert_eq!(self.codec.held_bytes(), 0, "every response is sent before the connection closes");
         let shutdown = boxed(stream::close_gracefully(&mut self.stream, self.state.linger));
         // All responses are already written, so a peer that is slow to close is not an error.
         timeout(&**self.state.services.runtime(), LINGER, shutdown).await.unwrap_or(Ok(()))?;
@@ -95,7 +96,8 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
     /// Starts the requests that may start now, until the task has to yield.
     async fn start_requests(&mut self) {
         while self.codec.may_start(&self.state) {
-            // Connections share one thread, so a client that pipelines without pause must not monopolise it.
+            // Invariant E1: connections share one thread, so a client that pipelines without pause must not
+            // monopolise it.
             if self.starts_left == 0 {
                 self.state.must_yield = true;
                 return;
@@ -125,7 +127,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         // Send pending output first: the requests may use up the task's cooperative budget for this poll.
         let mut progress = self.send(context)?;
-        // All responses that are ready share one write.
+        // Invariant E4: all responses that are ready share one write.
         progress |= self.codec.poll_requests(&mut self.state, context).is_ready();
         progress |= self.send(context)?;
         if self.awaits_input()
@@ -173,6 +175,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let buffer = self.codec.read_buffer();
         let free = buffer.capacity() - buffer.len();
+        debug_assert!(free > 0, "the codec reserves space, which it charges to the budget for receiving");
         let bytes = ready!(pin!(self.stream.read_buf(buffer)).poll(context))?;
         self.codec.on_read();
         self.state.reading = bytes > 0;

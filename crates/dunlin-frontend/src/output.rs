@@ -116,6 +116,7 @@ impl OutputBuffer {
                 }
             }
         }
+        debug_assert_eq!(self.sent + self.unsent, self.chunks.iter().map(Vec::len).sum::<usize>());
         if self.unsent == 0 && self.needs_flush {
             self.needs_flush = Pin::new(stream).poll_flush(context)?.is_pending();
         }

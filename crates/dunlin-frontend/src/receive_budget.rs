@@ -98,9 +98,7 @@ impl ReceiveShare {
             }
         }
         inner.left -= more;
-        if let Some(held) = inner.shares.get_mut(&self.number) {
-            held.bytes += more;
-        }
+        inner.shares.get_mut(&self.number).expect("only a waiting share is evicted").bytes += more;
         true
     }
 

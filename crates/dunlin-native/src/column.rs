@@ -2,7 +2,7 @@
 //! specification).
 
 use crate::column_type::put_type;
-use crate::version::ProtocolVersion;
+use crate::frame::ProtocolVersion;
 use crate::wire::{put_int, put_short, put_string};
 
 pub use dunlin_types::schema::ColumnType;
@@ -53,6 +53,7 @@ impl ColumnSpecs {
     /// Appends the `<metadata>` of bind markers. `keys` are the indexes of the markers that form the
     /// partition key.
     pub(crate) fn put_bound(&self, out: &mut Vec<u8>, keys: &[u16], version: ProtocolVersion) {
+        debug_assert!(keys.iter().all(|key| usize::from(*key) < self.columns.len()), "a key is a marker");
         put_int(out, self.global_table_flag());
         self.put_count(out);
         if version >= ProtocolVersion::V4 {

@@ -1,6 +1,6 @@
 //! Encoding of types as `[option]` (section 4.2.5.2 of the native protocol specification).
 
-use crate::version::ProtocolVersion;
+use crate::frame::ProtocolVersion;
 use crate::wire::{put_short, put_string};
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;

@@ -1,7 +1,6 @@
-//! Native protocol framing (section 2): message length, stream id and compression (section 5).
+//! Native protocol framing (section 2): version, message length, stream id and compression (section 5).
 
 use crate::compression::FrameCompression;
-use crate::version::ProtocolVersion;
 use bytes::{Buf, Bytes, BytesMut};
 
 /// Size of a frame header in bytes.
@@ -21,6 +20,33 @@ pub mod flags {
     pub const PAYLOAD: u8 = 0x04;
     /// Warnings precede the message.
     pub const WARNING: u8 = 0x08;
+}
+
+/// A version of the native protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProtocolVersion {
+    /// Version 3. It lacks unset values, warnings, custom payloads, the failure errors, the partition key
+    /// indexes of prepared statements, and the ids of `date`, `time`, `smallint` and `tinyint` (section 10).
+    V3 = 3,
+    /// Version 4.
+    V4 = 4,
+}
+
+impl ProtocolVersion {
+    /// All supported versions, in ascending order.
+    pub const ALL: [ProtocolVersion; 2] = [ProtocolVersion::V3, ProtocolVersion::V4];
+    /// The highest supported version.
+    pub const LATEST: ProtocolVersion = ProtocolVersion::V4;
+
+    /// Returns the version number, which is the first byte of a request frame.
+    pub fn number(self) -> u8 {
+        self as u8
+    }
+
+    /// Returns the version with this number, if it is supported.
+    pub fn from_number(number: u8) -> Option<ProtocolVersion> {
+        ProtocolVersion::ALL.into_iter().find(|version| version.number() == number)
+    }
 }
 
 /// The protocol version and compression of a connection's frames.
@@ -139,6 +165,7 @@ pub fn put(
     format: FrameFormat,
     write: impl FnOnce(&mut Vec<u8>),
 ) {
+    debug_assert_eq!(flags & flags::COMPRESSED, 0, "only this function decides whether to compress");
     let start = out.len();
     // Reserve the header now and fill it in once the body length is known.
     out.resize(start + HEADER_BYTES, 0);

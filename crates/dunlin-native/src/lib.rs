@@ -10,12 +10,10 @@ pub mod compression;
 pub mod frame;
 pub mod request;
 pub mod response;
-pub mod version;
 pub mod wire;
 
 pub use column::{Column, ColumnSpecs, ColumnType};
 pub use compression::FrameCompression;
-pub use frame::{FrameFormat, NativeFrame, NativeFrameError};
+pub use frame::{FrameFormat, NativeFrame, NativeFrameError, ProtocolVersion};
 pub use request::{NativeRequest, RequestError};
 pub use response::NativeResponse;
-pub use version::ProtocolVersion;

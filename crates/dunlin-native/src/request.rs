@@ -1,7 +1,7 @@
 //! Native protocol requests (section 4.1).
 
+use crate::frame::ProtocolVersion;
 use crate::frame::{FrameFormat, NativeFrame, flags};
-use crate::version::ProtocolVersion;
 use crate::wire::{BodyReader, Malformed, WireValue};
 use bytes::Bytes;
 use dunlin_types::Consistency;

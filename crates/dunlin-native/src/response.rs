@@ -1,9 +1,9 @@
 //! Native protocol responses (section 4.2), errors (section 9) and events.
 
 use crate::column::ColumnSpecs;
+use crate::frame::ProtocolVersion;
 use crate::frame::{self, FrameFormat, flags};
 use crate::request::consistency_code;
-use crate::version::ProtocolVersion;
 use crate::wire::{put_bytes, put_inet, put_int, put_short, put_short_bytes, put_string, put_string_list};
 use bytes::Bytes;
 use dunlin_types::Consistency;
@@ -442,6 +442,8 @@ impl NativeResponse {
                 put_string(out, name);
             }
             NativeResponse::Rows(rows) => {
+                // Each cell has at least its length. With fewer, a driver would read into the next frame.
+                debug_assert!(rows.cells.len() >= 4 * rows.count * rows.columns.columns.len());
                 put_int(out, result::ROWS);
                 rows.columns.put(out, rows.page.as_deref(), version);
                 put_int(out, i32::try_from(rows.count).expect("the row count of a page fits in an i32"));

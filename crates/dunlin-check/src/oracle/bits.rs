@@ -23,6 +23,7 @@ impl WriteBitSet {
     }
 
     pub fn join(&mut self, other: &WriteBitSet) {
+        debug_assert_eq!(self.0.len(), other.0.len(), "the sets are of the writes of one key");
         for (mine, theirs) in self.0.iter_mut().zip(&other.0) {
             *mine |= theirs;
         }

@@ -160,6 +160,9 @@ impl RunHistory {
 
     /// Records a write's outcome and its coordinator's data centre.
     pub fn complete(&mut self, id: WriteId, center: usize, outcome: WriteOutcome) {
-        (self.writes[id].center, self.writes[id].outcome) = (center, outcome);
+        let write = &mut self.writes[id];
+        debug_assert!(!matches!(outcome, WriteOutcome::Acknowledged(at) if at < write.invoked));
+        write.center = center;
+        write.outcome = outcome;
     }
 }

@@ -14,16 +14,14 @@ mod bits;
 mod check;
 mod history;
 mod past;
-mod reach;
 mod rule;
 
-pub use assumptions::CheckAssumptions;
+pub use assumptions::{CheckAssumptions, ReplicationFactors};
 pub use check::{CheckCounts, FinalValues, check};
 pub use history::{
     Basis, HistoryRead, HistoryWrite, KeyId, ObservedContext, RunHistory, TableMode, WriteId, WriteOutcome,
     value_of, write_of,
 };
-pub use reach::ReplicationFactors;
 pub use rule::{Rule, Violation};
 
 #[cfg(test)]

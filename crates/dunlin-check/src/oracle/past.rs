@@ -1,10 +1,9 @@
 //! Computes, for each write of one key, the writes that it certainly superseded and those it may have
 //! superseded.
 
-use super::assumptions::CheckAssumptions;
+use super::assumptions::{CheckAssumptions, ReplicaReach};
 use super::bits::WriteBitSet;
 use super::history::{Basis, HistoryWrite, WriteOutcome};
-use super::reach::ReplicaReach;
 use dunlin_types::time::Nanos;
 
 /// The writes of one key, numbered from 0 in invocation order, each with the sets of writes that it

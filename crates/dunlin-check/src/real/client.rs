@@ -1,11 +1,10 @@
 //! One workload client for real nodes: runs the simulator's kind of workload through [`dunlin_client`].
 
 use super::state::CheckRun;
-use crate::key::{KeyClass, class_of, key_text};
 use crate::oracle::{
     Basis, HistoryRead, HistoryWrite, KeyId, ObservedContext, TableMode, WriteOutcome, value_of, write_of,
 };
-use crate::token::Tokens;
+use crate::workload::{KeyClass, Tokens, class_of, key_text};
 use dunlin_client::{ClientError, Context, CqlValue};
 use dunlin_types::Consistency;
 use dunlin_types::random::SeededRng;

@@ -11,7 +11,9 @@ mod nodes;
 mod record;
 mod report;
 mod run;
-mod serial;
+mod serial_client;
+mod serial_statement;
+mod serial_summary;
 mod state;
 mod unavailability;
 
@@ -19,6 +21,6 @@ pub use jepsen::JepsenFormat;
 pub use nodes::{ClusterUnderTest, block_on, connector};
 pub use record::{CheckVerdict, Note, RunRecord, SerialChecker};
 pub use report::CheckReport;
-pub use serial::SerialSummary;
+pub use serial_summary::SerialSummary;
 pub use state::{CheckOptions, CheckRun, SerialLoad};
 pub use unavailability::Unavailability;

@@ -1,7 +1,7 @@
 //! The report of a consistency check, as JSON and as text.
 
 use super::record::{RunRecord, SerialChecker};
-use super::serial::SerialSummary;
+use super::serial_summary::SerialSummary;
 use super::unavailability::{Unavailability, unavailability_periods};
 use crate::oracle::CheckAssumptions;
 use dunlin_types::time::{Nanos, SECOND};

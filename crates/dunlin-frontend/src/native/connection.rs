@@ -190,6 +190,7 @@ impl Codec for NativeCodec {
 
 impl NativeCodec {
     fn handle_frame(&mut self, state: &mut ConnectionState, frame: NativeFrame) {
+        debug_assert!(self.planning.is_none(), "invariant V14: the keys of an earlier statement are unknown");
         let stream = frame.stream;
         state.timeouts.end_request();
         let outcome = self.session.handle_frame(frame);

@@ -79,11 +79,13 @@ impl InFlightRequests {
 
     /// Starts a request that does not have to wait.
     pub fn begin(&mut self, request: InFlightRequest) {
-        self.order.acquire(access_of(&request));
+        let waits_on = self.order.acquire(access_of(&request));
+        debug_assert_eq!(waits_on, 0, "invariant V14: an earlier statement on the key has not finished");
         self.start(request);
     }
 
     fn start(&mut self, request: InFlightRequest) {
+        debug_assert!(self.reads_left > 0 || !access_of(&request).is_read(), "too many reads are running");
         self.reads_left -= usize::from(access_of(&request).is_read());
         match self.first.is_none() && self.others.is_empty() {
             true => self.first = Some(request),

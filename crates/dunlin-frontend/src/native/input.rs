@@ -100,6 +100,7 @@ impl NativeInput {
         if held <= FREE_BYTES || self.share.get_or_insert_with(|| self.receiving.share()).grow(held) {
             return Ok(None);
         }
+        debug_assert_eq!(self.skipping, 0, "a header is read only after the rejected frame has been skipped");
         // The header gives the frame's length, so the rest can be skipped and the connection stays usable.
         self.skipping = HEADER_BYTES + u32::from_be_bytes(length) as usize - held;
         (self.buffer, self.share) = (BytesMut::new(), None);

@@ -2,7 +2,7 @@
 //!
 //! The native protocol allows responses in any order, so statements run concurrently. Statements that share a
 //! partition key start in arrival order, each after the earlier ones have finished, unless their order cannot
-//! matter or Paxos determines it.
+//! matter or Paxos determines it (invariant V14).
 
 use dunlin_cql::Operation;
 use dunlin_cql::operation::{ListChange, WriteOperation};
@@ -178,6 +178,8 @@ impl<T> KeyOrder<T> {
     /// wait.
     pub fn acquire(&mut self, access: &Access) -> usize {
         self.arrivals += 1;
+        // A statement that named a key twice would wait for itself.
+        debug_assert!(access.keys.is_sorted_by(|a, b| a.0 < b.0), "the keys of a statement are distinct");
         let mut waits_on = 0;
         for &(key, mode) in &access.keys {
             match self.keys.entry(key) {
@@ -197,9 +199,10 @@ impl<T> KeyOrder<T> {
     /// Releases the keys of a statement that has ended, and returns the statements that may start now.
     pub fn finish(&mut self, access: &Access) -> Vec<T> {
         let mut released = Vec::new();
-        for (key, _) in &access.keys {
+        for (key, mode) in &access.keys {
             let Entry::Occupied(mut entry) = self.keys.entry(*key) else { continue };
             let queue = entry.get_mut();
+            debug_assert!(queue.mode == *mode, "invariant V14: statements that share a key commute");
             queue.holders -= 1;
             if queue.holders > 0 {
                 continue;
@@ -216,9 +219,14 @@ impl<T> KeyOrder<T> {
                 }
             }
             if queue.holders == 0 {
+                debug_assert!(queue.waiting.is_empty(), "a free key goes to the first statement that waits");
                 entry.remove();
             }
         }
+        debug_assert!(
+            !self.keys.is_empty() || self.blocked.is_empty(),
+            "a blocked statement waits for a key"
+        );
         released
     }
 }

@@ -126,6 +126,7 @@ impl<const BYTES: usize> Lru<BYTES> {
             let oldest = oldest.clone();
             inner.remove(&oldest);
         }
+        debug_assert_eq!(inner.by_use.len(), inner.by_id.len(), "each statement has one last use");
     }
 
     fn get(&self, id: &Bytes) -> Option<Arc<CachedStatement>> {

@@ -123,6 +123,7 @@ impl Codec for TextCodec {
         self.is_exclusive &= !self.pipeline.is_empty();
         let touched = if at_once { None } else { prepared.touched() };
         match prepared.is_concurrent() {
+            // Invariant E5: the common case runs in this task, without a future on the heap.
             true if at_once => {
                 let reply = self.session.start(prepared).await;
                 admit_and_put(state, reply);
@@ -141,6 +142,7 @@ impl Codec for TextCodec {
                     (state.closing, state.linger) = (true, state.reading);
                 }
             }
+            // Invariant V14: no later statement is taken from the input until this one has started.
             _ => {
                 self.blocked = Some(prepared);
                 return RequestStart::Blocked;
@@ -253,6 +255,10 @@ impl TextCodec {
 
     /// Starts closing after the last complete statement, and reports an unfinished one unless draining.
     fn end_input(&mut self, state: &mut ConnectionState) {
+        debug_assert!(
+            self.blocked.is_none(),
+            "invariant V14: the input is not read past a blocked statement"
+        );
         state.closing = true;
         match self.input.finish().filter(|_| !self.draining) {
             Some(TrailingInput::Unfinished(error)) => self.reject(state, error.into()),

@@ -157,6 +157,7 @@ impl TextInput {
         if self.skipping.is_some() {
             return self.take_skipped();
         }
+        debug_assert!(self.scanned <= self.buffer.len(), "removing bytes from the buffer resets `scanned`");
         // Only before a statement starts: after that, removing bytes would invalidate `scanned`.
         if self.scanned == 0 {
             self.skip_blanks();
@@ -216,6 +217,7 @@ impl TextInput {
 
     /// Removes the statement just taken from the buffer.
     pub fn consume(&mut self, length: usize) {
+        debug_assert!(self.skipping.is_none(), "no part of a skipped statement is executed");
         self.buffer.advance(length);
         self.scanned = 0;
         // Skip the trailing newline too, so that the buffer is empty after a single statement.

@@ -58,6 +58,7 @@ impl Pipeline {
 
     /// Appends a statement that runs concurrently with the others.
     pub fn push_running(&mut self, touched: Option<TouchedKey>, reply: BoxFuture<'static, CqlReply>) {
+        debug_assert!(!self.conflicts(touched), "invariant V14: an earlier statement on the key is running");
         let number = self.first + self.slots.len() as u64;
         self.slots.push_back(None);
         self.keys.extend(touched.map(|key| (key, number)));
@@ -81,7 +82,8 @@ impl Pipeline {
             let reply = admit(reply, self.held_bytes);
             self.held_bytes += reply.approximate_size();
             let slot = usize::try_from(number - self.first).ok().and_then(|slot| self.slots.get_mut(slot));
-            *slot.expect("a slot stays until its reply is taken") = Some(reply);
+            let earlier = slot.expect("a slot stays until its reply is taken").replace(reply);
+            debug_assert!(earlier.is_none(), "a statement has one reply");
             done = true;
         }
         if done { Poll::Ready(()) } else { Poll::Pending }
@@ -98,6 +100,11 @@ impl Pipeline {
         self.held_bytes -= reply.approximate_size();
         self.slots.pop_front();
         self.first += 1;
+        debug_assert!(!self.is_empty() || self.held_bytes == 0, "an empty pipeline holds no reply");
+        debug_assert!(
+            self.keys.iter().all(|(_, number)| *number >= self.first),
+            "invariant V14: a statement releases its key before its reply is sent"
+        );
         Some(reply)
     }
 }

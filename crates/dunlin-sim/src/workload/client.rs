@@ -11,7 +11,7 @@ use crate::random::RandomPurpose;
 use dunlin_check::oracle::{
     HistoryRead, KeyId, ObservedContext, ReplicationFactors, Rule, TableMode, Violation,
 };
-use dunlin_check::token::Tokens;
+use dunlin_check::workload::Tokens;
 use dunlin_cql::CqlReply;
 use dunlin_types::random::SeededRng;
 use dunlin_types::time::{Nanos, SECOND};

@@ -3,8 +3,8 @@
 use super::rows::clustering_text;
 use super::{COLLECTIONS_TABLE, KEYSPACE, TABLE};
 use crate::options::SimOptions;
-use dunlin_check::key::key_text;
 use dunlin_check::oracle::KeyId;
+use dunlin_check::workload::key_text;
 use std::ops::RangeInclusive;
 
 /// An index that a run may create.

@@ -2,8 +2,8 @@
 
 use super::rows::clustering_text;
 use crate::table_options::SimClustering;
-use dunlin_check::key::key_text;
 use dunlin_check::oracle::KeyId;
+use dunlin_check::workload::key_text;
 use dunlin_types::random::SeededRng;
 
 /// Rows of one partition of the main table, and the `WHERE` clause that selects them.

@@ -1,8 +1,8 @@
 //! Primary keys of the workload's rows, in statements and in storage, and the values in stored records.
 
 use crate::options::SimOptions;
-use dunlin_check::key::{KeyClass, class_of, key_text};
 use dunlin_check::oracle::{KeyId, TableMode};
+use dunlin_check::workload::{KeyClass, class_of, key_text};
 use dunlin_types::partition::key::{ROW, STATICS, storage_key};
 use dunlin_types::row::{Row, sibling_rows};
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, SortOrder};

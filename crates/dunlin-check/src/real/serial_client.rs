@@ -3,9 +3,9 @@
 //! The cost of a linearizability check grows with the concurrency and the length of a partition's history.
 //! Clients therefore work in small groups, each of which regularly moves on to new partitions.
 
-use super::statement::{ROWS, all_rows, cell, conditional, conditional_response};
+use super::serial_statement::{ROWS, all_rows, cell, conditional, conditional_response};
+use super::state::{CheckRun, failure_kind};
 use crate::oracle::{KeyId, WriteOutcome};
-use crate::real::state::{CheckRun, failure_kind};
 use crate::serial::{
     CounterAction, CounterOperation, INCREMENTS_MAX, RegisterCondition, RegisterOperation, RegisterResponse,
     RegisterRow,
@@ -34,7 +34,7 @@ const RETRY_TIME: Nanos = 60 * SECOND;
 const LEASE_TIME: Nanos = SECOND;
 
 /// Runs `clients` clients until the time `until`.
-pub(in crate::real) async fn run_serial_clients(run: &CheckRun, clients: u32, until: Nanos) {
+pub(super) async fn run_serial_clients(run: &CheckRun, clients: u32, until: Nanos) {
     let count = clients.div_ceil(GROUP_SIZE);
     let groups: Vec<_> =
         (0..count).map(|number| ContendingGroup { number, count, ..Default::default() }).collect();
@@ -221,11 +221,7 @@ impl ContendingClient<'_> {
 
 impl CheckRun {
     /// Reads a counter and records the total.
-    pub(in crate::real) async fn read_counter(
-        &self,
-        counter: KeyId,
-        level: Consistency,
-    ) -> Result<(), ClientError> {
+    pub(super) async fn read_counter(&self, counter: KeyId, level: Consistency) -> Result<(), ClientError> {
         let select = format!("SELECT n FROM {}.counters WHERE k = {counter}", self.keyspace());
         let invoked = self.nodes.now();
         let action = CounterAction::Read(cell(&self.select(&select, level).await?, 0, "n").unwrap_or(0));

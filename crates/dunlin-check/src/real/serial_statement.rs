@@ -9,7 +9,7 @@ use std::str::FromStr;
 pub(super) const ROWS: u8 = 2;
 
 /// Returns the statements that create the workloads' tables.
-pub(in crate::real) fn create_tables(keyspace: &str, conflicts: &str) -> [String; 2] {
+pub(super) fn create_tables(keyspace: &str, conflicts: &str) -> [String; 2] {
     let columns = "(k int, c int, v bigint, PRIMARY KEY (k, c))";
     [
         format!("CREATE TABLE {keyspace}.registers {columns} WITH conflicts = '{conflicts}'"),
