@@ -26,7 +26,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 WORK = ROOT / "target/mutants"
 COPY = WORK / "copy"
-MUTATED = {"types": ["**/*.rs"], "ring": ["**/*.rs"], "replication": ["quorum.rs", "coordinator/tracker.rs"]}
+MUTATED = {"types": ["**/*.rs"], "ring": ["**/*.rs"], "replication": ["quorum/levels.rs", "quorum/tracker.rs"]}
 TESTED = [*MUTATED, "cql"]
 # In seconds: slower tests are skipped, and the total test time per mutant.
 TEST_MAX, MUTANT_MAX = 4, 12

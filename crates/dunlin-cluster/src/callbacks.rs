@@ -4,7 +4,7 @@ use crate::consensus::changes::SchemaChanges;
 use crate::consensus::distributor::SchemaDistributor;
 use crate::fetcher::MetadataFetcher;
 use crate::rollback::detector::RollbackDetector;
-use dunlin_replication::views::PeerSync;
+use dunlin_replication::view::current::PeerSync;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{ClusterError, HostId, TableId};

@@ -12,7 +12,7 @@
 use super::atomic::{AtomicBool, Ordering};
 use super::{Mutex, RwLock};
 use crate::system_file;
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::fs::Fs;
 use dunlin_types::{TableId, Token, TokenRange, TokenRanges};
 use std::collections::{BTreeMap, BTreeSet};

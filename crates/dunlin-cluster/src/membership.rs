@@ -25,7 +25,7 @@ use crate::streaming::RangeStreamer;
 use crate::topology::Topology;
 use dunlin_replication::repair::Repairer;
 use dunlin_replication::view::View;
-use dunlin_replication::views::Views;
+use dunlin_replication::view::current::Views;
 use dunlin_ring::LayoutChain;
 use dunlin_transport::{Incoming, Lane};
 use dunlin_types::HostId;

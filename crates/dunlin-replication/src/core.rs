@@ -1,20 +1,20 @@
 //! State shared by the coordinator, replica, hint delivery and repair: a node's I/O interfaces and settings.
 
 use crate::config::ReplicationConfig;
-use crate::folded_rows::FoldedRows;
-use crate::foreground::ForegroundLoad;
 use crate::incomplete_ranges::IncompleteRanges;
-use crate::large_siblings::LargeSiblingSets;
-use crate::local::LocalReplica;
+use crate::load::foreground::ForegroundLoad;
 use crate::message::ReplicaResponse;
-use crate::peer::PeerNode;
 use crate::repair::repaired_at::RepairTimes;
-use crate::store::ReplicaStore;
+use crate::replica::local::LocalReplica;
+use crate::replica::store::ReplicaStore;
 use crate::trace::{TraceSessions, TracingTransport};
 use crate::unfinished_registers::UnfinishedRegisters;
-use crate::views::Views;
+use crate::view::current::Views;
+use crate::view::peer::PeerNode;
 use crate::watch::WatchStats;
 use crate::watch::subscriptions::WatchSubscriptions;
+use crate::write::folded_rows::FoldedRows;
+use crate::write::large_siblings::LargeSiblingSets;
 use bytes::Bytes;
 use dunlin_transport::{Lane, Transport, TransportError};
 use dunlin_types::runtime::SharedRuntime;

@@ -6,7 +6,7 @@
 use crate::core::ReplicationCore;
 use crate::message::ReplicaRejection;
 use crate::message::repair::RepairRequest;
-use crate::store::StoreError;
+use crate::replica::store::StoreError;
 use crate::view::View;
 use dunlin_ring::{Fence, FenceMismatch};
 use dunlin_types::error::WriteApplied;

@@ -30,7 +30,7 @@ use crate::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use crate::ownership_change::{OwnershipChange, ownership_changes};
 use crate::repair::exchange::{ExchangePeer, RepairError, RepairOutcome};
 use crate::repair::{ExchangeParams, RangeRepairResult, Repairer};
-use crate::store::StoreError;
+use crate::replica::store::StoreError;
 use crate::view::View;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::consistency::majority;

@@ -4,7 +4,7 @@
 //! cleaned up. The record must then be cleaned up too. Otherwise it would be trusted if the node gained the
 //! range again, long after its tombstone was purged.
 
-use crate::views::Views;
+use crate::view::current::Views;
 use dunlin_types::{TableId, Token};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@ use super::StoreCore;
 use super::commit_queue::CommitQueue;
 use super::error::store_error;
 use super::read_pool::ReadPriority;
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{ChangeSource, Engine, ReadMode};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions};
 use dunlin_types::{Durability, Key, TableId, Token};
@@ -15,7 +15,7 @@ use std::time::Duration;
 const RELEASE_EVERY: Duration = Duration::from_secs(30);
 
 impl StoreCore {
-    /// Implements [`dunlin_replication::store::ReplicaStore::changes`].
+    /// Implements [`dunlin_replication::replica::store::ReplicaStore::changes`].
     pub(super) async fn changes(
         &self,
         request: ChangesRequest,
@@ -36,7 +36,7 @@ impl StoreCore {
         Ok(page)
     }
 
-    /// Implements [`dunlin_replication::store::ReplicaStore::positions_of`].
+    /// Implements [`dunlin_replication::replica::store::ReplicaStore::positions_of`].
     pub(super) async fn positions_of(
         &self,
         table: TableId,

@@ -2,7 +2,7 @@
 //! therefore share no lock in the store, and a commit wakes each worker at most once.
 
 use super::waiters::Waiters;
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::store::StoreError;
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::Notify;

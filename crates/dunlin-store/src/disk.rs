@@ -6,7 +6,7 @@
 
 use super::error::store_error;
 use dunlin_replication::readiness::Readiness;
-use dunlin_replication::store::{ClientWrite, StoreError};
+use dunlin_replication::replica::store::{ClientWrite, StoreError};
 use dunlin_storage::fs::{Fs, OpenMode, Space};
 use dunlin_storage::{Engine, EngineError};
 use dunlin_types::NotReadyReason;

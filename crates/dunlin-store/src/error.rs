@@ -1,6 +1,6 @@
 //! Conversion of storage engine errors to store errors.
 
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::EngineError;
 
 /// Converts an engine error into the error type of the `ReplicaStore` interface.

@@ -5,7 +5,7 @@ use super::commit_queue::CommitQueue;
 use super::{BacklogMonitor, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore, StoreMode};
 use dunlin_replication::message::index::{IndexStepReply, IndexStepRequest};
 use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
-use dunlin_replication::store::{
+use dunlin_replication::replica::store::{
     ClientWrite, DurabilityFuture, PinGuard, RecordPage, ReplicaStore, ScannedRecord, SnapshotRequest,
     StoreError, TokenFn, UpdateFn, Updated, WriteObserver,
 };

@@ -2,19 +2,19 @@
 //! it needs the disk. All others are background reads, like the steps of scans.
 
 use super::StoreCore;
-use super::filter::find_candidates;
 use super::commit_queue::CommitQueue;
 use super::error::store_error;
+use super::filter::find_candidates;
 use super::read_pool::ReadPriority;
-use dunlin_replication::index_step::CandidateList;
 use dunlin_replication::message::index::{CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest};
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::index_step::CandidateList;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::{Durability, KeyRef, TableDef};
 use std::sync::Arc;
 
 impl StoreCore {
-    /// Executes one step; see [`dunlin_replication::store::ReplicaStore::index_step`].
+    /// Executes one step; see [`dunlin_replication::replica::store::ReplicaStore::index_step`].
     pub(super) async fn index_step(
         &self,
         table: Arc<TableDef>,

@@ -6,7 +6,7 @@ use super::handle::{StoreDriver, StoreHandle};
 use super::jobs::JobQueue;
 use super::{Disk, EngineJob, StoreCore, StoreMode};
 use dunlin_cluster::LostRanges;
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, MaintenanceLane};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, blocking};
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use super::Mutex;
 use super::atomic::{AtomicUsize, Ordering};
 use super::error::store_error;
 use super::notifier::ThreadNotifier;
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError};
 use dunlin_types::runtime::BoxFuture;
 use std::collections::VecDeque;

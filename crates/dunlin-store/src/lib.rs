@@ -41,7 +41,7 @@ mod waiters;
 use arc_swap::ArcSwap;
 use commit_queue::CommitQueue;
 use dunlin_cluster::LostRanges;
-use dunlin_replication::store::{ReplicaStore, StoreError, WriteObserver};
+use dunlin_replication::replica::store::{ReplicaStore, StoreError, WriteObserver};
 use dunlin_storage::{Engine, LockedToken, LogPosition, Strategy, TableOptions};
 use dunlin_types::raw_record::RecordView;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
@@ -64,8 +64,8 @@ use {
 pub use backlog::BacklogMonitor;
 pub use disk::Disk;
 use error::store_error;
-pub use handle::StoreHandle;
 pub use filter::term_extractors;
+pub use handle::StoreHandle;
 pub use jobs::EngineJob;
 pub use large::LargeRecords;
 pub use meters::Meters;

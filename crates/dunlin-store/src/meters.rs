@@ -1,6 +1,6 @@
 //! Commit log metrics of the store.
 
-use dunlin_replication::latencies::{BOUNDS_US, seconds};
+use dunlin_replication::load::latencies::{BOUNDS_US, seconds};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -7,7 +7,7 @@ use super::StoreCore;
 use super::commit_queue::CommitQueue;
 use super::error::store_error;
 use super::read_pool::ReadPriority;
-use dunlin_replication::store::{RecordPage, ScannedRecord, StoreError};
+use dunlin_replication::replica::store::{RecordPage, ScannedRecord, StoreError};
 use dunlin_storage::{Engine, EngineError, EngineRead, LogPosition, ReadMode};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::MaybeReady;
@@ -69,7 +69,7 @@ impl StoreCore {
         MaybeReady::Pending(Box::pin(async move { wait.await.map(|()| record) }))
     }
 
-    /// Reads one page of a token range; see [`dunlin_replication::store::ReplicaStore::scan`].
+    /// Reads one page of a token range; see [`dunlin_replication::replica::store::ReplicaStore::scan`].
     pub(super) async fn scan(
         &self,
         table: TableId,
@@ -93,7 +93,7 @@ impl StoreCore {
         Ok(page)
     }
 
-    /// Reads the records of single tokens; see [`dunlin_replication::store::ReplicaStore::scan_tokens`].
+    /// Reads the records of single tokens; see [`dunlin_replication::replica::store::ReplicaStore::scan_tokens`].
     pub(super) async fn scan_tokens(
         &self,
         table: TableId,
@@ -110,7 +110,7 @@ impl StoreCore {
         Ok(found)
     }
 
-    /// Reads the records of single keys; see [`dunlin_replication::store::ReplicaStore::scan_keys`].
+    /// Reads the records of single keys; see [`dunlin_replication::replica::store::ReplicaStore::scan_keys`].
     pub(super) async fn scan_keys(
         &self,
         table: TableId,

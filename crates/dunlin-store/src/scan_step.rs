@@ -4,11 +4,11 @@
 use super::StoreCore;
 use super::commit_queue::CommitQueue;
 use super::error::store_error;
-use super::read_pool::ReadPriority;
 use super::filter::ReplicaRowFilter;
+use super::read_pool::ReadPriority;
 use dunlin_replication::message::scan::{ScanOutput, ScanSource, ScanStepReply, ScanStepRequest};
-use dunlin_replication::scan_step::{RowVerdict, StepBuilder};
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::scan_step::{RowVerdict, StepBuilder};
+use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, LogPosition, ReadMode};
 use dunlin_types::{Durability, KeyRef, TableDef};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const YIELD_BYTES: usize = 32 << 10;
 const YIELDS_FOR: Duration = Duration::from_millis(20);
 
 impl StoreCore {
-    /// Executes one step; see [`dunlin_replication::store::ReplicaStore::scan_step`].
+    /// Executes one step; see [`dunlin_replication::replica::store::ReplicaStore::scan_step`].
     pub(super) async fn scan_step(
         &self,
         table: Arc<TableDef>,

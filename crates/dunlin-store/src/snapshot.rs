@@ -3,7 +3,7 @@
 
 use super::{EngineJob, StoreCore};
 use dunlin_admin::SnapshotMetadata;
-use dunlin_replication::store::SnapshotRequest;
+use dunlin_replication::replica::store::SnapshotRequest;
 
 impl StoreCore {
     pub(super) fn snapshot_job(

@@ -11,7 +11,7 @@ use super::rate_limiter::{CompactionRateLimiter, StoreLoad};
 use super::read_threads::ReadThreads;
 use super::{Disk, EngineJob, StoreCore, StoreMode, ready};
 use dunlin_cluster::LostRanges;
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError, MaintenanceLane};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, blocking};
 use parking_lot::Mutex;

@@ -5,7 +5,7 @@ use super::StoreCore;
 use super::commit_queue::CommitQueue;
 use super::error::store_error;
 use super::read_pool::ReadPriority;
-use dunlin_replication::store::{
+use dunlin_replication::replica::store::{
     DurabilityFuture, PinGuard, StoreError, TokenFn, TokenRecords, UpdateFn, Updated, read_for_update,
 };
 use dunlin_storage::{EngineError, LockedToken, LogPosition, ReadMode};

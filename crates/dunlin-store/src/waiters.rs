@@ -2,7 +2,7 @@
 
 use super::Mutex;
 use super::atomic::{AtomicU64, AtomicUsize, Ordering};
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::LogPosition;
 use dunlin_types::Durability;
 use std::cmp::Reverse;

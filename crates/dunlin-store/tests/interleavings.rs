@@ -13,7 +13,7 @@ mod readers;
 #[path = "../src/waiters.rs"]
 mod waiters;
 
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::LogPosition;
 use dunlin_types::Durability;
 use loom::sync::Arc;

@@ -7,11 +7,11 @@ mod changes;
 use super::partition::read_slice;
 use bytes::Bytes;
 use changes::MemoryChanges;
-use dunlin_replication::index_step::CandidateList;
 use dunlin_replication::message::index::{IndexStepReply, IndexStepRequest};
 use dunlin_replication::message::scan::{ScanSource, ScanStepReply, ScanStepRequest};
-use dunlin_replication::scan_step::{RowVerdict, StepBuilder};
-use dunlin_replication::store::{
+use dunlin_replication::replica::index_step::CandidateList;
+use dunlin_replication::replica::scan_step::{RowVerdict, StepBuilder};
+use dunlin_replication::replica::store::{
     ClientWrite, DurabilityFuture, PinGuard, RecordPage, ReplicaStore, ScannedRecord, StoreError, TokenFn,
     TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
 };

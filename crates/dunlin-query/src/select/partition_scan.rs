@@ -4,7 +4,7 @@ use super::page::ResultPage;
 use super::partition::{EncodedRow, PartitionReader};
 use super::step::{RECORDS_PER_YIELD, StepSize, read_step};
 use crate::error::QueryError;
-use dunlin_replication::store::ScannedRecord;
+use dunlin_replication::replica::store::ScannedRecord;
 use dunlin_types::partition::key::{self, STATICS};
 use dunlin_types::partition::{Cut, KeyRange};
 use dunlin_types::{Key, TableDef};

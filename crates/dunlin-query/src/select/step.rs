@@ -124,7 +124,7 @@ impl StepSize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_replication::store::ScannedRecord;
+    use dunlin_replication::replica::store::ScannedRecord;
     use dunlin_types::{Key, RecordBytes, Token};
 
     #[test]

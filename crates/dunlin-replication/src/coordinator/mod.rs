@@ -1,88 +1,31 @@
 //! Request coordinator: finds the replicas of a key, sends the request, counts responses and repairs stale
 //! replicas.
 //!
-//! Start with [`put`] and [`get`]. The I/O-free [`tracker`] evaluates responses, and [`crate::quorum`]
-//! defines the requirements of each consistency level.
+//! Its methods are in [`crate::write`], [`crate::read`] and [`crate::batch`].
 
-mod assign_version;
-mod batch;
-mod batch_part;
-mod calls;
 mod cas;
-mod coordinate;
-mod dedup;
-mod errors;
-mod fallback_replicas;
-mod fold;
-pub mod get;
-mod idempotency_cache;
-#[cfg(test)]
-mod idempotency_cache_tests;
-mod index_merge;
-mod index_scan;
-mod inspect;
-mod liveness;
-mod local_range;
-mod local_update;
-mod mutation;
-mod obsolete_tombstones;
-mod put;
-mod put_latest;
-mod put_siblings;
-mod range_delete;
-mod read_before_write;
-mod read_call;
-mod read_repair;
-mod replicate;
-mod restore;
-mod row_update;
-pub mod scan;
-mod scan_calls;
-mod scan_merge;
-mod scan_quorums;
-mod sibling_write;
-mod sloppy_quorum;
-mod stale_layout;
-mod stragglers;
-#[cfg(test)]
-mod tally_tests;
-mod target;
-pub mod tracker;
-#[cfg(test)]
-mod tracker_tests;
-mod update_queue;
 mod watch;
-mod write_call;
-
-pub use batch::BatchError;
-pub(crate) use errors::rejection_of;
-pub(crate) use local_update::CoordinateError;
-pub use mutation::row_key;
-pub use update_queue::UpdateQueue;
 
 use crate::core::ReplicationCore;
 use crate::hints::HintStore;
 use crate::message::RequestId;
 use crate::message::scan::{ScanFilter, ScanSource};
 use crate::paxos::queue::Proposers;
-use crate::peer::Latency;
 use crate::repair::observer::RepairObserver;
+use crate::view::peer::Latency;
 use crate::view::{TableView, View};
+use crate::write::idempotency_cache::IdempotencyCache;
+use crate::write::stragglers::BackgroundCalls;
+use crate::write::update_queue::UpdateQueue;
 use dunlin_types::filter::IndexPredicate;
 use dunlin_types::mutation::Mutation;
 use dunlin_types::partition::Slice;
 use dunlin_types::{
     ClusterError, Consistency, Context, Durability, ErrorCode, Hlc, Key, Micros, TableDef, Token, TokenRange,
 };
-use idempotency_cache::IdempotencyCache;
 use std::sync::Arc;
 use std::time::Duration;
-use stragglers::BackgroundCalls;
 use tokio::sync::Semaphore;
-
-// `idempotency_cache` imports these names from here, so that `tests/interleavings.rs` can substitute model-
-// checked versions.
-use parking_lot::{Mutex, MutexGuard};
 
 /// Maximum number of polls of `WATCH` for which one worker reads at a time. Waiting polls do not count.
 const WATCH_ROUNDS_MAX: usize = 32;
@@ -96,7 +39,7 @@ pub struct Coordinator {
     pub(crate) requests: Arc<IdempotencyCache>,
     /// Updates of this worker that wait for the disk.
     pub updates: Arc<UpdateQueue>,
-    background_calls: Arc<BackgroundCalls>,
+    pub(crate) background_calls: Arc<BackgroundCalls>,
     proposers: Arc<Proposers>,
     /// Time that proposers take for this worker's operations: in the global scope, and in a local one.
     proposal_latency: Arc<[Latency; 2]>,
@@ -124,9 +67,9 @@ pub struct PutRequest {
 #[derive(Clone, Copy, Debug)]
 pub struct WriteTime {
     /// Time from which TTLs count.
-    wall: Micros,
+    pub(crate) wall: Micros,
     /// Timestamp of the changes for which the client gave none.
-    written: Hlc,
+    pub(crate) written: Hlc,
 }
 
 /// Result of a write that met its consistency level.
@@ -250,12 +193,12 @@ impl Coordinator {
         &self.core
     }
 
-    fn retry_after_ms(&self) -> u32 {
+    pub(crate) fn retry_after_ms(&self) -> u32 {
         u32::try_from(self.core.config.retry_after.as_millis()).unwrap_or(u32::MAX)
     }
 
     /// Looks up a table in `view`. Fails if this node has not joined a cluster yet or the table was dropped.
-    fn table_view(&self, view: &View, def: &TableDef) -> Result<TableView, Box<ClusterError>> {
+    pub(crate) fn table_view(&self, view: &View, def: &TableDef) -> Result<TableView, Box<ClusterError>> {
         if view.layouts.is_empty() {
             let mut error = ClusterError::new(ErrorCode::NotReady, "this node has not joined a cluster yet");
             error.retry_after_ms = Some(self.retry_after_ms());
@@ -271,6 +214,6 @@ impl Coordinator {
 }
 
 /// Returns the error for a read or scan at consistency level ANY.
-fn read_at_any_error() -> Box<ClusterError> {
+pub(crate) fn read_at_any_error() -> Box<ClusterError> {
     Box::new(ClusterError::new(ErrorCode::Invalid, "consistency level ANY is only supported for writes"))
 }

@@ -4,7 +4,7 @@
 use super::HintStore;
 use super::delivery::is_leaving;
 use super::intake::is_too_old;
-use crate::batch_log::peers::{BatchPeers, has_enough_copies};
+use crate::batch::peers::{BatchPeers, has_enough_copies};
 use crate::core::{ReplicationCore, count};
 use crate::message::batch::LoggedBatch;
 use crate::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose};

@@ -4,7 +4,7 @@ use super::{HintDurability, HintOrigin, HintStore};
 use crate::core::ReplicationCore;
 use crate::message::ReplicaRejection;
 use crate::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse};
-use crate::store::{ClientWrite, StoreError};
+use crate::replica::store::{ClientWrite, StoreError};
 use crate::view::View;
 use dunlin_ring::Fence;
 use dunlin_types::{Durability, HostId, Record, RecordBytes};

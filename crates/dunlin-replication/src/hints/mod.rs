@@ -22,7 +22,7 @@ mod stats;
 
 pub use stats::{HintStats, HintsDropped};
 
-use crate::batch_log::BatchLog;
+use crate::batch::log::BatchLog;
 use crate::message::hints::Hint;
 use crate::reloadable::Reloadable;
 use dunlin_storage::fs::Fs;

@@ -1,6 +1,6 @@
 //! Divides the rate at which a node accepts hints among the nodes that send them.
 
-use crate::foreground::ForegroundLoad;
+use crate::load::foreground::ForegroundLoad;
 use dunlin_types::{HostId, MonoTime};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Anti-entropy messages with which two replicas find and repair their differences. Sent on the `Bulk` lane.
 
 use super::rejection::ReplicaRejection;
-use crate::store::ScannedRecord;
+use crate::replica::store::ScannedRecord;
 use dunlin_types::{Hlc, Key, Micros, TableId, Token, TokenRange};
 use serde::{Deserialize, Serialize};
 

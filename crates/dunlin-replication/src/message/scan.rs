@@ -1,6 +1,6 @@
 //! Steps of a client's scan: all replicas hash the same bounded run of records, and one also filters it.
 
-use crate::record_page::ScannedRecord;
+use crate::replica::record_page::ScannedRecord;
 use dunlin_transport::codec;
 use dunlin_types::filter::ColumnFilter;
 use dunlin_types::partition::{KeyRanges, Slice, key};

@@ -4,7 +4,7 @@
 use crate::core::ReplicationCore;
 use crate::message::paxos::{PaxosRequest, PaxosVote};
 use crate::paxos_table::ballot_floor;
-use crate::store::StoreError;
+use crate::replica::store::StoreError;
 use dunlin_paxos::acceptor::Preempted;
 use dunlin_types::paxos::{PaxosRecord, Receipt, ReceiptId};
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};

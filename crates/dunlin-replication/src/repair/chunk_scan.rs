@@ -5,7 +5,7 @@ use super::leaf::LeafRead;
 use super::read::{RepairReader, SlicePages};
 use super::tree::RecordHasher;
 use crate::message::repair::{KeySlice, TokenTail};
-use crate::store::{ScannedRecord, StoreError};
+use crate::replica::store::{ScannedRecord, StoreError};
 use dunlin_types::{Key, TableId};
 
 /// Number of chunks after which a scan yields to other tasks.

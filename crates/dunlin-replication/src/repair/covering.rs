@@ -6,7 +6,7 @@
 
 use super::read::{RepairReader, TokenKeyPosition};
 use crate::message::repair::{KeySlice, OldRow, TokenTail};
-use crate::store::StoreError;
+use crate::replica::store::StoreError;
 use dunlin_types::partition::{RangeTombstones, key};
 use dunlin_types::{Hlc, Key, Micros, Record, TableId, Token};
 use std::collections::BTreeSet;

@@ -4,12 +4,12 @@ use super::diff::{RecordListDiff, RecordName, RecordNaming, fetch_request};
 use super::read::{RepairReader, TokenKeyPosition};
 use super::respond::{entry_bytes, merge_all};
 use super::tree::RecordHasher;
-use crate::local::LocalReplica;
 use crate::message::ReplicaRejection;
 use crate::message::repair::{
     DifferingRange, RECORDS_MAX, RepairDigest, RepairPurpose, RepairRequest, RepairResponse,
 };
-use crate::store::{ScannedRecord, StoreError, all_decodable};
+use crate::replica::local::LocalReplica;
+use crate::replica::store::{ScannedRecord, StoreError, all_decodable};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Key, Micros, MonoTime, TableId, Token, TokenRange};
 use futures::future::join;

@@ -2,7 +2,7 @@
 
 use super::summary::Trimming;
 use super::tree::{HashSum, RecordHasher};
-use crate::store::ScannedRecord;
+use crate::replica::store::ScannedRecord;
 use dunlin_types::Micros;
 use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
 use std::ops::RangeInclusive;

@@ -6,7 +6,7 @@ use super::read::RepairReader;
 use super::tree::{self, HashSum, MerkleTree, RecordHasher};
 use super::tree_cache::TreeReadPlan;
 use crate::message::repair::{KeySlice, TokenTail};
-use crate::store::{RecordPage, StoreError};
+use crate::replica::store::{RecordPage, StoreError};
 use dunlin_types::{Micros, TableId, Token, TokenRange};
 use std::ops::Range;
 

@@ -62,7 +62,7 @@ use crate::message::repair::{
 use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::unowned_writes::UnownedWrites;
 use crate::view::OwnedVnode;
-use crate::views::Views;
+use crate::view::current::Views;
 use dunlin_ring::LayoutStamp;
 use dunlin_transport::Lane;
 use dunlin_types::runtime::BoxFuture;

@@ -3,7 +3,7 @@
 use super::repaired_at::RepairTimes;
 use super::tree_cache::TreeCache;
 use crate::core::ReplicationCore;
-use crate::store::WriteObserver;
+use crate::replica::store::WriteObserver;
 use crate::unowned_writes::UnownedWrites;
 use dunlin_types::{Hlc, TableId, Token};
 use std::sync::Arc;

@@ -3,11 +3,11 @@
 use super::chunk_cache;
 use super::summary::Trimming;
 use super::tree_cache::TreeCache;
-use crate::foreground::ForegroundLoad;
+use crate::load::foreground::ForegroundLoad;
 use crate::message::repair::{
     KEYS_BYTES_MAX, KeySlice, KeySummary, LISTED_MAX, RECORD_BYTES_MAX, RECORDS_MAX,
 };
-use crate::store::{RecordPage, ReplicaStore, ScannedRecord, StoreError};
+use crate::replica::store::{RecordPage, ReplicaStore, ScannedRecord, StoreError};
 use crate::unfinished_registers::UnfinishedRegisters;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::{Key, Record, TableId, Token, TokenRange};

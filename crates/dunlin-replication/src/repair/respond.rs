@@ -4,14 +4,14 @@ use super::chunk_scan::ChunkScan;
 use super::read::{ListBudget, RepairReader, TokenKeyPosition};
 use super::repaired_at::{ExchangeId, ExchangeRole, RepairTimes};
 use super::tree::{LEAVES_LOG2_MAX, MerkleTree, RecordHasher, key_hash};
-use crate::local::LocalReplica;
 use crate::message::ReplicaRejection;
 use crate::message::repair::{
     ChunkSummary, DifferingRange, KeySlice, KeySummary, LEVELS_MAX, PARENTS_MAX, RECORDS_MAX, ROOTS_MAX,
     ROOTS_RECORDS_MAX, RangeRoot, RangeSlice, RecordSummary, RepairDigest, RepairPurpose, RepairRequest,
     RepairResponse, SLICES_MAX, TokenTail,
 };
-use crate::store::{ScannedRecord, StoreError, all_decodable};
+use crate::replica::local::LocalReplica;
+use crate::replica::store::{ScannedRecord, StoreError, all_decodable};
 use dunlin_ring::LayoutStamp;
 use dunlin_types::{
     Durability, HostId, KeyRef, Micros, NotReadyReason, PartitionerKey, TableId, Token, TokenRange,

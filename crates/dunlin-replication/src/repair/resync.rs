@@ -24,7 +24,7 @@ use super::schedule::co_replicas;
 use super::{ExchangeParams, RangeRepairResult, Repairer};
 use crate::message::ReplicaRejection;
 use crate::message::repair::{RepairPurpose, RepairResponse};
-use crate::store::{ScannedRecord, StoreError};
+use crate::replica::store::{ScannedRecord, StoreError};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{
     Dot, Durability, HostId, KeyRef, Micros, Record, RecordBytes, TableId, Token, TokenRange, TokenRanges,

@@ -11,7 +11,7 @@ use super::tree::RecordHasher;
 use super::{ExchangeParams, Repairer};
 use crate::message::repair::RepairPurpose;
 use crate::message::{ReplicaRequest, ScanReplicaRequest};
-use crate::store::{RecordPage, all_decodable};
+use crate::replica::store::{RecordPage, all_decodable};
 use dunlin_types::TokenRange;
 use futures::future::join;
 

@@ -11,7 +11,7 @@ use super::leaf::LeafRead;
 use super::leaf_scan::LeafScan;
 use super::tree::{RecordHasher, slice};
 use super::tree_cache::TreeReadPlan;
-use crate::store::StoreError;
+use crate::replica::store::StoreError;
 use dunlin_types::{Micros, TableId, TokenRange};
 use std::ops::Range;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use crate::message::paxos::{PaxosAction, PaxosResponse};
 use crate::message::{
     Envelope, MergeReason, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
-use crate::views::Views;
+use crate::view::current::Views;
 use bytes::Bytes;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::HostId;

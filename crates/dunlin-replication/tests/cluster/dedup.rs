@@ -4,7 +4,7 @@
 use crate::net::LinkState;
 use crate::{EditWrite, RequestTestCluster, context, insert, key, text_table};
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::store::ReplicaStore;
+use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::{Consistency, Context, Durability, KeyRef, Micros, Record, RecordBytes, RecordValue};

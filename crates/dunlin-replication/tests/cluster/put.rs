@@ -5,7 +5,7 @@ use crate::{EditWrite, RequestTestCluster, context, insert, key, text_table};
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::ReplicaRequest;
 use dunlin_replication::repair::repaired_at::{ExchangeId, ExchangeRole};
-use dunlin_replication::store::ReplicaStore;
+use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};

@@ -3,7 +3,7 @@
 use super::cluster::{RepairTestCluster, TABLE, host, run, text_table};
 use super::{purged, resync};
 use bytes::Bytes;
-use dunlin_replication::store::ReplicaStore;
+use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_types::partition::{KeyRange, RangeTombstones, key};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::row::Row;

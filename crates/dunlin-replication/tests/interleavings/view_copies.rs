@@ -1,6 +1,6 @@
 //! No worker uses an older view than another has seen, or sleeps through a change of it.
 
-#[path = "../../src/views.rs"]
+#[path = "../../src/view/current.rs"]
 mod views;
 
 use crate::loom_sync::{Mutex, model, spawn};

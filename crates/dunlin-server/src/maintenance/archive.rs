@@ -5,7 +5,7 @@ use crate::config::Config;
 use crate::maintenance::snapshot_metadata::metadata_by_member;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::View;
-use dunlin_replication::views::Views;
+use dunlin_replication::view::current::Views;
 use dunlin_storage::Engine;
 use dunlin_types::LogLimiter;
 use dunlin_types::runtime::{SharedRuntime, blocking};

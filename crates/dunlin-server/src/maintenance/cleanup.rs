@@ -16,15 +16,15 @@
 //! may have to queue behind other long-running work.
 
 use super::held_ranges::{self, FILE, GainedRanges, HeldRanges};
-use dunlin_store::{LocalStore, run_job};
 use dunlin_cluster::identity::Identity;
 use dunlin_cluster::{LostRanges, Membership};
 use dunlin_replication::repair::Repairer;
 use dunlin_replication::view::View;
-use dunlin_replication::views::Views;
+use dunlin_replication::view::current::Views;
 use dunlin_ring::Layout;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::{Engine, EngineError};
+use dunlin_store::{LocalStore, run_job};
 use dunlin_types::runtime::{Runtime, SharedRuntime, blocking};
 use dunlin_types::{TableId, TokenRange, TokenRanges};
 use parking_lot::Mutex;

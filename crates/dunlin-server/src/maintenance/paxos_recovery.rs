@@ -4,7 +4,7 @@
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::readiness::Readiness;
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::unfinished_registers::{RegisterAddress, StalledRegister, paxos_state};
 use dunlin_replication::view::{TableView, View};
 use dunlin_types::paxos::PaxosScope;

@@ -9,16 +9,16 @@
 //! overstate what was repaired, so all vnodes are repaired again.
 
 use super::paxos_purge::PaxosPurgeLimits;
-use dunlin_store::LocalStore;
 use dunlin_cluster::{LostRanges, Membership, system_file};
 use dunlin_replication::repair::Repairer;
 use dunlin_replication::repair::repaired_at::{RepairRecords, RepairTimes, VnodeRepairRecord};
 use dunlin_replication::repair::summary::Trimming;
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::unfinished_registers::UnfinishedRegisters;
 use dunlin_replication::view::{OwnedVnode, View};
 use dunlin_storage::fs::Fs;
 use dunlin_storage::{Engine, EngineError, PurgeRule};
+use dunlin_store::LocalStore;
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{Micros, TableId, TokenRange};
 use futures::channel::oneshot;

@@ -1,11 +1,11 @@
 //! Monitors keys with many or large siblings and reports them to operators until they are resolved.
 
 use super::keys::storage_key_literals;
-use dunlin_store::{LocalStore, ReadPriority};
 use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::large_siblings::SiblingSetSize;
 use dunlin_replication::view::View;
+use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_storage::{Engine, EngineError, ReadMode};
+use dunlin_store::{LocalStore, ReadPriority};
 use dunlin_types::{Key, KeyAddress, KeyRef, Record, TableId};
 use std::sync::Arc;
 

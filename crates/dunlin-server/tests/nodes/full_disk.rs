@@ -2,7 +2,7 @@
 //! recovers once space is freed.
 
 use crate::support::{Hub, config, is_converged, ok, run, start, start_on, until};
-use dunlin_replication::store::ClientWrite;
+use dunlin_replication::replica::store::ClientWrite;
 use dunlin_server::admin::{AdminBackend, Params};
 use dunlin_server::{AdminApi, Node};
 use dunlin_storage::fs::{Fs, OsFs};

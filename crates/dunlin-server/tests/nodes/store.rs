@@ -1,11 +1,11 @@
 //! Tests of the store on the production runtime: conformance, shutdown races and background threads.
 #![allow(clippy::disallowed_methods, reason = "the store's own threads are under test")]
 
-use dunlin_store::{Disk, LocalStore, StoreHandle, StoreMode, ThreadOptions, table_options};
-use dunlin_server::runtime::TokioRuntime;
 use dunlin_cluster::LostRanges;
-use dunlin_replication::store::{ReplicaStore, StoreError};
+use dunlin_replication::replica::store::{ReplicaStore, StoreError};
+use dunlin_server::runtime::TokioRuntime;
 use dunlin_storage::{Engine, EngineOptions};
+use dunlin_store::{Disk, LocalStore, StoreHandle, StoreMode, ThreadOptions, table_options};
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_testkit::{MemoryStore, conformance};
 use dunlin_types::record::LwwRecord;

@@ -7,7 +7,7 @@ use dunlin_replication::message::index::{IndexStepReply, IndexStepRequest};
 use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
 use dunlin_replication::message::{Envelope, ReplicaRequest};
 use dunlin_replication::replica::Replica;
-use dunlin_replication::store::{
+use dunlin_replication::replica::store::{
     DurabilityFuture, PinGuard, RecordPage, RecordUpdate, ReplicaStore, ScannedRecord, StoreError, TokenFn,
     UpdateFn, Updated,
 };

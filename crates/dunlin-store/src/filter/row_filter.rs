@@ -7,7 +7,7 @@ use dunlin_cql::filter::matches;
 use dunlin_cql::key::{KeyValues, clustering_values, partition_values};
 use dunlin_cql::multi_cell::assemble_block;
 use dunlin_replication::message::scan::ScanFilter;
-use dunlin_replication::scan_step::RowVerdict;
+use dunlin_replication::replica::scan_step::RowVerdict;
 use dunlin_types::TableDef;
 use dunlin_types::filter::ValueTest;
 use dunlin_types::partition::KeyRange;

@@ -3,7 +3,7 @@
 //!
 //! A failing case panics.
 
-use dunlin_replication::store::{
+use dunlin_replication::replica::store::{
     RecordUpdate, ReplicaStore, ScannedRecord, StoreError, TokenRecords, WriteObserver,
 };
 use dunlin_types::record::{LwwRecord, SiblingSet};

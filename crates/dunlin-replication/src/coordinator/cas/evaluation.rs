@@ -3,14 +3,14 @@
 use super::read_plan::QuorumReads;
 use super::rows::MergedRows;
 use super::voters::PartitionVoters;
-use crate::coordinator::errors::{not_applied, rejection_error};
 use crate::coordinator::{Coordinator, PutRequest, WriteTime};
 use crate::core::count;
 use crate::message::propose::{ProposeOutcome, ProposedOperation, ProposedWrite};
 use crate::paxos::queue::Submission;
 use crate::paxos::{CasDecision, CasEvaluator, CasInput};
-use crate::replica_checks::store_rejection;
-use crate::store::ClientWrite;
+use crate::quorum::errors::{not_applied, rejection_error};
+use crate::replica::checks::store_rejection;
+use crate::replica::store::ClientWrite;
 use bytes::Bytes;
 use dunlin_paxos::NextProposal;
 use dunlin_types::codec::DecodeError;

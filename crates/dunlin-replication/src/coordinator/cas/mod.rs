@@ -15,14 +15,14 @@ mod rows;
 mod submit;
 mod voters;
 
-use super::replicate::WriteFanout;
 use super::{Coordinator, GetRequest};
 use crate::core::count;
-use crate::hot_keys::KeyAccess;
+use crate::load::hot_keys::KeyAccess;
 use crate::message::MergeReason;
 use crate::message::propose::{ProposeOutcome, ProposeRequest, ProposedOperation, ProposedWrite};
 use crate::paxos::{CasEvaluator, CasOutcome, CasReads, CasRequest, SerialRead};
 use crate::paxos_table::ensure_paxos_table;
+use crate::write::replicate::WriteFanout;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::paxos::{PaxosScope, ReceiptId};
 use dunlin_types::runtime::boxed;

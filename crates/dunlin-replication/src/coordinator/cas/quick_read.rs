@@ -3,11 +3,11 @@
 use super::round::{AcceptorCalls, decode_vote, send_paxos};
 use super::voters::PartitionVoters;
 use crate::coordinator::Coordinator;
-use crate::coordinator::tracker::QuorumProgress;
 use crate::core::count;
 use crate::message::paxos::{PaxosAction, PaxosReads, PaxosResponse, PaxosVote};
 use crate::paxos::SerialRead;
 use crate::paxos::acceptor::begin_step;
+use crate::quorum::tracker::QuorumProgress;
 use dunlin_paxos::is_quiescent;
 use dunlin_types::partition::Slice;
 use dunlin_types::row::{Row, sibling_rows};

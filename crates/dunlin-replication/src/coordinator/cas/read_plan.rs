@@ -1,9 +1,9 @@
 //! The reads of one round for a batch of operations, and the merge of the voters' results.
 
 use super::rows::{MergedRows, union_of};
-use crate::coordinator::obsolete_tombstones::without_obsolete;
 use crate::message::paxos::{PaxosReads, PaxosVote};
 use crate::message::propose::{ProposedOperation, ProposedWrite};
+use crate::read::obsolete_tombstones::without_obsolete;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_CHANGES_MAX};
 use dunlin_types::partition::{Cut, KeyRange, KeyRanges, Slice};

@@ -1,10 +1,10 @@
 //! Conversion of a statement's changes into a record that supersedes everything that the statement has read.
 
-use crate::coordinator::errors::row_too_large;
-use crate::coordinator::range_delete::RangeReader;
-use crate::coordinator::row_update::RowUpdate;
 use crate::coordinator::{Coordinator, PutRequest, WriteTime};
-use crate::local::size_limit;
+use crate::quorum::errors::row_too_large;
+use crate::replica::local::size_limit;
+use crate::write::range_delete::RangeReader;
+use crate::write::row_update::RowUpdate;
 use dunlin_types::limits::ROW_BYTES_MAX;
 use dunlin_types::partition::Bundle;
 use dunlin_types::paxos::PaxosScope;

@@ -5,13 +5,9 @@
 
 use super::voters::PartitionVoters;
 use crate::coordinator::Coordinator;
-use crate::coordinator::calls::ReplicaCalls;
-use crate::coordinator::errors::{ReplicaOutcomes, not_applied, outcome_of};
-use crate::coordinator::target::RequestTarget;
-use crate::coordinator::tracker::{QuorumProgress, QuorumTally};
 use crate::core::{CallError, ReplicationCore, count, decode_response};
 use crate::hints::HintStore;
-use crate::hot_keys::KeyAccess;
+use crate::load::hot_keys::KeyAccess;
 use crate::message::hints::Hint;
 use crate::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
 use crate::message::{
@@ -19,8 +15,12 @@ use crate::message::{
 };
 use crate::paxos::acceptor::{AcceptorStep, begin_step};
 use crate::paxos_table::check_may_vote;
-use crate::quorum::Mask;
-use crate::replica_checks::store_rejection;
+use crate::quorum::calls::ReplicaCalls;
+use crate::quorum::errors::{ReplicaOutcomes, not_applied, outcome_of};
+use crate::quorum::levels::Mask;
+use crate::quorum::target::RequestTarget;
+use crate::quorum::tracker::{QuorumProgress, QuorumTally};
+use crate::replica::checks::store_rejection;
 use bytes::Bytes;
 use dunlin_paxos::{Ballot, ChangeSet, Phase, Preempted};
 use dunlin_transport::{Lane, TransportError};

@@ -5,13 +5,13 @@
 
 use super::voters::PartitionVoters;
 use crate::coordinator::Coordinator;
-use crate::coordinator::calls::ReplicaCalls;
-use crate::coordinator::errors::{not_applied, rejection_error};
-use crate::coordinator::target::RequestTarget;
 use crate::core::{CallError, count, decode_response};
 use crate::message::propose::{ProposeRequest, ProposeResult};
 use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use crate::peer::PeerNode;
+use crate::quorum::calls::ReplicaCalls;
+use crate::quorum::errors::{not_applied, rejection_error};
+use crate::quorum::target::RequestTarget;
+use crate::view::peer::PeerNode;
 use dunlin_transport::Lane;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::paxos::PaxosScope;

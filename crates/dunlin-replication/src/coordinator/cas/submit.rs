@@ -3,14 +3,14 @@
 use super::proposer::PartitionProposer;
 use super::voters::PartitionVoters;
 use crate::coordinator::Coordinator;
-use crate::coordinator::errors::not_applied;
 use crate::core::count;
-use crate::hot_keys::KeyAccess;
+use crate::load::hot_keys::KeyAccess;
 use crate::message::ReplicaRejection;
 use crate::message::propose::{ProposeRequest, ProposeResult, ProposedOperation};
 use crate::paxos::queue::{Enqueued, QUEUED_MAX, Submission};
+use crate::quorum::errors::not_applied;
 use crate::trace;
-use crate::unknown_tables::sync_schema_with;
+use crate::view::unknown_tables::sync_schema_with;
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};

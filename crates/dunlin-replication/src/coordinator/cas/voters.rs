@@ -1,10 +1,10 @@
 //! The replicas that vote on a partition's register under one cluster view.
 
-use crate::coordinator::errors::not_applied;
-use crate::coordinator::target::RequestTarget;
 use crate::message::paxos::{PaxosAction, PaxosReads, PaxosRequest};
 use crate::paxos::queue::RegisterId;
-use crate::quorum::{Mask, QuorumRequirement};
+use crate::quorum::errors::not_applied;
+use crate::quorum::levels::{Mask, QuorumRequirement};
+use crate::quorum::target::RequestTarget;
 use crate::view::{CountedLayouts, View};
 use dunlin_paxos::Quorum;
 use dunlin_types::codec::DecodeError;

@@ -1,8 +1,8 @@
 //! Events for range deletions. Rows with later timestamps survive one, so each cleared range is read again.
 
 use super::owners::WatchRound;
-use crate::coordinator::scan_merge::corrupt;
-use crate::coordinator::scan_quorums::ScanFailure;
+use crate::read::scan_merge::corrupt;
+use crate::read::scan_quorums::ScanFailure;
 use crate::watch::progress::DeletedRanges;
 use crate::watch::{PAGE_BYTES, WatchEvent};
 use bytes::Bytes;

@@ -4,11 +4,11 @@
 //! record at a position that its cursor has passed, so no list of delivered rows is needed.
 
 use super::owners::{OwnerCalls, ScopeOwners, WatchRound};
-use crate::coordinator::obsolete_tombstones::is_purgeable;
-use crate::coordinator::scan_merge::corrupt;
-use crate::coordinator::scan_quorums::ScanFailure;
-use crate::coordinator::target::RequestTarget;
 use crate::message::watch::{WatchAction, WatchReply};
+use crate::quorum::target::RequestTarget;
+use crate::read::obsolete_tombstones::is_purgeable;
+use crate::read::scan_merge::corrupt;
+use crate::read::scan_quorums::ScanFailure;
 use crate::watch::progress::WatchProgress;
 use crate::watch::{PAGE_BYTES, PAGE_ROWS_MAX};
 use dunlin_types::watch::{ChangedRecord, ChangesPage, RecordPositions};

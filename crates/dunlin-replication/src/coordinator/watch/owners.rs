@@ -1,15 +1,15 @@
 //! The owners of a watched token range, and calls that need a quorum of them for every token.
 
 use crate::coordinator::Coordinator;
-use crate::coordinator::errors::{ReplicaOutcomes, outcome_of};
-use crate::coordinator::scan_quorums::ScanFailure;
-use crate::coordinator::stale_layout::RetryReasons;
-use crate::coordinator::target::RequestTarget;
 use crate::core::decode_response;
-use crate::hot_keys::KeyAccess;
+use crate::load::hot_keys::KeyAccess;
 use crate::message::watch::{WatchAction, WatchMessage, WatchReply};
 use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use crate::quorum::Mask;
+use crate::quorum::errors::{ReplicaOutcomes, outcome_of};
+use crate::quorum::levels::Mask;
+use crate::quorum::stale_layout::RetryReasons;
+use crate::quorum::target::RequestTarget;
+use crate::read::scan_quorums::ScanFailure;
 use crate::view::{TableView, View};
 use crate::watch::serve::serve_watch;
 use dunlin_transport::Lane;

@@ -3,9 +3,9 @@
 use super::clear::PageEvents;
 use super::compare::{JoinedPages, ReplicaPages, ReportedChange};
 use super::owners::{ScopeOwners, WatchRound};
-use crate::coordinator::scan_merge::corrupt;
-use crate::coordinator::scan_quorums::ScanFailure;
 use crate::core::count;
+use crate::read::scan_merge::corrupt;
+use crate::read::scan_quorums::ScanFailure;
 use crate::watch::progress::{DeletedRanges, WatchProgress};
 use crate::watch::{PAGE_BYTES, WatchEvent, WatchRequest};
 use dunlin_types::partition::{BundleWriter, KeyRange, RangeTombstones, RawBundle, Slice, key};

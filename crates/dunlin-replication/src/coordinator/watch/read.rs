@@ -2,11 +2,11 @@
 //! return durable data only.
 
 use super::owners::{OwnerCalls, WatchRound};
-use crate::coordinator::get::{ReadExecutor, ReadPurpose};
-use crate::coordinator::scan_merge::corrupt;
-use crate::coordinator::scan_quorums::ScanFailure;
-use crate::coordinator::tracker::{ReadReply, ReadStep};
 use crate::message::watch::{WatchAction, WatchReply};
+use crate::quorum::tracker::{ReadReply, ReadStep};
+use crate::read::get::{ReadExecutor, ReadPurpose};
+use crate::read::scan_merge::corrupt;
+use crate::read::scan_quorums::ScanFailure;
 use dunlin_types::partition::Slice;
 use dunlin_types::{
     ClusterError, ErrorCode, HostId, Key, KeyAddress, Micros, RecordBytes, ReplicaOutcome, Token, TokenRange,

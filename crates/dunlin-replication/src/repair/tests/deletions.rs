@@ -3,7 +3,7 @@
 use super::{RANGE, RepairTestNode, TABLE, exchange};
 use crate::message::repair::{RECORDS_MAX, RepairPurpose};
 use crate::repair::RepairOutcome;
-use crate::store::ReplicaStore;
+use crate::replica::store::ReplicaStore;
 use dunlin_testkit::run;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::row::Row;

@@ -5,7 +5,7 @@ use crate::message::repair::{LISTED_MAX, RepairPurpose};
 use crate::repair::tree::RecordHasher;
 use crate::repair::tree_cache::TreeCache;
 use crate::repair::{RecordNaming, RepairOutcome, read::RepairReader};
-use crate::store::ReplicaStore;
+use crate::replica::store::ReplicaStore;
 use bytes::Bytes;
 use dunlin_storage::TableObserver;
 use dunlin_testkit::run;

@@ -7,7 +7,7 @@ use crate::observability::keys::partition_text;
 use crate::observability::metrics::MetricSample;
 use dunlin_admin::{PaxosStatsResponse, StalledPartition};
 use dunlin_replication::core::PaxosStats;
-use dunlin_replication::hot_keys::KeyAccess;
+use dunlin_replication::load::hot_keys::KeyAccess;
 use dunlin_replication::unfinished_registers::StalledRegister;
 use std::sync::atomic::AtomicU64;
 

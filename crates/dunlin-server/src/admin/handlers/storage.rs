@@ -6,14 +6,14 @@ use crate::admin::{AdminError, Params};
 use crate::maintenance::cleanup::CleanupPlan;
 use crate::maintenance::{auto_snapshot, fold, snapshot_metadata};
 use crate::node::Node;
-use dunlin_store::table_of_directory;
 use dunlin_admin::{
     ClusterSnapshot, CorruptRegionInfo, NodeSnapshot, ScrubResult, ScrubbedTable, SnapshotList,
     SnapshotMetadata, TaskStatus, VerifyResult,
 };
-use dunlin_replication::snapshot::snapshot_cluster;
-use dunlin_replication::store::SnapshotRequest;
+use dunlin_replication::replica::snapshot::snapshot_cluster;
+use dunlin_replication::replica::store::SnapshotRequest;
 use dunlin_storage::{Engine, EngineError, EngineSnapshot, FileCorruption, snapshot};
+use dunlin_store::table_of_directory;
 use dunlin_types::{TableId, TokenRange, TokenRanges};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

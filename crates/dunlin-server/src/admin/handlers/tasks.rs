@@ -5,7 +5,7 @@ use super::work;
 use crate::admin::{AdminError, Params};
 use crate::node::Node;
 use dunlin_admin::TaskStatus;
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError, EngineProgress};
 use dunlin_types::runtime::{BoxFuture, timeout};
 use parking_lot::Mutex;

@@ -10,8 +10,8 @@ use dunlin_admin::{
     ClientGroup, ClientStatsResponse, PartitionCount, Percentiles, ProxyHistograms, TableHistograms,
     TopPartitions,
 };
-use dunlin_replication::hot_keys::{Frequency, KeyAccess, RequestSampler, SampledKey};
-use dunlin_replication::latencies::LatencyBuckets;
+use dunlin_replication::load::hot_keys::{Frequency, KeyAccess, RequestSampler, SampledKey};
+use dunlin_replication::load::latencies::LatencyBuckets;
 use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::row::Row;
 use dunlin_types::trim::ValueKind;

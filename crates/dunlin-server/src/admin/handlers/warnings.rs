@@ -2,10 +2,10 @@
 
 use super::changes;
 use crate::node::Node;
-use dunlin_store::corruption;
 use dunlin_cluster::schema::too_few_nodes;
 use dunlin_gossip::key;
-use dunlin_replication::large_siblings::SiblingSetSize;
+use dunlin_replication::write::large_siblings::SiblingSetSize;
+use dunlin_store::corruption;
 use dunlin_types::NotReadyReason;
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 
 use crate::admin::{AdminError, Params};
 use crate::node::Node;
-use dunlin_replication::store::StoreError;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_types::runtime::blocking;
 use dunlin_types::{Durability, HostId, TableId};
 use serde_json::{Value, json};

@@ -45,8 +45,8 @@ impl Metrics {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_replication::load::latencies::LatencyBuckets;
     use dunlin_store::Meters;
-    use dunlin_replication::latencies::LatencyBuckets;
     use dunlin_types::Consistency;
 
     #[test]

@@ -1,7 +1,7 @@
 //! Latency histograms and error counters of requests. Each worker records its own, and they are summed when
 //! they are read.
 
-use dunlin_replication::latencies::{BOUNDS_US, LatencyBuckets, seconds};
+use dunlin_replication::load::latencies::{BOUNDS_US, LatencyBuckets, seconds};
 use dunlin_transport::Lane;
 use dunlin_types::{Consistency, ErrorCode};
 use parking_lot::Mutex;

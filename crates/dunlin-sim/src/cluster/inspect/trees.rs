@@ -6,7 +6,7 @@ use dunlin_replication::repair::leaf::LeafRead;
 use dunlin_replication::repair::summary::Trimming;
 use dunlin_replication::repair::tree::{RecordHasher, slice};
 use dunlin_replication::repair::tree_cache::TreeReadPlan;
-use dunlin_replication::store::ScannedRecord;
+use dunlin_replication::replica::store::ScannedRecord;
 use dunlin_server::Node;
 use dunlin_storage::{Engine, ReadMode};
 use dunlin_types::{Key, Token, TokenRange};

@@ -5,7 +5,7 @@ use crate::repair::leaf::LeafRead;
 use crate::repair::summary::Trimming;
 use crate::repair::tree::{RecordHasher, slice};
 use crate::repair::tree_cache::TreeCache;
-use crate::store::ScannedRecord;
+use crate::replica::store::ScannedRecord;
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::{self, RESTORED};
 use dunlin_storage::{

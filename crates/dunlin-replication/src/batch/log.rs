@@ -1,0 +1,267 @@
+//! The batch log: batches over several partitions that may not have reached all their replicas yet.
+//!
+//! A batch is logged on its coordinator and another node before any part of it is applied. Each of them replays
+//! it unless it is removed first. See `docs/decisions/batch-log.md`.
+
+use super::file::{self, BatchFile};
+use crate::core::ReplicationCore;
+use crate::message::batch::{BatchId, BatchLogRequest, LoggedBatch};
+use crate::message::{ReplicaRejection, ReplicaResponse};
+use crate::replica::store::ClientWrite;
+use dunlin_storage::fs::Fs;
+use dunlin_types::runtime::{SharedRuntime, blocking};
+use dunlin_types::{Actor, Backoff, MonoTime};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// Total size of the logged batches from which no other is accepted, in bytes. All are kept in memory.
+const BYTES_MAX: usize = 128 << 20;
+/// Time after which a node replays a batch that another node has not removed.
+const REPLAY_DELAY: Duration = Duration::from_secs(10);
+/// Delay between attempts to replay a batch.
+const REPLAY_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(1), max: REPLAY_DELAY };
+
+/// Batch log of one node, shared by its workers.
+pub struct BatchLog {
+    /// Counters, exported as metrics.
+    pub stats: BatchLogStats,
+    fs: Arc<dyn Fs>,
+    runtime: SharedRuntime,
+    /// Never held during disk I/O, because workers take it.
+    state: Mutex<LogState>,
+    /// Held during disk I/O; workers never take it. Lock order: before `state`.
+    file: Mutex<Option<BatchFile>>,
+    /// Held by the task that fsyncs on behalf of all waiting tasks (group commit).
+    syncing: tokio::sync::Mutex<()>,
+    added: Notify,
+}
+
+/// Counters of a [`BatchLog`] since the node started.
+#[derive(Debug, Default)]
+pub struct BatchLogStats {
+    /// Batches that this node has logged as their coordinator.
+    pub coordinated: AtomicU64,
+    /// Batches that this node has replayed.
+    pub replayed: AtomicU64,
+    /// Batches of which a part was dropped because it was older than its table's `gc_grace`.
+    pub expired: AtomicU64,
+}
+
+#[derive(Default)]
+struct LogState {
+    entries: BTreeMap<BatchId, LogEntry>,
+    bytes: usize,
+    /// Entries that are not in the file yet.
+    unsynced: BTreeSet<BatchId>,
+    /// Counter of the last id that this node has assigned.
+    last_counter: u64,
+    /// Ids that this node has assigned and whose records may yet reach their first replica.
+    unfinished: BTreeSet<BatchId>,
+    is_closed: bool,
+}
+
+struct LogEntry {
+    batch: Arc<LoggedBatch>,
+    bytes: usize,
+    /// Time of the next replay; `None` while this node is coordinating the batch.
+    due: Option<MonoTime>,
+    attempts: u32,
+}
+
+/// A batch that this node is coordinating. If it is still in the log when this is dropped, it is replayed.
+pub(crate) struct OpenBatch {
+    log: Arc<BatchLog>,
+    pub id: BatchId,
+    /// Counter up to which all batches of this actor had reached their replicas, or never will, when this one
+    /// began.
+    pub finished: u64,
+}
+
+impl Drop for OpenBatch {
+    fn drop(&mut self) {
+        let mut state = self.log.state.lock();
+        match state.entries.get_mut(&self.id) {
+            Some(entry) => entry.due = Some(MonoTime::default()),
+            None => drop(state.unfinished.remove(&self.id)),
+        }
+    }
+}
+
+impl LogState {
+    fn insert(&mut self, batch: Arc<LoggedBatch>, bytes: usize, due: Option<MonoTime>) {
+        if !self.entries.contains_key(&batch.id) {
+            self.bytes += bytes;
+            self.unsynced.insert(batch.id);
+            self.entries.insert(batch.id, LogEntry { batch, bytes, due, attempts: 0 });
+        }
+    }
+}
+
+impl BatchLog {
+    /// Opens the log with the batches left by an earlier run. Blocks on disk I/O.
+    pub(crate) fn open(fs: Arc<dyn Fs>, runtime: SharedRuntime) -> io::Result<Arc<BatchLog>> {
+        let mut state = LogState::default();
+        for batch in file::read(&*fs)? {
+            let bytes = batch.size();
+            state.insert(Arc::new(batch), bytes, Some(runtime.mono()));
+        }
+        let (stats, file, syncing, added) = Default::default();
+        Ok(Arc::new(BatchLog { stats, fs, runtime, state: Mutex::new(state), file, syncing, added }))
+    }
+
+    /// Returns the number of logged batches.
+    pub fn count(&self) -> u64 {
+        self.state.lock().entries.len() as u64
+    }
+
+    /// Returns the approximate size of the logged batches, in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.state.lock().bytes as u64
+    }
+
+    /// Assigns the id of a batch that this node, with the given regular actor, is about to coordinate.
+    pub(crate) fn begin(self: &Arc<Self>, actor: Actor) -> OpenBatch {
+        let mut state = self.state.lock();
+        state.last_counter += 1;
+        let id = BatchId { actor: actor.batch_actor(), counter: state.last_counter };
+        state.unfinished.insert(id);
+        OpenBatch { log: Arc::clone(self), id, finished: state.unfinished.first().unwrap_or(&id).counter - 1 }
+    }
+
+    /// Adds a batch in memory, unless the log or the disk is full. From then on it may be replayed.
+    pub(crate) fn add(
+        &self,
+        core: &ReplicationCore,
+        batch: Arc<LoggedBatch>,
+        due: Option<MonoTime>,
+    ) -> Result<(), ReplicaRejection> {
+        let only_deletes = batch.writes.iter().all(|write| write.record.is_tombstone());
+        let kind = if only_deletes { ClientWrite::Deletion } else { ClientWrite::Value };
+        core.local.store.check_client_write(kind).map_err(|_| ReplicaRejection::DiskFull)?;
+        let (bytes, mut state) = (batch.size(), self.state.lock());
+        if state.bytes >= BYTES_MAX {
+            return Err(ReplicaRejection::Overloaded {
+                retry_after_ms: u32::try_from(core.config.retry_after.as_millis()).unwrap_or(u32::MAX),
+            });
+        }
+        state.insert(batch, bytes, due);
+        drop(state);
+        self.added.notify_one();
+        Ok(())
+    }
+
+    /// Waits until an added batch is durable or removed. Returns `false` if it could not be written.
+    pub(crate) async fn sync(self: &Arc<Self>, core: &ReplicationCore, id: BatchId) -> bool {
+        let _turn = self.syncing.lock().await;
+        let (is_unsynced, log) = (self.state.lock().unsynced.contains(&id), Arc::clone(self));
+        !is_unsynced || blocking(&*core.runtime, move || log.write(&mut log.file.lock())).await == Some(true)
+    }
+
+    /// Makes all entries durable, and returns whether that succeeded. Blocks on disk I/O.
+    fn write(&self, file: &mut Option<BatchFile>) -> bool {
+        let (open, state) = (file.take().filter(|open| !open.is_full()), self.state.lock());
+        if state.is_closed {
+            return false;
+        }
+        let batch_of = |entry: &LogEntry| Arc::clone(&entry.batch);
+        let batches: Vec<_> = match open {
+            Some(_) => state.unsynced.iter().filter_map(|id| state.entries.get(id)).map(batch_of).collect(),
+            None => state.entries.values().map(batch_of).collect(),
+        };
+        drop(state);
+        match open.map_or_else(|| BatchFile::create(&*self.fs, &batches), |open| open.append(&batches)) {
+            Ok(open) => {
+                *file = Some(open);
+                let mut state = self.state.lock();
+                for batch in &batches {
+                    state.unsynced.remove(&batch.id);
+                }
+            }
+            Err(error) => tracing::warn!(%error, "failed to write the batch log"),
+        }
+        file.is_some()
+    }
+
+    /// Drops the removed batches from the file, so that a restart does not replay them. Blocks on disk I/O.
+    fn rewrite(&self, file: &mut Option<BatchFile>) {
+        *file = None;
+        self.write(file);
+    }
+
+    /// Stops all changes to the file, so that queued work cannot affect the next process. Blocks on disk I/O.
+    pub(crate) fn close(&self) {
+        let mut file = self.file.lock();
+        if file.is_some() {
+            self.rewrite(&mut file);
+        }
+        self.state.lock().is_closed = true;
+    }
+
+    /// Removes a batch that needs no replay by any node.
+    pub(crate) fn remove(&self, id: BatchId) {
+        self.release(id);
+        self.state.lock().unfinished.remove(&id);
+    }
+
+    /// Removes a batch that another node will replay.
+    pub(crate) fn release(&self, id: BatchId) {
+        let mut state = self.state.lock();
+        state.bytes -= state.entries.remove(&id).map_or(0, |entry| entry.bytes);
+        state.unsynced.remove(&id);
+    }
+
+    /// Executes a request from another node.
+    pub(crate) async fn receive(
+        self: &Arc<Self>,
+        core: &ReplicationCore,
+        request: BatchLogRequest,
+    ) -> Result<ReplicaResponse, ReplicaRejection> {
+        match request {
+            BatchLogRequest::Remove(id) => self.remove(id),
+            BatchLogRequest::Store(batch) => {
+                // A replay takes a table that it does not know for dropped.
+                if batch.writes.iter().any(|write| core.views.peek().table(write.at.table).is_none()) {
+                    return Err(ReplicaRejection::UnknownTable);
+                }
+                let (id, is_early) = (batch.id, core.runtime.buggify("batch_replayed_early"));
+                let due = self.runtime.mono().after(if is_early { Duration::ZERO } else { REPLAY_DELAY });
+                self.add(core, Arc::new(batch), Some(due))?;
+                if !self.sync(core, id).await {
+                    return Err(ReplicaRejection::Failed("cannot write the batch log".to_owned()));
+                }
+            }
+        }
+        Ok(ReplicaResponse::BatchLogged)
+    }
+
+    /// Waits until the log has had a batch for a moment, and returns those that are due for replay. They become
+    /// due again after a backoff. While `is_leaving` returns `true`, no batch is left to wait for its removal.
+    pub(crate) async fn next_due(&self, is_leaving: impl Fn() -> bool) -> Vec<Arc<LoggedBatch>> {
+        if self.count() == 0 {
+            self.added.notified().await;
+        }
+        self.runtime.sleep(REPLAY_BACKOFF.initial).await;
+        let (now, is_leaving, mut due) = (self.runtime.mono(), is_leaving(), Vec::new());
+        for entry in self.state.lock().entries.values_mut() {
+            if entry.due.is_some_and(|due| is_leaving || due <= now) {
+                entry.due = Some(now.after(REPLAY_BACKOFF.delay(entry.attempts)));
+                entry.attempts = entry.attempts.saturating_add(1);
+                due.push(Arc::clone(&entry.batch));
+            }
+        }
+        due
+    }
+
+    /// Empties the file if no batch is left.
+    pub(crate) async fn clear_if_empty(self: &Arc<Self>) {
+        if self.count() == 0 {
+            let log = Arc::clone(self);
+            blocking(&*self.runtime, move || log.rewrite(&mut log.file.lock())).await;
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! The write of a logged batch to one partition, from the reads that it needs to its final record.
+//!
+//! The record is logged before any replica sees it, so in a `siblings` table the batch's coordinator assigns the
+//! version, and not a replica.
+
+use crate::batch::log::OpenBatch;
+use crate::coordinator::{Coordinator, GetRequest, PutRequest, WriteTime};
+use crate::message::rows::RowWrite;
+use crate::message::{KnownWrite, MergeReason, SiblingWrite, WriteMark};
+use crate::quorum::errors::not_applied;
+use crate::quorum::target::RequestTarget;
+use crate::write::put_latest::VersionedWrite;
+use crate::write::range_delete::RangeReader;
+use crate::write::read_before_write::ROWS_IN_PARALLEL;
+use crate::write::row_update::RowUpdate;
+use crate::write::sibling_write::PerRow;
+use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_SIBLING_ROWS_MAX};
+use dunlin_types::record::SiblingSet;
+use dunlin_types::schema::ConflictMode;
+use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, Key, MonoTime, Record};
+use futures::future::try_join_all;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Number of dots of this node's batches in a row's context from which they are replaced by a vector entry.
+const DOTS_MAX: usize = 8;
+
+/// What the parts of one batch share while they are prepared.
+pub(crate) struct BatchPreparation {
+    pub open: OpenBatch,
+    pub time: WriteTime,
+    /// Size of the keys and values that the batch writes or has read, in bytes.
+    pub bytes: AtomicUsize,
+}
+
+impl BatchPreparation {
+    /// Counts bytes towards the size of the batch. Fails with TOO_LARGE beyond the limit.
+    pub fn reserve(&self, request: &PutRequest, bytes: usize) -> Result<(), Box<ClusterError>> {
+        let total = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        request.check_size("the logged batch", total, MUTATION_BYTES_MAX, "bytes")
+    }
+}
+
+/// A write to one partition, with all that it depends on.
+pub(crate) struct BatchPart<'a> {
+    /// Index of the request in the batch.
+    pub index: usize,
+    pub request: &'a PutRequest,
+    pub key: Key,
+    pub target: Arc<RequestTarget>,
+    /// Write time that the batch's timestamp must exceed.
+    pub latest: Option<Hlc>,
+    /// First attempt of the write, if this is a retry.
+    known: Option<KnownWrite>,
+    siblings: Option<(SiblingWrite, Vec<ReadRow>)>,
+}
+
+/// The siblings of a row before the batch.
+struct ReadRow {
+    set: SiblingSet,
+    /// Whether they were read from every replica.
+    is_complete: bool,
+}
+
+impl BatchPart<'_> {
+    /// Returns whether the write must be repeated if a replica has a later timestamp.
+    pub fn adjusts_timestamp(&self) -> bool {
+        self.known.is_none() && self.siblings.is_none() && self.request.needs_timestamp()
+    }
+}
+
+impl Coordinator {
+    /// Performs the reads and checks of one request. Returns `None` if it has nothing to write.
+    pub(crate) async fn prepare_part<'a>(
+        &self,
+        batch: &BatchPreparation,
+        (index, request): (usize, &'a PutRequest),
+        deadline: MonoTime,
+    ) -> Result<Option<BatchPart<'a>>, Box<ClusterError>> {
+        if request.mutation.changes.is_empty() {
+            return Ok(None);
+        }
+        let key = request.key()?;
+        let target = self.target(self.core.views.load(), &request.table, &key, request.consistency)?;
+        let (mut siblings, mut latest, mut members) = (None, None, Vec::new());
+        if request.table.conflicts == ConflictMode::Siblings {
+            let (write, mut rows) = (self.expand_ranges(batch, request, deadline).await?, Vec::new());
+            for some in write.rows.chunks(ROWS_IN_PARALLEL) {
+                rows.extend(
+                    try_join_all(
+                        some.iter().map(|row| self.read_row(batch, request, &target, row, deadline)),
+                    )
+                    .await?,
+                );
+            }
+            if rows.is_empty() {
+                return Ok(None);
+            }
+            (latest, members) = (rows.iter().map(|row| row.set.written_max()).max(), write.members());
+            siblings = Some((write, rows));
+        } else {
+            self.check_range_tombstones(request, &key, batch.time.written).await?;
+            if request.needs_timestamp() {
+                latest = self.written_locally_since(&target, &key, batch.time.written, deadline).await?;
+            }
+        }
+        let known = match request.request_id {
+            Some(id) => self.find_duplicate(&target, &key, &members, id, deadline).await?,
+            None => None,
+        };
+        Ok(Some(BatchPart { index, request, key, target, latest, known, siblings }))
+    }
+
+    /// Returns the write of a request to a `siblings` table, with a deletion of each row in its ranges.
+    async fn expand_ranges(
+        &self,
+        batch: &BatchPreparation,
+        request: &PutRequest,
+        deadline: MonoTime,
+    ) -> Result<SiblingWrite, Box<ClusterError>> {
+        let named = request.sibling_write(batch.time.wall)?;
+        let (mut reader, mut deletions) = (RangeReader::new(request, &named), PerRow::new());
+        while !reader.is_done() {
+            deletions.extend(reader.next_page(self, deadline).await?);
+            if deletions.len() > MUTATION_SIBLING_ROWS_MAX {
+                let message = format!(
+                    "a logged batch can delete at most {MUTATION_SIBLING_ROWS_MAX} rows of a partition in a table \
+                     with siblings: delete the range in a statement of its own"
+                );
+                return Err(not_applied(ErrorCode::TooLarge, message, request.consistency));
+            }
+        }
+        Ok(reader.finish(deletions))
+    }
+
+    async fn read_row(
+        &self,
+        batch: &BatchPreparation,
+        request: &PutRequest,
+        target: &RequestTarget,
+        row: &RowWrite,
+        deadline: MonoTime,
+    ) -> Result<ReadRow, Box<ClusterError>> {
+        let mut found = ReadRow { set: self.read_siblings(row, target, deadline).await?, is_complete: false };
+        let own = found.set.seen().dots().iter().filter(|dot| dot.actor == batch.open.id.actor);
+        let dots = own.filter(|dot| dot.counter <= batch.open.finished).count();
+        let is_due = dots >= DOTS_MAX || self.core.runtime.buggify("batch_dots_replaced_early");
+        if is_due && target.replicas.alive == target.replicas.all() {
+            let timeout = self.core.remaining(deadline) / 4;
+            let read =
+                GetRequest { consistency: Consistency::All, timeout, ..request.read_of(&row.key, None) };
+            if let Ok(Some(Record::Siblings(all))) = self.read_for(request, &read).await {
+                found.set.merge(&all);
+                found.is_complete = true;
+            }
+        }
+        let values = found.set.values().iter().flat_map(|(_, value)| &value.data).map(|data| data.len());
+        batch
+            .reserve(request, size_of::<RowWrite>() + row.key.as_bytes().len() + values.sum::<usize>())
+            .map(|()| found)
+    }
+
+    /// Builds the record of a part, with the batch's time and version.
+    pub(crate) fn version_part(
+        &self,
+        batch: &BatchPreparation,
+        part: &BatchPart<'_>,
+    ) -> Result<VersionedWrite, Box<ClusterError>> {
+        let (None, Some((write, rows))) = (&part.known, &part.siblings) else {
+            return Ok(self.stamp(part.request, part.known.clone(), batch.time));
+        };
+        let (table, dot, mut sets) = (&part.target.table.def, batch.open.id, PerRow::new());
+        for (row, ReadRow { set, is_complete }) in write.rows.iter().zip(rows) {
+            let mut update = RowUpdate::new(
+                table,
+                row,
+                set,
+                dot,
+                batch.time.written,
+                is_complete.then(|| self.core.folded_rows.get(table, &row.key)).flatten(),
+            );
+            update.check_limits(table, write, row, set, &self.core.large_siblings)?;
+            if *is_complete {
+                // Every finished batch that wrote this row was read. So a vector entry that ends before the first
+                // surviving one covers no version that is still needed.
+                let own =
+                    set.values().iter().map(|(other, _)| *other).filter(|other| other.actor == dot.actor);
+                let surviving = own.filter(|other| !update.supersedes.covers(*other));
+                let last = surviving
+                    .map(|other| other.counter.saturating_sub(1))
+                    .fold(batch.open.finished, u64::min);
+                update.supersedes.advance(dot.actor, last);
+            }
+            sets.push(update.detached());
+        }
+        Ok(VersionedWrite { record: write.join(sets), mark: WriteMark::Dot(dot), reason: MergeReason::Write })
+    }
+}

@@ -1,0 +1,77 @@
+//! The copies of a logged batch on other nodes.
+
+use crate::core::{ReplicationCore, decode_response};
+use crate::message::batch::{BatchId, BatchLogRequest, LoggedBatch};
+use crate::message::{Envelope, ReplicaRequest, ReplicaResponse};
+use crate::view::View;
+use crate::view::peer::PeerNode;
+use dunlin_transport::Lane;
+use futures::stream::{FuturesUnordered, Stream, StreamExt};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Number of other nodes to which a batch is sent. One response suffices, so a slow node does not delay it.
+const PEERS: usize = 2;
+/// Timeout for removing a batch from another node. If that fails, the node replays the batch.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns whether a record that `stored` of its `alive` live replicas have no longer needs the batch log,
+/// because it survives the loss of a node.
+pub(crate) fn has_enough_copies(stored: usize, alive: usize) -> bool {
+    stored >= alive.clamp(1, 2)
+}
+
+/// The other nodes on which a batch is logged.
+pub(crate) struct BatchPeers(Vec<Arc<PeerNode>>);
+
+impl BatchPeers {
+    /// Chooses live members that are not leaving: preferably serving ones, in this data centre, on other racks.
+    /// Ties go by the id, so that repeated attempts choose the same nodes.
+    pub fn choose(view: &View, id: BatchId) -> BatchPeers {
+        let Some(layout) = view.newest_layout() else {
+            return BatchPeers(Vec::new());
+        };
+        let mut peers: Vec<_> =
+            layout.members.iter().filter_map(|member| view.peers.get(&member.host)).collect();
+        let first = id.counter.checked_rem(peers.len() as u64).unwrap_or(0);
+        peers.rotate_left(first as usize);
+        peers.retain(|peer| peer.host != view.me && view.is_alive(peer.host));
+        let rack = view.peers.get(&view.me).map(|me| &me.rack);
+        peers.sort_by_key(|peer| {
+            (
+                view.not_serving.contains_key(&peer.host),
+                peer.data_center != view.data_center,
+                Some(&peer.rack) == rack,
+            )
+        });
+        BatchPeers(peers.into_iter().take(PEERS).cloned().collect())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Sends the batch, and returns whether one of the nodes has stored it durably.
+    pub async fn store(&self, core: &ReplicationCore, batch: &LoggedBatch, timeout: Duration) -> bool {
+        self.call(core, BatchLogRequest::Store(batch.clone()), timeout).any(std::future::ready).await
+    }
+
+    pub async fn remove(&self, core: &ReplicationCore, id: BatchId) {
+        self.call(core, BatchLogRequest::Remove(id), REMOVE_TIMEOUT).count().await;
+    }
+
+    fn call(
+        &self,
+        core: &ReplicationCore,
+        request: BatchLogRequest,
+        timeout: Duration,
+    ) -> impl Stream<Item = bool> + Send + use<> {
+        let (fence, request) = (core.views.peek().fence, ReplicaRequest::BatchLog(request));
+        let body = Envelope { from: core.me(), fence, request }.encode();
+        let calls =
+            self.0.iter().map(|peer| core.transport.call(peer.address, Lane::Request, body.clone(), timeout));
+        calls
+            .collect::<FuturesUnordered<_>>()
+            .map(|response| decode_response(response) == Ok(ReplicaResponse::BatchLogged))
+    }
+}

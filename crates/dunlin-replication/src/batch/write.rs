@@ -1,0 +1,225 @@
+//! Logged batches: writes to several partitions that are eventually applied in full or not at all.
+//!
+//! The coordinator builds the final record of every partition, stores them in the [batch log](crate::batch::log),
+//! and only then sends them to their replicas.
+
+use super::part::{BatchPart, BatchPreparation};
+use crate::batch::log::OpenBatch;
+use crate::batch::peers::BatchPeers;
+use crate::coordinator::{Coordinator, PutRequest};
+use crate::core::count;
+use crate::load::hot_keys::KeyAccess;
+use crate::message::batch::LoggedBatch;
+use crate::message::hints::Hint;
+use crate::quorum::errors::{not_applied, not_started_error, rejection_error};
+use crate::write::put_latest::VersionedWrite;
+use dunlin_types::error::WriteApplied;
+use dunlin_types::runtime::{boxed, timeout};
+use dunlin_types::{ClusterError, Durability, ErrorCode, Hlc, MonoTime};
+use futures::TryFutureExt;
+use futures::future::{join, join_all, try_join_all};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Number of partitions of a batch that are read or written at a time.
+const PARTS_IN_PARALLEL: usize = 128;
+
+/// Failure of a logged batch.
+#[derive(Debug)]
+pub struct BatchError {
+    /// Index of the request that failed; `None` if the batch could not be logged.
+    pub index: Option<usize>,
+    /// Whether the batch is logged, so that it will be applied in spite of the error.
+    pub is_logged: bool,
+    /// Cause of the failure. Its `applied` field refers to the whole batch.
+    pub error: Box<ClusterError>,
+}
+
+impl BatchError {
+    fn at(index: usize) -> impl Fn(Box<ClusterError>) -> BatchError {
+        move |error| BatchError { index: Some(index), is_logged: false, error }
+    }
+
+    fn logged(mut self) -> BatchError {
+        self.error.applied = Some(WriteApplied::Maybe);
+        BatchError { is_logged: true, ..self }
+    }
+}
+
+impl Coordinator {
+    /// Applies writes to distinct partitions with one timestamp. If any is applied, all eventually are, even if the
+    /// future is dropped or this node fails. A request's timeout applies to each step, and every write is fsynced.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Coordinator::put`] for any of the requests, or if the batch is too large or cannot be logged.
+    pub async fn put_logged(&self, requests: &[PutRequest]) -> Result<(), BatchError> {
+        let (core, started) = (&*self.core, self.core.runtime.mono());
+        let Some(first) = requests.first() else { return Ok(()) };
+        let _in_flight = core.foreground.enter(
+            &*core.runtime,
+            started,
+            (KeyAccess::Write, first.table.id, &first.mutation.partition),
+        );
+        // Purging relies on a record not being sent long after it was built.
+        let end = started.after(
+            requests
+                .iter()
+                .map(|request| request.timeout)
+                .fold(core.config.repair.purge_margin / 4, Duration::max),
+        );
+        let begin =
+            |time| BatchPreparation { open: self.hints.batches.begin(core.actor), time, bytes: 0.into() };
+        let mut batch = begin(self.write_time());
+        let mut parts = self.prepare_parts(&batch, requests, end).await?;
+        if let Some(latest) = parts.iter().filter_map(|part| part.latest).max() {
+            batch.time.written = core.clock.tick_after(latest, batch.time.wall);
+        }
+        let mut time = batch.time;
+        let Some(later) = self.log_and_send(batch, &parts, end).await?.filter(|later| *later >= time.written)
+        else {
+            return Ok(());
+        };
+        // As for a single write, one repetition with a later timestamp supersedes every acknowledged write.
+        time.written = core.clock.tick_after(later, core.runtime.wall());
+        parts.retain(BatchPart::adjusts_timestamp);
+        self.log_and_send(begin(time), &parts, end).await.map(drop).map_err(BatchError::logged)
+    }
+
+    fn step_deadline(&self, request: &PutRequest, end: MonoTime) -> MonoTime {
+        self.core.runtime.mono().after(request.timeout).min(end)
+    }
+
+    async fn prepare_parts<'a>(
+        &self,
+        batch: &BatchPreparation,
+        requests: &'a [PutRequest],
+        end: MonoTime,
+    ) -> Result<Vec<BatchPart<'a>>, BatchError> {
+        let mut parts = Vec::with_capacity(requests.len());
+        let prepare = |index: usize| async move {
+            let request = &requests[index];
+            batch.reserve(request, request.validate(batch.time.wall)?)?;
+            boxed(self.prepare_part(batch, (index, request), self.step_deadline(request, end))).await
+        };
+        for first in (0..requests.len()).step_by(PARTS_IN_PARALLEL) {
+            let indexes = (first..requests.len()).take(PARTS_IN_PARALLEL);
+            parts.extend(
+                try_join_all(indexes.map(|index| prepare(index).map_err(BatchError::at(index))))
+                    .await?
+                    .into_iter()
+                    .flatten(),
+            );
+            self.core.runtime.yield_now().await;
+        }
+        Ok(parts)
+    }
+
+    /// Logs the records of `parts` and replicates them. Returns the latest timestamp that a replica reported as
+    /// superseding one.
+    async fn log_and_send(
+        &self,
+        batch: BatchPreparation,
+        parts: &[BatchPart<'_>],
+        end: MonoTime,
+    ) -> Result<Option<Hlc>, BatchError> {
+        let Some(first) = parts.first() else { return Ok(None) };
+        let (mut writes, mut logged) = (Vec::new(), LoggedBatch { id: batch.open.id, writes: Vec::new() });
+        for part in parts {
+            let write = self.version_part(&batch, part).map_err(BatchError::at(part.index))?;
+            logged.writes.push(Hint {
+                created: batch.time.wall,
+                at: part.target.address(part.key.clone()),
+                record: write.record.clone(),
+            });
+            writes.push((part, write));
+            if writes.len() % PARTS_IN_PARALLEL == 0 {
+                self.core.runtime.yield_now().await;
+            }
+        }
+        let peers = self.log(Arc::new(logged), first.request, end).await.map_err(|error| BatchError {
+            index: None,
+            is_logged: false,
+            error,
+        })?;
+        let (mut superseded_by, mut copied) = (None, Vec::with_capacity(parts.len()));
+        for writes in writes.chunks(PARTS_IN_PARALLEL) {
+            for sent in join_all(writes.iter().map(|(part, write)| self.send_part(part, write, end))).await {
+                let (later, signal) = sent.map_err(BatchError::logged)?;
+                superseded_by = superseded_by.max(later);
+                copied.push(signal);
+            }
+        }
+        self.remove_when_copied(batch.open, peers, copied);
+        Ok(superseded_by)
+    }
+
+    /// Stores a batch durably on this node and, if another is up, on one more.
+    async fn log(
+        &self,
+        batch: Arc<LoggedBatch>,
+        request: &PutRequest,
+        end: MonoTime,
+    ) -> Result<BatchPeers, Box<ClusterError>> {
+        let (core, log, level) = (&*self.core, &self.hints.batches, request.consistency);
+        let left = core.remaining(self.step_deadline(request, end));
+        if left.is_zero() {
+            return Err(not_started_error(level));
+        }
+        log.add(core, Arc::clone(&batch), None).map_err(|rejection| {
+            let mut error = rejection_error(&rejection, level, self.retry_after_ms());
+            error.message =
+                "this node has no space for another logged batch: check `nodetool status`".to_owned();
+            error
+        })?;
+        count(&log.stats.coordinated);
+        let peers = BatchPeers::choose(&core.views.load(), batch.id);
+        let local = timeout(&*core.runtime, left, log.sync(core, batch.id));
+        let (local, is_copied) = join(local, peers.store(core, &batch, left)).await;
+        let (code, message) = match local {
+            Some(true) if is_copied || peers.is_empty() => return Ok(peers),
+            Some(true) => {
+                (ErrorCode::WriteTimeout, "no other node stored the batch in its batch log in time")
+            }
+            Some(false) => (ErrorCode::WriteFailure, "this node cannot write its batch log: see its log"),
+            None => (ErrorCode::WriteTimeout, "this node did not write its batch log in time"),
+        };
+        let mut error = not_applied(code, message, level);
+        error.applied = Some(WriteApplied::Maybe);
+        Err(error)
+    }
+
+    async fn send_part(
+        &self,
+        part: &BatchPart<'_>,
+        write: &VersionedWrite,
+        end: MonoTime,
+    ) -> Result<(Option<Hlc>, oneshot::Receiver<()>), BatchError> {
+        let (deadline, failed) = (self.step_deadline(part.request, end), BatchError::at(part.index));
+        if self.core.remaining(deadline).is_zero() {
+            return Err(failed(not_started_error(part.request.consistency)));
+        }
+        count(&self.core.stats.writes);
+        let mut fanout = self.fanout_for(part.request, &part.target, &part.key, write, deadline);
+        let (signal, copied) = oneshot::channel();
+        // The batch leaves the log when the replicas have responded, so a crash must not lose their part.
+        (fanout.write.durability, fanout.maybe_applied, fanout.copied) =
+            (Durability::Synced, true, Some(signal));
+        let result = fanout.run().await;
+        self.cache_request_id(&fanout, &part.target, result.is_ok());
+        Ok((result.map_err(failed)?.filter(|_| part.adjusts_timestamp()), copied))
+    }
+
+    /// Removes a batch from the logs in the background, if each of its records gets enough copies.
+    fn remove_when_copied(&self, open: OpenBatch, peers: BatchPeers, copied: Vec<oneshot::Receiver<()>>) {
+        let worker = Arc::clone(&self.background_calls);
+        self.background_calls.add(Box::pin(async move {
+            if try_join_all(copied).await.is_ok() {
+                worker.hints.batches.remove(open.id);
+                peers.remove(&worker.core, open.id).await;
+            }
+            drop(open);
+        }));
+    }
+}

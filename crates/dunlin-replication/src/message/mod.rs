@@ -1,0 +1,524 @@
+//! Internode messages about records: the requests on the `Request` and `Bulk` lanes, and their responses.
+//!
+//! Every request is wrapped in an [`Envelope`] that names the sender's layouts, so that a replica with newer
+//! information can reject it. The deadline is carried by the transport call.
+
+pub mod batch;
+pub mod hints;
+pub mod index;
+pub mod paxos;
+pub mod propose;
+mod rejection;
+pub mod repair;
+pub mod rows;
+pub mod scan;
+pub mod trace;
+pub mod watch;
+
+pub use rejection::ReplicaRejection;
+
+use crate::replica::store::{RecordPage, SnapshotRequest};
+use bytes::Bytes;
+use dunlin_ring::Fence;
+use dunlin_transport::codec::{self, CodecError};
+use dunlin_types::partition::Slice;
+use dunlin_types::{
+    ClusterError, Consistency, Context, Dot, Durability, Hlc, HostId, Key, KeyAddress, Record, RecordBytes,
+    TableId, Token, TokenRange,
+};
+use hints::{HintsRequest, HintsResponse};
+use repair::{RepairRequest, RepairResponse};
+use rows::RowWrite;
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+use std::sync::{Arc, LazyLock};
+
+/// Revision of the internode protocol, including membership messages. Existing messages never change. A new
+/// variant increments the revision, and is sent only once [`crate::view::View::revision`] has reached it.
+pub const REVISION: u32 = 9;
+
+/// An internode request with its sender and the ring layouts under which it was sent.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Envelope {
+    /// Host id of the sender.
+    pub from: HostId,
+    /// Ring layout versions that the sender uses, so that the receiver can reject an outdated request.
+    pub fence: Fence,
+    /// The request itself.
+    pub request: ReplicaRequest,
+}
+
+/// Request from one node to another.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum ReplicaRequest {
+    /// Coordinates a write to a `siblings` table. Not idempotent: never resent once it may have arrived.
+    Coordinate(Box<SiblingWrite>),
+    /// Merges a record into the replica. Idempotent.
+    Merge(MergeRequest),
+    /// Reads the replica's record for a key, or a slice of a partition.
+    Read(ReadRequest),
+    /// Reads a page of the replica's records.
+    Scan(ScanReplicaRequest),
+    /// Performs one step of an anti-entropy exchange.
+    Repair(RepairRequest),
+    /// Delivers hints to the receiver, or has it store them for another node. Idempotent.
+    Hints(HintsRequest),
+    /// Checks whether the replica has applied a write with a given request id.
+    LookupRequestId(RequestIdLookup),
+    /// Liveness check.
+    Ping,
+    /// Takes a snapshot of all tables.
+    Snapshot(SnapshotRequest),
+    /// Wraps the encoded [`Envelope`] of a traced request.
+    Traced(Bytes),
+    /// Fetches a trace from the node that recorded it.
+    TraceSession(trace::TraceId),
+    /// Changes the batch log.
+    BatchLog(batch::BatchLogRequest),
+    /// Executes one step of a client's scan.
+    ScanStep(Box<scan::ScanStepRequest>),
+    /// Executes one step of a Paxos acceptor. Unlike other requests, it may have taken effect even if it is
+    /// rejected.
+    Paxos(Box<paxos::PaxosRequest>),
+    /// Has the replica's proposer decide an operation.
+    Propose(Arc<propose::ProposeRequest>),
+    /// Reads for a poll of `WATCH`, or wakes one.
+    Watch(Box<watch::WatchMessage>),
+    /// Executes one step of a query that uses an index.
+    IndexStep(Box<index::IndexStepRequest>),
+}
+
+/// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct SiblingWrite {
+    /// Table to write to.
+    pub table: TableId,
+    /// Storage key of the only row, or the partition's prefix if the rows are written as a bundle.
+    pub key: Key,
+    /// Rows in ascending order. The response has the causal context of the last one.
+    pub rows: SmallVec<[RowWrite; 1]>,
+    /// Request id that makes a client's retry idempotent.
+    pub request_id: Option<RequestId>,
+    /// Consistency level: the number of acknowledgements to wait for.
+    pub consistency: Consistency,
+    /// Durability that a replica must reach before it acknowledges.
+    pub durability: Durability,
+}
+
+/// Reason for merging a record, which determines how a replica that is not an owner, or has a full disk,
+/// treats it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum MergeReason {
+    /// Client write: rejected if it was sent under an outdated ring layout, or if the disk is full.
+    Write,
+    /// Read repair, or a retry of an applied write: rejected under an outdated ring layout like a client
+    /// write, but accepted when the disk is too full for clients.
+    Repair,
+    /// Like [`MergeReason::Write`], for a `last_write_wins` write with the client's timestamp. That is never
+    /// adjusted, so the replica does not look for a later one.
+    TimestampedWrite,
+}
+
+/// Request to merge a record into a replica.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct MergeRequest {
+    /// Table, token and key of the record.
+    pub at: KeyAddress,
+    /// Encoded record to merge.
+    pub record: RecordBytes,
+    /// Durability that the replica must reach before it acknowledges.
+    pub durability: Durability,
+    /// Whether this is a client write or a repair.
+    pub reason: MergeReason,
+    /// Request id of the write with its dot or timestamp, for recognising retries; `None` if the client
+    /// supplied no id.
+    pub idempotent: Option<IdempotentWrite>,
+}
+
+/// Client-chosen id of one write, identical in all its retries.
+pub type RequestId = [u8; 16];
+
+/// Identifier of a write within a record, used to check whether the record covers that write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum WriteMark {
+    /// The write's dot, in a `siblings` table.
+    Dot(Dot),
+    /// The write's timestamp, in a `last_write_wins` table.
+    Time(Hlc),
+}
+
+impl WriteMark {
+    /// Returns the timestamp of a `last_write_wins` write.
+    pub(crate) fn time(self) -> Option<Hlc> {
+        if let WriteMark::Time(at) = self { Some(at) } else { None }
+    }
+
+    /// Returns whether `record` contains the write or a version that superseded it.
+    pub fn is_in(self, record: &Record) -> bool {
+        match (self, record) {
+            (WriteMark::Dot(dot), Record::Siblings(set)) => set.seen().covers(dot),
+            (WriteMark::Time(at), Record::Latest(latest)) => latest.value.written >= at,
+            (_, Record::Bundle(bundle)) => bundle.records().any(|member| self.is_in(member)),
+            _ => false,
+        }
+    }
+}
+
+/// A write's request id with its dot or timestamp, which replicas cache to deduplicate retries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct IdempotentWrite {
+    /// Request id supplied by the client.
+    pub id: RequestId,
+    /// Dot or timestamp that identifies the write in a record.
+    pub mark: WriteMark,
+}
+
+/// Request to look up a write by its request id.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct RequestIdLookup {
+    /// Table, token and key that the write addressed.
+    pub at: KeyAddress,
+    /// Request id to look up.
+    pub id: RequestId,
+    /// Key suffixes of the rows, if the write is a bundle in a `siblings` table; empty otherwise.
+    pub rows: Vec<Bytes>,
+}
+
+/// What a replica knows about the write with a given request id.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Lookup {
+    /// The replica does not know the id, or its record does not cover the write.
+    Unknown,
+    /// The replica has the write, or a version that superseded it later.
+    Applied(KnownWrite),
+    /// The replica already had a later timestamp when the `last_write_wins` write arrived.
+    Superseded,
+    /// The replica knows the id, but could not read the record in time.
+    Busy {
+        /// Suggested delay before retrying, in milliseconds.
+        retry_after_ms: u32,
+    },
+}
+
+/// A previously applied write, as found on a replica by its request id.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct KnownWrite {
+    /// Dot or timestamp that identifies the write.
+    pub mark: WriteMark,
+    /// The replica's current record, which covers the write. In a `last_write_wins` table with clustering columns,
+    /// where a range tombstone may have replaced it, this is an empty bundle and the caller rebuilds the write.
+    pub record: Record,
+}
+
+/// Request to read one key or one slice from a replica.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ReadRequest {
+    /// Table, token and key to read.
+    pub at: KeyAddress,
+    /// Form in which the record should be returned.
+    pub wanted: ReplicaReadKind,
+    /// Rows to read as a bundle. The key is then the prefix of their partition.
+    pub slice: Option<Slice>,
+}
+
+/// Form in which a replica returns a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ReplicaReadKind {
+    /// The full record.
+    Record,
+    /// The record's digest; a short record is returned in full instead.
+    Digest,
+    /// The record without its siblings' data; a short record is returned in full instead.
+    Versions,
+}
+
+/// Request to read a page of a token range from a replica, in (token, key) order.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ScanReplicaRequest {
+    /// Table to scan.
+    pub table: TableId,
+    /// Token range to scan.
+    pub range: TokenRange,
+    /// Exclusive start position, for paging.
+    pub after: Option<(Token, Key)>,
+    /// Maximum number of records in the page.
+    pub limit: u32,
+    /// Approximate maximum size of the page in bytes.
+    pub bytes: u32,
+}
+
+/// Digest of a record; `None` if the record is absent.
+pub type RecordDigest = Option<[u8; 16]>;
+
+/// Response to a [`ReplicaRequest`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum ReplicaResponse {
+    /// Response to `Coordinate`: the context for the client, or the write's error.
+    Coordinated(Result<Context, Box<ClusterError>>),
+    /// Response to `Merge`: the record is merged with the requested durability.
+    Merged {
+        /// For a client's `last_write_wins` write: the timestamp that the replica already had, if not earlier
+        /// than the write's.
+        superseded_by: Option<Hlc>,
+    },
+    /// Response to `Read`: the record, or `None` if the key is absent.
+    Record(Option<RecordBytes>),
+    /// Response to a `Read` that requested a digest.
+    Digest(RecordDigest),
+    /// Response to `Scan`: one page of records.
+    Page(RecordPage),
+    /// The request was rejected and nothing was applied.
+    Rejected(ReplicaRejection),
+    /// Response to `Repair`.
+    Repair(RepairResponse),
+    /// Response to `Hints`.
+    Hints(HintsResponse),
+    /// Response to `LookupRequestId`.
+    Lookup(Lookup),
+    /// Response to `Ping`.
+    Pong,
+    /// Response to `Snapshot`: `Ok` once the snapshot is durable, or an error message.
+    Snapshot(Result<(), String>),
+    /// Response to `Traced`: the encoded inner response and the spans recorded while handling it.
+    Traced(Bytes, Vec<trace::Span>),
+    /// Response to `TraceSession`; `None` if the trace is no longer stored.
+    TraceSession(Option<Arc<trace::TraceSession>>),
+    /// Response to `BatchLog`: the batch is stored durably, or removed.
+    BatchLogged,
+    /// Response to `ScanStep`.
+    ScanStep(Box<scan::ScanStepReply>),
+    /// Response to `Paxos`.
+    Paxos(Box<paxos::PaxosResponse>),
+    /// Response to `Propose`.
+    Proposed(propose::ProposeResult),
+    /// Response to `Watch`.
+    Watch(Box<watch::WatchReply>),
+    /// Response to `IndexStep`.
+    IndexStep(Box<index::IndexStepReply>),
+}
+
+/// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the
+/// request. The variant order must match, because both types share one encoding.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) enum RequestRef<'a> {
+    Coordinate(&'a SiblingWrite),
+    Merge(&'a MergeRequest),
+    Read { at: KeyAddress<&'a Key>, wanted: ReplicaReadKind, slice: Option<&'a Slice> },
+}
+
+impl RequestRef<'_> {
+    /// Encodes the request exactly as [`Envelope::encode`] would.
+    pub(crate) fn encode(self, from: HostId, fence: Fence) -> Bytes {
+        codec::encode_with_prefix(&from.0, &(fence, self))
+    }
+}
+
+impl Envelope {
+    /// Encodes the envelope for the transport.
+    pub fn encode(&self) -> Bytes {
+        codec::encode_with_prefix(&self.from.0, &(&self.fence, &self.request))
+    }
+
+    /// Decodes an envelope received from the transport.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bytes are truncated or malformed.
+    pub fn decode(bytes: &Bytes) -> Result<Envelope, CodecError> {
+        let (from, (fence, request)) = codec::decode_with_prefix(bytes)?;
+        Ok(Envelope { from: HostId(from), fence, request })
+    }
+}
+
+impl ReplicaResponse {
+    /// Returns the page of a response to `Scan`; `None` for any other response.
+    pub fn into_page(self) -> Option<RecordPage> {
+        if let ReplicaResponse::Page(page) = self { Some(page) } else { None }
+    }
+
+    /// Encodes the response for the transport.
+    pub fn encode(&self) -> Bytes {
+        /// Cached encoding of the response to almost every write.
+        static MERGED: LazyLock<Bytes> =
+            LazyLock::new(|| codec::encode(&ReplicaResponse::Merged { superseded_by: None }));
+        match self {
+            ReplicaResponse::Merged { superseded_by: None } => MERGED.clone(),
+            other => codec::encode(other),
+        }
+    }
+
+    /// Decodes a response received from the transport.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bytes are truncated or malformed.
+    pub fn decode(bytes: &Bytes) -> Result<ReplicaResponse, CodecError> {
+        codec::decode(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::hints::{Hint, HintOutcome, HintsPurpose};
+    use super::*;
+    use crate::replica::store::ScannedRecord;
+    use dunlin_ring::LayoutStamp;
+    use dunlin_types::record::SiblingSet;
+    use dunlin_types::{Actor, Generation, Micros, RecordValue};
+    use proptest::prelude::*;
+
+    fn record(data: Vec<u8>) -> Record {
+        let dot = Dot { actor: Actor { host: HostId([1; 16]), generation: Generation(5) }, counter: 7 };
+        let value =
+            RecordValue { written: Micros(1_700_000_000_000_000), expires: None, data: Some(data.into()) };
+        Record::Siblings(SiblingSet::detached(&Context::new(), dot, value))
+    }
+
+    fn envelope(request: ReplicaRequest) -> Envelope {
+        let fence = Fence { newest: LayoutStamp { version: 300, digest: u64::MAX }, read: 299 };
+        Envelope { from: HostId([9; 16]), fence, request }
+    }
+
+    fn merge(key: &str, data: Vec<u8>) -> Envelope {
+        envelope(ReplicaRequest::Merge(MergeRequest {
+            at: KeyAddress {
+                table: TableId(u64::MAX),
+                token: Token(u64::MAX),
+                key: Key::new(key.to_owned()).unwrap(),
+            },
+            record: RecordBytes::from_record(&record(data)),
+            durability: Durability::Synced,
+            reason: MergeReason::Write,
+            idempotent: None,
+        }))
+    }
+
+    #[test]
+    fn requests_and_responses_round_trip() {
+        let key = Key::new("k").unwrap();
+        let mut context = Context::new();
+        context.advance(Actor { host: HostId([1; 16]), generation: Generation(5) }, 9);
+        let requests = [
+            ReplicaRequest::Ping,
+            ReplicaRequest::Snapshot(SnapshotRequest {
+                name: "s".to_owned(),
+                created: Micros(1),
+                metadata: Bytes::from_static(b"{}"),
+            }),
+            ReplicaRequest::Coordinate(Box::new(SiblingWrite {
+                table: TableId(1),
+                key: key.clone(),
+                rows: smallvec::smallvec![RowWrite {
+                    key: key.clone(),
+                    value: Some(Bytes::from_static(b"v")),
+                    is_row: false,
+                    is_partial: false,
+                    expires: Some(Micros(4)),
+                    context: Some(context.clone()),
+                }],
+                request_id: Some([8; 16]),
+                consistency: Consistency::EachQuorum,
+                durability: Durability::Buffered,
+            })),
+            ReplicaRequest::Read(ReadRequest {
+                at: KeyAddress { table: TableId(1), token: Token(2), key: key.clone() },
+                wanted: ReplicaReadKind::Digest,
+                slice: None,
+            }),
+            ReplicaRequest::Scan(ScanReplicaRequest {
+                table: TableId(1),
+                range: TokenRange::ALL,
+                after: Some((Token(2), key.clone())),
+                limit: 10,
+                bytes: 20,
+            }),
+            ReplicaRequest::Repair(RepairRequest::Tables { layout: 4 }),
+            ReplicaRequest::Hints(HintsRequest {
+                purpose: HintsPurpose::Fallback(HostId([4; 16])),
+                hints: vec![Hint {
+                    created: Micros(4),
+                    at: KeyAddress { table: TableId(1), token: Token(2), key: key.clone() },
+                    record: record(vec![1]),
+                }],
+            }),
+            ReplicaRequest::LookupRequestId(RequestIdLookup {
+                at: KeyAddress { table: TableId(1), token: Token(2), key: key.clone() },
+                id: [7; 16],
+                rows: vec![Bytes::from_static(b"r")],
+            }),
+        ];
+        for request in requests {
+            let envelope = envelope(request);
+            assert_eq!(Envelope::decode(&envelope.encode()).unwrap(), envelope);
+            assert_eq!(
+                envelope.encode(),
+                codec::encode(&envelope),
+                "the encoding equals the derived encoding of the struct"
+            );
+            if let ReplicaRequest::Coordinate(request) = &envelope.request {
+                assert_eq!(
+                    RequestRef::Coordinate(request).encode(envelope.from, envelope.fence),
+                    envelope.encode()
+                );
+            }
+        }
+        let (at, wanted) =
+            (KeyAddress { table: TableId(1), token: Token(2), key: &key }, ReplicaReadKind::Digest);
+        let owned = KeyAddress { table: at.table, token: at.token, key: key.clone() };
+        let read = envelope(ReplicaRequest::Read(ReadRequest { at: owned, wanted, slice: None }));
+        assert_eq!(RequestRef::Read { at, wanted, slice: None }.encode(read.from, read.fence), read.encode());
+        let merge = merge("k", vec![1]);
+        let ReplicaRequest::Merge(request) = &merge.request else { panic!("{merge:?}") };
+        assert_eq!(RequestRef::Merge(request).encode(merge.from, merge.fence), merge.encode());
+        let entry =
+            ScannedRecord { token: Token(2), key, record: RecordBytes::from_record(&record(vec![1])) };
+        let responses = [
+            ReplicaResponse::Coordinated(Ok(context)),
+            ReplicaResponse::Coordinated(Err(Box::new(ClusterError::new(
+                dunlin_types::ErrorCode::Stale,
+                "m",
+            )))),
+            ReplicaResponse::Merged { superseded_by: None },
+            ReplicaResponse::Merged { superseded_by: Some(Micros(7)) },
+            ReplicaResponse::Lookup(Lookup::Applied(KnownWrite {
+                mark: WriteMark::Time(Micros(3)),
+                record: record(vec![2]),
+            })),
+            ReplicaResponse::Record(None),
+            ReplicaResponse::Record(Some(RecordBytes::from_record(&record(vec![3; 300])))),
+            ReplicaResponse::Digest(Some([4; 16])),
+            ReplicaResponse::Page(RecordPage { entries: vec![entry], more: true, resume: None }),
+            ReplicaResponse::Rejected(ReplicaRejection::StaleLayout(LayoutStamp { version: 4, digest: 5 })),
+            ReplicaResponse::Hints(HintsResponse {
+                outcomes: vec![HintOutcome::Accepted, HintOutcome::Rejected],
+                rate_bytes: 7,
+            }),
+        ];
+        for response in responses {
+            assert_eq!(ReplicaResponse::decode(&response.encode()).unwrap(), response);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn encoding_overhead_is_independent_of_value_size(data in prop::collection::vec(any::<u8>(), 0..2000)) {
+            let length = data.len();
+            let envelope = merge("key", data);
+            let bytes = envelope.encode();
+            prop_assert!(bytes.len() <= length + 160, "{} for {length}", bytes.len());
+            prop_assert_eq!(Envelope::decode(&bytes).unwrap(), envelope);
+        }
+
+        #[test]
+        fn malformed_bytes_do_not_panic(data: Vec<u8>, at: prop::sample::Index, byte: u8, cut: prop::sample::Index) {
+            let good = merge("key", data.clone()).encode();
+            let mut bad = good.to_vec();
+            let place = at.index(bad.len());
+            bad[place] = byte;
+            let _ = Envelope::decode(&bad.into());
+            prop_assert!(Envelope::decode(&good.slice(..cut.index(good.len()))).is_err());
+            let _ = Envelope::decode(&data.clone().into());
+            let _ = ReplicaResponse::decode(&data.into());
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Liveness checks based on request responses, which detect an unresponsive peer sooner than gossip does.
+//!
+//! If a write is forwarded to a replica that is down, its outcome is unknown and it must not be forwarded to
+//! another. A replica that has not responded very recently is therefore pinged first: a ping may safely be
+//! lost or sent to the next replica. After a missed ping no write waits for that replica; it is pinged in the
+//! background until it responds.
+
+use crate::core::ReplicationCore;
+use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::view::peer::PeerNode;
+use crate::view::{ReplicaSet, View};
+use dunlin_transport::Lane;
+use dunlin_types::HostId;
+use smallvec::SmallVec;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Minimum and maximum ping timeout. Between them, the timeout is [`PING_TIMEOUT_FACTOR`] times the peer's
+/// smoothed latency.
+const PING_TIMEOUT_MIN: Duration = Duration::from_millis(50);
+const PING_TIMEOUT_MAX: Duration = Duration::from_millis(500);
+const PING_TIMEOUT_FACTOR: u64 = 8;
+
+impl ReplicationCore {
+    /// Moves unresponsive replicas from the front of `order` to the back. The last candidate is not pinged,
+    /// because there is no alternative to it.
+    pub(crate) async fn order_by_liveness(
+        self: &Arc<Self>,
+        view: &Arc<View>,
+        replicas: &ReplicaSet,
+        mut order: SmallVec<[usize; 6]>,
+    ) -> SmallVec<[usize; 6]> {
+        if order.first().is_some_and(|first| replicas.hosts[*first] != self.me()) {
+            order.iter().for_each(|index| self.probe_in_background(view, replicas.hosts[*index]));
+        }
+        for _ in 1..order.len() {
+            if self.is_up(view, replicas.hosts[order[0]]).await {
+                break;
+            }
+            order.rotate_left(1);
+        }
+        order
+    }
+
+    /// Pings an unresponsive peer in the background, at a limited rate.
+    pub(crate) fn probe_in_background(self: &Arc<Self>, view: &Arc<View>, host: HostId) {
+        let Some(peer) = view.peers.get(&host).filter(|peer| peer.liveness.is_unresponsive()) else { return };
+        if peer.liveness.try_start_probe(self.runtime.mono()) {
+            let (core, view, peer) = (Arc::clone(self), Arc::clone(view), Arc::clone(peer));
+            let probe = async move { _ = core.ping(&view, &peer).await };
+            drop(self.runtime.spawn("liveness", Box::pin(probe)));
+        }
+    }
+
+    async fn is_up(&self, view: &View, host: HostId) -> bool {
+        let Some(peer) = view.peers.get(&host).filter(|_| host != self.me()) else {
+            return host == self.me();
+        };
+        let now = self.runtime.mono();
+        if peer.liveness.is_fresh(now) {
+            return true;
+        }
+        !peer.liveness.is_unresponsive() && self.ping(view, peer).await
+    }
+
+    async fn ping(&self, view: &View, peer: &PeerNode) -> bool {
+        let wait = Duration::from_nanos(peer.latency.nanos().saturating_mul(PING_TIMEOUT_FACTOR));
+        let body = Envelope { from: self.me(), fence: view.fence, request: ReplicaRequest::Ping }.encode();
+        match self.call(peer, Lane::Request, body, wait.clamp(PING_TIMEOUT_MIN, PING_TIMEOUT_MAX)).await {
+            Ok(ReplicaResponse::Rejected(ReplicaRejection::NotServing(_))) => false,
+            Ok(_) => true,
+            Err(_) => {
+                peer.liveness.record_timeout(self.runtime.mono());
+                self.runtime.event("replica_ping_failed", peer.host.short(), 0);
+                false
+            }
+        }
+    }
+}

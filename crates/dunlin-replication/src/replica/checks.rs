@@ -1,0 +1,58 @@
+//! The checks by which a replica admits or rejects a read or a write.
+
+use crate::core::ReplicationCore;
+use crate::message::ReplicaRejection;
+use crate::quorum::errors::rejection_of;
+use crate::replica::store::StoreError;
+use crate::view::View;
+use dunlin_ring::Fence;
+use dunlin_types::{HostId, TableId, Token};
+
+/// Checks that a write was not sent under an outdated ring layout, and that this node owns its token.
+/// Ownership is not checked if the sender has a newer layout, in which this node may be an owner.
+#[inline]
+pub(crate) fn check_write(
+    core: &ReplicationCore,
+    view: &View,
+    from: HostId,
+    fence: Fence,
+    table: TableId,
+    token: Token,
+) -> Result<(), ReplicaRejection> {
+    let table = view.table(table).ok_or(ReplicaRejection::UnknownTable)?;
+    core.views.check(view, (from, fence), Fence::check_write)?;
+    match fence.newest.version > view.fence.newest.version || view.owns(table, token, core.me()) {
+        true => Ok(()),
+        false => Err(ReplicaRejection::NotOwner(view.fence.newest)),
+    }
+}
+
+/// Checks that the sender of a read uses ring layouts compatible with this node's, and that this node
+/// owns all of `tokens`.
+#[inline]
+pub(crate) fn check_read(
+    core: &ReplicationCore,
+    view: &View,
+    from: HostId,
+    fence: Fence,
+    table: TableId,
+    tokens: &[Token],
+) -> Result<(), ReplicaRejection> {
+    let mine = view.fence.newest;
+    core.views.check(view, (from, fence), Fence::check_read)?;
+    let table = view.table(table).ok_or(ReplicaRejection::UnknownTable)?;
+    // Check ownership in layouts that the sender knows, so that a replacement node does not respond for
+    // the dead node whose address it took over.
+    match tokens.iter().all(|token| view.owns_for(fence.newest, table, *token, core.me())) {
+        true => Ok(()),
+        // This node may own the tokens in a layout that it has not received yet.
+        false if fence.newest.version > mine.version => Err(ReplicaRejection::Behind(mine)),
+        false => Err(ReplicaRejection::NotOwner(mine)),
+    }
+}
+
+/// Converts an error of the local store into the response to a request.
+pub(crate) fn store_rejection(core: &ReplicationCore, error: StoreError) -> ReplicaRejection {
+    let retry_after_ms = u32::try_from(core.config.retry_after.as_millis()).unwrap_or(u32::MAX);
+    rejection_of(error, retry_after_ms)
+}

@@ -1,0 +1,201 @@
+//! The local replica as used by both coordinator and replica: the store combined with the hybrid clock.
+
+use crate::message::ScanReplicaRequest;
+use crate::message::index::{IndexStepReply, IndexStepRequest};
+use crate::message::scan::{ScanStepReply, ScanStepRequest};
+use crate::replica::store::{ClientWrite, PinGuard, RecordPage, ReplicaStore, StoreError};
+use crate::trace::local_span;
+use dunlin_types::partition::{RawBundle, Slice};
+use dunlin_types::raw_record::{LwwView, RecordView};
+use dunlin_types::row::RawRow;
+use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
+use dunlin_types::{Durability, Hlc, HlcClock, KeyRef, RecordBytes, TableDef, TableId, TokenRange};
+use futures::FutureExt;
+use futures::future::try_join_all;
+use std::sync::Arc;
+
+/// The local store, wrapped to advance the hybrid clock on writes and to record trace spans.
+#[derive(Clone)]
+pub struct LocalReplica {
+    /// The underlying store.
+    pub store: Arc<dyn ReplicaStore>,
+    runtime: SharedRuntime,
+    clock: Arc<HlcClock>,
+}
+
+impl LocalReplica {
+    /// Creates a local replica over `store`.
+    pub fn new(store: Arc<dyn ReplicaStore>, runtime: SharedRuntime, clock: Arc<HlcClock>) -> LocalReplica {
+        LocalReplica { store, runtime, clock }
+    }
+
+    /// Returns a hybrid clock timestamp that is later than every write observed so far.
+    pub fn now(&self) -> Hlc {
+        self.clock.tick(self.runtime.wall())
+    }
+
+    /// Reads a record for a client, or a slice of the partition with the prefix `at`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the token's range has lost data that was not refetched yet, or the store cannot read the
+    /// record.
+    pub fn read(
+        &self,
+        at: KeyRef<'_>,
+        slice: Option<&Slice>,
+    ) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
+        let (table, range) = (at.table, TokenRange { first: at.token, last: at.token });
+        if let Err(error) = self.store.check_readable(table, range) {
+            return MaybeReady::ready(Err(error));
+        }
+        self.runtime.preemption_point("local_read");
+        let read = || slice.map_or_else(|| self.store.get_bytes(at), |slice| self.store.slice(at, slice));
+        // Checked again after the read: a range is marked as lost before any of its data is dropped.
+        match local_span("storage read", read) {
+            MaybeReady::Ready(found) => {
+                MaybeReady::ready(self.store.check_readable(table, range).and(found.into_inner()))
+            }
+            MaybeReady::Pending(found) => {
+                let store = Arc::clone(&self.store);
+                MaybeReady::Pending(Box::pin(
+                    found.map(move |found| store.check_readable(table, range).and(found)),
+                ))
+            }
+        }
+    }
+
+    /// Reads a record into memory for an update; see [`ReplicaStore::pin`].
+    pub(crate) fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
+        local_span("storage read", || self.store.pin(at))
+    }
+
+    /// Reads a page of a range for a client. Fails if the range has lost data that was not refetched yet.
+    pub(crate) async fn scan(&self, request: ScanReplicaRequest) -> Result<RecordPage, StoreError> {
+        let ScanReplicaRequest { table, range, after, limit, bytes } = request;
+        let read = || self.store.scan(table, range, after, limit.max(1) as usize, bytes as usize);
+        self.read_ranges("storage scan", table, &[range], read).await
+    }
+
+    /// Executes a step of a client's scan. Fails like [`LocalReplica::scan`].
+    pub(crate) async fn scan_step(
+        &self,
+        table: Arc<TableDef>,
+        request: ScanStepRequest,
+    ) -> Result<ScanStepReply, StoreError> {
+        let ranges = [request.source.tokens()];
+        self.read_ranges("storage scan", request.table, &ranges, || self.store.scan_step(table, request))
+            .await
+    }
+
+    /// Executes a step of an index query. Fails like [`LocalReplica::scan`].
+    pub(crate) async fn index_step(
+        &self,
+        table: Arc<TableDef>,
+        request: IndexStepRequest,
+    ) -> Result<IndexStepReply, StoreError> {
+        let ranges = request.tokens.clone();
+        self.read_ranges("storage index lookup", request.table, &ranges, || {
+            self.store.index_step(table, request)
+        })
+        .await
+    }
+
+    async fn read_ranges<T: Send + 'static>(
+        &self,
+        span: &'static str,
+        table: TableId,
+        ranges: &[TokenRange],
+        read: impl FnOnce() -> BoxFuture<'static, Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let check = || ranges.iter().try_for_each(|range| self.store.check_readable(table, *range));
+        check()?;
+        self.runtime.preemption_point("local_scan");
+        let found = local_span(span, read).await;
+        check().and(found)
+    }
+
+    /// Merges a record created by another coordinator (or by this one, in `last_write_wins` tables), and
+    /// advances the hybrid clock to its timestamp.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store rejects the record or cannot make it durable.
+    pub fn merge(
+        &self,
+        at: KeyRef<'_>,
+        record: &RecordBytes,
+        durability: Durability,
+    ) -> BoxFuture<'static, Result<(), StoreError>> {
+        // Undecodable bytes are rejected by the store.
+        if let Ok(view) = record.view() {
+            self.observe(view.written_max);
+        }
+        // The caller has checked the ring layout, which may change before the record is applied.
+        self.runtime.preemption_point("local_merge");
+        local_span("commit log write", || self.store.merge(at, record, durability))
+    }
+
+    /// Like [`LocalReplica::merge`] for a client's write with elements, but fails, and applies nothing, if a row
+    /// has reached the [size limit](RawRow::size_limit) for it.
+    pub(crate) fn merge_elements(
+        &self,
+        at: KeyRef<'_>,
+        record: &RecordBytes,
+        durability: Durability,
+    ) -> BoxFuture<'static, Result<(), StoreError>> {
+        let mut checks = Vec::new();
+        let mut check = |key: &[u8], limit| match self.store.check_row_size(KeyRef { key, ..at }, limit) {
+            MaybeReady::Ready(result) if result.clone().into_inner().is_ok() => {}
+            other => checks.push(other),
+        };
+        if let Some(limit) = size_limit(record.as_slice()) {
+            check(at.key, limit);
+        } else if let Ok(bundle) = RawBundle::parse(record.as_slice()) {
+            let rows =
+                bundle.members.iter().filter_map(|(suffix, member)| Some((suffix, size_limit(member)?)));
+            rows.for_each(|(suffix, limit)| check(&[at.key, suffix].concat(), limit));
+        }
+        if checks.is_empty() {
+            return self.merge(at, record, durability);
+        }
+        let (local, record, table, token, key) =
+            (self.clone(), record.clone(), at.table, at.token, at.key.to_vec());
+        Box::pin(async move {
+            try_join_all(checks).await?;
+            local.merge(KeyRef { table, token, key: &key }, &record, durability).await
+        })
+    }
+
+    /// Checks that the disk has enough free space to accept `record` as a client write.
+    pub(crate) fn check_space_for(&self, record: &RecordView) -> Result<(), StoreError> {
+        self.store.check_client_write(if record.tombstone {
+            ClientWrite::Deletion
+        } else {
+            ClientWrite::Value
+        })
+    }
+
+    /// Advances the hybrid clock to a write's timestamp.
+    pub(crate) fn observe(&self, written: Hlc) {
+        if self.clock.is_behind(written) {
+            self.clock.observe(written, self.runtime.wall());
+        }
+    }
+}
+
+/// Returns the size in bytes from which a row rejects this encoded `last_write_wins` write, if any.
+pub(crate) fn size_limit(record: &[u8]) -> Option<usize> {
+    let row = LwwView::parse(record).ok()?.filter(|view| view.is_row)?;
+    RawRow::open(row.value).ok()?.size_limit()
+}
+
+/// Interprets the result of [`ReplicaStore::written_since`] for a write. A record that is corrupt counts as
+/// absent, so that it can be overwritten; reads report the corruption. One that was not read remains an error,
+/// because the write might be acknowledged although that record supersedes it.
+pub(crate) fn later_write(found: Result<Option<Hlc>, StoreError>) -> Result<Option<Hlc>, StoreError> {
+    match found {
+        Err(StoreError::Corrupt(_) | StoreError::UnknownTable(_)) => Ok(None),
+        found => found,
+    }
+}

@@ -1,0 +1,502 @@
+//! Replica side of internode requests: checks ring layout and ownership, then operates on the local store.
+
+pub(crate) mod checks;
+pub mod index_step;
+pub mod local;
+pub(crate) mod record_page;
+pub mod scan_step;
+pub mod snapshot;
+pub mod store;
+
+use crate::coordinator::Coordinator;
+use crate::core::{ReplicationCore, count};
+use crate::message::batch::BatchLogRequest;
+use crate::message::paxos::PaxosRequest;
+use crate::message::propose::ProposeRequest;
+use crate::message::rows::added_cells;
+use crate::message::{
+    Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection,
+    ReplicaRequest, ReplicaResponse, ScanReplicaRequest, SiblingWrite,
+};
+use crate::paxos::acceptor::begin_step;
+use crate::paxos_table::check_repair_layout;
+use crate::readiness::Readiness;
+use crate::repair::Responder;
+use crate::replica::checks::{check_read, check_write, store_rejection};
+use crate::replica::local::later_write;
+use crate::replica::snapshot::snapshot_local;
+use crate::replica::store::StoreError;
+use crate::trace;
+use crate::view::unknown_tables::UnknownTables;
+use crate::watch::serve::serve_watch;
+use crate::write::local_update::CoordinateError;
+use bytes::Bytes;
+use dunlin_ring::{Fence, LayoutStamp};
+use dunlin_transport::{Incoming, Lane};
+use dunlin_types::runtime::{BoxFuture, MaybeReady, boxed};
+use dunlin_types::{
+    Hlc, HostId, Key, MonoTime, Record, RecordBytes, TableDef, TableId, Token, TokenRange, runtime,
+};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Record size in bytes up to which the full record is sent instead of its digest, because hashing it on both
+/// sides would cost more.
+const DIGEST_FROM_BYTES: usize = 256;
+
+/// Serves requests from other nodes on the `Request` and `Bulk` lanes. Cheap to clone.
+#[derive(Clone)]
+pub struct Replica {
+    core: Arc<ReplicationCore>,
+    coordinator: Coordinator,
+    readiness: Arc<Readiness>,
+    repair: Arc<Responder>,
+    unknown: Arc<UnknownTables>,
+}
+
+/// A request in progress. Merges and reads hold minimal state, because a node has thousands in flight and the
+/// state of a waiting request is no longer in the CPU cache.
+enum StartedRequest<'a> {
+    Merge(PendingMerge),
+    Read {
+        record: MaybeReady<Result<Option<RecordBytes>, StoreError>>,
+        table: TableId,
+        wanted: ReplicaReadKind,
+        /// Version of the ring layout that the sender reads from.
+        layout: u64,
+    },
+    Other(BoxFuture<'a, ReplicaResponse>),
+    Rejected(ReplicaRejection),
+}
+
+/// State of a merge that is waiting for the store.
+struct PendingMerge {
+    merged: BoxFuture<'static, Result<(), StoreError>>,
+    from: HostId,
+    fence: Fence,
+    table: TableId,
+    token: Token,
+    /// This node's newest ring layout when the write was admitted. If that changes during the merge, the
+    /// write is checked again.
+    checked: LayoutStamp,
+    /// Timestamp at or after that of the write which the key had before the merge, if the sender needs it.
+    superseded_by: MaybeReady<Result<Option<Hlc>, StoreError>>,
+    idempotent: Option<Box<(IdempotentWrite, Key)>>,
+}
+
+impl Replica {
+    /// Creates a replica that shares the coordinator's core. While the node is not ready it rejects forwarded
+    /// writes and pings, but still merges and returns records.
+    pub fn new(coordinator: Coordinator, readiness: Arc<Readiness>) -> Replica {
+        let core = Arc::clone(coordinator.core());
+        let repair = Arc::new(Responder::from_core(&core, &coordinator.observer));
+        Replica { core, coordinator, readiness, repair, unknown: Arc::default() }
+    }
+
+    /// Creates the replica of another worker of the same node, which has this coordinator.
+    pub fn for_worker(&self, coordinator: Coordinator) -> Replica {
+        Replica { core: Arc::clone(coordinator.core()), coordinator, ..self.clone() }
+    }
+
+    /// Returns this worker's coordinator.
+    pub fn coordinator(&self) -> &Coordinator {
+        &self.coordinator
+    }
+
+    /// Decodes and handles a call from another node, and returns the encoded response. Never panics on
+    /// malformed input.
+    pub async fn serve(&self, incoming: &Incoming) -> Bytes {
+        let (runtime, timeout) = (&self.core.runtime, incoming.timeout);
+        let started = match Envelope::decode(&incoming.body) {
+            Ok(Envelope { request: ReplicaRequest::Traced(inner), .. }) => {
+                let handle = move |envelope| self.handle(envelope, timeout);
+                StartedRequest::Other(boxed(trace::serve(runtime, self.core.me(), inner, handle)))
+            }
+            Ok(Envelope { from, fence, request: ReplicaRequest::Scan(request) })
+                if incoming.lane == Lane::Bulk =>
+            {
+                StartedRequest::Other(boxed(self.transfer_page(from, fence, request, timeout)))
+            }
+            // Fast path: all tables are known, so no schema exchange has to be awaited.
+            Ok(envelope) if self.unknown.are_resolved(&self.core, tables_of(&envelope.request)) => {
+                self.start(envelope, timeout)
+            }
+            Ok(envelope) => StartedRequest::Other(boxed(self.handle(envelope, timeout))),
+            Err(error) => {
+                tracing::warn!(peer = %incoming.peer_addr, %error, "failed to decode an internode request");
+                StartedRequest::Rejected(ReplicaRejection::Malformed)
+            }
+        };
+        self.finish(started).await.encode()
+    }
+
+    /// Serves one page of a range transfer, throttled according to client load.
+    async fn transfer_page(
+        &self,
+        from: HostId,
+        fence: Fence,
+        mut request: ScanReplicaRequest,
+        timeout: Duration,
+    ) -> ReplicaResponse {
+        let (runtime, foreground) = (&*self.core.runtime, &self.core.foreground);
+        let (limit, bytes) =
+            foreground.limit_page(runtime.mono(), (request.limit as usize, request.bytes as usize));
+        [request.limit, request.bytes] = [limit, bytes].map(|max| u32::try_from(max).unwrap_or(u32::MAX));
+        let response =
+            self.handle(Envelope { from, fence, request: ReplicaRequest::Scan(request) }, timeout).await;
+        if let ReplicaResponse::Page(page) = &response {
+            foreground.throttle(runtime, &page.entries).await;
+        }
+        response
+    }
+
+    /// Executes a request from another node and returns the response. The sender waits for at most `timeout`.
+    pub async fn handle(&self, envelope: Envelope, timeout: Duration) -> ReplicaResponse {
+        self.unknown.resolve(&self.core, tables_of(&envelope.request), envelope.from, timeout).await;
+        self.finish(self.start(envelope, timeout)).await
+    }
+
+    /// Starts a request, performing the part that needs no waiting.
+    fn start(&self, Envelope { from, fence, request }: Envelope, timeout: Duration) -> StartedRequest<'_> {
+        let started = match request {
+            ReplicaRequest::Merge(request) => self.merge(from, fence, request),
+            ReplicaRequest::Read(request) => self.read(from, fence, request, timeout),
+            ReplicaRequest::Paxos(request) => Ok(StartedRequest::Other(boxed(async move {
+                self.vote((from, fence), &request, timeout)
+                    .await
+                    .unwrap_or_else(|rejection| self.reject(rejection))
+            }))),
+            request => Ok(StartedRequest::Other(boxed(async move {
+                self.handle_other(from, fence, request, timeout)
+                    .await
+                    .unwrap_or_else(|rejection| self.reject(rejection))
+            }))),
+        };
+        started.unwrap_or_else(StartedRequest::Rejected)
+    }
+
+    async fn finish(&self, mut started: StartedRequest<'_>) -> ReplicaResponse {
+        let result = match &mut started {
+            StartedRequest::Merge(merging) => match (&mut merging.merged).await {
+                Ok(()) => {
+                    let superseded_by = later_write((&mut merging.superseded_by).await);
+                    self.finish_merge(merging, superseded_by)
+                }
+                Err(error) => Err(store_rejection(&self.core, error)),
+            },
+            StartedRequest::Read { record, table, wanted, layout } => match record.await {
+                Ok(record) => self.finish_read(*layout).map(|()| self.read_response(record, *table, *wanted)),
+                Err(error) => Err(store_rejection(&self.core, error)),
+            },
+            StartedRequest::Other(response) => Ok(response.await),
+            StartedRequest::Rejected(rejection) => Err(rejection.clone()),
+        };
+        result.unwrap_or_else(|rejection| self.reject(rejection))
+    }
+
+    fn reject(&self, rejection: ReplicaRejection) -> ReplicaResponse {
+        if matches!(
+            rejection,
+            ReplicaRejection::StaleLayout(_) | ReplicaRejection::Behind(_) | ReplicaRejection::NotOwner(_)
+        ) {
+            count(&self.core.stats.stale_layouts);
+        }
+        ReplicaResponse::Rejected(rejection)
+    }
+
+    /// Executes any request other than a merge, a single-key read or a vote.
+    async fn handle_other(
+        &self,
+        from: HostId,
+        fence: Fence,
+        request: ReplicaRequest,
+        timeout: Duration,
+    ) -> Result<ReplicaResponse, ReplicaRejection> {
+        match request {
+            ReplicaRequest::Coordinate(write) => {
+                self.check_serving()?;
+                self.coordinate(*write, (from, fence), timeout).await
+            }
+            ReplicaRequest::Propose(request) => self.propose(request, (from, fence), timeout).await,
+            ReplicaRequest::Watch(call) => {
+                let reply =
+                    serve_watch(&self.core, (from, fence), *call, self.check_serving().is_ok(), timeout);
+                Ok(ReplicaResponse::Watch(Box::new(boxed(reply).await?)))
+            }
+            ReplicaRequest::TraceSession(id) => Ok(ReplicaResponse::TraceSession(self.core.traces.get(id))),
+            ReplicaRequest::Ping => self.check_serving().map(|()| ReplicaResponse::Pong),
+            ReplicaRequest::Scan(_) | ReplicaRequest::ScanStep(_) | ReplicaRequest::IndexStep(_) => {
+                self.handle_scan((from, fence), request, timeout).await
+            }
+            ReplicaRequest::LookupRequestId(request) => {
+                let found = self.coordinator.lookup_request_id(&request, timeout).await;
+                found.map(ReplicaResponse::Lookup).map_err(|error| store_rejection(&self.core, error))
+            }
+            ReplicaRequest::Hints(request) => {
+                boxed(self.coordinator.hints.receive(&self.core, from, fence, request))
+                    .await
+                    .map(ReplicaResponse::Hints)
+            }
+            ReplicaRequest::BatchLog(request) => {
+                self.coordinator.hints.batches.receive(&self.core, request).await
+            }
+            ReplicaRequest::Repair(request) => {
+                check_repair_layout(&self.core, (from, fence), &request)?;
+                Ok(ReplicaResponse::Repair(boxed(self.repair.handle(from, request)).await))
+            }
+            ReplicaRequest::Snapshot(request) => {
+                Ok(ReplicaResponse::Snapshot(snapshot_local(&*self.core.local.store, request).await))
+            }
+            // Nested traces are invalid; merges, reads and votes are handled in `start`.
+            ReplicaRequest::Traced(_)
+            | ReplicaRequest::Merge(_)
+            | ReplicaRequest::Paxos(_)
+            | ReplicaRequest::Read(_) => Err(ReplicaRejection::Malformed),
+        }
+    }
+
+    async fn handle_scan(
+        &self,
+        sender: (HostId, Fence),
+        request: ReplicaRequest,
+        timeout: Duration,
+    ) -> Result<ReplicaResponse, ReplicaRejection> {
+        let local = &self.core.local;
+        match request {
+            ReplicaRequest::Scan(request) => {
+                let ranges = (request.table, &[request.range][..]);
+                self.scan(sender, ranges, timeout, |_| local.scan(request)).await.map(ReplicaResponse::Page)
+            }
+            ReplicaRequest::ScanStep(step) if step.is_valid() => {
+                let ranges = (step.table, &[step.source.tokens()][..]);
+                let reply = self.scan(sender, ranges, timeout, |table| local.scan_step(table, *step));
+                Ok(ReplicaResponse::ScanStep(Box::new(reply.await?)))
+            }
+            ReplicaRequest::IndexStep(step) if step.is_valid() => {
+                let ranges = (step.table, &step.tokens.clone()[..]);
+                let reply = self.scan(sender, ranges, timeout, |table| local.index_step(table, *step));
+                Ok(ReplicaResponse::IndexStep(Box::new(reply.await?)))
+            }
+            _ => Err(ReplicaRejection::Malformed),
+        }
+    }
+
+    fn check_serving(&self) -> Result<(), ReplicaRejection> {
+        self.readiness.not_ready_reason().map_or(Ok(()), |reason| Err(ReplicaRejection::NotServing(reason)))
+    }
+
+    async fn vote(
+        &self,
+        sender: (HostId, Fence),
+        request: &PaxosRequest,
+        timeout: Duration,
+    ) -> Result<ReplicaResponse, ReplicaRejection> {
+        self.check_serving()?;
+        let step = begin_step(&self.core, sender, request, self.core.runtime.mono().after(timeout)).await?;
+        Ok(ReplicaResponse::Paxos(Box::new(step.finish().await?)))
+    }
+
+    /// Returns a time shortly before the sender times out, so that it receives the detailed error.
+    fn forwarded_deadline(&self, timeout: Duration) -> MonoTime {
+        self.core.runtime.mono().after(timeout - (timeout / 10).min(Duration::from_millis(50)))
+    }
+
+    async fn propose(
+        &self,
+        request: Arc<ProposeRequest>,
+        sender: (HostId, Fence),
+        timeout: Duration,
+    ) -> Result<ReplicaResponse, ReplicaRejection> {
+        self.check_serving()?;
+        let deadline = self.forwarded_deadline(timeout);
+        self.coordinator.propose_forwarded(request, sender, deadline).await.map(ReplicaResponse::Proposed)
+    }
+
+    async fn coordinate(
+        &self,
+        write: SiblingWrite,
+        sender: (HostId, Fence),
+        timeout: Duration,
+    ) -> Result<ReplicaResponse, ReplicaRejection> {
+        let deadline = self.forwarded_deadline(timeout);
+        match self.coordinator.coordinate_forwarded(write, sender, deadline).await {
+            Ok(context) => Ok(ReplicaResponse::Coordinated(Ok(context))),
+            Err(CoordinateError::Failed(error)) => Ok(ReplicaResponse::Coordinated(Err(error))),
+            Err(CoordinateError::Rejected(rejection)) => Err(rejection),
+        }
+    }
+
+    fn merge(
+        &self,
+        from: HostId,
+        fence: Fence,
+        request: MergeRequest,
+    ) -> Result<StartedRequest<'_>, ReplicaRejection> {
+        let MergeRequest { at, record, durability, reason, idempotent } = request;
+        let (local, table, token) = (&self.core.local, at.table, at.token);
+        let checked = {
+            let view = self.core.views.peek();
+            check_write(&self.core, &view, from, fence, table, token)?;
+            view.fence.newest
+        };
+        let times = record.view().map_err(|_| ReplicaRejection::Malformed)?;
+        // Begun before the merge: afterwards the write would find its own timestamp. The earliest time counts,
+        // because a batch may mix the coordinator's timestamp with later ones of the client.
+        let superseded_by = match reason == MergeReason::Write && record.is_last_write_wins() {
+            true => local.store.written_since(at.borrowed(), times.written_min),
+            false => MaybeReady::ready(Ok(None)),
+        };
+        if reason != MergeReason::Repair {
+            local.check_space_for(&times).map_err(|error| store_rejection(&self.core, error))?;
+        }
+        let merged = match times.has_elements && reason != MergeReason::Repair {
+            true => local.merge_elements(at.borrowed(), &record, durability),
+            false => local.merge(at.borrowed(), &record, durability),
+        };
+        let idempotent = idempotent.map(|write| Box::new((write, at.key)));
+        Ok(StartedRequest::Merge(PendingMerge {
+            merged,
+            from,
+            fence,
+            table,
+            token,
+            checked,
+            superseded_by,
+            idempotent,
+        }))
+    }
+
+    /// Acknowledges a merge that the store has applied, unless a ring layout change in the meantime has made
+    /// the write outdated.
+    fn finish_merge(
+        &self,
+        merging: &PendingMerge,
+        superseded_by: Result<Option<Hlc>, StoreError>,
+    ) -> Result<ReplicaResponse, ReplicaRejection> {
+        let PendingMerge { from, fence, table, token, checked, .. } = *merging;
+        // Never `Overloaded`, which would tell the sender that nothing was applied.
+        let superseded_by = superseded_by.map_err(|error| {
+            ReplicaRejection::Failed(format!("cannot check the write against the stored timestamp: {error}"))
+        })?;
+        // A newer layout may have arrived during the merge, and its new owners may already have streamed from
+        // this replica. Acknowledging now would count a write that they lack (see `transfer`).
+        let now = self.core.views.peek();
+        if now.fence.newest != checked {
+            check_write(&self.core, &now, from, fence, table, token)?;
+        }
+        if let Some((write, key)) = merging.idempotent.as_deref() {
+            self.coordinator.requests.record_with_conflict(*write, table, key, superseded_by);
+        }
+        Ok(ReplicaResponse::Merged { superseded_by })
+    }
+
+    fn read(
+        &self,
+        from: HostId,
+        fence: Fence,
+        request: ReadRequest,
+        timeout: Duration,
+    ) -> Result<StartedRequest<'_>, ReplicaRejection> {
+        let ReadRequest { at, wanted, slice } = request;
+        if slice.as_ref().is_some_and(|slice| !slice.is_valid()) {
+            return Err(ReplicaRejection::Malformed);
+        }
+        check_read(&self.core, &self.core.views.peek(), from, fence, at.table, &[at.token])?;
+        let record = match self.core.local.read(at.borrowed(), slice.as_ref()) {
+            // Dropped when the sender stops waiting, so that an overloaded disk does not serve abandoned reads.
+            MaybeReady::Pending(read) => {
+                let shared = self.core.runtime.clone();
+                MaybeReady::Pending(Box::pin(async move {
+                    runtime::timeout(&*shared, timeout, read).await.unwrap_or(Err(StoreError::Overloaded))
+                }))
+            }
+            ready => ready,
+        };
+        Ok(StartedRequest::Read { record, table: at.table, wanted, layout: fence.read })
+    }
+
+    /// Checks, after reading for a sender that reads from the ring layout with version `layout`, that this
+    /// node has not moved on to a later one. It may otherwise have deleted the range before the read.
+    fn finish_read(&self, layout: u64) -> Result<(), ReplicaRejection> {
+        let mine = self.core.views.peek().fence;
+        if layout < mine.read { Err(ReplicaRejection::StaleLayout(mine.newest)) } else { Ok(()) }
+    }
+
+    fn read_response(
+        &self,
+        record: Option<RecordBytes>,
+        table: TableId,
+        wanted: ReplicaReadKind,
+    ) -> ReplicaResponse {
+        let is_long = record.as_ref().is_some_and(|record| record.length() > DIGEST_FROM_BYTES);
+        let shortens = || is_long || self.core.runtime.buggify("digest_of_short");
+        match wanted {
+            ReplicaReadKind::Digest if shortens() => {
+                ReplicaResponse::Digest(record.as_ref().map(RecordBytes::digest))
+            }
+            ReplicaReadKind::Versions if shortens() => match self.core.views.peek().table(table) {
+                Some(table) => ReplicaResponse::Record(record.map(|record| without_data(record, &table.def))),
+                None => ReplicaResponse::Record(record),
+            },
+            _ => ReplicaResponse::Record(record),
+        }
+    }
+
+    /// Runs `read` with the table's definition, if this node may serve the ranges to the sender.
+    async fn scan<T, F: Future<Output = Result<T, StoreError>> + Send>(
+        &self,
+        (from, fence): (HostId, Fence),
+        (table, ranges): (TableId, &[TokenRange]),
+        timeout: Duration,
+        read: impl FnOnce(Arc<TableDef>) -> F,
+    ) -> Result<T, ReplicaRejection> {
+        let view = self.core.views.load();
+        // A range may span several vnodes. Checking its ends suffices, because the coordinator groups
+        // vnodes by owners.
+        let ends: Vec<_> = ranges.iter().flat_map(|range| [range.first, range.last]).collect();
+        check_read(&self.core, &view, from, fence, table, &ends)?;
+        let page = read(Arc::clone(&view.table(table).ok_or(ReplicaRejection::UnknownTable)?.def));
+        // The store reads ranges one at a time, so a scan whose sender has timed out must leave the queue.
+        let page = runtime::timeout(&*self.core.runtime, timeout, page).await;
+        let page = page.ok_or_else(|| ReplicaRejection::Failed("the scan timed out".into()))?;
+        let page = page.map_err(|error| store_rejection(&self.core, error))?;
+        self.finish_read(fence.read)?;
+        Ok(page)
+    }
+}
+
+/// Strips the sibling data from a record, for [`ReplicaReadKind::Versions`]. A corrupt record is returned
+/// unchanged and is rejected by the coordinator.
+fn without_data(record: RecordBytes, table: &TableDef) -> RecordBytes {
+    let Ok(Record::Siblings(mut set)) = record.decode() else { return record };
+    // The coordinator may not know yet that a column was added, and must learn that there are cells to inherit.
+    let kept: Vec<_> = added_cells(&set, table).map(|(dot, _)| dot).collect();
+    set.strip_data(&kept);
+    RecordBytes::from_record(&Record::Siblings(set))
+}
+
+/// Returns the tables that must be in the local schema to serve a request.
+fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
+    let (one, hints) = match request {
+        ReplicaRequest::Coordinate(request) => (Some(request.table), None),
+        ReplicaRequest::Merge(MergeRequest { at, .. }) | ReplicaRequest::Read(ReadRequest { at, .. }) => {
+            (Some(at.table), None)
+        }
+        ReplicaRequest::Scan(request) => (Some(request.table), None),
+        ReplicaRequest::ScanStep(request) => (Some(request.table), None),
+        ReplicaRequest::IndexStep(request) => (Some(request.table), None),
+        ReplicaRequest::Paxos(request) => (Some(request.at.table.paxos()), None),
+        ReplicaRequest::Watch(call) => (call.action.range().map(|(table, _)| table), None),
+        ReplicaRequest::Hints(request) => (None, Some(&request.hints)),
+        ReplicaRequest::BatchLog(BatchLogRequest::Store(batch)) => (None, Some(&batch.writes)),
+        ReplicaRequest::LookupRequestId(_)
+        | ReplicaRequest::BatchLog(BatchLogRequest::Remove(_))
+        | ReplicaRequest::Repair(_)
+        | ReplicaRequest::Propose(_)
+        | ReplicaRequest::Ping
+        | ReplicaRequest::TraceSession(_)
+        | ReplicaRequest::Snapshot(_)
+        | ReplicaRequest::Traced(_) => (None, None),
+    };
+    one.into_iter().chain(hints.into_iter().flatten().map(|hint| hint.at.table))
+}

@@ -1,0 +1,266 @@
+//! A replica's side of one step of a scan: where it ends, its digest, and the records that it returns.
+//!
+//! The end and the digest depend only on the records and the limits, never on the filter. Replicas with equal
+//! digests therefore hold the same rows, and what one of them has filtered is what filtering their merge gives.
+
+use crate::message::scan::{ScanBatch, ScanOutput, ScanStepReply, ScanStepRequest};
+use crate::replica::store::{ScannedRecord, StoreError};
+use bytes::Bytes;
+use dunlin_types::partition::key::STATICS;
+use dunlin_types::partition::{Cut, KeyRanges, RawBundle, Slice};
+use dunlin_types::{Key, Record, RecordBytes, Token};
+use std::ops::ControlFlow;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
+
+/// A filter's decision about one record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RowVerdict {
+    /// The record cannot contribute to the result.
+    Skip,
+    /// The record is a matching row, of which only the number is needed.
+    Count,
+    /// The coordinator must see the record.
+    Return,
+    /// The record is a static row that is needed only if a row of its partition is returned.
+    ReturnWithRows,
+}
+
+/// Builds the response to a step from the records that a store reads. Does not allocate for each record.
+pub struct StepBuilder<'a, F> {
+    request: &'a ScanStepRequest,
+    filter: F,
+    /// Sum of the hashes of the records. Their keys determine their order.
+    digest: u128,
+    /// The result without its entries and last position.
+    batch: ScanBatch,
+    examined_bytes: usize,
+    /// Number of range tombstones, and of rows that they cover.
+    hidden: u32,
+    last: (Token, Vec<u8>),
+    /// Keys and records to return.
+    buffer: Vec<u8>,
+    /// Token of each of them, and where its key and its record end in `buffer`.
+    ends: Vec<(Token, usize, usize)>,
+    /// Whether the last of them is a static row that no row has needed yet.
+    has_unused_statics: bool,
+}
+
+impl<'a, F: FnMut(&[u8], &[u8]) -> RowVerdict> StepBuilder<'a, F> {
+    /// Starts a step. `filter` is called with the key and record of each static row and row, in order.
+    pub fn new(request: &'a ScanStepRequest, filter: F) -> StepBuilder<'a, F> {
+        StepBuilder {
+            request,
+            filter,
+            digest: 0,
+            batch: ScanBatch::default(),
+            examined_bytes: 0,
+            hidden: 0,
+            last: (Token(0), Vec::new()),
+            buffer: Vec::new(),
+            ends: Vec::new(),
+            has_unused_statics: false,
+        }
+    }
+
+    /// Adds the next record, or `None` for a row that a range tombstone covers. Breaks if the step is full.
+    #[inline]
+    pub fn add(&mut self, token: Token, key: &[u8], record: Option<&[u8]>) -> ControlFlow<()> {
+        // Range tombstones are not compared: if replicas show the same rows, none covers a row of another.
+        let record = record.filter(|record| !Record::is_range_tombstones(record));
+        self.examined_bytes += record.map_or(0, |record| key.len() + record.len());
+        // Ending a little early, between two partitions, saves the step that would read the rest of one.
+        let begins_partition = token != self.last.0;
+        let limit = |max: u32| if begins_partition { max - max / 8 } else { max };
+        self.batch.more = self.batch.examined >= limit(self.request.records)
+            || self.batch.examined > 0 && self.examined_bytes > limit(self.request.bytes) as usize
+            || self.hidden >= ScanStepRequest::RECORDS_MAX;
+        if self.batch.more {
+            self.batch.ends_partition = begins_partition;
+            return ControlFlow::Break(());
+        }
+        self.last.0 = token;
+        key.clone_into(&mut self.last.1);
+        match record {
+            Some(record) => {
+                self.batch.examined += 1;
+                self.hash_and_filter(token, key, record);
+            }
+            None => self.hidden += 1,
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Adds the static row and the rows of one partition, which `read` returns in slices.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `read` does, or returns a malformed bundle.
+    pub fn add_partition(
+        &mut self,
+        (token, prefix): (Token, &Key),
+        ranges: &KeyRanges,
+        reversed: bool,
+        mut read: impl FnMut(&Slice) -> Result<Option<Bytes>, StoreError>,
+    ) -> Result<(), StoreError> {
+        let (mut slice, prefix) = (Slice { reversed, ..Slice::new(ranges.clone()) }, prefix.as_bytes());
+        let mut key = [prefix, &[STATICS]].concat();
+        for number in 0..self.request.records.div_ceil(Slice::ROWS_MAX) {
+            slice.rows = (self.request.records - self.batch.examined).min(Slice::ROWS_MAX);
+            let Some(bytes) = read(&slice)? else { return Ok(()) };
+            let bundle = RawBundle::parse(&bytes)?;
+            if let Some(statics) = bundle.get(&[STATICS]).filter(|_| number == 0) {
+                self.hash_and_filter(token, &key, statics);
+            }
+            let mut rows = bundle.rows().iter();
+            while let Some((suffix, record)) = if reversed { rows.next_back() } else { rows.next() } {
+                key.truncate(prefix.len());
+                key.extend_from_slice(suffix);
+                if self.add(token, &key, Some(record)).is_break() {
+                    return Ok(());
+                }
+            }
+            let Some(cut) = &bundle.cut else { return Ok(()) };
+            self.last = (token, [prefix, last_row(cut)].concat());
+            slice.ranges = cut.remaining(ranges);
+        }
+        self.batch.more = true;
+        Ok(())
+    }
+
+    fn hash_and_filter(&mut self, token: Token, key: &[u8], record: &[u8]) {
+        self.hash(key, record);
+        let verdict = (self.filter)(key, record);
+        match verdict {
+            _ if matches!(self.request.output, ScanOutput::Digest) => {}
+            RowVerdict::Skip => {}
+            RowVerdict::Count => self.batch.counted += 1,
+            RowVerdict::Return | RowVerdict::ReturnWithRows => {
+                self.drop_unused_statics(Some(token));
+                self.buffer.extend_from_slice(key);
+                self.buffer.extend_from_slice(record);
+                self.ends.push((token, self.buffer.len() - record.len(), self.buffer.len()));
+                self.has_unused_statics = verdict == RowVerdict::ReturnWithRows;
+            }
+        }
+    }
+
+    /// Removes a static row that was not needed, unless the record to be returned `next` has its token.
+    fn drop_unused_statics(&mut self, next: Option<Token>) {
+        if self.has_unused_statics && self.ends.pop_if(|(token, ..)| Some(*token) != next).is_some() {
+            self.buffer.truncate(self.ends.last().map_or(0, |(.., end)| *end));
+        }
+    }
+
+    fn hash(&mut self, key: &[u8], record: &[u8]) {
+        self.digest = self.digest.wrapping_add(xxh3_128_with_seed(record, xxh3_64(key)));
+    }
+
+    /// Returns the response.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a key that was added has an invalid length.
+    pub fn finish(mut self) -> Result<ScanStepReply, StoreError> {
+        let last = Bytes::from(std::mem::take(&mut self.last.1));
+        if self.batch.more {
+            self.hash(&last, &[self.batch.ends_partition.into()]);
+        }
+        let digest = self.digest.to_le_bytes();
+        if matches!(self.request.output, ScanOutput::Digest) {
+            return Ok(ScanStepReply { digest, batch: None });
+        }
+        self.drop_unused_statics(None);
+        let (buffer, mut start, mut batch) = (Bytes::from(self.buffer), 0, self.batch);
+        batch.entries.reserve_exact(self.ends.len());
+        for (token, middle, end) in self.ends {
+            let key = stored_key(buffer.slice(start..middle))?;
+            batch.entries.push(ScannedRecord {
+                token,
+                key,
+                record: RecordBytes::new(buffer.slice(middle..end)),
+            });
+            start = end;
+        }
+        if !last.is_empty() {
+            batch.last = Some((self.last.0, stored_key(last)?));
+        }
+        Ok(ScanStepReply { digest, batch: Some(batch) })
+    }
+}
+
+pub(crate) fn stored_key(key: Bytes) -> Result<Key, StoreError> {
+    Key::new(key).map_err(|error| StoreError::Corrupt(error.to_string()))
+}
+
+/// Returns the suffix from which [`Cut::after_row`] has made the cut of a slice.
+pub(crate) fn last_row(cut: &Cut) -> &[u8] {
+    match cut {
+        Cut::Before(successor) => successor.strip_suffix(&[0]).unwrap_or(successor),
+        Cut::From(row) => row,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::scan::ScanSource;
+    use RowVerdict::{Count, Return, ReturnWithRows, Skip};
+    use dunlin_types::{TableId, TokenRange};
+
+    /// Runs a step of up to 6 records and 40 bytes. A key's first byte is its token; an empty record is covered.
+    fn step(records: &[(&str, &str)], output: ScanOutput, verdicts: &[RowVerdict]) -> ScanStepReply {
+        let source = ScanSource::Tokens { range: TokenRange::ALL, after: None };
+        let request = ScanStepRequest { table: TableId(1), source, records: 6, bytes: 40, output };
+        let mut verdicts = verdicts.iter().copied();
+        let mut builder = StepBuilder::new(&request, |_, _| verdicts.next().unwrap_or(Return));
+        let _ = records.iter().try_for_each(|(key, record)| {
+            let (key, record) = (key.as_bytes(), Some(record.as_bytes()).filter(|record| !record.is_empty()));
+            builder.add(Token(key[0].into()), key, record)
+        });
+        builder.finish().unwrap()
+    }
+
+    fn digest(records: &[(&str, &str)]) -> [u8; 16] {
+        step(records, ScanOutput::Digest, &[]).digest
+    }
+
+    #[test]
+    fn filter_changes_neither_the_digest_nor_the_end() {
+        let records = ["a0", "a1", "b0", "b1", "b2", "c0", "c1"].map(|key| (key, "v"));
+        let verdicts = [ReturnWithRows, Skip, ReturnWithRows, Return, Count, ReturnWithRows];
+        let reply = step(&records, ScanOutput::All, &verdicts);
+        assert_eq!(reply.digest, digest(&records));
+        let batch = reply.batch.unwrap();
+        assert!(batch.entries.iter().map(|entry| entry.key.as_bytes()).eq([b"b0", b"b1"]));
+        assert_eq!((batch.examined, batch.counted, batch.more), (6, 1, true));
+        assert_eq!(batch.last.unwrap().1.as_bytes(), b"c0");
+    }
+
+    #[test]
+    fn digest_covers_every_visible_record_and_the_end() {
+        let long = "v".repeat(5000);
+        assert_eq!(digest(&[("a", ""), ("b", "v"), ("c", "")]), digest(&[("b", "v")]));
+        assert_ne!(digest(&[("a", "bc")]), digest(&[("ab", "c")]));
+        assert_ne!(digest(&[("a", &long)]), digest(&[("b", &long)]));
+        assert_ne!(digest(&[("a", "v"), ("b", &long)]), digest(&[("a", "v")]));
+    }
+
+    #[test]
+    fn nearly_full_step_ends_between_partitions() {
+        let long = "v".repeat(32);
+        let end = |records: &[(&str, &str)]| {
+            let batch = step(records, ScanOutput::All, &[]).batch.unwrap();
+            (batch.examined, batch.ends_partition)
+        };
+        assert_eq!(end(&[("a0", &long), ("b0", "v"), ("b1", &long)]), (1, true));
+        assert_eq!(end(&[("a0", &long), ("a1", "v"), ("a2", &long)]), (2, false));
+        // A replica that has one more row of the partition must not agree.
+        assert_ne!(digest(&[("a0", &long), ("a1", &long)]), digest(&[("a0", &long), ("b0", &long)]));
+    }
+
+    #[test]
+    fn step_ends_among_many_covered_rows() {
+        let batch = step(&vec![("a", ""); 10_000], ScanOutput::All, &[]).batch.unwrap();
+        assert!(batch.more && batch.last.is_some() && batch.entries.is_empty());
+    }
+}

@@ -1,0 +1,446 @@
+//! The `ReplicaStore` interface to a node's local data, which also determines where blocking work runs.
+//!
+//! In production, commits run on a dedicated thread with group commit. The simulator runs them inline in
+//! virtual time. Both are built on `dunlin_storage::Engine`.
+
+pub(crate) use crate::replica::record_page::all_decodable;
+pub use crate::replica::record_page::{RecordPage, ScannedRecord};
+
+use crate::message::index::{IndexStepReply, IndexStepRequest};
+use crate::message::scan::{ScanStepReply, ScanStepRequest};
+use bytes::Bytes;
+use dunlin_types::codec::DecodeError;
+use dunlin_types::error::{ErrorCode, WriteApplied};
+use dunlin_types::limits::MUTATION_BYTES_MAX;
+use dunlin_types::partition::Bundle;
+use dunlin_types::partition::Slice;
+use dunlin_types::runtime::{BoxFuture, MaybeReady};
+use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
+use dunlin_types::{
+    ClusterError, Durability, Hlc, Key, KeyRef, Micros, Record, RecordBytes, TableDef, TableId, Token,
+    TokenRange,
+};
+use std::sync::Arc;
+
+/// Kind of client write, for disk space checks. The last free space is reserved for deletions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ClientWrite {
+    /// Write of a value.
+    Value,
+    /// Write of a tombstone.
+    Deletion,
+}
+
+/// Error from the local store. A failed write applied nothing unless the variant says otherwise.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StoreError {
+    /// The table is unknown on this node: its schema has not arrived yet, or it was dropped.
+    #[error("table {0} is unknown on this node")]
+    UnknownTable(TableId),
+    /// The commit log failed and was closed. Writes are rejected; reads still work.
+    #[error("the store takes no writes: {0}")]
+    ReadOnly(String),
+    /// The node is shutting down.
+    #[error("this node is stopping")]
+    Stopping,
+    /// The disk is too full for client writes.
+    #[error("the disk is full: {0}")]
+    DiskFull(String),
+    /// A queue is full, or the commit log, flushes or compactions are behind. Nothing was applied; retry later.
+    #[error("the store is overloaded")]
+    Overloaded,
+    /// A write was appended to the commit log, but the store could not complete it or wait for the log. The
+    /// write may or may not be durable.
+    #[error("the write may or may not be durable: {0}")]
+    Unconfirmed(String),
+    /// A read failed or found corruption; the data must be read from another replica.
+    #[error("read failed: {0}")]
+    Corrupt(String),
+    /// An update needs a record that is not in memory. Call [`ReplicaStore::pin`], then repeat the update.
+    #[error("the record is not in memory")]
+    NotInMemory,
+    /// A row is too large for a client to add elements to it.
+    #[error("the row is too large")]
+    RowTooLarge,
+    /// The update function rejected the write; nothing was written.
+    #[error("the update was rejected: {0:?}")]
+    Rejected(Box<ClusterError>),
+}
+
+/// Treats undecodable stored bytes as corruption.
+impl From<DecodeError> for StoreError {
+    fn from(error: DecodeError) -> StoreError {
+        StoreError::Corrupt(error.to_string())
+    }
+}
+
+/// Request to take a snapshot of all tables.
+#[derive(Clone, PartialEq, Debug, serde::Serialize, serde::Deserialize)]
+pub struct SnapshotRequest {
+    /// Name of the snapshot.
+    pub name: String,
+    /// Creation time, by the clock of the requesting node.
+    pub created: Micros,
+    /// Metadata stored with the snapshot, describing its origin.
+    pub metadata: Bytes,
+}
+
+/// The caller's part of a read-modify-write. Its methods run under the token's mutex, which every write of the
+/// token takes, so they must be fast and must neither block nor call the store. Each is called at most once.
+pub trait RecordUpdate {
+    /// Returns the key suffixes of the rows to update, if the key is a partition's prefix. The current record
+    /// is then a bundle of those that exist.
+    fn members(&self) -> &[Bytes] {
+        &[]
+    }
+
+    /// Returns the record to merge into the current one.
+    ///
+    /// # Errors
+    ///
+    /// An error rejects the update, and is returned as [`StoreError::Rejected`].
+    fn change(&mut self, present: Option<Record>) -> Result<Record, Box<ClusterError>>;
+
+    /// Called once that record has been merged, though it may not be durable yet. Not called if that fails.
+    fn applied(&mut self) {}
+}
+
+impl<F: FnMut(Option<Record>) -> Result<Record, Box<ClusterError>>> RecordUpdate for F {
+    fn change(&mut self, present: Option<Record>) -> Result<Record, Box<ClusterError>> {
+        self(present)
+    }
+}
+
+/// Returns the current record of an update of `key`, reading stored records with `get`.
+///
+/// # Errors
+///
+/// Fails with the first error of `get`, or rejects an update whose rows are too large to rewrite together.
+pub fn read_for_update(
+    key: &[u8],
+    update: &dyn RecordUpdate,
+    get: impl Fn(&[u8]) -> Result<Option<Record>, StoreError>,
+) -> Result<Option<Record>, StoreError> {
+    let suffixes @ [_, ..] = update.members() else { return get(key) };
+    let (mut members, mut bytes) = (Vec::with_capacity(suffixes.len()), 0);
+    for suffix in suffixes {
+        // Checked first, so that a single row of any size can be overwritten.
+        check_rows_read(bytes).map_err(StoreError::Rejected)?;
+        if let Some(record) = get(&[key, suffix].concat())? {
+            bytes += record.approximate_size();
+            members.push((suffix.clone(), record));
+        }
+    }
+    Ok(Some(Record::Bundle(Bundle::new(members, None))))
+}
+
+/// Fails with TOO_LARGE if a write that has read `bytes` of existing rows may read no more.
+pub(crate) fn check_rows_read(bytes: usize) -> Result<(), Box<ClusterError>> {
+    if bytes <= MUTATION_BYTES_MAX {
+        return Ok(());
+    }
+    let message =
+        format!("the rows that the write changes exceed {MUTATION_BYTES_MAX} bytes: split the batch");
+    Err(Box::new(ClusterError {
+        applied: Some(WriteApplied::No),
+        ..ClusterError::new(ErrorCode::TooLarge, message)
+    }))
+}
+
+/// Update function of [`ReplicaStore::update`]: a closure or another [`RecordUpdate`].
+pub type UpdateFn<'a> = &'a mut dyn RecordUpdate;
+
+/// The records of one token in all tables, while [`ReplicaStore::with_token`] excludes other writers.
+pub trait TokenRecords {
+    /// Returns the current record of a key, even if it is not durable yet. If the key is pinned, range
+    /// tombstones written since then are not applied.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`StoreError::NotInMemory`] if it would have to wait for the disk. Also fails if the table is
+    /// unknown, or the record is corrupt or was lost.
+    fn get(&self, table: TableId, key: &[u8]) -> Result<Option<Record>, StoreError>;
+
+    /// Merges an encoded record into the stored one.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ReplicaStore::merge`].
+    fn merge(&mut self, table: TableId, key: &[u8], record: &[u8]) -> Result<(), StoreError>;
+}
+
+/// Function that [`ReplicaStore::with_token`] calls. Like a [`RecordUpdate`], it must be fast, and must
+/// neither block nor call the store.
+pub type TokenFn<'a> = &'a mut dyn FnMut(&mut dyn TokenRecords) -> Result<(), StoreError>;
+
+/// Future that completes when writes have reached the requested durability.
+pub type DurabilityFuture = BoxFuture<'static, Result<(), StoreError>>;
+
+/// Result of [`ReplicaStore::pin`]. The record stays in memory until it is dropped.
+pub type PinGuard = Box<dyn Send + Sync>;
+
+/// Observer of every write to the local replica, whether a merge or an update, and from any source.
+pub trait WriteObserver: Send + Sync {
+    /// Called before a record is merged, with the result of [`Record::oldest_deletion`]. Must not block.
+    fn before_write(&self, table: TableId, token: Token, oldest_deletion: Option<Hlc>);
+
+    /// Called after a record is merged; a read that starts now sees it.
+    fn after_write(&self, table: TableId, token: Token, oldest_deletion: Option<Hlc>);
+}
+
+/// Storage of a node's local replica. All returned futures are safe to drop, but a dropped write may still be
+/// applied.
+pub trait ReplicaStore: Send + Sync {
+    /// Registers the write observer; only the first call has an effect. A store that is never repaired may
+    /// ignore it.
+    fn observe(&self, _observer: Arc<dyn WriteObserver>) {}
+
+    /// Takes a snapshot of all tables, which is durable once the future succeeds.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the snapshot cannot be written, or if the store has no files and so does not support
+    /// snapshots.
+    fn snapshot(&self, _snapshot: SnapshotRequest) -> BoxFuture<'static, Result<(), StoreError>> {
+        Box::pin(std::future::ready(Err(StoreError::ReadOnly(
+            "snapshots are not supported by this store".to_owned(),
+        ))))
+    }
+
+    /// Returns the current record in encoded form, so that it can be forwarded without decoding. Waits for
+    /// the shared fsync, so that it never returns data that a crash could lose.
+    ///
+    /// The record may be read at any time until the future completes. What the caller has checked before, such
+    /// as ownership, must be checked again afterwards.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table is unknown, or if too many reads are queued, or if the record cannot be read or
+    /// confirmed as durable.
+    fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>>;
+
+    /// Reads rows of the partition with the prefix `at`, with the guarantees of [`ReplicaStore::get_bytes`].
+    /// Returns a bundle, or `None` if that would be empty and complete. A bundle that was merged is seen
+    /// whole or not at all, and nothing that a range tombstone covers is returned.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ReplicaStore::get_bytes`], or if the prefix or the slice is malformed.
+    fn slice(&self, at: KeyRef<'_>, slice: &Slice) -> MaybeReady<Result<Option<RecordBytes>, StoreError>>;
+
+    /// Like [`ReplicaStore::get_bytes`], but decodes the record.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record cannot be read or decoded.
+    fn get(&self, at: KeyRef<'_>) -> BoxFuture<'static, Result<Option<Record>, StoreError>> {
+        let found = self.get_bytes(at);
+        Box::pin(async move { Ok(found.await?.map(|found| found.decode()).transpose()?) })
+    }
+
+    /// Returns the key's latest write time, durable or not, if it is at or after `since`. Writes made after the
+    /// call do not count, even if the result is awaited later. Must be fast when there is no such write. A store
+    /// without `last_write_wins` tables need not implement it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table is unknown, the record cannot be read, or too many reads are waiting for the disk.
+    fn written_since(&self, _at: KeyRef<'_>, _since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
+        MaybeReady::ready(Ok(None))
+    }
+
+    /// Reads a record into memory, and keeps it there and up to date for [`ReplicaStore::update`] until the
+    /// guard is dropped. Writes, flushes and compactions do not undo this; a cleanup or a scrub may. A store
+    /// whose records are always in memory need not implement it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table is unknown, the record cannot be read, or too many reads are waiting for the disk.
+    fn pin(&self, _at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
+        MaybeReady::ready(Ok(Box::new(()) as PinGuard))
+    }
+
+    /// Merges a record into the stored one. Completes when the requested durability is reached.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bytes are not a valid record, the table is unknown, the store accepts no writes or is
+    /// overloaded, or durability cannot be confirmed.
+    fn merge(
+        &self,
+        at: KeyRef<'_>,
+        record: &RecordBytes,
+        durability: Durability,
+    ) -> BoxFuture<'static, Result<(), StoreError>>;
+
+    /// Reads, modifies and writes a record atomically. Returns immediately with the result of `change` and a
+    /// future that completes when it is durable, so that the coordinator can replicate in the meantime.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`StoreError::NotInMemory`], without calling `change`, if it would have to wait for the disk.
+    /// Also fails if `change` rejects the write, the table is unknown, the record is corrupt or was lost, or the
+    /// store accepts no writes or is overloaded.
+    fn update(
+        &self,
+        at: KeyRef<'_>,
+        change: UpdateFn<'_>,
+        durability: Durability,
+    ) -> Result<Updated, StoreError>;
+
+    /// Calls `work` under the token's mutex, and returns one future for all its writes. The writes are ordered
+    /// but not atomic: a reader, or the store after a crash, has one of them only with all before it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store accepts no writes or is overloaded, or with the error of `work`, whose earlier writes
+    /// remain applied.
+    fn with_token(
+        &self,
+        token: Token,
+        work: TokenFn<'_>,
+        durability: Durability,
+    ) -> Result<DurabilityFuture, StoreError>;
+
+    /// Waits until all writes applied before the call are durable, including buffered ones. It also waits
+    /// for writes that have called [`WriteObserver::before_write`] to call [`WriteObserver::after_write`], so
+    /// that a repair does not count while a tombstone that it missed has yet to lower its time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the commit log cannot be fsynced.
+    fn sync(&self) -> BoxFuture<'static, Result<(), StoreError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Checks that there is enough free disk space for a client write. Repair writes skip this check.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the disk is too full for this kind of write.
+    fn check_client_write(&self, _write: ClientWrite) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Checks that a client may write elements to a `last_write_wins` row. Must be fast unless the row is large.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row has reached `limit` bytes, or too many reads are waiting.
+    fn check_row_size(&self, _at: KeyRef<'_>, _limit: usize) -> MaybeReady<Result<(), StoreError>> {
+        MaybeReady::ready(Ok(()))
+    }
+
+    /// Checks that a range may be read for clients. Repair can read the range regardless.
+    ///
+    /// # Errors
+    ///
+    /// Fails if data in the range was lost and has not been refetched from other replicas yet.
+    fn check_readable(&self, _table: TableId, _range: TokenRange) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Returns the records of a token range in (token, key) order, starting after `after`. The page has at
+    /// most `limit` records and about `bytes` bytes, but at least one record if any exists. It may be shorter
+    /// even if more records follow, because the store limits each read so as not to delay other work. It is a
+    /// background read: it yields to reads of single keys, and does not fill the block cache.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table is unknown or the range cannot be read.
+    fn scan(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<(Token, Key)>,
+        limit: usize,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<RecordPage, StoreError>>;
+
+    /// Executes one step of a client's scan with a [`StepBuilder`](crate::replica::scan_step::StepBuilder), as a
+    /// background read like [`ReplicaStore::scan`]. `table` is this node's definition of the table. A store
+    /// may ignore the filter.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table is unknown or the records cannot be read.
+    fn scan_step(
+        &self,
+        table: Arc<TableDef>,
+        request: ScanStepRequest,
+    ) -> BoxFuture<'static, Result<ScanStepReply, StoreError>>;
+
+    /// Executes one step of an index query with a [`CandidateList`](crate::replica::index_step::CandidateList). `table` is
+    /// this node's definition, which may lack the index. The records that the response depends on are durable. A
+    /// store may ignore the predicate and the filter.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ReplicaStore::get_bytes`].
+    fn index_step(
+        &self,
+        table: Arc<TableDef>,
+        request: IndexStepRequest,
+    ) -> BoxFuture<'static, Result<IndexStepReply, StoreError>>;
+
+    /// Returns the records of each of the given tokens, in one background read like [`ReplicaStore::scan`].
+    /// It may stop after any token but the first, and stops before the keys and records exceed about `bytes`
+    /// bytes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table is unknown or a record cannot be read.
+    fn scan_tokens(
+        &self,
+        table: TableId,
+        tokens: Vec<Token>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>>;
+
+    /// Like [`ReplicaStore::scan_tokens`], but returns the record of each of the given keys, if it exists.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table is unknown or a record cannot be read.
+    fn scan_keys(
+        &self,
+        table: TableId,
+        keys: Vec<(Token, Key)>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>>;
+
+    /// Returns one page of the records that have changed after a cursor, whatever wrote them. The records and
+    /// the cursors are durable, also for buffered writes. The store limits each read, so a page may be short or
+    /// empty although more follows. Like [`ReplicaStore::scan`], it does not check for lost ranges.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ReplicaStore::get_bytes`].
+    fn changes(&self, request: ChangesRequest) -> BoxFuture<'static, Result<ChangesPage, StoreError>>;
+
+    /// Looks up the first keys, at least one, until their records have `bytes` bytes. The records are durable,
+    /// also if they were buffered writes. For a key in a partition, so are all earlier writes to that partition.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ReplicaStore::get_bytes`].
+    fn positions_of(
+        &self,
+        table: TableId,
+        keys: Vec<(Token, Key)>,
+        bytes: usize,
+    ) -> BoxFuture<'static, Result<RecordPositions, StoreError>>;
+
+    /// Waits until `scope` may have changed after the position of a cursor that [`ReplicaStore::changes`] has
+    /// just returned, or the table is unknown. Later writes outside the scope do not end the wait.
+    fn wait_for_changes(&self, table: TableId, scope: &WatchScope, after: u64) -> BoxFuture<'static, ()>;
+}
+
+/// Result of [`ReplicaStore::update`].
+pub struct Updated {
+    /// Record returned by the update function and merged into the store.
+    pub record: Record,
+    /// Future that completes when the write has the requested durability.
+    pub durable: DurabilityFuture,
+}

@@ -1,0 +1,477 @@
+//! Cluster view: a node's snapshot of the ring layouts (numbered versions of the token ring), replica
+//! placement, schema, liveness and addresses.
+//!
+//! A [`View`] is immutable. The server builds a new one on every change and publishes it in
+//! [`crate::view::current::Views`]. A request loads the view when it starts and keeps using it.
+
+pub mod current;
+#[cfg(test)]
+mod current_tests;
+pub mod peer;
+pub(crate) mod replica_set;
+pub(crate) mod unknown_tables;
+
+// `current` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
+// versions.
+use arc_swap::{ArcSwap, Guard};
+
+use crate::message::REVISION;
+use crate::quorum::levels::{CandidateReplicas, QuorumRequirements};
+use crate::quorum::speculative_retry::SpeculativeRetry;
+use crate::view::peer::PeerNode;
+pub use crate::view::replica_set::ReplicaSet;
+use dunlin_ring::{Fence, Layout, LayoutStamp, Placement};
+use dunlin_types::schema::{Replication, Schema};
+use dunlin_types::{
+    Consistency, HostId, KeyspaceDef, NotReadyReason, TableDef, TableId, Token, TokenRange, TokenRanges,
+};
+use smallvec::SmallVec;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+/// Ring layouts (versions of the token ring) in which a request must meet its consistency level.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CountedLayouts {
+    /// Every ring layout in effect; there are several during a topology change.
+    All,
+    /// Only the ring layout that serves reads.
+    Read,
+}
+
+/// An active ring layout with a keyspace's replica placement in it.
+#[derive(Clone, Debug)]
+pub struct LayoutPlacement {
+    /// One of the ring layouts (versions of the token ring) in effect.
+    pub layout: Arc<Layout>,
+    /// Replicas of the keyspace for each vnode of the ring layout.
+    pub placement: Arc<Placement>,
+}
+
+/// A vnode that this node owns in at least one active ring layout.
+#[derive(Clone, Debug)]
+pub struct OwnedVnode {
+    /// Token range of the vnode.
+    pub range: TokenRange,
+    /// Other owners of the vnode, in any active ring layout.
+    pub peers: BTreeSet<HostId>,
+}
+
+/// A keyspace with its replica placement in each active ring layout.
+#[derive(Clone, Debug)]
+pub struct KeyspaceView {
+    /// Definition of the keyspace.
+    pub def: KeyspaceDef,
+    /// Placement in each active ring layout, oldest first.
+    pub placements: Vec<LayoutPlacement>,
+    /// Index into `placements` of the ring layout that serves reads.
+    pub read: usize,
+    /// Vnodes owned by this node, computed lazily. Shared by all tables of the keyspace and all cluster views
+    /// with the same placements.
+    owned: Arc<OnceLock<Vec<OwnedVnode>>>,
+    /// Result of [`KeyspaceView::replica_groups`], shared like `owned`.
+    groups: Arc<OnceLock<Vec<TokenRanges>>>,
+}
+
+/// A table with its keyspace and speculative retry policy.
+#[derive(Clone, Debug)]
+pub struct TableView {
+    /// Definition of the table.
+    pub def: Arc<TableDef>,
+    /// Keyspace that contains the table.
+    pub keyspace: Arc<KeyspaceView>,
+    /// Policy for querying another replica when one is slow.
+    pub speculative_retry: SpeculativeRetry,
+    /// For a Paxos table, the table whose Paxos state it stores.
+    pub base: Option<TableId>,
+}
+
+/// Immutable snapshot of the cluster as seen by this node: ring layouts, schema, replica placement and
+/// liveness.
+#[derive(Debug)]
+pub struct View {
+    /// Host id of this node.
+    pub me: HostId,
+    /// This node's data centre.
+    pub data_center: String,
+    /// Ring layouts (versions of the token ring) in effect, oldest first: several during a topology change,
+    /// none until the node has joined a cluster.
+    pub layouts: Vec<Arc<Layout>>,
+    /// Index into `layouts` of the ring layout that serves reads.
+    pub read: usize,
+    /// Identifies the newest ring layout and the one that serves reads. Sent with every request, so that
+    /// replicas can reject outdated ones.
+    pub fence: Fence,
+    /// Current schema.
+    pub schema: Arc<Schema>,
+    /// Nodes believed to be up, including this node.
+    pub alive: BTreeSet<HostId>,
+    /// Nodes that report that they are not serving or accept no writes, each with its most severe reason.
+    pub not_serving: BTreeMap<HostId, NotReadyReason>,
+    /// Every node that is a member of an active ring layout.
+    pub peers: BTreeMap<HostId, Arc<PeerNode>>,
+    /// Highest protocol [`REVISION`] that all members support.
+    pub revision: u32,
+    /// Members that an operator is removing, but that no layout can exclude until the current change is complete.
+    pub excused: BTreeSet<HostId>,
+    keyspaces: BTreeMap<String, Arc<KeyspaceView>>,
+    tables: BTreeMap<TableId, TableView>,
+    /// For a worker's copy, the node's view that it was made from.
+    pub(crate) original: Option<Arc<View>>,
+}
+
+/// Inputs for building a [`View`].
+#[derive(Clone, Debug)]
+pub struct ViewParts {
+    /// Host id of this node.
+    pub me: HostId,
+    /// This node's data centre.
+    pub data_center: String,
+    /// Ring layouts (versions of the token ring) in effect, oldest first; there are several during a topology
+    /// change.
+    pub layouts: Vec<Arc<Layout>>,
+    /// Version of the ring layout that serves reads; must be one of `layouts`.
+    pub read_version: u64,
+    /// Current schema.
+    pub schema: Arc<Schema>,
+    /// Nodes believed to be up.
+    pub alive: BTreeSet<HostId>,
+    /// Nodes that are not serving, as in [`View::not_serving`].
+    pub not_serving: BTreeMap<HostId, NotReadyReason>,
+    /// Latest address reported by each node. Overrides the address in the ring layout, which may be older.
+    pub addresses: BTreeMap<HostId, SocketAddr>,
+}
+
+impl View {
+    /// Builds a cluster view, reusing placements and latency estimates from `previous` where they are still
+    /// valid.
+    pub fn build(parts: ViewParts, previous: Option<&View>) -> View {
+        let ViewParts { me, data_center, layouts, read_version, schema, mut alive, not_serving, addresses } =
+            parts;
+        alive.insert(me);
+        let read = layouts.iter().position(|l| l.version == read_version).unwrap_or(0);
+        let fence = Fence {
+            newest: layouts.last().map(|l| LayoutStamp::of(l)).unwrap_or_default(),
+            read: layouts.get(read).map_or(0, |l| l.version),
+        };
+        let mut peers = BTreeMap::new();
+        // Layouts are visited oldest first, so a member's entry in the newest layout wins.
+        for member in layouts.iter().flat_map(|l| l.members.iter()) {
+            let (latency, liveness) = previous
+                .and_then(|p| p.peers.get(&member.host))
+                .map(|p| (p.latency.clone(), p.liveness.clone()))
+                .unwrap_or_default();
+            let peer = PeerNode {
+                host: member.host,
+                name: member.name.clone(),
+                address: addresses.get(&member.host).copied().unwrap_or(member.internode),
+                data_center: member.data_center.clone(),
+                rack: member.rack.clone(),
+                latency,
+                liveness,
+            };
+            peers.insert(member.host, Arc::new(peer));
+        }
+        let mut keyspaces = BTreeMap::new();
+        for def in schema.keyspaces() {
+            let old = previous
+                .and_then(|p| p.keyspaces.get(&def.name))
+                .filter(|k| k.def.replication == def.replication && k.def.id == def.id);
+            keyspaces.insert(def.name.clone(), Arc::new(KeyspaceView::build(def, &layouts, read, old)));
+        }
+        let tables = table_views(&schema, &keyspaces, previous);
+        View {
+            me,
+            data_center,
+            layouts,
+            read,
+            fence,
+            schema,
+            alive,
+            not_serving,
+            peers,
+            revision: REVISION,
+            excused: BTreeSet::new(),
+            keyspaces,
+            tables,
+            original: None,
+        }
+    }
+
+    /// Returns an equal view for another worker. It shares the ring layouts and placements, which requests only
+    /// read, but no reference count or latency estimate that they update. The estimates continue those of
+    /// `previous`, the worker's last copy.
+    pub(crate) fn copy(self: &Arc<View>, previous: Option<&View>) -> View {
+        let old_schema = previous.and_then(|p| Some((&p.original.as_ref()?.schema, &p.schema)));
+        let schema = match old_schema {
+            Some((original, copy)) if Arc::ptr_eq(original, &self.schema) => Arc::clone(copy),
+            _ => Arc::new(self.schema.unshared_copy(old_schema.map(|(_, copy)| &**copy))),
+        };
+        let peer = |peer: &Arc<PeerNode>| {
+            let old = previous.and_then(|p| p.peers.get(&peer.host));
+            let (latency, liveness) =
+                old.map(|p| (p.latency.clone(), p.liveness.clone())).unwrap_or_default();
+            (peer.host, Arc::new(PeerNode { latency, liveness, ..PeerNode::clone(peer) }))
+        };
+        let keyspaces: BTreeMap<String, Arc<KeyspaceView>> =
+            self.keyspaces.iter().map(|(name, k)| (name.clone(), Arc::new(KeyspaceView::clone(k)))).collect();
+        View {
+            me: self.me,
+            data_center: self.data_center.clone(),
+            layouts: self.layouts.clone(),
+            read: self.read,
+            fence: self.fence,
+            alive: self.alive.clone(),
+            not_serving: self.not_serving.clone(),
+            peers: self.peers.values().map(peer).collect(),
+            revision: self.revision,
+            excused: self.excused.clone(),
+            tables: table_views(&schema, &keyspaces, previous),
+            schema,
+            keyspaces,
+            original: Some(Arc::clone(self)),
+        }
+    }
+
+    /// Returns the table with the given id.
+    pub fn table(&self, id: TableId) -> Option<&TableView> {
+        self.tables.get(&id)
+    }
+
+    /// Returns whether `id` is the id of a Paxos table.
+    pub fn is_paxos_table(&self, id: TableId) -> bool {
+        self.table(id).is_some_and(|table| table.base.is_some())
+    }
+
+    /// Returns all tables, including Paxos tables, ordered by id.
+    pub fn tables(&self) -> impl Iterator<Item = &TableView> {
+        self.tables.values()
+    }
+
+    /// Returns the keyspace with the given name.
+    pub fn keyspace(&self, name: &str) -> Option<&Arc<KeyspaceView>> {
+        self.keyspaces.get(name)
+    }
+
+    /// Returns whether requests are routed differently than under `old`, because the ring layouts in effect,
+    /// or the one that serves reads, have changed.
+    pub fn supersedes(&self, old: &View) -> bool {
+        self.fence != old.fence || self.layouts.len() != old.layouts.len()
+    }
+
+    /// Returns whether a node whose newest ring layout is `newest` is behind this cluster view, that is,
+    /// `newest` is active here but is not the newest. (Of two layouts with the same version, the one with the
+    /// higher digest is newer.)
+    pub fn is_ahead_of(&self, newest: LayoutStamp) -> bool {
+        newest != self.fence.newest && self.layouts.iter().any(|layout| LayoutStamp::of(layout) == newest)
+    }
+
+    /// Returns the ring layout that serves reads, or `None` until the node has joined a cluster.
+    pub fn read_layout(&self) -> Option<&Arc<Layout>> {
+        self.layouts.get(self.read)
+    }
+
+    /// Returns the newest active ring layout, or `None` until the node has joined a cluster.
+    pub fn newest_layout(&self) -> Option<&Arc<Layout>> {
+        self.layouts.last()
+    }
+
+    /// Returns whether `host` is believed to be up.
+    pub fn is_alive(&self, host: HostId) -> bool {
+        host == self.me || self.alive.contains(&host)
+    }
+
+    /// Returns a proximity sort key for `host`: whether it is in another data centre, and its smoothed
+    /// latency in nanoseconds.
+    pub fn distance(&self, host: HostId) -> (bool, u64) {
+        let peer = self.peers.get(&host);
+        peer.map_or((true, u64::MAX), |peer| (peer.data_center != self.data_center, peer.latency.nanos()))
+    }
+
+    /// Returns a node's name, or its host id if it is not a member.
+    pub fn name_of(&self, host: HostId) -> String {
+        self.peers.get(&host).map_or_else(|| host.to_string(), |p| p.name.clone())
+    }
+
+    /// Returns a table's name as `keyspace.table`, or its id if it is not in the schema.
+    pub fn name_of_table(&self, table: TableId) -> String {
+        let def = self.table(table).map(|table| &table.def);
+        def.map_or_else(|| table.to_string(), |def| format!("{}.{}", def.keyspace, def.name))
+    }
+
+    /// Returns the replicas of a token in all active ring layouts.
+    pub fn replicas(&self, table: &TableView, token: Token) -> ReplicaSet {
+        let layouts = table.keyspace.placements.iter().map(|placed| placed.replicas(token));
+        ReplicaSet::of(layouts, table.keyspace.read, |host| self.is_alive(host))
+    }
+
+    /// Returns the replicas of a token in the ring layout that serves reads.
+    pub fn read_replicas(&self, table: &TableView, token: Token) -> ReplicaSet {
+        let placed = table.keyspace.placements.get(table.keyspace.read);
+        ReplicaSet::of([placed.map_or(&[][..], |placed| placed.replicas(token))], 0, |host| {
+            self.is_alive(host)
+        })
+    }
+
+    /// Returns the other owners of a token in any active ring layout. Unlike [`View::replicas`], it never
+    /// omits an owner, because purging tombstones requires repair against all of them.
+    pub fn other_owners(&self, table: &TableView, token: Token) -> BTreeSet<HostId> {
+        let owners = table.keyspace.placements.iter().flat_map(|placed| placed.replicas(token));
+        owners.copied().filter(|host| *host != self.me).collect()
+    }
+
+    /// Returns the vnodes of a table that this node owns, sorted by token.
+    pub fn owned<'a>(&self, table: &'a TableView) -> &'a [OwnedVnode] {
+        table.keyspace.owned.get_or_init(|| {
+            let Some(layout) = self.newest_layout() else { return Vec::new() };
+            let ranges = layout.vnodes.iter().map(|vnode| layout.range_of(vnode));
+            let mine = ranges.filter(|range| self.owns(table, range.first, self.me));
+            let vnode =
+                |range: TokenRange| OwnedVnode { range, peers: self.other_owners(table, range.first) };
+            mine.map(vnode).collect()
+        })
+    }
+
+    /// Returns whether `host` owns the token in any active ring layout.
+    pub fn owns(&self, table: &TableView, token: Token, host: HostId) -> bool {
+        table.keyspace.placements.iter().any(|placed| placed.replicas(token).contains(&host))
+    }
+
+    /// Like [`View::owns`], but ignores the ring layouts that a node whose newest layout is `newest` cannot
+    /// know yet.
+    pub fn owns_for(&self, newest: LayoutStamp, table: &TableView, token: Token, host: HostId) -> bool {
+        let is_known = |placed: &&LayoutPlacement| {
+            placed.layout.version < newest.version || LayoutStamp::of(&placed.layout) == newest
+        };
+        table.keyspace.placements.iter().filter(is_known).any(|placed| placed.replicas(token).contains(&host))
+    }
+
+    /// Returns whether `host` is currently read from for the token: it is an owner in the ring layout that
+    /// serves reads, and so has finished streaming it.
+    pub fn is_read_from(&self, table: TableId, token: Token, host: HostId) -> bool {
+        self.table(table).is_some_and(|table| self.read_replicas(table, token).hosts.contains(&host))
+    }
+
+    /// Returns the quorum requirements of `level` for the given replicas.
+    pub fn needs(
+        &self,
+        table: &TableView,
+        replicas: &ReplicaSet,
+        counted: CountedLayouts,
+        level: Consistency,
+    ) -> QuorumRequirements {
+        let KeyspaceView { def, placements: placed, read, .. } = &*table.keyspace;
+        let layouts: SmallVec<[_; 2]> = match counted {
+            CountedLayouts::All => {
+                let masks = replicas.layouts.iter().enumerate();
+                masks.map(|(at, owners)| (*owners, replication_under(placed.get(at), def))).collect()
+            }
+            CountedLayouts::Read => {
+                SmallVec::from_iter([(replicas.read_mask(), replication_under(placed.get(*read), def))])
+            }
+        };
+        let ignores_data_centers = !level.is_local() && level != Consistency::EachQuorum;
+        let data_centers: SmallVec<[&str; 8]> = if ignores_data_centers {
+            SmallVec::new()
+        } else {
+            replicas.hosts.iter().map(|h| self.peers.get(h).map_or("", |p| p.data_center.as_str())).collect()
+        };
+        CandidateReplicas { layouts: &layouts, data_centers: &data_centers, local: &self.data_center }
+            .needs(level)
+    }
+}
+
+impl KeyspaceView {
+    fn build(
+        def: &KeyspaceDef,
+        layouts: &[Arc<Layout>],
+        read: usize,
+        old: Option<&Arc<KeyspaceView>>,
+    ) -> KeyspaceView {
+        let mut placed = Vec::with_capacity(layouts.len());
+        for layout in layouts {
+            let reused = old.and_then(|k| {
+                k.placements.iter().find(|p| {
+                    Arc::ptr_eq(&p.layout, layout) || LayoutStamp::of(&p.layout) == LayoutStamp::of(layout)
+                })
+            });
+            placed.push(match reused {
+                Some(reused) => {
+                    LayoutPlacement { layout: Arc::clone(layout), placement: Arc::clone(&reused.placement) }
+                }
+                None => LayoutPlacement {
+                    layout: Arc::clone(layout),
+                    placement: Arc::new(Placement::new(layout, layout.replication_of(def))),
+                },
+            });
+        }
+        let same = |old: &&Arc<KeyspaceView>| {
+            let placements = |placed: &[LayoutPlacement]| -> Vec<_> {
+                placed.iter().map(|p| Arc::as_ptr(&p.placement)).collect()
+            };
+            placements(&old.placements) == placements(&placed)
+        };
+        let (owned, groups) =
+            old.filter(same).map(|old| (old.owned.clone(), old.groups.clone())).unwrap_or_default();
+        KeyspaceView { def: def.clone(), placements: placed, read, owned, groups }
+    }
+
+    /// Divides the ring into non-empty sets of tokens that have the same replicas in each active ring layout.
+    pub(crate) fn replica_groups(&self) -> &[TokenRanges] {
+        self.groups.get_or_init(|| {
+            let Some(LayoutPlacement { layout, .. }) = self.placements.last() else { return Vec::new() };
+            let mut groups = BTreeMap::<Vec<BTreeSet<&HostId>>, Vec<TokenRange>>::new();
+            for range in layout.vnodes.iter().map(|vnode| layout.range_of(vnode)) {
+                let owners =
+                    self.placements.iter().map(|placed| placed.replicas(range.first).iter().collect());
+                groups.entry(owners.collect()).or_default().push(range);
+            }
+            groups.into_values().map(TokenRanges::from).collect()
+        })
+    }
+}
+
+/// Builds the views of a schema's tables and their Paxos tables, reusing the latency estimates of `previous`.
+fn table_views(
+    schema: &Schema,
+    keyspaces: &BTreeMap<String, Arc<KeyspaceView>>,
+    previous: Option<&View>,
+) -> BTreeMap<TableId, TableView> {
+    let mut keyspace: Option<Arc<KeyspaceView>> = None;
+    let tables = schema.shared_tables().filter_map(|def| {
+        // Tables are ordered by keyspace, so the previous lookup can usually be reused.
+        if keyspace.as_ref().is_none_or(|k| k.def.name != def.keyspace) {
+            keyspace = keyspaces.get(&def.keyspace).cloned();
+        }
+        let speculative_retry = match previous.and_then(|p| p.tables.get(&def.id)) {
+            Some(table) if Arc::ptr_eq(&table.def, def) => table.speculative_retry.clone(),
+            table => {
+                SpeculativeRetry::parse(&def.speculative_retry, table.map(|table| &table.speculative_retry))
+            }
+        };
+        Some((
+            def.id,
+            TableView { def: Arc::clone(def), keyspace: keyspace.clone()?, speculative_retry, base: None },
+        ))
+    });
+    let with_paxos_table = |(id, table): (TableId, TableView)| {
+        let known = previous.and_then(|p| p.table(id.paxos())).map(|known| Arc::clone(&known.def));
+        let def = known.or_else(|| table.def.paxos_table().map(Arc::new));
+        let paxos = def.map(|def| (def.id, TableView { def, base: Some(id), ..table.clone() }));
+        paxos.into_iter().chain([(id, table)])
+    };
+    tables.flat_map(with_paxos_table).collect()
+}
+
+/// Returns a keyspace's replication strategy in a ring layout, or the one in its definition if there is no
+/// layout.
+fn replication_under<'a>(placed: Option<&'a LayoutPlacement>, def: &'a KeyspaceDef) -> &'a Replication {
+    placed.map_or(&def.replication, |placed| placed.layout.replication_of(def))
+}
+
+impl LayoutPlacement {
+    /// Returns the replicas of a token in preference order.
+    pub fn replicas(&self, token: Token) -> &[HostId] {
+        self.placement.replicas(self.layout.vnode_of(token))
+    }
+}

@@ -1,0 +1,248 @@
+//! Coordination of a `siblings` write by one of its replicas.
+//!
+//! The replica first reads other replicas if the write depends on their state. It then reads, merges and
+//! writes its local record atomically, which assigns the write's dot, and sends the merged record to the
+//! other replicas.
+
+use super::assign_version::{Observed, Version};
+use super::local_update::{CoordinateError, CoordinatedWrite};
+use super::replicate::WriteFanout;
+use super::row_update::RowUpdate;
+use crate::coordinator::Coordinator;
+use crate::core::count;
+use crate::hints::HintDurability;
+use crate::message::hints::Hint;
+use crate::message::rows::RowWrite;
+use crate::message::{IdempotentWrite, ReplicaRejection, SiblingWrite, WriteMark};
+use crate::quorum::errors::not_applied;
+use crate::quorum::target::RequestTarget;
+use crate::replica::store::Updated;
+use crate::trace;
+use dunlin_ring::Fence;
+use dunlin_types::error::WriteApplied;
+use dunlin_types::record::SiblingSet;
+use dunlin_types::runtime::boxed;
+use dunlin_types::{
+    ClusterError, Consistency, Context, Dot, ErrorCode, HostId, MonoTime, NotReadyReason, Record, RecordBytes,
+};
+use smallvec::SmallVec;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+impl Coordinator {
+    /// Coordinates a write forwarded by another node, which waits for the response until `deadline`.
+    pub(crate) async fn coordinate_forwarded(
+        &self,
+        request: SiblingWrite,
+        sender: (HostId, Fence),
+        deadline: MonoTime,
+    ) -> Result<Context, CoordinateError> {
+        let core = &self.core;
+        let view = core.views.load();
+        core.views.check(&view, sender, Fence::check_forwarded_write).map_err(CoordinateError::Rejected)?;
+        let Some(table) = view.table(request.table).cloned() else {
+            return Err(CoordinateError::Rejected(ReplicaRejection::UnknownTable));
+        };
+        if !request.is_valid(&table.def) {
+            return Err(CoordinateError::Rejected(ReplicaRejection::Malformed));
+        }
+        let Some(token) = view.newest_layout().map(|layout| layout.token(&table.def, &request.key)) else {
+            return Err(CoordinateError::Rejected(ReplicaRejection::NotServing(NotReadyReason::Joining)));
+        };
+        let target = RequestTarget::of_write(view, table, token, request.consistency);
+        let write = CoordinatedWrite { request: &request, sender: Some(&sender), deadline };
+        self.coordinate(write, Arc::new(target)).await
+    }
+
+    /// Coordinates a write to a `siblings` table on one of the key's replicas.
+    pub(crate) async fn coordinate(
+        &self,
+        write: CoordinatedWrite<'_>,
+        mut target: Arc<RequestTarget>,
+    ) -> Result<Context, CoordinateError> {
+        let (core, request, deadline) = (&self.core, write.request, write.deadline);
+        self.admit(&write, &mut target)?;
+        count(&core.stats.writes);
+        let known = match request.request_id {
+            Some(id) => boxed(self.find_duplicate(&target, &request.key, &request.members(), id, deadline))
+                .await
+                .map_err(CoordinateError::Failed)?,
+            None => None,
+        };
+        // A retry of a known write creates no new version, so it needs no read before the write.
+        let mut observed = match known {
+            Some(known) => Observed::Duplicate(Box::new(known)),
+            None => Observed::Rows(
+                self.read_before_write(request, &target, deadline).await.map_err(CoordinateError::Failed)?,
+            ),
+        };
+        let applied = loop {
+            match self.update_locally(&write, &mut target, &observed).await {
+                Err(CoordinateError::Failed(error)) if error.code == ErrorCode::Stale => {}
+                result => break result?,
+            }
+            // No read is deferred afterwards, so the update is repeated only once.
+            if let Observed::Rows(priors) = &mut observed {
+                boxed(self.read_deferred(request, priors, &target, deadline))
+                    .await
+                    .map_err(CoordinateError::Failed)?;
+            }
+            self.admit(&write, &mut target)?;
+        };
+        let (mut fanout, client_context) = self.fanout_of(request, target, applied, deadline);
+        fanout.run().await.map_err(CoordinateError::Failed)?;
+        Ok(client_context)
+    }
+
+    /// Returns the [`WriteFanout`] that will send a locally applied write to the other replicas, and the causal
+    /// context for the client.
+    fn fanout_of(
+        &self,
+        request: &SiblingWrite,
+        target: Arc<RequestTarget>,
+        (Updated { record, durable }, version): (Updated, Version),
+        deadline: MonoTime,
+    ) -> (WriteFanout<'_>, Context) {
+        let SiblingWrite { ref key, request_id, durability, .. } = *request;
+        let idempotent = request_id.map(|id| IdempotentWrite { id, mark: version.mark() });
+
+        let gc_grace_s = target.table.def.gc_grace_s;
+        let mut fanout = WriteFanout::new(self, target, (key, &record), durability, deadline);
+        let client_context = match (version, request.rows.last()) {
+            (Version::New(dot), Some(row)) => new_write_context(dot, &record, row),
+            _ => context_with(request.last_context(), version.mark()),
+        };
+        fanout.detached_write =
+            version.new_dot().and_then(|dot| detached_for_hints(request, dot, &record, gc_grace_s));
+        fanout.write.idempotent = idempotent;
+        // The fanout awaits the local commit log write together with the remote calls, so that they overlap.
+        fanout.durable = Some(trace::local_span("commit log write", || durable));
+        (fanout, client_context)
+    }
+
+    /// Stores a write that no replica can coordinate as hints only.
+    ///
+    /// The node that received the write assigns the version, using an actor that represents no local replica.
+    /// The hints are fsynced: at level ANY on this node, and in a sloppy-quorum keyspace on as many fallback
+    /// replicas as the level requires.
+    pub(crate) async fn put_hinted(
+        &self,
+        request: SiblingWrite,
+        target: &Arc<RequestTarget>,
+        deadline: MonoTime,
+    ) -> Result<Context, Box<ClusterError>> {
+        let (core, level) = (&self.core, target.level);
+        if core.remaining(deadline).is_zero() {
+            return Err(not_applied(
+                ErrorCode::WriteTimeout,
+                "the write timed out before a hint could be stored",
+                level,
+            ));
+        }
+        // No replica is reachable, so only this node's idempotency cache can detect a duplicate.
+        let known = request.request_id.and_then(|id| self.requests.get(id, request.table, &request.key));
+        if let Some(write) = known {
+            return Ok(context_with(request.last_context(), write.mark));
+        }
+        let written = core.clock.tick(core.runtime.wall());
+        let counter = core.dots.fetch_add(1, Ordering::Relaxed) + 1;
+        // This write bypasses the local replica. Under the node's usual actor, a later version vector entry
+        // would cover its dot and supersede it unseen.
+        let dot = Dot { actor: core.actor.non_replica_actor(), counter };
+        let detached = |row| {
+            let mut update =
+                RowUpdate::new(&target.table.def, row, &SiblingSet::default(), dot, written, None);
+            // A partial row write inherits the cells it does not set, which are unavailable here. It therefore
+            // supersedes nothing.
+            if row.omits_columns(&target.table.def) {
+                update.supersedes = Context::new();
+            }
+            update.detached()
+        };
+        let sets: SmallVec<_> = request.rows.iter().map(detached).collect();
+        let context = sets.last().map(SiblingSet::seen).cloned().unwrap_or_default();
+        let record = request.join(sets);
+        let idempotent = request.request_id.map(|id| IdempotentWrite { id, mark: WriteMark::Dot(dot) });
+        let (table_id, key) = (request.table, request.key.clone());
+        if level == Consistency::Any {
+            let others: SmallVec<[HostId; 6]> =
+                target.replicas.hosts.iter().copied().filter(|host| *host != core.me()).collect();
+            let hint = Hint { created: core.runtime.wall(), at: target.address(key.clone()), record };
+            let stored = self.hints.add_synced(&others, &hint).await;
+            require_durable_hint(stored, level)?;
+        } else {
+            count(&core.stats.writes);
+            let mut fanout =
+                WriteFanout::new(self, Arc::clone(target), (&key, &record), request.durability, deadline);
+            fanout.write.idempotent = idempotent;
+            fanout.run().await?;
+        }
+        // Cache the request id only after success: a cache hit above is reported as an acknowledged write.
+        if let Some(write) = idempotent {
+            self.requests.record(write, table_id, &key);
+        }
+
+        Ok(context)
+    }
+}
+
+/// Succeeds only if the hint is durable and can therefore count as the write's acknowledgement.
+fn require_durable_hint(stored: HintDurability, level: Consistency) -> Result<(), Box<ClusterError>> {
+    if stored == HintDurability::Durable {
+        return Ok(());
+    }
+    let mut error =
+        not_applied(ErrorCode::Unavailable, "no replica is up and no hint could be stored", level);
+    // A hint whose write or fsync failed may still be found after a restart and be delivered.
+    if stored == HintDurability::Unknown {
+        error.code = ErrorCode::WriteFailure;
+        error.applied = Some(WriteApplied::Maybe);
+    }
+    Err(error)
+}
+
+/// Returns the client's context plus the dot of its write.
+///
+/// For a retry, the versions that an upsert superseded are no longer known. Returning a smaller context than
+/// the first response is safe.
+fn context_with(given: Option<&Context>, mark: WriteMark) -> Context {
+    let mut context = given.cloned().unwrap_or_default();
+    if let WriteMark::Dot(dot) = mark {
+        context.add_dot(dot);
+    }
+    context
+}
+
+/// Returns the causal context for the response to a new write: the client's context plus the new dot, or the
+/// row's whole context if the client sent none.
+fn new_write_context(dot: Dot, record: &Record, row: &RowWrite) -> Context {
+    match (&row.context, SiblingWrite::siblings_in(record, row)) {
+        (None, Some(set)) => set.seen().clone(),
+        // Not the record's context: that covers siblings which the client has not read, and its next write would
+        // supersede them.
+        (given, _) => context_with(given.as_ref(), WriteMark::Dot(dot)),
+    }
+}
+
+/// Returns a record with only the new write, for use in hints, if the full record has a sibling older than
+/// half of the table's `gc_grace`. A hint containing that sibling would soon be too old to deliver.
+fn detached_for_hints(
+    write: &SiblingWrite,
+    dot: Dot,
+    record: &Record,
+    gc_grace_s: u32,
+) -> Option<RecordBytes> {
+    let old = record.written_max().0.saturating_sub(u64::from(gc_grace_s) * 1_000_000 / 2);
+    let sets = write.rows.iter().filter_map(|row| SiblingWrite::siblings_in(record, row));
+    sets.flat_map(SiblingSet::values).find(|(other, value)| *other != dot && value.written.0 <= old)?;
+    let detached = |row| {
+        let set = SiblingWrite::siblings_in(record, row)?;
+        let (_, value) = set.values().iter().find(|(other, _)| *other == dot)?;
+        let mut alone = SiblingSet::detached(&new_write_context(dot, record, row), dot, value.clone());
+        if set.is_tagged(dot) {
+            alone.tag_row(dot);
+        }
+        Some(alone)
+    };
+    Some(RecordBytes::from_record(&write.join(write.rows.iter().map(detached).collect::<Option<_>>()?)))
+}

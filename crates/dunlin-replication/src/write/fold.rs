@@ -1,0 +1,117 @@
+//! Folding of collections: finds the rows with many dead elements in the local replica, and replaces them on all
+//! replicas (`docs/decisions/folding.md`).
+
+use crate::coordinator::Coordinator;
+use crate::core::count;
+use crate::replica::store::ScannedRecord;
+use dunlin_types::fold::FoldRule;
+use dunlin_types::schema::ConflictMode;
+use dunlin_types::{KeyAddress, Micros, Record, TableDef, TokenRange};
+use std::time::Duration;
+
+/// Timeout for reading or writing a row on all its replicas.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of times that a vnode is searched while its purge horizon advances by the grace period.
+const SEARCHES_PER_GRACE_MAX: u64 = 8;
+
+impl Coordinator {
+    /// Folds the collections in one of this node's vnodes up to its purge horizon, if that is later than `after`.
+    /// Pauses after each page for `pause_factor` times as long as the page took. Cancel-safe.
+    ///
+    /// Returns the `after` for the next call, which also retries the rows that could not be folded. Returns `None`
+    /// if the search was not completed, as when a replica is down or the layout is changing.
+    pub async fn fold_vnode(
+        &self,
+        table: &TableDef,
+        range: TokenRange,
+        after: Micros,
+        pause_factor: u32,
+    ) -> Option<Micros> {
+        let (core, config, now) = (&self.core, &self.core.config.repair, self.core.runtime.wall());
+        let retention = Duration::from_secs(table.gc_grace_s.into()) + config.purge_margin;
+        let retention_us = u64::try_from(retention.as_micros()).ok()?;
+        // The grace period may have been raised since the horizon was set.
+        let before = self
+            .observer
+            .repair_times
+            .horizon(table.id, range)
+            .min(Micros(now.0.saturating_sub(retention_us)));
+        if before <= after {
+            return Some(after);
+        }
+        self.check_foldable(table, range)?;
+        let rule = FoldRule { table, before, elements_min: core.config.fold_elements_min, retention_us };
+        let (mut position, mut next) = (None, now);
+        loop {
+            let started = core.runtime.mono();
+            let page = core
+                .local
+                .store
+                .scan(table.id, range, position, config.page_records, config.page_bytes)
+                .await
+                .ok()?;
+            position = page.last_position();
+            let candidates = page.entries.into_iter().filter(|entry| rule.is_candidate(&entry.record));
+            let mut due = Vec::new();
+            for ScannedRecord { token, key, record } in candidates {
+                let Ok(record) = record.decode() else { continue };
+                if (FoldRule { before: now, ..rule }).is_due(&record) {
+                    next = Micros(before.0 + retention_us / SEARCHES_PER_GRACE_MAX);
+                    due.extend(rule.is_due(&record).then_some(KeyAddress { table: table.id, token, key }));
+                }
+            }
+            let took = core.runtime.mono().since(started);
+            for at in due {
+                // A row that always fails, such as one with a corrupt copy, must not block those after it.
+                if self.fold_row(rule, at).await.is_none() {
+                    self.check_foldable(table, range)?;
+                }
+            }
+            core.runtime.sleep(took * pause_factor).await;
+            if !page.more {
+                return Some(next);
+            }
+        }
+    }
+
+    /// Returns `None` unless the layout is stable and all replicas of the vnode are up.
+    fn check_foldable(&self, table: &TableDef, range: TokenRange) -> Option<()> {
+        let view = self.core.views.load();
+        let replicas = view.replicas(view.table(table.id)?, range.first);
+        (view.layouts.len() == 1 && replicas.alive == replicas.all()).then_some(())
+    }
+
+    async fn fold_row(&self, rule: FoldRule<'_>, at: KeyAddress) -> Option<()> {
+        let (core, has_siblings) = (&self.core, rule.table.conflicts == ConflictMode::Siblings);
+        let write = |record| self.restore_record(rule.table, at.key.clone(), record, TIMEOUT);
+        // In a siblings table, the first round gives every replica the tombstones. The second finds the versions
+        // that a replica created while it lacked them.
+        for is_last in [false, true].into_iter().filter(|is_last| *is_last || has_siblings) {
+            let copies = self.read_all_copies(&at).await?;
+            let Some(mut merged) = copies.iter().flatten().next().cloned() else { return Some(()) };
+            copies.iter().flatten().skip(1).for_each(|copy| merged.merge(copy));
+            if is_last && let Some(folded) = rule.fold(&merged) {
+                write(folded).await.ok()?;
+                count(&core.stats.rows_folded);
+                core.runtime.event("row_folded", at.token.0, rule.before.0);
+            } else if copies.iter().any(|copy| copy.as_ref() != Some(&merged)) {
+                write(merged).await.ok()?;
+            }
+        }
+        if has_siblings {
+            core.folded_rows.insert(at.table, &at.key, rule.before);
+        }
+        Some(())
+    }
+
+    /// Returns the record of every replica, or `None` unless all respond within one stable layout.
+    async fn read_all_copies(&self, at: &KeyAddress) -> Option<Vec<Option<Record>>> {
+        let (view, started) = (self.core.views.load(), self.core.runtime.mono());
+        let replicas = view.replicas(view.table(at.table)?, at.token);
+        let copies = self.read_each_replica(&view, at, None, &replicas.hosts, TIMEOUT).await;
+        let is_stable = view.layouts.len() == 1 && self.core.views.peek().fence.newest == view.fence.newest;
+        // After a long pause, a copy may have been deleted and its tombstone purged.
+        let is_recent = self.core.runtime.mono().since(started) <= self.core.config.repair.purge_margin / 2;
+        copies.into_iter().map(Result::ok).collect::<Option<_>>().filter(|_| is_stable && is_recent)
+    }
+}

@@ -1,0 +1,235 @@
+//! The read-modify-write of the coordinating replica's own record, which gives a `siblings` write its version.
+//!
+//! It is one synchronous step under the token's mutex. If the record is not in memory, or an earlier update of
+//! the token is waiting, the write first waits in [`super::update_queue`] and is then admitted again.
+
+use super::assign_version::{Observed, Version, VersionAssignment};
+use super::local_range::LocalRange;
+use crate::coordinator::Coordinator;
+use crate::core::count;
+use crate::message::{IdempotentWrite, ReplicaRejection, SiblingWrite};
+use crate::quorum::errors::{not_applied, not_started_error, rejection_of};
+use crate::quorum::target::RequestTarget;
+use crate::replica::store::{ClientWrite, RecordUpdate, StoreError, Updated};
+use bytes::Bytes;
+use dunlin_ring::Fence;
+use dunlin_types::error::WriteApplied;
+use dunlin_types::runtime::{boxed, timeout};
+use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, MonoTime, Record};
+use std::sync::Arc;
+
+/// If the siblings that a write does not supersede total at least this many bytes, the write is stored and
+/// sent without them, to avoid rewriting them.
+const DETACH_THRESHOLD_BYTES: usize = 16 << 10;
+
+/// Failure of a replica to coordinate a write.
+#[derive(Debug)]
+pub(crate) enum CoordinateError {
+    /// Nothing was applied; the write may be forwarded to another replica.
+    Rejected(ReplicaRejection),
+    /// The write failed; the error is final and is returned to the client.
+    Failed(Box<ClusterError>),
+}
+
+/// A write that this replica coordinates.
+pub(crate) struct CoordinatedWrite<'a> {
+    pub request: &'a SiblingWrite,
+    /// The node that forwarded the write, if any, and its ring layouts.
+    pub sender: Option<&'a (HostId, Fence)>,
+    pub deadline: MonoTime,
+}
+
+/// One attempt to assign a version to a write, as the store calls it under the token's mutex.
+struct AssignmentAttempt<'a> {
+    coordinator: &'a Coordinator,
+    request: &'a SiblingWrite,
+    target: &'a RequestTarget,
+    observed: &'a Observed,
+    members: Vec<Bytes>,
+    version: Option<Version>,
+}
+
+impl RecordUpdate for AssignmentAttempt<'_> {
+    fn members(&self) -> &[Bytes] {
+        &self.members
+    }
+
+    fn change(&mut self, present: Option<Record>) -> Result<Record, Box<ClusterError>> {
+        let AssignmentAttempt { coordinator, request, target, observed, .. } = *self;
+        let (core, table, token) = (&*coordinator.core, target.table_id(), target.token);
+        let now = core.clock.tick(core.runtime.wall());
+        let detaches = core.runtime.buggify("write_alone");
+        let assignment = VersionAssignment {
+            actor: core.actor,
+            dots: &core.dots,
+            table: &target.table.def,
+            write: request,
+            now,
+            requests: &coordinator.requests,
+            observed,
+            detach_threshold_bytes: if detaches { 0 } else { DETACH_THRESHOLD_BYTES },
+            large_siblings: &core.large_siblings,
+            folded_rows: &core.folded_rows,
+            local: LocalRange { core, observer: &coordinator.observer, table, token },
+        };
+        let (record, version) = assignment.run(present)?;
+        self.version = Some(version);
+        Ok(record)
+    }
+
+    /// Caches the request id. Any later, a concurrent retry would not find it. Any earlier, it could name a
+    /// write that fails: the next write of the key would cover its dot, and a retry would be acknowledged as a
+    /// duplicate.
+    fn applied(&mut self) {
+        if let (Some(id), Some(version)) = (self.request.request_id, self.version) {
+            let write = IdempotentWrite { id, mark: version.mark() };
+            self.coordinator.requests.record(write, self.target.table_id(), &self.request.key);
+        }
+    }
+}
+
+impl Coordinator {
+    /// Checks that this replica may coordinate the write now. Recomputes `target` if the layout has changed.
+    pub(crate) fn admit(
+        &self,
+        write: &CoordinatedWrite<'_>,
+        target: &mut Arc<RequestTarget>,
+    ) -> Result<(), CoordinateError> {
+        let (core, level) = (&self.core, write.request.consistency);
+        if core.remaining(write.deadline).is_zero() {
+            return Err(CoordinateError::Failed(not_started_error(level)));
+        }
+        // Time may have been spent on another replica or on a read, and the layout may have changed meanwhile.
+        if target.is_layout_stale(core) {
+            let view = core.views.load();
+            if let Some(sender) = write.sender {
+                let checked = core.views.check(&view, *sender, Fence::check_forwarded_write);
+                checked.map_err(CoordinateError::Rejected)?;
+            }
+            let now = target.with_view(view);
+            *target = Arc::new(now.ok_or(CoordinateError::Rejected(ReplicaRejection::UnknownTable))?);
+        }
+        if target.replicas.index_of(core.me()).is_none() {
+            return Err(CoordinateError::Rejected(ReplicaRejection::NotOwner(target.view.fence.newest)));
+        }
+        // Check availability before writing locally, so that UNAVAILABLE can report `applied=no`.
+        target.check_reachable(core, Some(WriteApplied::No)).map_err(CoordinateError::Failed)?;
+        let has_value = write.request.rows.iter().any(|row| row.value.is_some());
+        let kind = if has_value { ClientWrite::Value } else { ClientWrite::Deletion };
+        core.local.store.check_client_write(kind).map_err(|error| self.update_error(error, level))
+    }
+
+    /// Assigns the write its version and applies it to the local replica, after every update of the token that
+    /// this worker began earlier. Completes at once if the record is in memory and no such update is waiting.
+    /// If the future is dropped while it waits, nothing is applied.
+    pub(crate) async fn update_locally(
+        &self,
+        write: &CoordinatedWrite<'_>,
+        target: &mut Arc<RequestTarget>,
+        observed: &Observed,
+    ) -> Result<(Updated, Version), CoordinateError> {
+        let number = self.updates.begin();
+        let is_first = !self.updates.is_waiting(target.token);
+        if is_first && let Some(applied) = self.try_update(write.request, target, observed, number)? {
+            return Ok(applied);
+        }
+        boxed(self.update_in_turn(write, target, observed, number, is_first)).await
+    }
+
+    /// Queues the update with this number and applies it when its turn has come and its record is in memory.
+    /// `has_missed` says that the record is known not to be.
+    async fn update_in_turn(
+        &self,
+        write: &CoordinatedWrite<'_>,
+        target: &mut Arc<RequestTarget>,
+        observed: &Observed,
+        number: u64,
+        mut has_missed: bool,
+    ) -> Result<(Updated, Version), CoordinateError> {
+        let (core, request, level) = (&*self.core, write.request, write.request.consistency);
+        let Some(place) = self.updates.join(target.token, number) else {
+            return Err(self.update_error(StoreError::Overloaded, level));
+        };
+        core.runtime.event("update_queued", target.token.0, number);
+        let attempts = async {
+            place.reach_front().await;
+            let mut pinned_rows = 0;
+            loop {
+                if has_missed {
+                    // Doubled at each attempt, so that a write to oversized rows fails before all are in memory.
+                    pinned_rows = (2 * pinned_rows + 1).min(request.rows.len());
+                    let mut pins = Vec::with_capacity(pinned_rows);
+                    // One at a time: neighbouring rows share blocks, so few of them wait for the disk.
+                    for row in &request.rows[..pinned_rows] {
+                        let pin = core.local.pin(target.address(row.key.as_bytes())).await;
+                        pins.push(pin.map_err(|error| self.update_error(error, level))?);
+                    }
+                    place.keep(Box::new(pins));
+                }
+                self.admit(write, target)?;
+                if let Some(applied) = self.try_update(request, target, observed, number)? {
+                    return Ok::<_, CoordinateError>(applied);
+                }
+                has_missed = true;
+            }
+        };
+        timeout(&*core.runtime, core.remaining(write.deadline), attempts).await.unwrap_or_else(|| {
+            count(&core.stats.timeouts);
+            let message = "the write timed out while the key's siblings were read from disk";
+            Err(CoordinateError::Failed(not_applied(ErrorCode::WriteTimeout, message, level)))
+        })
+    }
+
+    /// Applies the update with this number. Returns `None`, and applies nothing, if the record is not in
+    /// memory.
+    fn try_update(
+        &self,
+        request: &SiblingWrite,
+        target: &RequestTarget,
+        observed: &Observed,
+        number: u64,
+    ) -> Result<Option<(Updated, Version)>, CoordinateError> {
+        let mut attempt = AssignmentAttempt {
+            coordinator: self,
+            request,
+            target,
+            observed,
+            members: request.members(),
+            version: None,
+        };
+        let at = target.address(request.key.as_bytes());
+        // The ring layout may change from here on. The version is assigned by the one that holds under the mutex.
+        self.core.runtime.preemption_point("local_update");
+        let error =
+            match (self.core.local.store.update(at, &mut attempt, request.durability), attempt.version) {
+                (Ok(updated), Some(version)) => {
+                    self.core.runtime.event("update_applied", target.token.0, number);
+                    return Ok(Some((updated, version)));
+                }
+                (Ok(_), None) => StoreError::Unconfirmed("the store did not call the update function".into()),
+                (Err(StoreError::NotInMemory), _) => return Ok(None),
+                (Err(error), _) => error,
+            };
+        Err(self.update_error(error, request.consistency))
+    }
+
+    fn update_error(&self, error: StoreError, level: Consistency) -> CoordinateError {
+        match error {
+            StoreError::Rejected(mut error) => {
+                if error.code == ErrorCode::TooManySiblings {
+                    self.core.runtime.event("too_many_siblings", 0, 0);
+                }
+                error.consistency = Some(level);
+                CoordinateError::Failed(error)
+            }
+            // Not a rejection: that would let another replica coordinate, or report the write as not applied.
+            StoreError::Unconfirmed(reason) => {
+                let mut error = ClusterError::new(ErrorCode::WriteFailure, reason);
+                error.consistency = Some(level);
+                error.applied = Some(WriteApplied::Maybe);
+                CoordinateError::Failed(Box::new(error))
+            }
+            other => CoordinateError::Rejected(rejection_of(other, self.retry_after_ms())),
+        }
+    }
+}

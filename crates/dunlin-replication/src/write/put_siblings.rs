@@ -1,0 +1,200 @@
+//! Choice of the replica that coordinates a write to a `siblings` table, and forwarding to it.
+
+use super::local_update::{CoordinateError, CoordinatedWrite};
+use crate::coordinator::Coordinator;
+use crate::core::{CallError, count};
+use crate::message::{ReplicaRejection, ReplicaResponse, RequestRef, SiblingWrite};
+use crate::quorum::errors::{ReplicaOutcomes, outcome_of, rejection_error};
+use crate::quorum::levels::is_strong;
+use crate::quorum::stale_layout::{LayoutRetry, RetryReasons};
+use crate::quorum::target::RequestTarget;
+use dunlin_transport::Lane;
+use dunlin_types::error::WriteApplied;
+use dunlin_types::runtime::boxed;
+use dunlin_types::{
+    ClusterError, Consistency, Context, ErrorCode, HostId, MonoTime, ReplicaOutcome, TableDef,
+};
+use smallvec::SmallVec;
+use std::sync::Arc;
+
+/// Result of one attempt to have a replica coordinate a write.
+enum Attempt {
+    Done(Result<Context, Box<ClusterError>>),
+    /// Nothing was applied. Holds the last replica's rejection, and the rejections that a retry with a newer
+    /// ring layout or schema may resolve.
+    Rejected(ReplicaRejection, RetryReasons),
+}
+
+impl Coordinator {
+    /// Has a live replica coordinate a write to a `siblings` table. Another replica is tried only if the
+    /// previous one certainly applied nothing.
+    pub(crate) async fn put_siblings(
+        &self,
+        request: &SiblingWrite,
+        def: &TableDef,
+        deadline: MonoTime,
+    ) -> Result<Context, Box<ClusterError>> {
+        let level = request.consistency;
+        let mut layout_retry = LayoutRetry::new(&self.core, deadline);
+        let mut view = self.core.views.load();
+        loop {
+            let target = self.target(Arc::clone(&view), def, &request.key, level)?;
+            let (rejection, reasons) = match self.attempt(&target, request, &layout_retry, deadline).await {
+                Attempt::Done(result) => return result,
+                Attempt::Rejected(rejection, reasons) => (rejection, reasons),
+            };
+            let Some(next) = layout_retry.next(&view, &reasons).await else {
+                return Err(rejection_error(&rejection, level, self.retry_after_ms()));
+            };
+            view = next;
+        }
+    }
+
+    async fn attempt(
+        &self,
+        target: &Arc<RequestTarget>,
+        request: &SiblingWrite,
+        layout_retry: &LayoutRetry<'_>,
+        deadline: MonoTime,
+    ) -> Attempt {
+        let RequestTarget { view, replicas, .. } = &**target;
+        let mut outcomes: ReplicaOutcomes = SmallVec::from_elem(None, replicas.hosts.len());
+        let mut reasons = RetryReasons::default();
+        let mut last: Option<ReplicaRejection> = None;
+        let mut unavailable: Option<Box<ClusterError>> = None;
+        for index in self.coordinators(target).await {
+            let host = replicas.hosts[index];
+            let result = if host == self.core.me() {
+                let write = CoordinatedWrite { request, sender: None, deadline };
+                self.coordinate(write, Arc::clone(target)).await
+            } else {
+                match self.forward(target, host, request, deadline).await {
+                    Ok(result) => result,
+                    Err(CallError::NotSent(outcome)) => {
+                        outcomes[index] = Some(outcome);
+                        continue;
+                    }
+                    // The replica may have assigned a version already. Trying another could apply the write
+                    // twice.
+                    Err(CallError::Unknown(outcome)) => {
+                        outcomes[index] = Some(outcome);
+                        count(&self.core.stats.timeouts);
+                        let error = target.failure(&target.tally(), &outcomes).outcome_unknown(host);
+                        return Attempt::Done(Err(error));
+                    }
+                }
+            };
+            match result {
+                Ok(context) => return Attempt::Done(Ok(context)),
+                // The replica sees fewer live nodes than this node does and applied nothing, so try the next
+                // one.
+                Err(CoordinateError::Failed(error))
+                    if host != self.core.me() && is_unavailable_and_not_applied(&error) =>
+                {
+                    unavailable = Some(error);
+                }
+                Err(CoordinateError::Failed(error)) => return Attempt::Done(Err(error)),
+                Err(CoordinateError::Rejected(rejection)) => {
+                    reasons.record(view, host, &rejection);
+                    if reasons.has_newer_layout() || layout_retry.needs_schema_sync(&reasons) {
+                        return Attempt::Rejected(rejection, reasons);
+                    }
+                    outcomes[index] = Some(outcome_of(&rejection));
+                    last = Some(rejection);
+                }
+            }
+        }
+        match last {
+            // Every live replica is still behind this node's newest layout.
+            Some(rejection)
+                if reasons.has_lagging_replica() && outcome_of(&rejection) == ReplicaOutcome::StaleLayout =>
+            {
+                return Attempt::Rejected(rejection, reasons);
+            }
+            // No replica coordinated, but the availability check passed: hints or fallback replicas can
+            // satisfy the level.
+            _ if target.level == Consistency::Any || replicas.alive == 0 => {
+                return Attempt::Done(boxed(self.put_hinted(request.clone(), target, deadline)).await);
+            }
+            _ => {}
+        }
+        Attempt::Done(Err(self.not_coordinated_error(target, &outcomes, unavailable, last)))
+    }
+
+    /// Builds the error for a write that no replica applied, preferring an error or rejection reported by a
+    /// replica.
+    fn not_coordinated_error(
+        &self,
+        target: &RequestTarget,
+        outcomes: &ReplicaOutcomes,
+        unavailable: Option<Box<ClusterError>>,
+        rejection: Option<ReplicaRejection>,
+    ) -> Box<ClusterError> {
+        let tally = target.tally();
+        let failure = target.failure(&tally, outcomes);
+        match (unavailable, rejection) {
+            (Some(error), _) => error,
+            (None, Some(rejection)) => failure.rejected(&rejection, self.retry_after_ms()),
+            (None, None) => {
+                count(&self.core.stats.unavailable);
+                let mut error = failure.unavailable(Some(WriteApplied::No));
+                if outcomes.contains(&Some(ReplicaOutcome::Overloaded)) {
+                    error.code = ErrorCode::Overloaded;
+                    error.retry_after_ms = Some(self.retry_after_ms());
+                }
+                error
+            }
+        }
+    }
+
+    async fn forward(
+        &self,
+        RequestTarget { view, .. }: &RequestTarget,
+        host: HostId,
+        request: &SiblingWrite,
+        deadline: MonoTime,
+    ) -> Result<Result<Context, CoordinateError>, CallError> {
+        let Some(peer) = view.peers.get(&host) else {
+            return Err(CallError::NotSent(ReplicaOutcome::Unreachable));
+        };
+        count(&self.core.stats.forwarded_writes);
+        self.core.runtime.event("write_forwarded", host.short(), 0);
+        let body = RequestRef::Coordinate(request).encode(self.core.me(), view.fence);
+        match self.core.call(peer, Lane::Request, body, self.core.remaining(deadline)).await? {
+            ReplicaResponse::Coordinated(Ok(context)) => Ok(Ok(context)),
+            ReplicaResponse::Coordinated(Err(error)) => Ok(Err(CoordinateError::Failed(error))),
+            ReplicaResponse::Rejected(rejection) => Ok(Err(CoordinateError::Rejected(rejection))),
+            // The request was sent, so an unexpected response does not prove that nothing was applied.
+            _ => Err(CallError::Unknown(ReplicaOutcome::Failed)),
+        }
+    }
+
+    /// Returns the live replicas in the order in which they are tried as coordinator.
+    ///
+    /// Preference goes to owners in the read layout (they have all the data), then serving nodes, then this
+    /// node, then the nearest. Unresponsive replicas come last. At a `LOCAL_*` level only replicas in this
+    /// node's data centre qualify, because a remote one would treat its own data centre as local.
+    async fn coordinators(&self, target: &RequestTarget) -> SmallVec<[usize; 6]> {
+        let RequestTarget { view, replicas, level, .. } = target;
+        let me = self.core.me();
+        let prefer_remote = self.core.runtime.buggify("forward_although_replica");
+        let mut order = replicas.live_by(|index, host| {
+            let in_read_layout = replicas.read_mask() & 1 << index != 0;
+            let not_serving = view.not_serving.contains_key(&host);
+            let (is_far, latency) = view.distance(host);
+            // At a weak level a write supersedes only what its coordinator stores, so successive writes must
+            // pick the same coordinator. Latency varies and is therefore ignored.
+            let latency = is_strong(*level).then_some(latency);
+            (!in_read_layout, not_serving, (host != me) != prefer_remote, is_far, latency)
+        });
+        if level.is_local() {
+            order.retain(|index| !view.distance(replicas.hosts[*index]).0);
+        }
+        self.core.order_by_liveness(view, replicas, order).await
+    }
+}
+
+/// Returns whether a write failed for lack of live replicas, before anything was applied.
+fn is_unavailable_and_not_applied(error: &ClusterError) -> bool {
+    error.code == ErrorCode::Unavailable && error.applied == Some(WriteApplied::No)
+}

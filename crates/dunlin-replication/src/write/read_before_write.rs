@@ -1,0 +1,240 @@
+//! The read that precedes a write to a `siblings` table when the write's effect depends on the key's current state.
+//!
+//! A write without a context supersedes whatever a read at its consistency level returns, so the coordinating replica
+//! performs that read first (the query phase of a multi-writer register: Lynch and Shvartsman 1997, "Robust emulation
+//! of shared memory using dynamic quorum-acknowledged broadcasts"). A write that sets only some cells of a row also
+//! needs the other cells. `docs/decisions/writes-without-context.md` explains why the read cannot overlap the write.
+
+use super::row_update::PriorState;
+use super::sibling_write::PerRow;
+use crate::coordinator::Coordinator;
+use crate::message::rows::RowWrite;
+use crate::message::{ReplicaReadKind, SiblingWrite};
+use crate::quorum::stale_layout::LayoutRetry;
+use crate::quorum::target::RequestTarget;
+use crate::read::get::{ReadExecutor, ReadPurpose};
+use crate::replica::store::check_rows_read;
+use dunlin_types::error::WriteApplied;
+use dunlin_types::record::SiblingSet;
+use dunlin_types::runtime::boxed;
+use dunlin_types::{ClusterError, Consistency, Context, ErrorCode, HostId, MonoTime, Record, RecordBytes};
+use futures::future::try_join_all;
+use std::sync::Arc;
+
+/// Maximum number of rows of one write that are read at a time.
+pub(crate) const ROWS_IN_PARALLEL: usize = 32;
+
+/// Inverse of the share of its remaining time for which a write that sets all columns looks for the versions of
+/// its context.
+const SEARCH_DIVISOR: u32 = 8;
+
+/// Parameters of the read that must precede a write.
+#[derive(Clone, Copy)]
+struct PriorRead<'a> {
+    level: Consistency,
+    needs_rows: bool,
+    /// Context that the result must cover; further replicas are queried until it does.
+    covering: Option<&'a Context>,
+}
+
+impl<'a> PriorRead<'a> {
+    /// Returns the read that has to precede `write` at the replica `me`; `None` if the local copy is enough.
+    fn of(write: &'a RowWrite, target: &RequestTarget, me: HostId) -> Option<PriorRead<'a>> {
+        let needs_rows = write.inherits(&target.table.def);
+        match &write.context {
+            None => PriorRead::at_write_level(needs_rows, target, me),
+            Some(context) if needs_rows && !context.is_empty() => Some(PriorRead::of_context(write, target)),
+            Some(_) => None,
+        }
+    }
+
+    /// Returns a read at the level of the write; `None` if the replica `me` alone satisfies it.
+    fn at_write_level(needs_rows: bool, target: &RequestTarget, me: HostId) -> Option<PriorRead<'a>> {
+        let local = target.replicas.index_of(me).map_or(0, |index| 1 << index);
+        let is_enough = target.level == Consistency::Any || target.tally().possible_with(local);
+        (!is_enough).then_some(PriorRead { level: target.level, needs_rows, covering: None })
+    }
+
+    /// Returns a read of the row from which the context of `write` was read.
+    fn of_context(write: &'a RowWrite, target: &RequestTarget) -> PriorRead<'a> {
+        let level = if target.level.is_local() { Consistency::LocalOne } else { Consistency::One };
+        PriorRead { level, needs_rows: true, covering: write.context.as_ref() }
+    }
+
+    fn wanted(&self) -> ReplicaReadKind {
+        if self.needs_rows { ReplicaReadKind::Record } else { ReplicaReadKind::Versions }
+    }
+}
+
+impl Coordinator {
+    /// Returns the state of each row of `write` on the other replicas, as far as the write depends on it.
+    ///
+    /// Stale replicas are not repaired, because the write that follows replaces their data. Failures are
+    /// reported as write errors with `applied=no`.
+    pub(crate) async fn read_before_write(
+        &self,
+        write: &SiblingWrite,
+        target: &RequestTarget,
+        deadline: MonoTime,
+    ) -> Result<PerRow<PriorState>, Box<ClusterError>> {
+        let read_row = |row| async move {
+            let Some(read) = PriorRead::of(row, target, self.core.me()) else {
+                let may_inherit = row.value.is_some() && row.context.is_some();
+                return Ok(if may_inherit { PriorState::Deferred } else { PriorState::Nothing });
+            };
+            boxed(self.read_prior_state(row, read, target, deadline)).await
+        };
+        if let [row] = &write.rows[..] {
+            return Ok([read_row(row).await?].into());
+        }
+        let mut priors = PerRow::new();
+        for rows in write.rows.chunks(ROWS_IN_PARALLEL) {
+            priors.extend(try_join_all(rows.iter().map(read_row)).await?);
+            check_rows_read(priors.iter().map(PriorState::size).sum())?;
+        }
+        Ok(priors)
+    }
+
+    /// Replaces each [`PriorState::Deferred`] of `write`, after the local replica turned out to lack a version of
+    /// a context. If no replica returns the version soon, a read at the write's level must do.
+    pub(crate) async fn read_deferred(
+        &self,
+        write: &SiblingWrite,
+        priors: &mut [PriorState],
+        target: &RequestTarget,
+        deadline: MonoTime,
+    ) -> Result<(), Box<ClusterError>> {
+        let fallback = PriorRead::at_write_level(true, target, self.core.me());
+        let mut bytes = 0;
+        for (rows, priors) in write.rows.chunks(ROWS_IN_PARALLEL).zip(priors.chunks_mut(ROWS_IN_PARALLEL)) {
+            let reads = rows.iter().zip(priors).map(|(row, prior)| async move {
+                if matches!(prior, PriorState::Deferred) {
+                    *prior = match (self.search_context(row, target, deadline).await, fallback) {
+                        (None, Some(read)) => self.read_prior_state(row, read, target, deadline).await?,
+                        (found, _) => found.unwrap_or(PriorState::Nothing),
+                    };
+                    if !matches!(prior, PriorState::Rows(set) if row.omits_added_cells(set, &target.table.def)) {
+                        *prior = PriorState::Nothing;
+                    }
+                }
+                Ok::<_, Box<ClusterError>>(prior.size())
+            });
+            bytes += try_join_all(reads).await?.into_iter().sum::<usize>();
+            check_rows_read(bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Looks for the row from which the context of `row` was read. Returns `None` if only unreachable or slow
+    /// replicas can have it, which must not fail a write that sets all known columns.
+    async fn search_context(
+        &self,
+        row: &RowWrite,
+        target: &RequestTarget,
+        deadline: MonoTime,
+    ) -> Option<PriorState> {
+        let until = self.core.runtime.mono().after(self.core.remaining(deadline) / SEARCH_DIVISOR);
+        self.read_prior_state(row, PriorRead::of_context(row, target), target, until).await.ok()
+    }
+
+    /// Returns the siblings of a row for a write that gets its version outside the replicas. The local replica is
+    /// read like any other.
+    pub(crate) async fn read_siblings(
+        &self,
+        row: &RowWrite,
+        target: &RequestTarget,
+        deadline: MonoTime,
+    ) -> Result<SiblingSet, Box<ClusterError>> {
+        // Only level ANY and sloppy quorums get this far without a replica.
+        if target.replicas.alive == 0 && (row.context.is_none() || !row.inherits(&target.table.def)) {
+            return Ok(SiblingSet::default());
+        }
+        let level = if target.level == Consistency::Any { Consistency::One } else { target.level };
+        let covering = row.context.clone().filter(|_| row.inherits(&target.table.def)).unwrap_or_default();
+        let (read, mut set) =
+            (PriorRead { level, needs_rows: true, covering: Some(&covering) }, SiblingSet::default());
+        self.read_prior_state(row, read, target, deadline).await?.merge_into(&mut set);
+        if covering.is_empty()
+            && row.supersedes_unseen(&set)
+            && let Some(found) = self.search_context(row, target, deadline).await
+        {
+            found.merge_into(&mut set);
+        }
+        Ok(set)
+    }
+
+    async fn read_prior_state(
+        &self,
+        write: &RowWrite,
+        mut read: PriorRead<'_>,
+        target: &RequestTarget,
+        deadline: MonoTime,
+    ) -> Result<PriorState, Box<ClusterError>> {
+        let (core, level) = (&*self.core, target.level);
+        let mut layout_retry = LayoutRetry::new(core, deadline);
+        let mut view = Arc::clone(&target.view);
+        loop {
+            let table = self.table_view(&view, &target.table.def).map_err(|e| as_write_error(e, level))?;
+            let target =
+                RequestTarget::of_read_before_write(Arc::clone(&view), table, target.token, read.level);
+            let purpose = ReadPurpose::BeforeWrite(read.wanted());
+            let mut executor =
+                ReadExecutor::new(self, target, &write.key, purpose, self.core.runtime.mono()..deadline);
+            let result = match executor.run(read.covering).await {
+                // No replica has the versions that the context names: they were purged, or lost before an
+                // fsync.
+                Err(error) if error.code == ErrorCode::Stale && executor.all_replicas_responded() => {
+                    executor.tracker.merged().map_err(|_| error)
+                }
+                result => result,
+            };
+            let error = match result {
+                Ok(found) if !executor.target.is_layout_stale(core) => match observed(found, read) {
+                    // The write seemed complete only because this node has not heard of an added column.
+                    PriorState::Versions(set)
+                        if write.omits_added_cells(&set, &executor.target.table.def) =>
+                    {
+                        read.needs_rows = true;
+                        continue;
+                    }
+                    prior => return Ok(prior),
+                },
+                Ok(_) => executor.layout_changed(),
+                Err(error) => error,
+            };
+            let Some(next) = layout_retry.next(&view, &executor.retry_reasons).await else {
+                return Err(as_write_error(error, level));
+            };
+            view = next;
+        }
+    }
+}
+
+fn observed(found: Option<RecordBytes>, read: PriorRead<'_>) -> PriorState {
+    match found.map(|found| found.decode()) {
+        Some(Ok(Record::Siblings(set))) if read.needs_rows => PriorState::Rows(set),
+        Some(Ok(Record::Siblings(set))) => PriorState::Versions(set),
+        _ => PriorState::Nothing,
+    }
+}
+
+/// Converts the error of the read that precedes a write into a write error with `applied=no`.
+pub(crate) fn as_write_error(mut error: Box<ClusterError>, level: Consistency) -> Box<ClusterError> {
+    match error.code {
+        ErrorCode::Stale => {
+            error.message =
+                "the write sets only some cells, and no reachable replica holds the row that its context \
+                             was read from; retry, or read the row again"
+                    .to_owned();
+        }
+        ErrorCode::ReadTimeout | ErrorCode::ReadFailure => {
+            let timed_out = error.code == ErrorCode::ReadTimeout;
+            error.code = if timed_out { ErrorCode::WriteTimeout } else { ErrorCode::WriteFailure };
+            error.message.insert_str(0, "the read before the write failed: ");
+        }
+        _ => {}
+    }
+    error.consistency = Some(level);
+    error.applied = Some(WriteApplied::No);
+    error
+}

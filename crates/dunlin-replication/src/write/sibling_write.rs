@@ -1,0 +1,156 @@
+//! Conversion of a mutation of a `siblings` table into one write for each row.
+//!
+//! Timestamps do not order writes in such a table, so several changes of one row apply in statement order.
+
+use super::mutation::{expiry, row_of};
+use crate::coordinator::PutRequest;
+use crate::message::SiblingWrite;
+use crate::message::rows::RowWrite;
+use bytes::Bytes;
+use dunlin_types::limits::{MUTATION_CHANGES_MAX, MUTATION_SIBLING_ROWS_MAX};
+use dunlin_types::mutation::{Change, ChangeKind};
+use dunlin_types::partition::{Bundle, key};
+use dunlin_types::record::SiblingSet;
+use dunlin_types::row::{MARKER, Row};
+use dunlin_types::trim::ValueKind;
+use dunlin_types::{ClusterError, Context, HostId, Key, Micros, Record, TableDef};
+use smallvec::{SmallVec, smallvec};
+use std::collections::BTreeMap;
+
+/// One item for each row of a [`SiblingWrite`], in the same order.
+pub(crate) type PerRow<T> = SmallVec<[T; 1]>;
+
+impl PutRequest {
+    /// Returns the write to the rows that the request names. Other rows in its ranges have yet to be read.
+    pub(crate) fn sibling_write(&self, wall: Micros) -> Result<SiblingWrite, Box<ClusterError>> {
+        let key = self.key()?;
+        let rows = match (&self.mutation.changes[..], self.only_row()) {
+            ([change], Some(row)) => smallvec![self.row_write(key.clone(), row, &[change], wall)],
+            _ => {
+                let mut rows = PerRow::new();
+                for (row, changes) in self.changes_by_row()? {
+                    rows.push(self.row_write(self.key_of(row)?, row, &changes, wall));
+                }
+                rows
+            }
+        };
+        let PutRequest { request_id, consistency, durability, .. } = *self;
+        Ok(SiblingWrite { table: self.table.id, key, rows, request_id, consistency, durability })
+    }
+
+    /// Returns the changes of each named row, from the last deletion of a range around it.
+    fn changes_by_row(&self) -> Result<BTreeMap<&Bytes, Vec<&Change>>, Box<ClusterError>> {
+        let changes = &self.mutation.changes;
+        let mut by_row: BTreeMap<_, _> =
+            changes.iter().filter_map(row_of).map(|row| (row, Vec::new())).collect();
+        let what = "the write to one partition of a table with siblings";
+        self.check_size(what, by_row.len() + self.ranges().count(), MUTATION_SIBLING_ROWS_MAX, "rows")?;
+        for change in changes {
+            match &change.kind {
+                ChangeKind::Write { row, .. } | ChangeKind::DeleteRow { row } => {
+                    by_row.entry(row).or_default().push(change)
+                }
+                ChangeKind::DeleteRange(range) => {
+                    for (_, of_row) in by_row.iter_mut().filter(|(row, _)| range.contains(row)) {
+                        of_row.clear();
+                        of_row.push(change);
+                    }
+                }
+            }
+        }
+        Ok(by_row)
+    }
+
+    fn row_write(&self, key: Key, suffix: &[u8], changes: &[&Change], wall: Micros) -> RowWrite {
+        // One upsert makes the combined write an upsert.
+        let context = changes.iter().try_fold(Context::new(), |mut all, change| {
+            all.join(change.context.as_ref()?);
+            Some(all)
+        });
+        let is_row = self.table.value_kind == ValueKind::Row;
+        let mut write = RowWrite { key, value: None, is_row, is_partial: false, expires: None, context };
+        let Some(last @ Change { kind: ChangeKind::Write { .. }, .. }) = changes.last() else { return write };
+        match self.plain_value(last).filter(|_| changes.len() == 1) {
+            Some(value) => (write.expires, write.value) = (value.as_ref().and(expiry(last, wall)), value),
+            None => {
+                let row = combine(&self.table, suffix, changes, wall).to_value(Micros(0), HostId::NONE);
+                (write.value, write.expires, write.is_row) = (row.data, row.expires, true);
+            }
+        }
+        RowWrite { is_partial: write.omits_columns(&self.table), ..write }
+    }
+}
+
+/// Returns the cells that successive changes leave in a row. They all have one write time, which is therefore
+/// not encoded, and becomes that of the version.
+fn combine(table: &TableDef, suffix: &[u8], changes: &[&Change], wall: Micros) -> Row {
+    let writes = changes.iter().rev().map_while(|change| match &change.kind {
+        ChangeKind::Write { cells, elements, .. } => Some((&cells[..], &elements[..], expiry(change, wall))),
+        _ => None,
+    });
+    let mut deleted = Vec::new();
+    if writes.clone().count() < changes.len() {
+        let columns = if suffix == [key::STATICS] { table.statics() } else { table.regulars() };
+        deleted.extend(columns.iter().map(|column| (column.id, None)).chain([(MARKER, None)]));
+        deleted.sort_unstable();
+    }
+    Row::from_writes(writes.chain((!deleted.is_empty()).then_some((&deleted[..], &[][..], None))))
+}
+
+impl SiblingWrite {
+    fn is_bundle(&self) -> bool {
+        !matches!(&self.rows[..], [row] if row.key == self.key)
+    }
+
+    /// Returns whether a write from another node names distinct rows of one partition.
+    pub(crate) fn is_valid(&self, table: &TableDef) -> bool {
+        let prefix_of = |row| match key::split(row) {
+            Some((prefix, [key::STATICS] | [key::ROW, ..])) => Some(prefix),
+            _ => None,
+        };
+        if !self.is_bundle() {
+            return !table.is_clustered() || prefix_of(self.key.as_bytes()).is_some();
+        }
+        table.is_clustered()
+            && (1..=MUTATION_CHANGES_MAX).contains(&self.rows.len())
+            && self.rows.is_sorted_by(|a, b| a.key < b.key)
+            && self.rows.iter().all(|row| prefix_of(row.key.as_bytes()) == Some(self.key.as_bytes()))
+    }
+
+    /// Returns the suffixes of the rows if they are written as a bundle, and none otherwise.
+    pub(crate) fn members(&self) -> Vec<Bytes> {
+        if self.is_bundle() { self.rows.iter().map(RowWrite::suffix).collect() } else { Vec::new() }
+    }
+
+    /// Returns the context that the client sent for the last row.
+    pub(crate) fn last_context(&self) -> Option<&Context> {
+        self.rows.last()?.context.as_ref()
+    }
+
+    /// Returns the siblings of one of the rows in a record under this write's key.
+    pub(crate) fn siblings_in<'a>(record: &'a Record, row: &RowWrite) -> Option<&'a SiblingSet> {
+        match record {
+            Record::Siblings(set) => Some(set),
+            Record::Bundle(bundle) => SiblingWrite::siblings_in(bundle.get(&row.suffix())?, row),
+            _ => None,
+        }
+    }
+
+    /// Splits a record under this write's key into the siblings of each row.
+    pub(crate) fn split(&self, record: Option<Record>) -> PerRow<SiblingSet> {
+        if let Some(Record::Siblings(set)) = record {
+            return smallvec![set];
+        }
+        let of = |row| SiblingWrite::siblings_in(record.as_ref()?, row).cloned();
+        self.rows.iter().map(|row| of(row).unwrap_or_default()).collect()
+    }
+
+    /// Combines the siblings of each row into a record under this write's key.
+    pub(crate) fn join(&self, mut sets: PerRow<SiblingSet>) -> Record {
+        if !self.is_bundle() {
+            return Record::Siblings(sets.pop().unwrap_or_default());
+        }
+        let members = self.rows.iter().map(RowWrite::suffix).zip(sets.into_iter().map(Record::Siblings));
+        Record::Bundle(Bundle::new(members.collect(), None))
+    }
+}
