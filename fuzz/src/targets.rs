@@ -24,7 +24,6 @@ use dunlin_replication::message::{
     ReplicaResponse, RequestIdLookup, ScanReplicaRequest, WriteMark,
 };
 use dunlin_replication::repair::tree_cache::TreeCache;
-use dunlin_replication::watch::token::{fuzz_watch_token, watch_token_seeds};
 use dunlin_ring::{Fence, LayoutChain};
 use dunlin_storage::{TableObserver, fuzzing};
 use dunlin_testkit::engine_fuzzing;
@@ -41,6 +40,7 @@ use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, Key, KeyAddress, KeyRef, Micros, Record, RecordBytes,
     RecordValue, TableId, Token, TokenRange,
 };
+use dunlin_watch::token::{fuzz_watch_token, watch_token_seeds};
 use std::sync::LazyLock;
 
 /// A fuzz target with its seed inputs.

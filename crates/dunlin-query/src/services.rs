@@ -1,6 +1,8 @@
 //! State and settings shared by the client sessions of a worker, and their interface to the node.
 
 use crate::error::QueryError;
+use dunlin_cas::Proposer;
+use dunlin_watch::WatchCoordinator;
 
 use crate::FileSecret;
 use crate::admission::{Admission, AdmissionSettings};
@@ -191,6 +193,10 @@ pub struct ClientServices {
     pub worker: usize,
     /// Coordinator that executes reads and writes.
     pub coordinator: Coordinator,
+    /// Proposer that executes conditional statements, counter updates and serial reads.
+    pub proposer: Arc<Proposer>,
+    /// Coordinator of `WATCH`.
+    pub watch: WatchCoordinator,
     /// Interface to the rest of the node.
     pub backend: Arc<dyn ClientBackend>,
     /// Timeouts and limits for clients.
@@ -226,7 +232,6 @@ impl ClientServices {
         backend: Arc<dyn ClientBackend>,
         settings: ClientSettings,
     ) -> Arc<ClientServices> {
-        coordinator.set_evaluator(Arc::new(ConditionEvaluator));
         let (stats, tokens) = (FrontEndStats::default(), OnceLock::new());
         let admission =
             Admission::new(coordinator.core().runtime.clone(), settings.admission, settings.workers);
@@ -235,6 +240,8 @@ impl ClientServices {
         let passwords = Arc::new(Passwords::new(&*coordinator.core().runtime));
         Arc::new(ClientServices {
             worker: 0,
+            proposer: Proposer::new(coordinator.clone(), Arc::new(ConditionEvaluator)),
+            watch: WatchCoordinator::new(coordinator.clone()),
             coordinator,
             backend,
             watch_polls: Arc::new(Semaphore::new(settings.watch_polls)),
@@ -263,6 +270,8 @@ impl ClientServices {
         Arc::new(ClientServices {
             worker,
             admission: self.admission.for_worker(coordinator.core().runtime.clone()),
+            proposer: self.proposer.for_worker(coordinator.clone()),
+            watch: self.watch.for_worker(coordinator.clone()),
             coordinator,
             backend,
             settings: self.settings.clone(),

@@ -11,8 +11,6 @@ use crate::trace::{TraceSessions, TracingTransport};
 use crate::unfinished_registers::UnfinishedRegisters;
 use crate::view::current::Views;
 use crate::view::peer::PeerNode;
-use crate::watch::WatchStats;
-use crate::watch::subscriptions::WatchSubscriptions;
 use crate::write::folded_rows::FoldedRows;
 use crate::write::large_siblings::LargeSiblingSets;
 use bytes::Bytes;
@@ -74,37 +72,6 @@ pub struct RequestStats {
     pub timeouts: AtomicU64,
     /// Rows whose collections this node has folded.
     pub rows_folded: AtomicU64,
-    /// Conditional statements, counter updates and serial reads.
-    pub paxos: PaxosStats,
-    /// Polls of `WATCH`.
-    pub watch: WatchStats,
-}
-
-/// Counters of the Paxos requests that this node received from clients, and of its proposers.
-#[derive(Debug, Default)]
-pub struct PaxosStats {
-    /// Conditional statements and counter updates that were applied.
-    pub applied: AtomicU64,
-    /// Those whose condition did not hold.
-    pub not_applied: AtomicU64,
-    /// Those that failed with `applied=maybe`.
-    pub unknown_outcomes: AtomicU64,
-    /// Reads at SERIAL or LOCAL_SERIAL.
-    pub serial_reads: AtomicU64,
-    /// Those of them that needed no proposer.
-    pub quick_reads: AtomicU64,
-    /// Requests that were sent to another proposer, because the first one failed or did not respond.
-    pub failovers: AtomicU64,
-    /// Prepare and Accept rounds of this node's proposers.
-    pub rounds: AtomicU64,
-    /// Ballots that were preempted by a higher one.
-    pub preemptions: AtomicU64,
-    /// Requests that found their partition's proposer busy, and joined its queue.
-    pub contended: AtomicU64,
-    /// Statements whose result was taken from the receipt of an earlier attempt.
-    pub duplicates: AtomicU64,
-    /// Ballots that found unfinished changes of an earlier one.
-    pub recoveries: AtomicU64,
 }
 
 /// A worker's I/O interfaces, settings and counters, shared by all replication components on that worker.
@@ -141,10 +108,9 @@ pub struct ReplicationCore {
     /// Paxos registers of the local replica that hold changes.
     pub unfinished: Arc<UnfinishedRegisters>,
     /// Number of times that this node has refetched lost data. It rises before that data is used again.
-    pub(crate) resyncs: Arc<AtomicU64>,
+    pub resyncs: Arc<AtomicU64>,
     /// Recent traces that native protocol clients requested from this node.
     pub traces: Arc<TraceSessions>,
-    pub(crate) subscriptions: Arc<WatchSubscriptions>,
 }
 
 impl ReplicationCore {
@@ -170,7 +136,6 @@ impl ReplicationCore {
             unfinished: Arc::default(),
             resyncs: Arc::default(),
             traces: Arc::default(),
-            subscriptions: Arc::default(),
         })
     }
 
@@ -201,7 +166,6 @@ impl ReplicationCore {
             unfinished: self.unfinished.clone(),
             resyncs: self.resyncs.clone(),
             traces: self.traces.clone(),
-            subscriptions: self.subscriptions.clone(),
         })
     }
 
@@ -237,7 +201,7 @@ impl ReplicationCore {
 }
 
 /// Increments a counter.
-pub(crate) fn count(counter: &AtomicU64) {
+pub fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
@@ -260,7 +224,7 @@ impl CallError {
 }
 
 /// Decodes the result of a transport call, classifying any failure as a [`CallError`].
-pub(crate) fn decode_response(response: Result<Bytes, TransportError>) -> Result<ReplicaResponse, CallError> {
+pub fn decode_response(response: Result<Bytes, TransportError>) -> Result<ReplicaResponse, CallError> {
     match response {
         Ok(bytes) => ReplicaResponse::decode(&bytes).map_err(|_| CallError::Unknown(ReplicaOutcome::Failed)),
         Err(TransportError::Timeout) => Err(CallError::Unknown(ReplicaOutcome::Timeout)),

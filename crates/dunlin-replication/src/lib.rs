@@ -1,5 +1,5 @@
-//! Dynamo-style replication: coordinator, replica, hinted handoff, batch log, compare-and-set, watches, read
-//! repair, Merkle repair and range transfer.
+//! Dynamo-style replication: coordinator, replica, hinted handoff, batch log, read repair,
+//! Merkle repair and range transfer.
 //!
 //! Each node has one [`core::ReplicationCore`] (its runtime, transport, store and settings). A
 //! [`coordinator::Coordinator`] serves clients on top of it, and a [`replica::Replica`] serves other nodes.
@@ -21,7 +21,6 @@ pub mod incomplete_ranges;
 pub mod load;
 pub mod message;
 mod ownership_change;
-pub mod paxos;
 pub mod paxos_table;
 pub mod quorum;
 pub mod read;
@@ -34,5 +33,4 @@ pub mod transfer;
 pub mod unfinished_registers;
 pub mod unowned_writes;
 pub mod view;
-pub mod watch;
 pub mod write;

@@ -71,7 +71,7 @@ impl UnfinishedRegisters {
     }
 
     /// Records the time of the oldest change that a register now holds. The caller must hold the token's mutex.
-    pub(crate) fn note(&self, at: KeyRef<'_>, oldest_change: Option<Micros>) {
+    pub fn note(&self, at: KeyRef<'_>, oldest_change: Option<Micros>) {
         let mut shard = self.shard(at.token).lock();
         match oldest_change {
             Some(oldest) => shard.insert(address(at), oldest),

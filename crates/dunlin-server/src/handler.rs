@@ -1,6 +1,7 @@
 //! Dispatches requests from other nodes to membership or replication, according to their traffic class
 //! (lane).
 
+use crate::dispatch::Dispatcher;
 use crate::observability::metrics::RequestMetrics;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
@@ -8,7 +9,6 @@ use dunlin_cluster::Membership;
 use dunlin_cluster::message::{MembershipMessage, MembershipRejection};
 use dunlin_query::quota::Quota;
 use dunlin_replication::message::{ReplicaRejection, ReplicaResponse};
-use dunlin_replication::replica::Replica;
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::NotReadyReason;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, boxed};
@@ -40,7 +40,7 @@ pub struct HandlerStats {
 #[repr(align(128))]
 struct HandlerTargets {
     membership: Arc<Membership>,
-    replica: Replica,
+    dispatcher: Dispatcher,
 }
 
 /// The requests that a worker is serving, and its part of the node's limit.
@@ -77,15 +77,15 @@ pub struct NodeHandler {
 impl NodeHandler {
     /// Creates a handler that runs as many requests concurrently as `quota` allows. Gossip is exempt from the
     /// limit.
-    pub fn new(
+    pub(crate) fn new(
         membership: Arc<Membership>,
-        replica: Replica,
+        dispatcher: Dispatcher,
         quota: Quota,
         runtime: SharedRuntime,
         metrics: Arc<RequestMetrics>,
     ) -> NodeHandler {
         NodeHandler {
-            targets: ArcSwapOption::from_pointee(HandlerTargets { membership, replica }),
+            targets: ArcSwapOption::from_pointee(HandlerTargets { membership, dispatcher }),
             in_flight: Mutex::new(RequestsInFlight { count: 0, quota }),
             runtime,
             metrics,
@@ -172,11 +172,11 @@ impl Handler for NodeHandler {
                     .encode();
             }
             let (lane, started) = (incoming.lane, self.runtime.mono());
-            let response = parts.replica.serve(&incoming).await;
+            let response = parts.dispatcher.serve(&incoming).await;
             let now = self.runtime.mono();
             self.metrics.replica_request(lane, now.since(started));
             if lane == Lane::Request {
-                parts.replica.coordinator().core().foreground.record_latency(now, now.since(started));
+                parts.dispatcher.core.foreground.record_latency(now, now.since(started));
             }
             response
         })

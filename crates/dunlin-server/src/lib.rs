@@ -8,6 +8,7 @@
 pub mod admin;
 pub mod certificates;
 pub mod config;
+mod dispatch;
 pub mod handler;
 mod maintenance;
 pub mod node;

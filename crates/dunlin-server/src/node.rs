@@ -14,7 +14,6 @@ use crate::maintenance::archive::Archiver;
 use crate::maintenance::auto_snapshot;
 use crate::maintenance::cleanup::CleanupTask;
 use crate::maintenance::fold;
-use crate::maintenance::paxos_recovery;
 use crate::maintenance::purge::TombstonePurger;
 use crate::maintenance::resync::Resync;
 use crate::maintenance::tree_checkpoints;
@@ -115,9 +114,9 @@ impl Node {
         let (local, runs) = LocalData::open(&parts)?;
         let clock = Arc::new(HlcClock::default());
         let membership = local.open_membership(&parts, clock.clone(), clocks, runs)?;
-        let ReplicationServices { core, coordinator, repairer, purge, dots } =
+        let ReplicationServices { core, coordinator, repairer, responder, purge, dots } =
             ReplicationServices::new(&parts, &local, &membership, clock)?;
-        let workers = Worker::build_all(&parts, &local, &membership, &coordinator);
+        let workers = Worker::build_all(&parts, &local, &membership, &coordinator, &responder);
         let NodeParts { config, fs, certificates, .. } = parts;
         let LocalData { readiness, identity, started, lost, store, hints, .. } = local;
         let runtime = core.runtime.clone();
@@ -178,7 +177,8 @@ impl Node {
         let other_workers = self.workers.iter().skip(1).map(|worker| worker.runtime.clone()).collect();
         tasks.push(self.runtime.spawn("purge", Box::pin(self.purge.clone().run(other_workers))));
         tasks.push(self.runtime.spawn("fold", Box::pin(fold::run(self.coordinator().clone()))));
-        let recovery = paxos_recovery::run(self.coordinator().clone(), self.readiness.clone());
+        let recovery =
+            dunlin_cas::recovery::run(self.main().clients.proposer.clone(), self.readiness.clone());
         tasks.push(self.runtime.spawn("paxos-recovery", Box::pin(recovery)));
         tasks.push(self.runtime.spawn("cleanup", Box::pin(cleanup)));
         let resync = Resync {

@@ -16,8 +16,8 @@ pub use statement::CasStatement;
 use crate::error::QueryError;
 use crate::result::QueryResult;
 use crate::services::ClientServices;
+use dunlin_cas::{CasOutcome, CasRequest};
 use dunlin_cql::operation::WriteOperation;
-use dunlin_replication::paxos::{CasOutcome, CasRequest};
 use std::sync::Arc;
 
 /// Executes a write that has a [`WriteOperation::cas`], and consumes its changes.
@@ -42,7 +42,7 @@ pub(crate) async fn execute(
         consistency: write.consistency,
         timeout: write.timeout.unwrap_or(services.settings.write_timeout.get()),
     };
-    let outcome = services.coordinator.compare_and_set(request).await;
+    let outcome = services.proposer.compare_and_set(request).await;
     let result = match outcome
         .map_err(|error| services.key_error(*error, table, partition).with_request(write.request))?
     {

@@ -2,9 +2,9 @@
 
 use crate::error::QueryError;
 use bytes::Bytes;
+use dunlin_cas::CasReads;
 use dunlin_cql::condition::RowCondition;
 use dunlin_cql::operation::{Addition, CasOperation, ListChange, WriteOperation};
-use dunlin_replication::paxos::CasReads;
 use dunlin_transport::codec;
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::partition::key::{STATICS, is_row};

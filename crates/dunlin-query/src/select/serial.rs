@@ -39,7 +39,7 @@ impl PartitionReader<'_> {
             let may_skip_rows = page.is_retry || page.reads_ahead() || !slices.is_empty();
             let rows = if may_skip_rows { u64::MAX } else { page.wanted().min(self.wanted()) };
             let get = self.get_request(services, rows, timeout)?;
-            let read = services.coordinator.get_serial(&get, serial).await.map_err(failed)?;
+            let read = services.proposer.get_serial(&get, serial).await.map_err(failed)?;
             page.decoder.now = read.now;
             self.add(page, read.record.as_ref())?;
             slices.push((get, digest(read.record.as_ref())));
@@ -48,7 +48,7 @@ impl PartitionReader<'_> {
         slices.pop();
         for (get, expected) in slices {
             let get = GetRequest { timeout: page.clock.remaining(services), ..get };
-            let read = services.coordinator.get_serial(&get, serial).await.map_err(failed)?;
+            let read = services.proposer.get_serial(&get, serial).await.map_err(failed)?;
             if digest(read.record.as_ref()) != expected {
                 let message =
                     format!("the partition kept changing during a read at {serial}: read fewer rows");

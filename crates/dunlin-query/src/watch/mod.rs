@@ -16,10 +16,10 @@ use dunlin_cql::authorization::select_permission;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
 use dunlin_cql::operation::{Partitions, SelectOperation, WatchOperation};
 use dunlin_cql::statement::Since;
-use dunlin_replication::watch::{WatchPage, WatchRequest, WatchStart};
 use dunlin_types::partition::KeyRange;
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{ErrorCode, TableDef};
+use dunlin_watch::{WatchPage, WatchRequest, WatchStart};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -101,7 +101,7 @@ async fn read_page(
         consistency: select.consistency,
         timeout: select.timeout.unwrap_or(services.settings.read_timeout.get()),
     };
-    services.coordinator.watch(request).await.map_err(|error| QueryError::from_cluster(*error, |_| None))
+    services.watch.poll(request).await.map_err(|error| QueryError::from_cluster(*error, |_| None))
 }
 
 fn scope(services: &ClientServices, select: &SelectOperation) -> Result<WatchScope, QueryError> {

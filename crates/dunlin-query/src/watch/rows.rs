@@ -11,11 +11,11 @@ use dunlin_cql::ReplyCell;
 use dunlin_cql::key::{KeyValues, clustering_intervals, clustering_values, partition_values};
 use dunlin_cql::operation::{SelectOperation, SiblingRows, WatchOperation};
 use dunlin_cql::watch::{CHANGE_COLUMN, TOKEN_COLUMN, WatchChange};
-use dunlin_replication::watch::{WatchEvent, WatchPage};
 use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::schema::ColumnKind;
 use dunlin_types::{ErrorCode, Key};
+use dunlin_watch::{WatchEvent, WatchPage};
 
 /// Returns the result for a page of changes. Its last row has the resume token.
 pub(super) async fn of_page(

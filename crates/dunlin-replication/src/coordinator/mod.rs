@@ -3,16 +3,11 @@
 //!
 //! Its methods are in [`crate::write`], [`crate::read`] and [`crate::batch`].
 
-mod cas;
-mod watch;
-
 use crate::core::ReplicationCore;
 use crate::hints::HintStore;
 use crate::message::RequestId;
 use crate::message::scan::{ScanFilter, ScanSource};
-use crate::paxos::queue::Proposers;
 use crate::repair::observer::RepairObserver;
-use crate::view::peer::Latency;
 use crate::view::{TableView, View};
 use crate::write::idempotency_cache::IdempotencyCache;
 use crate::write::stragglers::BackgroundCalls;
@@ -25,10 +20,6 @@ use dunlin_types::{
 };
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
-
-/// Maximum number of polls of `WATCH` for which one worker reads at a time. Waiting polls do not count.
-const WATCH_ROUNDS_MAX: usize = 32;
 
 /// Coordinates the client reads, writes and scans of one worker. Cheap to clone.
 #[derive(Clone)]
@@ -39,11 +30,8 @@ pub struct Coordinator {
     pub(crate) requests: Arc<IdempotencyCache>,
     /// Updates of this worker that wait for the disk.
     pub updates: Arc<UpdateQueue>,
-    pub(crate) background_calls: Arc<BackgroundCalls>,
-    proposers: Arc<Proposers>,
-    /// Time that proposers take for this worker's operations: in the global scope, and in a local one.
-    proposal_latency: Arc<[Latency; 2]>,
-    watch_rounds: Arc<Semaphore>,
+    /// Calls of this worker that outlive their requests.
+    pub background_calls: Arc<BackgroundCalls>,
 }
 
 /// Client request to change one partition.
@@ -67,9 +55,9 @@ pub struct PutRequest {
 #[derive(Clone, Copy, Debug)]
 pub struct WriteTime {
     /// Time from which TTLs count.
-    pub(crate) wall: Micros,
+    pub wall: Micros,
     /// Timestamp of the changes for which the client gave none.
-    pub(crate) written: Hlc,
+    pub written: Hlc,
 }
 
 /// Result of a write that met its consistency level.
@@ -144,14 +132,14 @@ impl Coordinator {
         observer: Arc<RepairObserver>,
     ) -> Coordinator {
         let requests = Arc::new(IdempotencyCache::new(core.config.idempotency_cache_max));
-        Coordinator::with_requests(core, hints, observer, requests, Arc::default())
+        Coordinator::with_requests(core, hints, observer, requests)
     }
 
-    /// Creates the coordinator of another worker of the same node. It shares the hints, the repair state, the
-    /// proposers and the request ids, because a retry may come to any worker.
+    /// Creates the coordinator of another worker of the same node. It shares the hints, the repair state
+    /// and the request ids, because a retry may come to any worker.
     pub fn for_worker(&self, core: Arc<ReplicationCore>) -> Coordinator {
-        let Coordinator { hints, observer, requests, proposers, .. } = self.clone();
-        Coordinator::with_requests(core, hints, observer, requests, proposers)
+        let Coordinator { hints, observer, requests, .. } = self.clone();
+        Coordinator::with_requests(core, hints, observer, requests)
     }
 
     fn with_requests(
@@ -159,21 +147,9 @@ impl Coordinator {
         hints: Arc<HintStore>,
         observer: Arc<RepairObserver>,
         requests: Arc<IdempotencyCache>,
-        proposers: Arc<Proposers>,
     ) -> Coordinator {
         let background_calls = Arc::new(BackgroundCalls::new(core.clone(), hints.clone()));
-        let (updates, proposal_latency) = (Arc::default(), Arc::default());
-        Coordinator {
-            core,
-            hints,
-            observer,
-            requests,
-            updates,
-            background_calls,
-            proposers,
-            proposal_latency,
-            watch_rounds: Arc::new(Semaphore::new(WATCH_ROUNDS_MAX)),
-        }
+        Coordinator { core, hints, observer, requests, updates: Arc::default(), background_calls }
     }
 
     /// Serializes the request ids of recent writes at a clean shutdown, for
@@ -193,12 +169,13 @@ impl Coordinator {
         &self.core
     }
 
-    pub(crate) fn retry_after_ms(&self) -> u32 {
+    /// Returns the delay in milliseconds that errors suggest before a retry.
+    pub fn retry_after_ms(&self) -> u32 {
         u32::try_from(self.core.config.retry_after.as_millis()).unwrap_or(u32::MAX)
     }
 
     /// Looks up a table in `view`. Fails if this node has not joined a cluster yet or the table was dropped.
-    pub(crate) fn table_view(&self, view: &View, def: &TableDef) -> Result<TableView, Box<ClusterError>> {
+    pub fn table_view(&self, view: &View, def: &TableDef) -> Result<TableView, Box<ClusterError>> {
         if view.layouts.is_empty() {
             let mut error = ClusterError::new(ErrorCode::NotReady, "this node has not joined a cluster yet");
             error.retry_after_ms = Some(self.retry_after_ms());

@@ -98,7 +98,7 @@ impl ForegroundLoad {
     }
 
     /// Counts a request as in flight until the returned guard is dropped.
-    pub(crate) fn enter<'a>(
+    pub fn enter<'a>(
         &'a self,
         runtime: &'a dyn Runtime,
         started: MonoTime,
@@ -111,7 +111,7 @@ impl ForegroundLoad {
 }
 
 /// Guard for an in-flight request; records its latency when dropped.
-pub(crate) struct ForegroundGuard<'a> {
+pub struct ForegroundGuard<'a> {
     foreground: &'a ForegroundLoad,
     started: MonoTime,
     runtime: &'a dyn Runtime,

@@ -89,7 +89,7 @@ struct FrequentKeys {
 
 /// A sampled request, which represents `times` requests.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SampledRequest {
+pub struct SampledRequest {
     table: TableId,
     access: KeyAccess,
     times: u32,
@@ -98,7 +98,7 @@ pub(crate) struct SampledRequest {
 impl RequestSampler {
     /// Counts a starting request, and returns a sample if the request is selected.
     #[inline]
-    pub(crate) fn begin(
+    pub fn begin(
         &self,
         access: KeyAccess,
         table: TableId,

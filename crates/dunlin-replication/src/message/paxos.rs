@@ -54,7 +54,8 @@ impl PaxosReads {
     /// Maximum number of receipts in a request.
     pub const RECEIPTS_MAX: usize = 1024;
 
-    pub(crate) fn is_valid(&self) -> bool {
+    /// Returns whether the reads are well-formed and within the limits.
+    pub fn is_valid(&self) -> bool {
         self.rows.len() <= PaxosReads::SLICES_MAX
             && self.receipts.len() <= PaxosReads::RECEIPTS_MAX
             && self.rows.iter().flatten().all(Slice::is_valid)

@@ -81,7 +81,7 @@ pub type ProposeResult = Result<ProposeOutcome, Box<ClusterError>>;
 
 impl ProposedOperation {
     /// Returns the write, if the operation is one.
-    pub(crate) fn write(&self) -> Option<&ProposedWrite> {
+    pub fn write(&self) -> Option<&ProposedWrite> {
         if let ProposedOperation::Write(write) = self { Some(write) } else { None }
     }
 }

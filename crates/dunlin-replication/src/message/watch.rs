@@ -47,7 +47,7 @@ pub enum WatchAction {
 
 impl WatchAction {
     /// Returns the table and the tokens that the action reads, if any.
-    pub(crate) fn range(&self) -> Option<(TableId, TokenRange)> {
+    pub fn range(&self) -> Option<(TableId, TokenRange)> {
         match self {
             WatchAction::Changes { request, .. } => Some((request.table, request.scope.tokens())),
             WatchAction::Lookup { table, range, .. } => Some((*table, *range)),

@@ -7,17 +7,20 @@ use std::task::{Context, Poll};
 
 /// Small set of futures that are awaited together. Every wake-up polls all of them: with only one future per
 /// replica, that is cheaper than tracking which one is ready.
-pub(crate) struct ReplicaCalls<F>(SmallVec<[F; 3]>);
+pub struct ReplicaCalls<F>(SmallVec<[F; 3]>);
 
 impl<F: Future + Unpin> ReplicaCalls<F> {
+    /// Creates an empty set.
     pub fn new() -> ReplicaCalls<F> {
         ReplicaCalls(SmallVec::new())
     }
 
+    /// Adds a call.
     pub fn push(&mut self, call: F) {
         self.0.push(call);
     }
 
+    /// Returns whether no call is outstanding.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -38,6 +41,12 @@ impl<F: Future + Unpin> ReplicaCalls<F> {
             }
         }
         Poll::Pending
+    }
+}
+
+impl<F> Default for ReplicaCalls<F> {
+    fn default() -> Self {
+        ReplicaCalls(SmallVec::new())
     }
 }
 

@@ -12,13 +12,13 @@ use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, NotReadyReason,
 use smallvec::SmallVec;
 
 /// Outcome of a request at each replica, by replica index; `None` while no response has arrived.
-pub(crate) type ReplicaOutcomes = SmallVec<[Option<ReplicaOutcome>; 6]>;
+pub type ReplicaOutcomes = SmallVec<[Option<ReplicaOutcome>; 6]>;
 
 /// State of a request that missed its consistency level, from which the client's error is built.
-pub(crate) struct ConsistencyFailure<'a> {
-    pub target: &'a RequestTarget,
-    pub tally: &'a QuorumTally,
-    pub outcomes: &'a ReplicaOutcomes,
+pub struct ConsistencyFailure<'a> {
+    pub(crate) target: &'a RequestTarget,
+    pub(crate) tally: &'a QuorumTally,
+    pub(crate) outcomes: &'a ReplicaOutcomes,
 }
 
 impl ConsistencyFailure<'_> {
@@ -170,11 +170,7 @@ pub(crate) fn row_too_large(table: &TableDef, level: Consistency) -> Box<Cluster
 }
 
 /// Returns a write error with `applied=no`.
-pub(crate) fn not_applied(
-    code: ErrorCode,
-    message: impl Into<String>,
-    level: Consistency,
-) -> Box<ClusterError> {
+pub fn not_applied(code: ErrorCode, message: impl Into<String>, level: Consistency) -> Box<ClusterError> {
     let mut error = ClusterError::new(code, message);
     error.consistency = Some(level);
     error.applied = Some(WriteApplied::No);
@@ -182,7 +178,7 @@ pub(crate) fn not_applied(
 }
 
 /// Converts the last replica's rejection of a forwarded write into the client's error.
-pub(crate) fn rejection_error(
+pub fn rejection_error(
     rejection: &ReplicaRejection,
     level: Consistency,
     retry_after_ms: u32,
@@ -228,7 +224,7 @@ pub(crate) fn rejection_of(error: StoreError, retry_after_ms: u32) -> ReplicaRej
 }
 
 /// Converts a replica's rejection into the per-replica outcome reported in errors.
-pub(crate) fn outcome_of(rejection: &ReplicaRejection) -> ReplicaOutcome {
+pub fn outcome_of(rejection: &ReplicaRejection) -> ReplicaOutcome {
     match rejection {
         ReplicaRejection::StaleLayout(_) | ReplicaRejection::Behind(_) | ReplicaRejection::NotOwner(_) => {
             ReplicaOutcome::StaleLayout

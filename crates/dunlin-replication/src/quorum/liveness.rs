@@ -43,7 +43,7 @@ impl ReplicationCore {
     }
 
     /// Pings an unresponsive peer in the background, at a limited rate.
-    pub(crate) fn probe_in_background(self: &Arc<Self>, view: &Arc<View>, host: HostId) {
+    pub fn probe_in_background(self: &Arc<Self>, view: &Arc<View>, host: HostId) {
         let Some(peer) = view.peers.get(&host).filter(|peer| peer.liveness.is_unresponsive()) else { return };
         if peer.liveness.try_start_probe(self.runtime.mono()) {
             let (core, view, peer) = (Arc::clone(self), Arc::clone(view), Arc::clone(peer));

@@ -2,16 +2,16 @@
 //!
 //! [`levels`] defines the requirements of each level, and the I/O-free [`tracker`] evaluates responses.
 
-pub(crate) mod calls;
-pub(crate) mod errors;
+pub mod calls;
+pub mod errors;
 pub(crate) mod fallback_replicas;
 pub mod levels;
 pub(crate) mod liveness;
 pub mod speculative_retry;
-pub(crate) mod stale_layout;
+pub mod stale_layout;
 #[cfg(test)]
 mod tally_tests;
-pub(crate) mod target;
+pub mod target;
 pub mod tracker;
 #[cfg(test)]
 mod tracker_tests;

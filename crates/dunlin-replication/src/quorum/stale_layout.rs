@@ -15,7 +15,7 @@ const CATCH_UP_DELAY: Duration = Duration::from_millis(50);
 
 /// Replica rejections of one request that a retry with a newer ring layout or schema may resolve.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct RetryReasons {
+pub struct RetryReasons {
     /// Replica that reported a ring layout unknown to this node, and that layout's version and digest.
     newer: Option<(HostId, LayoutStamp)>,
     /// Whether a replica has an older ring layout or schema than this node.
@@ -58,7 +58,7 @@ impl RetryReasons {
 
 /// Retries one request after a ring layout or schema mismatch: selects the cluster view for each further
 /// attempt, until the deadline.
-pub(crate) struct LayoutRetry<'a> {
+pub struct LayoutRetry<'a> {
     core: &'a ReplicationCore,
     deadline: MonoTime,
     /// Whether schemas were already exchanged with a replica that did not know the table.
@@ -66,6 +66,7 @@ pub(crate) struct LayoutRetry<'a> {
 }
 
 impl<'a> LayoutRetry<'a> {
+    /// Creates the retry state of a request that ends at `deadline`.
     pub fn new(core: &'a ReplicationCore, deadline: MonoTime) -> LayoutRetry<'a> {
         LayoutRetry { core, deadline, schema_synced: false }
     }

@@ -4,23 +4,27 @@
 use super::fallback_replicas::FallbackReplicas;
 use super::tracker::QuorumTally;
 use crate::core::ReplicationCore;
-use crate::quorum::levels::{QuorumRequirements, is_strong};
+use crate::quorum::levels::{Mask, QuorumRequirements, is_strong};
 use crate::view::{CountedLayouts, ReplicaSet, TableView, View};
-use dunlin_types::{Consistency, KeyAddress, TableId, Token};
+use dunlin_types::{Consistency, HostId, KeyAddress, TableId, Token};
 use std::sync::Arc;
 
 /// Replicas, quorum requirements and fallback replicas of a request under one cluster view.
-pub(crate) struct RequestTarget {
+pub struct RequestTarget {
+    /// View under which the replicas were chosen.
     pub view: Arc<View>,
+    /// Table in that view.
     pub table: TableView,
     /// Token of the key; for a scan, the first token of the sub-range.
     pub token: Token,
+    /// Consistency level of the request.
     pub level: Consistency,
     /// Owners under every ring layout that applies to the request.
     pub replicas: ReplicaSet,
+    /// Requirements of the level, each of which must be met.
     pub needs: QuorumRequirements,
     /// Fallback replicas for a sloppy-quorum write; empty otherwise.
-    pub fallbacks: FallbackReplicas,
+    pub(crate) fallbacks: FallbackReplicas,
 }
 
 impl RequestTarget {
@@ -80,6 +84,7 @@ impl RequestTarget {
         now.read != then.read || (is_strong(self.level) && now.newest != then.newest)
     }
 
+    /// Returns the id of the table.
     pub fn table_id(&self) -> TableId {
         self.table.def.id
     }
@@ -98,5 +103,21 @@ impl RequestTarget {
     pub fn is_met_by_indexes(&self, is_selected: impl Fn(&usize) -> bool) -> bool {
         let indexes = (0..self.replicas.hosts.len()).filter(is_selected);
         self.tally().possible_with(indexes.fold(0, |mask, index| mask | 1 << index))
+    }
+
+    /// Returns the replicas that count towards the consistency level.
+    pub fn counted_hosts(&self) -> impl Iterator<Item = HostId> {
+        let counted = self.needs.iter().fold(0, |all: Mask, need| all | need.members);
+        self.replicas
+            .hosts
+            .iter()
+            .enumerate()
+            .filter(move |(i, _)| counted & 1 << i != 0)
+            .map(|(_, host)| *host)
+    }
+
+    /// Returns whether the selected replicas meet the consistency level.
+    pub fn is_met_by(&self, is_selected: impl Fn(HostId) -> bool) -> bool {
+        self.is_met_by_indexes(|index| is_selected(self.replicas.hosts[*index]))
     }
 }

@@ -10,19 +10,19 @@ use dunlin_types::{Micros, Record, RecordBytes, TableDef};
 
 impl Coordinator {
     /// Returns the time before which deletions may have been purged. Half of the purge margin allows for clock errors.
-    pub(crate) fn purgeable_before(&self, table: &TableDef) -> Micros {
+    pub fn purgeable_before(&self, table: &TableDef) -> Micros {
         table.grace_start(self.core.config.repair.purge_margin / 2, self.core.runtime.wall())
     }
 }
 
 /// Returns whether everything in an encoded record was deleted or had expired before the given time.
-pub(crate) fn is_purgeable(record: &[u8], before: Micros) -> bool {
+pub fn is_purgeable(record: &[u8], before: Micros) -> bool {
     RecordView::parse(record).is_ok_and(|view| view.purgeable_at().is_some_and(|at| at < before))
 }
 
 /// Returns `merged`, the merge of the replicas' `copies`, without the records that were dead before `before` and
 /// delete nothing else in any copy. Returns `None` if nothing remains.
-pub(crate) fn without_obsolete<'a>(
+pub fn without_obsolete<'a>(
     merged: &RecordBytes,
     mut copies: impl Iterator<Item = &'a RecordBytes>,
     before: Micros,

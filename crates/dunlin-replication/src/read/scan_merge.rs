@@ -134,7 +134,7 @@ fn unbundle(token: Token, prefix: &[u8], bundle: &RecordBytes) -> Result<Vec<Sca
 }
 
 /// Returns the failure of a read that has received undecodable data.
-pub(crate) fn corrupt(reason: impl std::fmt::Display) -> ScanFailure {
+pub fn corrupt(reason: impl std::fmt::Display) -> ScanFailure {
     let message =
         format!("a replica returned a corrupt record ({reason}): run nodetool scrub on the replicas");
     ScanFailure(Box::new(ClusterError::new(ErrorCode::ReadFailure, message)), RetryReasons::default())

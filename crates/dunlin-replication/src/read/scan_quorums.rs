@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 
 /// Failure of a step: the client's error, and the replica rejections that a retry with a newer ring layout or
 /// schema may resolve.
-pub(crate) struct ScanFailure(pub Box<ClusterError>, pub RetryReasons);
+pub struct ScanFailure(pub Box<ClusterError>, pub RetryReasons);
 
 impl From<Box<ClusterError>> for ScanFailure {
     fn from(error: Box<ClusterError>) -> ScanFailure {

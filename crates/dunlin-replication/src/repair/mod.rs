@@ -60,10 +60,11 @@ use crate::message::repair::{
     RepairResponse,
 };
 use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::paxos_table::check_repair_layout;
 use crate::unowned_writes::UnownedWrites;
 use crate::view::OwnedVnode;
 use crate::view::current::Views;
-use dunlin_ring::LayoutStamp;
+use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_transport::Lane;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{HostId, NotReadyReason, PartitionerKey, TableId, Token, TokenRange};
@@ -515,6 +516,21 @@ impl Responder {
     pub fn from_core(core: &ReplicationCore, observer: &RepairObserver) -> Responder {
         let cluster = Arc::new(ViewClusterInfo(Arc::clone(&core.views)));
         Responder::new(reader(core, observer), core.local.clone(), observer.repair_times.clone(), cluster)
+    }
+
+    /// Serves the request of another node, on the worker that has `core`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request completes the repair of a Paxos table, and the nodes have different layouts.
+    pub async fn serve(
+        &self,
+        core: &ReplicationCore,
+        sender: (HostId, Fence),
+        request: RepairRequest,
+    ) -> Result<ReplicaResponse, ReplicaRejection> {
+        check_repair_layout(core, sender, &request)?;
+        Ok(ReplicaResponse::Repair(self.handle(sender.0, request).await))
     }
 }
 

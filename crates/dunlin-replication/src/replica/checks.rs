@@ -11,7 +11,7 @@ use dunlin_types::{HostId, TableId, Token};
 /// Checks that a write was not sent under an outdated ring layout, and that this node owns its token.
 /// Ownership is not checked if the sender has a newer layout, in which this node may be an owner.
 #[inline]
-pub(crate) fn check_write(
+pub fn check_write(
     core: &ReplicationCore,
     view: &View,
     from: HostId,
@@ -30,7 +30,7 @@ pub(crate) fn check_write(
 /// Checks that the sender of a read uses ring layouts compatible with this node's, and that this node
 /// owns all of `tokens`.
 #[inline]
-pub(crate) fn check_read(
+pub fn check_read(
     core: &ReplicationCore,
     view: &View,
     from: HostId,
@@ -52,7 +52,7 @@ pub(crate) fn check_read(
 }
 
 /// Converts an error of the local store into the response to a request.
-pub(crate) fn store_rejection(core: &ReplicationCore, error: StoreError) -> ReplicaRejection {
+pub fn store_rejection(core: &ReplicationCore, error: StoreError) -> ReplicaRejection {
     let retry_after_ms = u32::try_from(core.config.retry_after.as_millis()).unwrap_or(u32::MAX);
     rejection_of(error, retry_after_ms)
 }

@@ -66,7 +66,7 @@ impl LocalReplica {
     }
 
     /// Reads a record into memory for an update; see [`ReplicaStore::pin`].
-    pub(crate) fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
+    pub fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
         local_span("storage read", || self.store.pin(at))
     }
 
@@ -168,7 +168,7 @@ impl LocalReplica {
     }
 
     /// Checks that the disk has enough free space to accept `record` as a client write.
-    pub(crate) fn check_space_for(&self, record: &RecordView) -> Result<(), StoreError> {
+    pub fn check_space_for(&self, record: &RecordView) -> Result<(), StoreError> {
         self.store.check_client_write(if record.tombstone {
             ClientWrite::Deletion
         } else {
@@ -177,7 +177,7 @@ impl LocalReplica {
     }
 
     /// Advances the hybrid clock to a write's timestamp.
-    pub(crate) fn observe(&self, written: Hlc) {
+    pub fn observe(&self, written: Hlc) {
         if self.clock.is_behind(written) {
             self.clock.observe(written, self.runtime.wall());
         }

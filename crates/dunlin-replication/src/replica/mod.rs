@@ -1,6 +1,6 @@
 //! Replica side of internode requests: checks ring layout and ownership, then operates on the local store.
 
-pub(crate) mod checks;
+pub mod checks;
 pub mod index_step;
 pub mod local;
 pub(crate) mod record_page;
@@ -11,28 +11,20 @@ pub mod store;
 use crate::coordinator::Coordinator;
 use crate::core::{ReplicationCore, count};
 use crate::message::batch::BatchLogRequest;
-use crate::message::paxos::PaxosRequest;
-use crate::message::propose::ProposeRequest;
 use crate::message::rows::added_cells;
 use crate::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection,
     ReplicaRequest, ReplicaResponse, ScanReplicaRequest, SiblingWrite,
 };
-use crate::paxos::acceptor::begin_step;
-use crate::paxos_table::check_repair_layout;
 use crate::readiness::Readiness;
-use crate::repair::Responder;
 use crate::replica::checks::{check_read, check_write, store_rejection};
 use crate::replica::local::later_write;
 use crate::replica::snapshot::snapshot_local;
 use crate::replica::store::StoreError;
-use crate::trace;
 use crate::view::unknown_tables::UnknownTables;
-use crate::watch::serve::serve_watch;
 use crate::write::local_update::CoordinateError;
 use bytes::Bytes;
 use dunlin_ring::{Fence, LayoutStamp};
-use dunlin_transport::{Incoming, Lane};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, boxed};
 use dunlin_types::{
     Hlc, HostId, Key, MonoTime, Record, RecordBytes, TableDef, TableId, Token, TokenRange, runtime,
@@ -44,33 +36,39 @@ use std::time::Duration;
 /// sides would cost more.
 const DIGEST_FROM_BYTES: usize = 256;
 
-/// Serves requests from other nodes on the `Request` and `Bulk` lanes. Cheap to clone.
+/// Serves the reads, writes, scans and hints that other nodes send. Cheap to clone.
 #[derive(Clone)]
 pub struct Replica {
     core: Arc<ReplicationCore>,
     coordinator: Coordinator,
     readiness: Arc<Readiness>,
-    repair: Arc<Responder>,
     unknown: Arc<UnknownTables>,
 }
 
 /// A request in progress. Merges and reads hold minimal state, because a node has thousands in flight and the
 /// state of a waiting request is no longer in the CPU cache.
-enum StartedRequest<'a> {
+pub enum StartedRequest<'a> {
+    /// A merge into the store.
     Merge(PendingMerge),
-    Read {
-        record: MaybeReady<Result<Option<RecordBytes>, StoreError>>,
-        table: TableId,
-        wanted: ReplicaReadKind,
-        /// Version of the ring layout that the sender reads from.
-        layout: u64,
-    },
-    Other(BoxFuture<'a, ReplicaResponse>),
+    /// A read of one key or slice.
+    Read(PendingRead),
+    /// Any other request.
+    Other(BoxFuture<'a, Result<ReplicaResponse, ReplicaRejection>>),
+    /// A request that was rejected at once.
     Rejected(ReplicaRejection),
 }
 
+/// State of a read that is waiting for the store.
+pub struct PendingRead {
+    record: MaybeReady<Result<Option<RecordBytes>, StoreError>>,
+    table: TableId,
+    wanted: ReplicaReadKind,
+    /// Version of the ring layout that the sender reads from.
+    layout: u64,
+}
+
 /// State of a merge that is waiting for the store.
-struct PendingMerge {
+pub struct PendingMerge {
     merged: BoxFuture<'static, Result<(), StoreError>>,
     from: HostId,
     fence: Fence,
@@ -89,8 +87,7 @@ impl Replica {
     /// writes and pings, but still merges and returns records.
     pub fn new(coordinator: Coordinator, readiness: Arc<Readiness>) -> Replica {
         let core = Arc::clone(coordinator.core());
-        let repair = Arc::new(Responder::from_core(&core, &coordinator.observer));
-        Replica { core, coordinator, readiness, repair, unknown: Arc::default() }
+        Replica { core, coordinator, readiness, unknown: Arc::default() }
     }
 
     /// Creates the replica of another worker of the same node, which has this coordinator.
@@ -103,35 +100,8 @@ impl Replica {
         &self.coordinator
     }
 
-    /// Decodes and handles a call from another node, and returns the encoded response. Never panics on
-    /// malformed input.
-    pub async fn serve(&self, incoming: &Incoming) -> Bytes {
-        let (runtime, timeout) = (&self.core.runtime, incoming.timeout);
-        let started = match Envelope::decode(&incoming.body) {
-            Ok(Envelope { request: ReplicaRequest::Traced(inner), .. }) => {
-                let handle = move |envelope| self.handle(envelope, timeout);
-                StartedRequest::Other(boxed(trace::serve(runtime, self.core.me(), inner, handle)))
-            }
-            Ok(Envelope { from, fence, request: ReplicaRequest::Scan(request) })
-                if incoming.lane == Lane::Bulk =>
-            {
-                StartedRequest::Other(boxed(self.transfer_page(from, fence, request, timeout)))
-            }
-            // Fast path: all tables are known, so no schema exchange has to be awaited.
-            Ok(envelope) if self.unknown.are_resolved(&self.core, tables_of(&envelope.request)) => {
-                self.start(envelope, timeout)
-            }
-            Ok(envelope) => StartedRequest::Other(boxed(self.handle(envelope, timeout))),
-            Err(error) => {
-                tracing::warn!(peer = %incoming.peer_addr, %error, "failed to decode an internode request");
-                StartedRequest::Rejected(ReplicaRejection::Malformed)
-            }
-        };
-        self.finish(started).await.encode()
-    }
-
     /// Serves one page of a range transfer, throttled according to client load.
-    async fn transfer_page(
+    pub async fn transfer_page(
         &self,
         from: HostId,
         fence: Fence,
@@ -152,30 +122,37 @@ impl Replica {
 
     /// Executes a request from another node and returns the response. The sender waits for at most `timeout`.
     pub async fn handle(&self, envelope: Envelope, timeout: Duration) -> ReplicaResponse {
-        self.unknown.resolve(&self.core, tables_of(&envelope.request), envelope.from, timeout).await;
+        self.resolve_tables(&envelope, timeout).await;
         self.finish(self.start(envelope, timeout)).await
     }
 
-    /// Starts a request, performing the part that needs no waiting.
-    fn start(&self, Envelope { from, fence, request }: Envelope, timeout: Duration) -> StartedRequest<'_> {
+    /// Returns whether each table of a request is known either to exist or to be dropped.
+    pub fn knows_tables(&self, request: &ReplicaRequest) -> bool {
+        self.unknown.are_resolved(&self.core, tables_of(request))
+    }
+
+    /// Exchanges schemas with the sender of a request, unless this node [knows its tables](Replica::knows_tables).
+    pub async fn resolve_tables(&self, envelope: &Envelope, timeout: Duration) {
+        self.unknown.resolve(&self.core, tables_of(&envelope.request), envelope.from, timeout).await;
+    }
+
+    /// Starts a request whose tables are resolved, performing the part that needs no waiting. Requests of Paxos,
+    /// `WATCH` and repair have other receivers, and are rejected as malformed.
+    pub fn start(
+        &self,
+        Envelope { from, fence, request }: Envelope,
+        timeout: Duration,
+    ) -> StartedRequest<'_> {
         let started = match request {
             ReplicaRequest::Merge(request) => self.merge(from, fence, request),
             ReplicaRequest::Read(request) => self.read(from, fence, request, timeout),
-            ReplicaRequest::Paxos(request) => Ok(StartedRequest::Other(boxed(async move {
-                self.vote((from, fence), &request, timeout)
-                    .await
-                    .unwrap_or_else(|rejection| self.reject(rejection))
-            }))),
-            request => Ok(StartedRequest::Other(boxed(async move {
-                self.handle_other(from, fence, request, timeout)
-                    .await
-                    .unwrap_or_else(|rejection| self.reject(rejection))
-            }))),
+            request => Ok(StartedRequest::Other(boxed(self.handle_other(from, fence, request, timeout)))),
         };
         started.unwrap_or_else(StartedRequest::Rejected)
     }
 
-    async fn finish(&self, mut started: StartedRequest<'_>) -> ReplicaResponse {
+    /// Waits for a started request, and returns its response.
+    pub async fn finish(&self, mut started: StartedRequest<'_>) -> ReplicaResponse {
         let result = match &mut started {
             StartedRequest::Merge(merging) => match (&mut merging.merged).await {
                 Ok(()) => {
@@ -184,11 +161,11 @@ impl Replica {
                 }
                 Err(error) => Err(store_rejection(&self.core, error)),
             },
-            StartedRequest::Read { record, table, wanted, layout } => match record.await {
+            StartedRequest::Read(PendingRead { record, table, wanted, layout }) => match record.await {
                 Ok(record) => self.finish_read(*layout).map(|()| self.read_response(record, *table, *wanted)),
                 Err(error) => Err(store_rejection(&self.core, error)),
             },
-            StartedRequest::Other(response) => Ok(response.await),
+            StartedRequest::Other(response) => response.await,
             StartedRequest::Rejected(rejection) => Err(rejection.clone()),
         };
         result.unwrap_or_else(|rejection| self.reject(rejection))
@@ -204,7 +181,7 @@ impl Replica {
         ReplicaResponse::Rejected(rejection)
     }
 
-    /// Executes any request other than a merge, a single-key read or a vote.
+    /// Executes any request other than a merge or a single-key read.
     async fn handle_other(
         &self,
         from: HostId,
@@ -216,12 +193,6 @@ impl Replica {
             ReplicaRequest::Coordinate(write) => {
                 self.check_serving()?;
                 self.coordinate(*write, (from, fence), timeout).await
-            }
-            ReplicaRequest::Propose(request) => self.propose(request, (from, fence), timeout).await,
-            ReplicaRequest::Watch(call) => {
-                let reply =
-                    serve_watch(&self.core, (from, fence), *call, self.check_serving().is_ok(), timeout);
-                Ok(ReplicaResponse::Watch(Box::new(boxed(reply).await?)))
             }
             ReplicaRequest::TraceSession(id) => Ok(ReplicaResponse::TraceSession(self.core.traces.get(id))),
             ReplicaRequest::Ping => self.check_serving().map(|()| ReplicaResponse::Pong),
@@ -240,18 +211,17 @@ impl Replica {
             ReplicaRequest::BatchLog(request) => {
                 self.coordinator.hints.batches.receive(&self.core, request).await
             }
-            ReplicaRequest::Repair(request) => {
-                check_repair_layout(&self.core, (from, fence), &request)?;
-                Ok(ReplicaResponse::Repair(boxed(self.repair.handle(from, request)).await))
-            }
             ReplicaRequest::Snapshot(request) => {
                 Ok(ReplicaResponse::Snapshot(snapshot_local(&*self.core.local.store, request).await))
             }
-            // Nested traces are invalid; merges, reads and votes are handled in `start`.
+            // Nested traces are invalid; merges and reads are handled in `start`; the rest has other receivers.
             ReplicaRequest::Traced(_)
             | ReplicaRequest::Merge(_)
+            | ReplicaRequest::Read(_)
             | ReplicaRequest::Paxos(_)
-            | ReplicaRequest::Read(_) => Err(ReplicaRejection::Malformed),
+            | ReplicaRequest::Propose(_)
+            | ReplicaRequest::Watch(_)
+            | ReplicaRequest::Repair(_) => Err(ReplicaRejection::Malformed),
         }
     }
 
@@ -281,35 +251,18 @@ impl Replica {
         }
     }
 
-    fn check_serving(&self) -> Result<(), ReplicaRejection> {
+    /// Checks that this node is ready to serve.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the reason why it is not.
+    pub fn check_serving(&self) -> Result<(), ReplicaRejection> {
         self.readiness.not_ready_reason().map_or(Ok(()), |reason| Err(ReplicaRejection::NotServing(reason)))
     }
 
-    async fn vote(
-        &self,
-        sender: (HostId, Fence),
-        request: &PaxosRequest,
-        timeout: Duration,
-    ) -> Result<ReplicaResponse, ReplicaRejection> {
-        self.check_serving()?;
-        let step = begin_step(&self.core, sender, request, self.core.runtime.mono().after(timeout)).await?;
-        Ok(ReplicaResponse::Paxos(Box::new(step.finish().await?)))
-    }
-
     /// Returns a time shortly before the sender times out, so that it receives the detailed error.
-    fn forwarded_deadline(&self, timeout: Duration) -> MonoTime {
+    pub fn forwarded_deadline(&self, timeout: Duration) -> MonoTime {
         self.core.runtime.mono().after(timeout - (timeout / 10).min(Duration::from_millis(50)))
-    }
-
-    async fn propose(
-        &self,
-        request: Arc<ProposeRequest>,
-        sender: (HostId, Fence),
-        timeout: Duration,
-    ) -> Result<ReplicaResponse, ReplicaRejection> {
-        self.check_serving()?;
-        let deadline = self.forwarded_deadline(timeout);
-        self.coordinator.propose_forwarded(request, sender, deadline).await.map(ReplicaResponse::Proposed)
     }
 
     async fn coordinate(
@@ -412,7 +365,7 @@ impl Replica {
             }
             ready => ready,
         };
-        Ok(StartedRequest::Read { record, table: at.table, wanted, layout: fence.read })
+        Ok(StartedRequest::Read(PendingRead { record, table: at.table, wanted, layout: fence.read }))
     }
 
     /// Checks, after reading for a sender that reads from the ring layout with version `layout`, that this

@@ -80,7 +80,7 @@ impl Transport for TracingTransport {
 
 /// Serves a [`ReplicaRequest::Traced`]: runs `handle` on the inner request, and returns its response with the
 /// recorded spans.
-pub(crate) async fn serve<F: Future<Output = ReplicaResponse>>(
+pub async fn serve<F: Future<Output = ReplicaResponse>>(
     runtime: &SharedRuntime,
     me: HostId,
     inner: Bytes,

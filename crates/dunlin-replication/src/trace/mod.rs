@@ -10,7 +10,8 @@ mod calls;
 mod sessions;
 
 pub use crate::message::trace::{Span, SpanKind};
-pub(crate) use calls::{TracingTransport, serve};
+pub(crate) use calls::TracingTransport;
+pub use calls::serve;
 pub use sessions::TraceSessions;
 
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
@@ -51,12 +52,12 @@ pub async fn within<F: Future>(trace: Option<&Arc<RequestTrace>>, mut future: Pi
 }
 
 /// Returns the trace of the future being polled.
-pub(crate) fn current() -> Option<Arc<RequestTrace>> {
+pub fn current() -> Option<Arc<RequestTrace>> {
     CURRENT.with_borrow(Clone::clone)
 }
 
 /// Records a span without a duration, if the request is traced.
-pub(crate) fn event(name: &'static str) {
+pub fn event(name: &'static str) {
     if let Some(trace) = current()
         && let Some(span) = trace.open(SpanKind::Internal, name)
     {
@@ -66,7 +67,7 @@ pub(crate) fn event(name: &'static str) {
 }
 
 /// Starts an operation on the local store, recording a span if the request is traced.
-pub(crate) fn local_span<T, E: Display, F>(name: &'static str, begin: impl FnOnce() -> F) -> F
+pub fn local_span<T, E: Display, F>(name: &'static str, begin: impl FnOnce() -> F) -> F
 where
     F: Future<Output = Result<T, E>> + From<BoxFuture<'static, Result<T, E>>> + Send + 'static,
 {

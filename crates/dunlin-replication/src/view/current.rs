@@ -150,7 +150,7 @@ impl Views {
     }
 
     /// Calls [`PeerSync::create_paxos_table`].
-    pub(crate) async fn create_paxos_table(&self, base: TableId) -> Result<(), Box<ClusterError>> {
+    pub async fn create_paxos_table(&self, base: TableId) -> Result<(), Box<ClusterError>> {
         match self.node.peer_sync.get() {
             Some(peer_sync) => peer_sync.create_paxos_table(base).await,
             None => Ok(()),

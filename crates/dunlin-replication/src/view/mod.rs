@@ -9,7 +9,7 @@ pub mod current;
 mod current_tests;
 pub mod peer;
 pub(crate) mod replica_set;
-pub(crate) mod unknown_tables;
+pub mod unknown_tables;
 
 // `current` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
 // versions.
@@ -417,7 +417,7 @@ impl KeyspaceView {
     }
 
     /// Divides the ring into non-empty sets of tokens that have the same replicas in each active ring layout.
-    pub(crate) fn replica_groups(&self) -> &[TokenRanges] {
+    pub fn replica_groups(&self) -> &[TokenRanges] {
         self.groups.get_or_init(|| {
             let Some(LayoutPlacement { layout, .. }) = self.placements.last() else { return Vec::new() };
             let mut groups = BTreeMap::<Vec<BTreeSet<&HostId>>, Vec<TokenRange>>::new();

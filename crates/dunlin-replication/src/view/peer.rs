@@ -85,12 +85,12 @@ impl PeerLiveness {
     }
 
     /// Records that the peer was in the first quorum to respond to a Paxos request that all voters got.
-    pub(crate) fn record_early_vote(&self, now: MonoTime) {
+    pub fn record_early_vote(&self, now: MonoTime) {
         self.last_early_vote.store(now.0, Ordering::Relaxed);
     }
 
     /// Returns the time of the last call of [`Self::record_early_vote`].
-    pub(crate) fn last_early_vote(&self) -> MonoTime {
+    pub fn last_early_vote(&self) -> MonoTime {
         MonoTime(self.last_early_vote.load(Ordering::Relaxed))
     }
 

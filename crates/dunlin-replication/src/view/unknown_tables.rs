@@ -67,7 +67,7 @@ impl UnknownTables {
 
 /// Exchanges schemas with a replica that rejected a request for an unknown table. Unless the exchange fails
 /// or times out, either the replica then knows the table or this node knows that it was dropped.
-pub(crate) async fn sync_schema_with(core: &ReplicationCore, replica: HostId, within: Duration) {
+pub async fn sync_schema_with(core: &ReplicationCore, replica: HostId, within: Duration) {
     if replica != core.me() {
         timeout(&*core.runtime, within.min(WAIT_MAX), core.views.compare_schema(replica)).await;
     }

@@ -4,6 +4,7 @@
 //! then sends the record to all replicas, waits for a quorum, and stores a hint for each replica that missed it.
 
 pub(crate) mod assign_version;
+mod conditional;
 pub mod context_token;
 pub(crate) mod coordinate;
 pub(crate) mod dedup;
@@ -26,7 +27,7 @@ pub(crate) mod restore;
 pub(crate) mod row_update;
 pub(crate) mod sibling_write;
 pub(crate) mod sloppy_quorum;
-pub(crate) mod stragglers;
+pub mod stragglers;
 pub mod update_queue;
 pub(crate) mod write_call;
 

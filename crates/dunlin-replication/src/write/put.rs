@@ -65,7 +65,7 @@ impl Coordinator {
 
     /// Resolves the replicas of a write under `view`. Fails if the table is unknown or too few replicas are
     /// up.
-    pub(crate) fn target(
+    pub fn target(
         &self,
         view: Arc<View>,
         def: &TableDef,

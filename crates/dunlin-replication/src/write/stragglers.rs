@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 /// Drives straggler calls to completion in one shared task. Most writes leave a straggler, and a task for
 /// each would cost more than the call. The transport bounds their number and duration.
 #[repr(align(128))]
-pub(crate) struct BackgroundCalls {
+pub struct BackgroundCalls {
     /// The core of the worker that makes the calls.
     pub core: Arc<ReplicationCore>,
     /// Store for the hints of calls that fail. A call reaches it through this worker's object, so that workers
@@ -38,7 +38,7 @@ impl BackgroundCalls {
     }
 
     /// Runs a future in the background, spawning the shared task if necessary.
-    pub(crate) fn add(self: &Arc<Self>, call: BoxFuture<'static, ()>) {
+    pub fn add(self: &Arc<Self>, call: BoxFuture<'static, ()>) {
         let mut state = self.state.lock();
         state.added.push(call);
         let (was_running, waker) = (std::mem::replace(&mut state.is_running, true), state.waker.take());

@@ -3,7 +3,6 @@
 use crate::{RequestTestCluster, host, key, member};
 use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosRequest, PaxosResponse, PaxosVote};
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::replica::Replica;
 use dunlin_types::paxos::{
     Ballot, PartitionChanges, PaxosRecord, PaxosScope, Proposal, Receipt, ReceiptId, ReceiptOutcome,
     register_key,
@@ -76,8 +75,7 @@ async fn send(cluster: &RequestTestCluster, action: PaxosAction) -> StepResult {
         reads: PaxosReads { rows: [None].into(), receipts: IDS.into() },
     }));
     let sent = Envelope { from: host(1), fence: node.views.load().fence, request }.encode();
-    let replica = Replica::new(node.coordinator.clone(), node.readiness.clone());
-    let response = replica.handle(Envelope::decode(&sent).unwrap(), Duration::from_millis(100)).await;
+    let response = node.handler.dispatch(Envelope::decode(&sent).unwrap(), Duration::from_millis(100)).await;
     match ReplicaResponse::decode(&response.encode()).unwrap() {
         ReplicaResponse::Paxos(response) => Ok(*response),
         ReplicaResponse::Rejected(rejection) => Err(rejection),

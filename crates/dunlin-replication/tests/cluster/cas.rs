@@ -3,7 +3,7 @@
 use crate::RequestTestCluster;
 use crate::cas_statement::NumberStatement::{Increment, Insert, Reset};
 use crate::wide_table::{MODES, set};
-use dunlin_replication::paxos::{CasOutcome, CasRequest};
+use dunlin_cas::{CasOutcome, CasRequest};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::mutation::Change;
 use dunlin_types::partition::{KeyRange, Slice};
@@ -45,10 +45,9 @@ fn lone_write_takes_three_round_trips_and_leaves_no_changes() {
 #[test]
 fn contention_is_batched_across_nodes_workers_and_serial_levels() {
     in_both_modes(async |cluster| {
-        let workers = cluster
-            .nodes
-            .iter()
-            .flat_map(|node| [node.coordinator.clone(), node.coordinator.for_worker(node.core.clone())]);
+        let workers = cluster.nodes.iter().flat_map(|node| {
+            [node.proposer.clone(), node.proposer.for_worker(node.coordinator.for_worker(node.core.clone()))]
+        });
         let workers: Vec<_> = workers.collect();
         let increments = (0..600).map(|client| {
             let serial =

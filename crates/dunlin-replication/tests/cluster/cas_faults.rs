@@ -4,9 +4,9 @@ use crate::cas_statement::NumberStatement::{Increment, Insert};
 use crate::net::LinkState;
 use crate::wide_table::set;
 use crate::{RequestTestCluster, key, member, member_in};
+use dunlin_cas::CasRequest;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::handover::losses;
-use dunlin_replication::paxos::CasRequest;
 use dunlin_replication::repair::Repairer;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::paxos::PaxosScope;
@@ -160,9 +160,10 @@ fn decided_change_is_finished_without_its_proposer() {
         interrupted(cluster, cluster.conditional(Insert(0)), 3).await;
         assert!(cluster.stored_texts(third).is_empty());
         cluster.link(first, LinkState::Unreachable);
-        let (coordinator, timeout) = (&cluster.nodes[second].coordinator, Duration::from_secs(1));
+        let proposer = &cluster.nodes[second].proposer;
+        let timeout = Duration::from_secs(1);
         let removed = PaxosScope::Local("removed".into());
-        coordinator.finish_register(cluster.rows.id, key("p"), removed, timeout).await.unwrap();
+        proposer.finish_register(cluster.rows.id, key("p"), removed, timeout).await.unwrap();
         assert_eq!(cluster.stored_texts(third), ["1"]);
     });
 }

@@ -2,9 +2,9 @@
 
 use crate::wide_table::{delete, set, suffix};
 use crate::{RequestTestCluster, key};
+use dunlin_cas::PaxosStats;
+use dunlin_cas::{CasDecision, CasEvaluator, CasInput, CasOutcome, CasReads, CasRequest};
 use dunlin_replication::coordinator::GetRequest;
-use dunlin_replication::core::PaxosStats;
-use dunlin_replication::paxos::{CasDecision, CasEvaluator, CasInput, CasOutcome, CasReads, CasRequest};
 use dunlin_transport::codec;
 use dunlin_types::partition::key::prefix;
 use dunlin_types::partition::{KeyRange, Slice};
@@ -28,7 +28,7 @@ pub enum NumberStatement {
     Reset(u16),
 }
 
-struct NumberEvaluator;
+pub struct NumberEvaluator;
 
 impl CasEvaluator for NumberEvaluator {
     fn evaluate(&self, input: CasInput<'_>) -> Result<CasDecision, Box<ClusterError>> {
@@ -54,7 +54,7 @@ impl CasEvaluator for NumberEvaluator {
 }
 
 impl RequestTestCluster {
-    /// Adds the wide table with its Paxos table, and the evaluator.
+    /// Adds the wide table with its Paxos table.
     pub fn with_proposers(self, conflicts: ConflictMode) -> RequestTestCluster {
         let mut cluster = self.with_wide_table(conflicts);
         let table = TableDef {
@@ -64,7 +64,6 @@ impl RequestTestCluster {
             ..TableDef::clone(&cluster.rows)
         };
         cluster.publish_rows_table(table, 0..cluster.nodes.len());
-        cluster.nodes.iter().for_each(|node| node.coordinator.set_evaluator(Arc::new(NumberEvaluator)));
         cluster
     }
 
@@ -100,7 +99,7 @@ impl RequestTestCluster {
     }
 
     pub async fn cas(&self, node: usize, request: CasRequest) -> Result<CasOutcome, Box<ClusterError>> {
-        Box::pin(self.nodes[node].coordinator.compare_and_set(request)).await
+        Box::pin(self.nodes[node].proposer.compare_and_set(request)).await
     }
 
     /// Executes a statement that must not fail.
@@ -112,7 +111,7 @@ impl RequestTestCluster {
     pub async fn serial_slice(&self, node: usize, slice: Slice) -> Option<Record> {
         let read = self.read(&prefix(b"p").unwrap(), Consistency::Quorum);
         let read = GetRequest { table: Arc::clone(&self.rows), slice: Some(slice), ..read };
-        let found = Box::pin(self.nodes[node].coordinator.get_serial(&read, SerialConsistency::Serial)).await;
+        let found = Box::pin(self.nodes[node].proposer.get_serial(&read, SerialConsistency::Serial)).await;
         found.unwrap().record.map(|record| record.decode().unwrap())
     }
 
@@ -123,6 +122,6 @@ impl RequestTestCluster {
 
     /// Returns the sum of a counter over all nodes.
     pub fn paxos_total(&self, counter: impl Fn(&PaxosStats) -> &AtomicU64) -> u64 {
-        self.nodes.iter().map(|node| counter(&node.core.stats.paxos).load(Ordering::Relaxed)).sum()
+        self.nodes.iter().map(|node| counter(&node.proposer.stats).load(Ordering::Relaxed)).sum()
     }
 }

@@ -34,13 +34,16 @@ mod wide_table;
 mod without_context;
 
 use bytes::Bytes;
+use dunlin_cas::Proposer;
 use dunlin_replication::config::ReplicationConfig;
 use dunlin_replication::coordinator::{Coordinator, GetRequest, PutOutcome, PutRequest};
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::{HintConfig, HintStore};
+use dunlin_replication::message::{Envelope, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::readiness::Readiness;
+use dunlin_replication::repair::Responder;
 use dunlin_replication::repair::observer::RepairObserver;
-use dunlin_replication::replica::Replica;
+use dunlin_replication::replica::{Replica, StartedRequest};
 use dunlin_replication::view::current::{PeerSync, Views};
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::LayoutStamp;
@@ -56,6 +59,7 @@ use dunlin_types::{
     Actor, ClusterError, ClusterId, Consistency, Context, Durability, Generation, HlcClock, HostId, Key,
     KeyspaceDef, Micros, PartitionerKey, Record, TableDef, TableId,
 };
+use dunlin_watch::{WatchCoordinator, WatchReplica};
 use net::{FaultyNetwork, FaultyTransport, LinkState};
 use sim::{NodeRuntime, VirtualTimeExecutor};
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,6 +73,9 @@ pub struct TestClusterNode {
     pub address: SocketAddr,
     pub store: Arc<MemoryStore>,
     pub coordinator: Coordinator,
+    pub proposer: Arc<Proposer>,
+    pub watch: WatchCoordinator,
+    pub handler: Arc<ReplicaHandler>,
     pub views: Arc<Views>,
     pub hints: Arc<HintStore>,
     pub core: Arc<ReplicationCore>,
@@ -113,11 +120,50 @@ pub struct RequestTestCluster {
     pub rows: Arc<TableDef>,
 }
 
-struct ReplicaHandler(Replica);
+/// Passes each request to its receiver, as a node does.
+pub struct ReplicaHandler {
+    replica: Replica,
+    proposer: Arc<Proposer>,
+    watch: Arc<WatchReplica>,
+    repair: Responder,
+}
+
+impl ReplicaHandler {
+    pub async fn dispatch(&self, envelope: Envelope, timeout: Duration) -> ReplicaResponse {
+        let ReplicaHandler { replica, proposer, watch, repair } = self;
+        let core = replica.coordinator().core();
+        let sender = (envelope.from, envelope.fence);
+        replica.resolve_tables(&envelope, timeout).await;
+        let started = StartedRequest::Other(match envelope.request {
+            ReplicaRequest::Paxos(request) => Box::pin(async move {
+                replica.check_serving()?;
+                let vote =
+                    dunlin_cas::acceptor::serve(core, sender, &request, core.runtime.mono().after(timeout));
+                Ok(ReplicaResponse::Paxos(Box::new(vote.await?)))
+            }),
+            ReplicaRequest::Propose(request) => Box::pin(async move {
+                replica.check_serving()?;
+                proposer
+                    .serve(request, sender, replica.forwarded_deadline(timeout))
+                    .await
+                    .map(ReplicaResponse::Proposed)
+            }),
+            ReplicaRequest::Watch(call) => Box::pin(async move {
+                let reply = watch.serve(sender, *call, replica.check_serving().is_ok(), timeout).await?;
+                Ok(ReplicaResponse::Watch(Box::new(reply)))
+            }),
+            ReplicaRequest::Repair(request) => Box::pin(repair.serve(core, sender, request)),
+            _ => return replica.finish(replica.start(envelope, timeout)).await,
+        });
+        replica.finish(started).await
+    }
+}
 
 impl Handler for ReplicaHandler {
     fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
-        Box::pin(async move { self.0.serve(&incoming).await })
+        Box::pin(async move {
+            self.dispatch(Envelope::decode(&incoming.body).unwrap(), incoming.timeout).await.encode()
+        })
     }
 }
 
@@ -265,12 +311,23 @@ impl RequestTestCluster {
         store.observe_tables(observer.trees.clone());
         let coordinator = Coordinator::new(Arc::clone(&core), Arc::clone(&hints), Arc::clone(&observer));
         let readiness = Arc::new(Readiness::default());
-        port.listen(Arc::new(ReplicaHandler(Replica::new(coordinator.clone(), readiness.clone()))));
+        let proposer = Proposer::new(coordinator.clone(), Arc::new(cas_statement::NumberEvaluator));
+        let watch = WatchCoordinator::new(coordinator.clone());
+        let handler = Arc::new(ReplicaHandler {
+            replica: Replica::new(coordinator.clone(), readiness.clone()),
+            proposer: proposer.clone(),
+            watch: watch.replica.clone(),
+            repair: Responder::from_core(&core, &observer),
+        });
+        port.listen(handler.clone());
         TestClusterNode {
             host: host(index),
             address,
             store,
             coordinator,
+            proposer,
+            watch,
+            handler,
             views,
             hints,
             core,

@@ -5,11 +5,11 @@ use crate::watcher::TestWatcher;
 use crate::wide_table::{MODES, delete, set, set_in};
 use crate::{RequestTestCluster, member};
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::watch::WatchStart;
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::partition::KeyRange;
 use dunlin_types::schema::ConflictMode::LastWriteWins;
 use dunlin_types::{Consistency, ErrorCode};
+use dunlin_watch::WatchStart;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -39,7 +39,7 @@ fn each_change_is_delivered_once_with_any_limit_and_coordinator() {
                 }
                 assert_eq!((watcher.texts().len(), watcher.deliveries, watcher.resets), (rows, rows, 1));
             }
-            assert_eq!(cluster.nodes[0].core.stats.watch.quorum_reads.load(Ordering::Relaxed), 0);
+            assert_eq!(cluster.nodes[0].watch.stats.quorum_reads.load(Ordering::Relaxed), 0);
         });
     }
 }
@@ -72,7 +72,7 @@ fn idle_poll_makes_one_call_to_each_replica() {
     let cluster = RequestTestCluster::wide(LastWriteWins);
     let mut watcher = TestWatcher::new(&cluster, 10);
     watcher.request.wait = Duration::from_secs(30);
-    let waiting = || cluster.nodes[0].core.stats.watch.polls_waiting.load(Ordering::Relaxed);
+    let waiting = || cluster.nodes[0].watch.stats.polls_waiting.load(Ordering::Relaxed);
     cluster.sim.run(async {
         watcher.catch_up(&cluster).await;
         cluster.net.calls.lock().unwrap().clear();

@@ -3,10 +3,10 @@
 use crate::watcher::TestWatcher;
 use crate::wide_table::delete;
 use crate::{RequestTestCluster, host, member};
-use dunlin_replication::watch::{WatchEvent, WatchRequest, WatchResetReason};
 use dunlin_types::schema::ConflictMode::LastWriteWins;
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{Consistency, ErrorCode, Micros, TableDef, TableId, TokenRange};
+use dunlin_watch::{WatchEvent, WatchRequest, WatchResetReason};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -32,8 +32,7 @@ fn assert_reset(
         assert!(!watcher.poll(cluster).await && watcher.resets == before);
         assert_eq!(watcher.peek(cluster).await.unwrap().events[0], WatchEvent::Reset);
         let texts = watcher.catch_up(cluster).await;
-        let counted =
-            cluster.nodes[watcher.node].core.stats.watch.resets[reason as usize].load(Ordering::Relaxed);
+        let counted = cluster.nodes[watcher.node].watch.stats.resets[reason as usize].load(Ordering::Relaxed);
         assert_eq!((watcher.resets, counted), (before + 1, 1));
         texts
     })
@@ -111,7 +110,7 @@ fn token_of_another_table_or_scope_is_rejected() {
     for request in
         [WatchRequest { table, ..watcher.request.clone() }, WatchRequest { scope, ..watcher.request }]
     {
-        let error = cluster.sim.run(cluster.nodes[0].coordinator.watch(request)).unwrap_err();
+        let error = cluster.sim.run(cluster.nodes[0].watch.poll(request)).unwrap_err();
         assert_eq!(error.code, ErrorCode::Invalid);
     }
 }

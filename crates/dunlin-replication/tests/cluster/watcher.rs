@@ -2,9 +2,9 @@
 
 use crate::RequestTestCluster;
 use crate::wide_table::set;
-use dunlin_replication::watch::{WatchEvent, WatchPage, WatchRequest, WatchStart};
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{ClusterError, Consistency, Key, TokenRange};
+use dunlin_watch::{WatchEvent, WatchPage, WatchRequest, WatchStart};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -34,7 +34,7 @@ impl TestWatcher {
 
     /// Polls without applying the page.
     pub async fn peek(&self, cluster: &RequestTestCluster) -> Result<WatchPage, Box<ClusterError>> {
-        dunlin_types::runtime::boxed(cluster.nodes[self.node].coordinator.watch(self.request.clone())).await
+        dunlin_types::runtime::boxed(cluster.nodes[self.node].watch.poll(self.request.clone())).await
     }
 
     /// Applies one page, and returns whether the watcher has caught up.

@@ -5,7 +5,9 @@ use dunlin_replication::config::ReplicationConfig;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::{HintConfig, HintStore};
+use dunlin_replication::message::{Envelope, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::repair::Repairer;
+use dunlin_replication::repair::Responder;
 use dunlin_replication::repair::observer::RepairObserver;
 use dunlin_replication::replica::Replica;
 use dunlin_replication::replica::store::ReplicaStore;
@@ -15,7 +17,7 @@ use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{Layout, LayoutStamp, Member, VnodeCount};
 use dunlin_testkit::fs::MemFs;
 pub use dunlin_testkit::{InstantRuntime, MemoryStore, run};
-use dunlin_transport::{Handler, Incoming, Lane, Transport, TransportError};
+use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::host::{Actor, ClusterId, Generation};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
@@ -39,6 +41,7 @@ pub type RecordPosition = (Token, Key);
 #[derive(Default)]
 pub struct InstantNetwork {
     pub replicas: Mutex<BTreeMap<SocketAddr, Replica>>,
+    responders: Mutex<BTreeMap<SocketAddr, Arc<Responder>>>,
     pub down: Mutex<BTreeSet<SocketAddr>>,
     pub calls: AtomicU64,
     pub bytes: AtomicU64,
@@ -54,7 +57,6 @@ impl Transport for InstantTransport {
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         assert_eq!(lane, Lane::Bulk);
         let net = Arc::clone(&self.net);
-        let from = self.from;
         Box::pin(async move {
             if net.down.lock().contains(&to) {
                 return Err(TransportError::Unreachable("down".to_owned()));
@@ -62,8 +64,18 @@ impl Transport for InstantTransport {
             net.calls.fetch_add(1, Ordering::Relaxed);
             net.bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
             let replica = net.replicas.lock()[&to].clone();
-            let incoming = Incoming { peer_name: "peer".into(), peer_addr: from, lane, timeout, body };
-            Ok(replica.serve(&incoming).await)
+            let responder = net.responders.lock()[&to].clone();
+            let Envelope { from, fence, request } = Envelope::decode(&body).unwrap();
+            let response = match request {
+                ReplicaRequest::Scan(request) => replica.transfer_page(from, fence, request, timeout).await,
+                ReplicaRequest::Repair(request) => {
+                    let response =
+                        responder.serve(replica.coordinator().core(), (from, fence), request).await;
+                    response.unwrap_or_else(ReplicaResponse::Rejected)
+                }
+                request => replica.handle(Envelope { from, fence, request }, timeout).await,
+            };
+            Ok(response.encode())
         })
     }
     fn listen(&self, _: Arc<dyn Handler>) {}
@@ -279,6 +291,7 @@ pub fn node(
     let watch = RepairObserver::register(&core, Arc::default());
     store.observe_tables(watch.trees.clone());
     let coordinator = Coordinator::new(Arc::clone(&core), hints, Arc::clone(&watch));
+    net.responders.lock().insert(address(i), Arc::new(Responder::from_core(&core, &watch)));
     net.replicas.lock().insert(address(i), Replica::new(coordinator, Arc::default()));
     RepairClusterNode { store, views, repairer: Repairer::new(Arc::clone(&core), watch), core }
 }

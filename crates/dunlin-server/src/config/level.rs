@@ -16,8 +16,9 @@ const LEVELS: [(&str, LevelFilter); 7] = [
 const LEVEL_NAMES: &str = "off, error, warn, info, debug or trace";
 
 /// Log targets that can have their own level: the node's crates and the dependencies that log.
-const LOG_TARGETS: [&str; 18] = [
+const LOG_TARGETS: &[&str] = &[
     "dunlin_admin",
+    "dunlin_cas",
     "dunlin_cluster",
     "dunlin_cql",
     "dunlin_frontend",
@@ -31,6 +32,7 @@ const LOG_TARGETS: [&str; 18] = [
     "dunlin_store",
     "dunlin_transport",
     "dunlin_types",
+    "dunlin_watch",
     "quinn",
     "quinn_proto",
     "quinn_udp",
@@ -53,7 +55,8 @@ pub(crate) fn parse_log_levels(text: &str) -> Result<Targets, String> {
             ));
         };
         if !LOG_TARGETS.contains(&part) {
-            let hint = nearest(part, LOG_TARGETS.into_iter()).map(|near| format!("did you mean {near}? "));
+            let hint =
+                nearest(part, LOG_TARGETS.iter().copied()).map(|near| format!("did you mean {near}? "));
             let hint = hint.unwrap_or_default();
             return Err(format!(
                 "unknown log target {part:?}; {hint}Valid targets are {}",

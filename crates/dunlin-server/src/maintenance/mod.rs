@@ -8,7 +8,6 @@ pub(crate) mod cleanup;
 pub(crate) mod fold;
 mod held_ranges;
 mod paxos_purge;
-pub(crate) mod paxos_recovery;
 pub(crate) mod purge;
 pub(crate) mod resync;
 pub(crate) mod snapshot_metadata;

@@ -6,7 +6,6 @@ use crate::maintenance::purge::TombstonePurger;
 use crate::readiness::Readiness;
 use crate::requests;
 use crate::settings;
-use dunlin_store::{Disk, LocalStore, StoreHandle, StoreMode};
 use crate::tables::{self, EngineTables};
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};
@@ -14,11 +13,12 @@ use dunlin_cluster::{LostRanges, Membership, MembershipParts, RunLog};
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::HintStore;
-use dunlin_replication::repair::Repairer;
 use dunlin_replication::repair::observer::RepairObserver;
 use dunlin_replication::repair::tree_cache::TreeCache;
+use dunlin_replication::repair::{Repairer, Responder};
 use dunlin_storage::Engine;
 use dunlin_storage::fs::create_dirs;
+use dunlin_store::{Disk, LocalStore, StoreHandle, StoreMode};
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{HlcClock, MonoTime};
 use parking_lot::Mutex;
@@ -126,6 +126,7 @@ pub(super) struct ReplicationServices {
     pub(super) core: Arc<ReplicationCore>,
     pub(super) coordinator: Coordinator,
     pub(super) repairer: Arc<Repairer>,
+    pub(super) responder: Arc<Responder>,
     pub(super) purge: Arc<TombstonePurger>,
     /// Counter from which this node numbers its writes in version vectors, starting at 0 with each process
     /// start.
@@ -160,6 +161,7 @@ impl ReplicationServices {
         if identity.clean_predecessor().is_some() {
             requests::load(&**fs, &coordinator);
         }
+        let responder = Arc::new(Responder::from_core(&core, &watch));
         let repairer = Repairer::new(core.clone(), watch);
         if !TombstonePurger::load(&**fs, repairer.repair_times(), identity.clean_predecessor().is_some()) {
             // The file also held the ballot floors, without which the node must not vote.
@@ -182,7 +184,7 @@ impl ReplicationServices {
             margin: core.config.repair.purge_margin,
             coverage: Mutex::default(),
         });
-        Ok(ReplicationServices { core, coordinator, repairer, purge, dots })
+        Ok(ReplicationServices { core, coordinator, repairer, responder, purge, dots })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::parts::{NodeParts, WorkerParts};
 use super::startup::LocalData;
+use crate::dispatch::Dispatcher;
 use crate::handler::NodeHandler;
 use crate::observability::metrics::RequestMetrics;
 use crate::readiness::NodeBackend;
@@ -11,6 +12,7 @@ use dunlin_frontend::text::TextSession;
 use dunlin_query::ClientServices;
 use dunlin_query::quota::Quota;
 use dunlin_replication::coordinator::Coordinator;
+use dunlin_replication::repair::Responder;
 use dunlin_replication::replica::Replica;
 use dunlin_transport::Transport;
 use dunlin_types::runtime::SharedRuntime;
@@ -40,6 +42,7 @@ impl Worker {
         local: &LocalData,
         membership: &Arc<Membership>,
         main: &Coordinator,
+        repair: &Arc<Responder>,
     ) -> Vec<Worker> {
         let (config, count) = (&parts.config, parts.workers.len());
         let replica = Replica::new(main.clone(), local.readiness.clone());
@@ -63,9 +66,16 @@ impl Worker {
                 }
             };
             let coordinator = clients.coordinator.clone();
+            let dispatcher = Dispatcher {
+                core: coordinator.core().clone(),
+                replica: replica.for_worker(coordinator.clone()),
+                proposer: clients.proposer.clone(),
+                watch: clients.watch.replica.clone(),
+                repair: repair.clone(),
+            };
             let handler = Arc::new(NodeHandler::new(
                 membership.clone(),
-                replica.for_worker(coordinator.clone()),
+                dispatcher,
                 quota.for_worker(),
                 runtime.clone(),
                 metrics.clone(),

@@ -62,14 +62,14 @@ struct ForwardedWrites {
 impl Handler for ForwardedWrites {
     fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
         let envelope = Envelope::decode(&incoming.body).ok().filter(|_| incoming.lane == Lane::Request);
-        if !envelope.is_some_and(|envelope| matches!(envelope.request, ReplicaRequest::Coordinate(_))) {
+        let Some(envelope @ Envelope { request: ReplicaRequest::Coordinate(_), .. }) = envelope else {
             return self.inner.clone().handle(incoming);
-        }
+        };
         Box::pin(async move {
             if self.bug == Bug::UpdateSkipsQueue {
                 self.replica.coordinator().updates.has_waiters.store(false, Ordering::Relaxed);
             }
-            self.replica.serve(&incoming).await
+            self.replica.handle(envelope, incoming.timeout).await.encode()
         })
     }
 }

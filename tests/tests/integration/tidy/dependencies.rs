@@ -19,6 +19,7 @@ const LAYERS: &[&[&str]] = &[
         "dunlin-transport",
     ],
     &["dunlin-replication"],
+    &["dunlin-cas", "dunlin-watch"],
     &["dunlin-cluster", "dunlin-testkit"],
     &["dunlin-store", "dunlin-query"],
     &["dunlin-frontend"],

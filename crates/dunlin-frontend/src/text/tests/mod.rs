@@ -308,7 +308,7 @@ impl TestNode {
 
     /// Returns once exactly `count` polls of `WATCH` are waiting for a change.
     pub async fn until_polls_waiting(&self, count: u64) {
-        let waiting = || self.services.coordinator.core().stats.watch.polls_waiting.load(Ordering::Relaxed);
+        let waiting = || self.services.watch.stats.polls_waiting.load(Ordering::Relaxed);
         for _ in (0..10_000).take_while(|_| waiting() != count) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

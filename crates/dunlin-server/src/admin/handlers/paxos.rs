@@ -6,7 +6,7 @@ use crate::node::Node;
 use crate::observability::keys::partition_text;
 use crate::observability::metrics::MetricSample;
 use dunlin_admin::{PaxosStatsResponse, StalledPartition};
-use dunlin_replication::core::PaxosStats;
+use dunlin_cas::PaxosStats;
 use dunlin_replication::load::hot_keys::KeyAccess;
 use dunlin_replication::unfinished_registers::StalledRegister;
 use std::sync::atomic::AtomicU64;
@@ -16,8 +16,7 @@ const LISTED_MAX: usize = 10;
 
 /// Returns the metric name, description and value of each counter.
 fn counters(node: &Node) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
-    let total =
-        |counter: fn(&PaxosStats) -> &AtomicU64| node.total(|w| counter(&w.coordinator.core().stats.paxos));
+    let total = |counter: fn(&PaxosStats) -> &AtomicU64| node.total(|w| counter(&w.clients.proposer.stats));
     [
         (
             "paxos_applied",

@@ -2,11 +2,11 @@
 
 use crate::node::Node;
 use crate::observability::metrics::MetricSample;
-use dunlin_replication::watch::{WatchResetReason, WatchStats};
+use dunlin_watch::{WatchResetReason, WatchStats};
 use std::sync::atomic::AtomicU64;
 
 fn total(node: &Node, counter: impl Fn(&WatchStats) -> &AtomicU64) -> u64 {
-    node.total(|worker| counter(&worker.coordinator.core().stats.watch))
+    node.total(|worker| counter(&worker.clients.watch.stats))
 }
 
 /// Returns the number of statements that are waiting for a change.

@@ -1,0 +1,302 @@
+//! The proposer of one register: a task that runs while operations wait for it.
+//!
+//! It keeps its ballot for as long as operations arrive. Each round reads for one batch, decides the previous
+//! one, and commits the one before that. If the ballot is preempted, all of them start again, and their receipts
+//! tell which were decided.
+
+use super::Proposer;
+use super::evaluation::BatchEvaluation;
+use super::queue::Submission;
+use super::read_plan::{QuorumReads, ReadPlan};
+use super::round::{BallotError, PaxosRound};
+use super::voters::{PartitionVoters, corrupt};
+use dunlin_paxos::{Ballot, ChangeSet, NextProposal, next_ballot};
+use dunlin_replication::core::count;
+use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosRequest, PaxosVote};
+use dunlin_replication::message::propose::{ProposeOutcome, ProposedOperation};
+use dunlin_replication::trace;
+use dunlin_types::paxos::{PartitionChanges, PaxosRecord, PaxosScope};
+use dunlin_types::runtime::boxed;
+use dunlin_types::{Backoff, Durability, MonoTime, RecordBytes};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum number of operations in a batch.
+const BATCH_OPERATIONS_MAX: usize = 256;
+/// Bounds of a round's timeout, which is otherwise the longest of its operations.
+const ROUND_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const ROUND_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+/// Random part of the pause after a preemption.
+const PREEMPTION_BACKOFF: Backoff =
+    Backoff { initial: Duration::from_millis(1), max: Duration::from_millis(100) };
+/// Number of rounds that a competing proposer needs for a write, and for which a preempted one pauses.
+const ROUNDS_PER_WRITE: u32 = 3;
+/// Maximum estimate of the time of those rounds.
+const WRITE_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// An operation with the outcome that a proposal gives it.
+type Evaluated = (Arc<Submission>, ProposeOutcome);
+
+/// A register's proposer, with its operations in the order of the stages that they pass.
+pub(super) struct PartitionProposer {
+    proposer: Arc<Proposer>,
+    voters: PartitionVoters,
+    /// Operations that were taken from the node's queue.
+    waiting: VecDeque<Arc<Submission>>,
+    /// Those for which the current round reads.
+    reading: Vec<Arc<Submission>>,
+    /// Those that it decides.
+    deciding: Vec<Evaluated>,
+    /// Those whose rows it commits.
+    committing: Vec<Evaluated>,
+    /// Whether the next batch has one operation, because the rows of a larger one did not fit.
+    reads_alone: bool,
+    /// Whether a replica outside the scope may hold a copy of the register with changes, made by repair.
+    closes_everywhere: bool,
+    /// Highest ballot that is known to be used.
+    highest: Ballot,
+    /// Number of preemptions since the last proposal was accepted.
+    preemptions: u32,
+    /// Duration of the shorter of the last two rounds, which ignores a single stall, and that of the last one.
+    round_times: Option<(Duration, Duration)>,
+}
+
+impl PartitionProposer {
+    pub fn new(proposer: Arc<Proposer>, voters: PartitionVoters) -> PartitionProposer {
+        PartitionProposer {
+            proposer,
+            voters,
+            waiting: VecDeque::new(),
+            reading: Vec::new(),
+            deciding: Vec::new(),
+            committing: Vec::new(),
+            reads_alone: false,
+            closes_everywhere: false,
+            highest: Ballot::NONE,
+            preemptions: 0,
+            round_times: None,
+        }
+    }
+
+    /// Runs ballots until no operation waits, and then removes the register's queue.
+    pub async fn run(mut self) {
+        loop {
+            self.take_queued();
+            if let Some(scope) = self.waiting.front().map(|first| first.request.scope.clone()) {
+                if let Err(error) = self.run_ballot(&scope).await {
+                    self.abandon_ballot(error, &scope).await;
+                }
+                continue;
+            }
+            self.proposer.core.runtime.preemption_point("paxos_proposer_idle");
+            if self.proposer.queues.remove_if_empty(self.voters.register) {
+                return;
+            }
+        }
+    }
+
+    async fn run_ballot(&mut self, scope: &PaxosScope) -> Result<(), BallotError> {
+        self.renew_voters(scope)?;
+        let (mut request, mut votes, mut next) = self.prepare().await?;
+        let is_recovery = !next.committed().is_empty() || !next.pending().is_empty();
+        if is_recovery {
+            count(&self.proposer.stats.recoveries);
+            self.proposer.core.runtime.event("paxos_recovered", self.voters.target.token.0, 0);
+        }
+        loop {
+            // The schema and the liveness of replicas may change within a ballot, but not the quorums.
+            if self.renew_voters(scope)? || self.proposer.core.runtime.buggify("paxos_ballot_abandoned") {
+                return Err(BallotError::LayoutChanged);
+            }
+            if !self.reading.is_empty() {
+                self.evaluate(request.reads, votes, &mut next).await?;
+            }
+            let reads = self.next_batch();
+            let proposal = next.finish(!self.reading.is_empty());
+            let only_closes = proposal.closed && self.operations().next().is_none();
+            let action = PaxosAction::Accept {
+                proposal: PaxosRecord::accepted(&self.voters.partition, scope, &proposal),
+                // Recovered changes are pending in the first step at most, and committed in the second.
+                is_recovery: is_recovery && proposal.step < 2,
+                durability: if only_closes { Durability::Buffered } else { Durability::Synced },
+            };
+            request = self.voters.request(action, reads);
+            if only_closes {
+                return self.close(&request, false).await;
+            }
+            votes = self.round(&request, proposal.committed.rows.as_ref()).await?;
+            self.complete(proposal.pending.rows.is_some());
+            let Some(after) = NextProposal::after(proposal) else { return self.close(&request, true).await };
+            next = after;
+        }
+    }
+
+    /// Has a new ballot promised. Returns the request, its votes, and the proposal to continue.
+    async fn prepare(
+        &mut self,
+    ) -> Result<(PaxosRequest, Vec<PaxosVote>, NextProposal<PartitionChanges>), BallotError> {
+        let (me, wall) = (self.proposer.core.me(), self.proposer.core.runtime.wall());
+        let reads = self.next_batch();
+        self.highest = next_ballot(me, self.highest, wall.0);
+        let mut request = self.voters.request(PaxosAction::Prepare(self.highest), reads);
+        let votes = match self.round(&request, None).await {
+            // The register is ahead of this node's clock, which says nothing about contention.
+            Err(BallotError::Outdated(promised)) => {
+                self.highest = next_ballot(me, promised, wall.0);
+                request.action = PaxosAction::Prepare(self.highest);
+                self.round(&request, None).await?
+            }
+            votes => votes?,
+        };
+        let accepted: Result<Vec<_>, _> = votes.iter().map(|vote| vote.state.proposal()).collect();
+        Ok((request, votes, NextProposal::recover(self.highest, accepted.map_err(corrupt)?)))
+    }
+
+    /// Sends the ballot's last proposal to the replicas that need it, without waiting for them.
+    async fn close(&mut self, request: &PaxosRequest, have_voters_accepted: bool) -> Result<(), BallotError> {
+        let PartitionVoters { target, members, .. } = &self.voters;
+        let all = if std::mem::take(&mut self.closes_everywhere) { target.replicas.all() } else { *members };
+        match if have_voters_accepted { all & !members } else { all } {
+            0 => Ok(()),
+            to => PaxosRound::new(&self.proposer, &self.voters, request, self.deadline())?.notify(to).await,
+        }
+    }
+
+    async fn round(
+        &mut self,
+        request: &PaxosRequest,
+        committed: Option<&RecordBytes>,
+    ) -> Result<Vec<PaxosVote>, BallotError> {
+        let runtime = &self.proposer.core.runtime;
+        let (started, trace) = (runtime.mono(), self.operations().find_map(|next| next.trace.clone()));
+        let round = PaxosRound::new(&self.proposer, &self.voters, request, self.deadline())?;
+        let votes = trace::within(trace.as_ref(), std::pin::pin!(round.run(committed))).await;
+        if matches!(votes, Ok(_) | Err(BallotError::Preempted(_))) {
+            let took = runtime.mono().since(started);
+            self.round_times = Some((self.round_times.map_or(took, |(_, last)| last.min(took)), took));
+        }
+        votes
+    }
+
+    /// Adds the operations for which `votes` were read to the proposal. Those that do not fit wait again.
+    async fn evaluate(
+        &mut self,
+        reads: PaxosReads,
+        votes: Vec<PaxosVote>,
+        next: &mut NextProposal<PartitionChanges>,
+    ) -> Result<(), BallotError> {
+        let purgeable_before = self.proposer.coordinator.purgeable_before(self.voters.table());
+        let mut state = QuorumReads::new(reads, votes, purgeable_before).map_err(corrupt)?;
+        // Any later quorum will do: it has every change that has left the register.
+        while let Some(page) = state.next_page() {
+            let request = self.voters.request(PaxosAction::Read, page);
+            state.add_page(&boxed(self.round(&request, None)).await?).map_err(corrupt)?;
+        }
+        let mut batch = BatchEvaluation::new(&self.proposer, &self.voters, next, state).map_err(corrupt)?;
+        let mut evaluated = 0;
+        for submission in &self.reading {
+            self.reads_alone = self.reading.len() > 1 && !batch.covers(&submission.request.operation);
+            if self.reads_alone || batch.is_full() {
+                break;
+            }
+            match batch.add(submission).await {
+                Ok(outcome) => self.deciding.push((Arc::clone(submission), outcome)),
+                Err(error) => submission.complete(Err(error)),
+            }
+            evaluated += 1;
+        }
+        self.reading.drain(..).skip(evaluated).rev().for_each(|later| self.waiting.push_front(later));
+        Ok(batch.finish().map_err(corrupt)?)
+    }
+
+    /// Completes the operations that an accepted proposal has committed or decided.
+    fn complete(&mut self, has_pending_rows: bool) {
+        self.preemptions = 0;
+        self.committing.drain(..).for_each(|(submission, outcome)| submission.complete(Ok(outcome)));
+        for (submission, outcome) in self.deciding.drain(..) {
+            // A later read at QUORUM must see what a write has written and what a serial read has returned.
+            if has_pending_rows
+                && !matches!(outcome, ProposeOutcome::NotApplied(_) | ProposeOutcome::Failed(_))
+            {
+                self.committing.push((submission, outcome));
+            } else {
+                submission.complete(Ok(outcome));
+            }
+        }
+    }
+
+    /// Makes all operations wait for the next ballot, or fails them so that another replica is tried.
+    async fn abandon_ballot(&mut self, error: BallotError, scope: &PaxosScope) {
+        let evaluated =
+            self.committing.drain(..).chain(self.deciding.drain(..)).map(|(submission, _)| submission);
+        evaluated.chain(self.reading.drain(..)).rev().for_each(|earlier| self.waiting.push_front(earlier));
+        let core = &*self.proposer.core;
+        match error {
+            BallotError::LayoutChanged => {}
+            BallotError::Failed(error) => {
+                let failed = self.waiting.iter().filter(|submission| submission.request.scope == *scope);
+                failed.for_each(|submission| submission.complete(Err(error.clone())));
+                core.runtime.yield_now().await;
+            }
+            BallotError::Outdated(ballot) | BallotError::Preempted(ballot) => {
+                count(&self.proposer.stats.preemptions);
+                core.runtime.event("paxos_preempted", self.voters.target.token.0, self.preemptions.into());
+                // Capped, because a round may have included a pause of the process.
+                let write_time =
+                    (self.round_times.unwrap_or_default().0 * ROUNDS_PER_WRITE).min(WRITE_TIME_MAX);
+                let range = PREEMPTION_BACKOFF.delay(self.preemptions) + write_time;
+                let jitter_us = core.runtime.below(u64::try_from(range.as_micros()).unwrap_or(u64::MAX)) + 1;
+                (self.highest, self.preemptions) =
+                    (self.highest.max(ballot), self.preemptions.saturating_add(1));
+                core.runtime.sleep(write_time + Duration::from_micros(jitter_us)).await;
+            }
+        }
+    }
+
+    fn take_queued(&mut self) {
+        self.proposer.queues.take(self.voters.register, &mut self.waiting, BATCH_OPERATIONS_MAX);
+        if !self.waiting.is_empty() {
+            let now = self.proposer.core.runtime.mono();
+            self.waiting.retain(|submission| submission.is_awaited(now));
+        }
+    }
+
+    /// Selects the operations for which the next round reads. One that needs other voters ends the batch, and
+    /// so in turn the ballot.
+    fn next_batch(&mut self) -> PaxosReads {
+        self.take_queued();
+        let (mut plan, is_clustered) = (ReadPlan::default(), self.voters.table().is_clustered());
+        let limit = if std::mem::take(&mut self.reads_alone) { 1 } else { BATCH_OPERATIONS_MAX };
+        while self.reading.len() < limit
+            && !plan.is_full()
+            && let Some(next) = self.waiting.front().filter(|next| self.voters.serves(&next.request.scope))
+        {
+            plan.add(&next.request.operation, is_clustered);
+            self.closes_everywhere |= next.request.operation == ProposedOperation::Finish;
+            self.reading.extend(self.waiting.pop_front());
+        }
+        plan.finish(is_clustered)
+    }
+
+    /// Switches to the current view, and returns whether its ring layouts differ.
+    fn renew_voters(&mut self, scope: &PaxosScope) -> Result<bool, BallotError> {
+        let (view, old) = (self.proposer.core.views.load(), &self.voters.target.view);
+        let has_other_layouts = view.supersedes(old);
+        if !Arc::ptr_eq(&view, old) || *scope != self.voters.scope {
+            self.voters = self.voters.renewed(view, scope)?;
+        }
+        Ok(has_other_layouts)
+    }
+
+    /// Returns the operations that wait for the current round.
+    fn operations(&self) -> impl Iterator<Item = &Arc<Submission>> {
+        self.committing.iter().chain(&self.deciding).map(|(submission, _)| submission).chain(&self.reading)
+    }
+
+    fn deadline(&self) -> MonoTime {
+        let now = self.proposer.core.runtime.mono();
+        let latest = self.operations().map(|submission| submission.deadline).max().unwrap_or(now);
+        now.after(latest.since(now).clamp(ROUND_TIMEOUT_MIN, ROUND_TIMEOUT_MAX))
+    }
+}

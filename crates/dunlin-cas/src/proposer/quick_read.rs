@@ -1,0 +1,99 @@
+//! Serial reads of a partition on which no change is in progress: one round from any node, and no write.
+
+use super::Proposer;
+use super::round::{AcceptorCalls, decode_vote, send_paxos};
+use super::voters::PartitionVoters;
+use crate::acceptor::begin_step;
+use crate::request::SerialRead;
+use dunlin_paxos::is_quiescent;
+use dunlin_replication::core::count;
+use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosResponse, PaxosVote};
+use dunlin_replication::quorum::tracker::QuorumProgress;
+use dunlin_types::partition::Slice;
+use dunlin_types::row::{Row, sibling_rows};
+use dunlin_types::runtime::timeout;
+use dunlin_types::{Micros, MonoTime, Record, TableDef};
+use smallvec::SmallVec;
+
+impl Proposer {
+    /// Returns `None` if the read needs a proposer: a change may be in progress, the voters differ or do not
+    /// respond, or a cell has a TTL. Only a proposal can record that a read has seen such a cell expired.
+    pub(super) async fn quick_read(
+        &self,
+        voters: &PartitionVoters,
+        slice: Option<Slice>,
+        deadline: MonoTime,
+    ) -> Option<SerialRead> {
+        let core = &*self.core;
+        let within = self.failover_delay(&voters.scope, deadline).min(core.remaining(deadline));
+        let votes = timeout(&*core.runtime, within, self.read_voters(voters, slice, deadline)).await??;
+        let states: SmallVec<[_; 3]> = votes.iter().map(|vote| vote.state.summary()).collect();
+        let record = votes.first()?.rows.first()?;
+        if core.views.peek().supersedes(&voters.target.view)
+            || !is_quiescent(&states)
+            || votes.iter().any(|vote| vote.rows.first() != Some(record))
+        {
+            return None;
+        }
+        if let Some(record) = record {
+            let record = record.decode().ok().filter(|record| !has_ttl(voters.table(), record))?;
+            core.local.observe(record.written_max());
+        }
+        count(&self.stats.quick_reads);
+        core.runtime.event("paxos_quick_read", voters.target.token.0, 0);
+        Some(SerialRead { record: record.clone(), now: core.runtime.wall() })
+    }
+
+    /// Returns the states and rows of the first quorum that responds.
+    async fn read_voters(
+        &self,
+        voters: &PartitionVoters,
+        slice: Option<Slice>,
+        deadline: MonoTime,
+    ) -> Option<Vec<PaxosVote>> {
+        let (core, target) = (&*self.core, &voters.target);
+        let request =
+            voters.request(PaxosAction::Read, PaxosReads { rows: [slice].into(), receipts: Vec::new() });
+        let mut calls = AcceptorCalls::new();
+        send_paxos(core, voters, voters.members, &request, deadline, &mut calls);
+        let local = async {
+            let own = voters.own_index(voters.members)?;
+            let step = begin_step(core, (core.me(), target.view.fence), &request, deadline).await.ok()?;
+            Some((own, step.finish().await.ok()?))
+        };
+        let (mut local, mut is_local_done) = (std::pin::pin!(local), false);
+        let (mut tally, mut votes) = (target.tally(), Vec::new());
+        while tally.progress() != QuorumProgress::Enough {
+            let response = tokio::select! {
+                biased;
+                response = &mut local, if !is_local_done => {
+                    is_local_done = true;
+                    response
+                }
+                Some((index, response)) = calls.next() => {
+                    decode_vote(core, target, index, response).ok().map(|response| (index, response))
+                }
+                else => return None,
+            };
+            let Some((index, response)) = response else { continue };
+            let PaxosResponse::Granted(vote) = response else { return None };
+            tally.add_success(index);
+            votes.push(vote);
+        }
+        Some(votes)
+    }
+}
+
+/// Returns whether any cell expires. A row's own expiry does not tell: it is that of its last cell.
+fn has_ttl(table: &TableDef, record: &Record) -> bool {
+    let expires = |row: &Row| {
+        let mut values = row.cells().iter().map(|cell| &cell.latest.value);
+        values.any(|value| value.data.is_some() && value.expires.is_some())
+    };
+    match record {
+        Record::Bundle(bundle) => bundle.records().any(|member| has_ttl(table, member)),
+        Record::Siblings(set) => sibling_rows(set, table.value_kind, Micros(0)).iter().any(expires),
+        Record::Latest(latest) => latest.to_row().as_ref().is_ok_and(expires),
+        Record::RangeTombstones(_) | Record::Paxos(_) => false,
+    }
+}

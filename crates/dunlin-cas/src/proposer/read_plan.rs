@@ -1,0 +1,169 @@
+//! The reads of one round for a batch of operations, and the merge of the voters' results.
+
+use super::rows::{MergedRows, union_of};
+use dunlin_replication::message::paxos::{PaxosReads, PaxosVote};
+use dunlin_replication::message::propose::{ProposedOperation, ProposedWrite};
+use dunlin_replication::read::obsolete_tombstones::without_obsolete;
+use dunlin_types::codec::DecodeError;
+use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_CHANGES_MAX};
+use dunlin_types::partition::{Cut, KeyRange, KeyRanges, Slice};
+use dunlin_types::paxos::Receipt;
+use dunlin_types::{Micros, Record, RecordBytes};
+
+/// Size of the statements and key ranges in a batch, in bytes, from which no operation is added.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+/// Number of rows, live or not, among which a statement looks for the partition's first live row.
+const FIRST_ROWS_MAX: u32 = 32;
+/// Size of those rows in bytes, after which no further one is read.
+const FIRST_ROWS_BYTES_MAX: u32 = 16 << 10;
+
+/// The reads of a batch. All writes share one slice, and so do equal serial reads.
+#[derive(Default)]
+pub(super) struct ReadPlan {
+    reads: PaxosReads,
+    /// Rows that the writes need, in any order.
+    written: Vec<KeyRange>,
+    bytes: usize,
+}
+
+impl ReadPlan {
+    /// Returns whether no operation can be added.
+    pub fn is_full(&self) -> bool {
+        self.bytes >= BATCH_BYTES_MAX || self.reads.rows.len() + 1 >= PaxosReads::SLICES_MAX
+    }
+
+    pub fn add(&mut self, operation: &ProposedOperation, is_clustered: bool) {
+        let slice = match operation {
+            ProposedOperation::Finish => return,
+            ProposedOperation::Read(slice) => slice.clone(),
+            ProposedOperation::Write(write) => {
+                self.reads.receipts.push(write.id);
+                self.bytes += write.statement.len();
+                if is_clustered {
+                    self.bytes +=
+                        write.rows.iter().map(|range| range.start.len() + range.end.len()).sum::<usize>();
+                    self.written.extend_from_slice(&write.rows);
+                    if !write.any_row {
+                        return;
+                    }
+                }
+                is_clustered.then(first_rows)
+            }
+        };
+        if !self.reads.rows.contains(&slice) {
+            self.reads.rows.push(slice);
+        }
+    }
+
+    /// Returns the request. The slice of the writes comes last.
+    pub fn finish(mut self, is_clustered: bool) -> PaxosReads {
+        if is_clustered && !self.reads.receipts.is_empty() {
+            self.reads.rows.push(Some(Slice::new(union_of(&self.written))));
+        }
+        self.reads
+    }
+}
+
+fn first_rows() -> Slice {
+    Slice { rows: FIRST_ROWS_MAX, bytes: FIRST_ROWS_BYTES_MAX, ..Slice::new([KeyRange::rows()].into()) }
+}
+
+/// The merged responses of a quorum for a batch.
+#[derive(Default)]
+pub(super) struct QuorumReads {
+    pub rows: MergedRows,
+    /// The rows that some voter lacks. Read repair keeps what an operation has seen from vanishing again.
+    pub repairs: MergedRows,
+    pub receipts: Vec<Receipt>,
+    /// Highest ballot floor.
+    pub floor: Micros,
+    /// Time before which deletions may have been purged.
+    purgeable_before: Micros,
+    /// The slices that were not read to their end.
+    cuts: Vec<(Slice, Cut)>,
+    /// Rows that the writes need and that were not read yet.
+    unread: KeyRanges,
+    /// Number of further pages that were read for the writes, and their size in bytes.
+    pages: usize,
+    bytes: usize,
+}
+
+impl QuorumReads {
+    /// Merges votes that each have a result for every slice of `reads`.
+    pub fn new(
+        reads: PaxosReads,
+        votes: Vec<PaxosVote>,
+        purgeable_before: Micros,
+    ) -> Result<QuorumReads, DecodeError> {
+        let mut all = QuorumReads { purgeable_before, ..QuorumReads::default() };
+        let of_writes = reads.rows.len().checked_sub(1).filter(|_| !reads.receipts.is_empty());
+        for (index, slice) in reads.rows.into_iter().enumerate() {
+            let Some((slice, cut)) = slice.zip(all.merge_slice(index, &votes)?) else { continue };
+            if Some(index) == of_writes {
+                all.unread = cut.remaining(&slice.ranges);
+            } else {
+                all.cuts.push((slice, cut));
+            }
+        }
+        for vote in votes {
+            all.floor = all.floor.max(vote.floor);
+            all.receipts.extend(vote.receipts);
+        }
+        Ok(all)
+    }
+
+    fn merge_slice(&mut self, index: usize, votes: &[PaxosVote]) -> Result<Option<Cut>, DecodeError> {
+        let records = || votes.iter().map(|vote| vote.rows[index].as_ref());
+        let Some(first) = records().flatten().next() else { return Ok(None) };
+        let mut merged = first.clone();
+        records().flatten().filter(|other| *other != first).try_for_each(|other| merged.join(other))?;
+        if records().any(|own| own != Some(&merged))
+            && let Some(needed) = without_obsolete(&merged, records().flatten(), self.purgeable_before)
+        {
+            records().try_for_each(|own| self.repairs.merge_encoded(needed.missing_from(own).as_ref()))?;
+        }
+        let record = merged.decode()?;
+        let cut = if let Record::Bundle(bundle) = &record { bundle.cut().cloned() } else { None };
+        self.rows.merge(record);
+        Ok(cut)
+    }
+
+    /// Returns the read that continues the slice of the writes, unless that is complete or exceeds what one
+    /// write may change.
+    pub fn next_page(&self) -> Option<PaxosReads> {
+        let fits =
+            self.pages * (Slice::ROWS_MAX as usize) < MUTATION_CHANGES_MAX && self.bytes < MUTATION_BYTES_MAX;
+        let slice = (fits && !self.unread.is_empty()).then(|| Slice::new(self.unread.clone()))?;
+        Some(PaxosReads { rows: [Some(slice)].into(), receipts: Vec::new() })
+    }
+
+    pub fn add_page(&mut self, votes: &[PaxosVote]) -> Result<(), DecodeError> {
+        self.pages += 1;
+        self.bytes += votes.iter().flat_map(|vote| &vote.rows[0]).map(RecordBytes::length).max().unwrap_or(0);
+        self.unread = self.merge_slice(0, votes)?.map(|cut| cut.remaining(&self.unread)).unwrap_or_default();
+        Ok(())
+    }
+
+    /// Returns whether all rows that a write needs were read.
+    pub fn covers(&self, write: &ProposedWrite) -> bool {
+        self.unread.first().is_none_or(|unread| write.rows.iter().all(|range| range.end <= unread.start))
+    }
+
+    /// Returns the state on which a write is evaluated.
+    pub fn for_write(&self, write: &ProposedWrite) -> Option<Record> {
+        let first = write.any_row.then(|| match self.cut_of(&first_rows()) {
+            Some(Cut::Before(end)) => KeyRange { end, ..KeyRange::rows() },
+            _ => KeyRange::rows(),
+        });
+        self.rows.select(&union_of(write.rows.iter().chain(&first)), None)
+    }
+
+    /// Returns the result of a serial read.
+    pub fn for_read(&self, slice: Option<&Slice>) -> Option<Record> {
+        self.rows.select(slice.map_or(&[], |slice| &slice.ranges), slice.and_then(|slice| self.cut_of(slice)))
+    }
+
+    fn cut_of(&self, slice: &Slice) -> Option<Cut> {
+        self.cuts.iter().find(|(other, _)| other == slice).map(|(_, cut)| cut.clone())
+    }
+}

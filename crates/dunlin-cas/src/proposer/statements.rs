@@ -1,0 +1,227 @@
+//! Conditional statements and serial reads on the node that receives them from a client.
+
+use super::Proposer;
+use super::voters::{PartitionVoters, corrupt};
+use crate::request::{CasOutcome, CasReads, CasRequest, SerialRead};
+use dunlin_replication::coordinator::GetRequest;
+use dunlin_replication::core::{ReplicationCore, count};
+use dunlin_replication::load::hot_keys::KeyAccess;
+use dunlin_replication::message::propose::{
+    ProposeOutcome, ProposeRequest, ProposedOperation, ProposedWrite,
+};
+use dunlin_replication::view::View;
+use dunlin_types::error::WriteApplied;
+use dunlin_types::paxos::{PaxosScope, ReceiptId};
+use dunlin_types::runtime::{boxed, timeout};
+use dunlin_types::{
+    ClusterError, Consistency, ErrorCode, Key, MonoTime, RecordBytes, SerialConsistency, TableId,
+};
+use std::sync::Arc;
+use std::time::Duration;
+
+impl Proposer {
+    /// Executes a conditional statement or counter update, linearizably and at most once for its request id. Not
+    /// cancel-safe: the statement may still be applied after the future is dropped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement is invalid or exceeds a limit, or if too few replicas are up or respond in time.
+    /// The error says `applied=no` unless a proposal may contain the statement.
+    pub async fn compare_and_set(
+        self: &Arc<Self>,
+        request: CasRequest,
+    ) -> Result<CasOutcome, Box<ClusterError>> {
+        let (core, started) = (&*self.core, self.core.runtime.mono());
+        let access = (KeyAccess::Write, request.table.id, &request.partition);
+        let _in_flight = core.foreground.enter(&*core.runtime, started, access);
+        let deadline = started.after(request.timeout);
+        let mut result = self.decide(request, deadline).await;
+        match result.as_mut().map_err(|error| *error.applied.get_or_insert(WriteApplied::No)) {
+            Ok(CasOutcome::Applied { .. }) => count(&self.stats.applied),
+            Ok(CasOutcome::NotApplied { .. }) => count(&self.stats.not_applied),
+            Err(WriteApplied::Maybe) => count(&self.stats.unknown_outcomes),
+            Err(WriteApplied::No) => {}
+        }
+        result
+    }
+
+    async fn decide(
+        self: &Arc<Self>,
+        request: CasRequest,
+        deadline: MonoTime,
+    ) -> Result<CasOutcome, Box<ClusterError>> {
+        let CasRequest { table, partition, reads, statement, fingerprint, consistency, .. } = request;
+        let (core, CasReads { rows, any_row }) = (&self.core, reads);
+        let voters = self.live_voters(table.id, partition, request.serial, deadline).await?;
+        let returns_rows = !voters.majority_meets(consistency);
+        if returns_rows {
+            self.coordinator.target(core.views.load(), &table, &voters.key, consistency)?;
+        }
+        let generated = || ReceiptId::Server { issued: core.runtime.wall(), nonce: core.runtime.random() };
+        let id = request.request_id.map_or_else(generated, ReceiptId::Client);
+        let write = ProposedWrite { id, fingerprint, statement, rows, any_row, returns_rows };
+        match self.route(&voters, request_for(&voters, ProposedOperation::Write(write)), deadline).await? {
+            ProposeOutcome::Applied { written, rows } => {
+                if let Some(rows) = rows {
+                    boxed(self.commit_at(consistency, &voters, rows, deadline))
+                        .await
+                        .map_err(maybe_applied)?;
+                }
+                Ok(CasOutcome::Applied { written })
+            }
+            ProposeOutcome::NotApplied(result) => Ok(CasOutcome::NotApplied { result }),
+            ProposeOutcome::Failed(error) => Err(error),
+            ProposeOutcome::Read { .. } | ProposeOutcome::Finished => {
+                Err(maybe_applied(unexpected_outcome()))
+            }
+        }
+    }
+
+    /// Writes decided rows at a level that a majority of the voters does not meet.
+    async fn commit_at(
+        &self,
+        level: Consistency,
+        voters: &PartitionVoters,
+        rows: RecordBytes,
+        deadline: MonoTime,
+    ) -> Result<(), Box<ClusterError>> {
+        let target = self.coordinator.target(self.core.views.load(), voters.table(), &voters.key, level)?;
+        self.coordinator.commit_decided(target, &voters.key, &rows.decode().map_err(corrupt)?, deadline).await
+    }
+
+    /// Reads like [`Coordinator::get`](dunlin_replication::coordinator::Coordinator::get), but linearizably with the partition's conditional statements. Ignores
+    /// the request's level and `after`. A table with clustering columns needs a slice. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table was dropped, or if too few replicas are up or respond in time.
+    pub async fn get_serial(
+        self: &Arc<Self>,
+        request: &GetRequest,
+        serial: SerialConsistency,
+    ) -> Result<SerialRead, Box<ClusterError>> {
+        let (core, started) = (&*self.core, self.core.runtime.mono());
+        let access = (KeyAccess::Read, request.table.id, &request.key);
+        let _in_flight = core.foreground.enter(&*core.runtime, started, access);
+        count(&self.stats.serial_reads);
+        self.read_serial(request, serial, started.after(request.timeout)).await.map_err(as_read_error)
+    }
+
+    async fn read_serial(
+        self: &Arc<Self>,
+        GetRequest { table, key, slice, .. }: &GetRequest,
+        serial: SerialConsistency,
+        deadline: MonoTime,
+    ) -> Result<SerialRead, Box<ClusterError>> {
+        let partition = Key::new(key.bytes().slice_ref(table.partition_of(key.as_bytes())))
+            .map_err(|error| ClusterError::new(ErrorCode::Invalid, error.to_string()))?;
+        let voters = self.live_voters(table.id, partition, serial, deadline).await?;
+        if let Some(read) = self.quick_read(&voters, slice.clone(), deadline).await {
+            return Ok(read);
+        }
+        let request = request_for(&voters, ProposedOperation::Read(slice.clone()));
+        match boxed(self.route(&voters, request, deadline)).await? {
+            ProposeOutcome::Read { record, now } => Ok(SerialRead { record, now }),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+
+    /// Has a proposer finish the changes in a register of the base table `table`. All replicas vote if the data
+    /// centre of `scope` has none any more. The caller has checked that this node is ready. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table was dropped, or if too few replicas are up or respond in time.
+    pub async fn finish_register(
+        self: &Arc<Self>,
+        table: TableId,
+        partition: Key,
+        scope: PaxosScope,
+        timeout: Duration,
+    ) -> Result<(), Box<ClusterError>> {
+        let voters = PartitionVoters::new(self.core.views.load(), table, partition, scope)?;
+        let deadline = self.core.runtime.mono().after(timeout);
+        self.route(&voters, request_for(&voters, ProposedOperation::Finish), deadline).await.map(drop)
+    }
+
+    /// Returns the voters for a client's request. Fails unless a majority of them is up.
+    async fn live_voters(
+        &self,
+        table: TableId,
+        partition: Key,
+        serial: SerialConsistency,
+        deadline: MonoTime,
+    ) -> Result<PartitionVoters, Box<ClusterError>> {
+        ensure_paxos_table(&self.core, table, deadline).await?;
+        let voters = PartitionVoters::at_level(self.core.views.load(), table, partition, serial)?;
+        voters.target.check_reachable(&self.core, Some(WriteApplied::No)).map_err(|mut error| {
+            if voters.table().has_counters() {
+                error.message.push_str("; counter updates need a majority at every consistency level");
+            }
+            error
+        })?;
+        Ok(voters)
+    }
+}
+
+/// Creates the Paxos table of `base` with a schema change, unless it exists or `base` was dropped. Cancel-safe.
+///
+/// # Errors
+///
+/// Fails if a member has not been upgraded, or if no majority of the members agrees before `deadline`.
+async fn ensure_paxos_table(
+    core: &ReplicationCore,
+    base: TableId,
+    deadline: MonoTime,
+) -> Result<(), Box<ClusterError>> {
+    let is_done = |view: &View| view.table(base).is_none_or(|table| table.def.has_paxos_table);
+    if is_done(&core.views.peek()) {
+        return Ok(());
+    }
+    // The schema change also waits for slow nodes, which fetch the schema when they need it.
+    let created = async {
+        tokio::select! {
+            biased;
+            _ = core.views.wait_until(is_done) => Ok(()),
+            result = core.views.create_paxos_table(base) => result,
+        }
+    };
+    let mut error = match boxed(timeout(&*core.runtime, core.remaining(deadline), created)).await {
+        Some(Ok(())) => return Ok(()),
+        Some(Err(error)) if error.code != ErrorCode::WriteTimeout => error,
+        _ => Box::new(ClusterError::new(ErrorCode::Unavailable, "too few nodes voted in time")),
+    };
+    let name = core.views.peek().name_of_table(base);
+    error.message = format!(
+        "the first use of IF or SERIAL on {name} must add a Paxos table to the schema: {}",
+        error.message
+    );
+    error.applied = Some(WriteApplied::No);
+    Err(error)
+}
+
+fn request_for(voters: &PartitionVoters, operation: ProposedOperation) -> Arc<ProposeRequest> {
+    let (table, schema) = (voters.table().id, voters.target.view.schema.version());
+    let (partition, scope) = (voters.partition.clone(), voters.scope.clone());
+    Arc::new(ProposeRequest { table, schema, partition, scope, operation })
+}
+
+fn unexpected_outcome() -> Box<ClusterError> {
+    Box::new(ClusterError::new(ErrorCode::Internal, "the proposer responded to another kind of operation"))
+}
+
+/// Converts an error after the decision into a timeout: drivers take most others to mean that nothing happened.
+fn maybe_applied(mut error: Box<ClusterError>) -> Box<ClusterError> {
+    (error.code, error.applied) = (ErrorCode::WriteTimeout, Some(WriteApplied::Maybe));
+    error
+}
+
+fn as_read_error(mut error: Box<ClusterError>) -> Box<ClusterError> {
+    error.applied = None;
+    error.code = match error.code {
+        ErrorCode::WriteTimeout => ErrorCode::ReadTimeout,
+        ErrorCode::WriteFailure => ErrorCode::ReadFailure,
+        code => code,
+    };
+    error
+}

@@ -1,0 +1,168 @@
+//! The replicas that vote on a partition's register under one cluster view.
+
+use super::queue::RegisterId;
+use dunlin_paxos::Quorum;
+use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosRequest};
+use dunlin_replication::quorum::errors::not_applied;
+use dunlin_replication::quorum::levels::{Mask, QuorumRequirement};
+use dunlin_replication::quorum::target::RequestTarget;
+use dunlin_replication::view::{CountedLayouts, View};
+use dunlin_types::codec::DecodeError;
+use dunlin_types::limits::KEY_BYTES_MAX;
+use dunlin_types::paxos::{PaxosScope, register_key};
+use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, SerialConsistency, TableDef, TableId};
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+/// A register with its acceptors. A quorum is a majority of those in its scope, in every active ring layout.
+pub(super) struct PartitionVoters {
+    /// All replicas, and the requirements of a quorum. Those are valid only on a node within the scope.
+    pub target: RequestTarget,
+    /// The replicas that vote.
+    pub members: Mask,
+    pub partition: Key,
+    /// Storage key of the only row, or the partition's prefix.
+    pub key: Key,
+    pub scope: PaxosScope,
+    pub register: RegisterId,
+}
+
+impl PartitionVoters {
+    /// Returns the voters of `scope`, or all replicas if it has none.
+    pub fn new(
+        view: Arc<View>,
+        table: TableId,
+        partition: Key,
+        scope: PaxosScope,
+    ) -> Result<PartitionVoters, Box<ClusterError>> {
+        let mut voters = PartitionVoters::of_scope(view, table, partition, scope)?;
+        if voters.members == 0 {
+            let RequestTarget { view, table, token, .. } = voters.target;
+            voters.target = RequestTarget::of_read(view, table, token, Consistency::Serial);
+            voters.members = voters.target.replicas.all();
+        }
+        Ok(voters)
+    }
+
+    /// Returns the voters for a request that a client sent to this node.
+    pub fn at_level(
+        view: Arc<View>,
+        table: TableId,
+        partition: Key,
+        serial: SerialConsistency,
+    ) -> Result<PartitionVoters, Box<ClusterError>> {
+        let scope = match serial {
+            SerialConsistency::Serial => PaxosScope::Global,
+            SerialConsistency::LocalSerial => PaxosScope::Local(view.data_center.as_str().into()),
+        };
+        PartitionVoters::of_scope(view, table, partition, scope)
+    }
+
+    fn of_scope(
+        view: Arc<View>,
+        id: TableId,
+        partition: Key,
+        scope: PaxosScope,
+    ) -> Result<PartitionVoters, Box<ClusterError>> {
+        let level = if scope == PaxosScope::Global { Consistency::Serial } else { Consistency::LocalSerial };
+        let Some(layout) = view.newest_layout() else {
+            return Err(not_applied(ErrorCode::NotReady, "this node does not know the ring yet", level));
+        };
+        let Some(table) = view.table(id).cloned() else {
+            let message = "the table was dropped while the request was running";
+            return Err(not_applied(ErrorCode::Invalid, message, level));
+        };
+        let key = table.def.storage_key(&partition, &[]).map_err(|_| {
+            let message = format!("the primary key is too large: the limit is {KEY_BYTES_MAX} bytes");
+            not_applied(ErrorCode::TooLarge, message, level)
+        })?;
+        // Each shard of a counter has its own register. Elsewhere the scopes share one, so that SERIAL and
+        // LOCAL_SERIAL can be mixed within one data centre.
+        let shard = if table.def.has_counters() { &scope } else { &PaxosScope::Global };
+        let token = layout.token(&table.def, &key);
+        let register = RegisterId { token, table: id, key: register_key(partition.as_bytes(), shard) };
+        let target = RequestTarget::of_read(view, table, token, level);
+        Ok(PartitionVoters { members: members_of(&target, &scope), target, partition, key, scope, register })
+    }
+
+    /// Returns the voters of the same register in another view or scope.
+    pub fn renewed(&self, view: Arc<View>, scope: &PaxosScope) -> Result<PartitionVoters, Box<ClusterError>> {
+        PartitionVoters::new(view, self.register.table, self.partition.clone(), scope.clone())
+    }
+
+    pub fn table(&self) -> &Arc<TableDef> {
+        &self.target.table.def
+    }
+
+    /// Returns the voters that may propose: the owners in the layout that serves reads. A replica that has
+    /// lost data is resynchronised from those, and so recovers every vote that a proposer still counts.
+    pub fn proposers(&self) -> Mask {
+        self.members & self.target.replicas.read_mask()
+    }
+
+    /// Returns a smallest quorum of this node and the live voters that were most recently the first to respond.
+    pub fn fastest_quorum(&self) -> Mask {
+        let RequestTarget { view, replicas, .. } = &self.target;
+        let last_early_vote = |host| view.peers.get(&host).map(|peer| peer.liveness.last_early_vote());
+        self.target
+            .tally()
+            .choose(replicas.live_by(|_, host| (host != view.me, Reverse(last_early_vote(host)))))
+    }
+
+    /// Returns this node's index among the replicas, if it is one of `among`.
+    pub fn own_index(&self, among: Mask) -> Option<usize> {
+        self.target.replicas.index_of(self.target.view.me).filter(|index| among & 1 << index != 0)
+    }
+
+    /// Returns whether `scope` has the same voters, so that its operations can share a ballot.
+    pub fn serves(&self, scope: &PaxosScope) -> bool {
+        *scope == self.scope || members_of(&self.target, scope) == self.members
+    }
+
+    /// Returns whether every quorum of the voters also meets the consistency level of a write.
+    pub fn majority_meets(&self, level: Consistency) -> bool {
+        let RequestTarget { view, table, replicas, needs, .. } = &self.target;
+        let is_met = |wanted: &QuorumRequirement| {
+            needs
+                .iter()
+                .any(|vote| vote.required >= wanted.required + (vote.members & !wanted.members).count_ones())
+        };
+        view.needs(table, replicas, CountedLayouts::All, level).iter().all(is_met)
+    }
+
+    pub fn request(&self, action: PaxosAction, reads: PaxosReads) -> PaxosRequest {
+        PaxosRequest { at: self.target.address(self.key.clone()), register: self.register.key, action, reads }
+    }
+
+    /// Returns the error for an operation whose deadline has passed.
+    pub fn timed_out(&self, message: &str) -> Box<ClusterError> {
+        let mut error = not_applied(ErrorCode::WriteTimeout, message, self.target.level);
+        self.add_counts(&mut error);
+        error
+    }
+
+    /// Sets the numbers of required and live replicas in an error.
+    pub fn add_counts(&self, error: &mut ClusterError) {
+        error.required = self.target.tally().shortfall(0).0;
+        error.alive = self.target.replicas.alive.count_ones();
+    }
+}
+
+impl Quorum<usize> for PartitionVoters {
+    fn has_quorum(&self, includes: impl Fn(&usize) -> bool) -> bool {
+        self.target.is_met_by_indexes(includes)
+    }
+}
+
+fn members_of(RequestTarget { view, replicas, .. }: &RequestTarget, scope: &PaxosScope) -> Mask {
+    let PaxosScope::Local(name) = scope else { return replicas.all() };
+    let is_within = |host| view.peers.get(host).is_some_and(|peer| *peer.data_center == **name);
+    let within = replicas.hosts.iter().enumerate().filter(|(_, host)| is_within(*host));
+    within.fold(0, |mask, (index, _)| mask | 1 << index)
+}
+
+/// Returns the error for a malformed record in a response.
+pub(super) fn corrupt(error: DecodeError) -> Box<ClusterError> {
+    let message = format!("a replica returned a corrupt record: {error}; check `nodetool status`");
+    Box::new(ClusterError::new(ErrorCode::WriteFailure, message))
+}

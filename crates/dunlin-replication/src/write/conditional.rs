@@ -1,0 +1,139 @@
+//! The records of conditional statements, which supersede everything that their statement has read.
+
+use crate::coordinator::{Coordinator, PutRequest, WriteTime};
+use crate::message::MergeReason;
+use crate::quorum::errors::row_too_large;
+use crate::quorum::target::RequestTarget;
+use crate::replica::local::size_limit;
+use crate::write::range_delete::RangeReader;
+use crate::write::replicate::WriteFanout;
+use crate::write::row_update::RowUpdate;
+use dunlin_types::limits::ROW_BYTES_MAX;
+use dunlin_types::partition::Bundle;
+use dunlin_types::paxos::PaxosScope;
+use dunlin_types::runtime::boxed;
+use dunlin_types::{
+    Actor, ClusterError, ConflictMode, Dot, Durability, Generation, HostId, Key, Micros, MonoTime, Record,
+};
+use std::sync::Arc;
+
+impl Coordinator {
+    /// Returns the record of `request`, as a bundle if the table has clustering columns; `None` if it changes
+    /// nothing. `current` must have the rows that it changes, and `time` must be later than they are.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a plain write would be invalid or exceed a limit.
+    pub async fn conditional_record(
+        &self,
+        mut request: PutRequest,
+        current: Option<&Record>,
+        time: WriteTime,
+        scope: &PaxosScope,
+    ) -> Result<Option<Record>, Box<ClusterError>> {
+        request.validate(time.wall)?;
+        if request.mutation.changes.is_empty() {
+            return Ok(None);
+        }
+        let record = if request.table.conflicts == ConflictMode::Siblings {
+            in_bundle(&request, self.superseding_siblings(&request, current, time, actor_of(scope))?)
+        } else {
+            if request.ranges().next().is_some() {
+                boxed(self.check_range_tombstones(&request, &request.key()?, time.written)).await?;
+            }
+            if !request.table.has_counters() {
+                backdate_deletions(&mut request, time.written);
+            }
+            let record = in_bundle(&request, self.stamp(&request, None, time).record);
+            if request.table.has_multi_cell_columns() && current.is_some_and(|old| overfills(&record, old)) {
+                return Err(row_too_large(&request.table, request.consistency));
+            }
+            record
+        };
+        Ok(Some(record).filter(|record| !matches!(record, Record::Bundle(rows) if rows.members().is_empty())))
+    }
+
+    /// Writes a record that Paxos has decided to the replicas of `target`. Like a repair, it is accepted on a full
+    /// disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if too few replicas acknowledge it before `deadline`.
+    pub async fn commit_decided(
+        &self,
+        target: Arc<RequestTarget>,
+        key: &Key,
+        record: &Record,
+        deadline: MonoTime,
+    ) -> Result<(), Box<ClusterError>> {
+        let mut fanout = WriteFanout::new(self, target, (key, record), Durability::Synced, deadline);
+        fanout.write.reason = MergeReason::Repair;
+        fanout.run().await.map(drop)
+    }
+
+    fn superseding_siblings(
+        &self,
+        request: &PutRequest,
+        current: Option<&Record>,
+        time: WriteTime,
+        actor: Actor,
+    ) -> Result<Record, Box<ClusterError>> {
+        let (core, table) = (&self.core, &*request.table);
+        let mut write = request.sibling_write(time.wall)?;
+        if let (Some(Record::Bundle(rows)), Some(_)) = (current, request.ranges().next()) {
+            let mut reader = RangeReader::new(request, &write);
+            let deletions = reader.deletions_in(rows)?;
+            write = reader.finish(deletions);
+        }
+        let mut sets = write.split(current.cloned());
+        // The write time is the higher one, unless the rows were restored from a cluster with later clocks.
+        let seen = sets.iter().map(|set| set.seen().counter(actor)).max().unwrap_or_default();
+        let dot = Dot { actor, counter: time.written.0.max(seen.saturating_add(1)) };
+        for (row, set) in write.rows.iter().zip(&mut sets) {
+            let update =
+                RowUpdate::new(table, row, set, dot, time.written, core.folded_rows.get(table, &row.key));
+            update.check_limits(table, &write, row, set, &core.large_siblings)?;
+            update.apply(set);
+        }
+        Ok(write.join(sets))
+    }
+}
+
+/// Returns the version vector actor of all conditional writes in a scope. Each has read all earlier ones, so one
+/// entry covers them. The proposer's own actor would not do: its next plain write would cover a pending change.
+fn actor_of(scope: &PaxosScope) -> Actor {
+    // Determines stored actor ids, and must not change.
+    let id = xxhash_rust::xxh3::xxh3_64(scope.name().as_bytes());
+    Actor { host: HostId::from_words(u64::from_be_bytes(*b"paxos..."), id), generation: Generation(1) }
+}
+
+/// Dates a batch's deletions of ranges and of the partition just before its other changes, which they
+/// therefore spare, as in Cassandra.
+fn backdate_deletions(request: &mut PutRequest, written: Micros) {
+    let changes @ [_, _, ..] = &mut request.mutation.changes[..] else { return };
+    for change in changes {
+        if change.kind.deletes_range_or_partition() {
+            change.timestamp = Some(Micros(written.0.saturating_sub(1)));
+        }
+    }
+}
+
+/// Wraps the record of a single row of a table with clustering columns.
+fn in_bundle(request: &PutRequest, record: Record) -> Record {
+    match request.only_row().filter(|_| request.table.is_clustered()) {
+        Some(suffix) => Record::Bundle(Bundle::new(vec![(suffix.clone(), record)], None)),
+        None => record,
+    }
+}
+
+/// Returns whether a write changes elements of a row that has reached the size limit for that.
+fn overfills(write: &Record, current: &Record) -> bool {
+    if let (Record::Bundle(write), Record::Bundle(current)) = (write, current) {
+        return write
+            .members()
+            .iter()
+            .any(|(suffix, row)| current.get(suffix).is_some_and(|old| overfills(row, old)));
+    }
+    let size = current.approximate_size();
+    size >= ROW_BYTES_MAX && write.with_bytes(size_limit).is_some_and(|limit| size >= limit)
+}

@@ -1,0 +1,70 @@
+//! The poll of `WATCH`; see `docs/decisions/watch.md`.
+//!
+//! A poll runs rounds until it has something to return. A round reads the changes of every owner (`poll`),
+//! compares the owners' records of the changed keys (`compare`), and turns the new ones into events (`page`, `clear`).
+
+mod clear;
+mod compare;
+mod owners;
+mod page;
+mod poll;
+mod read;
+
+use crate::replica::WatchReplica;
+use crate::request::WatchResetReason;
+use dunlin_replication::coordinator::Coordinator;
+use dunlin_replication::core::ReplicationCore;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use tokio::sync::Semaphore;
+
+/// Maximum number of polls for which one worker reads at a time. Waiting polls do not count.
+const ROUNDS_MAX: usize = 32;
+
+/// Coordinates the polls of one worker's clients.
+pub struct WatchCoordinator {
+    core: Arc<ReplicationCore>,
+    coordinator: Coordinator,
+    rounds: Semaphore,
+    /// The local replica, which also serves the polls of other nodes.
+    pub replica: Arc<WatchReplica>,
+    /// Counters of this worker.
+    pub stats: WatchStats,
+}
+
+impl WatchCoordinator {
+    /// Creates the coordinator of a node's main worker.
+    pub fn new(coordinator: Coordinator) -> WatchCoordinator {
+        WatchCoordinator::with_replica(WatchReplica::new(coordinator.core().clone()), coordinator)
+    }
+
+    /// Creates the coordinator of another worker of the same node.
+    pub fn for_worker(&self, coordinator: Coordinator) -> WatchCoordinator {
+        WatchCoordinator::with_replica(self.replica.for_worker(coordinator.core().clone()), coordinator)
+    }
+
+    fn with_replica(replica: WatchReplica, coordinator: Coordinator) -> WatchCoordinator {
+        WatchCoordinator {
+            core: coordinator.core().clone(),
+            coordinator,
+            rounds: Semaphore::new(ROUNDS_MAX),
+            replica: Arc::new(replica),
+            stats: WatchStats::default(),
+        }
+    }
+}
+
+/// Counters of the polls that a worker coordinates.
+#[derive(Debug, Default)]
+pub struct WatchStats {
+    /// Polls that are waiting for a change.
+    pub polls_waiting: AtomicU64,
+    /// Rows that were returned, including deleted ones.
+    pub rows_delivered: AtomicU64,
+    /// Changes of a replica that were left out, because the watcher already had them.
+    pub duplicates_skipped: AtomicU64,
+    /// Changes that needed read repair, because no quorum had the same record.
+    pub quorum_reads: AtomicU64,
+    /// Tokens that led to a reset, for each of [`WatchResetReason::ALL`].
+    pub resets: [AtomicU64; WatchResetReason::ALL.len()],
+}

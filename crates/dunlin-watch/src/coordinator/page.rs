@@ -1,0 +1,213 @@
+//! Turns the changes of a round into events, and advances the cursors over exactly those that it has handled.
+
+use super::clear::PageEvents;
+use super::compare::{JoinedPages, ReplicaPages, ReportedChange};
+use super::owners::{ScopeOwners, WatchRound};
+use crate::progress::{DeletedRanges, WatchProgress};
+use crate::request::{PAGE_BYTES, WatchEvent, WatchRequest};
+use dunlin_replication::core::count;
+use dunlin_replication::read::scan_merge::corrupt;
+use dunlin_replication::read::scan_quorums::ScanFailure;
+use dunlin_types::partition::{BundleWriter, KeyRange, RangeTombstones, RawBundle, Slice, key};
+use dunlin_types::runtime::boxed;
+use dunlin_types::{Key, Micros, RecordBytes};
+use futures::stream::{self, StreamExt};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of changes that a round repairs concurrently.
+const REPAIRS_MAX: usize = 32;
+/// Maximum number of partitions whose deleted ranges a round reads concurrently.
+const SLICES_MAX: usize = 8;
+
+/// Result of a round.
+pub(super) struct RoundResult {
+    pub events: Vec<WatchEvent>,
+    pub progress: WatchProgress,
+    pub is_caught_up: bool,
+}
+
+/// The page that a round is building.
+pub(super) struct WatchPageBuilder<'a> {
+    round: &'a WatchRound<'a>,
+    request: &'a WatchRequest,
+    progress: WatchProgress,
+    page: PageEvents,
+    /// For each change, whether the cursors may pass it.
+    handled: Vec<bool>,
+    /// Whether a row was left out because of a range tombstone, which may not have been delivered yet.
+    has_covered_row: bool,
+}
+
+impl<'a> WatchPageBuilder<'a> {
+    pub fn new(round: &'a WatchRound<'a>, request: &'a WatchRequest, progress: WatchProgress) -> Self {
+        let page = PageEvents::new(request.limit);
+        WatchPageBuilder { round, request, progress, page, handled: Vec::new(), has_covered_row: false }
+    }
+
+    /// Builds a page from the rest of a range deletion.
+    pub async fn resume(mut self, deleted: &DeletedRanges) -> Result<RoundResult, ScanFailure> {
+        let rows = self.round.read_survivors(deleted, self.request.limit).await?;
+        self.progress.pending = self.page.clear(deleted, rows.as_ref())?;
+        Ok(RoundResult { events: self.page.events, progress: self.progress, is_caught_up: false })
+    }
+
+    /// Builds a page from those of a quorum, which were requested at time `started`.
+    pub async fn build(
+        mut self,
+        owners: &ScopeOwners,
+        pages: &ReplicaPages,
+        started: Micros,
+    ) -> Result<RoundResult, ScanFailure> {
+        let JoinedPages { mut changes, indexes } = self.round.join(pages, self.progress.round.into())?;
+        self.progress.round = self.progress.round.wrapping_add(1);
+        self.handled = vec![false; changes.len()];
+        if !changes.is_empty() {
+            self.round.look_up((owners, self.request.scope.tokens()), pages, &mut changes).await?;
+            let deletions = self.add_rows(&changes).await?;
+            // Last, because these reads may find later states of the same rows.
+            self.add_range_deletions(&changes, deletions).await?;
+        }
+        let mut complete = BTreeSet::new();
+        for ((host, page), indexes) in pages.iter().zip(indexes) {
+            let replica = self.progress.replicas.entry(*host).or_default();
+            let passed =
+                indexes.iter().take_while(|index| index.is_none_or(|index| self.handled[index])).count();
+            let unowned = page.entries.iter().zip(&indexes[..passed]).filter(|(_, index)| index.is_none());
+            let ignored = unowned.map(|(entry, _)| entry.changed).max();
+            replica.ignored = replica.ignored.max(ignored);
+            replica.has_passed_unowned |= ignored.is_some();
+            if let Some(cursor) = page.cursor_after(passed) {
+                replica.cursor = cursor;
+            }
+            if passed == indexes.len() && !page.more {
+                replica.complete_at = started;
+                complete.insert(*host);
+            }
+        }
+        if owners.is_quorum(|host| complete.contains(&host)) {
+            self.progress.complete_at = started;
+            self.progress.replicas.values_mut().for_each(|replica| replica.has_passed_unowned = false);
+        }
+        let is_caught_up =
+            complete.len() == pages.len() && self.progress.pending.is_none() && !self.has_covered_row;
+        Ok(RoundResult { events: self.page.events, progress: self.progress, is_caught_up })
+    }
+
+    /// Returns the indexes of the first changes that the watcher lacks, and whether a quorum stores each.
+    fn select(&mut self, changes: &[ReportedChange]) -> Vec<(usize, bool)> {
+        let (core, purgeable) = (&self.round.watch.core, self.round.purgeable_before());
+        let (mut selected, mut bytes) = (Vec::new(), 0);
+        for (index, change) in changes.iter().enumerate() {
+            let target = self.round.target(change.token);
+            if change.is_redundant(&target, &self.progress, purgeable) {
+                count(&self.round.watch.stats.duplicates_skipped);
+                core.runtime.event("watch_duplicate_skipped", change.token.0, 0);
+                self.handled[index] = true;
+            } else if selected.len() < self.request.limit as usize && bytes < PAGE_BYTES as usize {
+                bytes += change.key.as_bytes().len() + change.record.length();
+                selected.push((index, target.is_met_by(|host| change.position_at(host).is_some())));
+            }
+        }
+        selected
+    }
+
+    /// Has a quorum store the selected changes, and adds those of rows. Returns the indexes of the others.
+    async fn add_rows(&mut self, changes: &[ReportedChange]) -> Result<Vec<usize>, ScanFailure> {
+        let (round, selected, mut deletions) = (self.round, self.select(changes), Vec::new());
+        let differing = selected.iter().filter(|(_, is_agreed)| !is_agreed);
+        let repairs: Vec<_> = differing.map(|(index, _)| boxed(repair(round, &changes[*index]))).collect();
+        let mut repairs = stream::iter(repairs).buffered(REPAIRS_MAX);
+        for (index, is_agreed) in selected {
+            let change = &changes[index];
+            let record = match is_agreed {
+                true => Some(change.record.clone()),
+                false => repairs.next().await.expect("there is a repair for each change that differs")?,
+            };
+            self.handled[index] = !change.is_range_deletion();
+            match record {
+                _ if change.is_range_deletion() => deletions.push(index),
+                Some(record) => self.page.push_row(change.key.clone(), record),
+                None => self.has_covered_row = true,
+            }
+            if !is_agreed && self.is_late() {
+                break;
+            }
+        }
+        Ok(deletions)
+    }
+
+    /// Clears the deleted ranges of one partition after another, up to the first that does not fit.
+    async fn add_range_deletions(
+        &mut self,
+        changes: &[ReportedChange],
+        indexes: Vec<usize>,
+    ) -> Result<(), ScanFailure> {
+        let mut by_partition = BTreeMap::<_, Vec<usize>>::new();
+        for index in indexes {
+            by_partition
+                .entry((changes[index].token, split(&changes[index].key)?.0))
+                .or_default()
+                .push(index);
+        }
+        let mut partitions = Vec::new();
+        for ((token, partition), indexes) in by_partition {
+            let parts =
+                indexes.iter().map(|index| RangeTombstones::decode(changes[*index].record.as_slice()));
+            let all = RangeTombstones::union(&parts.collect::<Result<Vec<_>, _>>().map_err(corrupt)?);
+            let ranges = all.intervals().iter().map(|(range, _)| range.clone()).collect();
+            partitions.push((indexes, DeletedRanges { token, partition, ranges }));
+        }
+        partitions.sort_by_key(|(indexes, _)| indexes[0]);
+        let (round, limit) = (self.round, self.request.limit);
+        let reads: Vec<_> =
+            partitions.iter().map(|(_, ranges)| boxed(round.read_survivors(ranges, limit))).collect();
+        let mut reads = stream::iter(reads).buffered(SLICES_MAX);
+        for (indexes, deleted) in &partitions {
+            let rows = reads.next().await.expect("there is a read for each partition")?;
+            self.progress.pending = self.page.clear(deleted, rows.as_ref())?;
+            indexes.iter().for_each(|index| self.handled[*index] = true);
+            if self.progress.pending.is_some() || self.is_late() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether to end the page early. One that timed out would be tried again without progress.
+    fn is_late(&self) -> bool {
+        self.round.watch.core.remaining(self.round.deadline) < self.request.timeout / 2
+    }
+}
+
+/// Writes a change to a quorum. Returns the state of its row; `None` if a range tombstone covers that.
+async fn repair(round: &WatchRound<'_>, change: &ReportedChange) -> Result<Option<RecordBytes>, ScanFailure> {
+    let core = &round.watch.core;
+    count(&round.watch.stats.quorum_reads);
+    core.runtime.event("watch_quorum_read", change.token.0, 0);
+    let mut records: Vec<_> =
+        change.stored.iter().map(|(host, found)| (*host, found.clone().unzip().0)).collect();
+    if !round.table.def.is_clustered() {
+        return round.reconcile(change.token, &change.key, records).await;
+    }
+    let (partition, suffix) = split(&change.key)?;
+    for record in records.iter_mut().flat_map(|(_, record)| record) {
+        let mut bundle = BundleWriter::new(false);
+        bundle.push(suffix, record.as_slice());
+        *record = RecordBytes::new(bundle.finish(None));
+    }
+    round.reconcile(change.token, &partition, records).await?;
+    if change.is_range_deletion() || !change.record.is_last_write_wins() {
+        return Ok(Some(change.record.clone()));
+    }
+    // The replicas may differ because only some have a range tombstone, which a slice includes.
+    let slice = Slice::new(key::is_row(suffix).then(|| KeyRange::single(suffix)).into_iter().collect());
+    let Some(rows) = round.read_slice(change.token, &partition, slice).await? else { return Ok(None) };
+    let row = RawBundle::parse(rows.as_slice()).map_err(corrupt)?.get(suffix);
+    Ok(row.map(|row| RecordBytes::new(rows.bytes().slice_ref(row))))
+}
+
+/// Splits a storage key into the prefix of its partition and its suffix.
+fn split(key: &Key) -> Result<(Key, &[u8]), ScanFailure> {
+    let (prefix, suffix) = key::split(key.as_bytes()).ok_or_else(|| corrupt("malformed key"))?;
+    Ok((Key::new(key.bytes().slice_ref(prefix)).map_err(corrupt)?, suffix))
+}

@@ -1,0 +1,16 @@
+//! `WATCH`: long polls for the changes of a table, a token range or a partition. `docs/decisions/watch.md` explains
+//! why they miss no change.
+//!
+//! A [`WatchCoordinator`] merges the changes that the [`WatchReplica`] of every owner reports. A watcher's progress
+//! is in its resume [`token`], so it can poll any node.
+
+mod coordinator;
+mod progress;
+mod replica;
+mod request;
+mod subscriptions;
+pub mod token;
+
+pub use coordinator::{WatchCoordinator, WatchStats};
+pub use replica::WatchReplica;
+pub use request::{WatchEvent, WatchPage, WatchRequest, WatchResetReason, WatchStart};

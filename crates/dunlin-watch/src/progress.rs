@@ -1,0 +1,193 @@
+//! The contents of a resume token: how far a watcher has read each replica, and when that no longer suffices.
+
+use crate::request::WatchResetReason;
+use dunlin_replication::view::View;
+use dunlin_types::partition::KeyRange;
+use dunlin_types::watch::ChangeCursor;
+use dunlin_types::{HostId, Key, Micros, TableDef, TableId, Token};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Time for which a token stays valid beyond the table's `gc_grace`.
+const TOKEN_MARGIN: Duration = Duration::from_secs(120);
+/// Time by which a replica's cursor may fall behind those of a quorum before polls wait longer for that replica.
+const LAG_MAX: Duration = Duration::from_secs(30);
+/// Time for which polls do not wait longer for any replica, after one has not responded despite that.
+const LONG_WAIT_PAUSE: Duration = Duration::from_secs(5);
+/// Size in bytes up to which a token lists the ranges that remain to be cleared. Further ones are joined into one.
+const PENDING_BYTES: usize = 1024;
+
+/// Everything that is known about a watcher. Times are those of the coordinators' clocks.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct WatchProgress {
+    table: TableId,
+    last_column_drop: Option<Micros>,
+    /// The only data centre whose replicas are followed, at a local level.
+    data_center: Option<String>,
+    /// Whether the watcher does not want the rows that existed at the start.
+    pub is_since_now: bool,
+    pub replicas: BTreeMap<HostId, ReplicaProgress>,
+    /// Rest of a range deletion that the cursors have passed. It is delivered before anything else.
+    pub pending: Option<DeletedRanges>,
+    /// Number of rounds, which selects the replica whose changes come first.
+    pub round: u16,
+    /// Versions of the oldest and the newest active layout in the last round.
+    layouts: (u64, u64),
+    started_at: Micros,
+    pub issued_at: Micros,
+    /// Start of the last round that read all changes of a quorum.
+    pub complete_at: Micros,
+    /// Start of the last round that found other owners than its predecessor.
+    owners_changed_at: Micros,
+    /// Start of the last round that waited longer for a replica, and got no response.
+    pub long_wait_failed_at: Micros,
+}
+
+/// A watcher's progress through the changes of one replica.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ReplicaProgress {
+    pub cursor: ChangeCursor,
+    /// The replica's position when the watch started, if it responded then.
+    pub start: Option<u64>,
+    /// Highest position of a change that the cursor may have passed without regard to its delivery.
+    pub ignored: Option<u64>,
+    /// Whether the cursor has passed a change of an unowned token since a quorum was last read to its end.
+    pub has_passed_unowned: bool,
+    /// Start of the last round that read all changes of the replica.
+    pub complete_at: Micros,
+}
+
+impl ReplicaProgress {
+    /// Returns whether the watcher has the record that the replica stores at position `changed`, or a later one.
+    pub fn has_delivered(&self, token: Token, key: &Key, changed: u64) -> bool {
+        Some(changed) > self.ignored && self.cursor.has_passed(token, key, changed)
+    }
+}
+
+/// Ranges of a partition in which rows may have been deleted.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct DeletedRanges {
+    pub token: Token,
+    /// Prefix of the partition.
+    pub partition: Key,
+    /// Non-empty, disjoint and ascending.
+    pub ranges: Vec<KeyRange>,
+}
+
+impl DeletedRanges {
+    /// Returns a superset of bounded size. Clearing more is harmless, because the rows that exist are sent again.
+    pub fn bounded(mut self) -> DeletedRanges {
+        let mut bytes = 0;
+        self.ranges.dedup_by(|next, kept| {
+            bytes += kept.start.len() + kept.end.len();
+            if bytes > PENDING_BYTES {
+                kept.end = next.end.clone();
+            }
+            bytes > PENDING_BYTES
+        });
+        self
+    }
+}
+
+impl WatchProgress {
+    /// Creates the progress of a watch that has read no replica yet.
+    pub fn new(
+        table: &TableDef,
+        data_center: Option<&str>,
+        is_since_now: bool,
+        now: Micros,
+    ) -> WatchProgress {
+        WatchProgress {
+            table: table.id,
+            last_column_drop: table.dropped_columns.last().map(|(_, at)| *at),
+            data_center: data_center.map(str::to_owned),
+            is_since_now,
+            replicas: BTreeMap::new(),
+            pending: None,
+            round: 0,
+            layouts: (0, 0),
+            started_at: now,
+            issued_at: now,
+            complete_at: now,
+            owners_changed_at: now,
+            long_wait_failed_at: Micros(0),
+        }
+    }
+
+    /// Checks that a watcher may continue from here, given the progress that a `new` watcher of `table` would have.
+    pub fn check_resumable(&self, new: &WatchProgress, table: &TableDef) -> Result<(), WatchResetReason> {
+        if (self.table, self.last_column_drop) != (new.table, new.last_column_drop) {
+            Err(WatchResetReason::Schema)
+        } else if self.data_center != new.data_center {
+            Err(WatchResetReason::DataCenter)
+        } else if self.issued_at < table.grace_start(TOKEN_MARGIN, new.issued_at) {
+            Err(WatchResetReason::Outdated)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Adopts the layouts of `view` at time `now`. Fails if as many replicas as a `quorum` may have been removed
+    /// without handing over their data.
+    pub fn adopt_layouts(&mut self, view: &View, quorum: usize, now: Micros) -> Result<(), WatchResetReason> {
+        let Some(base) = view.layouts.first() else { return Ok(()) };
+        let has_missed_layout = base.version > self.layouts.0.saturating_add(1);
+        let is_removed = |host: &&HostId| {
+            !view.peers.contains_key(host) && (has_missed_layout || base.removed.contains(host))
+        };
+        if self.replicas.keys().filter(is_removed).count() >= quorum {
+            return Err(WatchResetReason::DataLoss);
+        }
+        let layouts = (base.version, view.fence.newest.version);
+        if std::mem::replace(&mut self.layouts, layouts) != layouts && !self.replicas.is_empty() {
+            self.owners_changed_at = now;
+            // Such a replica may own the token again, in place of those that have yet to report the change.
+            self.replicas.retain(|_, replica| !replica.has_passed_unowned);
+        }
+        Ok(())
+    }
+
+    /// Returns the progress of a replica that has responded, which begins at its first record. Deletions before
+    /// `purgeable` may have been purged.
+    pub fn follow(&mut self, host: HostId, purgeable: Micros, now: Micros) -> &mut ReplicaProgress {
+        let new = ReplicaProgress { complete_at: self.started_at, ..ReplicaProgress::default() };
+        let replica = self.replicas.entry(host).or_insert(new);
+        if replica.cursor == ChangeCursor::default() && self.started_at < purgeable {
+            self.owners_changed_at = now;
+        }
+        replica
+    }
+
+    /// Checks that no deletion can have been purged unnoticed. Cursors cannot tell what a former owner has purged,
+    /// nor a new one before it was followed.
+    pub fn check_continuity(&self, purgeable: Micros) -> Result<(), WatchResetReason> {
+        match self.complete_at < self.owners_changed_at.min(purgeable) {
+            true => Err(WatchResetReason::Outdated),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns whether a round at time `now` should wait longer for a replica: because it was last read to its end
+    /// long before a quorum was, or because of a scan, whose old tombstones are skipped only if all replicas respond.
+    pub fn needs_response(&self, host: HostId, now: Micros) -> bool {
+        let own = self.replicas.get(&host).map_or(self.started_at, |replica| replica.complete_at);
+        let is_lagging = Duration::from_micros(self.complete_at.0.saturating_sub(own.0)) > LAG_MAX;
+        (is_lagging || self.replicas.values().any(|replica| replica.cursor.scan.is_some()))
+            && Duration::from_micros(now.0.abs_diff(self.long_wait_failed_at.0)) > LONG_WAIT_PAUSE
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bounded_ranges_contain_the_original_ones() {
+        let ranges: Vec<_> = (0..5000_u16).map(|row| KeyRange::single(&row.to_be_bytes())).collect();
+        let all = DeletedRanges { token: Token(0), partition: Key::new("p").unwrap(), ranges };
+        let bounded = all.clone().bounded().ranges;
+        assert!(bounded.len() < 256 && bounded[..100] == all.ranges[..100]);
+        assert!(all.ranges.iter().all(|range| KeyRange::any_contains(&bounded, &range.start)));
+    }
+}

@@ -1,0 +1,173 @@
+//! The replica's side of `WATCH`, for polls of other nodes and of its own.
+
+use crate::request::{PAGE_BYTES, PAGE_ROWS_MAX, WAIT_MAX};
+use crate::subscriptions::{Subscriber, WatchSubscriptions};
+use dunlin_replication::core::{ReplicationCore, decode_response};
+use dunlin_replication::message::watch::{WatchAction, WatchMessage, WatchReply};
+use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_replication::replica::checks::store_rejection;
+use dunlin_replication::replica::store::StoreError;
+use dunlin_ring::Fence;
+use dunlin_transport::Lane;
+use dunlin_types::partition::key::STATICS;
+use dunlin_types::runtime::{self, BoxFuture};
+use dunlin_types::{HostId, Key};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// Timeout of a notification.
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause after each failed attempt to send a notification, in milliseconds.
+const NOTIFY_PAUSES_MS: [u64; 4] = [20, 200, 1000, 0];
+
+/// Reads the local replica's changes for polls, and notifies those that wait. Each worker has one.
+pub struct WatchReplica {
+    core: Arc<ReplicationCore>,
+    pub(crate) subscriptions: Arc<WatchSubscriptions>,
+}
+
+impl WatchReplica {
+    pub(crate) fn new(core: Arc<ReplicationCore>) -> WatchReplica {
+        WatchReplica { core, subscriptions: Arc::default() }
+    }
+
+    pub(crate) fn for_worker(&self, core: Arc<ReplicationCore>) -> WatchReplica {
+        WatchReplica { core, subscriptions: self.subscriptions.clone() }
+    }
+
+    /// Executes a call within `timeout`. `is_ready` tells whether this node has synchronised its layouts since it started.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the call is for another node or an outdated layout, this replica has lost data, or the store fails.
+    pub async fn serve(
+        self: &Arc<Self>,
+        sender: (HostId, Fence),
+        WatchMessage { to, action }: WatchMessage,
+        is_ready: bool,
+        timeout: Duration,
+    ) -> Result<WatchReply, ReplicaRejection> {
+        let core = &*self.core;
+        if to != core.me() {
+            return Err(ReplicaRejection::Failed("the call is for another node".into()));
+        }
+        let range = action.range();
+        let check = || {
+            let Some((table, tokens)) = range else { return Ok(()) };
+            let view = core.views.peek();
+            core.views.check(&view, sender, Fence::check_read)?;
+            // The sender ignores the changes of tokens that this node owns in none of the sender's layouts.
+            core.views.check(&view, sender, Fence::check_write)?;
+            core.local.store.check_readable(table, tokens).map_err(|error| store_rejection(core, error))
+        };
+        check()?;
+        core.runtime.preemption_point("watch_read");
+        let reply = runtime::timeout(&*core.runtime, timeout, self.execute(sender.0, action)).await;
+        let reply =
+            reply.unwrap_or(Err(StoreError::Overloaded)).map_err(|error| store_rejection(core, error))?;
+        if let (WatchReply::Changes { page, .. }, Some((table, _))) = (&reply, range)
+            && (!is_ready || core.views.is_behind())
+        {
+            // A change may have been written under a layout that neither node knows yet.
+            let view = core.views.peek();
+            let table = view.table(table).ok_or(ReplicaRejection::UnknownTable)?;
+            if !page.entries.iter().all(|entry| view.owns(table, entry.token, to)) {
+                return Err(ReplicaRejection::Behind(view.fence.newest));
+            }
+        }
+        check().map(|()| reply)
+    }
+
+    async fn execute(self: &Arc<Self>, from: HostId, action: WatchAction) -> Result<WatchReply, StoreError> {
+        let core = &*self.core;
+        let store = &core.local.store;
+        match action {
+            WatchAction::Changes { mut request, poll, wait_ms, ended } => {
+                ended.into_iter().for_each(|poll| self.subscriptions.unsubscribe((from, poll)));
+                (request.rows, request.bytes) =
+                    (request.rows.min(PAGE_ROWS_MAX), request.bytes.min(PAGE_BYTES));
+                let page = store.changes(request.clone()).await?;
+                if !page.entries.is_empty() {
+                    let event = page.scan_until.map_or("watch_index_read", |_| "watch_table_scanned");
+                    core.runtime.event(event, request.table.0, page.next.position);
+                }
+                let is_subscribed = wait_ms > 0 && page.entries.is_empty() && !page.more && {
+                    let changed = store.wait_for_changes(request.table, &request.scope, page.next.position);
+                    self.subscribe((from, poll), changed, Duration::from_millis(wait_ms.into()).min(WAIT_MAX))
+                };
+                Ok(WatchReply::Changes { page, is_subscribed })
+            }
+            WatchAction::Lookup { table, mut keys, bytes, .. } => {
+                keys.truncate(PAGE_ROWS_MAX as usize);
+                store.positions_of(table, keys, bytes.min(PAGE_BYTES) as usize).await.map(WatchReply::Lookup)
+            }
+            WatchAction::Rows(at, slice) => {
+                let rows = store.slice(at.borrowed(), &slice).await?;
+                // A read shows buffered writes. If a power failure undid them, no change would tell the watcher.
+                // This lookup waits for the next group commit, which is much cheaper than `sync`.
+                match Key::new([at.key.as_bytes(), &[STATICS]].concat()) {
+                    Ok(row) => drop(store.positions_of(at.table, vec![(at.token, row)], 1).await?),
+                    Err(_) => store.sync().await?,
+                }
+                Ok(WatchReply::Rows(rows))
+            }
+            WatchAction::Notify(poll) => {
+                self.subscriptions.notify(poll);
+                Ok(WatchReply::Notify)
+            }
+        }
+    }
+
+    /// Starts a task that notifies the subscriber if `changed` completes within `wait`. Returns `false` if there are too
+    /// many. The task does not keep a stopped node alive, and ends with it.
+    fn subscribe(
+        self: &Arc<Self>,
+        subscriber: Subscriber,
+        changed: BoxFuture<'static, ()>,
+        wait: Duration,
+    ) -> bool {
+        let Some(removed) = self.subscriptions.subscribe(subscriber) else { return false };
+        let weak = Arc::downgrade(self);
+        let expired = self.core.runtime.sleep(wait);
+        let task = async move {
+            let report = async {
+                changed.await;
+                notify(&weak, subscriber).await
+            };
+            tokio::select! {
+                biased;
+                _ = removed => {}
+                _ = report => {}
+                () = expired => {}
+            }
+            weak.upgrade().inspect(|replica| replica.subscriptions.remove_finished(subscriber));
+        };
+        drop(self.core.runtime.spawn("watch_subscription", Box::pin(task)));
+        true
+    }
+}
+
+/// Wakes a poll. Returns `None` if its coordinator cannot be reached.
+async fn notify(replica: &Weak<WatchReplica>, (to, poll): Subscriber) -> Option<()> {
+    for pause_ms in NOTIFY_PAUSES_MS {
+        let (call, runtime) = {
+            let replica = replica.upgrade()?;
+            let core = &*replica.core;
+            if to == core.me() {
+                replica.subscriptions.notify(poll);
+                return Some(());
+            }
+            let view = core.views.load();
+            let request =
+                ReplicaRequest::Watch(Box::new(WatchMessage { to, action: WatchAction::Notify(poll) }));
+            let body = Envelope { from: core.me(), fence: view.fence, request }.encode();
+            let address = view.peers.get(&to)?.address;
+            (core.transport.call(address, Lane::Request, body, NOTIFY_TIMEOUT), core.runtime.clone())
+        };
+        if let Ok(ReplicaResponse::Watch(_)) = decode_response(call.await) {
+            return Some(());
+        }
+        runtime.sleep(Duration::from_millis(pause_ms)).await;
+    }
+    None
+}

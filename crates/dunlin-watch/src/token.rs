@@ -1,0 +1,103 @@
+//! Resume tokens: a watcher's progress as opaque text.
+//!
+//! A keyed tag binds a token to its cluster, its scope and the name of its table. Nothing is decoded before the
+//! tag has been verified. The table's id is in the contents instead, so that TRUNCATE is a reset and not an error.
+
+use crate::progress::WatchProgress;
+use bytes::Bytes;
+use data_encoding::BASE64URL_NOPAD;
+use dunlin_ring::Layout;
+use dunlin_transport::codec;
+use dunlin_types::schema::ConflictMode;
+use dunlin_types::watch::WatchScope;
+use dunlin_types::{ClusterError, ErrorCode, HostId, Micros, TableDef, TableId};
+
+/// Format of the contents, stored in the first byte. An authentic token of another format leads to a reset.
+const VERSION: u8 = 1;
+
+/// Encodes and verifies the tokens of one scope.
+pub(crate) struct WatchTokens {
+    secret: [u8; 32],
+}
+
+impl WatchTokens {
+    /// Derives the secret, which is the same on all nodes and unknown to clients.
+    pub fn new(layout: &Layout, table: &TableDef, scope: &WatchScope) -> WatchTokens {
+        let material = (layout.partitioner_key, layout.cluster.0, &table.keyspace, &table.name, scope);
+        WatchTokens { secret: blake3::derive_key("dunlin watch token v1", &codec::encode(&material)) }
+    }
+
+    /// Returns the token for `progress`. Without progress, the next page begins with a reset.
+    pub fn seal(&self, progress: Option<&WatchProgress>) -> String {
+        self.sign(&codec::encode(&progress))
+    }
+
+    fn sign(&self, contents: &[u8]) -> String {
+        let body = [&[VERSION], contents].concat();
+        BASE64URL_NOPAD.encode(&[&body[..], blake3::keyed_hash(&self.secret, &body).as_bytes()].concat())
+    }
+
+    /// Returns what was sealed in a token. Fails with INVALID if the token is not one of this scope.
+    pub fn open(&self, text: &str) -> Result<Option<WatchProgress>, Box<ClusterError>> {
+        let bytes = Bytes::from(BASE64URL_NOPAD.decode(text.as_bytes()).unwrap_or_default());
+        let parts = bytes.split_last_chunk::<{ blake3::OUT_LEN }>();
+        // `blake3::Hash` compares in constant time.
+        match parts.filter(|(body, tag)| blake3::keyed_hash(&self.secret, body) == **tag) {
+            Some(([VERSION, contents @ ..], _)) => {
+                Ok(codec::decode(&bytes.slice_ref(contents)).unwrap_or(None))
+            }
+            Some(_) => Ok(None),
+            None => Err(Box::new(ClusterError::new(
+                ErrorCode::Invalid,
+                "the resume token is corrupt, or belongs to another cluster, table or set of rows: repeat the \
+                 statement that returned it, or omit SINCE to start again",
+            ))),
+        }
+    }
+}
+
+/// Fuzz target: opens arbitrary bytes as a resume token, and as the contents of one with a valid tag.
+///
+/// # Panics
+///
+/// Panics if accepted contents do not round-trip.
+pub fn fuzz_watch_token(data: &[u8]) {
+    let tokens = WatchTokens { secret: [1; 32] };
+    drop(tokens.open(&String::from_utf8_lossy(data)));
+    let progress = tokens.open(&tokens.sign(data)).expect("the tag is valid");
+    assert_eq!(tokens.open(&tokens.seal(progress.as_ref())), Ok(progress));
+}
+
+/// Returns valid inputs of [`fuzz_watch_token`].
+pub fn watch_token_seeds() -> Vec<Vec<u8>> {
+    vec![codec::encode(&Some(sample_progress())).to_vec()]
+}
+
+fn sample_progress() -> WatchProgress {
+    let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::Siblings);
+    let mut progress = WatchProgress::new(&table, Some("dc"), false, Micros(5));
+    progress.follow(HostId([1; 16]), Micros(0), Micros(5)).start = Some(9);
+    progress
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_unchanged_token_opens_and_only_with_its_secret() {
+        let progress = sample_progress();
+        let tokens = WatchTokens { secret: [1; 32] };
+        let text = tokens.seal(Some(&progress));
+        assert_eq!(tokens.open(&text), Ok(Some(progress)));
+        assert_eq!(tokens.open(&tokens.seal(None)), Ok(None));
+        assert!(WatchTokens { secret: [2; 32] }.open(&text).is_err());
+        for at in 0..text.len() {
+            assert!(tokens.open(&text[..at]).is_err());
+            for letter in ["A", "g", "é"] {
+                let changed = [&text[..at], letter, &text[at + 1..]].concat();
+                assert_eq!(tokens.open(&changed).is_ok(), changed == text);
+            }
+        }
+    }
+}
