@@ -30,11 +30,9 @@ use dunlin_testkit::engine_fuzzing;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::filter::{ColumnFilter, Comparison, IndexPredicate, ValueTest};
 use dunlin_types::partition::{KeyRange, KeyRanges};
-use dunlin_types::paxos::{
-    PartitionChanges, PaxosRecord, PaxosScope, Proposal, Receipt, ReceiptId, ReceiptOutcome,
-};
-use dunlin_types::raw_record::RecordView;
-use dunlin_types::record::{LwwRecord, SiblingSet};
+use dunlin_types::paxos::{PaxosScope, Proposal, ReceiptId};
+use dunlin_types::record::raw::RecordView;
+use dunlin_types::record::{LwwRecord, PartitionChanges, PaxosRecord, Receipt, ReceiptOutcome, SiblingSet};
 use dunlin_types::schema::{ColumnType, IndexId, Schema};
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, Key, KeyAddress, KeyRef, Micros, Record, RecordBytes,

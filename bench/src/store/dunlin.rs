@@ -11,6 +11,7 @@ use dunlin_storage::options::Strategy;
 use dunlin_storage::parallel::Threads;
 use dunlin_storage::{Engine, EngineError, EngineOptions, LogPosition, ReadMode, TableOptions};
 use dunlin_types::record::SiblingSet;
+use dunlin_types::record::raw::{latest_value, only_sibling};
 use dunlin_types::schema::Compression;
 use dunlin_types::{Actor, Durability, Generation, HostId, Key as KeyBytes, KeyRef, Micros, Record};
 use dunlin_types::{RecordValue, TableId, Token, TokenRange};
@@ -140,7 +141,7 @@ impl Dunlin {
     /// must increase.
     fn supersede(&self, present: Option<Record>, value: &[u8]) -> Record {
         let now = self.now();
-        let data = Some(Bytes::copy_from_slice(value));
+        let data = Some([&[record::SINGLE_CELL], value].concat().into());
         let value = RecordValue { written: Micros(now), expires: None, data };
         let mut set = match present {
             Some(Record::Siblings(set)) => set,
@@ -156,7 +157,7 @@ impl Dunlin {
         match self.mode {
             AccessMode::Bare => Ok(record::value(record).inspect(|value| show(value)).is_some()),
             AccessMode::Replica => match Record::decode(record)?.visible(Micros(0)).as_slice() {
-                [value] => Ok(value.data.as_ref().inspect(|data| show(data)).is_some()),
+                [value] => Ok(value.data.as_ref().inspect(|data| show(&data[1..])).is_some()),
                 _ => Ok(false),
             },
         }
@@ -193,10 +194,9 @@ impl Store for Dunlin {
             let found = self.engine.scan(TABLE, range, None, limit, usize::MAX)?;
             let count = found.entries.len();
             for (_, key, record) in found.entries {
-                let values = record.into_visible(Micros(0))?;
-                let value = values.first().and_then(|value| value.data.as_ref());
-                let value = value
-                    .filter(|_| values.len() == 1)
+                let row = only_sibling(record.as_slice())?.or(latest_value(record.as_slice())?);
+                let value = row
+                    .and_then(|row| row.data?.get(1..))
                     .context("a scan returned a key without exactly one value")?;
                 show(key.as_bytes(), value);
             }

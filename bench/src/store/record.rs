@@ -1,11 +1,13 @@
 //! Encodes the canonical bytes of a `last_write_wins` record directly, without building a
 //! [`dunlin_types::Record`].
 
-use dunlin_types::codec::{put_bytes, put_varint};
+use dunlin_types::codec::put_varint;
 
 const HOST: [u8; 16] = *b"enginebench-host";
 /// Size of the record header: record kind, host id and value flags.
 const HEAD: usize = 1 + 16 + 1;
+/// First byte of a row that has a single cell.
+pub const SINGLE_CELL: u8 = 1;
 
 /// Encodes a value written at `written` (microseconds).
 pub fn encode(written: u64, value: &[u8], out: &mut Vec<u8>) {
@@ -14,13 +16,15 @@ pub fn encode(written: u64, value: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&HOST);
     out.push(1);
     put_varint(out, written);
-    put_bytes(out, value);
+    put_varint(out, 1 + value.len() as u64);
+    out.push(SINGLE_CELL);
+    out.extend_from_slice(value);
 }
 
 /// Returns the value in a record produced by [`encode`].
 pub fn value(record: &[u8]) -> Option<&[u8]> {
     let rest = after_varint(record.get(HEAD..)?)?;
-    after_varint(rest)
+    after_varint(rest)?.strip_prefix(&[SINGLE_CELL])
 }
 
 fn after_varint(bytes: &[u8]) -> Option<&[u8]> {

@@ -11,7 +11,6 @@ use dunlin_types::schema::{
     ColumnDef, ColumnKind, ColumnType, Columns, ConflictMode, IndexDef, KeptOption, KeyspaceDef, Replication,
     Schema, TableDef,
 };
-use dunlin_types::trim::ValueKind;
 use std::fmt::Write;
 
 pub use options::cassandra_options;
@@ -111,10 +110,9 @@ pub fn stored_table(def: &TableDef) -> String {
     let layout = (fresh.as_ref() != Ok(&def.columns)).then(|| {
         let ids: Vec<_> = def.columns().iter().map(|column| column.id.to_string()).collect();
         format!(
-            "storage_layout = {{'column_ids': '{}', 'last_column_id': {}, 'values': '{}'}}",
+            "storage_layout = {{'column_ids': '{}', 'last_column_id': {}}}",
             ids.join(" "),
-            def.columns.last_id(),
-            if def.value_kind == ValueKind::Plain { "plain" } else { "rows" }
+            def.columns.last_id()
         )
     });
     let types = types_of_table(def).into_iter().map(user_types::unqualified);

@@ -14,7 +14,7 @@ use crate::key::{decode_ordered, encode_ordered};
 use crate::multi_cell::{keeps_key_in_data, split_entry};
 use crate::text_options::transform;
 use dunlin_types::filter::{Comparison, ValueTest};
-use dunlin_types::list;
+use dunlin_types::record::row::list;
 use dunlin_types::schema::{ColumnType, FieldDef, IndexTarget, TextOptions, UserType};
 use std::ops::RangeInclusive;
 use std::sync::Arc;

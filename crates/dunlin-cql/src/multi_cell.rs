@@ -5,18 +5,19 @@
 //! | set | the element, in the order-preserving encoding | empty |
 //! | map | the key, in the order-preserving encoding | the value |
 //! | user-defined type | the position of the field, in 2 bytes | the value |
-//! | list | see [`dunlin_types::list`] | a sort key, then the value |
+//! | list | see [`dunlin_types::record::row::list`] | a sort key, then the value |
 //! | counter | the shard: 0, or 1 and the name of a data centre | the total of the shard, in 8 bytes |
 //!
 //! If a path may not preserve the element or key as it was written, the data starts with it and its length.
 
 use crate::key::{decode_ordered, encode_ordered};
 use bytes::Bytes;
+use dunlin_types::Micros;
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes};
 use dunlin_types::mutation::ElementOperation;
-use dunlin_types::row::{RawElements, RawValue};
+use dunlin_types::record::RawValue;
+use dunlin_types::record::row::{RawElements, list};
 use dunlin_types::schema::ColumnType;
-use dunlin_types::{Micros, list};
 
 /// Maximum number of fields of a tuple that is restored from its path. This is part of the storage format.
 const PATH_TUPLE_FIELDS_MAX: usize = 8;
@@ -57,7 +58,7 @@ fn field_path(position: usize) -> [u8; 2] {
     u16::try_from(position).unwrap_or(u16::MAX).to_be_bytes()
 }
 
-/// Returns whether a [block of elements](dunlin_types::row::RawColumn::Elements) has one that is live at `now`.
+/// Returns whether a [block of elements](dunlin_types::record::row::RawColumn::Elements) has one that is live at `now`.
 ///
 /// # Errors
 ///

@@ -3,7 +3,7 @@
 //! The caller runs the steps of one register one at a time, and responds only when the new state is durable.
 
 use dunlin_types::Micros;
-use dunlin_types::host::HostId;
+use dunlin_types::ids::HostId;
 use dunlin_types::paxos::{AcceptorState, Ballot, ChangeSet, Proposal};
 
 /// Rejection of a request. A new attempt needs a higher ballot than the contained one.

@@ -1,4 +1,4 @@
-//! Conversion of list operations into changes of [cells](dunlin_types::list).
+//! Conversion of list operations into changes of [cells](dunlin_types::record::row::list).
 //!
 //! As in Cassandra, an operation by index or by value sees the earlier operations of its statement, but not the
 //! other statements of a batch.
@@ -8,9 +8,9 @@ use bytes::Bytes;
 use dunlin_cql::name::Quoted;
 use dunlin_cql::operation::{ListChange, ListOperation};
 use dunlin_types::limits::LIST_ELEMENTS_SEARCHED_MAX;
-use dunlin_types::list::{self, ListSortKey};
 use dunlin_types::mutation::{Change, ChangeKind, ElementChange, ElementOperation};
-use dunlin_types::row::{Row, RowCell};
+use dunlin_types::record::row::list::{self, ListSortKey};
+use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::schema::ColumnId;
 use dunlin_types::{ErrorCode, Micros, TableDef};
 use std::collections::BTreeSet;
@@ -105,14 +105,14 @@ impl ListEditor<'_> {
     }
 
     fn load(&mut self, row: &Row, column: ColumnId, now: Micros) {
-        let entry = |RowCell { path, latest, .. }: &RowCell| {
-            let data = latest.value.visible(now)?;
+        let entry = |RowCell { path, value: cell, .. }: &RowCell| {
+            let data = cell.visible(now)?;
             let (key, value) = list::split(data)?;
             Some(ListEntry {
                 path: path.clone(),
                 value: data.slice_ref(value),
                 sort_key: Some(*key),
-                written: Some(latest.value.written),
+                written: Some(cell.written),
             })
         };
         self.entries.extend(row.cells().iter().filter(|cell| cell.column == column).filter_map(entry));

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dunlin_cql::operation::ListChange;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_types::mutation::ChangeKind;
-use dunlin_types::row::Row;
+use dunlin_types::record::row::Row;
 use std::sync::atomic::AtomicUsize;
 
 /// Adds the cells of `lists` to their changes in `request`, and removes changes that have no effect. `searched`

@@ -19,8 +19,10 @@ use dunlin_replication::reloadable::Reloadable;
 use dunlin_replication::view::View;
 use dunlin_replication::write::context_token::ContextTokens;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
-use dunlin_types::schema::{IndexDef, TableId};
-use dunlin_types::{ClusterError, Consistency, Context, ErrorCode, HostId, Key, NotReadyReason, TableDef};
+use dunlin_types::schema::IndexDef;
+use dunlin_types::{
+    ClusterError, Consistency, Context, ErrorCode, HostId, Key, NotReadyReason, TableDef, TableId,
+};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};

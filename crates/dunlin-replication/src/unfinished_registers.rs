@@ -4,7 +4,7 @@
 //! The index may list a register that has no changes any more. It omits none of a table that has been scanned since
 //! the node started and since the index was last full.
 
-use dunlin_types::paxos::PaxosRecord;
+use dunlin_types::record::PaxosRecord;
 use dunlin_types::{Key, KeyAddress, KeyRef, Micros, Record, RecordBytes, TableId, Token, TokenRange};
 use parking_lot::Mutex;
 use smallvec::SmallVec;

@@ -97,7 +97,8 @@ fn avalanche(word: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_types::schema::{ColumnKind, Columns, ConflictMode, SortOrder, TableId};
+    use dunlin_types::TableId;
+    use dunlin_types::schema::{ColumnKind, Columns, ConflictMode, SortOrder};
 
     fn table(key: ColumnType, is_clustered: bool) -> TableDef {
         let kind =

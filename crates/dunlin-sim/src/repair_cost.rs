@@ -7,7 +7,8 @@
 use crate::cluster::SimCluster;
 use crate::final_state::ConvergedTable;
 use dunlin_check::oracle::{Rule, Violation};
-use dunlin_types::row::{MARKER, Row};
+use dunlin_types::record::row::Row;
+use dunlin_types::schema::MARKER;
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, Key, KeyRef, Record, RecordBytes, RecordValue, Token,
 };
@@ -80,7 +81,6 @@ fn key_in_fullest_vnode<'a>(
 /// Returns the record as if an additional write, numbered `change`, had reached only this replica.
 fn changed(record: &Record, change: u64) -> Record {
     let host = HostId::from_words(1, 1);
-    // A row is also a valid plain value.
     let data = Some(Row::encode_write([(MARKER, Some("".into()))].into_iter()));
     let mut record = record.clone();
     match &mut record {
@@ -90,7 +90,7 @@ fn changed(record: &Record, change: u64) -> Record {
             set.write(&Context::new(), Actor { host, generation: Generation(1) }, change, value);
         }
         Record::Latest(latest) => {
-            latest.host = host;
+            latest.origin = host.into();
             latest.value = RecordValue { written: latest.value.written, expires: None, data };
             latest.value.written.0 += change;
         }

@@ -5,7 +5,7 @@ use crate::cursor::{ANY_TIME, Cursor, Direction};
 use crate::error::EngineError;
 use bytes::Bytes;
 use dunlin_types::codec::DecodeError;
-use dunlin_types::raw_record::{JoinResult, join};
+use dunlin_types::record::raw::{JoinResult, join};
 use dunlin_types::{Hlc, Record, Token};
 
 /// Decodes a record whose checksum has been verified. If it is malformed anyway, the error names `file` and

@@ -8,7 +8,8 @@ use crate::cursor::KeyBuffer;
 use crate::error::EngineError;
 use dunlin_types::Record;
 use dunlin_types::limits::KEY_BYTES_MAX;
-use dunlin_types::partition::{RawBundle, key};
+use dunlin_types::partition::key;
+use dunlin_types::record::RawBundle;
 
 /// Returns the storage key of the record `suffix` in the partition `prefix`.
 pub(crate) fn member_key(prefix: &[u8], suffix: &[u8]) -> KeyBuffer {

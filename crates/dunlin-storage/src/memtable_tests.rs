@@ -4,9 +4,9 @@ use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::memtable::{ChunkPool, Memtable, MemtableCursor, MemtablePostingCursor};
 use crate::terms::TermExtractor;
-use dunlin_types::raw_record::LwwView;
 use dunlin_types::record::LwwRecord;
-use dunlin_types::row::{RawRow, Row, RowCell};
+use dunlin_types::record::raw::latest_value;
+use dunlin_types::record::row::{RawRow, Row, RowCell};
 use dunlin_types::schema::IndexId;
 use dunlin_types::{HostId, Micros, Record, RecordValue, Token};
 use proptest::prelude::*;
@@ -83,11 +83,11 @@ fn set_write(written: u64, elements: std::ops::Range<u64>, clears: bool) -> Reco
     let cell = |path: Vec<u8>, written| {
         let data = (!path.is_empty()).then(Default::default);
         let value = RecordValue { written: Micros(written), expires: None, data };
-        RowCell { column: 2, path: path.into(), latest: LwwRecord::new(HostId([1; 16]), value) }
+        RowCell { column: 2, path: path.into(), origin: HostId([1; 16]).into(), value }
     };
     let added = elements.map(|element| cell(element.to_le_bytes().to_vec(), written));
     let row: Row = added.chain(clears.then(|| cell(Vec::new(), written - 1))).collect();
-    Record::Latest(LwwRecord { is_row: true, ..row.to_record() })
+    Record::Latest(LwwRecord::from_row(&row))
 }
 
 fn merge(memtable: &Memtable, record: &Record) -> u64 {
@@ -144,7 +144,7 @@ impl TermExtractor for ElementIndex {
     }
 
     fn terms(&self, _: &[u8], record: &[u8], emit: &mut dyn FnMut(&[u8])) {
-        let mut row = RawRow::open(LwwView::parse(record).unwrap().unwrap().value).unwrap();
+        let mut row = RawRow::open(latest_value(record).unwrap().unwrap()).unwrap();
         let cells = std::iter::from_fn(|| row.next_cell().unwrap());
         cells.filter(|cell| cell.value.data.is_some()).for_each(|cell| emit(cell.path));
     }

@@ -8,8 +8,9 @@ use crate::entry::corrupt_record;
 use crate::error::EngineError;
 use crate::members::member_key;
 use dunlin_types::Record;
-use dunlin_types::partition::{RangeTombstones, key};
-use dunlin_types::raw_record::{Shadowed, shadow};
+use dunlin_types::partition::key;
+use dunlin_types::record::RangeTombstones;
+use dunlin_types::record::raw::{Shadowed, shadow};
 
 /// Maximum number of entries that one slice or one page of a scan examines without returning them.
 pub(crate) const HIDDEN_ENTRIES_MAX: usize = 4096;

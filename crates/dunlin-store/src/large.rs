@@ -7,7 +7,7 @@
 
 use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_types::limits::{REPLICATION_FACTORS_SUM_MAX, SIBLINGS_BYTES_MAX};
-use dunlin_types::partition::RawBundle;
+use dunlin_types::record::RawBundle;
 use dunlin_types::{Key, KeyAddress, KeyRef, Record, RecordBytes};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

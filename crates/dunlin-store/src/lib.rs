@@ -43,7 +43,7 @@ use commit_queue::CommitQueue;
 use dunlin_cluster::LostRanges;
 use dunlin_replication::replica::store::{ReplicaStore, StoreError, WriteObserver};
 use dunlin_storage::{Engine, LockedToken, LogPosition, Strategy, TableOptions};
-use dunlin_types::raw_record::RecordView;
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::Compaction;
 use dunlin_types::{Durability, Hlc, KeyRef, MonoTime, Record, RecordBytes, TableDef, TableId, Token};

@@ -1,7 +1,8 @@
 //! Reference implementation of a slice, for the in-memory store and for comparison with the engine.
 
 use bytes::Bytes;
-use dunlin_types::partition::{Bundle, Cut, Slice, key};
+use dunlin_types::partition::{Cut, Slice, key};
+use dunlin_types::record::Bundle;
 use dunlin_types::{Record, RecordBytes};
 
 /// Returns the result of `slice` on a partition with the given records; `None` if it is empty and complete.

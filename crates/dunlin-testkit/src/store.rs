@@ -16,7 +16,8 @@ use dunlin_replication::replica::store::{
     TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
 };
 use dunlin_storage::TableObserver;
-use dunlin_types::partition::{BundleMember, RangeTombstones, Slice, key};
+use dunlin_types::partition::{Slice, key};
+use dunlin_types::record::{BundleMember, RangeTombstones};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{

@@ -1,7 +1,7 @@
 //! Keys and their tokens on the ring.
 
+use crate::ids::TableId;
 use crate::limits;
-use crate::schema::TableId;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher24;

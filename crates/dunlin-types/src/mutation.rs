@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 /// Column ids in ascending order with their new values; `None` deletes the cell. The
-/// [row marker](crate::row::MARKER) has an empty value.
+/// [row marker](crate::schema::MARKER) has an empty value.
 pub type Cells = SmallVec<[(u16, Option<Bytes>); 2]>;
 
 /// Kind of a batch of statements.
@@ -35,7 +35,7 @@ pub struct Mutation {
 /// One change within a [`Mutation`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change {
-    /// What is written or deleted.
+    /// The cells or rows that are written or deleted.
     pub kind: ChangeKind,
     /// Client-supplied write timestamp. Only for `last_write_wins` tables.
     pub timestamp: Option<Micros>,
@@ -45,8 +45,8 @@ pub struct Change {
     pub context: Option<Context>,
 }
 
-/// What a [`Change`] writes or deletes. Rows are named by their [key suffix](crate::partition::key), which is
-/// empty in a table without clustering columns.
+/// The effect of a [`Change`]. Rows are named by their [key suffix](crate::partition::key), which is empty
+/// in a table without clustering columns.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ChangeKind {
     /// Sets or deletes cells of one row.
@@ -72,11 +72,11 @@ pub enum ChangeKind {
 pub struct ElementChange {
     /// Column id.
     pub column: u16,
-    /// What happens to the column.
+    /// Operation on the column.
     pub operation: ElementOperation,
 }
 
-/// What an [`ElementChange`] does. Paths are never empty.
+/// The operation of an [`ElementChange`]. Paths are never empty.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ElementOperation {
     /// Deletes the elements from before this write.
@@ -88,7 +88,7 @@ pub enum ElementOperation {
         /// Data of the cell; `None` deletes it.
         data: Option<Bytes>,
     },
-    /// Adds an element to a [list](crate::list), at the place that the write's timestamp determines.
+    /// Adds an element to a [list](crate::record::row::list), at the place that the write's timestamp determines.
     AddToList {
         /// Path of the element's cell.
         path: Bytes,

@@ -1,7 +1,7 @@
 //! Token sets represented as ranges. Errors in range arithmetic could resurrect deleted data, so all crates
 //! share this one implementation.
 
-use crate::{Token, TokenRange};
+use crate::key::{Token, TokenRange};
 use serde::{Deserialize, Serialize};
 use std::ops::Deref;
 

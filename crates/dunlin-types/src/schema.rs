@@ -13,9 +13,8 @@ mod nesting;
 mod options;
 pub mod role;
 mod table;
-mod table_id;
 
-use crate::host::HostId;
+use crate::ids::{HostId, TableId};
 use crate::time::Hlc;
 use options::merge_option;
 use role::{Resource, RoleDef};
@@ -23,13 +22,12 @@ use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use column::{COLUMNS_MAX, ColumnDef, ColumnError, ColumnId, ColumnKind, Columns, SortOrder};
+pub use column::{COLUMNS_MAX, ColumnDef, ColumnError, ColumnId, ColumnKind, Columns, MARKER, SortOrder};
 pub use column_type::{ColumnType, DATE_EPOCH_DAYS, FieldDef, UserType};
 pub use index::{INDEXES_MAX, IndexDef, IndexId, IndexKind, IndexTarget, Similarity, TextOptions};
 pub use nesting::NestingError;
 pub use options::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption};
 pub use table::{PAXOS_TABLE_SUFFIX, TableDef};
-pub use table_id::TableId;
 
 /// Replication strategy of a keyspace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

@@ -1,14 +1,22 @@
-//! Version tracking: dots, and the causal contexts that cover them.
+//! Vector clocks: dots, and the causal contexts that cover them.
 //!
-//! Implements dotted version vectors (Preguiça, Baquero et al. 2012) with an explicit set of individual dots,
-//! so that a context can cover a single write without covering all earlier writes of its actor.
+//! Dynamo detects concurrent writes with vector clocks (DeCandia et al. 2007, "Dynamo: Amazon's highly available
+//! key-value store", section 4.4). Dunlin's vector clocks are *dotted version vectors* (Preguiça et al. 2012, "Brief
+//! announcement: efficient causality tracking in distributed storage systems with dotted version vectors"). They
+//! keep the id of a write, its [`Dot`], apart from what the writer had read, its [`Context`]. Two clients that write
+//! through one node are therefore still seen as concurrent, with one entry for each node and none for clients.
+//!
+//! The siblings of a key share one context in a [`SiblingSet`](crate::record::SiblingSet) (Almeida et al. 2014,
+//! "Scalable and accurate causality tracking for eventually consistent stores"). Unlike in the papers, a context
+//! also has individual dots, so that it can cover one write without the earlier writes of its actor. Unlike in
+//! Dynamo, a clock is never truncated; the entries of ended incarnations are [closed](Context::close) instead.
 
 use crate::codec::{ByteReader, DecodeError, put_varint};
-use crate::host::{Actor, Generation, HostId};
-use serde::{Deserialize, Serialize};
+use crate::ids::{Actor, Generation, HostId};
+use serde::{Deserialize, Deserializer, Serialize, de};
 
 /// Unique id of one write: the actor that coordinated it and that actor's counter. An actor uses one counter
-/// for all keys, so a dot is unique in the cluster and is never reused.
+/// for all keys, so a dot is unique in the cluster and is never reused (invariant V1).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Dot {
     /// Actor that coordinated the write.
@@ -33,7 +41,7 @@ const CLOSED: u64 = u64::MAX;
 /// entry is the lowest entry of its host. Joining the same contexts in any order therefore gives equal
 /// results with identical encodings. Individual dots are never folded into the vector, because counters are
 /// shared by all keys and the counters of one key have gaps.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Context {
     vector: Vec<(Actor, u64)>,
     dots: Vec<Dot>,
@@ -151,13 +159,12 @@ impl Context {
         for &dot in &other.dots {
             self.add_dot(dot);
         }
+        debug_assert!(self.covers_all(other), "invariant V6: a join covers both contexts");
     }
 
     /// Appends the context's canonical encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        // `decode` rejects unsorted input. Not asserted in release builds, because a peer's message may
-        // contain any context.
-        debug_assert!(self.vector.is_sorted_by(|a, b| a.0 < b.0) && self.dots.is_sorted_by(|a, b| a < b));
+        debug_assert!(self.is_canonical(), "invariant V6: equal contexts have equal bytes");
         put_varint(out, self.vector.len() as u64);
         for &(actor, counter) in &self.vector {
             put_dot(out, Dot { actor, counter });
@@ -187,26 +194,38 @@ impl Context {
         let entries = reader.count(DOT_BYTES_MIN, "version vector")?;
         self.vector.reserve_exact(entries);
         for _ in 0..entries {
-            let at = reader.error("version vector: out of order");
-            let dot = read_dot(reader)?;
-            let unsorted = self.vector.last().is_some_and(|last| last.0 >= dot.actor);
-            let of_host = self.vector.last().is_some_and(|last| last.0.host == dot.actor.host);
-            // A zero counter, or an entry below a closed one of its host, adds nothing. Accepting it would
-            // give one context two encodings, and equal records different digests.
-            if dot.counter == 0 || unsorted || (dot.counter == CLOSED && of_host) {
-                return Err(at);
-            }
-            self.vector.push((dot.actor, dot.counter));
+            self.vector.push(read_dot(reader).map(|dot| (dot.actor, dot.counter))?);
         }
         for _ in 0..reader.count(DOT_BYTES_MIN, "dots")? {
-            let at = reader.error("dots: out of order");
-            let dot = read_dot(reader)?;
-            if self.covers(dot) || self.dots.last().is_some_and(|last| *last >= dot) {
-                return Err(at);
-            }
-            self.dots.push(dot);
+            self.dots.push(read_dot(reader)?);
         }
-        Ok(())
+        if self.is_canonical() { Ok(()) } else { Err(reader.error(NOT_CANONICAL)) }
+    }
+
+    /// Returns whether the invariant of the type holds. A zero counter, an entry below a closed one of its host, and
+    /// a covered dot add nothing. Accepting them would give one context two encodings, and equal records different
+    /// digests.
+    fn is_canonical(&self) -> bool {
+        self.vector.is_sorted_by(|a, b| a.0 < b.0 && (b.1 != CLOSED || a.0.host != b.0.host))
+            && self.vector.iter().all(|(_, counter)| *counter > 0)
+            && self.dots.is_sorted_by(|a, b| a < b)
+            && self.dots.iter().all(|dot| dot.counter > self.counter(dot.actor))
+    }
+}
+
+const NOT_CANONICAL: &str = "context: out of order or redundant";
+
+impl<'de> Deserialize<'de> for Context {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Context, D::Error> {
+        #[derive(Deserialize)]
+        struct Parts {
+            vector: Vec<(Actor, u64)>,
+            dots: Vec<Dot>,
+        }
+        let Parts { vector, dots } = Parts::deserialize(deserializer)?;
+        Some(Context { vector, dots })
+            .filter(Context::is_canonical)
+            .ok_or_else(|| de::Error::custom(NOT_CANONICAL))
     }
 }
 

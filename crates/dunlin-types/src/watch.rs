@@ -3,8 +3,10 @@
 //! Write times cannot order changes, because hints, repair and clients deliver old timestamps late. Each replica
 //! therefore orders them by their position in its own commit log.
 
-use crate::partition::{KeyRange, KeyRanges, RangeTombstones, key};
-use crate::{Key, Record, RecordBytes, TableId, Token, TokenRange};
+use crate::ids::TableId;
+use crate::key::{Key, Token, TokenRange};
+use crate::partition::{KeyRange, KeyRanges, key};
+use crate::record::{RangeTombstones, Record, RecordBytes};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 

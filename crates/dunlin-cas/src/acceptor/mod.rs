@@ -19,8 +19,9 @@ use dunlin_replication::replica::checks::{check_read, check_write, store_rejecti
 use dunlin_replication::replica::store::{DurabilityFuture, StoreError, TokenRecords};
 use dunlin_replication::trace::local_span;
 use dunlin_ring::Fence;
-use dunlin_types::paxos::{Ballot, PaxosRecord, RawChanges};
-use dunlin_types::raw_record::{RecordView, check};
+use dunlin_types::paxos::Ballot;
+use dunlin_types::record::raw::{RecordView, check};
+use dunlin_types::record::{PaxosRecord, RawChanges};
 use dunlin_types::{Durability, HostId, KeyRef, MonoTime};
 
 /// A step whose vote is in the local store, but may not be durable. Dropping it does not undo the vote.

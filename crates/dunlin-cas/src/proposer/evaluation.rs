@@ -18,7 +18,8 @@ use dunlin_types::codec::DecodeError;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_CHANGES_MAX};
 use dunlin_types::mutation::Mutation;
-use dunlin_types::paxos::{PartitionChanges, PaxosScope, Receipt, ReceiptOutcome};
+use dunlin_types::paxos::PaxosScope;
+use dunlin_types::record::{PartitionChanges, Receipt, ReceiptOutcome};
 use dunlin_types::{ClusterError, Durability, ErrorCode, Micros, Record, RecordBytes};
 use std::time::Duration;
 

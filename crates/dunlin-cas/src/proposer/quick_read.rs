@@ -10,7 +10,7 @@ use dunlin_replication::core::count;
 use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosResponse, PaxosVote};
 use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_types::partition::Slice;
-use dunlin_types::row::{Row, sibling_rows};
+use dunlin_types::record::row::{Row, sibling_rows};
 use dunlin_types::runtime::timeout;
 use dunlin_types::{Micros, MonoTime, Record, TableDef};
 use smallvec::SmallVec;
@@ -87,12 +87,12 @@ impl Proposer {
 /// Returns whether any cell expires. A row's own expiry does not tell: it is that of its last cell.
 fn has_ttl(table: &TableDef, record: &Record) -> bool {
     let expires = |row: &Row| {
-        let mut values = row.cells().iter().map(|cell| &cell.latest.value);
+        let mut values = row.cells().iter().map(|cell| &cell.value);
         values.any(|value| value.data.is_some() && value.expires.is_some())
     };
     match record {
         Record::Bundle(bundle) => bundle.records().any(|member| has_ttl(table, member)),
-        Record::Siblings(set) => sibling_rows(set, table.value_kind, Micros(0)).iter().any(expires),
+        Record::Siblings(set) => sibling_rows(set, Micros(0)).iter().any(expires),
         Record::Latest(latest) => latest.to_row().as_ref().is_ok_and(expires),
         Record::RangeTombstones(_) | Record::Paxos(_) => false,
     }

@@ -7,7 +7,7 @@ use dunlin_replication::read::obsolete_tombstones::without_obsolete;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_CHANGES_MAX};
 use dunlin_types::partition::{Cut, KeyRange, KeyRanges, Slice};
-use dunlin_types::paxos::Receipt;
+use dunlin_types::record::Receipt;
 use dunlin_types::{Micros, Record, RecordBytes};
 
 /// Size of the statements and key ranges in a batch, in bytes, from which no operation is added.

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::partition::key::ROW;
-use dunlin_types::partition::{Bundle, Cut, KeyRange, KeyRanges};
+use dunlin_types::partition::{Cut, KeyRange, KeyRanges};
+use dunlin_types::record::Bundle;
 use dunlin_types::{Record, RecordBytes};
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -11,8 +11,8 @@ use crate::operation::{Partitions, SchemaChange, SelectOperation, WriteOperation
 use crate::{describe, parse};
 use bytes::Bytes;
 use dunlin_types::mutation::{Change, ChangeKind, Mutation};
-use dunlin_types::schema::{Compaction, TableDef, TableId};
-use dunlin_types::{Consistency, Durability, ErrorCode, HostId, Key, Micros, Token, TokenRange};
+use dunlin_types::schema::{Compaction, TableDef};
+use dunlin_types::{Consistency, Durability, ErrorCode, HostId, Key, Micros, TableId, Token, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
 

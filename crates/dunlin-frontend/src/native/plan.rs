@@ -16,9 +16,7 @@ use dunlin_query::QueryError;
 use dunlin_query::error::ErrorDetail;
 use dunlin_query::roles;
 use dunlin_types::mutation::ChangeKind;
-use dunlin_types::row::{MARKER, Row};
 use dunlin_types::schema::{Schema, UserType};
-use dunlin_types::trim::ValueKind;
 use dunlin_types::{ConflictMode, ErrorCode, Micros, TableDef};
 use std::sync::Arc;
 
@@ -196,7 +194,7 @@ fn stamp_write(write: &mut WriteOperation, micros: i64, index: u32) {
             hasher.update(&(write.mutation.partition.as_bytes().len() as u64).to_le_bytes());
             hasher.update(write.mutation.partition.as_bytes());
             for change in &write.mutation.changes {
-                hash_change(&mut hasher, &write.table, &change.kind);
+                hash_change(&mut hasher, &change.kind);
             }
             write.lists.iter().for_each(|list| list.hash_with(|bytes| _ = hasher.update(bytes)));
             let hash = hasher.finalize();
@@ -208,21 +206,17 @@ fn stamp_write(write: &mut WriteOperation, micros: i64, index: u32) {
 }
 
 /// Hashes a change for a request id. Writes that earlier builds support are hashed as those builds do.
-fn hash_change(hasher: &mut blake3::Hasher, table: &TableDef, change: &ChangeKind) {
+fn hash_change(hasher: &mut blake3::Hasher, change: &ChangeKind) {
     match change {
         ChangeKind::DeleteRow { row } => hasher.update(&[0]).update(row),
-        ChangeKind::Write { row, cells, .. } => match (table.value_kind, &cells[..]) {
-            (ValueKind::Plain, [(MARKER, _), (1, Some(value))] | [(1, Some(value))]) => {
-                hasher.update(&[1]).update(value)
-            }
-            _ => hasher.update(&[1]).update(row).update(&Row::encode_write(cells.iter().cloned())),
-        },
+        ChangeKind::Write { row, .. } => hasher.update(&[1]).update(row),
         ChangeKind::DeleteRange(range) => hasher.update(&[2]).update(&range.start).update(&range.end),
     };
-    for element in change.elements() {
-        let (path, data) = element.parts();
-        let header =
-            [element.column.into(), path.len() as u64, data.map_or(u64::MAX, |data| data.len() as u64)];
+    let cells = if let ChangeKind::Write { cells, .. } = change { &cells[..] } else { &[] };
+    let cells = cells.iter().map(|(column, data)| (*column, (&[][..], data.as_deref())));
+    let elements = change.elements().iter().map(|element| (element.column, element.parts()));
+    for (column, (path, data)) in cells.chain(elements) {
+        let header = [column.into(), path.len() as u64, data.map_or(u64::MAX, |data| data.len() as u64)];
         hasher
             .update(header.map(u64::to_le_bytes).as_flattened())
             .update(path)

@@ -11,7 +11,7 @@ use dunlin_cql::operation::Addition;
 use dunlin_types::ErrorCode;
 use dunlin_types::mutation::{Change, ChangeKind, ElementChange, ElementOperation};
 use dunlin_types::paxos::PaxosScope;
-use dunlin_types::row::Row;
+use dunlin_types::record::row::Row;
 use dunlin_types::schema::{ColumnDef, ColumnId};
 use smallvec::SmallVec;
 
@@ -69,7 +69,7 @@ fn shard_total(row: &Row, column: &ColumnDef, shard: &[u8], delta: i128) -> Resu
     let (mut own, mut sum) = (delta, delta);
     let first = row.cells().partition_point(|cell| cell.column < column.id);
     for cell in row.cells()[first..].iter().take_while(|cell| cell.column == column.id) {
-        let total = cell.latest.value.data.as_deref().map_or(Ok(0), number)?;
+        let total = cell.value.data.as_deref().map_or(Ok(0), number)?;
         sum += total;
         own += if cell.path == shard { total } else { 0 };
     }

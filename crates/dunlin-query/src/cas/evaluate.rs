@@ -12,7 +12,7 @@ use dunlin_cql::condition::RowCondition;
 use dunlin_cql::operation::{Addition, ListChange};
 use dunlin_types::ClusterError;
 use dunlin_types::mutation::{Change, ChangeKind};
-use dunlin_types::row::Row;
+use dunlin_types::record::row::Row;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;

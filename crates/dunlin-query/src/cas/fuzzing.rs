@@ -8,9 +8,9 @@ use dunlin_cas::{CasEvaluator, CasInput};
 use dunlin_cql::operation::SchemaChange;
 use dunlin_cql::{Operation, SessionState, parse, plan};
 use dunlin_types::mutation::ChangeKind;
-use dunlin_types::partition::Bundle;
 use dunlin_types::paxos::PaxosScope;
-use dunlin_types::row::Row;
+use dunlin_types::record::row::Row;
+use dunlin_types::record::{Bundle, LwwRecord, Origin};
 use dunlin_types::schema::Schema;
 use dunlin_types::{HostId, Key, Micros, Record, TableDef};
 use std::sync::{Arc, LazyLock};
@@ -58,9 +58,9 @@ fn run_script() -> Option<FuzzedPartition> {
     let insert = insert?;
     for change in insert.mutation.changes {
         let ChangeKind::Write { row: suffix, cells, elements } = change.kind else { return None };
-        let mut row = Row::from_cells(HostId::NONE, NOW, None, &cells);
-        row.add_elements(HostId::NONE, NOW, None, &elements);
-        rows.push((suffix, Record::Latest(row.to_record())));
+        let mut row = Row::from_cells(Origin::Client, NOW, None, &cells);
+        row.add_elements(Origin::Client, NOW, None, &elements);
+        rows.push((suffix, Record::Latest(LwwRecord::from_row(&row))));
     }
     let rows = Record::Bundle(Bundle::new(rows, None));
     Some(FuzzedPartition { table: insert.table, partition: insert.mutation.partition, rows, statements })

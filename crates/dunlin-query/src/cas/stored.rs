@@ -5,7 +5,7 @@ use crate::select::row::{LiveCells, RowDecoder, cell_value, corrupt_record};
 use bytes::Bytes;
 use dunlin_cql::limits::CONDITION_BYTES_MAX;
 use dunlin_types::partition::key::is_row;
-use dunlin_types::row::{Row, combined_row};
+use dunlin_types::record::row::Row;
 use dunlin_types::schema::{ColumnDef, ColumnId};
 use dunlin_types::{ErrorCode, Micros, Record, TableDef};
 use smallvec::SmallVec;
@@ -54,7 +54,9 @@ impl<'a> StoredRows<'a> {
 
     /// Returns the row that a change builds on, with its siblings combined.
     pub fn combined(&self, suffix: &[u8]) -> Result<Row, QueryError> {
-        combined_row(self.record(suffix), self.table.value_kind, self.now).map_err(corrupt_record)
+        self.record(suffix)
+            .map_or(Ok(Row::default()), |record| record.combined_row(self.now))
+            .map_err(corrupt_record)
     }
 
     /// Returns the value of a column in one sibling.

@@ -4,10 +4,11 @@ use crate::error::QueryError;
 use bytes::Bytes;
 use dunlin_cql::multi_cell::{assemble_block, has_live_element};
 use dunlin_types::codec::DecodeError;
-use dunlin_types::raw_record::{LwwView, only_sibling};
-use dunlin_types::row::{MARKER, PLAIN_COLUMN, RawColumn, RawRow, RawValue, Row, RowCell, sibling_rows};
-use dunlin_types::schema::{ColumnDef, ColumnId};
-use dunlin_types::{Context, ErrorCode, Hlc, HostId, Micros, Record, RecordValue, TableDef};
+use dunlin_types::record::raw::{latest_value, only_sibling};
+use dunlin_types::record::row::{RawColumn, RawRow, Row, RowCell, sibling_rows};
+use dunlin_types::record::{Origin, RawValue};
+use dunlin_types::schema::{ColumnDef, ColumnId, MARKER};
+use dunlin_types::{Context, ErrorCode, Hlc, Micros, Record, RecordValue, TableDef};
 use smallvec::SmallVec;
 
 /// The cells of one version of a row that are neither deleted nor expired, without the row marker.
@@ -37,7 +38,7 @@ impl LiveCells {
 #[inline]
 pub(crate) fn cell_value(column: &ColumnDef, cell: &RecordValue, now: Micros) -> Option<Bytes> {
     match column.is_multi_cell {
-        true => assemble_block(&column.ty, RawValue::new(HostId::NONE, cell), now),
+        true => assemble_block(&column.ty, RawValue::new(Origin::Client, cell), now),
         false => cell.data.clone(),
     }
 }
@@ -76,8 +77,8 @@ impl RowDecoder<'_> {
         matches: impl Fn(&LiveCells) -> bool,
     ) -> Result<DecodedRow, DecodeError> {
         // Only a context and several siblings need the whole record decoded.
-        let single = match LwwView::parse(record)? {
-            None if !self.needs_context => only_sibling(record, self.table.value_kind)?,
+        let single = match latest_value(record)? {
+            None if !self.needs_context => only_sibling(record)?,
             view => view,
         };
         let Some(view) = single else { return self.decode_siblings(&buffer.slice_ref(record), &matches) };
@@ -98,8 +99,7 @@ impl RowDecoder<'_> {
         let Record::Siblings(set) = Record::decode(record)? else {
             return Err(DecodeError { what: "record kind", offset: 0 });
         };
-        let (mut row, mut siblings) =
-            (DecodedRow::default(), sibling_rows(&set, self.table.value_kind, self.now));
+        let (mut row, mut siblings) = (DecodedRow::default(), sibling_rows(&set, self.now));
         row.last_column = siblings.iter().flat_map(Row::cells).fold(0, |last, cell| last.max(cell.column));
         let collections = self.combine_elements(&siblings)?;
         siblings.retain(|sibling| {
@@ -128,14 +128,14 @@ impl RowDecoder<'_> {
     /// every sibling is shown with these.
     fn combine_elements(&self, siblings: &[Row]) -> Result<LiveCells, DecodeError> {
         let is_live_element =
-            |cell: &&RowCell| !cell.path.is_empty() && cell.latest.value.visible(self.now).is_some();
+            |cell: &&RowCell| !cell.path.is_empty() && cell.value.visible(self.now).is_some();
         let elements: Row = siblings.iter().flat_map(Row::cells).filter(is_live_element).cloned().collect();
         // Timestamp zero leaves the order of the siblings to their simple cells.
-        let value = (!elements.cells().is_empty()).then(|| elements.to_value(Micros(0), HostId::NONE));
+        let value = (!elements.cells().is_empty()).then(|| elements.to_value(Micros(0), Origin::Client));
         let Some(value @ RecordValue { data: Some(buffer), .. }) = &value else {
             return Ok(LiveCells::default());
         };
-        let view = LwwView { value: RawValue::new(HostId::NONE, value), is_row: true };
+        let view = RawValue::new(Origin::Client, value);
         Ok(self.cells_of_view(buffer, view, &mut 0)?.unwrap_or_default())
     }
 
@@ -143,10 +143,10 @@ impl RowDecoder<'_> {
     fn cells_of_view(
         &self,
         buffer: &Bytes,
-        view: LwwView<'_>,
+        view: RawValue<'_>,
         last_column: &mut ColumnId,
     ) -> Result<Option<LiveCells>, DecodeError> {
-        if !view.value.is_live(self.now) {
+        if !view.is_live(self.now) {
             return Ok(None);
         }
         let owned = |RawValue { written, expires, data, .. }| RecordValue {
@@ -155,11 +155,7 @@ impl RowDecoder<'_> {
             data: data.map(|data| buffer.slice_ref(data)),
         };
         let (mut cells, mut exists) = (LiveCells::default(), false);
-        if !view.is_row {
-            cells.0.push((PLAIN_COLUMN, owned(view.value)));
-            return Ok(Some(cells));
-        }
-        let mut row = RawRow::open(view.value)?;
+        let mut row = RawRow::open(view)?;
         while let Some((column, entry)) = row.next_column()? {
             *last_column = column;
             let (cell, is_live) = match entry {
@@ -177,12 +173,12 @@ impl RowDecoder<'_> {
     }
 
     fn cells_of_row(&self, row: &Row, collections: &LiveCells) -> Option<LiveCells> {
-        let live = row.cells().iter().filter(|cell| cell.latest.value.visible(self.now).is_some());
+        let live = row.cells().iter().filter(|cell| cell.value.visible(self.now).is_some());
         live.clone().any(|cell| self.table.makes_row_exist(cell.column)).then(|| {
             // Siblings that differ only in a dropped column must compare as equal.
             let defined =
                 live.filter(|cell| cell.path.is_empty() && self.table.column_by_id(cell.column).is_some());
-            let simple = defined.map(|cell| (cell.column, cell.latest.value.clone()));
+            let simple = defined.map(|cell| (cell.column, cell.value.clone()));
             let mut cells = LiveCells(simple.chain(collections.0.iter().cloned()).collect());
             cells.0.sort_by_key(|(column, _)| *column);
             cells

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use dunlin_cql::multi_cell::ordered_cells;
 use dunlin_cql::projection::RowSource;
 use dunlin_types::partition::key::{self, STATICS};
-use dunlin_types::row::RawValue;
+use dunlin_types::record::{Origin, RawValue};
 use dunlin_types::schema::{ColumnDef, ColumnKind};
-use dunlin_types::{Context, HostId, Key, Micros, RecordValue, TableDef, Token};
+use dunlin_types::{Context, Key, Micros, RecordValue, TableDef, Token};
 
 /// What all result rows of one partition share.
 pub(crate) struct PartitionSource<'a> {
@@ -86,7 +86,7 @@ impl RowSource for VersionSource<'_> {
 
     fn element_times(&self, column: &ColumnDef) -> Vec<Option<(Micros, Option<u64>)>> {
         let Some(block) = self.cell(column) else { return Vec::new() };
-        let cells = ordered_cells(&column.ty, RawValue::new(HostId::NONE, block), self.partition.now);
+        let cells = ordered_cells(&column.ty, RawValue::new(Origin::Client, block), self.partition.now);
         cells
             .into_iter()
             .map(|cell| cell.map(|(_, cell)| (cell.written, self.seconds_until(cell.expires))))

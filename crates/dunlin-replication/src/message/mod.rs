@@ -411,7 +411,6 @@ mod tests {
                 rows: smallvec::smallvec![RowWrite {
                     key: key.clone(),
                     value: Some(Bytes::from_static(b"v")),
-                    is_row: false,
                     is_partial: false,
                     expires: Some(Micros(4)),
                     context: Some(context.clone()),

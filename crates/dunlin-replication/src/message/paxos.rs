@@ -1,7 +1,8 @@
 //! Requests to the acceptors of a partition, and their responses.
 
 use dunlin_types::partition::Slice;
-use dunlin_types::paxos::{Ballot, PaxosRecord, Receipt, ReceiptId, RegisterKey};
+use dunlin_types::paxos::{Ballot, ReceiptId, RegisterKey};
+use dunlin_types::record::{PaxosRecord, Receipt};
 use dunlin_types::{Durability, KeyAddress, Micros, RecordBytes};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;

@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use dunlin_types::partition::key::{self, STATICS};
-use dunlin_types::record::SiblingSet;
-use dunlin_types::row::{MARKER, PLAIN_COLUMN, RawRow, RawValue};
-use dunlin_types::schema::ColumnId;
-use dunlin_types::trim::ValueKind;
-use dunlin_types::{Context, Dot, HostId, Key, Micros, TableDef};
+use dunlin_types::record::row::{RawRow, is_single_cell};
+use dunlin_types::record::{Origin, RawValue, SiblingSet};
+use dunlin_types::schema::{ColumnId, MARKER};
+use dunlin_types::{Context, Dot, Key, Micros, TableDef};
 use serde::{Deserialize, Serialize};
 
 /// A write to one row of a `siblings` table.
@@ -14,10 +13,8 @@ use serde::{Deserialize, Serialize};
 pub struct RowWrite {
     /// Storage key of the row.
     pub key: Key,
-    /// Value to store; `None` writes a tombstone.
+    /// Encoded row, whose cells get the time of the version; `None` deletes the row.
     pub value: Option<Bytes>,
-    /// Whether the value is an encoded row rather than a plain value.
-    pub is_row: bool,
     /// Whether the sender's schema has a column that the write does not set. The receiver's may lack it.
     pub is_partial: bool,
     /// Expiry time of the value, if it has a TTL.
@@ -29,8 +26,7 @@ pub struct RowWrite {
 impl RowWrite {
     /// Returns the columns that the write sets or deletes, in ascending order.
     pub(crate) fn columns(&self) -> impl Iterator<Item = ColumnId> {
-        let plain = [MARKER, PLAIN_COLUMN].into_iter().filter(|_| !self.is_row);
-        plain.chain(columns_of(self.value.as_deref().filter(|_| self.is_row)))
+        columns_of(self.value.as_deref())
     }
 
     /// Returns whether the write leaves a value column of the row as it is. A multi-cell column always counts,
@@ -47,6 +43,15 @@ impl RowWrite {
     pub(crate) fn inherits(&self, table: &TableDef) -> bool {
         let omits_marker = self.columns().next() != Some(MARKER) && !self.is_static(table);
         self.value.is_some() && (omits_marker || self.omits_columns(table))
+    }
+
+    /// Returns whether the write is a put to a key-value table. It needs nothing of the versions in `set`, not even
+    /// the time of a deletion, because no concurrent sibling can have inherited a value that this would hide.
+    pub(crate) fn replaces_row(&self, set: &SiblingSet, table: &TableDef) -> bool {
+        self.value.as_deref().is_some_and(is_single_cell)
+            && !table.is_clustered()
+            && !self.omits_columns(table)
+            && !self.omits_added_cells(set, table)
     }
 
     /// Returns whether a sibling has a cell of an added column that the write does not set, even if `table` is
@@ -71,16 +76,10 @@ impl RowWrite {
     }
 }
 
-/// Returns whether the table has a column that was added after its creation.
-pub(crate) fn has_added_columns(table: &TableDef) -> bool {
-    table.columns().iter().any(|column| is_added(table, column.id))
-}
-
 /// Returns the sibling and column of each cell whose column was added after the table's creation.
 pub(crate) fn added_cells(set: &SiblingSet, table: &TableDef) -> impl Iterator<Item = (Dot, ColumnId)> {
-    let rows =
-        set.values().iter().filter(|(dot, _)| table.value_kind == ValueKind::Row || set.is_tagged(*dot));
-    let cells = rows.flat_map(|(dot, value)| columns_of(value.data.as_deref()).map(|id| (*dot, id)));
+    let cells =
+        set.values().iter().flat_map(|(dot, value)| columns_of(value.data.as_deref()).map(|id| (*dot, id)));
     cells.filter(|(_, id)| is_added(table, *id))
 }
 
@@ -91,6 +90,7 @@ fn is_added(table: &TableDef, id: ColumnId) -> bool {
 
 /// Returns the columns of an encoded row, as far as it is well-formed.
 fn columns_of(data: Option<&[u8]>) -> impl Iterator<Item = ColumnId> {
-    let mut row = RawRow::open(RawValue { host: HostId::NONE, written: Micros(0), expires: None, data }).ok();
+    let mut row =
+        RawRow::open(RawValue { origin: Origin::Client, written: Micros(0), expires: None, data }).ok();
     std::iter::from_fn(move || Some(row.as_mut()?.next_column().ok()??.0))
 }

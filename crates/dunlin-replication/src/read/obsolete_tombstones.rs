@@ -4,8 +4,8 @@
 //! tombstones of a partition that is read often would never be gone from all replicas.
 
 use crate::coordinator::Coordinator;
-use dunlin_types::partition::{BundleWriter, RangeTombstones, RawBundle};
-use dunlin_types::raw_record::RecordView;
+use dunlin_types::record::raw::RecordView;
+use dunlin_types::record::{BundleWriter, RangeTombstones, RawBundle};
 use dunlin_types::{Micros, Record, RecordBytes, TableDef};
 
 impl Coordinator {

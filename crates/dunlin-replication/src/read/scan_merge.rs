@@ -10,7 +10,7 @@ use crate::quorum::stale_layout::RetryReasons;
 use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::ReadReply;
 use crate::replica::store::{RecordPage, ScannedRecord};
-use dunlin_types::partition::{BundleWriter, RawBundle};
+use dunlin_types::record::{BundleWriter, RawBundle};
 use dunlin_types::{ClusterError, ErrorCode, HostId, Key, Record, RecordBytes, ReplicaOutcome, Token};
 use futures::stream::{self, StreamExt};
 use smallvec::SmallVec;

@@ -3,7 +3,8 @@
 use super::leaf::LeafRead;
 use bytes::Bytes;
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes};
-use dunlin_types::partition::{RangeTombstones, RawBundle, key};
+use dunlin_types::partition::key;
+use dunlin_types::record::{RangeTombstones, RawBundle};
 use dunlin_types::{Key, Micros, Record};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};

@@ -77,11 +77,11 @@ impl<'a> ChunkScan<'a> {
 
     /// Reads and caches the next chunk of a gap.
     async fn read(&mut self, mut scan: GapScan<'a>) -> Result<Chunk, StoreError> {
-        let (cache, trimming) = (self.reader.trees.chunks(), (self.reader.trimming)(self.table));
+        let cache = self.reader.trees.chunks();
         let (bits, mut read) = (cache.bits(self.reader.chunk_bits), LeafRead::default());
         let last: Option<Key> = loop {
             if let Some(entry) = scan.page.next() {
-                read.add_stored(&entry, self.hasher, trimming, self.rest.horizon)?;
+                read.add_stored(&entry, self.hasher, self.rest.horizon)?;
                 if self.hasher.boundary_zeros(&entry.key) >= bits {
                     break Some(entry.key.detached());
                 }

@@ -7,7 +7,8 @@
 use super::read::{RepairReader, TokenKeyPosition};
 use crate::message::repair::{KeySlice, OldRow, TokenTail};
 use crate::replica::store::StoreError;
-use dunlin_types::partition::{RangeTombstones, key};
+use dunlin_types::partition::key;
+use dunlin_types::record::RangeTombstones;
 use dunlin_types::{Hlc, Key, Micros, Record, TableId, Token};
 use std::collections::BTreeSet;
 

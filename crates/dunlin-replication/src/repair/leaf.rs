@@ -1,6 +1,6 @@
 //! A Merkle tree leaf: the sum of its records' hashes, and the purge horizons for which that sum is valid.
 
-use super::summary::Trimming;
+use super::summary::trimmed_digest;
 use super::tree::{HashSum, RecordHasher};
 use crate::replica::store::ScannedRecord;
 use dunlin_types::Micros;
@@ -50,10 +50,9 @@ impl LeafRead {
         &mut self,
         entry: &ScannedRecord,
         hasher: &RecordHasher,
-        trimming: Trimming,
         horizon: Micros,
     ) -> Result<(), DecodeError> {
-        let (digest, horizons) = trimming.digest(&entry.record, horizon)?;
+        let (digest, horizons) = trimmed_digest(&entry.record, horizon)?;
         self.restrict_to(horizons);
         let hash = || hasher.hash(entry.token, &entry.key, digest);
         self.add(entry.record.view()?.purgeable_at(), horizon, hash);

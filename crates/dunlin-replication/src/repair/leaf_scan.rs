@@ -152,7 +152,7 @@ impl<'a> LeafScan<'a> {
             Some(wide) => tokens.last = Token(wide.0 - 1),
             None => {}
         }
-        let (trimming, wide_records) = ((self.reader.trimming)(table), self.reader.wide_records());
+        let wide_records = self.reader.wide_records();
         let mut pages =
             self.reader.pages(table, KeySlice::of_range(tokens, horizon)).paced().starting_with(first);
         let (mut token, mut read) = (tokens.first, LeafRead::default());
@@ -162,7 +162,7 @@ impl<'a> LeafScan<'a> {
                 if entry.token != token {
                     self.add(std::mem::replace(&mut token, entry.token), std::mem::take(&mut read), leaves);
                 }
-                read.add_stored(entry, self.hasher, trimming, horizon)?;
+                read.add_stored(entry, self.hasher, horizon)?;
                 if u64::from(read.records) >= wide_records {
                     return Ok(Some(token));
                 }

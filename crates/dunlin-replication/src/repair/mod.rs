@@ -495,9 +495,8 @@ fn estimated_records(leaves_log2: u8) -> u64 {
 }
 
 fn reader(core: &ReplicationCore, observer: &RepairObserver) -> RepairReader {
-    let (config, views) = (&core.config.repair, Arc::clone(&core.views));
+    let config = &core.config.repair;
     RepairReader {
-        trimming: Arc::new(move |table| summary::Trimming::of(&views.peek(), table)),
         runtime: core.runtime.clone(),
         store: core.local.store.clone(),
         trees: observer.trees.clone(),

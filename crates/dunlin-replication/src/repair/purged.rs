@@ -4,8 +4,8 @@
 //! A key may have been rewritten since its tombstone was purged. The new version does not supersede the old
 //! one, so the old sibling, or the old cells of a row, must be deleted even though the key exists.
 
+use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::record::{LwwRecord, SiblingSet};
-use dunlin_types::row::{Row, RowCell};
 use dunlin_types::{Dot, Micros, Record, RecordValue};
 
 /// Returns a record that deletes the parts of `mine` that are missing from `theirs` and were written before
@@ -24,7 +24,7 @@ pub(super) fn redelete(
     if mine.is_tombstone() {
         return None;
     }
-    let tombstone = RecordValue { written, expires: None, data: None };
+    let tombstone = RecordValue::tombstone(written);
     let is_all_deleted = theirs.is_none() && written < horizon;
     match mine {
         // This replica may lack writes that its own incarnation coordinated, so the tombstone covers only the
@@ -36,8 +36,8 @@ pub(super) fn redelete(
         Record::Latest(latest) if is_all_deleted => {
             Some(Record::Latest(LwwRecord { value: tombstone, ..latest }))
         }
-        Record::Latest(latest) if latest.is_row => cell_tombstones(&latest, theirs, horizon),
-        Record::Latest(_) | Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => None,
+        Record::Latest(latest) => cell_tombstones(&latest, theirs, horizon),
+        Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => None,
     }
 }
 
@@ -55,22 +55,22 @@ fn cell_tombstones(mine: &LwwRecord, theirs: Option<&Record>, horizon: Micros) -
         Some(Record::Latest(theirs)) => theirs.to_row().ok()?,
         _ => Row::default(),
     };
-    let is_purged = |RowCell { column, path, latest }: &&RowCell| {
+    let is_purged = |RowCell { column, path, value, .. }: &&RowCell| {
         let is_known = known.find(*column, path).is_some_and(|value| value.data.is_some());
-        latest.value.data.is_some() && latest.value.written < horizon && !is_known
+        value.data.is_some() && value.written < horizon && !is_known
     };
     let delete = |mut cell: RowCell| {
-        (cell.latest.value.expires, cell.latest.value.data) = (None, None);
+        (cell.value.expires, cell.value.data) = (None, None);
         cell
     };
     let tombstones: Row = row.cells().iter().filter(is_purged).cloned().map(delete).collect();
-    (!tombstones.cells().is_empty())
-        .then(|| Record::Latest(LwwRecord { is_row: true, ..tombstones.to_record() }))
+    (!tombstones.cells().is_empty()).then(|| Record::Latest(LwwRecord::from_row(&tombstones)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_types::record::Origin;
     use dunlin_types::{Actor, Context, Generation, HostId};
 
     const HORIZON: Micros = Micros(100);
@@ -119,13 +119,13 @@ mod tests {
     fn old_elements_are_deleted_one_by_one() {
         let element = |path: &'static str, written| {
             let value = RecordValue { written: Micros(written), expires: None, data: Some("".into()) };
-            let cell = RowCell { column: 1, path: path.into(), latest: LwwRecord::new(HostId::NONE, value) };
-            Record::Latest(LwwRecord { is_row: true, ..Row::from_iter([cell]).to_record() })
+            let cell = RowCell { column: 1, path: path.into(), origin: Origin::Client, value };
+            Record::Latest(LwwRecord::from_row(&Row::from_iter([cell])))
         };
         let mine = [element("kept", 5), element("purged", 6), element("new", 150)];
         let Record::Latest(after) = resynced(&mine, &mine[..1]) else { panic!("not a row") };
         let mut row = after.to_row().unwrap();
-        row.retain(|cell| cell.latest.value.data.is_some());
+        row.retain(|cell| cell.value.data.is_some());
         assert_eq!(row.cells().iter().map(|cell| &cell.path).collect::<Vec<_>>(), ["kept", "new"]);
     }
 
@@ -135,10 +135,10 @@ mod tests {
     }
 
     #[test]
-    fn old_cell_of_an_added_column_is_deleted_although_the_others_have_a_plain_value() {
+    fn old_cell_of_an_added_column_is_deleted_although_the_others_have_a_single_cell() {
         let value = RecordValue { written: Micros(50), expires: None, data: Some("v".into()) };
-        let plain = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
-        let Record::Latest(after) = resynced(&[cell(900, 5)], &[plain]) else { panic!("not a row") };
+        let single = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
+        let Record::Latest(after) = resynced(&[cell(900, 5)], &[single]) else { panic!("not a row") };
         let row = after.to_row().unwrap();
         assert_eq!([1, 900].map(|column| row.cell(column, Micros(300)).is_some()), [true, false]);
     }
@@ -150,7 +150,7 @@ mod tests {
         else {
             panic!("merging rows yields a row")
         };
-        let row = Row::decode(after.host, &after.value).unwrap();
+        let row = Row::decode(after.origin, &after.value).unwrap();
         let shown: Vec<u16> = (1..=4).filter(|column| row.cell(*column, Micros(300)).is_some()).collect();
         assert_eq!(shown, [2, 3, 4]);
     }

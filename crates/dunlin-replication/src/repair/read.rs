@@ -1,7 +1,7 @@
 //! Paged and throttled reads of the local replica for repair.
 
 use super::chunk_cache;
-use super::summary::Trimming;
+use super::summary::trimmed_digest;
 use super::tree_cache::TreeCache;
 use crate::load::foreground::ForegroundLoad;
 use crate::message::repair::{
@@ -53,9 +53,6 @@ pub struct RepairReader {
     pub store: Arc<dyn ReplicaStore>,
     /// Merkle tree cache of the local replica.
     pub trees: Arc<TreeCache>,
-    /// Returns, for a table, whether expired cells and siblings are removed from its records before they are
-    /// hashed.
-    pub trimming: Arc<dyn Fn(TableId) -> Trimming + Send + Sync>,
     /// Client load, used for throttling.
     pub foreground: Arc<ForegroundLoad>,
     /// Maximum number of records per page.
@@ -86,7 +83,8 @@ impl RepairReader {
         slice: KeySlice,
         budget: &mut ListBudget,
     ) -> Result<(Vec<KeySummary>, Option<TokenKeyPosition>), StoreError> {
-        let (mut listed, horizon, trimming) = (Vec::new(), slice.horizon, (self.trimming)(table));
+        let mut listed = Vec::new();
+        let horizon = slice.horizon;
         let mut pages = self.pages(table, slice);
         while let Some(page) = pages.next().await? {
             // A page is empty if range tombstones cover all rows that the store examined.
@@ -97,13 +95,14 @@ impl RepairReader {
                 }
             }
             for ScannedRecord { token, key, record } in page {
-                let (view, is_row) = (record.view()?, record.as_slice().starts_with(&[Record::ROW]));
+                let view = record.view()?;
+                let is_latest = record.as_slice().starts_with(&[Record::LATEST]);
                 listed.push(KeySummary {
                     token,
                     key: key.detached(),
-                    digest: trimming.digest(&record, horizon)?.0,
+                    digest: trimmed_digest(&record, horizon)?.0,
                     purgeable: view.purgeable_at().is_some_and(|at| at < horizon),
-                    old_write: Some(view.written_min).filter(|written| is_row && *written < horizon),
+                    old_write: Some(view.written_min).filter(|written| is_latest && *written < horizon),
                 });
                 budget.spend(Some(&key));
                 if budget.is_spent() {

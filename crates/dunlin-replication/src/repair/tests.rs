@@ -28,7 +28,6 @@ use dunlin_testkit::{InstantRuntime, partition, run};
 use dunlin_transport::codec;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
-use dunlin_types::trim::ValueKind;
 use dunlin_types::{
     Durability, HlcClock, HostId, Key, KeyRef, Micros, PartitionerKey, Record, RecordBytes, RecordValue,
     TableId, Token, TokenRange,
@@ -100,7 +99,6 @@ impl RepairTestNode {
         }));
         let reader = RepairReader {
             unfinished: Arc::default(),
-            trimming: Arc::new(|_| super::summary::Trimming { kind: ValueKind::Row, enabled: true }),
             runtime,
             store: store.clone(),
             trees,

@@ -82,14 +82,11 @@ impl Repairer {
         run: Range<u32>,
     ) -> Result<(), StoreError> {
         let TreeReadPlan { table, range, horizon, leaves_log2, .. } = *plan;
-        let trimming = (self.reader.trimming)(table);
         let mut leaves: Vec<LeafRead> = plan.cached().map(Option::unwrap_or_default).collect();
         run.clone().for_each(|leaf| self.trees().chunks().evict(table, slice(range, leaves_log2, leaf)));
         let scanned = LeafScan::new(&self.reader, hasher, plan).run(run.clone(), &mut leaves).await;
-        // Sums also change if compactions were allowed to purge more in the meantime, and with the trimming policy.
-        let is_comparable = self.repair_times().horizon(table, range) == horizon
-            && trimming.enabled
-            && (self.reader.trimming)(table) == trimming;
+        // Sums also change if compactions were allowed to purge more in the meantime.
+        let is_comparable = self.repair_times().horizon(table, range) == horizon;
         let differs = |(index, (cached, read)): (usize, (Option<LeafRead>, &LeafRead))| {
             cached.filter(|cached| is_comparable && cached.sum != read.sum).map(|_| index)
         };

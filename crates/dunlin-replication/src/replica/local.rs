@@ -5,9 +5,10 @@ use crate::message::index::{IndexStepReply, IndexStepRequest};
 use crate::message::scan::{ScanStepReply, ScanStepRequest};
 use crate::replica::store::{ClientWrite, PinGuard, RecordPage, ReplicaStore, StoreError};
 use crate::trace::local_span;
-use dunlin_types::partition::{RawBundle, Slice};
-use dunlin_types::raw_record::{LwwView, RecordView};
-use dunlin_types::row::RawRow;
+use dunlin_types::partition::Slice;
+use dunlin_types::record::RawBundle;
+use dunlin_types::record::raw::{RecordView, latest_value};
+use dunlin_types::record::row::RawRow;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::{Durability, Hlc, HlcClock, KeyRef, RecordBytes, TableDef, TableId, TokenRange};
 use futures::FutureExt;
@@ -186,8 +187,7 @@ impl LocalReplica {
 
 /// Returns the size in bytes from which a row rejects this encoded `last_write_wins` write, if any.
 pub(crate) fn size_limit(record: &[u8]) -> Option<usize> {
-    let row = LwwView::parse(record).ok()?.filter(|view| view.is_row)?;
-    RawRow::open(row.value).ok()?.size_limit()
+    RawRow::open(latest_value(record).ok()??).ok()?.size_limit()
 }
 
 /// Interprets the result of [`ReplicaStore::written_since`] for a write. A record that is corrupt counts as

@@ -7,7 +7,8 @@ use crate::message::scan::{ScanBatch, ScanOutput, ScanStepReply, ScanStepRequest
 use crate::replica::store::{ScannedRecord, StoreError};
 use bytes::Bytes;
 use dunlin_types::partition::key::STATICS;
-use dunlin_types::partition::{Cut, KeyRanges, RawBundle, Slice};
+use dunlin_types::partition::{Cut, KeyRanges, Slice};
+use dunlin_types::record::RawBundle;
 use dunlin_types::{Key, Record, RecordBytes, Token};
 use std::ops::ControlFlow;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};

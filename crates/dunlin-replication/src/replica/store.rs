@@ -12,8 +12,8 @@ use bytes::Bytes;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::error::{ErrorCode, WriteApplied};
 use dunlin_types::limits::MUTATION_BYTES_MAX;
-use dunlin_types::partition::Bundle;
 use dunlin_types::partition::Slice;
+use dunlin_types::record::Bundle;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{

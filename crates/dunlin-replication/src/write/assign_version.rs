@@ -214,7 +214,6 @@ mod tests {
             let row = RowWrite {
                 key: key.clone(),
                 value: Some("new".into()),
-                is_row: false,
                 is_partial: false,
                 expires: None,
                 context: Some(Context::new()),

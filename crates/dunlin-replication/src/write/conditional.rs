@@ -9,8 +9,8 @@ use crate::write::range_delete::RangeReader;
 use crate::write::replicate::WriteFanout;
 use crate::write::row_update::RowUpdate;
 use dunlin_types::limits::ROW_BYTES_MAX;
-use dunlin_types::partition::Bundle;
 use dunlin_types::paxos::PaxosScope;
+use dunlin_types::record::Bundle;
 use dunlin_types::runtime::boxed;
 use dunlin_types::{
     Actor, ClusterError, ConflictMode, Dot, Durability, Generation, HostId, Key, Micros, MonoTime, Record,

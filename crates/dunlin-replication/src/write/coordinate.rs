@@ -238,11 +238,7 @@ fn detached_for_hints(
     let detached = |row| {
         let set = SiblingWrite::siblings_in(record, row)?;
         let (_, value) = set.values().iter().find(|(other, _)| *other == dot)?;
-        let mut alone = SiblingSet::detached(&new_write_context(dot, record, row), dot, value.clone());
-        if set.is_tagged(dot) {
-            alone.tag_row(dot);
-        }
-        Some(alone)
+        Some(SiblingSet::detached(&new_write_context(dot, record, row), dot, value.clone()))
     };
     Some(RecordBytes::from_record(&write.join(write.rows.iter().map(detached).collect::<Option<_>>()?)))
 }

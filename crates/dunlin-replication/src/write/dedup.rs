@@ -20,7 +20,7 @@ use crate::replica::store::StoreError;
 use crate::view::peer::PeerNode;
 use bytes::Bytes;
 use dunlin_transport::Lane;
-use dunlin_types::partition::Bundle;
+use dunlin_types::record::Bundle;
 use dunlin_types::runtime::timeout;
 use dunlin_types::{ClusterError, ErrorCode, Key, KeyRef, MonoTime, Record};
 use futures::FutureExt;

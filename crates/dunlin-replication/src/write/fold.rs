@@ -4,7 +4,7 @@
 use crate::coordinator::Coordinator;
 use crate::core::count;
 use crate::replica::store::ScannedRecord;
-use dunlin_types::fold::FoldRule;
+use dunlin_types::record::fold::FoldRule;
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::{KeyAddress, Micros, Record, TableDef, TokenRange};
 use std::time::Duration;

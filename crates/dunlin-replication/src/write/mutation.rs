@@ -1,4 +1,4 @@
-//! Validation of a client's mutation, and the keys and encodings in which it is stored.
+//! Validation of a client's mutation, and the keys under which it is stored.
 
 use crate::coordinator::PutRequest;
 use crate::quorum::errors::not_applied;
@@ -8,9 +8,7 @@ use dunlin_types::limits::{
 };
 use dunlin_types::mutation::{Change, ChangeKind, ElementChange};
 use dunlin_types::partition::{KeyRange, key};
-use dunlin_types::row::{MARKER, PLAIN_COLUMN};
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::trim::ValueKind;
 use dunlin_types::{ClusterError, ErrorCode, Key, Micros, TableDef};
 
 /// Returns the storage key of the row that a change names; `None` for a range, or if the key is too long.
@@ -68,16 +66,6 @@ impl PutRequest {
             ChangeKind::DeleteRange(range) => Some(range),
             _ => None,
         })
-    }
-
-    /// Returns the plain value or tombstone as which a change is stored; `None` if it is stored as a row.
-    pub(crate) fn plain_value(&self, change: &Change) -> Option<Option<Bytes>> {
-        let cells = if let ChangeKind::Write { cells, .. } = &change.kind { &cells[..] } else { &[] };
-        match cells {
-            _ if self.table.value_kind == ValueKind::Row || !change.kind.elements().is_empty() => None,
-            [(MARKER, Some(_)), (PLAIN_COLUMN, value @ Some(_))] => Some(value.clone()),
-            _ => None,
-        }
     }
 
     /// Checks the request against the limits and the clock. Returns the size of its keys and values in bytes.

@@ -10,11 +10,11 @@ use crate::quorum::target::RequestTarget;
 use crate::replica::local::later_write;
 use bytes::Bytes;
 use dunlin_types::mutation::{Change, ChangeKind};
-use dunlin_types::partition::{Bundle, RangeTombstones, key};
-use dunlin_types::record::LwwRecord;
-use dunlin_types::row::Row;
+use dunlin_types::partition::key;
+use dunlin_types::record::row::{Row, encode_cells};
+use dunlin_types::record::{Bundle, LwwRecord, Origin, RangeTombstones};
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
-use dunlin_types::{ClusterError, Consistency, HostId, Key, Micros, MonoTime, Record, RecordValue};
+use dunlin_types::{ClusterError, Consistency, Key, Micros, MonoTime, Record, RecordValue};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,13 +42,11 @@ impl PutRequest {
 }
 
 /// Merges the writes of a batch to one row. Rows are merged all at once, because each may add elements.
-fn merge_writes<'a>(writes: impl ExactSizeIterator<Item = &'a LwwRecord> + Clone) -> Option<Record> {
-    if writes.len() > 1 && writes.clone().any(|write| write.is_row) {
-        return Some(Record::Latest(LwwRecord::merge_as_rows(writes).expect("this node encoded the rows")));
-    }
-    writes.cloned().map(Record::Latest).reduce(|mut all, next| {
-        all.merge(&next);
-        all
+fn merge_writes(writes: &[(&Bytes, LwwRecord)]) -> Record {
+    Record::Latest(match writes {
+        [(_, only)] => only.clone(),
+        _ => LwwRecord::merge_all(writes.iter().map(|(_, write)| write.as_raw()))
+            .expect("this node encoded the rows"),
     })
 }
 
@@ -171,17 +169,17 @@ impl Coordinator {
     /// Merges the changes of a request into the record of their only row, or into a bundle.
     fn latest_record(&self, request: &PutRequest, time: WriteTime) -> Record {
         let changes = &request.mutation.changes;
-        let record_of = |change| self.latest_row(request, change, time);
+        let record_of = |change| self.latest_row(change, time);
         if let ([change], Some(_)) = (&changes[..], request.only_row()) {
             return Record::Latest(record_of(change));
         }
         let mut rows: Vec<_> =
             changes.iter().filter_map(|change| Some((row_of(change)?, record_of(change)))).collect();
         rows.sort_by_key(|(row, _)| *row);
-        let merge = |of_row: &[(&Bytes, LwwRecord)]| {
-            Some((of_row[0].0.clone(), merge_writes(of_row.iter().map(|(_, write)| write))?))
-        };
-        let mut members: Vec<_> = rows.chunk_by(|a, b| a.0 == b.0).filter_map(merge).collect();
+        let mut members: Vec<_> = rows
+            .chunk_by(|a, b| a.0 == b.0)
+            .map(|of_row| (of_row[0].0.clone(), merge_writes(of_row)))
+            .collect();
         if let Some((_, record)) = request.only_row().and_then(|_| members.pop()) {
             return record;
         }
@@ -204,27 +202,23 @@ impl Coordinator {
         Record::Bundle(Bundle::new(members, None))
     }
 
-    fn latest_row(&self, request: &PutRequest, change: &Change, time: WriteTime) -> LwwRecord {
+    fn latest_row(&self, change: &Change, time: WriteTime) -> LwwRecord {
         let (written, expires) = (change.timestamp.unwrap_or(time.written), expiry(change, time.wall));
-        let host = if change.timestamp.is_some() { HostId::NONE } else { self.core.me() };
-        let local_deletion = || self.local_deletion_time(change, time.wall);
-        match (request.plain_value(change), &change.kind) {
-            (Some(data), _) => {
-                LwwRecord::new(host, RecordValue { written, expires: data.as_ref().and(expires), data })
-            }
-            (None, ChangeKind::Write { cells, elements, .. }) => {
-                let mut row = Row::from_cells(host, written, expires, cells);
-                row.add_elements(host, written, expires, elements);
-                if let Some(time) = local_deletion() {
-                    row.set_local_deletion_time(time);
-                }
-                LwwRecord { is_row: true, ..row.to_record() }
-            }
-            (None, _) => {
-                let host = local_deletion().map_or(host, HostId::from_local_deletion_time);
-                LwwRecord::row(host, &RecordValue { written, expires: None, data: None })
-            }
+        let origin = if change.timestamp.is_some() { Origin::Client } else { Origin::Node(self.core.me()) };
+        let backdated = self.local_deletion_time(change, time.wall);
+        let ChangeKind::Write { cells, elements, .. } = &change.kind else {
+            let origin = backdated.map_or(origin, Origin::Backdated);
+            return LwwRecord { origin, value: RecordValue::tombstone(written) };
+        };
+        if elements.is_empty() && backdated.is_none() {
+            return LwwRecord { origin, value: encode_cells(written, expires, cells) };
         }
+        let mut row = Row::from_cells(origin, written, expires, cells);
+        row.add_elements(origin, written, expires, elements);
+        if let Some(time) = backdated {
+            row.set_local_deletion_time(time);
+        }
+        LwwRecord::from_row(&row)
     }
 
     /// Returns `wall` if a change is backdated: its timestamp is more than a quarter of the purge margin before

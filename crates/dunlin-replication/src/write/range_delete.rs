@@ -13,8 +13,9 @@ use dunlin_types::codec::DecodeError;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{RANGE_TOMBSTONES_BYTES_MAX, RANGE_TOMBSTONES_MAX};
 use dunlin_types::mutation::{Change, ChangeKind};
-use dunlin_types::partition::{Bundle, BundleMember, KeyRange, RangeTombstones, Slice};
-use dunlin_types::row::{Row, combined_row};
+use dunlin_types::partition::{KeyRange, Slice};
+use dunlin_types::record::row::Row;
+use dunlin_types::record::{Bundle, BundleMember, RangeTombstones};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, Key, MonoTime, Record};
 use std::sync::Arc;
 
@@ -103,14 +104,7 @@ impl<'a> RangeReader<'a> {
             // Every page has the static row, whether it was asked for or not.
             if !is_named && KeyRange::any_contains(&ranges, suffix) {
                 let context = Some(record.context());
-                deletions.push(RowWrite {
-                    key,
-                    value: None,
-                    is_row: true,
-                    is_partial: false,
-                    expires: None,
-                    context,
-                });
+                deletions.push(RowWrite { key, value: None, is_partial: false, expires: None, context });
             }
         }
         Ok(deletions)
@@ -147,7 +141,8 @@ impl Coordinator {
         let found = self.read_for(write, &write.read_of(&write.key_of(&[])?, slice)).await?;
         let record =
             if let Some(Record::Bundle(bundle)) = &found { bundle.get(suffix) } else { found.as_ref() };
-        combined_row(record, write.table.value_kind, self.core.runtime.wall())
+        record
+            .map_or(Ok(Row::default()), |record| record.combined_row(self.core.runtime.wall()))
             .map_err(|error| corrupt(write, &error))
     }
 

@@ -5,11 +5,10 @@ use crate::message::rows::RowWrite;
 use crate::quorum::errors::row_too_large;
 use crate::write::large_siblings::{LargeSiblingSets, SiblingSetSize};
 use dunlin_types::error::WriteApplied;
-use dunlin_types::fold::fold_new_sibling;
 use dunlin_types::limits::{ROW_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
-use dunlin_types::record::{LwwRecord, SiblingSet};
-use dunlin_types::row::{RawRow, RawValue, Row, sibling_rows};
-use dunlin_types::trim::ValueKind;
+use dunlin_types::record::fold::fold_new_sibling;
+use dunlin_types::record::row::{RawRow, Row, sibling_rows};
+use dunlin_types::record::{RawValue, SiblingSet};
 use dunlin_types::{ClusterError, Context, Dot, ErrorCode, Hlc, Micros, RecordValue, TableDef};
 
 /// State of a row on other replicas, as read before a write.
@@ -49,8 +48,6 @@ pub(crate) struct RowUpdate {
     pub supersedes: Context,
     dot: Dot,
     value: RecordValue,
-    /// Whether the value is a row in a table of plain values.
-    is_tagged: bool,
 }
 
 impl RowUpdate {
@@ -67,21 +64,19 @@ impl RowUpdate {
     ) -> RowUpdate {
         let supersedes = write.context.as_ref().unwrap_or(set.seen()).clone();
         let value = RecordValue { written, expires: write.expires, data: write.value.clone() };
-        let is_row = write.is_row || write.omits_columns(table) || write.omits_added_cells(set, table);
-        if !is_row || value.data.is_none() {
-            return RowUpdate { supersedes, dot, value, is_tagged: false };
+        if value.data.is_none() || write.replaces_row(set, table) {
+            return RowUpdate { supersedes, dot, value };
         }
-        let own = LwwRecord { host: dot.actor.host, value, is_row: write.is_row };
-        let value = own.to_row().map_or(own.value, |mut row| {
+        let value = Row::decode(dot.actor.host, &value).map_or(value, |mut row| {
             let (earlier, is_read) = inherited_cells(table, set, &supersedes, written);
             let is_multi_cell = |id| table.column_by_id(id).is_some_and(|column| column.is_multi_cell);
             row.inherit(earlier, dot.actor.host, is_read, is_multi_cell);
             if let Some(before) = folded {
-                fold_new_sibling(&mut row, set, table.value_kind, before);
+                fold_new_sibling(&mut row, set, before);
             }
             row.to_value(written, dot.actor.host)
         });
-        RowUpdate { supersedes, dot, value, is_tagged: table.value_kind == ValueKind::Plain }
+        RowUpdate { supersedes, dot, value }
     }
 
     /// Returns the size of the siblings in `set` that survive the update of `row`, and reports the row's new
@@ -96,9 +91,11 @@ impl RowUpdate {
         large: &LargeSiblingSets,
     ) -> Result<SiblingSetSize, Box<ClusterError>> {
         let size = |value: &RecordValue| value.data.as_ref().map_or(0, |data| data.len());
-        if size(&self.value) > ROW_BYTES_MAX && row.is_row {
-            let own =
-                RawValue { data: row.value.as_deref(), ..RawValue::new(self.dot.actor.host, &self.value) };
+        if size(&self.value) > ROW_BYTES_MAX {
+            let own = RawValue {
+                data: row.value.as_deref(),
+                ..RawValue::new(self.dot.actor.host.into(), &self.value)
+            };
             let stored: usize = set.values().iter().map(|(_, value)| size(value)).sum();
             let limit = RawRow::open(own).ok().and_then(RawRow::size_limit);
             if limit.is_some_and(|limit| stored.min(size(&self.value)) >= limit) {
@@ -123,18 +120,11 @@ impl RowUpdate {
     /// Adds the version to the local siblings of the replica that is its actor; see [`SiblingSet::write`].
     pub fn apply(self, set: &mut SiblingSet) {
         set.write(&self.supersedes, self.dot.actor, self.dot.counter, self.value);
-        if self.is_tagged {
-            set.tag_row(self.dot);
-        }
     }
 
     /// Returns the version without its siblings; see [`SiblingSet::detached`].
     pub fn detached(self) -> SiblingSet {
-        let mut set = SiblingSet::detached(&self.supersedes, self.dot, self.value);
-        if self.is_tagged {
-            set.tag_row(self.dot);
-        }
-        set
+        SiblingSet::detached(&self.supersedes, self.dot, self.value)
     }
 }
 
@@ -142,7 +132,7 @@ impl RowUpdate {
 /// siblings if the covered ones have since been replaced. The flag is set in the first case.
 fn inherited_cells(table: &TableDef, set: &SiblingSet, seen: &Context, now: Hlc) -> (Row, bool) {
     let has_seen_sibling = set.values().iter().any(|(dot, _)| seen.covers(*dot));
-    let siblings = set.values().iter().zip(sibling_rows(set, table.value_kind, now));
+    let siblings = set.values().iter().zip(sibling_rows(set, now));
     let sources = siblings.filter(|((dot, _), _)| !has_seen_sibling || seen.covers(*dot));
     let mut before = Row::combine(sources.map(|(_, row)| row), now);
     // A column that this node does not know is kept: it was added more recently.

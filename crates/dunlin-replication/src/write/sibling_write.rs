@@ -9,11 +9,11 @@ use crate::message::rows::RowWrite;
 use bytes::Bytes;
 use dunlin_types::limits::{MUTATION_CHANGES_MAX, MUTATION_SIBLING_ROWS_MAX};
 use dunlin_types::mutation::{Change, ChangeKind};
-use dunlin_types::partition::{Bundle, key};
-use dunlin_types::record::SiblingSet;
-use dunlin_types::row::{MARKER, Row};
-use dunlin_types::trim::ValueKind;
-use dunlin_types::{ClusterError, Context, HostId, Key, Micros, Record, TableDef};
+use dunlin_types::partition::key;
+use dunlin_types::record::row::{Row, encode_cells};
+use dunlin_types::record::{Bundle, Origin, SiblingSet};
+use dunlin_types::schema::MARKER;
+use dunlin_types::{ClusterError, Context, Key, Micros, Record, RecordValue, TableDef};
 use smallvec::{SmallVec, smallvec};
 use std::collections::BTreeMap;
 
@@ -67,16 +67,18 @@ impl PutRequest {
             all.join(change.context.as_ref()?);
             Some(all)
         });
-        let is_row = self.table.value_kind == ValueKind::Row;
-        let mut write = RowWrite { key, value: None, is_row, is_partial: false, expires: None, context };
-        let Some(last @ Change { kind: ChangeKind::Write { .. }, .. }) = changes.last() else { return write };
-        match self.plain_value(last).filter(|_| changes.len() == 1) {
-            Some(value) => (write.expires, write.value) = (value.as_ref().and(expiry(last, wall)), value),
-            None => {
-                let row = combine(&self.table, suffix, changes, wall).to_value(Micros(0), HostId::NONE);
-                (write.value, write.expires, write.is_row) = (row.data, row.expires, true);
+        let RecordValue { data: value, expires, .. } = match changes {
+            [only @ Change { kind: ChangeKind::Write { cells, elements, .. }, .. }]
+                if elements.is_empty() =>
+            {
+                encode_cells(Micros(0), expiry(only, wall), cells)
             }
-        }
+            [.., Change { kind: ChangeKind::Write { .. }, .. }] => {
+                combine(&self.table, suffix, changes, wall).to_value(Micros(0), Origin::Client)
+            }
+            _ => RecordValue::tombstone(Micros(0)),
+        };
+        let write = RowWrite { key, value, is_partial: false, expires, context };
         RowWrite { is_partial: write.omits_columns(&self.table), ..write }
     }
 }

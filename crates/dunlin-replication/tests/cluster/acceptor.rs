@@ -3,11 +3,8 @@
 use crate::{RequestTestCluster, host, key, member};
 use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosRequest, PaxosResponse, PaxosVote};
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_types::paxos::{
-    Ballot, PartitionChanges, PaxosRecord, PaxosScope, Proposal, Receipt, ReceiptId, ReceiptOutcome,
-    register_key,
-};
-use dunlin_types::record::LwwRecord;
+use dunlin_types::paxos::{Ballot, PaxosScope, Proposal, ReceiptId, register_key};
+use dunlin_types::record::{LwwRecord, PartitionChanges, PaxosRecord, Receipt, ReceiptOutcome};
 use dunlin_types::{Durability, KeyAddress, Micros, NotReadyReason, Record, RecordBytes, RecordValue, Token};
 use futures::future::join;
 use std::sync::Arc;

@@ -1,11 +1,12 @@
-//! Writes to a table of plain values while nodes differ in their schema.
+//! Writes to a key-value table while nodes differ in their schema.
 
 use crate::net::LinkState;
 use crate::wide_table::set_in;
 use crate::{EditWrite, RequestTestCluster, insert, key};
 use bytes::Bytes;
+use dunlin_types::record::row::is_single_cell;
 use dunlin_types::schema::{ColumnKind, ColumnType};
-use dunlin_types::{Consistency, Record, TableDef};
+use dunlin_types::{Consistency, TableDef};
 
 fn altered_except_on_first_node() -> RequestTestCluster {
     let mut cluster = RequestTestCluster::new(3, 3);
@@ -58,19 +59,17 @@ fn replica_that_has_not_heard_of_an_added_column_keeps_its_cells() {
 }
 
 #[test]
-fn update_of_a_plain_value_is_stored_as_a_row() {
+fn only_an_insert_of_a_single_cell_has_the_short_form() {
     for has_siblings in [false, true] {
         let mut cluster = RequestTestCluster::new(1, 1);
         cluster.rows = if has_siblings { cluster.siblings.clone() } else { cluster.latest.clone() };
-        let is_row_after = |change| {
+        let is_short_after = |change| {
             cluster.sim.run(cluster.put(0, cluster.mutate("k", [change]))).unwrap();
-            match cluster.nodes[0].store.peek(&key("k")).unwrap() {
-                Record::Siblings(set) => set.is_tagged(set.values()[0].0),
-                other => matches!(other, Record::Latest(latest) if latest.is_row),
-            }
+            let record = cluster.nodes[0].store.peek(&key("k")).unwrap();
+            is_single_cell(record.visible(cluster.wall())[0].data.as_ref().unwrap())
         };
-        assert!(!is_row_after(insert("a".into()).into()));
-        assert!(is_row_after(set_in(Bytes::new(), 1, "b")));
+        assert!(is_short_after(insert("a".into()).into()));
+        assert!(!is_short_after(set_in(Bytes::new(), 1, "b")));
         assert_eq!(cluster.stored_texts(0), ["b"]);
     }
 }

@@ -8,7 +8,6 @@ use dunlin_replication::coordinator::GetRequest;
 use dunlin_transport::codec;
 use dunlin_types::partition::key::prefix;
 use dunlin_types::partition::{KeyRange, Slice};
-use dunlin_types::row::combined_row;
 use dunlin_types::{
     ClusterError, ConflictMode, Consistency, ErrorCode, Record, SerialConsistency, TableDef, TableId,
 };
@@ -34,7 +33,7 @@ impl CasEvaluator for NumberEvaluator {
     fn evaluate(&self, input: CasInput<'_>) -> Result<CasDecision, Box<ClusterError>> {
         let value = |row| {
             let Some(Record::Bundle(rows)) = input.current else { return None };
-            let row = combined_row(rows.get(&suffix(row)), input.table.value_kind, input.now).unwrap();
+            let row = rows.get(&suffix(row))?.combined_row(input.now).unwrap();
             row.cell(1, input.now)?.data.clone()
         };
         let changes = match codec::decode(input.statement).unwrap() {

@@ -2,8 +2,8 @@
 
 use crate::RequestTestCluster;
 use crate::wide_table::{MODES, suffix};
-use dunlin_types::list;
 use dunlin_types::mutation::{Cells, ChangeKind, ElementChange, ElementOperation};
+use dunlin_types::record::row::list;
 
 #[test]
 fn appends_are_applied_once_and_in_order_despite_clock_skew_and_retries() {
@@ -29,7 +29,7 @@ fn appends_are_applied_once_and_in_order_despite_clock_skew_and_retries() {
             }
             let row = coordinator.read_row_for(&append(0, ""), &suffix(1)).await.unwrap();
             let mut cells: Vec<_> =
-                row.cells().iter().filter_map(|cell| list::split(cell.latest.value.data.as_ref()?)).collect();
+                row.cells().iter().filter_map(|cell| list::split(cell.value.data.as_ref()?)).collect();
             cells.sort_by_key(|(sort_key, _)| *sort_key);
             let values: Vec<_> = cells.into_iter().map(|(_, value)| value).collect();
             assert_eq!(values.concat(), b"abc", "{conflicts:?}, logged: {is_logged}");

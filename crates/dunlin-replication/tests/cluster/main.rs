@@ -52,6 +52,8 @@ use dunlin_testkit::MemoryStore;
 use dunlin_testkit::fs::MemFs;
 use dunlin_transport::{Handler, Incoming, Transport};
 use dunlin_types::mutation::{Change, ChangeKind, Mutation};
+use dunlin_types::record::Origin;
+use dunlin_types::record::row::Row;
 use dunlin_types::runtime::{BoxFuture, Clock, SharedRuntime};
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::schema::{ColumnKind, ColumnType, Columns, Replication, Schema};
@@ -469,9 +471,11 @@ impl RequestTestCluster {
 pub fn visible_values(record: Option<Record>) -> Vec<String> {
     let Some(record) = record else { return Vec::new() };
     let visible = record.visible(Micros(1_700_000_000_000_000));
-    let mut values: Vec<String> =
-        visible.iter().map(|v| String::from_utf8(v.data.clone().unwrap().to_vec()).unwrap()).collect();
+    let rows = visible.iter().map(|value| Row::decode(Origin::Client, value).unwrap());
+    let cells = rows.map(|row| row.find(1, &[]).unwrap().data.clone().unwrap());
+    let mut values: Vec<String> = cells.map(|data| String::from_utf8(data.to_vec()).unwrap()).collect();
     values.sort();
+    values.dedup();
     values
 }
 

@@ -9,7 +9,7 @@ use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{MUTATION_SIBLING_ROWS_MAX, RANGE_TOMBSTONES_MAX, SIBLINGS_MAX, VALUE_BYTES_MAX};
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::partition::{KeyRange, key};
-use dunlin_types::raw_record::RecordView;
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::schema::ConflictMode::{LastWriteWins, Siblings};
 use dunlin_types::{Consistency, Context, ErrorCode, Micros};
 use std::sync::atomic::Ordering;

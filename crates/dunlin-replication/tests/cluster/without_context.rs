@@ -10,7 +10,7 @@ use dunlin_replication::replica::Replica;
 use dunlin_types::Consistency::{All, One, Quorum};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::mutation::ChangeKind;
-use dunlin_types::row::{Row, sibling_rows};
+use dunlin_types::record::row::{Row, sibling_rows};
 use dunlin_types::{Consistency, Context, ErrorCode, Record};
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +49,7 @@ impl RequestTestCluster {
         let Some(Record::Siblings(set)) = self.get(0, read).await.unwrap() else { return Vec::new() };
         let cells =
             |row: &Row| [1, 2].map(|column| row.cell(column, self.wall()).and_then(|cell| cell.data.clone()));
-        let rows = sibling_rows(&set, self.rows.value_kind, self.wall());
+        let rows = sibling_rows(&set, self.wall());
         rows.iter().filter(|row| row.is_visible(self.wall())).map(cells).collect()
     }
 }

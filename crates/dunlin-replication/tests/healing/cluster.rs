@@ -18,7 +18,7 @@ use dunlin_ring::{Layout, LayoutStamp, Member, VnodeCount};
 use dunlin_testkit::fs::MemFs;
 pub use dunlin_testkit::{InstantRuntime, MemoryStore, run};
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
-use dunlin_types::host::{Actor, ClusterId, Generation};
+use dunlin_types::ids::{Actor, ClusterId, Generation};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::{Replication, Schema};

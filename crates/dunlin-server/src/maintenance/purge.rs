@@ -12,7 +12,6 @@ use super::paxos_purge::PaxosPurgeLimits;
 use dunlin_cluster::{LostRanges, Membership, system_file};
 use dunlin_replication::repair::Repairer;
 use dunlin_replication::repair::repaired_at::{RepairRecords, RepairTimes, VnodeRepairRecord};
-use dunlin_replication::repair::summary::Trimming;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::unfinished_registers::UnfinishedRegisters;
 use dunlin_replication::view::{OwnedVnode, View};
@@ -259,8 +258,6 @@ impl TombstonePurger {
             );
             return;
         };
-        let trimming = Trimming::of(&self.membership.views().peek(), table);
-        let rule = if trimming.enabled { rule.with_trimming(trimming.kind) } else { rule };
         // Errors are ignored: a table that was dropped in the meantime needs no rule.
         let _ = self.store.engine().set_purge_rule(table, rule);
     }

@@ -5,11 +5,10 @@ use super::{RunningNode, SimCluster, inspect};
 use crate::workload::unpadded;
 use bytes::Bytes;
 use dunlin_check::oracle::{Rule, Violation};
-use dunlin_replication::repair::summary::Trimming;
 use dunlin_ring::StagedChange;
-use dunlin_types::raw_record::RecordView;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
-use dunlin_types::trim::trim_expired;
+use dunlin_types::record::raw::RecordView;
+use dunlin_types::record::trim::trim_expired;
 use dunlin_types::{HostId as NodeId, Key, KeyRef, Micros, Record, RecordValue, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -310,7 +309,7 @@ async fn equal_records(
             };
             let bytes = record.as_ref().map(Record::to_bytes).unwrap_or_default();
             // Replicas trim expired cells and siblings at different times.
-            let trimmed = trim_expired(&bytes, Trimming::of(&view, id).kind, Micros(purge_before));
+            let trimmed = trim_expired(&bytes, Micros(purge_before));
             let bytes = trimmed.ok().and_then(|trimmed| trimmed.record).unwrap_or(bytes);
             match &mut first {
                 Some((_, _, their_bytes)) if *their_bytes == bytes => {}
@@ -362,7 +361,7 @@ fn show(record: Option<&Record>) -> String {
             let values = set.values().iter().map(|(dot, value)| (dot, show_value(value)));
             format!("{:?} seen {:?}", values.collect::<Vec<_>>(), set.seen())
         }
-        Some(Record::Latest(latest)) => format!("{} of {}", show_value(&latest.value), latest.host),
+        Some(Record::Latest(latest)) => format!("{} of {:?}", show_value(&latest.value), latest.origin),
         Some(record @ (Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_))) => {
             format!("{record:?}")
         }

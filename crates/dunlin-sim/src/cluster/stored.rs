@@ -3,7 +3,8 @@
 use dunlin_replication::replica::store::StoreError;
 use dunlin_server::Node;
 use dunlin_storage::{Engine, ReadMode};
-use dunlin_types::partition::{RangeTombstones, key};
+use dunlin_types::partition::key;
+use dunlin_types::record::RangeTombstones;
 use dunlin_types::{Hlc, Key, TableId, Token, TokenRange};
 use std::collections::BTreeSet;
 

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::message::{MergeReason, ReplicaRequest, ReplicaResponse};
 use dunlin_testkit::executor::WALL_START_MICROS;
-use dunlin_types::partition::{Bundle, Cut};
+use dunlin_types::partition::Cut;
+use dunlin_types::record::Bundle;
 use dunlin_types::{Micros, Record, RecordBytes};
 
 /// Alters a request before it is sent.

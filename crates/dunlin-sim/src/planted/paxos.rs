@@ -5,7 +5,8 @@ use dunlin_replication::message::paxos::{PaxosAction, PaxosRequest, PaxosRespons
 use dunlin_replication::message::repair::RepairRequest;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_server::Node;
-use dunlin_types::paxos::{PartitionChanges, PaxosRecord, PaxosScope, register_key};
+use dunlin_types::paxos::{PaxosScope, register_key};
+use dunlin_types::record::{PartitionChanges, PaxosRecord};
 use std::time::Duration;
 
 /// Delay after which [`Bug::ChangeAppliedAfterPurge`] sends a proposal again.

@@ -13,7 +13,7 @@ use dunlin_replication::message::{
 use dunlin_replication::replica::Replica;
 use dunlin_server::Node;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
-use dunlin_types::fold::FoldRule;
+use dunlin_types::record::fold::FoldRule;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Consistency, Context, Durability, Record, RecordBytes};
 use futures::FutureExt;

@@ -1,8 +1,8 @@
 //! Purge rule: decides which tombstones and expired values a compaction may drop.
 
 use bytes::Bytes;
-use dunlin_types::raw_record::RecordView;
-use dunlin_types::trim::{ValueKind, trim_expired};
+use dunlin_types::record::raw::RecordView;
+use dunlin_types::record::trim::trim_expired;
 use dunlin_types::{Micros, Token, TokenRange};
 
 /// Per token range of a table, the time (purge horizon) before which tombstones and expired values may be
@@ -19,9 +19,6 @@ pub struct PurgeRule {
     /// For each token range, the time before which its tombstones may be purged. The ranges are sorted and
     /// disjoint.
     horizons: Vec<(TokenRange, Micros)>,
-    /// Kind of the table's values (rows or plain bytes); set only if expired cells and siblings are also
-    /// removed from records that are still live.
-    trims: Option<ValueKind>,
 }
 
 impl PurgeRule {
@@ -32,22 +29,14 @@ impl PurgeRule {
         let mut horizons: Vec<_> = ranges.into_iter().collect();
         horizons.sort_unstable_by_key(|(range, _)| range.first);
         let disjoint = horizons.windows(2).all(|pair| pair[0].0.last < pair[1].0.first);
-        (disjoint && horizons.iter().all(|(range, _)| range.first <= range.last)).then_some(PurgeRule {
-            now,
-            horizons,
-            trims: None,
-        })
+        (disjoint && horizons.iter().all(|(range, _)| range.first <= range.last))
+            .then_some(PurgeRule { now, horizons })
     }
 
-    /// Makes compaction also replace cells and siblings that expired before the purge horizon with tombstones
-    /// ([`dunlin_types::trim`]). `kind` is the kind of the table's values.
-    pub fn with_trimming(self, kind: ValueKind) -> PurgeRule {
-        PurgeRule { trims: Some(kind), ..self }
-    }
-
-    /// Returns the record without its expired data; `None` if it stays as it is.
+    /// Returns the record [without the data](dunlin_types::record::trim) that expired before the horizon; `None` if
+    /// it stays as it is.
     pub(crate) fn trim(&self, token: Token, record: &[u8]) -> Option<Bytes> {
-        trim_expired(record, self.trims?, self.horizon(token)?.min(self.now)).ok()?.record
+        trim_expired(record, self.horizon(token)?.min(self.now)).ok()?.record
     }
 
     /// Returns the time at which the rule was made.

@@ -24,7 +24,7 @@ use crate::range_filter::RangeFilter;
 use crate::read_mode::ReadMode;
 use crate::sstable::{FilterHash, SsTable};
 use bytes::Bytes;
-use dunlin_types::raw_record::RecordView;
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::{Record, Token};
 
 /// Compaction filter decision for one entry.

@@ -7,8 +7,8 @@ use crate::memtable::TokenEntries;
 use crate::read_mode::ReadMode;
 use crate::sstable::SsTable;
 use bytes::Bytes;
-use dunlin_types::paxos::PaxosView;
-use dunlin_types::raw_record::RecordView;
+use dunlin_types::record::PaxosView;
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::{Hlc, Record, Token};
 
 /// Name used in place of a file path in errors about memtable data.
@@ -60,7 +60,7 @@ impl MergedRecord {
         key: &[u8],
         mode: ReadMode,
     ) -> Result<(), EngineError> {
-        // An older row may have cells or a tombstone that a plain value does not replace.
+        // An older row may have cells or a tombstone that a single cell does not replace.
         if sstable.statistics().lww_rows == 0 && self.is_newer_than(sstable.statistics().written_max) {
             return Ok(());
         }
@@ -71,18 +71,17 @@ impl MergedRecord {
         self.merged.map(Bytes::from).or(self.first)
     }
 
-    /// Returns whether the current record is so new that an SSTable without rows, whose maximum timestamp is
-    /// `written_max`, cannot change it.
+    /// Returns whether the current record is so new that an SSTable of single cells, whose maximum timestamp
+    /// is `written_max`, cannot change it.
     fn is_newer_than(&self, written_max: Hlc) -> bool {
         match self.current() {
-            Some(record @ [Record::LATEST, ..]) => {
-                RecordView::parse(record).is_ok_and(|view| view.written_max > written_max)
-            }
+            Some(record @ [Record::LATEST, ..]) => RecordView::parse(record)
+                .is_ok_and(|view| view.is_single_cell && view.written_max > written_max),
             // No ballot in a state exceeds its timestamp. A higher promise alone would not replace a proposal.
             Some(record @ [Record::PAXOS, ..]) => {
                 PaxosView::parse(record).is_ok_and(|view| view.state.accepted.ballot.round > written_max.0)
             }
-            // Older versions of a row or a sibling set can still contribute to the merge.
+            // Older versions of a sibling set can still contribute to the merge.
             _ => false,
         }
     }

@@ -70,7 +70,7 @@ use crate::sstable::SstShared;
 use arc_swap::ArcSwap;
 use checkpoints::CheckpointRecovery;
 use counters::EngineCounters;
-use dunlin_types::raw_record::RecordView;
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::striped::Padded;
 use dunlin_types::{Micros, TableId};
 use jobs::BackgroundJobs;

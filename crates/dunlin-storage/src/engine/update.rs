@@ -7,7 +7,8 @@ use crate::LogPosition;
 use crate::entry::decode;
 use crate::error::EngineError;
 use crate::read_mode::ReadMode;
-use dunlin_types::{Durability, KeyAddress, KeyRef, Record, TableId, Token, raw_record};
+use dunlin_types::record::raw;
+use dunlin_types::{Durability, KeyAddress, KeyRef, Record, TableId, Token};
 use parking_lot::MutexGuard;
 use std::sync::Arc;
 
@@ -84,7 +85,7 @@ impl LockedToken<'_> {
         durability: Durability,
     ) -> Result<LogPosition, EngineError> {
         // Validate before logging: a logged record that cannot be merged closes the log permanently.
-        raw_record::check(record).map_err(|e| EngineError::Malformed { what: e.what, offset: e.offset })?;
+        raw::check(record).map_err(|e| EngineError::Malformed { what: e.what, offset: e.offset })?;
         self.engine.merge_locked(
             &mut self.pinned,
             KeyRef { table, token: self.token, key },

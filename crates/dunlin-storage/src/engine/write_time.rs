@@ -8,7 +8,7 @@ use crate::members::{is_prefix, split_member};
 use crate::memtable::TokenEntries;
 use crate::read_mode::ReadMode;
 use crate::sstable::{FilterHash, SsTable};
-use dunlin_types::raw_record::RecordView;
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::{Hlc, KeyRef, Token};
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@
 
 use super::operands::OperandRow;
 use crate::LogPosition;
-use dunlin_types::raw_record::RecordView;
+use dunlin_types::record::raw::RecordView;
 use parking_lot::Mutex;
 
 /// Size of an arena's first chunk. Each further chunk doubles in size.

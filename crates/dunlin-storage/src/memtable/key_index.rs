@@ -10,7 +10,7 @@
 use super::arena::{Arena, ArenaAddress};
 use crate::members::is_row;
 use dunlin_types::Hlc;
-use dunlin_types::raw_record::RecordView;
+use dunlin_types::record::raw::RecordView;
 use smallvec::SmallVec;
 
 /// Maximum number of entries in a leaf.

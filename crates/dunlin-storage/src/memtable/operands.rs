@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use dunlin_types::codec::{ByteReader, put_bytes};
-use dunlin_types::raw_record::{LwwView, RecordView};
-use dunlin_types::row::merge_rows;
+use dunlin_types::record::LwwRecord;
+use dunlin_types::record::raw::{RecordView, latest_value};
 use dunlin_types::{Hlc, Record};
 use std::ops::RangeInclusive;
 use std::sync::OnceLock;
@@ -66,12 +66,13 @@ impl OperandRow {
     }
 
     fn merge(&self) -> Bytes {
-        let as_row = |record| LwwView::parse(record).ok()?.filter(|view| view.is_row).map(|view| view.value);
         let records = || std::iter::once(&self.base[..]).chain(self.operands());
-        let rows = merge_rows(records().filter_map(as_row)).ok().map(Record::Latest);
-        // Plain values, and all records if a row is corrupt, are merged in pairs.
+        let rows = LwwRecord::merge_all(records().filter_map(|record| latest_value(record).ok()?))
+            .ok()
+            .map(Record::Latest);
+        // Records of another kind, and all records if a row is corrupt, are merged in pairs.
         let is_corrupt = rows.is_none();
-        let others = records().filter(|record| is_corrupt || record.first() != Some(&Record::ROW));
+        let others = records().filter(|record| is_corrupt || record.first() != Some(&Record::LATEST));
         let merged = others.flat_map(Record::decode_slice).chain(rows).reduce(|mut all, next| {
             all.merge(&next);
             all

@@ -6,7 +6,7 @@ use super::operands::OperandRow;
 use super::token_cursor::{TokenEntries, TokenKeys};
 use crate::error::EngineError;
 use dunlin_types::codec::DecodeError;
-use dunlin_types::raw_record::{JoinResult, RecordView, join};
+use dunlin_types::record::raw::{JoinResult, RecordView, join};
 use dunlin_types::{Record, Token};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -136,7 +136,7 @@ fn needs_operands(stored: &[u8], record: &[u8]) -> bool {
     let has_elements = |record| RecordView::parse(record).is_ok_and(|view| view.has_elements);
     // A record of similar size costs no more to merge than to write.
     stored.len() >= OPERANDS_FROM_BYTES.max(2 * record.len())
-        && stored[0] == Record::ROW
+        && stored[0] == Record::LATEST
         && (has_elements(record) || has_elements(stored))
 }
 

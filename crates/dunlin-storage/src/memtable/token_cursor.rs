@@ -7,7 +7,7 @@ use crate::LogPosition;
 use crate::cursor::{ANY_TIME, Cursor, Direction};
 use crate::error::EngineError;
 use dunlin_types::codec::DecodeError;
-use dunlin_types::raw_record::RecordView;
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::{Hlc, Record, Token};
 use std::ops::RangeInclusive;
 
@@ -203,7 +203,7 @@ impl Cursor for TokenCursor<'_> {
     }
 
     fn kind(&self) -> Option<u8> {
-        self.operand_row.map_or(self.record.first().copied(), |_| Some(Record::ROW))
+        self.operand_row.map_or(self.record.first().copied(), |_| Some(Record::LATEST))
     }
 
     fn position(&self) -> LogPosition {

@@ -7,7 +7,7 @@ use crate::LogPosition;
 use crate::error::EngineError;
 use crate::fs::FsFile;
 use crate::read_mode::ReadMode;
-use dunlin_types::raw_record::RecordView;
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::{Hlc, Token};
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@ use crate::checksum::{u32_at, u64_at};
 use crate::error::EngineError;
 use crate::members::split_member;
 use dunlin_types::partition::key::STATICS;
-use dunlin_types::raw_record::RecordView;
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::{Hlc, Micros, Record, Token};
 
 /// Statistics of an SSTable's entries. For an empty set, a minimum time is the highest value and a maximum
@@ -38,8 +38,8 @@ pub(crate) struct SstStatistics {
     pub(crate) range_tombstones: u64,
     /// Number of keys that have the form of a static row's. If it is zero, slices need not look for any.
     pub(crate) static_rows: u64,
-    /// Number of last-write-wins rows. If it is zero, a later plain value replaces any record in the SSTable.
-    /// Zero before version 4, when no table had both.
+    /// Number of last-write-wins rows that are not [a single cell](RecordView::is_single_cell). If it is zero, a later
+    /// single cell replaces any record in the SSTable.
     pub(crate) lww_rows: u64,
     /// Size of the largest last-write-wins row with elements, in bytes.
     pub(crate) collection_bytes_max: u64,
@@ -130,7 +130,7 @@ impl SstStatistics {
         }
         self.range_tombstones += u64::from(Record::is_range_tombstones(record));
         self.static_rows += u64::from(matches!(split_member(key), Some((_, [STATICS]))));
-        self.lww_rows += u64::from(record.first() == Some(&Record::ROW));
+        self.lww_rows += u64::from(record.first() == Some(&Record::LATEST) && !view.is_single_cell);
         if view.has_elements {
             self.collection_bytes_max = self.collection_bytes_max.max(record.len() as u64);
         }

@@ -2,9 +2,8 @@
 
 use crate::support::{EngineDriver, EngineTestRng, TABLES, all, key, latest, tiny};
 use dunlin_storage::{MaintenanceLane, PurgeRule, Strategy};
+use dunlin_types::record::row::Row;
 use dunlin_types::record::{LwwRecord, SiblingSet};
-use dunlin_types::row::Row;
-use dunlin_types::trim::ValueKind;
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, TokenRange,
 };
@@ -56,9 +55,9 @@ fn flush_and_compact(driver: &EngineDriver) -> u64 {
     disk_bytes(driver)
 }
 
-fn allow_purge(driver: &EngineDriver, kind: ValueKind, before: u64) {
+fn allow_purge(driver: &EngineDriver, before: u64) {
     let rule = PurgeRule::new(Micros(before + 100), [(TokenRange::ALL, Micros(before))]).expect("one range");
-    driver.engine().set_purge_rule(TABLES[0], rule.with_trimming(kind)).expect("the table");
+    driver.engine().set_purge_rule(TABLES[0], rule).expect("the table");
 }
 
 fn idle(driver: &EngineDriver) {
@@ -87,7 +86,7 @@ fn deleted_rows_are_freed_immediately_and_tombstones_after_horizon() {
             idle(&driver);
             assert!(disk_bytes(&driver) < full / 5, "{strategy:?}, flushed: {flushed}");
             assert_eq!(all(driver.engine()), tombstones, "no tombstone may be purged without a rule");
-            allow_purge(&driver, ValueKind::Plain, 21);
+            allow_purge(&driver, 21);
             idle(&driver);
             assert_eq!((disk_bytes(&driver), all(driver.engine()).len()), (0, 0), "{strategy:?}");
         }
@@ -110,10 +109,10 @@ fn expired_cells_of_live_rows_are_freed() {
         };
         write_all(&driver, |n| row(value(11, Some(50), large(n))));
         let full = flush_and_compact(&driver);
-        allow_purge(&driver, ValueKind::Row, 50);
+        allow_purge(&driver, 50);
         idle(&driver);
         assert_eq!(disk_bytes(&driver), full, "not expired before the horizon");
-        allow_purge(&driver, ValueKind::Row, 51);
+        allow_purge(&driver, 51);
         idle(&driver);
         assert!(disk_bytes(&driver) < full / 5, "{strategy:?}, siblings: {in_siblings}");
         let expected = row(value(11, None, None));
@@ -130,7 +129,7 @@ fn deleted_cells_are_freed() {
         let full = flush_and_compact(&driver);
         write_all(&driver, |_| cell(2, value(12, None, None)));
         let rows = all(driver.engine());
-        allow_purge(&driver, ValueKind::Row, 100);
+        allow_purge(&driver, 100);
         idle(&driver);
         assert!(disk_bytes(&driver) < full / 5, "{strategy:?}");
         assert_eq!(all(driver.engine()), rows);
@@ -145,7 +144,7 @@ fn expired_value_is_freed_without_resurrecting_overwritten_value() {
         flush_and_compact(&driver);
         write_all(&driver, |n| latest(value(20, Some(30), large(n))));
         driver.engine().flush(None).expect("flush");
-        allow_purge(&driver, ValueKind::Plain, 100);
+        allow_purge(&driver, 100);
         for _ in 0..500 {
             if driver.engine().maintenance(MaintenanceLane::Any).expect("maintenance").worked {
                 assert!(all(driver.engine()).values().all(|record| record.visible(Micros(1_000)).is_empty()));

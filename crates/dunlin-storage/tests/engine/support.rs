@@ -5,7 +5,7 @@ use dunlin_storage::{
     PurgeRule, ReadMode, Strategy, TableOptions,
 };
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::raw_record::RecordView;
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::schema::Compression;
 use dunlin_types::{

@@ -6,8 +6,8 @@ use crate::support::{
 use dunlin_storage::fs::{Fs, OsFs};
 use dunlin_storage::{CompactionOptions, Engine, EngineError, EngineOptions, MaintenanceLane, OpenError};
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::record::{LwwRecord, SiblingSet};
-use dunlin_types::row::Row;
+use dunlin_types::record::row::Row;
+use dunlin_types::record::{LwwRecord, Origin, SiblingSet};
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, TableId,
 };
@@ -113,19 +113,19 @@ fn written_since_skips_older_sstables() {
 }
 
 #[test]
-fn plain_value_does_not_hide_the_other_cells_of_a_flushed_row() {
+fn single_cell_does_not_hide_the_other_cells_of_a_flushed_row() {
     let mut driver = EngineDriver::new(1, tiny());
     driver.start().expect("open");
     let (engine, (token, key)) = (driver.engine(), key(1));
     let at = KeyRef::new(TABLES[0], token, &key);
     let value = |written, data| RecordValue { written: Micros(written), expires: None, data: Some(data) };
     let cells = Row::encode_write([(2, Some("added".into()))].into_iter());
-    let mut row = Record::Latest(LwwRecord::row(HostId::NONE, &value(100, cells)));
-    let plain = latest(value(200, "v".into()));
+    let mut row = Record::Latest(LwwRecord::row(Origin::Client, &value(100, cells)));
+    let single = latest(value(200, "v".into()));
     engine.merge(at, &row, Durability::Synced).expect("write");
     engine.flush(None).expect("flush");
-    engine.merge(at, &plain, Durability::Synced).expect("write");
-    row.merge(&plain);
+    engine.merge(at, &single, Durability::Synced).expect("write");
+    row.merge(&single);
     assert_eq!(engine.get(at).expect("read").map(|found| found.record), Some(row));
 }
 
@@ -209,7 +209,7 @@ fn threads_share_an_engine() {
         for ((table, _, _), record) in &rows {
             match record {
                 Record::Siblings(set) => assert!(*table == TABLES[1] && set.values().len() == 4),
-                Record::Latest(latest) => assert_eq!(latest.host, HostId([3; 16])),
+                Record::Latest(latest) => assert_eq!(latest.origin, HostId([3; 16]).into()),
                 other => panic!("unexpected record: {other:?}"),
             }
         }

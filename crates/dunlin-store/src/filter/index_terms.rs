@@ -7,8 +7,9 @@ use dunlin_storage::TermExtractor;
 use dunlin_types::TableDef;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::partition::key::STATICS;
-use dunlin_types::raw_record::{LwwView, for_each_value};
-use dunlin_types::row::{PLAIN_COLUMN, RawColumn, RawElements, RawRow};
+use dunlin_types::record::RawValue;
+use dunlin_types::record::raw::for_each_value;
+use dunlin_types::record::row::{RawColumn, RawElements, RawRow};
 use dunlin_types::schema::{ColumnId, ColumnKind, IndexDef, IndexId, IndexTarget};
 use std::cell::Cell;
 use std::sync::Arc;
@@ -65,10 +66,10 @@ impl TermExtractor for ColumnTerms {
         }
         let mut term = BUFFER.take();
         // The engine validates records before it stores them. A malformed sibling has no further terms.
-        let _ = for_each_value(record, self.table.value_kind, |view| {
+        let _ = for_each_value(record, |view| {
             if !self.kind.is_key() {
                 let _ = self.cell_terms(view, &mut term, emit);
-            } else if let Some(value) = view.value.data.and_then(|_| self.key_value(prefix, suffix)) {
+            } else if let Some(value) = view.data.and_then(|_| self.key_value(prefix, suffix)) {
                 self.encoder.value_term(&value, &mut term);
                 emit(&term);
             }
@@ -95,15 +96,11 @@ impl ColumnTerms {
 
     fn cell_terms(
         &self,
-        view: LwwView<'_>,
+        view: RawValue<'_>,
         term: &mut Vec<u8>,
         emit: &mut dyn FnMut(&[u8]),
     ) -> Result<(), DecodeError> {
-        if !view.is_row {
-            self.emit_value(view.value.data.filter(|_| self.column == PLAIN_COLUMN), term, emit);
-            return Ok(());
-        }
-        let mut row = RawRow::open(view.value)?;
+        let mut row = RawRow::open(view)?;
         while let Some((column, content)) = row.next_column()?.filter(|(column, _)| *column <= self.column) {
             match content {
                 _ if column < self.column => {}

@@ -12,8 +12,8 @@ use dunlin_types::TableDef;
 use dunlin_types::filter::ValueTest;
 use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::STATICS;
-use dunlin_types::raw_record::{LwwView, only_sibling};
-use dunlin_types::row::{PLAIN_COLUMN, RawColumn, RawRow};
+use dunlin_types::record::raw::{latest_value, only_sibling};
+use dunlin_types::record::row::{RawColumn, RawRow};
 use dunlin_types::schema::ColumnDef;
 
 /// A condition on a column, which has the given position among the columns of its kind.
@@ -122,19 +122,11 @@ impl<'a> ReplicaRowFilter<'a> {
     /// Returns whether a row is live and meets the conditions. A null meets none.
     fn cells_match(&self, mut conditions: &[ResolvedCondition<'_>], record: &[u8]) -> Option<bool> {
         let now = self.filter.now;
-        let view =
-            LwwView::parse(record).ok()?.or_else(|| only_sibling(record, self.table.value_kind).ok()?)?;
-        if !view.value.is_live(now) {
+        let view = latest_value(record).ok()?.or_else(|| only_sibling(record).ok()?)?;
+        if !view.is_live(now) {
             return Some(false);
         }
-        if !view.is_row {
-            return Some(
-                conditions
-                    .iter()
-                    .all(|condition| condition.column.id == PLAIN_COLUMN && condition.holds(view.value.data)),
-            );
-        }
-        let mut row = RawRow::open(view.value).ok()?;
+        let mut row = RawRow::open(view).ok()?;
         if conditions.is_empty() {
             return self.exists(row);
         }
@@ -197,9 +189,9 @@ fn key_matches(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_types::record::LwwRecord;
+    use dunlin_types::record::{LwwRecord, Origin};
     use dunlin_types::schema::{ColumnKind, ColumnType, ConflictMode};
-    use dunlin_types::{HostId, Micros, Record, RecordValue, TableId};
+    use dunlin_types::{Micros, Record, RecordValue, TableId};
 
     fn count_at(table: &TableDef, now: u64) -> ScanFilter {
         let columns_digest = ScanFilter::columns_digest(table);
@@ -210,7 +202,7 @@ mod tests {
     fn rows_expire_by_the_coordinators_clock_and_corrupt_ones_are_returned() {
         let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins);
         let value = RecordValue { written: Micros(1), expires: Some(Micros(10)), data: Some("v".into()) };
-        let record = Record::Latest(LwwRecord::new(HostId::NONE, value)).to_bytes();
+        let record = Record::Latest(LwwRecord::new(Origin::Client, value)).to_bytes();
         let verdict = |now, record: &[u8]| {
             ReplicaRowFilter::new(&table, &count_at(&table, now)).unwrap().verdict(b"k", record)
         };

@@ -60,12 +60,12 @@ impl ReceiptId {
         if let ReceiptId::Server { issued, .. } = self { Some(issued) } else { None }
     }
 
-    pub(super) fn suffix(self) -> [u8; RECEIPT_SUFFIX_BYTES] {
+    pub(crate) fn suffix(self) -> [u8; RECEIPT_SUFFIX_BYTES] {
         let tag = if self.issued().is_some() { SERVER_TAG } else { CLIENT_TAG };
         concat(&[ROW, tag], &self.to_request_id())
     }
 
-    pub(super) fn from_suffix(suffix: &[u8]) -> Option<ReceiptId> {
+    pub(crate) fn from_suffix(suffix: &[u8]) -> Option<ReceiptId> {
         match suffix {
             [ROW, CLIENT_TAG, id @ ..] => id.try_into().ok().map(ReceiptId::Client),
             [ROW, SERVER_TAG, id @ ..] => {

@@ -1,43 +1,79 @@
-//! Last-write-wins records, and the order that decides which write wins.
+//! Last-write-wins records: one row, in which the latest write of each cell wins.
 
-use super::value::RecordValue;
-use crate::host::HostId;
-use crate::time::{Hlc, Micros};
+use super::row::{self, Row};
+use super::value::{Origin, RawValue, RecordValue};
+use crate::codec::DecodeError;
 
-/// The record of a `conflicts = 'last_write_wins'` table. Conflicts are resolved by comparing write time,
-/// then tombstone over value, then host id, then expiry, then value bytes; the largest wins.
+/// The record of a `conflicts = 'last_write_wins'` table. Two versions of a cell are compared by write time, then
+/// tombstone over value, then origin, then expiry, then value bytes; the largest wins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LwwRecord {
-    /// Node that assigned the timestamp, or [`HostId::NONE`] if the client did; breaks timestamp ties. A
-    /// backdated tombstone has its [local deletion time](HostId::from_local_deletion_time) here.
-    pub host: HostId,
-    /// The value or tombstone, with its write time.
+    /// Origin of the latest write.
+    pub origin: Origin,
+    /// The encoded row or a row tombstone, with the time of the latest write.
     pub value: RecordValue,
-    /// Whether the value is a [`Row`](crate::row::Row), in which case replicas are merged cell by cell.
-    pub is_row: bool,
 }
 
 impl LwwRecord {
-    /// Creates a record for a plain (non-row) value written through `host`.
-    pub fn new(host: HostId, value: RecordValue) -> LwwRecord {
-        LwwRecord { host, value, is_row: false }
+    /// Creates the record that inserts `cell` into a key-value table. Without data, it deletes the row.
+    pub fn new(origin: impl Into<Origin>, cell: RecordValue) -> LwwRecord {
+        let value = match cell.data {
+            Some(data) => row::encode_insert(cell.written, cell.expires, &data),
+            None => RecordValue::tombstone(cell.written),
+        };
+        LwwRecord { origin: origin.into(), value }
     }
 
-    pub(super) fn rank(&self) -> impl Ord + '_ {
-        let RecordValue { written, expires, data } = &self.value;
-        rank(*written, self.host, data.as_deref(), *expires)
+    /// Creates the record of an encoded row or a row tombstone, in canonical form unless the row is malformed.
+    pub fn row(origin: impl Into<Origin>, value: &RecordValue) -> LwwRecord {
+        let record = LwwRecord { origin: origin.into(), value: value.clone() };
+        record.to_row().map_or(record, |row| LwwRecord::from_row(&row))
     }
-}
 
-/// Returns the ordering key that decides between two last_write_wins records. At equal timestamps a tombstone
-/// beats every value, regardless of host, so `DELETE USING TIMESTAMP t` deletes data written at `t`.
-/// Between clients' timestamps the host is equal, which leaves Cassandra's rule: a value with a TTL, then the
-/// later expiry, then the greater unsigned bytes.
-pub(crate) fn rank(
-    written: Hlc,
-    host: HostId,
-    data: Option<&[u8]>,
-    expires: Option<Micros>,
-) -> impl Ord + '_ {
-    (written, data.is_none(), host, expires, data)
+    /// Encodes a row canonically. The value expires when the last cell does, and is a tombstone if the row has no
+    /// cells.
+    pub fn from_row(row: &Row) -> LwwRecord {
+        let (origin, value) = row.to_latest();
+        LwwRecord { origin, value }
+    }
+
+    /// Decodes the row.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the payload is not a valid row.
+    pub fn to_row(&self) -> Result<Row, DecodeError> {
+        Row::decode(self.origin, &self.value)
+    }
+
+    /// Borrows the value with its origin.
+    pub fn as_raw(&self) -> RawValue<'_> {
+        RawValue::new(self.origin, &self.value)
+    }
+
+    /// Merges the values of any number of records of one key, and copies each surviving cell once.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a payload is not a valid row.
+    pub fn merge_all<'a>(rows: impl IntoIterator<Item = RawValue<'a>>) -> Result<LwwRecord, DecodeError> {
+        row::merge_encoded(rows).map(|(origin, value)| LwwRecord { origin, value })
+    }
+
+    /// Merges another replica's record into this one.
+    pub(super) fn merge(&mut self, other: &LwwRecord) {
+        // Merging a row with itself must not change it, even if its encoding is not canonical.
+        if self == other || row::overwrites(self.as_raw(), other.as_raw()) {
+            return;
+        }
+        if row::overwrites(other.as_raw(), self.as_raw()) {
+            return self.clone_from(other);
+        }
+        match LwwRecord::merge_all([self.as_raw(), other.as_raw()]) {
+            Ok(merged) => *self = merged,
+            // If either row is corrupt, keep the higher-ranked record.
+            Err(_) if self.as_raw().rank() >= other.as_raw().rank() => {}
+            Err(_) => self.clone_from(other),
+        }
+    }
 }

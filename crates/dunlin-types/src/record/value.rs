@@ -1,23 +1,82 @@
-//! A single written value, with its write time and expiry.
+//! A written value with its write time, expiry and origin, and the order that decides which write wins.
 
 use crate::codec::{ByteReader, DecodeError, put_bytes, put_varint};
+use crate::ids::HostId;
 use crate::time::{Hlc, Micros};
 use bytes::Bytes;
-use smallvec::SmallVec;
-use std::borrow::Borrow;
 
-/// A written value or a tombstone.
+/// Source of a write's timestamp. Between equal timestamps, the greater origin wins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Origin {
+    /// The client chose the timestamp. The order of such writes does not depend on which node coordinated them.
+    Client,
+    /// The client chose a timestamp far in the past for a row or cell tombstone. Holds the *local deletion time*:
+    /// the coordinator's wall clock time, from which `gc_grace_seconds` count.
+    Backdated(Micros),
+    /// This node assigned the timestamp.
+    Node(HostId),
+    /// A new list element whose timestamp, and so its place in the list, is not known yet. It is never stored.
+    Unplaced,
+}
+
+impl Origin {
+    /// Returns the local deletion time; zero unless the origin is [`Origin::Backdated`].
+    #[inline]
+    pub(super) fn local_deletion_time(self) -> Micros {
+        if let Origin::Backdated(time) = self { time } else { Micros(0) }
+    }
+
+    /// Returns the encoding, a number that sorts like the origin. Host ids have 128 random bits, so they do not
+    /// collide with the other variants.
+    #[inline]
+    pub(super) fn to_bytes(self) -> [u8; 16] {
+        match self {
+            Origin::Client => [0; 16],
+            Origin::Backdated(time) => u128::from(time.0).to_be_bytes(),
+            Origin::Node(host) => host.0,
+            Origin::Unplaced => [u8::MAX; 16],
+        }
+    }
+
+    #[inline]
+    pub(super) fn from_bytes(bytes: [u8; 16]) -> Origin {
+        match u128::from_be_bytes(bytes) {
+            0 => Origin::Client,
+            u128::MAX => Origin::Unplaced,
+            number => u64::try_from(number)
+                .map_or(Origin::Node(HostId(bytes)), |time| Origin::Backdated(Micros(time))),
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn read(reader: &mut ByteReader<'_>) -> Result<Origin, DecodeError> {
+        reader.array("origin").map(Origin::from_bytes)
+    }
+}
+
+impl From<HostId> for Origin {
+    fn from(host: HostId) -> Origin {
+        Origin::Node(host)
+    }
+}
+
+/// A written value or a tombstone: of a cell, or of a whole record.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RecordValue {
     /// Write timestamp.
     pub written: Hlc,
     /// Expiry time, from which the value reads as absent.
     pub expires: Option<Micros>,
-    /// Payload; `None` marks a tombstone.
+    /// Payload; `None` marks a tombstone. That of a record is an encoded [row](super::row::Row).
     pub data: Option<Bytes>,
 }
 
 impl RecordValue {
+    /// Creates a tombstone.
+    pub fn tombstone(written: Hlc) -> RecordValue {
+        RecordValue { written, expires: None, data: None }
+    }
+
     /// Returns the payload, or `None` if the value is a tombstone or has expired at `now`.
     pub fn visible(&self, now: Micros) -> Option<&Bytes> {
         match self.expires {
@@ -26,76 +85,81 @@ impl RecordValue {
         }
     }
 
+    /// Returns the size of the payload in bytes; zero for a tombstone.
+    pub fn data_bytes(&self) -> usize {
+        self.data.as_ref().map_or(0, Bytes::len)
+    }
+
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        put_value(out, self.written, self.expires, self.data.as_deref());
+        RawValue::new(Origin::Client, self).encode(out);
     }
 
-    pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<RecordValue, DecodeError> {
-        let (written, expires, data) = read_value(reader, |reader| reader.bytes("value"))?;
-        Ok(RecordValue { written, expires, data })
-    }
-}
-
-/// Values visible to a read. Usually there is exactly one, which is stored inline.
-pub type VisibleValues<V = RecordValue> = SmallVec<[V; 1]>;
-
-/// Appends `value` to the list if it is visible at `now` and no value with equal data is already present.
-pub(crate) fn push_if_visible<V: Borrow<RecordValue>>(visible: &mut VisibleValues<V>, value: V, now: Micros) {
-    let is_new = |data| !visible.iter().any(|other| other.borrow().data.as_ref() == Some(data));
-    if value.borrow().visible(now).is_some_and(is_new) {
-        visible.push(value);
+    pub(super) fn decode(reader: &mut ByteReader<'_>) -> Result<RecordValue, DecodeError> {
+        let RawValue { written, expires, data, .. } = RawValue::read(reader, Origin::Client)?;
+        Ok(RecordValue { written, expires, data: data.map(|data| reader.share(data)) })
     }
 }
 
-/// Appends a value's write time, expiry and payload.
-#[inline]
-pub(crate) fn put_value(out: &mut Vec<u8>, written: Hlc, expires: Option<Micros>, data: Option<&[u8]>) {
-    out.push(u8::from(data.is_some()) | u8::from(expires.is_some()) << 1);
-    put_varint(out, written.0);
-    if let Some(at) = expires {
-        put_varint(out, at.0);
-    }
-    if let Some(data) = data {
-        put_bytes(out, data);
-    }
+/// Borrowed view of a [`RecordValue`], with its origin.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RawValue<'a> {
+    /// Source of the timestamp.
+    pub origin: Origin,
+    /// Write timestamp.
+    pub written: Hlc,
+    /// Expiry time, from which the value reads as absent.
+    pub expires: Option<Micros>,
+    /// Payload; `None` marks a tombstone.
+    pub data: Option<&'a [u8]>,
 }
 
-/// Decodes a value's write time, expiry and payload. The `data` callback decodes the payload, either shared
-/// or borrowed.
-#[inline(always)]
-pub(crate) fn read_value<'a, D>(
-    reader: &mut ByteReader<'a>,
-    data: impl FnOnce(&mut ByteReader<'a>) -> Result<D, DecodeError>,
-) -> Result<(Hlc, Option<Micros>, Option<D>), DecodeError> {
-    let bad = reader.error("value flags");
-    let flags = reader.u8("value flags")?;
-    if flags > 3 {
-        return Err(bad);
+impl<'a> RawValue<'a> {
+    /// Borrows a value.
+    #[inline]
+    pub fn new(origin: Origin, value: &'a RecordValue) -> RawValue<'a> {
+        RawValue { origin, written: value.written, expires: value.expires, data: value.data.as_deref() }
     }
-    let written = Micros(reader.varint("write time")?);
-    let expires = if flags & 2 != 0 { Some(Micros(reader.varint("expiry")?)) } else { None };
-    let data = if flags & 1 != 0 { Some(data(reader)?) } else { None };
-    Ok((written, expires, data))
-}
 
-/// Value of a sibling, either decoded or still encoded.
-pub trait SiblingValue: Clone {
-    /// Returns a measure of the value's size. Two copies of one write differ only if expired data was trimmed
-    /// from one of them ([`crate::trim`]); the smaller copy wins a merge.
-    fn size(&self) -> usize;
-}
-
-impl SiblingValue for RecordValue {
-    fn size(&self) -> usize {
-        self.data.as_ref().map_or(0, |data| data.len() + 1)
+    /// Returns whether the value is neither a tombstone nor expired at `now`.
+    #[inline]
+    pub fn is_live(&self, now: Micros) -> bool {
+        self.data.is_some() && self.expires.is_none_or(|at| at > now)
     }
-}
 
-/// Kind of value that a table stores. A siblings record does not encode this, so the caller must supply it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
-pub enum ValueKind {
-    /// Each value is the bytes of the table's single value column.
-    Plain,
-    /// Each value is an encoded [`Row`](crate::row::Row) with one cell per column.
-    Row,
+    /// Returns the key by which the greater of two versions of a cell wins a merge.
+    ///
+    /// At equal timestamps a tombstone beats every value, regardless of origin, so `DELETE USING TIMESTAMP t`
+    /// deletes data written at `t`. Between clients' timestamps the origin is equal, which leaves Cassandra's rule:
+    /// a value with a TTL, then the later expiry, then the greater unsigned bytes.
+    #[inline]
+    pub(super) fn rank(self) -> impl Ord + 'a {
+        (self.written, self.data.is_none(), self.origin, self.expires, self.data)
+    }
+
+    /// Appends the write time, expiry and payload.
+    #[inline]
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
+        out.push(u8::from(self.data.is_some()) | u8::from(self.expires.is_some()) << 1);
+        put_varint(out, self.written.0);
+        if let Some(at) = self.expires {
+            put_varint(out, at.0);
+        }
+        if let Some(data) = self.data {
+            put_bytes(out, data);
+        }
+    }
+
+    /// Reverses [`RawValue::encode`].
+    #[inline(always)]
+    pub(super) fn read(reader: &mut ByteReader<'a>, origin: Origin) -> Result<RawValue<'a>, DecodeError> {
+        let bad = reader.error("value flags");
+        let flags = reader.u8("value flags")?;
+        if flags > 3 {
+            return Err(bad);
+        }
+        let written = Micros(reader.varint("write time")?);
+        let expires = if flags & 2 != 0 { Some(Micros(reader.varint("expiry")?)) } else { None };
+        let data = if flags & 1 != 0 { Some(reader.slice("value")?) } else { None };
+        Ok(RawValue { origin, written, expires, data })
+    }
 }

@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 /// column that is dropped and added again is empty.
 pub type ColumnId = u16;
 
+/// Column id of the row marker, a cell that keeps a row alive when it has no other cells. `INSERT` writes it;
+/// `UPDATE` does not.
+pub const MARKER: ColumnId = 0;
+
 /// Maximum number of columns in a table, including the primary key.
 pub const COLUMNS_MAX: usize = 4096;
 

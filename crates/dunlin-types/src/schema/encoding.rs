@@ -9,9 +9,8 @@ use super::column_type::ColumnType;
 use super::index::IndexDef;
 use super::options::{Compaction, Compression, ConflictMode, KeptOption};
 use super::table::TableDef;
-use super::table_id::TableId;
+use crate::ids::TableId;
 use crate::time::Micros;
-use crate::trim::ValueKind;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use std::collections::BTreeMap;
 
@@ -80,10 +79,10 @@ impl LegacyTable {
     fn of(def: &TableDef) -> Option<LegacyTable> {
         let [key] = def.primary_key() else { return None };
         let mut values = def.value_columns().map(ValueColumn::of).collect::<Option<Vec<_>>>()?;
-        let (value, row) = match def.value_kind {
-            ValueKind::Plain => (values.pop()?, None),
-            ValueKind::Row if values.len() > LEGACY_VALUE_COLUMNS_MAX => return None,
-            ValueKind::Row => {
+        let (value, row) = match values.len() {
+            1 => (values.pop()?, None),
+            _ if values.len() > LEGACY_VALUE_COLUMNS_MAX => return None,
+            _ => {
                 (ValueColumn { name: String::new(), value_type: ValueType::Blob }, Some(values))
             }
         };
@@ -115,7 +114,6 @@ impl LegacyTable {
         let key = (&self.key_column, self.key_type.column_type(), ColumnKind::PartitionKey);
         let columns = Columns::new(values.chain([key]))?;
         Ok(TableDef {
-            value_kind: if self.row.is_some() { ValueKind::Row } else { ValueKind::Plain },
             default_time_to_live_s: self.default_time_to_live_s,
             gc_grace_s: self.gc_grace_s,
             compression: self.compression,
@@ -134,7 +132,6 @@ struct CurrentTable {
     keyspace: String,
     name: String,
     columns: Columns,
-    value_kind: ValueKind,
     conflicts: ConflictMode,
     default_time_to_live_s: u32,
     gc_grace_s: u32,

@@ -1,16 +1,14 @@
 //! Table definitions.
 
-use super::column::{ColumnDef, ColumnId, ColumnKind, Columns, SortOrder};
+use super::column::{ColumnDef, ColumnId, ColumnKind, Columns, MARKER, SortOrder};
 use super::column_type::ColumnType;
 use super::index::IndexDef;
 use super::options::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption, merge_option};
-use super::table_id::TableId;
+use crate::ids::TableId;
 use crate::key::{Key, KeyLengthError};
 use crate::limits::TYPE_SIZE_MAX;
 use crate::partition::key;
-use crate::row::MARKER;
 use crate::time::Micros;
-use crate::trim::ValueKind;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -31,10 +29,6 @@ pub struct TableDef {
     pub name: String,
     /// The table's columns.
     pub columns: Columns,
-    /// [`ValueKind::Plain`] if the table was created with no clustering columns and one regular column,
-    /// which has a single cell. Such a table may store the row marker and cell 1 as a plain value. Never
-    /// changes.
-    pub value_kind: ValueKind,
     /// Policy for resolving concurrent writes.
     pub conflicts: ConflictMode,
     /// Default TTL in seconds for writes that specify none; 0 means no expiry.
@@ -68,14 +62,11 @@ impl TableDef {
         columns: Columns,
         conflicts: ConflictMode,
     ) -> TableDef {
-        let is_plain =
-            columns.clustering().is_empty() && matches!(columns.regulars(), [only] if !only.is_multi_cell);
         TableDef {
             id,
             keyspace: keyspace.to_owned(),
             name: name.to_owned(),
             columns,
-            value_kind: if is_plain { ValueKind::Plain } else { ValueKind::Row },
             conflicts,
             default_time_to_live_s: 0,
             gc_grace_s: GC_GRACE_DEFAULT_S,
@@ -113,7 +104,6 @@ impl TableDef {
         .expect("these columns are valid");
         let name = format!("{}{PAXOS_TABLE_SUFFIX}", self.name);
         Some(TableDef {
-            value_kind: ValueKind::Plain,
             gc_grace_s: 0,
             ..TableDef::new(self.id.paxos(), &self.keyspace, &name, columns, ConflictMode::LastWriteWins)
         })

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use dunlin_types::mutation::{ElementChange, ElementOperation};
-use dunlin_types::record::{LwwRecord, SiblingSet};
-use dunlin_types::row::{Row, sibling_rows};
-use dunlin_types::trim::{ValueKind, trim_expired};
+use dunlin_types::record::row::{Row, sibling_rows};
+use dunlin_types::record::trim::trim_expired;
+use dunlin_types::record::{LwwRecord, Origin, SiblingSet};
 use dunlin_types::{Actor, Generation, HostId, Micros, Record, RecordBytes, RecordValue};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
@@ -24,12 +24,12 @@ fn add(element: u16) -> ElementChange {
 
 fn write(host: u8, at: u64, expires: Option<u64>, elements: &[ElementChange]) -> LwwRecord {
     let mut row = Row::default();
-    row.add_elements(HostId([host; 16]), Micros(at), expires.map(Micros), elements);
-    LwwRecord { is_row: true, ..row.to_record() }
+    row.add_elements(HostId([host; 16]).into(), Micros(at), expires.map(Micros), elements);
+    LwwRecord::from_row(&row)
 }
 
 fn live(row: &Row) -> BTreeSet<u16> {
-    let cells = row.cells().iter().filter(|cell| cell.latest.value.data.is_some());
+    let cells = row.cells().iter().filter(|cell| cell.value.data.is_some());
     cells.map(|cell| u16::from_be_bytes(cell.path[..].try_into().unwrap())).collect()
 }
 
@@ -45,7 +45,7 @@ fn record() -> impl Strategy<Value = LwwRecord> {
         .prop_map(|(at, data)| change(at, data.map(|byte| vec![byte].into())));
     let element = (1u16..3, prop_oneof![1 => Just(CLEAR), 5 => element])
         .prop_map(|(column, change)| ElementChange { column, ..change });
-    let one = (0u8..4, 0u64..7, prop::option::of(8u64..12), prop::collection::vec(element, 0..6));
+    let one = (1u8..5, 0u64..7, prop::option::of(8u64..12), prop::collection::vec(element, 0..6));
     let one = one.prop_map(|(host, at, expires, elements)| match elements.is_empty() {
         true => LwwRecord::row(
             HostId([host; 16]),
@@ -53,7 +53,8 @@ fn record() -> impl Strategy<Value = LwwRecord> {
         ),
         false => write(host, at, expires, &elements),
     });
-    prop::collection::vec(one, 1..5).prop_map(|writes| LwwRecord::merge_as_rows(writes.iter()).unwrap())
+    prop::collection::vec(one, 1..5)
+        .prop_map(|writes| LwwRecord::merge_all(writes.iter().map(LwwRecord::as_raw)).unwrap())
 }
 
 fn encoded() -> impl Strategy<Value = RecordBytes> {
@@ -62,8 +63,8 @@ fn encoded() -> impl Strategy<Value = RecordBytes> {
 
 /// Writes to the replica `host` of a `siblings` table, superseding all that it has.
 fn upsert(set: &mut SiblingSet, host: u8, at: u64, elements: &[ElementChange]) {
-    let (host, written) = (HostId([host; 16]), Micros(at));
-    let sent = Row::from_writes([(&[][..], elements, None)].into_iter()).to_value(Micros(0), HostId::NONE);
+    let (host, written) = (HostId([host + 1; 16]), Micros(at));
+    let sent = Row::from_writes([(&[][..], elements, None)].into_iter()).to_value(Micros(0), Origin::Client);
     let mut row = Row::decode(host, &RecordValue { written, ..sent }).unwrap();
     row.inherit(combined(set), host, true, |_| true);
     set.write(
@@ -75,7 +76,7 @@ fn upsert(set: &mut SiblingSet, host: u8, at: u64, elements: &[ElementChange]) {
 }
 
 fn combined(set: &SiblingSet) -> Row {
-    Row::combine(sibling_rows(set, ValueKind::Row, Micros(0)), Micros(0))
+    Row::combine(sibling_rows(set, Micros(0)), Micros(0))
 }
 
 proptest! {
@@ -91,12 +92,12 @@ proptest! {
     fn encoded_rows_merge_like_decoded_ones(a in record(), b in record()) {
         let mut row = a.to_row().unwrap();
         row.merge(b.to_row().unwrap());
-        prop_assert_eq!(LwwRecord::merge_as_rows([&a, &b].into_iter()).unwrap().to_row().unwrap(), row);
+        prop_assert_eq!(LwwRecord::merge_all([&a, &b].into_iter().map(LwwRecord::as_raw)).unwrap().to_row().unwrap(), row);
     }
 
     #[test]
     fn trimmed_row_wins_a_merge(a in encoded()) {
-        if let Some(trimmed) = trim_expired(a.as_slice(), ValueKind::Row, Micros(10)).unwrap().record.map(RecordBytes::new) {
+        if let Some(trimmed) = trim_expired(a.as_slice(), Micros(10)).unwrap().record.map(RecordBytes::new) {
             prop_assert_eq!(joined(&a, &trimmed), trimmed);
         }
     }
@@ -148,7 +149,10 @@ fn overwrite_deletes_only_earlier_elements_of_its_column() {
         write(1, 5, None, &[add(2)]),
         write(2, 5, None, &[CLEAR, add(3)]),
     ];
-    assert_eq!(live(&LwwRecord::merge_as_rows(writes.iter()).unwrap().to_row().unwrap()), [2, 3, 9].into());
+    assert_eq!(
+        live(&LwwRecord::merge_all(writes.iter().map(LwwRecord::as_raw)).unwrap().to_row().unwrap()),
+        [2, 3, 9].into()
+    );
     assert_eq!(live(&write(1, 0, None, &[CLEAR, add(1)]).to_row().unwrap()), [1].into());
 }
 
@@ -179,7 +183,10 @@ fn elements_store_time_differences_and_each_host_once() {
         &[96, 2, 0, 3, 4, 1],
         &[97, 2, 0, 4, 3, 6, 0],
     ];
-    assert_eq!(LwwRecord::merge_as_rows(writes.iter()).unwrap().value.data.unwrap(), expected.concat());
+    assert_eq!(
+        LwwRecord::merge_all(writes.iter().map(LwwRecord::as_raw)).unwrap().value.data.unwrap(),
+        expected.concat()
+    );
 }
 
 #[test]

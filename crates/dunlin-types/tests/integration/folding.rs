@@ -1,10 +1,10 @@
 //! Tests of the folding of collections.
 
 use bytes::Bytes;
-use dunlin_types::fold::{FoldRule, fold_new_sibling};
-use dunlin_types::raw_record::{Shadowed, shadow};
-use dunlin_types::record::{LwwRecord, SiblingSet, ValueKind};
-use dunlin_types::row::{Row, RowCell};
+use dunlin_types::record::fold::{FoldRule, fold_new_sibling};
+use dunlin_types::record::raw::{Shadowed, shadow};
+use dunlin_types::record::row::{Row, RowCell};
+use dunlin_types::record::{LwwRecord, Origin, SiblingSet};
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::{
     Actor, Context, Generation, HostId, Micros, Record, RecordBytes, RecordValue, TableDef, TableId,
@@ -20,16 +20,15 @@ fn at(time: u64) -> Micros {
 
 fn cell(path: &[u8], time: u64, is_live: bool) -> RowCell {
     let value = RecordValue { written: at(time), expires: None, data: is_live.then(Bytes::new) };
-    RowCell { column: 1, path: Bytes::copy_from_slice(path), latest: LwwRecord::new(HOST, value) }
+    RowCell { column: 1, path: Bytes::copy_from_slice(path), origin: HOST.into(), value }
 }
 
 fn record(cells: impl IntoIterator<Item = RowCell>) -> Record {
-    Record::Latest(LwwRecord { is_row: true, ..Row::from_iter(cells).to_record() })
+    Record::Latest(LwwRecord::from_row(&Row::from_iter(cells)))
 }
 
 fn fold(record: &Record, before: u64) -> Record {
-    let mut table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins);
-    table.value_kind = ValueKind::Row;
+    let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins);
     let rule = FoldRule { table: &table, before: at(before), elements_min: 1, retention_us: 100 };
     rule.fold(record).unwrap_or_else(|| record.clone())
 }
@@ -53,7 +52,7 @@ fn live(record: &Record, now: u64) -> Vec<RowCell> {
         .unwrap()
         .cells()
         .iter()
-        .filter(|cell| cell.latest.value.visible(at(now)).is_some())
+        .filter(|cell| cell.value.visible(at(now)).is_some())
         .cloned()
         .collect()
 }
@@ -64,11 +63,11 @@ fn write() -> impl Strategy<Value = Record> {
     prop_oneof![
         20 => element.prop_map(|(column, path, time, is_live, ttl)| {
             let mut cell = RowCell { column, ..cell(&path, time, is_live) };
-            cell.latest.value.expires = ttl.filter(|_| is_live).map(|ttl| at(time + ttl));
+            cell.value.expires = ttl.filter(|_| is_live).map(|ttl| at(time + ttl));
             record([cell])
         }),
         1 => (0..20u64).prop_map(|time| record([cell(&[], time, false)])),
-        1 => (0..20u64).prop_map(|time| Record::Latest(LwwRecord::row(HOST, &cell(&[], time, false).latest.value))),
+        1 => (0..20u64).prop_map(|time| Record::Latest(LwwRecord::row(HOST, &cell(&[], time, false).value))),
     ]
 }
 
@@ -131,7 +130,7 @@ fn size_stays_bounded_under_churn() {
 fn backdated_collections_are_not_folded() {
     let removal = |written, received| {
         let mut cell = cell(b"a", 0, false);
-        (cell.latest.value.written, cell.latest.host) = (written, HostId::from_local_deletion_time(received));
+        (cell.value.written, cell.origin) = (written, Origin::Backdated(received));
         record([cell])
     };
     let is_folded = |record: Record, before| fold(&record, before) != record;
@@ -150,7 +149,7 @@ fn sibling_keeps_the_tombstones_that_hide_inherited_elements() {
     assert!(merged([&alone, &fold(&alone, 5)]).to_bytes().len() < alone.to_bytes().len());
 
     set.write(&Context::new(), actor, 2, Row::from_iter([cell(b"a", 1, true)]).to_value(at(3), HOST));
-    fold_new_sibling(&mut row, &set, ValueKind::Row, at(5));
+    fold_new_sibling(&mut row, &set, at(5));
     assert_eq!(row.cells(), [cell(b"a", 2, false), cell(b"c", 9, false)]);
     let both = Record::Siblings(set);
     assert_eq!(fold(&both, 5), both);
@@ -175,7 +174,7 @@ fn few_large_elements_are_folded() {
 fn row_that_can_be_purged_is_left_to_compaction() {
     let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins);
     let mut expiring = cell(b"a", 1, true);
-    expiring.latest.value.expires = Some(at(7));
+    expiring.value.expires = Some(at(7));
     for last in [expiring, cell(b"a", 7, false)] {
         let row = RecordBytes::from_record(&record([last, cell(b"b", 2, false)]));
         let rule =

@@ -1,11 +1,11 @@
-//! Merge laws and encodings of range tombstones, bundles, and rows mixed with plain values.
+//! Merge laws and encodings of range tombstones, bundles, and rows in the short and the long form.
 
 use bytes::Bytes;
-use dunlin_types::partition::{Bundle, BundleMember, BundleWriter, Cut, KeyRange, RangeTombstones, key};
-use dunlin_types::raw_record::{Shadowed, shadow};
-use dunlin_types::record::LwwRecord;
-use dunlin_types::row::Row;
-use dunlin_types::{HostId, Micros, Record, RecordBytes, RecordValue};
+use dunlin_types::partition::{Cut, KeyRange, key};
+use dunlin_types::record::raw::{Shadowed, shadow};
+use dunlin_types::record::row::Row;
+use dunlin_types::record::{Bundle, BundleMember, BundleWriter, LwwRecord, Origin, RangeTombstones};
+use dunlin_types::{Micros, Record, RecordBytes, RecordValue};
 use proptest::prelude::*;
 use proptest::{collection, option};
 
@@ -23,8 +23,11 @@ fn value(written: u64, expires: Option<u64>, data: Option<Bytes>) -> RecordValue
     RecordValue { written: Micros(written), expires: expires.map(Micros), data }
 }
 
-fn plain(written: u64, expires: Option<u64>, data: Option<u8>) -> Record {
-    Record::Latest(LwwRecord::new(HostId::NONE, value(written, expires, data.map(|byte| vec![byte].into()))))
+fn single(written: u64, expires: Option<u64>, data: Option<u8>) -> Record {
+    Record::Latest(LwwRecord::new(
+        Origin::Client,
+        value(written, expires, data.map(|byte| vec![byte].into())),
+    ))
 }
 
 /// Merges decoded records, and checks that merging their encodings gives the same.
@@ -53,7 +56,10 @@ fn local_time() -> impl Strategy<Value = Micros> {
 }
 
 fn row_tombstone(at: u64, local: Micros) -> Record {
-    Record::Latest(LwwRecord::row(HostId::from_local_deletion_time(local), &value(at, None, None)))
+    Record::Latest(LwwRecord::row(
+        if local == Micros(0) { Origin::Client } else { Origin::Backdated(local) },
+        &value(at, None, None),
+    ))
 }
 
 fn row() -> impl Strategy<Value = Record> {
@@ -62,19 +68,21 @@ fn row() -> impl Strategy<Value = Record> {
         |(cells, at, expires, local)| {
             let Some(cells) = cells else { return row_tombstone(at, local) };
             let mut row =
-                Row::from_cells(HostId::NONE, Micros(at), expires.map(Micros), &Vec::from_iter(cells));
-            row.set_local_deletion_time(local);
-            Record::Latest(LwwRecord { is_row: true, ..row.to_record() })
+                Row::from_cells(Origin::Client, Micros(at), expires.map(Micros), &Vec::from_iter(cells));
+            if local > Micros(0) {
+                row.set_local_deletion_time(local);
+            }
+            Record::Latest(LwwRecord::from_row(&row))
         },
     );
     collection::vec(write, 1..3).prop_map(|writes| writes.into_iter().reduce(|a, b| merged(&a, &b)).unwrap())
 }
 
-fn row_or_plain() -> impl Strategy<Value = Record> {
+fn long_or_short() -> impl Strategy<Value = Record> {
     prop_oneof![
         row(),
         (0u64..6, option::of(7u64..9), option::of(0u8..2))
-            .prop_map(|(at, expires, data)| plain(at, expires, data))
+            .prop_map(|(at, expires, data)| single(at, expires, data))
     ]
 }
 
@@ -124,7 +132,7 @@ proptest! {
     }
 
     #[test]
-    fn plain_values_and_rows_merge_in_any_order(records in [(); 3].map(|()| row_or_plain())) {
+    fn short_and_long_rows_merge_in_any_order(records in [(); 3].map(|()| long_or_short())) {
         check_laws(&records);
     }
 
@@ -153,7 +161,7 @@ proptest! {
 fn merged_bundle_ends_at_the_nearer_cut() {
     let read = |rows: &[u8], reversed| {
         let mut writer = BundleWriter::new(reversed);
-        rows.iter().for_each(|row| writer.push(&suffix(*row), &plain(1, None, Some(*row)).to_bytes()));
+        rows.iter().for_each(|row| writer.push(&suffix(*row), &single(1, None, Some(*row)).to_bytes()));
         let cut = Cut::after_row(&suffix(*rows.last().unwrap()), reversed);
         Record::decode(&writer.finish(Some(&cut))).unwrap()
     };
@@ -165,7 +173,7 @@ fn merged_bundle_ends_at_the_nearer_cut() {
 fn equal_client_timestamps_are_ordered_as_in_cassandra() {
     let ascending =
         [(None, Some(5)), (None, Some(255)), (Some(8), Some(1)), (Some(9), Some(0)), (None, None)];
-    for pair in ascending.map(|(expires, data)| plain(1, expires, data)).windows(2) {
+    for pair in ascending.map(|(expires, data)| single(1, expires, data)).windows(2) {
         assert_eq!(merged(&pair[0], &pair[1]), pair[1]);
     }
 }
@@ -174,7 +182,7 @@ fn equal_client_timestamps_are_ordered_as_in_cassandra() {
 fn row_keeps_the_latest_local_deletion_time_when_later_cells_expire() {
     let deleted = merged(&row_tombstone(1, Micros(30)), &row_tombstone(1, Micros(20)));
     for (expires, expected) in [(Some(9), Some(30)), (Some(40), Some(40)), (None, None)] {
-        let row = RecordBytes::from_record(&merged(&deleted, &plain(2, expires, Some(0))));
+        let row = RecordBytes::from_record(&merged(&deleted, &single(2, expires, Some(0))));
         assert_eq!(row.view().unwrap().purgeable_at(), expected.map(Micros));
     }
 }

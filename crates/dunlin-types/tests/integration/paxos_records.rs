@@ -1,13 +1,11 @@
 //! Properties of the stored Paxos state: its encoding, its merge, and when it may be purged.
 
 use bytes::Bytes;
-use dunlin_types::partition::RawBundle;
-use dunlin_types::paxos::{
-    Ballot, PartitionChanges, PaxosRecord, PaxosScope, Proposal, Receipt, ReceiptId, ReceiptOutcome,
-    register_key,
+use dunlin_types::paxos::{Ballot, PaxosScope, Proposal, ReceiptId, register_key};
+use dunlin_types::record::raw::RecordView;
+use dunlin_types::record::{
+    LwwRecord, Origin, PartitionChanges, PaxosRecord, RawBundle, Receipt, ReceiptOutcome,
 };
-use dunlin_types::raw_record::RecordView;
-use dunlin_types::record::LwwRecord;
 use dunlin_types::{HostId, Key, Micros, Record, RecordBytes, RecordValue};
 use proptest::prelude::*;
 use proptest::{collection, option, sample};
@@ -23,7 +21,7 @@ fn ballot() -> impl Strategy<Value = Ballot> {
 
 fn deletion(written: u64) -> RecordBytes {
     let value = RecordValue { written: Micros(written), expires: None, data: None };
-    RecordBytes::from_record(&Record::Latest(LwwRecord::new(HostId::NONE, value)))
+    RecordBytes::from_record(&Record::Latest(LwwRecord::new(Origin::Client, value)))
 }
 
 fn changes() -> BoxedStrategy<PartitionChanges> {
@@ -152,10 +150,10 @@ fn encoding_is_as_documented() {
 
     let ballot = [&258u64.to_be_bytes()[..], &[1; 16]].concat();
     let suffix = [&[2, 1][..], &9u64.to_be_bytes(), &2u64.to_be_bytes()].concat();
-    let receipt = [&[2][..], &[0; 16], &[3, 9, 99, 18, 5], &[7; 16], &[0]].concat();
-    let bundle = [&[5, 18][..], &suffix, &[39], &receipt, &[0, 0]].concat();
+    let receipt = [&[2][..], &[0; 16], &[3, 9, 99, 19, 1, 5], &[7; 16], &[0]].concat();
+    let bundle = [&[5, 18][..], &suffix, &[40], &receipt, &[0, 0]].concat();
     let header = [&[6][..], &ballot, &ballot, &3u64.to_be_bytes(), &[4, 5, 0]].concat();
-    let expected = [&header[..], b"\0\0\x03row", &[62], &bundle, b"\x01k\x02dc"].concat();
+    let expected = [&header[..], b"\0\0\x03row", &[63], &bundle, b"\x01k\x02dc"].concat();
     assert_eq!(accepted(&proposal).bytes(), &expected);
 
     let hash = blake3::hash(b"\0\0\0\0\0\0\0\x02dck");

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use dunlin_types::codec::ByteReader;
-use dunlin_types::raw_record::{self, JoinResult, RecordView, join};
+use dunlin_types::record::raw::{self, JoinResult, RecordView, join};
+use dunlin_types::record::row::Row;
 use dunlin_types::record::{LwwRecord, SiblingSet};
-use dunlin_types::row::Row;
 use dunlin_types::{
     Actor, Context, Dot, Generation, HostId, Micros, Record, RecordBytes, RecordValue, TableId,
 };
@@ -61,7 +61,7 @@ prop_compose! {
 }
 
 fn latest() -> impl Strategy<Value = LwwRecord> {
-    (0..3u8, 0..3u64, prop::option::of(0..3u64), prop::option::of(0..3u8)).prop_map(
+    (1..4u8, 0..3u64, prop::option::of(0..3u64), prop::option::of(0..3u8)).prop_map(
         |(host, written, expires, data)| {
             let value = RecordValue {
                 written: Micros(written),
@@ -76,7 +76,7 @@ fn latest() -> impl Strategy<Value = LwwRecord> {
 /// Generates row writes and row tombstones.
 fn rows() -> impl Strategy<Value = LwwRecord> {
     let cells = prop::collection::btree_map(0..3u16, prop::option::of(0..3u8), 1..3);
-    (0..3u8, 0..3u64, prop::option::of(0..3u64), prop::option::of(cells)).prop_map(
+    (1..4u8, 0..3u64, prop::option::of(0..3u64), prop::option::of(cells)).prop_map(
         |(host, written, expires, cells)| {
             let data = cells.map(|cells| {
                 let cells: Vec<_> =
@@ -176,8 +176,6 @@ proptest! {
         let now = Micros(now);
         let shown = record.visible(now);
         prop_assert!(shown.iter().all(|v| v.data.is_some() && v.expires.is_none_or(|at| at > now)));
-        let data: Vec<_> = shown.iter().map(|v| v.data.clone()).collect();
-        prop_assert!((1..data.len()).all(|i| !data[..i].contains(&data[i])), "duplicate values must be returned only once");
         prop_assert!(!record.is_tombstone() || shown.is_empty());
     }
 }
@@ -192,7 +190,7 @@ fn last_write_wins_orders_by_time_then_tombstone_then_host_then_value() {
         assert_eq!(merged(&smaller, &larger), larger);
         assert_eq!(merged(&larger, &smaller), larger);
     };
-    check(make(9, 1, Some("z")), make(0, 2, Some("a")));
+    check(make(9, 1, Some("z")), make(1, 2, Some("a")));
     check(make(1, 2, Some("z")), make(2, 2, Some("a")));
     check(make(2, 2, Some("a")), make(2, 2, Some("b")));
     check(make(2, 2, Some("")), make(2, 2, None));
@@ -211,13 +209,14 @@ proptest! {
         prop_assert_eq!(view.oldest_deletion, record.oldest_deletion());
         for now in (0..60_000).step_by(500).map(Micros) {
             prop_assert_eq!(view.dead_at.is_some_and(|at| at <= now), record.visible(now).is_empty());
-            let shown = RecordBytes::from_record(&record).into_visible(now).unwrap();
-            prop_assert_eq!(shown.iter().collect::<Vec<_>>(), record.visible(now).to_vec());
+            let mut live = Vec::new();
+            raw::for_each_value(&bytes, |value| live.extend(value.data.filter(|_| value.is_live(now)))).unwrap();
+            prop_assert_eq!(live, record.visible(now).iter().filter_map(|value| value.data.as_deref()).collect::<Vec<_>>());
         }
         prop_assert_eq!(Record::decode_slice(&bytes).unwrap(), record);
         for cut in 0..bytes.len() {
             prop_assert!(RecordView::parse(&bytes[..cut]).is_err());
-            prop_assert!(RecordBytes::new(bytes.slice(..cut)).into_visible(Micros(0)).is_err());
+            prop_assert!(raw::for_each_value(&bytes[..cut], drop).is_err());
         }
     }
 
@@ -271,8 +270,8 @@ fn duplicate_entries_and_uncovered_siblings_are_rejected() {
             bytes.push(counters.len() as u8);
             bytes.extend(counters.iter().flat_map(|counter| [&[9; 16][..], &[1, *counter], value].concat()));
         }
-        assert_eq!(raw_record::check(&bytes).is_ok(), Record::decode_slice(&bytes).is_ok());
-        raw_record::check(&bytes).is_ok()
+        assert_eq!(raw::check(&bytes).is_ok(), Record::decode_slice(&bytes).is_ok());
+        raw::check(&bytes).is_ok()
     };
     assert!(decodes(&[2], &[4, 6], &[2, 4]));
     assert!(!decodes(&[2, 3], &[], &[]) && !decodes(&[2], &[4, 4], &[]));

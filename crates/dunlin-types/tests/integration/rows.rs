@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use dunlin_types::record::LwwRecord;
-use dunlin_types::row::{MARKER, Row};
+use dunlin_types::record::row::Row;
+use dunlin_types::schema::MARKER;
 use dunlin_types::{HostId, Micros, Record, RecordBytes, RecordValue};
 
 const HOST: HostId = HostId([1; 16]);
@@ -23,6 +24,23 @@ fn row(written: u64, cells: &[(u16, Option<&'static str>)]) -> Row {
 fn marker_and_cell_tombstones_are_not_counted_as_values() {
     let cells = [(MARKER, Some("")), (1, Some("a")), (2, None), (3, Some("c")), (4, Some("d"))];
     assert_eq!(row(1, &cells).value_count(), 3);
+}
+
+#[test]
+fn single_cell_takes_one_more_byte_than_its_data_and_none_when_deleted() {
+    for (cells, payload) in [
+        ([(MARKER, Some("")), (1, Some("value"))], &b"\x01value"[..]),
+        ([(MARKER, Some("")), (1, Some(""))], b"\x01"),
+        ([(MARKER, None), (1, None)], b""),
+        ([(MARKER, Some("")), (1, None)], &[0, 2, 0, 1, 0, 1, 0]),
+        ([(MARKER, Some("")), (2, Some("a"))], &[0, 2, 0, 1, 0, 2, 1, 1, b'a']),
+    ] {
+        let cells = cells.map(|(column, data)| (column, data.map(Bytes::from)));
+        let row = Row::from_cells(HOST.into(), Micros(5), None, &cells);
+        let record = LwwRecord::from_row(&row);
+        assert_eq!(record.value.data.as_deref(), Some(payload));
+        assert_eq!(record.to_row(), Ok(row));
+    }
 }
 
 #[test]

@@ -6,7 +6,8 @@ use crate::request::{PAGE_BYTES, WatchEvent};
 use bytes::Bytes;
 use dunlin_replication::read::scan_merge::corrupt;
 use dunlin_replication::read::scan_quorums::ScanFailure;
-use dunlin_types::partition::{Cut, KeyRange, RawBundle, Slice};
+use dunlin_types::partition::{Cut, KeyRange, Slice};
+use dunlin_types::record::RawBundle;
 use dunlin_types::{Key, RecordBytes};
 
 /// The events of a page, and the room that is left in it.

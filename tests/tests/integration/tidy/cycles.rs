@@ -21,6 +21,30 @@ pub fn describe_cycles(graph: &ImportGraph<'_>, root: &Path) -> Vec<Vec<String>>
     components(graph).into_iter().map(describe).collect()
 }
 
+/// Returns the dependencies among sibling modules, each with all the files below it.
+///
+/// Two directories can depend on each other although no two files do: the graph of files follows re-exports, so
+/// `a/x -> b/y` and `b/z -> a/w` are no cycle in it.
+pub fn among_modules<'a>(files: &ImportGraph<'a>) -> ImportGraph<'a> {
+    let module = |file: &'a Path| {
+        let name = file.to_str().expect("source paths are UTF-8").trim_end_matches(".rs");
+        Path::new(name.trim_end_matches("/mod"))
+    };
+    let outermost_without = |own: &'a Path, other: &'a Path| {
+        module(own).ancestors().take_while(|above| !module(other).starts_with(above)).last()
+    };
+    let mut modules = ImportGraph::new();
+    for (from, to, items) in
+        files.iter().flat_map(|(from, all)| all.iter().map(move |(to, items)| (from, to, items)))
+    {
+        if let (Some(from), Some(to)) = (outermost_without(from, to), outermost_without(to, from)) {
+            modules.entry(to).or_default();
+            modules.entry(from).or_default().entry(to).or_default().extend(items);
+        }
+    }
+    modules
+}
+
 /// Returns the strongly connected components that have more than one file.
 fn components<'a>(graph: &ImportGraph<'a>) -> BTreeSet<BTreeSet<&'a Path>> {
     let component = |file: &&'a Path| {
@@ -72,6 +96,22 @@ mod tests {
             let expected = ["store/log.rs -> wire.rs: Frame", "wire.rs -> store/log.rs: Log"];
             assert_eq!(cycles_with("wire.rs", extra), [expected], "{extra}");
         }
+    }
+
+    #[test]
+    fn directories_can_form_a_cycle_although_their_files_do_not() {
+        let files = [
+            ("src/lib.rs", "mod key; mod schema;"),
+            ("src/key.rs", "use crate::schema::Id; pub struct Key;"),
+            ("src/schema/mod.rs", "mod id; mod table; pub use id::Id;"),
+            ("src/schema/id.rs", "pub struct Id;"),
+            ("src/schema/table.rs", "use crate::key::Key;"),
+        ];
+        let files = files.map(|(name, text)| (name.into(), text.to_owned()));
+        let graph = import_graph(&files);
+        assert!(describe_cycles(&graph, Path::new("src")).is_empty());
+        let expected = ["key -> schema: Id", "schema -> key: Key"];
+        assert_eq!(describe_cycles(&among_modules(&graph), Path::new("src")), [expected]);
     }
 
     #[test]

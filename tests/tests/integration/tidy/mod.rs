@@ -131,6 +131,17 @@ fn imports_have_no_cycles() {
 }
 
 #[test]
+fn modules_of_the_types_are_layered() {
+    let sources = sources_in(&["crates/dunlin-types"]);
+    let modules = cycles::among_modules(&imports::import_graph(&sources));
+    assert!(modules.len() > 20, "too few modules were found");
+    fail_if_any(
+        "the modules of dunlin-types, each with its directory, must not form a cycle",
+        cycles::describe_cycles(&modules, &root()).concat(),
+    );
+}
+
+#[test]
 fn public_functions_have_a_caller() {
     let sources = sources_in(&["crates", "tests", "xtask", "bench", "fuzz"]);
     let is_end = |c: char| !c.is_alphanumeric() && c != '_';

@@ -9,7 +9,6 @@ use crate::error::{PlanResult, invalid};
 use crate::limits::TTL_S_MAX;
 use crate::statement::{OptionValue, WithOption};
 use dunlin_types::schema::{Compaction, Compression, ConflictMode, KeptOption, TableDef};
-use dunlin_types::trim::ValueKind;
 
 /// Options that are accepted although [`implied_options`] does not list them.
 const OTHER_OPTIONS: [&str; 5] =
@@ -328,17 +327,9 @@ fn set_storage_layout(def: &mut TableDef, options: &SubOptions) -> PlanResult<()
     let parse = || {
         let ids =
             options.get("column_ids")?.split(' ').map(|id| id.parse().ok()).collect::<Option<Vec<_>>>()?;
-        let columns = def.columns.with_ids(&ids, options.get("last_column_id")?.parse().ok()?).ok()?;
-        let mut numbered = def.columns().iter().zip(&ids);
-        let cell_1_is_simple =
-            numbered.all(|(column, id)| *id != 1 || !(column.kind.is_key() || column.is_multi_cell));
-        match options.get("values")?.as_str() {
-            "plain" if !def.is_clustered() && cell_1_is_simple => Some((columns, ValueKind::Plain)),
-            "rows" => Some((columns, ValueKind::Row)),
-            _ => None,
-        }
+        def.columns.with_ids(&ids, options.get("last_column_id")?.parse().ok()?).ok()
     };
-    (def.columns, def.value_kind) = parse().ok_or_else(|| {
+    def.columns = parse().ok_or_else(|| {
         config("storage_layout does not match the columns: use the snapshot's definition unchanged")
     })?;
     Ok(())

@@ -5,7 +5,6 @@ use crate::operation::{Operation, SchemaChange};
 use crate::{SessionState, describe, parse, parse_definition, plan};
 use dunlin_types::ErrorCode::{self, Config, Invalid, Syntax};
 use dunlin_types::schema::{Compaction, Compression, ConflictMode, TableDef};
-use dunlin_types::trim::ValueKind;
 use dunlin_types::{HostId, Micros};
 
 /// Returns the table that the statements create and then alter.
@@ -166,7 +165,7 @@ fn invalid_options_have_cassandras_error_classes() {
         ("compaction", "{'class': 'LeveledCompactionStrategy', 'x': 1}", Config),
         ("compression", "{'class': 'LZ4Compressor', 'enabled': false}", Config),
         ("min_index_interval", "4096", Config),
-        ("storage_layout", "{'column_ids': '2 2', 'last_column_id': 2, 'values': 'rows'}", Config),
+        ("storage_layout", "{'column_ids': '2 2', 'last_column_id': 2}", Config),
     ] {
         check_rejected(&[&format!("{PLAIN} WITH {name} = {value}")], code, name);
     }
@@ -191,11 +190,8 @@ fn only_multi_cell_columns_need_rows_and_default_to_last_write_wins() {
     ] {
         let def = table_after(&[&format!("CREATE TABLE t (k int PRIMARY KEY, v {written})")]).unwrap();
         assert!(describe::table(&def).contains(&format!("v {described})")), "{written}");
-        assert_eq!(def.value_kind == ValueKind::Row, is_multi_cell);
+        assert_eq!(def.has_multi_cell_columns(), is_multi_cell);
         assert_eq!(def.conflicts == ConflictMode::LastWriteWins, is_multi_cell);
         assert!(!def.has_legacy_form());
     }
-    let as_plain = "CREATE TABLE t (k int PRIMARY KEY, v set<int>) \
-        WITH storage_layout = {'column_ids': '2 1', 'last_column_id': 2, 'values': 'plain'}";
-    check_rejected(&[as_plain], Config, "does not match");
 }

@@ -6,7 +6,8 @@ use dunlin_query::ClientServices;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_replication::message::trace::TraceSession;
 use dunlin_replication::view::View;
-use dunlin_types::schema::{ColumnDef, ColumnKind, Columns, ConflictMode, SortOrder, TableDef, TableId};
+use dunlin_types::TableId;
+use dunlin_types::schema::{ColumnDef, ColumnKind, Columns, ConflictMode, SortOrder, TableDef};
 use std::sync::Arc;
 
 /// Node state from which the rows of virtual tables are generated.

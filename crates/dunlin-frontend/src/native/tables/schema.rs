@@ -7,8 +7,8 @@ use super::definition::{VirtualTable, VirtualTableSource};
 use dunlin_cql::describe::cassandra_options;
 use dunlin_cql::type_name::TypeName;
 use dunlin_native::column::ColumnType;
-use dunlin_types::TableDef;
-use dunlin_types::schema::{ColumnKind, KeptOption, Replication, Schema, TableId, UserType};
+use dunlin_types::schema::{ColumnKind, KeptOption, Replication, Schema, UserType};
+use dunlin_types::{TableDef, TableId};
 use std::sync::{Arc, LazyLock};
 
 /// System keyspaces that `system_schema` describes, as in Cassandra.

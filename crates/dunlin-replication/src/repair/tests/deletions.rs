@@ -6,8 +6,8 @@ use crate::repair::RepairOutcome;
 use crate::replica::store::ReplicaStore;
 use dunlin_testkit::run;
 use dunlin_types::record::LwwRecord;
-use dunlin_types::row::Row;
-use dunlin_types::trim::{ValueKind, trim_expired};
+use dunlin_types::record::row::Row;
+use dunlin_types::record::trim::trim_expired;
 use dunlin_types::{Durability, HostId, Key, KeyRef, Micros, Record, RecordBytes, RecordValue};
 use std::sync::Arc;
 
@@ -72,7 +72,7 @@ fn replicas_compare_equal_whether_or_not_expired_cells_are_trimmed() {
     };
     let mut row = cell(1, None);
     row.merge(&cell(2, Some(20)));
-    let trimmed = trim_expired(&row.to_bytes(), ValueKind::Row, Micros(30)).unwrap().record.unwrap();
+    let trimmed = trim_expired(&row.to_bytes(), Micros(30)).unwrap().record.unwrap();
     let (a, b, key) = (RepairTestNode::new(8), RepairTestNode::new(8), Key::new("k").unwrap());
     for (node, record) in [(&a, RecordBytes::from_record(&row)), (&b, RecordBytes::new(trimmed))] {
         run(node.store.merge(KeyRef::new(TABLE, RANGE.first, &key), &record, Durability::Synced)).unwrap();

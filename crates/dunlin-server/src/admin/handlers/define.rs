@@ -13,7 +13,6 @@ use dunlin_cql::type_name::TypeName;
 use dunlin_cql::{Operation, SessionState, Statement, describe};
 use dunlin_replication::coordinator::ScanRequest;
 use dunlin_types::schema::{FieldDef, INDEXES_MAX, Schema, SchemaStamp, UserType};
-use dunlin_types::trim::ValueKind;
 use dunlin_types::{Consistency, KeyspaceDef, Micros, TableDef, TokenRange};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -238,7 +237,8 @@ fn extends(present: &UserType, source: &UserType) -> bool {
 /// then, `table` may have gained columns, and its key columns may have been renamed.
 fn can_hold(table: &TableDef, source: &TableDef) -> bool {
     // The name of the only value column of a key-value table does not matter either.
-    let ignores_names = table.value_kind == ValueKind::Plain && table.columns.last_id() == 2;
+    let ignores_names = table.columns.last_id() == 2
+        && matches!(table.regulars(), [only] if only.id == 1 && !only.is_multi_cell);
     let shape = |def: &TableDef| {
         let columns = def
             .columns()
@@ -248,7 +248,7 @@ fn can_hold(table: &TableDef, source: &TableDef) -> bool {
             let name = (!ignores_names && !column.kind.is_key()).then(|| column.name.clone());
             (column.id, column.kind, TypeName::of(&column.ty, column.is_multi_cell), name)
         });
-        (columns.collect::<Vec<_>>(), def.value_kind, def.conflicts)
+        (columns.collect::<Vec<_>>(), def.conflicts)
     };
     table.columns.last_id() >= source.columns.last_id() && shape(table) == shape(source)
 }
@@ -283,8 +283,8 @@ async fn holds_rows(node: &Node, table: Arc<TableDef>) -> Result<bool, AdminErro
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_types::HostId;
-    use dunlin_types::schema::{ColumnKind, ColumnType, ConflictMode, TableId};
+    use dunlin_types::schema::{ColumnKind, ColumnType, ConflictMode};
+    use dunlin_types::{HostId, TableId};
 
     #[test]
     fn an_existing_type_may_have_more_fields_or_other_names() {

@@ -9,7 +9,7 @@ use dunlin_admin::{ExplainResponse, KeyReplica, PeerReachability};
 use dunlin_cql::ReplyCell;
 use dunlin_query::routing::{KeyRoute, RouteReplica};
 use dunlin_replication::view::View;
-use dunlin_types::partition::Bundle;
+use dunlin_types::record::Bundle;
 use dunlin_types::{HostId, KeyAddress, Micros, Record, RecordValue, TableDef, TableId};
 use std::time::Duration;
 

@@ -13,9 +13,9 @@ use dunlin_admin::{
 use dunlin_replication::load::hot_keys::{Frequency, KeyAccess, RequestSampler, SampledKey};
 use dunlin_replication::load::latencies::LatencyBuckets;
 use dunlin_storage::{Engine, EngineError, ReadMode};
-use dunlin_types::row::Row;
-use dunlin_types::trim::ValueKind;
-use dunlin_types::{HostId, Record, RecordValue, TableId, Token, TokenRange};
+use dunlin_types::record::Origin;
+use dunlin_types::record::row::Row;
+use dunlin_types::{Record, RecordValue, TableId, Token, TokenRange};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -129,9 +129,9 @@ pub(super) async fn table_histograms(
     params: &Params,
 ) -> Result<TableHistograms, AdminError> {
     let def = named_table(node, params)?;
-    let (table, is_row) = (def.id, def.value_kind == ValueKind::Row);
+    let table = def.id;
     let sample = work::off_worker(node, move |node| {
-        RowSample::of(node.store.engine(), table, is_row).map_err(|e| AdminError::Failed(e.to_string()))
+        RowSample::of(node.store.engine(), table).map_err(|e| AdminError::Failed(e.to_string()))
     });
     let RowSample { sstables, bytes, cells } = sample.await?;
     let samplers = samplers(node);
@@ -159,7 +159,7 @@ struct RowSample {
 }
 
 impl RowSample {
-    fn of(engine: &Engine, table: TableId, is_row: bool) -> Result<RowSample, EngineError> {
+    fn of(engine: &Engine, table: TableId) -> Result<RowSample, EngineError> {
         let mut rows = RowSample::default();
         let stretch = u64::MAX / SAMPLE_SEGMENTS;
         for first in (0..SAMPLE_SEGMENTS).map(|place| place * stretch) {
@@ -175,7 +175,7 @@ impl RowSample {
                     let bytes = (key.len() + record.len()) as u64;
                     tokens.push(token);
                     rows.bytes.push(bytes);
-                    rows.cells.push(cells(record, is_row));
+                    rows.cells.push(cells(record));
                     seen += bytes;
                     match tokens.len() >= SEGMENT_ROWS_MAX || seen >= SEGMENT_BYTES_MAX {
                         true => ControlFlow::Break(()),
@@ -192,18 +192,14 @@ impl RowSample {
 }
 
 /// Counts the cells with a value in an encoded record, summed over its siblings.
-fn cells(record: &[u8], is_row: bool) -> u64 {
-    let of = |host: HostId, value: &RecordValue, is_row: bool| match is_row {
-        true => Row::decode(host, value).map_or(0, |row| row.value_count()),
-        false => usize::from(value.data.is_some()),
-    };
+fn cells(record: &[u8]) -> u64 {
+    let of =
+        |origin: Origin, value: &RecordValue| Row::decode(origin, value).map_or(0, |row| row.value_count());
     let cells = match Record::decode_slice(record) {
-        Ok(Record::Siblings(set)) => set
-            .values()
-            .iter()
-            .map(|(dot, value)| of(dot.actor.host, value, is_row || set.is_tagged(*dot)))
-            .sum(),
-        Ok(Record::Latest(latest)) => of(latest.host, &latest.value, latest.is_row),
+        Ok(Record::Siblings(set)) => {
+            set.values().iter().map(|(dot, value)| of(dot.actor.host.into(), value)).sum()
+        }
+        Ok(Record::Latest(latest)) => of(latest.origin, &latest.value),
         Ok(Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_)) => 0,
         // Not expected: the engine has already validated the record.
         Err(_) => 0,

@@ -8,7 +8,7 @@ use dunlin_check::oracle::Rule;
 use dunlin_replication::view::View;
 use dunlin_ring::{LayoutStamp, Member};
 use dunlin_types::consistency::majority;
-use dunlin_types::partition::BundleMember;
+use dunlin_types::record::BundleMember;
 use dunlin_types::{HostId as NodeId, Key, KeyRef, Record};
 use std::collections::BTreeMap;
 

@@ -3,7 +3,6 @@
 use crate::cluster::SimCluster;
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_replication::repair::leaf::LeafRead;
-use dunlin_replication::repair::summary::Trimming;
 use dunlin_replication::repair::tree::{RecordHasher, slice};
 use dunlin_replication::repair::tree_cache::TreeReadPlan;
 use dunlin_replication::replica::store::ScannedRecord;
@@ -37,14 +36,14 @@ pub(in crate::cluster) fn check_trees(node: &Node) -> Result<usize, Violation> {
     let Some(layout) = view.newest_layout() else { return Ok(0) };
     let hasher = RecordHasher::new(layout.partitioner_key);
     for table in view.tables() {
-        let (id, trimming) = (table.def.id, Trimming::of(&view, table.def.id));
+        let id = table.def.id;
         let plan =
             |range| node.repairer.trees().plan(id, range, node.repairer.repair_times().horizon(id, range));
         for plan in view.owned(table).iter().filter_map(|vnode| plan(vnode.range)) {
             for (leaf, cached) in (0u32..).zip(plan.cached()) {
                 let Some(cached) = cached else { continue };
                 let tokens = slice(plan.range, plan.leaves_log2, leaf);
-                let Some(read) = read_leaf(node.store.engine(), &plan, tokens, &hasher, trimming) else {
+                let Some(read) = read_leaf(node.store.engine(), &plan, tokens, &hasher) else {
                     continue;
                 };
                 if read.sum != cached.sum {
@@ -66,7 +65,6 @@ fn read_leaf(
     plan: &TreeReadPlan,
     tokens: TokenRange,
     hasher: &RecordHasher,
-    trimming: Trimming,
 ) -> Option<LeafRead> {
     let (mut read, mut last) = (LeafRead::default(), None::<(Token, Key)>);
     loop {
@@ -74,7 +72,7 @@ fn read_leaf(
         let page = engine.scan_with(plan.table, tokens, after, 512, 1 << 20, ReadMode::Background).ok()?;
         last = page.resume.or_else(|| page.entries.last().map(|(token, key, _)| (*token, key.clone())));
         for (token, key, record) in page.entries {
-            read.add_stored(&ScannedRecord { token, key, record }, hasher, trimming, plan.horizon).ok()?;
+            read.add_stored(&ScannedRecord { token, key, record }, hasher, plan.horizon).ok()?;
         }
         if !page.more {
             return (read.from <= read.upto).then_some(read);

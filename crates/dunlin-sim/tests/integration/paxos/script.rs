@@ -8,13 +8,12 @@ use dunlin_sim::options::{Protocols, SimOptions};
 use dunlin_testkit::executor::SimWorld;
 use dunlin_testkit::network::NetworkConditions;
 use dunlin_transport::{Handler, Incoming, Lane};
-use dunlin_types::paxos::{Ballot, PartitionChanges, PaxosRecord, PaxosScope, Proposal, register_key};
-use dunlin_types::record::LwwRecord;
+use dunlin_types::paxos::{Ballot, PaxosScope, Proposal, register_key};
+use dunlin_types::record::{LwwRecord, Origin, PartitionChanges, PaxosRecord};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::time::{MILLISECOND, SECOND};
 use dunlin_types::{
-    Durability, HostId, Key, KeyAddress, KeyRef, Micros, Record, RecordBytes, RecordValue, TableId,
-    TokenRange,
+    Durability, Key, KeyAddress, KeyRef, Micros, Record, RecordBytes, RecordValue, TableId, TokenRange,
 };
 use futures::channel::oneshot;
 use parking_lot::Mutex;
@@ -91,7 +90,7 @@ fn replication(replicas: &str) -> String {
 /// Returns a row with the given value.
 pub(super) fn row(value: &'static str, written: Micros) -> RecordBytes {
     let value = RecordValue { written, expires: None, data: Some(value.into()) };
-    RecordBytes::from_record(&Record::Latest(LwwRecord::new(HostId::NONE, value)))
+    RecordBytes::from_record(&Record::Latest(LwwRecord::new(Origin::Client, value)))
 }
 
 impl PaxosScript {

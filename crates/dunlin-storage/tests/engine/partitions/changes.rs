@@ -10,10 +10,10 @@ use dunlin_storage::{
 };
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_types::partition::KeyRange;
-use dunlin_types::record::LwwRecord;
-use dunlin_types::row::Row;
+use dunlin_types::record::row::Row;
+use dunlin_types::record::{LwwRecord, Origin};
 use dunlin_types::watch::{ChangeCursor, ChangeGap, ChangesPage, ChangesRequest, WatchScope};
-use dunlin_types::{Durability, HostId, Key, KeyRef, Micros, Record, RecordValue, Token, TokenRange};
+use dunlin_types::{Durability, Key, KeyRef, Micros, Record, RecordValue, Token, TokenRange};
 use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::{Context, Waker};
@@ -111,7 +111,7 @@ fn garbage_collection_that_copies_a_tombstone_keeps_its_position() {
     let put = |token, column, written, value: Option<bytes::Bytes>| {
         let data = Some(Row::encode_write([(column, value)].into_iter()));
         let value = RecordValue { written: Micros(written), expires: None, data };
-        let record = Record::Latest(LwwRecord::row(HostId::NONE, &value));
+        let record = Record::Latest(LwwRecord::row(Origin::Client, &value));
         engine.merge(KeyRef::new(TABLE, Token(token), "k"), &record, Durability::Synced).expect("write");
     };
     for token in 0..40 {

@@ -6,7 +6,8 @@ use super::{
 };
 use dunlin_storage::{Engine, MaintenanceLane, ReadMode};
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::partition::{KeyRange, RangeTombstones, Slice, key};
+use dunlin_types::partition::{KeyRange, Slice, key};
+use dunlin_types::record::RangeTombstones;
 use dunlin_types::{Key, KeyRef, Micros, Record, TokenRange};
 
 /// More rows than one read examines without returning them.

@@ -8,11 +8,11 @@ use dunlin_storage::{
     TermExtractor,
 };
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::raw_record::LwwView;
-use dunlin_types::record::LwwRecord;
-use dunlin_types::row::{RawRow, Row};
+use dunlin_types::record::raw::latest_value;
+use dunlin_types::record::row::{RawRow, Row};
+use dunlin_types::record::{LwwRecord, Origin};
 use dunlin_types::schema::{Compression, IndexId};
-use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordValue, Token, TokenRange};
+use dunlin_types::{Durability, KeyRef, Micros, Record, RecordValue, Token, TokenRange};
 use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ impl TermExtractor for ByteIndex {
     }
 
     fn terms(&self, _: &[u8], record: &[u8], emit: &mut dyn FnMut(&[u8])) {
-        let Some(view) = LwwView::parse(record).expect("a record") else { return };
-        let mut row = RawRow::open(view.value).expect("a row");
+        let Some(view) = latest_value(record).expect("a record") else { return };
+        let mut row = RawRow::open(view).expect("a row");
         while let Some(cell) = row.next_cell().expect("a cell") {
             let data = cell.value.data.filter(|_| u64::from(cell.column) == self.0);
             data.into_iter().flatten().for_each(|byte| emit(&term(*byte)));
@@ -50,7 +50,7 @@ fn set_indexes(engine: &Engine, columns: &[u64]) {
 fn put(row: u64, column: u16, value: Option<Vec<u8>>, written: u64) -> Member {
     let data = Some(Row::encode_write([(column, value.map(Into::into))].into_iter()));
     let value = RecordValue { written: Micros(written), expires: None, data };
-    (suffix(row), Record::Latest(LwwRecord::row(HostId::NONE, &value)))
+    (suffix(row), Record::Latest(LwwRecord::row(Origin::Client, &value)))
 }
 
 /// Pairs of partitions share a token.

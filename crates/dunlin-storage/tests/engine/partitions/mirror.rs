@@ -6,8 +6,8 @@ use super::{TABLE, allow_purge, open, range, suffix};
 use crate::support::EngineTestRng;
 use dunlin_storage::{Engine, MaintenanceLane};
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::partition::{BundleMember, KeyRange, key};
-use dunlin_types::row::Row;
+use dunlin_types::partition::{KeyRange, key};
+use dunlin_types::record::BundleMember;
 use dunlin_types::watch::{ChangeCursor, ChangeGap, ChangedRecord, ChangesRequest, WatchScope};
 use dunlin_types::{Key, Record, Token, TokenRange};
 use std::collections::BTreeMap;
@@ -61,7 +61,7 @@ impl EngineMirror {
     fn check(&self, engine: &Engine) {
         let live = |(key, record): (Key, Record)| {
             let Record::Latest(record) = record else { return None };
-            let cells = Row::decode(record.host, &record.value).expect("a row").cells().to_vec();
+            let cells = record.to_row().expect("a row").cells().to_vec();
             (!cells.is_empty()).then_some((key, cells))
         };
         let stored = engine.scan(TABLE, self.scope.tokens(), None, 9999, usize::MAX).expect("scan").entries;

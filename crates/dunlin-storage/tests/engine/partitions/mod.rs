@@ -12,10 +12,10 @@ use crate::support::{TABLES, table_options, tiny};
 use bytes::Bytes;
 use dunlin_storage::{Engine, EngineOptions, PurgeRule, ReadMode};
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::partition::{Bundle, KeyRange, RangeTombstones, Slice, key};
-use dunlin_types::record::LwwRecord;
-use dunlin_types::row::Row;
-use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token, TokenRange};
+use dunlin_types::partition::{KeyRange, Slice, key};
+use dunlin_types::record::row::Row;
+use dunlin_types::record::{Bundle, LwwRecord, Origin, RangeTombstones};
+use dunlin_types::{Durability, KeyRef, Micros, Record, RecordValue, TableId, Token, TokenRange};
 use std::sync::Arc;
 
 const TABLE: TableId = TABLES[1];
@@ -43,7 +43,7 @@ fn cell(column: Option<u16>, written: u64) -> Record {
     let data =
         column.map(|column| Row::encode_write([(column, Some(written.to_string().into()))].into_iter()));
     Record::Latest(LwwRecord::row(
-        HostId::NONE,
+        Origin::Client,
         &RecordValue { written: Micros(written), expires: None, data },
     ))
 }

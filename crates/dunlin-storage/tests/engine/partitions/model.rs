@@ -6,8 +6,8 @@ use bytes::Bytes;
 use dunlin_storage::{Engine, MaintenanceLane, ReadMode};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::partition::read_slice;
-use dunlin_types::partition::{Bundle, KeyRange, Slice};
-use dunlin_types::row::Row;
+use dunlin_types::partition::{KeyRange, Slice};
+use dunlin_types::record::Bundle;
 use dunlin_types::{Durability, Key, KeyRef, Micros, Record, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -175,7 +175,7 @@ fn purging_never_changes_the_live_cells() {
     let live = |entries: Scanned| {
         let cells = entries.into_iter().filter_map(|(_, key, record)| {
             let Record::Latest(record) = record else { return None };
-            Some((key, Row::decode(record.host, &record.value).expect("a row").cells().to_vec()))
+            Some((key, record.to_row().expect("a row").cells().to_vec()))
         });
         cells.filter(|(_, cells)| !cells.is_empty()).collect::<Vec<_>>()
     };

@@ -3,7 +3,8 @@
 use super::{PARTITION, allow_purge, cell, open};
 use dunlin_storage::{Engine, ReadMode};
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::paxos::{Ballot, PartitionChanges, PaxosRecord, PaxosScope, Proposal};
+use dunlin_types::paxos::{Ballot, PaxosScope, Proposal};
+use dunlin_types::record::{PartitionChanges, PaxosRecord};
 use dunlin_types::{Durability, Key, KeyRef, RecordBytes};
 
 const STATE: KeyRef<'static> = KeyRef { key: b"\0\x01p\x01", ..PARTITION };

@@ -2,7 +2,6 @@
 
 use super::TABLE;
 use crate::repair::leaf::LeafRead;
-use crate::repair::summary::Trimming;
 use crate::repair::tree::{RecordHasher, slice};
 use crate::repair::tree_cache::TreeCache;
 use crate::replica::store::ScannedRecord;
@@ -14,7 +13,6 @@ use dunlin_storage::{
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::Compression;
-use dunlin_types::trim::ValueKind;
 use dunlin_types::{
     Durability, HostId, KeyRef, Micros, PartitionerKey, Record, RecordValue, Token, TokenRange,
 };
@@ -53,12 +51,11 @@ impl Observed {
 
     fn read(&self, range: TokenRange, leaf: u32) -> Result<LeafRead, EngineError> {
         let hasher = RecordHasher::new(PartitionerKey([1; 16]));
-        let trimming = Trimming { kind: ValueKind::Plain, enabled: true };
         let mut read = LeafRead::default();
         for (token, key, record) in
             self.engine.scan(TABLE, slice(range, LEAVES_LOG2, leaf), None, 9, 9999)?.entries
         {
-            read.add_stored(&ScannedRecord { token, key, record }, &hasher, trimming, Micros(0)).unwrap();
+            read.add_stored(&ScannedRecord { token, key, record }, &hasher, Micros(0)).unwrap();
         }
         Ok(read)
     }

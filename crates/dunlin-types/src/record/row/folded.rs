@@ -1,9 +1,10 @@
-//! Range tombstones over the paths of a row's elements, which [folding](crate::fold) leaves in place of many
+//! Range tombstones over the paths of a row's elements, which [folding](crate::record::fold) leaves in place of many
 //! element tombstones. They follow the cells in the encoding.
 
 use super::raw::RawCell;
 use crate::codec::DecodeError;
-use crate::partition::{KeyRange, RangeTombstones};
+use crate::partition::KeyRange;
+use crate::record::range_tombstones::RangeTombstones;
 use crate::time::Hlc;
 use bytes::Bytes;
 
@@ -29,7 +30,8 @@ impl FoldedRanges {
     ) -> FoldedRanges {
         let prefix @ [high, low, _] = key_prefix(column);
         let after = |path: &[u8]| Bytes::from([&prefix, path, &[0]].concat());
-        let (mut gaps, mut start) = (Vec::new(), after(&[]));
+        let mut gaps = Vec::new();
+        let mut start = after(&[]);
         for path in kept {
             gaps.push(RangeTombstones::new(
                 KeyRange { start, end: [&prefix, path].concat().into() },
@@ -64,7 +66,8 @@ impl FoldedRanges {
 
     /// Returns a test of whether a cell is deleted, which must be given cells in ascending order.
     pub(super) fn covers(&self) -> impl FnMut(RawCell<'_>) -> bool {
-        let (mut ranges, mut key) = (self.0.intervals().iter().peekable(), Vec::new());
+        let mut ranges = self.0.intervals().iter().peekable();
+        let mut key = Vec::new();
         move |cell| {
             key.clear();
             key.extend_from_slice(&key_prefix(cell.column));

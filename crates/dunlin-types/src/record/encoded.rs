@@ -1,14 +1,11 @@
 //! Encoded records that can be forwarded or compared without being decoded.
 
+use super::bundle::{BundleWriter, RawBundle};
+use super::decoded::{Record, RecordVisitor, digest};
+use super::raw::{self, JoinResult, RecordView};
 use crate::codec::DecodeError;
-use crate::partition::{BundleWriter, RawBundle};
-use crate::raw_record::{self, JoinResult, RecordView};
-use crate::record::{Record, VisibleValues};
-use crate::time::Micros;
 use bytes::Bytes;
-use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::fmt;
 
 /// A record in its canonical encoding, as replicas store and send it. Equal records have equal bytes. Bytes
 /// received from another node may be invalid, which is detected only when they are decoded.
@@ -41,12 +38,12 @@ impl RecordBytes {
     ///
     /// Fails exactly when [`RecordBytes::decode`] would fail.
     pub fn check(&self) -> Result<(), DecodeError> {
-        raw_record::check(&self.0)
+        raw::check(&self.0)
     }
 
     /// Returns whether this is a record of a last_write_wins table.
     pub fn is_last_write_wins(&self) -> bool {
-        raw_record::is_last_write_wins(&self.0)
+        raw::is_last_write_wins(&self.0)
     }
 
     /// Returns whether the record has more than one sibling, without building the record.
@@ -55,7 +52,7 @@ impl RecordBytes {
     ///
     /// Fails if the start of the encoding is malformed.
     pub fn has_siblings(&self) -> Result<bool, DecodeError> {
-        raw_record::has_siblings(&self.0)
+        raw::has_siblings(&self.0)
     }
 
     /// Returns the reference-counted buffer of the encoded bytes.
@@ -68,18 +65,7 @@ impl RecordBytes {
         &self.0
     }
 
-    /// Returns the values visible at `now`, like [`Record::visible`], without building the record. The values
-    /// reference these bytes without copying.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the bytes are malformed.
-    pub fn into_visible(self, now: Micros) -> Result<VisibleValues, DecodeError> {
-        raw_record::visible(self.0, now)
-    }
-
-    /// Extracts the record's timestamps as a [`RecordView`]. If this succeeds, [`RecordBytes::into_visible`]
-    /// succeeds too.
+    /// Extracts the record's timestamps as a [`RecordView`].
     ///
     /// # Errors
     ///
@@ -95,7 +81,7 @@ impl RecordBytes {
     /// Fails if either record is malformed; `self` is then unchanged.
     pub fn join(&mut self, other: &RecordBytes) -> Result<(), DecodeError> {
         let mut joined = Vec::new();
-        match raw_record::join(&self.0, &other.0, &mut joined)? {
+        match raw::join(&self.0, &other.0, &mut joined)? {
             JoinResult::First => {}
             JoinResult::Second => self.0 = other.0.clone(),
             JoinResult::New => self.0 = joined.into(),
@@ -122,7 +108,7 @@ impl RecordBytes {
 
     /// Returns the same hash as [`Record::digest`], without decoding.
     pub fn digest(&self) -> [u8; 16] {
-        crate::record::digest(&self.0)
+        digest(&self.0)
     }
 
     /// Returns the encoded size in bytes.
@@ -140,20 +126,6 @@ impl Serialize for RecordBytes {
 
 impl<'de> Deserialize<'de> for RecordBytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<RecordBytes, D::Error> {
-        deserializer.deserialize_bytes(RecordBytesVisitor)
-    }
-}
-
-struct RecordBytesVisitor;
-
-impl Visitor<'_> for RecordBytesVisitor {
-    type Value = RecordBytes;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the canonical bytes of a record")
-    }
-
-    fn visit_bytes<E: serde::de::Error>(self, bytes: &[u8]) -> Result<RecordBytes, E> {
-        Ok(RecordBytes(Bytes::copy_from_slice(bytes)))
+        deserializer.deserialize_bytes(RecordVisitor(|bytes| Ok(RecordBytes(Bytes::copy_from_slice(bytes)))))
     }
 }

@@ -1,41 +1,14 @@
-//! Rows: the cells stored under one primary key.
-//!
-//! Each cell carries the timestamp and host of its own write, so replicas merge a row cell by cell and writes
-//! to different columns do not conflict. A row tombstone deletes all cells whose timestamp is not later than
-//! its own. The row is encoded as the payload of the record's value; cells omit the timestamp, host and
-//! expiry when they equal those of the record.
-//!
-//! A collection or user type that is not frozen is a *multi-cell column*: it has a cell for each element or field,
-//! identified by a path. Its cell with the empty path is a *collection tombstone*, which deletes the elements that
-//! are not later. Merging removes what tombstones cover, so a reader only has to test whether a cell is live.
+//! Decoded rows and their cells.
 
-mod encode;
-mod folded;
-mod merge;
-mod raw;
-mod siblings;
-mod write;
-
-pub use merge::merge_rows;
-pub use raw::{RawCell, RawColumn, RawElements, RawRow, RawValue};
-pub use siblings::{combined_row, sibling_rows};
-
-use crate::codec::{DecodeError, put_bytes, put_varint};
-use crate::host::HostId;
-use crate::record::{LwwRecord, RecordValue};
+use super::encode::{AsRawCell, encode_cells, encode_record, encode_value};
+use super::folded::FoldedRanges;
+use super::merge::{apply_folded, reconcile, sort_unique};
+use super::raw::{RawCell, RawRow};
+use crate::codec::DecodeError;
+use crate::record::value::{Origin, RawValue, RecordValue};
+use crate::schema::MARKER;
 use crate::time::{Hlc, Micros};
 use bytes::Bytes;
-use encode::{AsRawCell, encode_record, encode_value};
-use folded::FoldedRanges;
-use merge::{apply_folded, reconcile, sort_unique};
-use raw::flags;
-
-/// Column number of the row marker, a cell that keeps a row alive when it has no other cells. `INSERT` writes
-/// it; `UPDATE` does not.
-pub const MARKER: u16 = 0;
-
-/// Column of a plain value, which is the compact encoding of a write of the row marker and this column.
-pub const PLAIN_COLUMN: u16 = 1;
 
 /// The value or tombstone of a column, or of one of its elements.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -44,8 +17,10 @@ pub struct RowCell {
     pub column: u16,
     /// Identifies an element within its column; empty for a simple cell and a collection tombstone.
     pub path: Bytes,
-    /// The cell's value and the node that coordinated its write.
-    pub latest: LwwRecord,
+    /// Source of the cell's timestamp.
+    pub origin: Origin,
+    /// The cell's value or tombstone.
+    pub value: RecordValue,
 }
 
 impl RowCell {
@@ -54,7 +29,7 @@ impl RowCell {
 
     /// Returns a lower bound of the cell's encoded size, in bytes.
     pub(crate) fn encoded_bytes_min(&self) -> usize {
-        RowCell::OVERHEAD_BYTES_MIN + self.path.len() + self.latest.value.data.as_ref().map_or(0, Bytes::len)
+        RowCell::OVERHEAD_BYTES_MIN + self.path.len() + self.value.data_bytes()
     }
 }
 
@@ -62,63 +37,37 @@ impl RowCell {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Row {
     /// Latest row tombstone. All cells are newer than it, except those written by a concurrent sibling.
-    deleted: Option<(Hlc, HostId)>,
+    pub(super) deleted: Option<(Hlc, Origin)>,
     /// Cells, sorted by column and path.
-    cells: Vec<RowCell>,
+    pub(super) cells: Vec<RowCell>,
     /// Deletions that replace the dead elements of folded collections. Siblings have none.
-    folded: FoldedRanges,
+    pub(super) folded: FoldedRanges,
 }
 
 impl Row {
     /// Encodes the payload of a write to the given columns, which must be in ascending order; `None` deletes
-    /// a cell. The cells take their timestamp, host and expiry from the enclosing record.
+    /// a cell. The cells take their timestamp, origin and expiry from the enclosing record.
     pub fn encode_write(cells: impl ExactSizeIterator<Item = (u16, Option<Bytes>)>) -> Bytes {
-        let mut out = Vec::with_capacity(64);
-        // Zero means that there is no row tombstone.
-        put_varint(&mut out, 0);
-        put_varint(&mut out, cells.len() as u64);
-        for (column, data) in cells {
-            put_varint(&mut out, column.into());
-            match data {
-                Some(data) => {
-                    out.push(flags::DATA | flags::EXPIRES);
-                    put_bytes(&mut out, &data);
-                }
-                None => out.push(0),
-            }
-        }
-        out.into()
+        encode_cells(Micros(0), Some(Micros(0)), &Vec::from_iter(cells)).data.unwrap_or_default()
     }
 
-    /// Decodes the row stored in a record value that was written through `host`.
+    /// Decodes the row stored in a record value of this origin.
     ///
     /// # Errors
     ///
     /// Fails if the payload is not a valid row.
-    pub fn decode(host: HostId, value: &RecordValue) -> Result<Row, DecodeError> {
-        let mut raw = RawRow::open(RawValue::new(host, value))?;
+    pub fn decode(origin: impl Into<Origin>, value: &RecordValue) -> Result<Row, DecodeError> {
+        let mut raw = RawRow::open(RawValue::new(origin.into(), value))?;
         let mut cells = Vec::with_capacity(raw.remaining());
         let share = |part| value.data.as_ref().map_or_else(Bytes::new, |payload| payload.slice_ref(part));
         while let Some(RawCell { column, path, value }) = raw.next_cell()? {
-            let RawValue { host, written, expires, data } = value;
-            let latest = LwwRecord::new(host, RecordValue { written, expires, data: data.map(share) });
-            cells.push(RowCell { column, path: share(path), latest });
+            let RawValue { origin, written, expires, data } = value;
+            let value = RecordValue { written, expires, data: data.map(share) };
+            cells.push(RowCell { column, path: share(path), origin, value });
         }
         let mut folded = FoldedRanges::default();
         folded.merge_encoded(raw.unread())?;
         Ok(Row { deleted: raw.deleted, cells, folded })
-    }
-
-    /// Returns the row that a plain value stands for: a write of the marker and [`PLAIN_COLUMN`]. A plain
-    /// tombstone deletes just these two cells, so that merging before or after the conversion is the same.
-    pub fn from_plain(host: HostId, value: &RecordValue) -> Row {
-        let cell = |column, data| RowCell {
-            column,
-            path: Bytes::new(),
-            latest: LwwRecord::new(host, RecordValue { data, ..*value }),
-        };
-        let marker = value.data.as_ref().map(|_| Bytes::new());
-        Row { cells: vec![cell(MARKER, marker), cell(PLAIN_COLUMN, value.data.clone())], ..Row::default() }
     }
 
     /// Returns the cells and cell tombstones, sorted by column and path.
@@ -129,13 +78,13 @@ impl Row {
     /// Returns the cell or tombstone at a path, which is empty for a simple cell.
     pub fn find(&self, column: u16, path: &[u8]) -> Option<&RecordValue> {
         let at = self.cells.binary_search_by_key(&(column, path), |cell| (cell.column, &cell.path)).ok()?;
-        Some(&self.cells[at].latest.value)
+        Some(&self.cells[at].value)
     }
 
-    /// Gives the cell tombstones of a client's write a [local deletion time](HostId::from_local_deletion_time).
+    /// Gives the cell tombstones of a client's write a [local deletion time](Origin::Backdated).
     pub fn set_local_deletion_time(&mut self, time: Micros) {
-        for cell in self.cells.iter_mut().filter(|cell| cell.latest.value.data.is_none()) {
-            cell.latest.host = HostId::from_local_deletion_time(time);
+        for cell in self.cells.iter_mut().filter(|cell| cell.value.data.is_none()) {
+            cell.origin = Origin::Backdated(time);
         }
     }
 
@@ -146,7 +95,7 @@ impl Row {
 
     /// Returns the number of cells that hold a value, excluding the row marker.
     pub fn value_count(&self) -> usize {
-        let has_value = |cell: &&RowCell| cell.column != MARKER && cell.latest.value.data.is_some();
+        let has_value = |cell: &&RowCell| cell.column != MARKER && cell.value.data.is_some();
         self.cells.iter().filter(has_value).count()
     }
 
@@ -163,9 +112,9 @@ impl Row {
     /// but no element of `kept`. Both must be in ascending order.
     pub(crate) fn deletion_of(&self, column: u16, dead: &[&RowCell], kept: &[&RowCell]) -> Row {
         // Not before an earlier fold, whose ranges then merge with the new ones.
-        let times = dead.iter().map(|cell| cell.latest.value.written).chain(self.folded.written_max(column));
+        let times = dead.iter().map(|cell| cell.value.written).chain(self.folded.written_max(column));
         let written = times.max().unwrap_or_default();
-        let kept = kept.iter().filter(|cell| cell.latest.value.written <= written).map(|cell| &cell.path[..]);
+        let kept = kept.iter().filter(|cell| cell.value.written <= written).map(|cell| &cell.path[..]);
         Row { folded: FoldedRanges::around(column, kept, written), ..Row::default() }
     }
 
@@ -177,15 +126,14 @@ impl Row {
         sort_unique(&mut self.cells, |_, _| false);
     }
 
-    /// Encodes the row canonically as a record value with its host. The value expires when the last cell
-    /// does, and is a tombstone if the row has no cells.
-    pub fn to_record(&self) -> LwwRecord {
+    /// Encodes the row under the timestamp and origin of its latest write.
+    pub(in crate::record) fn to_latest(&self) -> (Origin, RecordValue) {
         encode_record(&self.cells, self.deleted, &self.folded)
     }
 
-    /// Encodes the row as a sibling that was written through `host`. The value is never a tombstone.
-    pub fn to_value(&self, written: Hlc, host: HostId) -> RecordValue {
-        encode_value(&self.cells, self.deleted, &self.folded, written, host)
+    /// Encodes the row as a sibling with this timestamp and origin. The value is never a tombstone.
+    pub fn to_value(&self, written: Hlc, origin: impl Into<Origin>) -> RecordValue {
+        encode_value(&self.cells, self.deleted, &self.folded, written, origin.into())
     }
 
     /// Returns a column's value at `now`, or `None` if it was never written, was deleted, or has expired.
@@ -195,18 +143,18 @@ impl Row {
 
     /// Returns whether the row has any live cell at `now`.
     pub fn is_visible(&self, now: Micros) -> bool {
-        self.cells.iter().any(|cell| cell.latest.value.visible(now).is_some())
+        self.cells.iter().any(|cell| cell.value.visible(now).is_some())
     }
 
     /// Returns mutable references to the cell values; their column numbers cannot be changed.
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut RecordValue> {
-        self.cells.iter_mut().map(|cell| &mut cell.latest.value)
+        self.cells.iter_mut().map(|cell| &mut cell.value)
     }
 
     /// Removes the cells and the row tombstone that are not later than `deleted`. Returns whether any remain.
     pub(crate) fn retain_after(&mut self, deleted: Hlc) -> bool {
         self.deleted = self.deleted.filter(|(at, _)| *at > deleted);
-        self.cells.retain(|cell| cell.latest.value.written > deleted);
+        self.cells.retain(|cell| cell.value.written > deleted);
         self.folded.retain_after(|_| Some(deleted));
         self.deleted.is_some() || !self.cells.is_empty() || !self.folded.0.is_empty()
     }
@@ -224,17 +172,15 @@ impl FromIterator<RowCell> for Row {
 impl AsRawCell for RowCell {
     #[inline]
     fn as_raw(&self) -> RawCell<'_> {
-        RawCell {
-            column: self.column,
-            path: &self.path,
-            value: RawValue::new(self.latest.host, &self.latest.value),
-        }
+        RawCell { column: self.column, path: &self.path, value: RawValue::new(self.origin, &self.value) }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::HostId;
+    use crate::record::LwwRecord;
     use proptest::prelude::*;
 
     fn host(n: u8) -> HostId {
@@ -244,7 +190,7 @@ mod tests {
     /// Generates a decoded write to some columns, or a row tombstone.
     fn written() -> impl Strategy<Value = Row> {
         let cells = prop::collection::btree_map(0u16..4, prop::option::of(0u8..3), 1..4);
-        (prop::option::weighted(0.8, cells), 1u64..6, 0u8..3, prop::option::of(3u64..9)).prop_map(
+        (prop::option::weighted(0.8, cells), 1u64..6, 1u8..4, prop::option::of(3u64..9)).prop_map(
             |(cells, written, from, expires)| {
                 let cells = cells.map(|cells| {
                     let cells: Vec<_> = cells
@@ -272,8 +218,8 @@ mod tests {
             let all = merged(&[&a, &b, &c]);
             prop_assert_eq!(&merged(&[&c, &a, &b]), &all);
             prop_assert_eq!(&merged(&[&merged(&[&a, &b]), &merged(&[&b, &c]), &all]), &all);
-            let kept = all.to_record();
-            prop_assert_eq!(&Row::decode(kept.host, &kept.value).unwrap(), &all, "{:?}", kept);
+            let kept = LwwRecord::from_row(&all);
+            prop_assert_eq!(&Row::decode(kept.origin, &kept.value).unwrap(), &all, "{:?}", kept);
             for now in (0..10).map(Micros) {
                 let shows = kept.value.visible(now).is_some();
                 prop_assert_eq!(shows, all.is_visible(now), "at {}: {:?}", now.0, all);

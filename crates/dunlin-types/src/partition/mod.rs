@@ -1,11 +1,17 @@
-//! Ranges of rows within a partition, and requests to read them.
+//! Partitions of tables with clustering columns: ranges of their rows, and requests to read them.
+//!
+//! The row is the unit of versions, merging, repair and purging. A partition is all records whose storage keys
+//! share one prefix; [`key`] describes that layout. Two kinds of record exist only in such tables:
+//! [`RangeTombstones`](crate::record::RangeTombstones) and [`Bundle`](crate::record::Bundle).
 
-use super::key::{self, END, ROW, STATICS};
+pub mod key;
+
 use bytes::Bytes;
+use key::{END, ROW, STATICS};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-/// Half-open range of [key suffixes](super::key) within a partition.
+/// Half-open range of [key suffixes](key) within a partition.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct KeyRange {
     /// Inclusive lower bound.
@@ -111,7 +117,7 @@ impl Cut {
     }
 
     /// Returns the cut that includes fewer rows. The cuts of one read all have the same direction.
-    pub(super) fn nearer(self, other: Cut) -> Cut {
+    pub(crate) fn nearer(self, other: Cut) -> Cut {
         match (self, other) {
             (Cut::Before(a), Cut::Before(b)) => Cut::Before(a.min(b)),
             (Cut::From(a), Cut::From(b)) => Cut::From(a.max(b)),
@@ -122,7 +128,7 @@ impl Cut {
 
 /// Request to read rows of one partition from a replica.
 ///
-/// The result is a [`Bundle`](super::Bundle) of the range tombstones that overlap the ranges or the static row,
+/// The result is a [`Bundle`](crate::record::Bundle) of the range tombstones that overlap the ranges or the static row,
 /// the static row, and the rows up to a [`Cut`], including deleted and expired ones.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Slice {

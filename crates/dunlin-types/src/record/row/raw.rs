@@ -1,16 +1,33 @@
 //! Reading the cells of an encoded row without allocating.
 
 use crate::codec::{ByteReader, DecodeError};
-use crate::host::HostId;
 use crate::limits::{ROW_BYTES_HARD_MAX, ROW_BYTES_MAX};
-use crate::partition::{RangeTombstones, TOMBSTONES_KIND};
-use crate::record::{RecordValue, rank};
+use crate::record::range_tombstones::{RangeTombstones, TOMBSTONES_KIND};
+use crate::record::value::{Origin, RawValue};
+use crate::schema::MARKER;
 use crate::time::{Hlc, Micros};
+
+/// Values of the varint that begins a row.
+///
+/// Most rows of a key-value table have just the marker and [`FIRST_COLUMN`], both from the write of the record. Such
+/// a row has a *short form*: [`header::SINGLE_CELL`] and the data of that column, or no bytes at all if both cells
+/// are tombstones. Invariant V4: the form depends only on the cells, never on the definition of the table.
+pub(super) mod header {
+    /// The row has no row tombstone.
+    pub const NO_TOMBSTONE: u8 = 0;
+    /// The row is in the short form.
+    pub const SINGLE_CELL: u8 = 1;
+    /// Added to the time of a row tombstone.
+    pub const TOMBSTONE_BASE: u64 = 2;
+}
+
+/// Id of the first value column that a table is created with.
+pub(super) const FIRST_COLUMN: u16 = 1;
 
 /// Flag bits of an encoded cell.
 pub(super) mod flags {
     pub const DATA: u8 = 1;
-    /// The cell stores its own timestamp and host, because they differ from the record's.
+    /// The cell stores its own timestamp and origin, because they differ from the record's.
     pub const OWN_WRITE: u8 = 2;
     pub const EXPIRES: u8 = 4;
     /// The cell stores its own expiry time, because it differs from the record's.
@@ -21,48 +38,22 @@ pub(super) mod flags {
     pub const BLOCK: u8 = 16;
     /// The element's timestamp differs from that of the previous one.
     pub const NEW_TIME: u8 = 32;
-    /// The element's host differs from that of the previous one.
-    pub const NEW_HOST: u8 = 64;
+    /// The element's origin differs from that of the previous one.
+    pub const NEW_ORIGIN: u8 = 64;
     /// All flags of an element.
-    pub const ELEMENT: u8 = DATA | EXPIRES | OWN_EXPIRY | NEW_TIME | NEW_HOST;
+    pub const ELEMENT: u8 = DATA | EXPIRES | OWN_EXPIRY | NEW_TIME | NEW_ORIGIN;
 }
 
-/// Host reference of an element that is followed by the host id. A reference other than this and
-/// [`HOST_OF_RECORD`] is the offset of an earlier host id in the block.
-pub(super) const HOST_FOLLOWS: usize = 0;
-/// Host reference of an element that has the host of the record.
-pub(super) const HOST_OF_RECORD: usize = 1;
+/// Origin reference of an element that is followed by the origin. A reference other than this and
+/// [`ORIGIN_OF_RECORD`] is the offset of an earlier origin in the block.
+pub(super) const ORIGIN_FOLLOWS: usize = 0;
+/// Origin reference of an element that has the origin of the record.
+pub(super) const ORIGIN_OF_RECORD: usize = 1;
 
-/// Borrowed view of a written value or tombstone: a cell, or the value of a whole record.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RawValue<'a> {
-    /// Node that assigned the timestamp.
-    pub host: HostId,
-    /// Write timestamp.
-    pub written: Hlc,
-    /// Expiry time, from which the value reads as absent.
-    pub expires: Option<Micros>,
-    /// Payload; `None` marks a tombstone.
-    pub data: Option<&'a [u8]>,
-}
-
-impl<'a> RawValue<'a> {
-    /// Borrows a value that was written through `host`.
-    #[inline]
-    pub fn new(host: HostId, value: &'a RecordValue) -> RawValue<'a> {
-        RawValue { host, written: value.written, expires: value.expires, data: value.data.as_deref() }
-    }
-
-    /// Returns the key by which the greater of two versions wins a merge.
-    pub(crate) fn rank(self) -> impl Ord + 'a {
-        rank(self.written, self.host, self.data, self.expires)
-    }
-
-    /// Returns whether the value is neither a tombstone nor expired at `now`.
-    #[inline]
-    pub fn is_live(&self, now: Micros) -> bool {
-        self.data.is_some() && self.expires.is_none_or(|at| at > now)
-    }
+/// Returns whether an encoded row is one insertion of the first column alone, like a put to a key-value table.
+#[inline]
+pub fn is_single_cell(row: &[u8]) -> bool {
+    row.first() == Some(&header::SINGLE_CELL)
 }
 
 /// Borrowed view of a cell.
@@ -89,7 +80,7 @@ impl<'a> RawCell<'a> {
 pub enum RawColumn<'a> {
     /// The cell with the empty path.
     Cell(RawValue<'a>),
-    /// The block of elements, with the host, timestamp and expiry of the record; see [`RawElements`].
+    /// The block of elements, with the origin, timestamp and expiry of the record; see [`RawElements`].
     Elements(RawValue<'a>),
 }
 
@@ -98,10 +89,10 @@ pub enum RawColumn<'a> {
 pub struct RawElements<'a> {
     block: RawValue<'a>,
     reader: ByteReader<'a>,
-    /// Path, timestamp and host of the previous element.
+    /// Path, timestamp and origin of the previous element.
     path: &'a [u8],
     written: Hlc,
-    host: HostId,
+    origin: Origin,
 }
 
 impl<'a> RawElements<'a> {
@@ -109,7 +100,7 @@ impl<'a> RawElements<'a> {
     #[inline]
     pub fn new(block: RawValue<'a>) -> RawElements<'a> {
         let reader = ByteReader::from_slice(block.data.unwrap_or_default());
-        RawElements { block, reader, path: &[], written: block.written, host: block.host }
+        RawElements { block, reader, path: &[], written: block.written, origin: block.origin }
     }
 
     /// Returns the next element with its path, in ascending order; `None` at the end of the block.
@@ -131,28 +122,28 @@ impl<'a> RawElements<'a> {
             let zigzag = self.reader.varint("write time")?;
             self.written.0 = self.written.0.wrapping_add((zigzag >> 1) ^ (zigzag & 1).wrapping_neg());
         }
-        if bits & flags::NEW_HOST != 0 {
-            self.host = self.read_host()?;
+        if bits & flags::NEW_ORIGIN != 0 {
+            self.origin = self.read_origin()?;
         }
-        let write = RawValue { host: self.host, written: self.written, ..self.block };
+        let write = RawValue { origin: self.origin, written: self.written, ..self.block };
         Ok(Some((path, read_content(&mut self.reader, bits, write)?)))
     }
 
-    fn read_host(&mut self) -> Result<HostId, DecodeError> {
-        let bad = self.reader.error("host reference");
-        match usize::try_from(self.reader.varint("host reference")?) {
-            Ok(HOST_FOLLOWS) => self.reader.array("host").map(HostId),
-            Ok(HOST_OF_RECORD) => Ok(self.block.host),
+    fn read_origin(&mut self) -> Result<Origin, DecodeError> {
+        let bad = self.reader.error("origin reference");
+        match usize::try_from(self.reader.varint("origin reference")?) {
+            Ok(ORIGIN_FOLLOWS) => Origin::read(&mut self.reader),
+            Ok(ORIGIN_OF_RECORD) => Ok(self.block.origin),
             offset => offset
                 .ok()
                 .and_then(|at| self.block.data?.get(at..)?.first_chunk().copied())
-                .map(HostId)
+                .map(Origin::from_bytes)
                 .ok_or(bad),
         }
     }
 }
 
-/// Reads the expiry and data of a cell. `write` has its host and timestamp, and the expiry of the record.
+/// Reads the expiry and data of a cell. `write` has its origin and timestamp, and the expiry of the record.
 #[inline(always)]
 fn read_content<'a>(
     reader: &mut ByteReader<'a>,
@@ -172,11 +163,13 @@ fn read_content<'a>(
 /// Cursor over the cells of an encoded row.
 #[derive(Clone, Debug)]
 pub struct RawRow<'a> {
-    /// Time and host of the latest row tombstone.
-    pub deleted: Option<(Hlc, HostId)>,
+    /// Time and origin of the latest row tombstone.
+    pub deleted: Option<(Hlc, Origin)>,
     record: RawValue<'a>,
     reader: ByteReader<'a>,
     remaining: usize,
+    /// Whether the row is in the [short form](header).
+    is_short: bool,
     /// Column of the previous entry, and whether that was a block.
     previous: Option<(u16, bool)>,
     /// Block that [`RawRow::next_cell`] is reading.
@@ -191,16 +184,31 @@ impl<'a> RawRow<'a> {
     /// Fails if the start of the row is malformed.
     #[inline]
     pub fn open(record: RawValue<'a>) -> Result<RawRow<'a>, DecodeError> {
-        let mut reader = ByteReader::from_slice(record.data.unwrap_or_default());
-        let (mut deleted, mut remaining) = (Some((record.written, record.host)), 0);
-        if record.data.is_some() {
-            deleted = match reader.varint("row tombstone")? {
-                0 => None,
-                at => Some((Micros(at - 1), HostId(reader.array("row tombstone host")?))),
-            };
-            remaining = reader.count(2, "cells")?;
+        let reader = ByteReader::from_slice(&[]);
+        let mut row = RawRow {
+            deleted: None,
+            record,
+            reader,
+            remaining: 0,
+            is_short: false,
+            previous: None,
+            elements: None,
+        };
+        match record.data {
+            None => row.deleted = Some((record.written, record.origin)),
+            Some([] | [header::SINGLE_CELL, ..]) => {
+                row.is_short = true;
+                row.remaining = 2;
+            }
+            Some(payload) => {
+                row.reader = ByteReader::from_slice(payload);
+                if let Some(at) = row.reader.varint("row tombstone")?.checked_sub(header::TOMBSTONE_BASE) {
+                    row.deleted = Some((Micros(at), Origin::read(&mut row.reader)?));
+                }
+                row.remaining = row.reader.count(2, "cells")?;
+            }
         }
-        Ok(RawRow { deleted, record, reader, remaining, previous: None, elements: None })
+        Ok(row)
     }
 
     /// Returns the number of simple cells and blocks of elements that have not been read.
@@ -215,13 +223,16 @@ impl<'a> RawRow<'a> {
     /// Fails if the entry is malformed or out of order, or if bytes follow the last one.
     #[inline(always)]
     pub fn next_column(&mut self) -> Result<Option<(u16, RawColumn<'a>)>, DecodeError> {
-        let reader = &mut self.reader;
         if self.remaining == 0 {
             return match self.unread() {
                 [] | [TOMBSTONES_KIND, ..] => Ok(None),
                 _ => Err(self.reader.error("end of row")),
             };
         }
+        if self.is_short {
+            return Ok(Some(self.next_of_short_form()));
+        }
+        let reader = &mut self.reader;
         let bad = reader.error("cell: out of order or with unknown flags");
         let column = u16::try_from(reader.varint("column")?).ok();
         let bits = reader.u8("cell flags")?;
@@ -229,17 +240,27 @@ impl<'a> RawRow<'a> {
         let is_known = is_block || bits & !flags::CELL == 0;
         let column =
             column.filter(|column| is_known && self.previous < Some((*column, is_block))).ok_or(bad)?;
-        (self.previous, self.remaining) = (Some((column, is_block)), self.remaining - 1);
+        self.previous = Some((column, is_block));
+        self.remaining -= 1;
         let mut write = self.record;
         if is_block {
             write.data = Some(reader.slice("elements")?);
             return Ok(Some((column, RawColumn::Elements(write))));
         }
         if bits & flags::OWN_WRITE != 0 {
-            (write.written, write.host) =
-                (Micros(reader.varint("write time")?), HostId(reader.array("host")?));
+            write.written = Micros(reader.varint("write time")?);
+            write.origin = Origin::read(reader)?;
         }
         Ok(Some((column, RawColumn::Cell(read_content(reader, bits, write)?))))
+    }
+
+    #[inline(always)]
+    fn next_of_short_form(&mut self) -> (u16, RawColumn<'a>) {
+        self.remaining -= 1;
+        let data = self.record.data.and_then(|payload| payload.get(1..));
+        let (column, data) =
+            if self.remaining == 0 { (FIRST_COLUMN, data) } else { (MARKER, data.map(|_| &[][..])) };
+        (column, RawColumn::Cell(RawValue { expires: data.and(self.record.expires), data, ..self.record }))
     }
 
     /// Returns the next cell in order of column and path; `None` at the end of the row.
@@ -292,12 +313,12 @@ impl<'a> RawRow<'a> {
     /// Returns the earliest time of a cell or tombstone, the latest local deletion time, and whether there are
     /// elements.
     pub(crate) fn times(mut self) -> Result<(Hlc, Micros, bool), DecodeError> {
-        let mut local_deletion = self.deleted.map_or(Micros(0), |(_, host)| host.local_deletion_time());
+        let mut local_deletion = self.deleted.map_or(Micros(0), |(_, origin)| origin.local_deletion_time());
         let mut earliest = self.deleted.map_or(self.record.written, |(at, _)| at);
         while let Some(RawCell { value: cell, .. }) = self.next_cell()? {
             earliest = earliest.min(cell.written);
             if cell.data.is_none() {
-                local_deletion = local_deletion.max(cell.host.local_deletion_time());
+                local_deletion = local_deletion.max(cell.origin.local_deletion_time());
             }
         }
         if let folded @ [_, ..] = self.unread() {
@@ -308,7 +329,7 @@ impl<'a> RawRow<'a> {
 
     /// Returns whether this row has a later cell for every cell of `older`, and at least its row tombstone,
     /// so that merging the two yields this row.
-    pub(crate) fn overwrites(mut self, mut older: RawRow<'_>) -> Result<bool, DecodeError> {
+    pub(super) fn overwrites(mut self, mut older: RawRow<'_>) -> Result<bool, DecodeError> {
         while let Some(old) = older.next_cell()? {
             loop {
                 match self.next_cell()? {

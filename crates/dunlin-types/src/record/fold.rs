@@ -3,12 +3,15 @@
 //! Live elements never change. A folded record wins the merge with the record that it was made from, so it
 //! replicates like any other write.
 
-use crate::RecordBytes;
-use crate::record::{LwwRecord, Record, RecordValue, SiblingSet, ValueKind};
-use crate::row::{Row, RowCell};
+use super::decoded::Record;
+use super::encoded::RecordBytes;
+use super::lww::LwwRecord;
+use super::row::{Row, RowCell};
+use super::siblings::SiblingSet;
+use super::trim::trim_expired;
+use super::value::RecordValue;
 use crate::schema::{ConflictMode, TableDef};
 use crate::time::{Hlc, Micros};
-use crate::trim::trim_expired;
 use std::collections::BTreeSet;
 
 /// Timestamp (September 2001) below which it is taken to be a version number, or a time in another unit.
@@ -48,7 +51,7 @@ impl FoldRule<'_> {
         let is_due = |row: Row| self.due_collections(&row).next().is_some();
         match record {
             Record::Latest(latest) => latest.to_row().is_ok_and(is_due),
-            Record::Siblings(set) => stored_rows(set, self.table.value_kind).any(is_due),
+            Record::Siblings(set) => stored_rows(set).any(is_due),
             Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => false,
         }
     }
@@ -70,18 +73,31 @@ impl FoldRule<'_> {
             all.merge(next);
             all
         })?;
+        debug_assert!(
+            self.spares_other_cells(&row, &deletion),
+            "invariant R12: folding changes no live element"
+        );
         row.merge(deletion);
-        Some(Record::Latest(LwwRecord { is_row: true, ..row.to_record() }))
+        Some(Record::Latest(LwwRecord::from_row(&row)))
+    }
+
+    /// Returns whether merging `deletion` into `row` removes only garbage.
+    fn spares_other_cells(&self, row: &Row, deletion: &Row) -> bool {
+        let [before, after] = [Row::default(), deletion.clone()].map(|mut merged| {
+            merged.merge(row.clone());
+            merged.retain(|cell| !self.is_garbage(cell));
+            merged
+        });
+        before.cells() == after.cells()
     }
 
     fn fold_only_sibling(&self, mut set: SiblingSet) -> Option<Record> {
-        let (kind, stored) = (self.table.value_kind, Record::Siblings(set.clone()).to_bytes());
-        let mut row = stored_rows(&set, kind).next()?;
+        let stored = Record::Siblings(set.clone()).to_bytes();
+        let mut row = stored_rows(&set).next()?;
         row.retain(|cell| cell.path.is_empty() || !self.is_garbage(cell));
-        let host = set.values()[0].0.actor.host;
-        set.values_mut().for_each(|(value, _)| *value = row.to_value(value.written, host));
+        set.values_mut().for_each(|(dot, value)| *value = row.to_value(value.written, dot.actor.host));
         // The smaller copy of a sibling wins a merge. That must be this one, however far the other is trimmed.
-        let trimmed = trim_expired(&stored, kind, Micros(u64::MAX)).ok()?.record.unwrap_or(stored);
+        let trimmed = trim_expired(&stored, Micros(u64::MAX)).ok()?.record.unwrap_or(stored);
         Some(Record::Siblings(set)).filter(|folded| folded.with_bytes(<[u8]>::len) < trimmed.len())
     }
 
@@ -102,7 +118,7 @@ impl FoldRule<'_> {
     fn is_worth_folding(&self, dead: &[&RowCell], kept: &[&RowCell]) -> bool {
         let dead_bytes: usize = dead.iter().map(|cell| cell.encoded_bytes_min()).sum();
         // Each old element that stays ends one range and begins another.
-        let bounds = kept.iter().filter(|cell| cell.latest.value.written < self.before);
+        let bounds = kept.iter().filter(|cell| cell.value.written < self.before);
         let range_bytes = bounds.map(|cell| 2 * cell.path.len() + RANGE_OVERHEAD_BYTES);
         (dead.len() >= self.elements_min.max(kept.len()).max(1) || dead_bytes >= LARGE_GARBAGE_BYTES)
             && (self.table.conflicts == ConflictMode::Siblings
@@ -111,23 +127,22 @@ impl FoldRule<'_> {
 
     fn is_garbage(&self, cell: &RowCell) -> bool {
         is_dead_before(cell, self.before)
-            || (cell.latest.value.written < self.before && self.table.columns.is_dropped(cell.column))
+            || (cell.value.written < self.before && self.table.columns.is_dropped(cell.column))
     }
 
     /// Returns whether a cell shows that its writer uses timestamps from before the purge horizon. Folded ranges
     /// could cover the elements that such a writer adds later.
     fn is_backdated(&self, cell: &RowCell) -> bool {
-        let written = cell.latest.value.written;
+        let written = cell.value.written;
         written < CLOCK_TIME_MIN
-            || cell.latest.host.local_deletion_time().0.saturating_sub(written.0) > self.retention_us
+            || cell.origin.local_deletion_time().0.saturating_sub(written.0) > self.retention_us
     }
 }
 
 /// Removes from `row`, a new version that is derived from `set`, the elements that were dead before `before`. Keeps
 /// those of which a sibling has a copy that they may have to hide.
-pub fn fold_new_sibling(row: &mut Row, set: &SiblingSet, kind: ValueKind, before: Micros) {
-    let siblings: Vec<Row> =
-        if set.values().len() > 1 { stored_rows(set, kind).collect() } else { Vec::new() };
+pub fn fold_new_sibling(row: &mut Row, set: &SiblingSet, before: Micros) {
+    let siblings: Vec<Row> = if set.values().len() > 1 { stored_rows(set).collect() } else { Vec::new() };
     let copies = siblings.iter().flat_map(Row::cells).filter(|cell| !is_dead_before(cell, before));
     let copies: BTreeSet<_> = copies.map(|cell| (cell.column, &cell.path)).collect();
     row.retain(|cell| {
@@ -136,13 +151,12 @@ pub fn fold_new_sibling(row: &mut Row, set: &SiblingSet, kind: ValueKind, before
 }
 
 fn is_dead_before(cell: &RowCell, before: Micros) -> bool {
-    let RecordValue { written, expires, data } = &cell.latest.value;
-    let dead_at = if data.is_some() { *expires } else { Some(cell.latest.host.local_deletion_time()) };
+    let RecordValue { written, expires, data } = &cell.value;
+    let dead_at = if data.is_some() { *expires } else { Some(cell.origin.local_deletion_time()) };
     dead_at.is_some_and(|at| at.max(*written) < before)
 }
 
-/// Returns the siblings that are rows, with all their cells.
-fn stored_rows(set: &SiblingSet, kind: ValueKind) -> impl Iterator<Item = Row> {
-    let rows = set.values().iter().filter(move |(dot, _)| kind == ValueKind::Row || set.is_tagged(*dot));
-    rows.filter_map(|(dot, value)| Row::decode(dot.actor.host, value).ok())
+/// Returns the siblings that are well-formed, with all their cells.
+fn stored_rows(set: &SiblingSet) -> impl Iterator<Item = Row> {
+    set.values().iter().filter_map(|(dot, value)| Row::decode(dot.actor.host, value).ok())
 }

@@ -8,14 +8,14 @@
 //!   records as trimmed at a common time, whatever each replica has compacted so far.
 //!
 //! A cell tombstone stays until its column is written or its row is purged: at most about 30 bytes per
-//! column. The tombstones of elements are [folded](crate::fold).
+//! column. The tombstones of elements are [folded](super::fold).
 
+use super::decoded::Record;
+use super::lww::LwwRecord;
+use super::raw::{for_each_value, latest_value};
+use super::row::{RawRow, Row, is_single_cell};
+use super::value::{Origin, RecordValue};
 use crate::codec::DecodeError;
-use crate::host::HostId;
-use crate::raw_record::{RecordView, has_tagged_rows};
-pub use crate::record::ValueKind;
-use crate::record::{LwwRecord, Record, RecordValue};
-use crate::row::Row;
 use crate::time::Micros;
 use bytes::Bytes;
 
@@ -30,49 +30,53 @@ pub struct Trimmed {
     pub next_expiry: Option<Micros>,
 }
 
-/// Replaces the cells and siblings that expired before `before` with tombstones. A last_write_wins record of
-/// a single value is left as it is: it is purged whole.
+/// Replaces the cells that expired before `before` with tombstones. A last_write_wins row with a single cell is
+/// left as it is: it is purged whole.
 ///
 /// # Errors
 ///
 /// Fails if the bytes are not a valid record.
-pub fn trim_expired(bytes: &[u8], kind: ValueKind, before: Micros) -> Result<Trimmed, DecodeError> {
+pub fn trim_expired(bytes: &[u8], before: Micros) -> Result<Trimmed, DecodeError> {
     let mut trimmed = Trimmed::default();
-    if matches!(bytes, [Record::LATEST | Record::RANGE_TOMBSTONES | Record::PAXOS, ..]) {
+    if latest_value(bytes)?.and_then(|value| value.data).is_some_and(is_single_cell) {
         return Ok(trimmed);
     }
     // Avoid the full decode, which copies the values, if nothing has expired.
-    if kind == ValueKind::Plain && !has_tagged_rows(bytes)? {
-        let next_expiry = RecordView::parse(bytes)?.expires_min;
-        if next_expiry.is_none_or(|at| at >= before) {
-            return Ok(Trimmed { next_expiry, ..trimmed });
-        }
+    let next_expiry = earliest_expiry(bytes)?;
+    if next_expiry.is_none_or(|at| at >= before) {
+        return Ok(Trimmed { next_expiry, ..trimmed });
     }
     let mut record = Record::decode_slice(bytes)?;
     match &mut record {
         Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => {}
         Record::Latest(latest) => {
-            if let Some(row) = trimmed.trim_row(latest.host, &latest.value, before) {
-                *latest = LwwRecord { is_row: true, ..row.to_record() };
+            if let Some(row) = trimmed.trim_row(latest.origin, &latest.value, before) {
+                *latest = LwwRecord::from_row(&row);
             }
         }
         Record::Siblings(set) => {
-            for (value, is_tagged) in set.values_mut() {
-                if kind == ValueKind::Plain && !is_tagged {
-                    trimmed.trim_value(value, before);
-                    continue;
-                }
-                // A sibling stores no host of its own. With an unused one, cells that inherit the sibling's write
-                // time still do so afterwards, and the encoding only shrinks.
-                let host = HostId([u8::MAX; 16]);
-                if let Some(row) = trimmed.trim_row(host, value, before) {
-                    *value = row.to_value(value.written, host);
+            for (dot, value) in set.values_mut() {
+                let origin = Origin::Node(dot.actor.host);
+                // Invariant V6: the sibling keeps its time and origin, so its encoding only shrinks, and it wins a merge.
+                if let Some(row) = trimmed.trim_row(origin, value, before) {
+                    *value = row.to_value(value.written, origin);
                 }
             }
         }
     }
     trimmed.record = trimmed.last_expiry.map(|_| record.to_bytes());
     Ok(trimmed)
+}
+
+/// Returns the earliest expiry of a cell with data in an encoded record, as far as its rows are well-formed.
+fn earliest_expiry(bytes: &[u8]) -> Result<Option<Micros>, DecodeError> {
+    let mut earliest = None;
+    for_each_value(bytes, |value| {
+        let Ok(mut row) = RawRow::open(value) else { return };
+        let cells = std::iter::from_fn(|| row.next_cell().ok()?);
+        earliest = cells.filter_map(|cell| cell.value.data.and(cell.value.expires)).chain(earliest).min();
+    })?;
+    Ok(earliest)
 }
 
 impl Trimmed {
@@ -90,8 +94,8 @@ impl Trimmed {
 
     /// Returns the row without its expired cells; `None` if it has none. A corrupt row is left for reads to
     /// report.
-    fn trim_row(&mut self, host: HostId, value: &RecordValue, before: Micros) -> Option<Row> {
-        let mut row = Row::decode(host, value).ok()?;
+    fn trim_row(&mut self, origin: Origin, value: &RecordValue, before: Micros) -> Option<Row> {
+        let mut row = Row::decode(origin, value).ok()?;
         let mut changed = false;
         for cell in row.values_mut() {
             changed |= self.trim_value(cell, before);
@@ -104,7 +108,7 @@ impl Trimmed {
 mod tests {
     use super::*;
     use crate::record::SiblingSet;
-    use crate::{Actor, Context, Generation, RecordBytes};
+    use crate::{Actor, Context, Generation, HostId, RecordBytes};
     use proptest::prelude::*;
 
     /// Column, write time and expiry.
@@ -120,12 +124,12 @@ mod tests {
 
     fn row(writes: &[CellWrite]) -> LwwRecord {
         let mut row = Row::default();
-        for (host, write) in (0..).zip(writes) {
+        for (host, write) in (1..).zip(writes) {
             let data =
                 Row::encode_write([(write.0, Some(Bytes::from(vec![7; usize::from(write.0)])))].into_iter());
             row.merge(Row::decode(HostId([host; 16]), &value(*write, data)).unwrap());
         }
-        LwwRecord { is_row: true, ..row.to_record() }
+        LwwRecord::from_row(&row)
     }
 
     fn siblings(values: impl Iterator<Item = RecordValue>) -> Record {
@@ -135,30 +139,26 @@ mod tests {
         Record::Siblings(set)
     }
 
-    fn records(first: &[CellWrite], second: &[CellWrite]) -> [(Record, ValueKind); 3] {
+    fn records(first: &[CellWrite], second: &[CellWrite]) -> [Record; 3] {
         [
-            (Record::Latest(row(first)), ValueKind::Row),
-            (siblings([first, second].into_iter().map(|writes| row(writes).value)), ValueKind::Row),
-            (
-                siblings(first.iter().map(|write| value(*write, vec![1; usize::from(write.0)].into()))),
-                ValueKind::Plain,
-            ),
+            Record::Latest(row(first)),
+            siblings([first, second].into_iter().map(|writes| row(writes).value)),
+            siblings(first.iter().map(|write| {
+                LwwRecord::new(Origin::Client, value(*write, vec![1; usize::from(write.0)].into())).value
+            })),
         ]
     }
 
-    fn trim(record: &Record, kind: ValueKind, before: u64) -> Record {
-        let trimmed = trim_expired(&record.to_bytes(), kind, Micros(before)).unwrap();
+    fn trim(record: &Record, before: u64) -> Record {
+        let trimmed = trim_expired(&record.to_bytes(), Micros(before)).unwrap();
         trimmed.record.map_or_else(|| record.clone(), |bytes| Record::decode(&bytes).unwrap())
     }
 
     /// Returns the data that a reader sees, by column.
-    fn read(record: &Record, kind: ValueKind, now: Micros) -> Vec<Vec<Option<Bytes>>> {
-        let cells = |value: &RecordValue| match kind {
-            ValueKind::Plain => vec![value.data.clone()],
-            ValueKind::Row => {
-                let row = Row::decode(HostId([0; 16]), value).unwrap();
-                (0..4).map(|column| row.cell(column, now).and_then(|cell| cell.data.clone())).collect()
-            }
+    fn read(record: &Record, now: Micros) -> Vec<Vec<Option<Bytes>>> {
+        let cells = |value: &RecordValue| {
+            let row = Row::decode(Origin::Client, value).unwrap();
+            (0..4).map(|column| row.cell(column, now).and_then(|cell| cell.data.clone())).collect::<Vec<_>>()
         };
         let mut shown: Vec<_> = record.visible(now).into_iter().map(cells).collect();
         shown.dedup();
@@ -168,9 +168,9 @@ mod tests {
     proptest! {
         #[test]
         fn replicas_that_trim_at_different_times_converge(a in writes(), b in writes(), early in 5u64..13, more in 0u64..5) {
-            for (record, kind) in records(&a, &b) {
-                let (less, most) = (trim(&record, kind, early), trim(&record, kind, early + more));
-                prop_assert_eq!(&trim(&less, kind, early + more), &most);
+            for record in records(&a, &b) {
+                let (less, most) = (trim(&record, early), trim(&record, early + more));
+                prop_assert_eq!(&trim(&less, early + more), &most);
                 for (one, other) in [(&less, &most), (&most, &less), (&record, &most), (&most, &record)] {
                     let (mut merged, mut joined) = (one.clone(), RecordBytes::from_record(one));
                     merged.merge(other);
@@ -182,20 +182,20 @@ mod tests {
 
         #[test]
         fn trimming_does_not_change_what_reads_return(a in writes(), b in writes(), before in 5u64..13) {
-            for (record, kind) in records(&a, &b) {
+            for record in records(&a, &b) {
                 let now = Micros(before);
-                prop_assert_eq!(read(&trim(&record, kind, before), kind, now), read(&record, kind, now));
+                prop_assert_eq!(read(&trim(&record, before), now), read(&record, now));
             }
         }
 
         #[test]
         fn trim_result_is_constant_between_the_reported_expiries(a in writes(), b in writes(), before in 5u64..13) {
-            for (record, kind) in records(&a, &b) {
-                let trimmed = trim_expired(&record.to_bytes(), kind, Micros(before)).unwrap();
+            for record in records(&a, &b) {
+                let trimmed = trim_expired(&record.to_bytes(), Micros(before)).unwrap();
                 for other in 5..13 {
                     let within = trimmed.last_expiry.is_none_or(|at| at.0 < other)
                         && trimmed.next_expiry.is_none_or(|at| other <= at.0);
-                    prop_assert_eq!(trim(&record, kind, other) == trim(&record, kind, before), within);
+                    prop_assert_eq!(trim(&record, other) == trim(&record, before), within);
                 }
             }
         }
@@ -203,8 +203,8 @@ mod tests {
 
     #[test]
     fn a_trimmed_cell_still_shadows_older_writes() {
-        let mut record = trim(&Record::Latest(row(&[(1, 1, None), (3, 5, Some(6))])), ValueKind::Row, 7);
+        let mut record = trim(&Record::Latest(row(&[(1, 1, None), (3, 5, Some(6))])), 7);
         record.merge(&Record::Latest(row(&[(3, 4, None)])));
-        assert_eq!(read(&record, ValueKind::Row, Micros(0)), [[None, Some(vec![7].into()), None, None]]);
+        assert_eq!(read(&record, Micros(0)), [[None, Some(vec![7].into()), None, None]]);
     }
 }

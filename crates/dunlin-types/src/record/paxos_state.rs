@@ -3,18 +3,17 @@
 //! It consists of the promise and the accepted proposal. Both begin with their rank in big-endian bytes, so
 //! a merge keeps the greater byte string of each, and never decodes the changes.
 
-use super::key::PaxosScope;
-use super::register::{AcceptorState, Ballot, ChangeSet, Proposal};
 use crate::codec::{ByteReader, DecodeError, put_bytes, put_varint};
-use crate::host::HostId;
+use crate::ids::HostId;
 use crate::key::Key;
 use crate::limits::KEY_BYTES_MAX;
+use crate::paxos::{AcceptorState, Ballot, ChangeSet, PaxosScope, Proposal};
 use crate::time::Micros;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
 /// Kind byte that starts the encoding.
-pub(crate) const PAXOS_KIND: u8 = 6;
+pub(super) const PAXOS_KIND: u8 = 6;
 /// Length of the kind byte and the promised ballot.
 const PROMISE_BYTES: usize = 25;
 /// Upper bound of the encoded size without the contents of byte strings.
@@ -104,12 +103,12 @@ fn read_proposal<'a>(reader: &mut ByteReader<'a>) -> Result<Proposal<RawChanges<
 }
 
 /// Returns the promise and the proposal of a valid record.
-pub(crate) fn parts(record: &[u8]) -> [&[u8]; 2] {
+pub(super) fn parts(record: &[u8]) -> [&[u8]; 2] {
     record.split_at(PROMISE_BYTES).into()
 }
 
 /// Returns the [`parts`] of the merge of two valid records.
-pub(crate) fn merged_parts<'a>(first: &'a [u8], second: &'a [u8]) -> [&'a [u8]; 2] {
+pub(super) fn merged_parts<'a>(first: &'a [u8], second: &'a [u8]) -> [&'a [u8]; 2] {
     let (first, second) = (parts(first), parts(second));
     [first[0].max(second[0]), first[1].max(second[1])]
 }
@@ -186,6 +185,10 @@ impl PaxosRecord {
             merged if merged == parts(&other.0) => self.0 = other.0.clone(),
             merged => self.0 = merged.concat().into(),
         }
+        debug_assert!(
+            PaxosView::parse(&self.0).is_ok(),
+            "invariant V6: no merge puts a proposal above the promise"
+        );
     }
 }
 

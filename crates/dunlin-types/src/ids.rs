@@ -1,6 +1,5 @@
-//! Node and cluster identity: host ids, cluster ids, generations, and the actors of version vectors.
+//! Ids of nodes, clusters and tables, and the generations and actors of version vectors.
 
-use crate::time::Micros;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::fmt;
@@ -76,22 +75,31 @@ id128! {
 }
 
 impl HostId {
-    /// Stands for no node. Writes with a client's timestamp carry it, so that their order does not depend on
-    /// which node coordinated them.
+    /// Stands for no node.
     pub const NONE: HostId = HostId([0; 16]);
+}
 
-    /// Returns what a backdated row or cell tombstone stores instead of [`HostId::NONE`]: its local deletion
-    /// time, which is the coordinator's wall clock time, and from which `gc_grace_seconds` count. Ties between
-    /// tombstones go to the greater host id, and so to the later time.
-    pub fn from_local_deletion_time(time: Micros) -> HostId {
-        HostId::from_words(0, time.0)
+/// Unique id of a table, generated randomly when the table is created or truncated, so that a later table
+/// with the same name never sees the old data.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct TableId(pub u64);
+
+impl TableId {
+    /// Returns the id of this table's [Paxos table](crate::TableDef::paxos_table). Part of the data format.
+    pub const fn paxos(self) -> TableId {
+        TableId(self.0.wrapping_add(u64::from_be_bytes(*b"paxos\0\0\0")))
     }
+}
 
-    /// Returns the [local deletion time](HostId::from_local_deletion_time); zero for [`HostId::NONE`] and for
-    /// the id of a node.
-    #[inline]
-    pub(crate) fn local_deletion_time(self) -> Micros {
-        Micros(u64::try_from(u128::from_be_bytes(self.0)).unwrap_or(0))
+impl fmt::Display for TableId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl fmt::Debug for TableId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }
 
@@ -102,7 +110,7 @@ pub struct Generation(pub u64);
 
 /// Actor in a version vector, also called an incarnation: a host id plus the generation of its current start.
 /// Because the generation changes at every start, a node that lost unsynced writes, was restored, or runs on
-/// an older copy of its data directory never reuses a dot.
+/// an older copy of its data directory never reuses a dot (invariant V1).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Actor {
     /// Host id of the node.
@@ -136,10 +144,10 @@ impl Actor {
     /// Returns the actor that replaces this one when rows of the dropped table `table` are restored into
     /// another table. Counters are shared across tables, so without a new actor, later writes in the target
     /// table would appear to supersede the restored rows.
-    pub(crate) fn restored_from(self, table: u64) -> Actor {
+    pub(crate) fn restored_from(self, table: TableId) -> Actor {
         let mut host = self.host;
         let (first, last) = host.0.split_at_mut(8);
-        first.iter_mut().zip(table.to_le_bytes()).for_each(|(byte, mask)| *byte ^= mask);
+        first.iter_mut().zip(table.0.to_le_bytes()).for_each(|(byte, mask)| *byte ^= mask);
         last.iter_mut().zip(*b"restored").for_each(|(byte, mask)| *byte ^= mask);
         Actor { host, generation: self.generation }
     }

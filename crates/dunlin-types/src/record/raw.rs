@@ -1,21 +1,20 @@
 //! Operations on encoded records that avoid decoding them fully.
 //!
 //! The storage engine handles records as bytes: it needs their write times and expiry, and it merges two
-//! versions of a key. For last_write_wins a merge is a comparison; for siblings only the version information
-//! is decoded and the values stay encoded.
+//! versions of a key. For last_write_wins a merge is mostly a comparison; for siblings only the version
+//! information is decoded and the values stay encoded.
 
+use super::bundle::{BundleMember, RawBundle};
+use super::decoded::Record;
+use super::lww::LwwRecord;
+use super::paxos_state::{PaxosView, merged_parts, parts};
+use super::range_tombstones::RangeTombstones;
+use super::row::{RawRow, is_single_cell, overwrites};
+use super::siblings::{SiblingSet, SiblingValue};
+use super::value::{Origin, RawValue};
 use crate::codec::{ByteReader, DecodeError};
-use crate::host::HostId;
-use crate::partition::{BundleMember, RangeTombstones, RawBundle};
-use crate::paxos::record::{PaxosView, merged_parts, parts};
-use crate::record::{
-    ROW_TAG, Record, RecordValue, SiblingSet, SiblingValue, ValueKind, VisibleValues, push_if_visible, rank,
-    read_value,
-};
-use crate::row::{RawRow, RawValue};
 use crate::time::{Hlc, Micros};
 use crate::version::{DOT_BYTES_MIN, skip_dot};
-use bytes::{Buf, Bytes};
 use std::cell::RefCell;
 use std::ops::Range;
 
@@ -37,58 +36,9 @@ pub struct RecordView {
     pub oldest_deletion: Option<Hlc>,
     /// Whether the record has a last_write_wins row with elements, live or not.
     pub has_elements: bool,
-}
-
-/// Borrowed view of one value in an encoded record.
-struct ValueView<'a> {
-    written: Hlc,
-    expires: Option<Micros>,
-    data: Option<&'a [u8]>,
-}
-
-impl<'a> ValueView<'a> {
-    #[inline(always)]
-    fn read(reader: &mut ByteReader<'a>) -> Result<ValueView<'a>, DecodeError> {
-        let (written, expires, data) = read_value(reader, |reader| reader.slice("value"))?;
-        Ok(ValueView { written, expires, data })
-    }
-}
-
-/// Borrowed view of a last_write_wins record.
-#[derive(Clone, Copy, Debug)]
-pub struct LwwView<'a> {
-    /// The record's value.
-    pub value: RawValue<'a>,
-    /// Whether the payload is a row, to be read with [`RawRow`], rather than a plain value.
-    pub is_row: bool,
-}
-
-impl<'a> LwwView<'a> {
-    /// Parses a last_write_wins row or plain value; returns `Ok(None)` for any other record kind.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the input is malformed, truncated, or has trailing bytes.
-    #[inline]
-    pub fn parse(bytes: &'a [u8]) -> Result<Option<LwwView<'a>>, DecodeError> {
-        let mut reader = ByteReader::from_slice(bytes);
-        let kind @ (Record::LATEST | Record::ROW) = reader.u8("record kind")? else { return Ok(None) };
-        let host = HostId(reader.array("host")?);
-        let ValueView { written, expires, data } = ValueView::read(&mut reader)?;
-        reader.finish("end of record")?;
-        Ok(Some(LwwView { value: RawValue { host, written, expires, data }, is_row: kind == Record::ROW }))
-    }
-
-    fn rank(&self) -> impl Ord + '_ {
-        let RawValue { host, written, expires, data } = self.value;
-        rank(written, host, data, expires)
-    }
-
-    /// Returns whether both records are rows, and nothing of `older` would survive a merge.
-    fn overwrites(&self, older: &LwwView<'_>) -> bool {
-        let by_cells = || RawRow::open(self.value)?.overwrites(RawRow::open(older.value)?);
-        self.is_row && older.is_row && self.value.written > older.value.written && by_cells() == Ok(true)
-    }
+    /// Whether the record is a last_write_wins row with [a single cell](is_single_cell). Of two such rows, the later
+    /// one replaces the other completely.
+    pub is_single_cell: bool,
 }
 
 impl RecordView {
@@ -109,25 +59,24 @@ impl RecordView {
             dead_at: Some(Micros(0)),
             oldest_deletion: None,
             has_elements: false,
+            is_single_cell: false,
         };
         match reader.u8("record kind")? {
             Record::SIBLINGS => {
                 for _ in 0..skip_context(&mut reader)? {
-                    skip_version(&mut reader)?;
-                    view.add(&ValueView::read(&mut reader)?);
+                    view.add(read_sibling(&mut reader)?);
                 }
             }
             Record::LATEST => {
-                reader.array::<16>("host")?;
-                view.add(&ValueView::read(&mut reader)?);
-            }
-            Record::ROW => {
-                let host = HostId(reader.array("host")?);
-                let value @ ValueView { written, expires, data } = ValueView::read(&mut reader)?;
-                view.add(&value);
+                let origin = Origin::read(&mut reader)?;
+                let value = RawValue::read(&mut reader, origin)?;
+                view.add(value);
+                view.is_single_cell = value.data.is_some_and(is_single_cell);
                 // A corrupt row is ignored here and reported when it is read.
-                let row = RawRow::open(RawValue { host, written, expires, data });
-                if let Ok((earliest, local_deletion, has_elements)) = row.and_then(RawRow::times) {
+                if !view.is_single_cell
+                    && let Ok((earliest, local_deletion, has_elements)) =
+                        RawRow::open(value).and_then(RawRow::times)
+                {
                     view.has_elements = has_elements;
                     view.written_min = view.written_min.min(earliest);
                     view.dead_at = view.dead_at.map(|at| at.max(local_deletion));
@@ -137,13 +86,23 @@ impl RecordView {
                 let ranges = RangeTombstones::read(&mut reader)?;
                 view.dead_at = Some(ranges.local_deletion_time);
                 for (_, written) in ranges.intervals() {
-                    view.add(&ValueView { written: *written, expires: None, data: None });
+                    view.add(RawValue {
+                        origin: Origin::Client,
+                        written: *written,
+                        expires: None,
+                        data: None,
+                    });
                 }
             }
             Record::PAXOS => {
                 let state = PaxosView::parse(bytes)?.state;
                 let data = state.has_changes().then_some(bytes);
-                view.add(&ValueView { written: state.latest_time(), expires: None, data });
+                view.add(RawValue {
+                    origin: Origin::Client,
+                    written: state.latest_time(),
+                    expires: None,
+                    data,
+                });
                 return Ok(view);
             }
             Record::BUNDLE => {
@@ -178,7 +137,8 @@ impl RecordView {
         self.oldest_deletion = [self.oldest_deletion, member.oldest_deletion].into_iter().flatten().min();
     }
 
-    fn add(&mut self, value: &ValueView<'_>) {
+    #[inline]
+    fn add(&mut self, value: RawValue<'_>) {
         self.written_min = self.written_min.min(value.written);
         self.written_max = self.written_max.max(value.written);
         if value.data.is_none() || value.expires.is_some() {
@@ -207,44 +167,42 @@ fn skip_context(reader: &mut ByteReader<'_>) -> Result<usize, DecodeError> {
     reader.count(DOT_BYTES_MIN + 2, "siblings")
 }
 
-/// Skips what precedes the value of a sibling, and returns whether that value is tagged as a row.
+/// Reads the next sibling of an encoded record. Its dot is skipped, so its origin is given as [`Origin::Client`].
 #[inline(always)]
-fn skip_version(reader: &mut ByteReader<'_>) -> Result<bool, DecodeError> {
-    skip_dot(reader).map(|()| reader.skip_if(ROW_TAG))
+fn read_sibling<'a>(reader: &mut ByteReader<'a>) -> Result<RawValue<'a>, DecodeError> {
+    skip_dot(reader)?;
+    RawValue::read(reader, Origin::Client)
 }
 
-/// Returns whether an encoded record says of any of its values that it is a row.
-pub(crate) fn has_tagged_rows(bytes: &[u8]) -> Result<bool, DecodeError> {
-    let mut reader = ByteReader::from_slice(bytes);
-    let kind = reader.u8("record kind")?;
-    if kind != Record::SIBLINGS {
-        return Ok(kind == Record::ROW);
-    }
-    for _ in 0..skip_context(&mut reader)? {
-        if skip_version(&mut reader)? {
-            return Ok(true);
-        }
-        ValueView::read(&mut reader)?;
-    }
-    Ok(false)
-}
-
-/// Returns the value of a siblings record that has exactly one, in a table of the given kind; `None` for any
-/// other record. The view's host is [`HostId::NONE`].
+/// Returns the value of a last_write_wins record, to be read with [`RawRow`]; `None` for any other kind.
 ///
 /// # Errors
 ///
 /// Fails if the input is malformed, truncated, or has trailing bytes.
 #[inline]
-pub fn only_sibling(bytes: &[u8], kind: ValueKind) -> Result<Option<LwwView<'_>>, DecodeError> {
+pub fn latest_value(bytes: &[u8]) -> Result<Option<RawValue<'_>>, DecodeError> {
+    let mut reader = ByteReader::from_slice(bytes);
+    if reader.u8("record kind")? != Record::LATEST {
+        return Ok(None);
+    }
+    let origin = Origin::read(&mut reader)?;
+    let value = RawValue::read(&mut reader, origin)?;
+    reader.finish("end of record").map(|()| Some(value))
+}
+
+/// Returns the value of a siblings record that has exactly one, without its origin; `None` for any other record.
+///
+/// # Errors
+///
+/// Fails if the input is malformed, truncated, or has trailing bytes.
+#[inline]
+pub fn only_sibling(bytes: &[u8]) -> Result<Option<RawValue<'_>>, DecodeError> {
     let mut reader = ByteReader::from_slice(bytes);
     if reader.u8("record kind")? != Record::SIBLINGS || skip_context(&mut reader)? != 1 {
         return Ok(None);
     }
-    let is_row = skip_version(&mut reader)? || kind == ValueKind::Row;
-    let ValueView { written, expires, data } = ValueView::read(&mut reader)?;
-    reader.finish("end of record")?;
-    Ok(Some(LwwView { value: RawValue { host: HostId::NONE, written, expires, data }, is_row }))
+    let value = read_sibling(&mut reader)?;
+    reader.finish("end of record").map(|()| Some(value))
 }
 
 /// Calls `visitor` with the value of a last_write_wins record, or with each sibling as [`only_sibling`] would return
@@ -254,67 +212,21 @@ pub fn only_sibling(bytes: &[u8], kind: ValueKind) -> Result<Option<LwwView<'_>>
 ///
 /// Fails if the input is malformed or truncated.
 #[inline]
-pub fn for_each_value<'a>(
-    bytes: &'a [u8],
-    kind: ValueKind,
-    mut visitor: impl FnMut(LwwView<'a>),
-) -> Result<(), DecodeError> {
+pub fn for_each_value<'a>(bytes: &'a [u8], mut visitor: impl FnMut(RawValue<'a>)) -> Result<(), DecodeError> {
     let mut reader = ByteReader::from_slice(bytes);
     if reader.u8("record kind")? != Record::SIBLINGS {
-        return LwwView::parse(bytes).map(|view| view.into_iter().for_each(visitor));
+        return latest_value(bytes).map(|value| value.into_iter().for_each(visitor));
     }
     for _ in 0..skip_context(&mut reader)? {
-        let is_row = skip_version(&mut reader)? || kind == ValueKind::Row;
-        let ValueView { written, expires, data } = ValueView::read(&mut reader)?;
-        visitor(LwwView { value: RawValue { host: HostId::NONE, written, expires, data }, is_row });
+        visitor(read_sibling(&mut reader)?);
     }
     Ok(())
 }
 
 /// Returns whether an encoded record has more than one sibling. Reads only as far as their count.
-pub(crate) fn has_siblings(bytes: &[u8]) -> Result<bool, DecodeError> {
+pub(super) fn has_siblings(bytes: &[u8]) -> Result<bool, DecodeError> {
     let mut reader = ByteReader::from_slice(bytes);
     Ok(reader.u8("record kind")? == Record::SIBLINGS && skip_context(&mut reader)? > 1)
-}
-
-/// Computes [`Record::visible`] from an encoded record; the values reference `bytes`. Validates as much as
-/// [`RecordView::parse`].
-pub(crate) fn visible(mut bytes: Bytes, now: Micros) -> Result<VisibleValues, DecodeError> {
-    let mut reader = ByteReader::new(&bytes);
-    let bad = reader.error("record kind");
-    let siblings = match reader.u8("record kind")? {
-        Record::SIBLINGS => Some(skip_context(&mut reader)?),
-        Record::LATEST | Record::ROW => None,
-        Record::RANGE_TOMBSTONES | Record::BUNDLE | Record::PAXOS => {
-            return RecordView::parse(&bytes).map(|_| VisibleValues::new());
-        }
-        _ => return Err(bad),
-    };
-    if siblings.is_none_or(|count| count == 1) {
-        match siblings {
-            Some(_) => drop(skip_version(&mut reader)?),
-            None => drop(reader.array::<16>("host")?),
-        }
-        let ValueView { written, expires, data } = ValueView::read(&mut reader)?;
-        reader.finish("end of record")?;
-        let Some(length) = data.map(<[u8]>::len) else { return Ok(VisibleValues::new()) };
-        // The payload is the tail of the record, so it can take over the buffer without another reference
-        // count.
-        bytes.advance(bytes.len() - length);
-        let value = RecordValue { written, expires, data: Some(bytes) };
-        return Ok(if value.visible(now).is_some() {
-            VisibleValues::from_buf([value])
-        } else {
-            VisibleValues::new()
-        });
-    }
-    let mut values = VisibleValues::new();
-    for _ in 0..siblings.unwrap_or_default() {
-        skip_version(&mut reader)?;
-        push_if_visible(&mut values, RecordValue::decode(&mut reader)?, now);
-    }
-    reader.finish("end of record")?;
-    Ok(values)
 }
 
 /// Result of merging two encoded records with [`join`].
@@ -358,7 +270,9 @@ fn with_versions<T>(bytes: usize, work: impl FnOnce(&mut [RawSiblingSet; 2]) -> 
 fn read_siblings(bytes: &[u8], which: usize, set: &mut RawSiblingSet) -> Result<(), DecodeError> {
     let mut reader = ByteReader::from_slice(bytes);
     reader.u8("record kind")?;
-    set.read(&mut reader, |reader| Ok((which, reader.range_consumed_by(ValueView::read)?)))?;
+    set.read(&mut reader, |reader| {
+        Ok((which, reader.range_consumed_by(|value| RawValue::read(value, Origin::Client))?))
+    })?;
     reader.finish("end of record")
 }
 
@@ -373,18 +287,18 @@ pub fn check(bytes: &[u8]) -> Result<(), DecodeError> {
         Some(&Record::BUNDLE) => {
             RawBundle::parse(bytes)?.members.iter().try_for_each(|(_, member)| check(member))
         }
-        Some(&(Record::LATEST | Record::ROW)) => LwwView::parse(bytes).map(drop),
+        Some(&Record::LATEST) => latest_value(bytes).map(drop),
         Some(&Record::PAXOS) => PaxosView::parse(bytes).map(drop),
         _ => RangeTombstones::decode(bytes).map(drop),
     }
 }
 
 /// Returns whether an encoded record belongs to a last_write_wins table.
-pub(crate) fn is_last_write_wins(bytes: &[u8]) -> bool {
+pub(super) fn is_last_write_wins(bytes: &[u8]) -> bool {
     match bytes.first() {
         Some(&Record::BUNDLE) => RawBundle::parse(bytes)
             .is_ok_and(|bundle| bundle.members.iter().any(|(_, member)| is_last_write_wins(member))),
-        kind => matches!(kind, Some(&(Record::LATEST | Record::ROW | Record::RANGE_TOMBSTONES))),
+        kind => matches!(kind, Some(&(Record::LATEST | Record::RANGE_TOMBSTONES))),
     }
 }
 
@@ -405,8 +319,8 @@ pub enum Shadowed {
 ///
 /// Fails if the record is malformed.
 pub fn shadow(bytes: &[u8], deleted: Hlc, out: &mut Vec<u8>) -> Result<Shadowed, DecodeError> {
-    let Some(latest) = LwwView::parse(bytes)? else { return Ok(Shadowed::No) };
-    if latest.value.written <= deleted {
+    let Some(latest) = latest_value(bytes)? else { return Ok(Shadowed::No) };
+    if latest.written <= deleted {
         return Ok(Shadowed::Fully);
     }
     if RecordView::parse(bytes)?.written_min > deleted {
@@ -421,21 +335,16 @@ pub fn shadow(bytes: &[u8], deleted: Hlc, out: &mut Vec<u8>) -> Result<Shadowed,
     Ok(Shadowed::Partly)
 }
 
-/// Merges two records by decoding them fully.
-fn join_decoded(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult, DecodeError> {
-    let mut merged = Record::decode_slice(first)?;
-    merged.merge(&Record::decode_slice(second)?);
+/// Encodes the merge of two records into `out`, unless it equals one of them.
+fn encode_merged(merged: &Record, first: &[u8], second: &[u8], out: &mut Vec<u8>) -> JoinResult {
     merged.encode(out);
-    let known = [(first, JoinResult::First), (second, JoinResult::Second)]
-        .into_iter()
-        .find(|(bytes, _)| *bytes == &out[..]);
-    Ok(match known {
-        Some((_, joined)) => {
-            out.clear();
-            joined
-        }
-        None => JoinResult::New,
-    })
+    let result = match &out[..] {
+        bytes if bytes == first => JoinResult::First,
+        bytes if bytes == second => JoinResult::Second,
+        _ => return JoinResult::New,
+    };
+    out.clear();
+    result
 }
 
 /// Performs [`Record::merge`] on two encoded records. Clears `out`, and writes the result to it only if the
@@ -454,15 +363,23 @@ pub fn join(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult
             join_siblings([first, second], versions, out)
         });
     }
-    match LwwView::parse(first)?.zip(LwwView::parse(second)?) {
-        Some((a, b)) if !a.is_row && !b.is_row => {
-            Ok(if a.rank() < b.rank() { JoinResult::Second } else { JoinResult::First })
+    match latest_value(first)?.zip(latest_value(second)?) {
+        Some((a, b)) if overwrites(a, b) => return Ok(JoinResult::First),
+        Some((a, b)) if overwrites(b, a) => return Ok(JoinResult::Second),
+        Some((a, b)) => {
+            // If a row is corrupt, `Record::merge` below decides.
+            if let Ok(merged) = LwwRecord::merge_all([a, b]) {
+                return Ok(encode_merged(&Record::Latest(merged), first, second, out));
+            }
         }
-        Some((a, b)) if a.overwrites(&b) => Ok(JoinResult::First),
-        Some((a, b)) if b.overwrites(&a) => Ok(JoinResult::Second),
-        None if first[0] == Record::PAXOS && second[0] == Record::PAXOS => join_paxos(first, second, out),
-        _ => join_decoded(first, second, out),
+        None if first[0] == Record::PAXOS && second[0] == Record::PAXOS => {
+            return join_paxos(first, second, out);
+        }
+        None => {}
     }
+    let mut merged = Record::decode_slice(first)?;
+    merged.merge(&Record::decode_slice(second)?);
+    Ok(encode_merged(&merged, first, second, out))
 }
 
 fn join_paxos(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult, DecodeError> {
@@ -496,5 +413,9 @@ fn join_siblings(
     one.merge(other);
     out.reserve(first.len() + second.len());
     one.encode(out, |(which, range), out| out.extend_from_slice(&records[*which][range.clone()]));
+    debug_assert!(
+        read_siblings(out, 1, other).is_ok(),
+        "invariant V6: merged siblings have a canonical encoding"
+    );
     Ok(JoinResult::New)
 }

@@ -1,51 +1,53 @@
 //! Conversion of a client's changes into cells.
 
+use super::cells::{Row, RowCell};
+use super::list;
 use super::merge::{reconcile, sort_unique};
-use super::{Row, RowCell};
-use crate::host::HostId;
-use crate::list;
 use crate::mutation::{ElementChange, ElementOperation};
-use crate::record::{LwwRecord, RecordValue};
+use crate::record::value::{Origin, RecordValue};
 use crate::time::{Hlc, Micros};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-/// Host that marks a new list element until its timestamp, and so its sort key, is known. It is never stored.
-const UNPLACED: HostId = HostId([u8::MAX; 16]);
-
 impl RowCell {
-    fn new(column: u16, path: Bytes, host: HostId, mut value: RecordValue) -> RowCell {
+    fn new(column: u16, path: Bytes, origin: Origin, mut value: RecordValue) -> RowCell {
         value.expires = value.expires.filter(|_| value.data.is_some());
-        RowCell { column, path, latest: LwwRecord::new(host, value) }
+        RowCell { column, path, origin, value }
     }
 
-    fn from_element(change: &ElementChange, host: HostId, written: Hlc, expires: Option<Micros>) -> RowCell {
-        let (path, host, data) = match change.operation.clone() {
-            ElementOperation::Clear => (Bytes::new(), host, None),
-            ElementOperation::Set { path, data } => (path, host, data),
-            ElementOperation::AddToList { path, value } => (path, UNPLACED, Some(value)),
+    fn from_element(
+        change: &ElementChange,
+        origin: Origin,
+        written: Hlc,
+        expires: Option<Micros>,
+    ) -> RowCell {
+        let (path, origin, data) = match change.operation.clone() {
+            ElementOperation::Clear => (Bytes::new(), origin, None),
+            ElementOperation::Set { path, data } => (path, origin, data),
+            ElementOperation::AddToList { path, value } => (path, Origin::Unplaced, Some(value)),
         };
-        RowCell::new(change.column, path, host, RecordValue { written, expires, data })
+        RowCell::new(change.column, path, origin, RecordValue { written, expires, data })
     }
 }
 
 impl Row {
     /// Returns the row that one write sets. `cells` must be in ascending order of column; `None` deletes a cell.
     pub fn from_cells(
-        host: HostId,
+        origin: Origin,
         written: Hlc,
         expires: Option<Micros>,
         cells: &[(u16, Option<Bytes>)],
     ) -> Row {
-        let cell =
-            |(column, data)| RowCell::new(column, Bytes::new(), host, RecordValue { written, expires, data });
+        let cell = |(column, data)| {
+            RowCell::new(column, Bytes::new(), origin, RecordValue { written, expires, data })
+        };
         Row { cells: cells.iter().cloned().map(cell).collect(), ..Row::default() }
     }
 
     /// Adds the elements of a write to a `last_write_wins` table.
     pub fn add_elements(
         &mut self,
-        host: HostId,
+        origin: Origin,
         written: Hlc,
         expires: Option<Micros>,
         elements: &[ElementChange],
@@ -58,9 +60,9 @@ impl Row {
         let clears = written > Micros(0) || (self.cells.is_empty() && elements.iter().all(is_clear));
         self.cells.extend(elements.iter().filter(|change| clears || !is_clear(change)).map(|change| {
             let written = Micros(written.0.saturating_sub(is_clear(change).into()));
-            RowCell::from_element(change, host, written, expires)
+            RowCell::from_element(change, origin, written, expires)
         }));
-        self.place_list_elements(host);
+        self.place_list_elements(origin);
         reconcile(&mut self.cells, self.deleted);
     }
 
@@ -69,11 +71,14 @@ impl Row {
     pub fn from_writes<'a>(
         last_first: impl Iterator<Item = (&'a [(u16, Option<Bytes>)], &'a [ElementChange], Option<Micros>)>,
     ) -> Row {
-        let (mut all, mut cleared, mut writes) = (Vec::new(), BTreeSet::new(), last_first.peekable());
+        let mut all = Vec::new();
+        let mut cleared = BTreeSet::new();
+        let mut writes = last_first.peekable();
         while let Some((cells, elements, expires)) = writes.next() {
-            let mut cells = Row::from_cells(HostId::NONE, Micros(0), expires, cells).cells;
+            let mut cells = Row::from_cells(Origin::Client, Micros(0), expires, cells).cells;
             let kept = elements.iter().filter(|change| !cleared.contains(&change.column));
-            cells.extend(kept.map(|change| RowCell::from_element(change, HostId::NONE, Micros(0), expires)));
+            cells
+                .extend(kept.map(|change| RowCell::from_element(change, Origin::Client, Micros(0), expires)));
             sort_unique(&mut cells, |new, old| new.rank() > old.rank());
             if writes.peek().is_some() {
                 cleared.extend(cells.iter().filter(|cell| cell.path.is_empty()).map(|cell| cell.column));
@@ -86,13 +91,13 @@ impl Row {
         Row { cells: all, ..Row::default() }
     }
 
-    /// Gives new list elements their sort keys, and the host of their write.
-    pub(super) fn place_list_elements(&mut self, host: HostId) {
-        for RowCell { path, latest, .. } in &mut self.cells {
-            if latest.host == UNPLACED && !path.is_empty() {
-                let sort_key = list::sort_key(path, latest.value.written);
-                latest.value.data = latest.value.data.as_ref().map(|value| list::join(&sort_key, value));
-                latest.host = host;
+    /// Gives new list elements their sort keys, and the origin of their write.
+    pub(super) fn place_list_elements(&mut self, origin: Origin) {
+        for RowCell { path, origin: own, value, .. } in &mut self.cells {
+            if *own == Origin::Unplaced && !path.is_empty() {
+                let sort_key = list::sort_key(path, value.written);
+                value.data = value.data.as_ref().map(|element| list::join(&sort_key, element));
+                *own = origin;
             }
         }
     }

@@ -2,19 +2,28 @@
 
 use super::encode::{AsRawCell, encode_record};
 use super::folded::FoldedRanges;
-use super::raw::{RawCell, RawRow, RawValue};
+use super::raw::{RawCell, RawRow, is_single_cell};
 use crate::codec::DecodeError;
-use crate::host::HostId;
-use crate::record::LwwRecord;
+use crate::record::value::{Origin, RawValue, RecordValue};
 use crate::time::Hlc;
 
-/// Merges any number of encoded rows of a `last_write_wins` table, and copies each surviving cell once.
-///
-/// # Errors
-///
-/// Fails if a payload is not a valid row.
-pub fn merge_rows<'a>(rows: impl IntoIterator<Item = RawValue<'a>>) -> Result<LwwRecord, DecodeError> {
-    let (mut cells, mut deleted) = (Vec::with_capacity(8), None);
+/// Returns whether merging two encoded rows yields `new`, because it has a later version of all that `old` has.
+/// It may also return `false` in that case.
+#[inline]
+pub fn overwrites(new: RawValue<'_>, old: RawValue<'_>) -> bool {
+    if new.data.is_some_and(is_single_cell) && old.data.is_some_and(is_single_cell) {
+        return new.rank() >= old.rank();
+    }
+    let by_cells = || RawRow::open(new)?.overwrites(RawRow::open(old)?);
+    new.written > old.written && by_cells() == Ok(true)
+}
+
+/// Merges encoded rows of a `last_write_wins` table. Fails if a payload is not a valid row.
+pub fn merge_encoded<'a>(
+    rows: impl IntoIterator<Item = RawValue<'a>>,
+) -> Result<(Origin, RecordValue), DecodeError> {
+    let mut cells = Vec::with_capacity(8);
+    let mut deleted = None;
     let mut folded = FoldedRanges::default();
     for row in rows {
         let mut row = RawRow::open(row)?;
@@ -26,12 +35,12 @@ pub fn merge_rows<'a>(rows: impl IntoIterator<Item = RawValue<'a>>) -> Result<Lw
     }
     reconcile(&mut cells, deleted);
     apply_folded(&mut cells, deleted, &mut folded);
-    Ok(LwwRecord { is_row: true, ..encode_record(&cells, deleted, &folded) })
+    Ok(encode_record(&cells, deleted, &folded))
 }
 
 /// Sorts cells, keeps the latest version of each, and removes those that the row tombstone `deleted` or a
 /// collection tombstone covers.
-pub(super) fn reconcile(cells: &mut Vec<impl AsRawCell>, deleted: Option<(Hlc, HostId)>) {
+pub(super) fn reconcile(cells: &mut Vec<impl AsRawCell>, deleted: Option<(Hlc, Origin)>) {
     sort_unique(cells, |new, old| new.rank() > old.rank());
     let mut cleared = None;
     cells.retain(|cell| {
@@ -48,7 +57,7 @@ pub(super) fn reconcile(cells: &mut Vec<impl AsRawCell>, deleted: Option<(Hlc, H
 /// Removes the folded ranges that a row or collection tombstone covers, and the sorted cells that the others cover.
 pub(super) fn apply_folded(
     cells: &mut Vec<impl AsRawCell>,
-    deleted: Option<(Hlc, HostId)>,
+    deleted: Option<(Hlc, Origin)>,
     folded: &mut FoldedRanges,
 ) {
     if folded.0.is_empty() {

@@ -9,11 +9,11 @@
 //! the write has read, one by one, as in an observed-remove set (Shapiro et al. 2011, "A comprehensive study of
 //! convergent and commutative replicated data types").
 
+use super::cells::{Row, RowCell};
 use super::merge::sort_unique;
-use super::{Row, RowCell};
-use crate::codec::DecodeError;
-use crate::host::HostId;
-use crate::record::{LwwRecord, Record, RecordValue, SiblingSet, ValueKind};
+use crate::ids::HostId;
+use crate::record::siblings::SiblingSet;
+use crate::record::value::{Origin, RecordValue};
 use crate::time::{Hlc, Micros};
 use crate::version::Dot;
 use bytes::Bytes;
@@ -53,17 +53,17 @@ impl Row {
         is_read: bool,
         is_multi_cell: impl Fn(u16) -> bool,
     ) {
-        self.place_list_elements(host);
+        self.place_list_elements(Origin::Node(host));
         let mut cleared = BTreeMap::new();
-        for RowCell { column, path, latest } in &self.cells {
+        for own @ RowCell { column, path, value, .. } in &self.cells {
             // This node's schema may lack a column that was just added.
             let has_elements =
                 |row: &Row| row.column(*column).last().is_some_and(|cell| !cell.path.is_empty());
-            let is_tombstone = path.is_empty() && latest.value.data.is_none();
+            let is_tombstone = path.is_empty() && value.data.is_none();
             if is_tombstone && (is_multi_cell(*column) || has_elements(self) || has_elements(&earlier)) {
                 let cells = earlier.column(*column);
                 let whole = tombstone_of_large(cells, host).filter(|_| is_read);
-                let of_each = (is_read && whole.is_none()).then(|| latest.clone());
+                let of_each = (is_read && whole.is_none()).then(|| own.clone());
                 cleared.insert(*column, (of_each, whole.or_else(|| excess_tombstone(cells))));
             }
         }
@@ -71,14 +71,15 @@ impl Row {
             self.cells.retain(|cell| !cell.path.is_empty() || !cleared.contains_key(&cell.column));
             earlier.cells.retain_mut(|cell| match cleared.get(&cell.column) {
                 None => true,
-                Some((Some(tombstone), _)) if cell.latest.value.data.is_some() => {
-                    cell.latest = tombstone.clone();
+                Some((Some(tombstone), _)) if cell.value.data.is_some() => {
+                    cell.origin = tombstone.origin;
+                    cell.value = tombstone.value.clone();
                     true
                 }
-                Some(_) if cell.latest.value.data.is_some() => false,
-                Some((_, excess)) => excess
-                    .as_ref()
-                    .is_none_or(|excess| cell.latest.value.written > excess.latest.value.written),
+                Some(_) if cell.value.data.is_some() => false,
+                Some((_, excess)) => {
+                    excess.as_ref().is_none_or(|excess| cell.value.written > excess.value.written)
+                }
             });
             earlier.cells.extend(cleared.into_values().filter_map(|(_, excess)| excess));
         }
@@ -98,8 +99,8 @@ impl Row {
         let row_deleted = dead.deleted.filter(|_| dead.deleted > self.deleted).map(|(at, _)| at);
         let deleted_at = |column, path: &[u8]| dead.find(column, path).map(|value| value.written);
         let mut own_tombstone = None;
-        self.cells.retain(|RowCell { column, path, latest }| {
-            let at = latest.value.written;
+        self.cells.retain(|RowCell { column, path, value, .. }| {
+            let at = value.written;
             if path.is_empty() {
                 own_tombstone = Some((*column, at));
             }
@@ -114,36 +115,34 @@ impl Row {
 /// exceed [`KEPT_TOMBSTONES_BYTES_MAX`].
 fn tombstone_of_large(cells: &[RowCell], host: HostId) -> Option<RowCell> {
     let bytes: usize = cells.iter().map(|cell| RowCell::OVERHEAD_BYTES_MIN + cell.path.len()).sum();
-    let last = cells.iter().max_by_key(|cell| cell.latest.value.written)?;
-    let written = Micros(last.latest.value.written.0.saturating_add(1));
-    let latest = LwwRecord::new(host, RecordValue { written, expires: None, data: None });
-    (bytes > KEPT_TOMBSTONES_BYTES_MAX).then_some(RowCell { column: last.column, path: Bytes::new(), latest })
+    let last = cells.iter().max_by_key(|cell| cell.value.written)?;
+    let written = Micros(last.value.written.0.saturating_add(1));
+    let value = RecordValue::tombstone(written);
+    (bytes > KEPT_TOMBSTONES_BYTES_MAX).then_some(RowCell {
+        column: last.column,
+        path: Bytes::new(),
+        origin: Origin::Node(host),
+        value,
+    })
 }
 
 /// Returns the collection tombstone that replaces all but the latest [`KEPT_TOMBSTONES_MAX`] of a column's
 /// tombstones, if there are more.
 fn excess_tombstone(cells: &[RowCell]) -> Option<RowCell> {
-    let mut dead: Vec<_> = cells.iter().filter(|cell| cell.latest.value.data.is_none()).collect();
+    let mut dead: Vec<_> = cells.iter().filter(|cell| cell.value.data.is_none()).collect();
     let last = dead.len().checked_sub(KEPT_TOMBSTONES_MAX + 1)?;
-    let (_, cell, _) =
-        dead.select_nth_unstable_by_key(last, |cell| (cell.latest.value.written, cell.latest.host));
+    let (_, cell, _) = dead.select_nth_unstable_by_key(last, |cell| (cell.value.written, cell.origin));
     Some(RowCell { path: Bytes::new(), ..(*cell).clone() })
 }
 
 /// Returns the rows of `set` in the order of its values, without the inherited cells that another sibling has
-/// deleted. A plain value is returned as the row that it stands for, and a corrupt row as an empty one.
-pub fn sibling_rows(set: &SiblingSet, kind: ValueKind, now: Micros) -> Vec<Row> {
-    let open = |(dot, value): &(Dot, RecordValue)| match kind == ValueKind::Row
-        || set.is_tagged(*dot)
-        || value.data.is_none()
-    {
-        true => Row::decode(dot.actor.host, value).unwrap_or_default(),
-        false => Row::from_plain(dot.actor.host, value),
-    };
+/// deleted. A corrupt row is returned as an empty one.
+pub fn sibling_rows(set: &SiblingSet, now: Micros) -> Vec<Row> {
+    let open = |(dot, value): &(Dot, RecordValue)| Row::decode(dot.actor.host, value).unwrap_or_default();
     let mut rows: Vec<Row> = set.values().iter().map(open).collect();
     if rows.len() > 1 {
         let dead_cells = |row: &Row| {
-            let cells = row.cells.iter().filter(|cell| cell.latest.value.visible(now).is_none());
+            let cells = row.cells.iter().filter(|cell| cell.value.visible(now).is_none());
             Row { deleted: row.deleted, cells: cells.cloned().collect(), ..Row::default() }
         };
         let dead = Row::combine(rows.iter().map(dead_cells), now);
@@ -154,23 +153,10 @@ pub fn sibling_rows(set: &SiblingSet, kind: ValueKind, now: Micros) -> Vec<Row> 
     rows
 }
 
-/// Returns the row that a write at `now` builds on: of siblings, the latest live cell of each column. It is empty if
-/// the record is absent or holds no row.
-///
-/// # Errors
-///
-/// Fails if the row is malformed.
-pub fn combined_row(record: Option<&Record>, kind: ValueKind, now: Micros) -> Result<Row, DecodeError> {
-    match record {
-        Some(Record::Siblings(set)) => Ok(Row::combine(sibling_rows(set, kind, now), now)),
-        Some(Record::Latest(latest)) => latest.to_row(),
-        _ => Ok(Row::default()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::record::LwwRecord;
     use crate::{Actor, Context, Generation};
 
     const HOST: HostId = HostId([1; 16]);
@@ -198,43 +184,35 @@ mod tests {
 
     /// Returns the value that `write` stores when it supersedes `earlier`.
     fn over(earlier: &[&RecordValue], write: RecordValue) -> RecordValue {
-        let before = Row::combine(sibling_rows(&siblings(earlier), ValueKind::Row, NOW), NOW);
+        let before = Row::combine(sibling_rows(&siblings(earlier), NOW), NOW);
         let mut row = Row::decode(HOST, &write).unwrap();
         row.fill_from(before);
-        row.to_record().value
+        LwwRecord::from_row(&row).value
     }
 
     /// Returns whether columns 1 and 2 are visible in the first sibling.
     fn visible_columns(values: &[&RecordValue]) -> [bool; 2] {
-        let row = &sibling_rows(&siblings(values), ValueKind::Row, NOW)[0];
+        let row = &sibling_rows(&siblings(values), NOW)[0];
         [1, 2].map(|column| row.cell(column, NOW).is_some())
     }
 
     #[test]
-    fn tagged_rows_stay_rows_among_plain_values() {
-        use crate::{Record, RecordBytes, TableId, raw_record::only_sibling, trim::trim_expired};
-        // Both siblings have the same bytes, so only the tag tells them apart.
+    fn short_and_long_rows_are_siblings_of_each_other() {
+        use crate::record::trim::trim_expired;
+        use crate::{Record, RecordBytes, TableId};
         let short_lived = RecordValue { expires: Some(Micros(20)), ..set_cell(2, 4, Some("short")) };
-        let value = over(&[&short_lived], set_cell(3, 3, Some("long")));
-        let [plain, tagged] = [1, 2].map(|counter| {
-            let dot = Dot { actor: Actor { host: HOST, generation: Generation(1) }, counter };
-            let mut set = SiblingSet::detached(&Context::new(), dot, value.clone());
-            set.tag_row(Dot { counter: 2, ..dot });
-            RecordBytes::from_record(&Record::Siblings(set.restored_from(TableId(1))))
-        });
-        let is_row = |record: &RecordBytes| {
-            only_sibling(record.as_slice(), ValueKind::Plain).unwrap().map(|v| v.is_row)
-        };
-        let mut both = plain.clone();
-        both.join(&tagged).unwrap();
-        assert_eq!([&plain, &tagged, &both].map(is_row), [Some(false), Some(true), None]);
+        let long = over(&[&short_lived], set_cell(3, 3, Some("long")));
+        // The cell of the short row has the same bytes as the whole long row.
+        let short = LwwRecord::new(HOST, long.clone()).value;
+        let mut both =
+            RecordBytes::from_record(&Record::Siblings(siblings(&[&short, &long]).restored_from(TableId(1))));
         let columns = |record: &RecordBytes| -> Vec<Vec<u16>> {
             let Ok(Record::Siblings(set)) = record.decode() else { panic!("{record:?}") };
             let live = |row: &Row| (0..5).filter(|id| row.cell(*id, NOW).is_some()).collect();
-            sibling_rows(&set, ValueKind::Plain, NOW).iter().map(live).collect()
+            sibling_rows(&set, NOW).iter().map(live).collect()
         };
         assert_eq!(columns(&both), [[0, 1], [3, 4]]);
-        let trimmed = trim_expired(both.as_slice(), ValueKind::Plain, Micros(21)).unwrap().record.unwrap();
+        let trimmed = trim_expired(both.as_slice(), Micros(21)).unwrap().record.unwrap();
         both.join(&RecordBytes::new(trimmed)).unwrap();
         assert_eq!(columns(&both), [vec![0, 1], vec![3]]);
     }

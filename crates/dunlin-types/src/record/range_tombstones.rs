@@ -1,13 +1,13 @@
 //! Range tombstones: deletions of ranges of rows, or of a whole partition, in a `last_write_wins` table.
 
-use super::slice::KeyRange;
 use crate::codec::{ByteReader, DecodeError, put_bytes, put_varint};
+use crate::partition::KeyRange;
 use crate::time::{Hlc, Micros};
 use bytes::Bytes;
 use std::borrow::Borrow;
 
 /// Kind byte that starts the encoding.
-pub(crate) const TOMBSTONES_KIND: u8 = 4;
+pub(super) const TOMBSTONES_KIND: u8 = 4;
 
 /// Deletion times of ranges of one partition. Each deletes the cells in its range that are not later.
 ///
@@ -17,7 +17,7 @@ pub(crate) const TOMBSTONES_KIND: u8 = 4;
 pub struct RangeTombstones {
     intervals: Vec<(KeyRange, Hlc)>,
     /// Latest wall clock time at which a coordinator received a backdated deletion; zero if there was none.
-    pub(crate) local_deletion_time: Micros,
+    pub(super) local_deletion_time: Micros,
 }
 
 impl RangeTombstones {
@@ -104,7 +104,7 @@ impl RangeTombstones {
             // Up to the next bound on either side, the deletion time is constant.
             let heads = sides.into_iter().filter_map(<[_]>::first);
             let bounds = heads.clone().map(|(r, _)| if r.start > start { &r.start } else { &r.end });
-            let Some(end) = bounds.min() else { return };
+            let Some(end) = bounds.min() else { break };
             if let Some(written) = heads.filter(|(range, _)| range.start <= start).map(|head| head.1).max() {
                 self.push(start, end, written);
             }
@@ -114,9 +114,13 @@ impl RangeTombstones {
             });
             start = end;
         }
+        debug_assert!(
+            self.intervals.is_sorted_by(|last, (range, written)| is_followed_by(last, range, *written)),
+            "invariant V6: merged range tombstones are disjoint, ascending and coalesced"
+        );
     }
 
-    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&KeyRange, Hlc) -> bool) {
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&KeyRange, Hlc) -> bool) {
         self.intervals.retain(|(range, written)| keep(range, *written));
     }
 
@@ -167,7 +171,7 @@ impl RangeTombstones {
     }
 
     /// Returns the earliest deletion time in an encoded record, without allocating.
-    pub(crate) fn written_min_of(bytes: &[u8]) -> Result<Hlc, DecodeError> {
+    pub(super) fn written_min_of(bytes: &[u8]) -> Result<Hlc, DecodeError> {
         let mut reader = ByteReader::from_slice(bytes);
         reader.u8("record kind")?;
         (0..reader.count(3, "range tombstones")?).try_fold(Micros(u64::MAX), |earliest, _| {
@@ -178,16 +182,14 @@ impl RangeTombstones {
     }
 
     /// Decodes the bytes after the kind byte, up to the end of the input.
-    pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<RangeTombstones, DecodeError> {
+    pub(super) fn read(reader: &mut ByteReader<'_>) -> Result<RangeTombstones, DecodeError> {
         let mut intervals: Vec<(KeyRange, Hlc)> = Vec::new();
         for _ in 0..reader.count(3, "range tombstones")? {
             let bad = reader.error("range tombstone: empty or out of order");
             let range = KeyRange { start: reader.bytes("range start")?, end: reader.bytes("range end")? };
             let written = Micros(reader.varint("deletion time")?);
-            let follows = |(last, at): &(KeyRange, Hlc)| {
-                last.end < range.start || (last.end == range.start && *at != written)
-            };
-            if range.is_empty() || !intervals.last().is_none_or(follows) {
+            if range.is_empty() || !intervals.last().is_none_or(|last| is_followed_by(last, &range, written))
+            {
                 return Err(bad);
             }
             intervals.push((range, written));
@@ -201,4 +203,9 @@ impl RangeTombstones {
         };
         Ok(RangeTombstones { intervals, local_deletion_time })
     }
+}
+
+/// Returns whether an interval may precede the deletion of `range` at `written` in canonical form.
+fn is_followed_by((last, at): &(KeyRange, Hlc), range: &KeyRange, written: Hlc) -> bool {
+    last.end < range.start || (last.end == range.start && *at != written)
 }

@@ -1,0 +1,319 @@
+//! The kinds of record, and their encoding.
+
+use super::bundle::{BUNDLE_KIND, Bundle, BundleMember, RawBundle};
+use super::lww::LwwRecord;
+use super::paxos_state::{PAXOS_KIND, PaxosRecord};
+use super::range_tombstones::{RangeTombstones, TOMBSTONES_KIND};
+use super::row::{Row, sibling_rows};
+use super::siblings::{SIBLINGS_KIND, SiblingSet};
+use super::value::{Origin, RecordValue};
+use crate::codec::{ByteReader, DecodeError};
+use crate::time::{Hlc, Micros};
+use crate::version::{Context, DOT_BYTES_MIN};
+use bytes::Bytes;
+use serde::de::Visitor;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::cell::Cell;
+use std::fmt;
+
+/// Maximum capacity of the thread-local encoding buffer that is kept for reuse, in bytes.
+const SCRATCH_BYTES_MAX: usize = 1 << 20;
+
+thread_local! {
+    static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// Data that a replica stores under one key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Record {
+    /// Record of a `siblings` table.
+    Siblings(SiblingSet),
+    /// Record of a `last_write_wins` table.
+    Latest(LwwRecord),
+    /// Range tombstones of a partition in a `last_write_wins` table.
+    RangeTombstones(RangeTombstones),
+    /// Several records of one partition; only in messages, hints and the commit log.
+    Bundle(Bundle<Record>),
+    /// State of an acceptor; only in Paxos tables.
+    Paxos(PaxosRecord),
+}
+
+impl Record {
+    /// Kind byte that starts the encoding of a siblings record.
+    pub const SIBLINGS: u8 = SIBLINGS_KIND;
+    /// Kind byte that starts the encoding of a last_write_wins record.
+    pub const LATEST: u8 = 2;
+    /// Kind byte that starts the encoding of range tombstones.
+    pub const RANGE_TOMBSTONES: u8 = TOMBSTONES_KIND;
+    /// Kind byte that starts the encoding of a bundle.
+    pub const BUNDLE: u8 = BUNDLE_KIND;
+    /// Kind byte that starts the encoding of an acceptor's state.
+    pub const PAXOS: u8 = PAXOS_KIND;
+
+    /// Returns whether an encoded record has the kind byte of range tombstones.
+    #[inline]
+    pub fn is_range_tombstones(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&Record::RANGE_TOMBSTONES)
+    }
+
+    fn kind(&self) -> u8 {
+        match self {
+            Record::Siblings(_) => Record::SIBLINGS,
+            Record::Latest(_) => Record::LATEST,
+            Record::RangeTombstones(_) => Record::RANGE_TOMBSTONES,
+            Record::Paxos(_) => Record::PAXOS,
+            Record::Bundle(_) => Record::BUNDLE,
+        }
+    }
+
+    /// Merges another replica's record for the same key. A key never mixes these variants; if corruption
+    /// causes a mix, the lower kind byte wins regardless of merge order.
+    pub fn merge(&mut self, other: &Record) {
+        match (&mut *self, other) {
+            (Record::Siblings(mine), Record::Siblings(theirs)) => mine.merge(theirs),
+            (Record::Latest(mine), Record::Latest(theirs)) => mine.merge(theirs),
+            (Record::RangeTombstones(mine), Record::RangeTombstones(theirs)) => mine.merge(theirs),
+            (Record::Bundle(mine), Record::Bundle(theirs)) => mine.merge(theirs),
+            (Record::Paxos(mine), Record::Paxos(theirs)) => mine.merge(theirs),
+            (mine, theirs) => {
+                if theirs.kind() < mine.kind() {
+                    *mine = theirs.clone();
+                }
+            }
+        }
+    }
+
+    /// Returns the values that are neither deleted nor expired at `now`, in the same order on every replica. Only
+    /// siblings and last_write_wins records have any.
+    pub fn visible(&self, now: Micros) -> Vec<&RecordValue> {
+        let mut values = match self {
+            Record::Siblings(set) => set.values().iter().map(|(_, value)| value).collect(),
+            Record::Latest(latest) => vec![&latest.value],
+            Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => Vec::new(),
+        };
+        values.retain(|value| value.visible(now).is_some());
+        values
+    }
+
+    /// Returns the row that a write at `now` builds on: of siblings, the latest live cell of each column. It is
+    /// empty if the record holds no row.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row is malformed.
+    pub fn combined_row(&self, now: Micros) -> Result<Row, DecodeError> {
+        match self {
+            Record::Siblings(set) => Ok(Row::combine(sibling_rows(set, now), now)),
+            Record::Latest(latest) => latest.to_row(),
+            Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => Ok(Row::default()),
+        }
+    }
+
+    /// Returns the causal context that a read reports; empty for last_write_wins.
+    pub fn context(&self) -> Context {
+        match self {
+            Record::Siblings(set) => set.seen().clone(),
+            Record::Latest(_) | Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => {
+                Context::new()
+            }
+        }
+    }
+
+    /// Returns whether the record contains only tombstones.
+    pub fn is_tombstone(&self) -> bool {
+        match self {
+            Record::Siblings(set) => set.values().iter().all(|(_, v)| v.data.is_none()),
+            Record::Latest(latest) => latest.value.data.is_none(),
+            Record::RangeTombstones(_) => true,
+            Record::Paxos(state) => !state.summary().has_changes(),
+            Record::Bundle(bundle) => bundle.records().all(Record::is_tombstone),
+        }
+    }
+
+    /// Returns the latest write time in the record, used for statistics and age-based rules.
+    pub fn written_max(&self) -> Hlc {
+        match self {
+            Record::Siblings(set) => set.written_max(),
+            Record::Latest(latest) => latest.value.written,
+            Record::RangeTombstones(ranges) => ranges.written_max().unwrap_or_default(),
+            Record::Paxos(state) => state.summary().latest_time(),
+            Record::Bundle(bundle) => bundle.records().map(Record::written_max).max().unwrap_or_default(),
+        }
+    }
+
+    /// Returns the earliest write time among the record's tombstones and expiring values.
+    pub fn oldest_deletion(&self) -> Option<Hlc> {
+        let of =
+            |value: &RecordValue| (value.data.is_none() || value.expires.is_some()).then_some(value.written);
+        match self {
+            Record::Siblings(set) => set.values().iter().filter_map(|(_, value)| of(value)).min(),
+            Record::Latest(latest) => of(&latest.value),
+            Record::RangeTombstones(ranges) => ranges.written_min(),
+            Record::Paxos(_) => self.is_tombstone().then(|| self.written_max()),
+            Record::Bundle(bundle) => bundle.records().filter_map(Record::oldest_deletion).min(),
+        }
+    }
+
+    /// Returns the approximate encoded size of the record, in bytes.
+    pub fn approximate_size(&self) -> usize {
+        match self {
+            Record::Siblings(set) => {
+                let dots = set.seen().vector().len() + set.seen().dots().len() + set.values().len();
+                dots * DOT_BYTES_MIN + set.data_bytes()
+            }
+            Record::Latest(latest) => DOT_BYTES_MIN + latest.value.data_bytes(),
+            Record::RangeTombstones(ranges) => ranges.approximate_size(),
+            Record::Paxos(state) => state.bytes().len(),
+            Record::Bundle(bundle) => {
+                bundle.members().iter().map(|(suffix, record)| suffix.len() + record.approximate_size()).sum()
+            }
+        }
+    }
+
+    /// Appends the canonical encoding, in which equal records have equal bytes. It is used both on disk and
+    /// on the wire (`docs/formats.md`).
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Record::Siblings(set) => set.encode(out, RecordValue::encode),
+            Record::Latest(latest) => {
+                out.push(Record::LATEST);
+                out.extend_from_slice(&latest.origin.to_bytes());
+                latest.value.encode(out);
+            }
+            Record::RangeTombstones(ranges) => ranges.encode(out),
+            Record::Paxos(state) => out.extend_from_slice(state.bytes()),
+            Record::Bundle(bundle) => bundle.encode(out, Record::encode),
+        }
+    }
+
+    /// Returns the record's canonical encoding.
+    pub fn to_bytes(&self) -> Bytes {
+        let mut out = Vec::with_capacity(self.approximate_size() + 128);
+        self.encode(&mut out);
+        out.into()
+    }
+
+    /// Decodes a record from its canonical encoding. Values reference `bytes` without copying.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the input is malformed, not canonical, or has trailing bytes.
+    pub fn decode(bytes: &Bytes) -> Result<Record, DecodeError> {
+        Record::read(ByteReader::new(bytes))
+    }
+
+    /// Decodes a record like [`Record::decode`], but copies the values.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the input is malformed, not canonical, or has trailing bytes.
+    pub fn decode_slice(bytes: &[u8]) -> Result<Record, DecodeError> {
+        Record::read(ByteReader::from_slice(bytes))
+    }
+
+    fn read(mut reader: ByteReader<'_>) -> Result<Record, DecodeError> {
+        let bad = reader.error("record kind");
+        let record = match reader.u8("record kind")? {
+            Record::SIBLINGS => {
+                let mut set = SiblingSet::default();
+                set.read(&mut reader, RecordValue::decode)?;
+                Record::Siblings(set)
+            }
+            Record::LATEST => Record::Latest(LwwRecord {
+                origin: Origin::read(&mut reader)?,
+                value: RecordValue::decode(&mut reader)?,
+            }),
+            Record::RANGE_TOMBSTONES => Record::RangeTombstones(RangeTombstones::read(&mut reader)?),
+            Record::BUNDLE => {
+                let RawBundle { members, cut } = RawBundle::read(&mut reader)?;
+                let decode =
+                    |(suffix, record)| Ok((reader.share(suffix), Record::decode(&reader.share(record))?));
+                Record::Bundle(Bundle {
+                    members: members.into_iter().map(decode).collect::<Result<_, _>>()?,
+                    cut,
+                })
+            }
+            Record::PAXOS => return reader.into_input().try_into().map(Record::Paxos),
+            _ => return Err(bad),
+        };
+        reader.finish("end of record")?;
+        Ok(record)
+    }
+
+    /// Calls `work` with the record's canonical encoding, built in a reusable thread-local buffer.
+    pub fn with_bytes<T>(&self, work: impl FnOnce(&[u8]) -> T) -> T {
+        // Taking the buffer instead of borrowing it lets `work` encode another record.
+        let mut bytes = SCRATCH.take();
+        bytes.clear();
+        self.encode(&mut bytes);
+        let result = work(&bytes);
+        // Drop an oversized buffer so that one large record does not pin its memory.
+        if bytes.capacity() <= SCRATCH_BYTES_MAX {
+            SCRATCH.set(bytes);
+        }
+        result
+    }
+
+    /// Returns the BLAKE3 hash of the canonical encoding, truncated to 16 bytes. Digest reads and Merkle tree
+    /// leaves compare this value.
+    pub fn digest(&self) -> [u8; 16] {
+        self.with_bytes(digest)
+    }
+}
+
+impl BundleMember for Record {
+    fn merge_member(&mut self, other: &Record) {
+        self.merge(other);
+    }
+
+    fn range_tombstones(&self) -> Option<&RangeTombstones> {
+        if let Record::RangeTombstones(ranges) = self { Some(ranges) } else { None }
+    }
+
+    fn retain_after(&mut self, deleted: Hlc) -> bool {
+        let Record::Latest(latest) = self else { return true };
+        if latest.value.written <= deleted {
+            return false;
+        }
+        // A corrupt row is left for reads to report.
+        if let Ok(mut row) = latest.to_row() {
+            if !row.retain_after(deleted) {
+                return false;
+            }
+            *latest = LwwRecord::from_row(&row);
+        }
+        true
+    }
+}
+
+/// Computes [`Record::digest`] from an already encoded record.
+pub(super) fn digest(bytes: &[u8]) -> [u8; 16] {
+    blake3::hash(bytes).as_bytes()[..16].try_into().expect("a BLAKE3 hash has 32 bytes")
+}
+
+impl Serialize for Record {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.with_bytes(|bytes| serializer.serialize_bytes(bytes))
+    }
+}
+
+impl<'de> Deserialize<'de> for Record {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Record, D::Error> {
+        deserializer.deserialize_bytes(RecordVisitor(Record::decode_slice))
+    }
+}
+
+/// Serde visitor that converts the bytes of a record directly from the deserialiser's buffer.
+pub(super) struct RecordVisitor<T>(pub fn(&[u8]) -> Result<T, DecodeError>);
+
+impl<T> Visitor<'_> for RecordVisitor<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the canonical bytes of a record")
+    }
+
+    fn visit_bytes<E: serde::de::Error>(self, bytes: &[u8]) -> Result<T, E> {
+        self.0(bytes).map_err(E::custom)
+    }
+}

@@ -1,0 +1,31 @@
+//! Records: the data that a replica stores under a key, and the rules for merging them.
+//!
+//! A [`Record`] of a table is a [`SiblingSet`] or an [`LwwRecord`], depending on how the table resolves conflicts.
+//! The payload of each value in it is a [row](row::Row). [`raw`] works on encoded records without decoding them.
+//!
+//! Invariant V6: `merge` is commutative, associative and idempotent. Replicas can therefore store a write by
+//! merging, without reading first, and any order of delivery, repair and hint replay yields the same bytes.
+
+mod bundle;
+mod decoded;
+mod encoded;
+pub mod fold;
+mod lww;
+mod paxos_changes;
+mod paxos_state;
+mod range_tombstones;
+pub mod raw;
+pub mod row;
+mod siblings;
+pub mod trim;
+mod value;
+
+pub use bundle::{Bundle, BundleMember, BundleWriter, RawBundle};
+pub use decoded::Record;
+pub use encoded::RecordBytes;
+pub use lww::LwwRecord;
+pub use paxos_changes::{PartitionChanges, Receipt, ReceiptOutcome};
+pub use paxos_state::{PaxosRecord, PaxosView, RawChanges};
+pub use range_tombstones::RangeTombstones;
+pub use siblings::{SiblingSet, SiblingValue};
+pub use value::{Origin, RawValue, RecordValue};
