@@ -6,7 +6,6 @@ mod clauses;
 mod conditional;
 mod execute;
 mod get;
-mod limits;
 mod row_stream;
 mod scan;
 mod selection;

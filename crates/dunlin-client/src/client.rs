@@ -6,8 +6,7 @@ use crate::call::{
 };
 use crate::dispatch::Dispatch;
 use crate::error::ClientError;
-use crate::key::CqlKey;
-use crate::row::CqlRow;
+use crate::row::{CqlKey, CqlRow};
 use crate::schema::TableSchema;
 use crate::value::CqlValue;
 use dunlin_cql::name::TableName;

@@ -1,7 +1,7 @@
 //! The client's node list and load balancing policy.
 
+use crate::address::{ListedPeer, listed_peers};
 use crate::node::{PoolSettings, PooledNode};
-use crate::peers::{ListedPeer, listed_peers};
 use crate::reply::StatementReply;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};

@@ -8,12 +8,10 @@
 
 use crate::address::NodeAddress;
 use crate::error::{ClientError, timed_out};
-use crate::probe::{HANDSHAKE_MAX, speaks_tls};
 use crate::reply::{ErrorReply, StatementReply, outcome};
 use crate::schema::TableSchema;
-use crate::statement;
-use crate::stream::MaybeTlsStream;
-use crate::tls;
+use crate::stream::{HANDSHAKE_MAX, MaybeTlsStream, speaks_tls};
+use crate::{statement, tls};
 use dunlin_cql::name::TableName;
 use dunlin_cql::reply::ReplyReader;
 use std::io;

@@ -9,14 +9,12 @@
 use crate::address::NodeAddress;
 use crate::connection::Connection;
 use crate::error::{ClientError, timed_out};
-use crate::probe::HANDSHAKE_MAX;
-use crate::stream::MaybeTlsStream;
+use crate::stream::{HANDSHAKE_MAX, MaybeTlsStream};
 use crate::tls::{self, ClientTls};
 use dunlin_cql::Literal;
-use std::fmt;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 

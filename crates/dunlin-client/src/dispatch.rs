@@ -6,24 +6,26 @@
          the simulator"
 )]
 
+use crate::address::PEERS_QUERY;
 use crate::cluster::NodePool;
 use crate::connection::Connection;
 use crate::connector::TIMEOUT_MAX;
 use crate::error::ClientError;
 use crate::node::{AttemptLimits, OutgoingStatement, PooledNode};
-use crate::peers::PEERS_QUERY;
 use crate::reply::StatementReply;
-use crate::retry::{Idempotence, RETRY_WINDOW, retry_delay};
+use crate::retry::{DualStopwatch, Idempotence, RETRY_WINDOW, retry_delay};
 use crate::schema::TableSchema;
-use crate::schema_cache::SchemaCache;
-use crate::stopwatch::DualStopwatch;
 use bytes::Bytes;
 use dunlin_cql::name::TableName;
 use dunlin_types::Consistency;
-use std::sync::{Arc, OnceLock, Weak};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
+
+/// Maximum number of concurrent requests of one [`crate::call::MultiGetCall`] or [`crate::call::BatchCall`].
+pub(crate) const CONCURRENCY_MAX: usize = 128;
 
 /// Lower bound on the attempt limit of a retryable statement, however few nodes there are.
 const ATTEMPTS_MIN: usize = 3;
@@ -330,5 +332,45 @@ fn error_to_report(earlier: Option<ClientError>, later: ClientError) -> ClientEr
     match earlier {
         Some(earlier) if earlier.maybe_applied() && !later.maybe_applied() => earlier,
         _ => later,
+    }
+}
+
+/// Age at which a schema is fetched again. Nothing else reveals that another client has added a column.
+const SCHEMA_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// Schemas by table name, each with the time of its last refresh.
+type CachedSchemas = BTreeMap<String, (Arc<TableSchema>, Instant)>;
+
+/// The schemas of the tables that a client has used.
+#[derive(Debug, Default)]
+pub(crate) struct SchemaCache(Mutex<CachedSchemas>);
+
+impl SchemaCache {
+    /// Returns a table's schema, or `None` if the caller must fetch it. While one caller refreshes an expired
+    /// schema, the others keep using it.
+    pub(crate) fn get(&self, table: &TableName) -> Option<Arc<TableSchema>> {
+        let mut schemas = self.lock();
+        let (schema, refreshed) = schemas.get_mut(&table.to_string())?;
+        if refreshed.elapsed() < SCHEMA_AGE_MAX {
+            return Some(schema.clone());
+        }
+        *refreshed = Instant::now();
+        None
+    }
+
+    /// Stores a table's schema; `None` means that the table does not exist.
+    pub(crate) fn set(&self, table: &TableName, schema: Option<Arc<TableSchema>>) {
+        match schema {
+            Some(schema) => self.lock().insert(table.to_string(), (schema, Instant::now())),
+            None => self.lock().remove(&table.to_string()),
+        };
+    }
+
+    pub(crate) fn clear(&self) {
+        self.lock().clear();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, CachedSchemas> {
+        self.0.lock().expect("the schema cache mutex is not poisoned")
     }
 }

@@ -8,14 +8,14 @@
 
 mod outcome;
 
+use crate::address::listed_peers;
 use crate::builder::BuildError;
 use crate::connection::Connection;
 use crate::connector::Connector;
 use crate::error::ClientError;
-use crate::peers::listed_peers;
 use crate::reply::{ErrorReply, StatementReply};
+use crate::retry::DualStopwatch;
 use crate::statement::{is_long_query, watch_wait};
-use crate::stopwatch::DualStopwatch;
 use dunlin_types::ErrorCode;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};

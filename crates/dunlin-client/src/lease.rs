@@ -8,9 +8,8 @@
 use crate::call::{ConditionalOutcome, WriteKeyCall};
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::key::CqlKey;
-use crate::row::CqlRow;
-use crate::stopwatch::DualStopwatch;
+use crate::retry::DualStopwatch;
+use crate::row::{CqlKey, CqlRow};
 use dunlin_cql::limits::TTL_S_MAX;
 use dunlin_cql::name::TableName;
 use dunlin_types::Consistency;

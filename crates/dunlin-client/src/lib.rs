@@ -31,25 +31,20 @@ mod dispatch;
 mod error;
 mod exactly_once;
 pub mod failover;
-mod key;
 mod lease;
 mod multiplexer;
 mod node;
-mod peers;
-mod probe;
 pub mod reply;
 mod retry;
 mod row;
 mod schema;
-mod schema_cache;
 mod statement;
-mod stopwatch;
 mod stream;
 mod tls;
 mod tokens;
 mod value;
 
-pub use address::{CLIENT_PORT, NodeAddress, ParseAddressError};
+pub use address::{CLIENT_PORT, NodeAddress, PEERS_QUERY, ParseAddressError};
 pub use builder::{BuildError, ClientBuilder};
 pub use call::{
     ChangeBatch, ConditionalOutcome, GetResult, RowStream, ScanRow, TableChange, WatchCall, WatchStream,
@@ -70,12 +65,10 @@ pub use dunlin_types::{ConflictMode, Consistency, ErrorCode, SerialConsistency, 
 pub use error::ClientError;
 pub use exactly_once::ExactlyOnceStatement;
 pub use failover::FailoverConnection;
-pub use key::CqlKey;
 pub use lease::{Lease, LeaseBuilder, LeaseError};
-pub use peers::PEERS_QUERY;
 pub use reply::{ErrorReply, StatementReply};
 pub use retry::RETRY_WINDOW;
-pub use row::CqlRow;
+pub use row::{CqlKey, CqlRow};
 pub use schema::{ColumnSchema, TableSchema};
 pub use statement::StatementTextError;
 pub use tls::{ClientTls, ClientTlsError};

@@ -6,11 +6,11 @@
          the simulator"
 )]
 
+use crate::address::PEERS_QUERY;
 use crate::connection::Connection;
 use crate::connector::Connector;
 use crate::error::{ClientError, timed_out};
 use crate::multiplexer::{SharedConnection, SubmittedStatement};
-use crate::peers::PEERS_QUERY;
 use crate::reply::StatementReply;
 use bytes::Bytes;
 use dunlin_types::{Backoff, Consistency, ErrorCode};

@@ -1,8 +1,11 @@
-//! Retry policy: based on whether the statement may have been applied and whether it is idempotent.
+//! Retry policy: based on whether the statement may have been applied and whether it is idempotent. Also
+//! the time limits of attempts.
 
 use crate::error::ClientError;
+use dunlin_cql::limits::TIMEOUT_MAX;
 use dunlin_types::{Backoff, ErrorCode};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
+use tokio::time::Instant;
 
 /// Time after the first attempt of a conditional statement or counter update during which nodes recognise a retry by
 /// its request id. A later retry may be applied again.
@@ -69,5 +72,50 @@ pub(crate) fn retry_delay(
         (Idempotence::ExactlyOnce { .. }, ErrorCode::Unavailable) if has_untried => Some(Duration::ZERO),
         (Idempotence::ReadOnly, _) if failure.is_temporary() => Some(Duration::ZERO),
         _ => None,
+    }
+}
+
+/// Returns the server-side timeout for a call: its full timeout, or half for a retryable call, which is what
+/// one attempt gets. The result is reduced slightly, so that the node's more informative timeout error
+/// arrives before the client times out.
+pub(crate) fn server_timeout(timeout: Option<Duration>, idempotence: Idempotence) -> Option<Duration> {
+    let attempt = match idempotence {
+        Idempotence::NotIdempotent => timeout?,
+        _ => timeout? / 2,
+    };
+    let less = attempt - (attempt / 10).min(Duration::from_millis(100));
+    Some(Duration::from_millis(less.as_millis() as u64).clamp(Duration::from_millis(1), TIMEOUT_MAX))
+}
+
+/// Measures time on two clocks, because the monotonic clock stops while the machine is suspended, and the wall clock
+/// can be set back.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DualStopwatch {
+    monotonic: Instant,
+    wall: SystemTime,
+}
+
+#[allow(clippy::disallowed_methods, reason = "I/O boundary: the client uses real time")]
+impl DualStopwatch {
+    pub(crate) fn start() -> DualStopwatch {
+        DualStopwatch { monotonic: Instant::now(), wall: SystemTime::now() }
+    }
+
+    /// Returns the larger of the two measurements.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.monotonic.elapsed().max(self.wall.elapsed().unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neither_clock_can_hide_elapsed_time() {
+        let (now, step) = (DualStopwatch::start(), Duration::from_secs(5));
+        let suspended = DualStopwatch { wall: now.wall - step, ..now };
+        let set_back = DualStopwatch { monotonic: now.monotonic - step, wall: now.wall + step };
+        assert!(suspended.elapsed() >= step && set_back.elapsed() >= step);
     }
 }

@@ -1,11 +1,15 @@
-//! Byte stream of a connection: plain TCP or TLS.
+//! Byte stream of a connection: plain TCP or TLS, and a probe of which one a port serves.
 
+use crate::address::NodeAddress;
+use crate::tls::{self, ClientTls};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 
 #[derive(Debug)]
@@ -79,5 +83,25 @@ impl AsyncWrite for MaybeTlsStream {
             MaybeTlsStream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
             MaybeTlsStream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
         }
+    }
+}
+
+/// Maximum wait for a TLS handshake, and for a silent peer before it is probed for TLS. A wrong kind of port
+/// is thus reported quickly, regardless of the client's timeout.
+pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(3);
+
+/// Probes whether the address serves TLS. Returns false if the probe times out.
+#[allow(clippy::disallowed_methods, reason = "I/O boundary: the client uses real sockets and time")]
+pub(crate) async fn speaks_tls(node: &NodeAddress) -> bool {
+    let Some(tls) = ClientTls::probe_only() else { return false };
+    let Ok(name) = tls.name_for("dunlin") else { return false };
+    let attempt = async {
+        let stream = TcpStream::connect((node.host(), node.port())).await?;
+        tls.connector().connect(name, stream).await
+    };
+    match timeout(HANDSHAKE_MAX / 3, attempt).await {
+        Err(_) => false,
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => tls::indicates_tls_peer(&error),
     }
 }

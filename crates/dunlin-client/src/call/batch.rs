@@ -1,8 +1,7 @@
 //! Batches of independent writes.
 
-use super::limits::CONCURRENCY_MAX;
 use super::write::{WriteKeyCall, WriteReceipt};
-use crate::dispatch::{CallDeadline, Dispatch};
+use crate::dispatch::{CONCURRENCY_MAX, CallDeadline, Dispatch};
 use crate::error::ClientError;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};

@@ -1,9 +1,8 @@
 //! The changes that a watch delivers, and their decoding from a reply to `WATCH`.
 
 use super::selection::decode_cell;
-use crate::key::CqlKey;
 use crate::reply::StatementReply;
-use crate::row::CqlRow;
+use crate::row::{CqlKey, CqlRow};
 use crate::schema::{ColumnSchema, TableSchema};
 use crate::tokens::ResumeToken;
 use dunlin_cql::reply::SharedText;

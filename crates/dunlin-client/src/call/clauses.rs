@@ -1,7 +1,7 @@
 //! The `WHERE` and `USING` clauses of the statements that typed calls send.
 
 use crate::error::ClientError;
-use crate::key::CqlKey;
+use crate::row::CqlKey;
 use crate::schema::{ColumnSchema, TableSchema};
 use crate::value::CqlValue;
 use dunlin_cql::Literal;

@@ -1,13 +1,12 @@
 //! Conditional writes and batches.
 
 use super::clauses::CallOptions;
-use super::limits::server_timeout;
 use super::write::{WriteCondition, WriteKeyCall};
 use crate::dispatch::CallDeadline;
 use crate::error::ClientError;
 use crate::exactly_once::new_request_id;
 use crate::reply::StatementReply;
-use crate::retry::Idempotence;
+use crate::retry::{Idempotence, server_timeout};
 use crate::row::CqlRow;
 use crate::schema::TableSchema;
 use crate::value::CqlValue;

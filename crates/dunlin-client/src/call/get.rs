@@ -1,14 +1,12 @@
 //! Reads by key.
 
 use super::clauses::{CallOptions, row_condition};
-use super::limits::{CONCURRENCY_MAX, server_timeout};
 use super::selection::{ColumnSelection, DecodeCells, decode_row, decode_value, selectors};
-use crate::dispatch::{CallDeadline, Dispatch};
+use crate::dispatch::{CONCURRENCY_MAX, CallDeadline, Dispatch};
 use crate::error::ClientError;
-use crate::key::CqlKey;
 use crate::reply::StatementReply;
-use crate::retry::Idempotence;
-use crate::row::CqlRow;
+use crate::retry::{Idempotence, server_timeout};
+use crate::row::{CqlKey, CqlRow};
 use crate::schema::TableSchema;
 use crate::tokens::Context;
 use crate::value::CqlValue;

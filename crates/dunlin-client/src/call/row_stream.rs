@@ -1,7 +1,7 @@
 //! The rows of a paged read as a stream.
 
 use crate::error::ClientError;
-use crate::key::CqlKey;
+use crate::row::CqlKey;
 use crate::tokens::{Context, PageToken};
 use crate::value::CqlValue;
 use futures::Stream;

@@ -1,15 +1,13 @@
 //! Paged reads of a table or of a partition.
 
 use super::clauses::{CallOptions, ClusteringBounds, where_clause};
-use super::limits::server_timeout;
 use super::row_stream::{FetchedPage, RowStream, ScanRow};
 use super::selection::{ColumnSelection, DecodeCells, decode_cell, decode_row, decode_value, selectors};
 use crate::dispatch::Dispatch;
 use crate::error::ClientError;
-use crate::key::CqlKey;
 use crate::reply::StatementReply;
-use crate::retry::Idempotence;
-use crate::row::CqlRow;
+use crate::retry::{Idempotence, server_timeout};
+use crate::row::{CqlKey, CqlRow};
 use crate::schema::{ColumnSchema, TableSchema};
 use crate::tokens::{Context, PageToken};
 use crate::value::CqlValue;

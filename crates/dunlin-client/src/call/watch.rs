@@ -1,12 +1,11 @@
 //! The options of a watch, and the statement of each poll.
 
 use super::clauses::{CallOptions, ClusteringBounds, where_clause};
-use super::limits::server_timeout;
 use super::selection::{ColumnSelection, selectors};
 use crate::dispatch::Dispatch;
 use crate::error::ClientError;
-use crate::key::CqlKey;
-use crate::retry::Idempotence;
+use crate::retry::{Idempotence, server_timeout};
+use crate::row::CqlKey;
 use crate::schema::TableSchema;
 use crate::tokens::ResumeToken;
 use crate::value::CqlValue;

@@ -1,13 +1,11 @@
 //! Writes and deletions within one partition.
 
 use super::clauses::{CallOptions, ClusteringBounds, check_key, joined, row_condition, slice_condition};
-use super::limits::server_timeout;
 use crate::dispatch::{CallDeadline, Dispatch};
 use crate::error::ClientError;
 use crate::exactly_once::new_request_id;
-use crate::key::CqlKey;
-use crate::retry::Idempotence;
-use crate::row::CqlRow;
+use crate::retry::{Idempotence, server_timeout};
+use crate::row::{CqlKey, CqlRow};
 use crate::schema::{ColumnSchema, KEYSPACE, TableSchema};
 use crate::tokens::Context;
 use crate::value::CqlValue;
