@@ -3,7 +3,7 @@
 //! An incarnation's counter in a version vector covers all its earlier writes, which assumes that the local
 //! replica has them. After data was removed or corrupted, that holds again only once the range has been
 //! repaired against every other owner. Until then a write in the range gets a standalone dot
-//! (`write/assign_version`). A restart begins a new incarnation.
+//! (`write/version`). A restart begins a new incarnation.
 
 use arc_swap::ArcSwap;
 use dunlin_types::{TableId, Token, TokenRange};

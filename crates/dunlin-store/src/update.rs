@@ -65,7 +65,7 @@ impl StoreCore {
         // A write without a context supersedes the local record, so the local replica must be complete. Checked
         // after the read, because a scrub marks a range as lost before it removes data.
         self.lost.check(at.table, TokenRange { first: at.token, last: at.token })?;
-        let record = update.change(present?).map_err(StoreError::Rejected)?;
+        let record = update.change(present?)?;
         let oldest_deletion = record.oldest_deletion();
         self.before_write(at.table, at.token, oldest_deletion);
         let position = locked.merge(at.table, at.key, &record, durability).map_err(store_error)?;

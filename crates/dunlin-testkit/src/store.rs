@@ -415,7 +415,7 @@ impl ReplicaStore for MemoryStore {
     ) -> Result<Updated, StoreError> {
         let mut records = self.records.lock();
         let old = read_for_update(at.key, change, |key| self.in_memory(&records, KeyRef { key, ..at }))?;
-        let changed = self.writable().and_then(|()| change.change(old).map_err(StoreError::Rejected));
+        let changed = self.writable().and_then(|()| change.change(old));
         match (changed, self.fails_late.load(Ordering::SeqCst)) {
             (Ok(_), true) => Err(StoreError::Overloaded),
             (Ok(record), false) => {

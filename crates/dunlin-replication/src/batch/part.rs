@@ -1,7 +1,7 @@
 //! The write of a logged batch to one partition, from the reads that it needs to its final record.
 //!
-//! The record is logged before any replica sees it, so in a `siblings` table the batch's coordinator assigns the
-//! version, and not a replica.
+//! Invariant V5: the record is logged before any replica sees it, so in a `siblings` table the batch's coordinator
+//! assigns the version, and not a replica.
 
 use crate::batch::log::OpenBatch;
 use crate::coordinator::{Coordinator, GetRequest, PutRequest, WriteTime};
@@ -9,23 +9,22 @@ use crate::message::rows::RowWrite;
 use crate::message::{KnownWrite, MergeReason, SiblingWrite, WriteMark};
 use crate::quorum::errors::not_applied;
 use crate::quorum::target::RequestTarget;
-use crate::write::put_latest::VersionedWrite;
 use crate::write::range_delete::RangeReader;
 use crate::write::read_before_write::ROWS_IN_PARALLEL;
-use crate::write::row_update::RowUpdate;
 use crate::write::sibling_write::PerRow;
+use crate::write::version::{Author, PriorRow, VersionedWrite, Versioner};
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_SIBLING_ROWS_MAX};
-use dunlin_types::record::SiblingSet;
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, Key, MonoTime, Record};
 use futures::future::try_join_all;
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Number of dots of this node's batches in a row's context from which they are replaced by a vector entry.
 const DOTS_MAX: usize = 8;
 
-/// What the parts of one batch share while they are prepared.
+/// State that the parts of one batch share while they are prepared.
 pub(crate) struct BatchPreparation {
     pub open: OpenBatch,
     pub time: WriteTime,
@@ -52,14 +51,7 @@ pub(crate) struct BatchPart<'a> {
     pub latest: Option<Hlc>,
     /// First attempt of the write, if this is a retry.
     known: Option<KnownWrite>,
-    siblings: Option<(SiblingWrite, Vec<ReadRow>)>,
-}
-
-/// The siblings of a row before the batch.
-struct ReadRow {
-    set: SiblingSet,
-    /// Whether they were read from every replica.
-    is_complete: bool,
+    siblings: Option<(SiblingWrite, Vec<PriorRow<'static>>)>,
 }
 
 impl BatchPart<'_> {
@@ -96,7 +88,7 @@ impl Coordinator {
             if rows.is_empty() {
                 return Ok(None);
             }
-            (latest, members) = (rows.iter().map(|row| row.set.written_max()).max(), write.members());
+            (latest, members) = (rows.iter().map(PriorRow::written_max).max(), write.members());
             siblings = Some((write, rows));
         } else {
             self.check_range_tombstones(request, &key, batch.time.written).await?;
@@ -140,8 +132,8 @@ impl Coordinator {
         target: &RequestTarget,
         row: &RowWrite,
         deadline: MonoTime,
-    ) -> Result<ReadRow, Box<ClusterError>> {
-        let mut found = ReadRow { set: self.read_siblings(row, target, deadline).await?, is_complete: false };
+    ) -> Result<PriorRow<'static>, Box<ClusterError>> {
+        let mut found = PriorRow::from(self.read_siblings(row, target, deadline).await?);
         let own = found.set.seen().dots().iter().filter(|dot| dot.actor == batch.open.id.actor);
         let dots = own.filter(|dot| dot.counter <= batch.open.finished).count();
         let is_due = dots >= DOTS_MAX || self.core.runtime.buggify("batch_dots_replaced_early");
@@ -150,14 +142,12 @@ impl Coordinator {
             let read =
                 GetRequest { consistency: Consistency::All, timeout, ..request.read_of(&row.key, None) };
             if let Ok(Some(Record::Siblings(all))) = self.read_for(request, &read).await {
-                found.set.merge(&all);
-                found.is_complete = true;
+                found.set.to_mut().merge(&all);
+                found.is_from_all = true;
             }
         }
-        let values = found.set.values().iter().flat_map(|(_, value)| &value.data).map(|data| data.len());
-        batch
-            .reserve(request, size_of::<RowWrite>() + row.key.as_bytes().len() + values.sum::<usize>())
-            .map(|()| found)
+        batch.reserve(request, size_of::<RowWrite>() + row.key.as_bytes().len() + found.set.data_bytes())?;
+        Ok(found)
     }
 
     /// Builds the record of a part, with the batch's time and version.
@@ -166,33 +156,17 @@ impl Coordinator {
         batch: &BatchPreparation,
         part: &BatchPart<'_>,
     ) -> Result<VersionedWrite, Box<ClusterError>> {
-        let (None, Some((write, rows))) = (&part.known, &part.siblings) else {
-            return Ok(self.stamp(part.request, part.known.clone(), batch.time));
-        };
-        let (table, dot, mut sets) = (&part.target.table.def, batch.open.id, PerRow::new());
-        for (row, ReadRow { set, is_complete }) in write.rows.iter().zip(rows) {
-            let mut update = RowUpdate::new(
-                table,
-                row,
-                set,
-                dot,
-                batch.time.written,
-                is_complete.then(|| self.core.folded_rows.get(table, &row.key)).flatten(),
-            );
-            update.check_limits(table, write, row, set, &self.core.large_siblings)?;
-            if *is_complete {
-                // Every finished batch that wrote this row was read. So a vector entry that ends before the first
-                // surviving one covers no version that is still needed.
-                let own =
-                    set.values().iter().map(|(other, _)| *other).filter(|other| other.actor == dot.actor);
-                let surviving = own.filter(|other| !update.supersedes.covers(*other));
-                let last = surviving
-                    .map(|other| other.counter.saturating_sub(1))
-                    .fold(batch.open.finished, u64::min);
-                update.supersedes.advance(dot.actor, last);
+        let versioner = Versioner::new(&self.core, &part.target.table.def);
+        match (&part.known, &part.siblings) {
+            (Some(known), _) => Ok(versioner.repeat(part.request, known.clone(), batch.time.wall)),
+            (None, None) => Ok(versioner.timestamp(part.request, batch.time)),
+            (None, Some((write, rows))) => {
+                let priors =
+                    rows.iter().map(|row| PriorRow { set: Cow::Borrowed(&*row.set), ..*row }).collect();
+                let author = Author::Batch { id: batch.open.id, finished: batch.open.finished };
+                let (record, dot) = versioner.add_sibling(write, priors, author, batch.time.written)?;
+                Ok(VersionedWrite { record, mark: WriteMark::Dot(dot), reason: MergeReason::Write })
             }
-            sets.push(update.detached());
         }
-        Ok(VersionedWrite { record: write.join(sets), mark: WriteMark::Dot(dot), reason: MergeReason::Write })
     }
 }

@@ -12,7 +12,7 @@ use crate::load::hot_keys::KeyAccess;
 use crate::message::batch::LoggedBatch;
 use crate::message::hints::Hint;
 use crate::quorum::errors::{not_applied, not_started_error, rejection_error};
-use crate::write::put_latest::VersionedWrite;
+use crate::write::version::VersionedWrite;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{ClusterError, Durability, ErrorCode, Hlc, MonoTime};

@@ -66,6 +66,9 @@ pub enum StoreError {
     /// The update function rejected the write; nothing was written.
     #[error("the update was rejected: {0:?}")]
     Rejected(Box<ClusterError>),
+    /// The update function stopped, because its caller must first read other replicas; nothing was written.
+    #[error("the update was aborted")]
+    Aborted,
 }
 
 /// Treats undecodable stored bytes as corruption.
@@ -99,16 +102,17 @@ pub trait RecordUpdate {
     ///
     /// # Errors
     ///
-    /// An error rejects the update, and is returned as [`StoreError::Rejected`].
-    fn change(&mut self, present: Option<Record>) -> Result<Record, Box<ClusterError>>;
+    /// Fails with [`StoreError::Rejected`] or [`StoreError::Aborted`]. The store then writes nothing, and returns
+    /// that error.
+    fn change(&mut self, present: Option<Record>) -> Result<Record, StoreError>;
 
     /// Called once that record has been merged, though it may not be durable yet. Not called if that fails.
     fn applied(&mut self) {}
 }
 
 impl<F: FnMut(Option<Record>) -> Result<Record, Box<ClusterError>>> RecordUpdate for F {
-    fn change(&mut self, present: Option<Record>) -> Result<Record, Box<ClusterError>> {
-        self(present)
+    fn change(&mut self, present: Option<Record>) -> Result<Record, StoreError> {
+        self(present).map_err(StoreError::Rejected)
     }
 }
 

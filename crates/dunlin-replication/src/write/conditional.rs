@@ -1,20 +1,18 @@
 //! The records of conditional statements, which supersede everything that their statement has read.
 
+use super::range_delete::RangeReader;
+use super::replicate::WriteFanout;
+use super::version::{Author, PriorRow, Versioner};
 use crate::coordinator::{Coordinator, PutRequest, WriteTime};
 use crate::message::MergeReason;
 use crate::quorum::errors::row_too_large;
 use crate::quorum::target::RequestTarget;
 use crate::replica::local::size_limit;
-use crate::write::range_delete::RangeReader;
-use crate::write::replicate::WriteFanout;
-use crate::write::row_update::RowUpdate;
 use dunlin_types::limits::ROW_BYTES_MAX;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::Bundle;
 use dunlin_types::runtime::boxed;
-use dunlin_types::{
-    Actor, ClusterError, ConflictMode, Dot, Durability, Generation, HostId, Key, Micros, MonoTime, Record,
-};
+use dunlin_types::{ClusterError, ConflictMode, Durability, Key, Micros, MonoTime, Record};
 use std::sync::Arc;
 
 impl Coordinator {
@@ -36,7 +34,7 @@ impl Coordinator {
             return Ok(None);
         }
         let record = if request.table.conflicts == ConflictMode::Siblings {
-            in_bundle(&request, self.superseding_siblings(&request, current, time, actor_of(scope))?)
+            in_bundle(&request, self.superseding_siblings(&request, current, time, scope)?)
         } else {
             if request.ranges().next().is_some() {
                 boxed(self.check_range_tombstones(&request, &request.key()?, time.written)).await?;
@@ -44,7 +42,10 @@ impl Coordinator {
             if !request.table.has_counters() {
                 backdate_deletions(&mut request, time.written);
             }
-            let record = in_bundle(&request, self.stamp(&request, None, time).record);
+            let record = in_bundle(
+                &request,
+                Versioner::new(&self.core, &request.table).timestamp(&request, time).record,
+            );
             if request.table.has_multi_cell_columns() && current.is_some_and(|old| overfills(&record, old)) {
                 return Err(row_too_large(&request.table, request.consistency));
             }
@@ -76,35 +77,18 @@ impl Coordinator {
         request: &PutRequest,
         current: Option<&Record>,
         time: WriteTime,
-        actor: Actor,
+        scope: &PaxosScope,
     ) -> Result<Record, Box<ClusterError>> {
-        let (core, table) = (&self.core, &*request.table);
         let mut write = request.sibling_write(time.wall)?;
         if let (Some(Record::Bundle(rows)), Some(_)) = (current, request.ranges().next()) {
             let mut reader = RangeReader::new(request, &write);
             let deletions = reader.deletions_in(rows)?;
             write = reader.finish(deletions);
         }
-        let mut sets = write.split(current.cloned());
-        // The write time is the higher one, unless the rows were restored from a cluster with later clocks.
-        let seen = sets.iter().map(|set| set.seen().counter(actor)).max().unwrap_or_default();
-        let dot = Dot { actor, counter: time.written.0.max(seen.saturating_add(1)) };
-        for (row, set) in write.rows.iter().zip(&mut sets) {
-            let update =
-                RowUpdate::new(table, row, set, dot, time.written, core.folded_rows.get(table, &row.key));
-            update.check_limits(table, &write, row, set, &core.large_siblings)?;
-            update.apply(set);
-        }
-        Ok(write.join(sets))
+        let priors = write.split(current.cloned()).into_iter().map(PriorRow::from).collect();
+        let versioner = Versioner::new(&self.core, &request.table);
+        versioner.add_sibling(&write, priors, Author::Paxos(scope), time.written).map(|(record, _)| record)
     }
-}
-
-/// Returns the version vector actor of all conditional writes in a scope. Each has read all earlier ones, so one
-/// entry covers them. The proposer's own actor would not do: its next plain write would cover a pending change.
-fn actor_of(scope: &PaxosScope) -> Actor {
-    // Determines stored actor ids, and must not change.
-    let id = xxhash_rust::xxh3::xxh3_64(scope.name().as_bytes());
-    Actor { host: HostId::from_words(u64::from_be_bytes(*b"paxos..."), id), generation: Generation(1) }
 }
 
 /// Dates a batch's deletions of ranges and of the partition just before its other changes, which they

@@ -4,10 +4,10 @@
 //! writes its local record atomically, which assigns the write's dot, and sends the merged record to the
 //! other replicas.
 
-use super::assign_version::{Observed, Version};
-use super::local_update::{CoordinateError, CoordinatedWrite};
+use super::local_update::{CoordinateError, CoordinatedWrite, LocalUpdate, Observed, Version};
+use super::read_before_write::PriorState;
 use super::replicate::WriteFanout;
-use super::row_update::RowUpdate;
+use super::version::{Author, PriorRow, Versioner};
 use crate::coordinator::Coordinator;
 use crate::core::count;
 use crate::hints::HintDurability;
@@ -27,7 +27,6 @@ use dunlin_types::{
 };
 use smallvec::SmallVec;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 impl Coordinator {
     /// Coordinates a write forwarded by another node, which waits for the response until `deadline`.
@@ -76,20 +75,24 @@ impl Coordinator {
                 self.read_before_write(request, &target, deadline).await.map_err(CoordinateError::Failed)?,
             ),
         };
-        let applied = loop {
-            match self.update_locally(&write, &mut target, &observed).await {
-                Err(CoordinateError::Failed(error)) if error.code == ErrorCode::Stale => {}
-                result => break result?,
+        let (updated, version) = loop {
+            if let LocalUpdate::Applied(updated, version) =
+                self.update_locally(&write, &mut target, &observed).await?
+            {
+                break (updated, version);
             }
-            // No read is deferred afterwards, so the update is repeated only once.
             if let Observed::Rows(priors) = &mut observed {
                 boxed(self.read_deferred(request, priors, &target, deadline))
                     .await
                     .map_err(CoordinateError::Failed)?;
+                debug_assert!(
+                    !priors.iter().any(|prior| matches!(prior, PriorState::Deferred)),
+                    "invariant V8: all reads precede the dot, so the update is repeated only once"
+                );
             }
             self.admit(&write, &mut target)?;
         };
-        let (mut fanout, client_context) = self.fanout_of(request, target, applied, deadline);
+        let (mut fanout, client_context) = self.fanout_of(request, target, updated, version, deadline);
         fanout.run().await.map_err(CoordinateError::Failed)?;
         Ok(client_context)
     }
@@ -100,7 +103,8 @@ impl Coordinator {
         &self,
         request: &SiblingWrite,
         target: Arc<RequestTarget>,
-        (Updated { record, durable }, version): (Updated, Version),
+        Updated { record, durable }: Updated,
+        version: Version,
         deadline: MonoTime,
     ) -> (WriteFanout<'_>, Context) {
         let SiblingWrite { ref key, request_id, durability, .. } = *request;
@@ -112,8 +116,13 @@ impl Coordinator {
             (Version::New(dot), Some(row)) => new_write_context(dot, &record, row),
             _ => context_with(request.last_context(), version.mark()),
         };
-        fanout.detached_write =
-            version.new_dot().and_then(|dot| detached_for_hints(request, dot, &record, gc_grace_s));
+        if let Version::New(dot) = version {
+            debug_assert!(
+                version.mark().is_in(&record),
+                "invariant V9: the record that is sent has the write"
+            );
+            fanout.detached_write = detached_for_hints(request, dot, &record, gc_grace_s);
+        }
         fanout.write.idempotent = idempotent;
         // The fanout awaits the local commit log write together with the remote calls, so that they overlap.
         fanout.durable = Some(trace::local_span("commit log write", || durable));
@@ -144,24 +153,16 @@ impl Coordinator {
         if let Some(write) = known {
             return Ok(context_with(request.last_context(), write.mark));
         }
-        let written = core.clock.tick(core.runtime.wall());
-        let counter = core.dots.fetch_add(1, Ordering::Relaxed) + 1;
-        // This write bypasses the local replica. Under the node's usual actor, a later version vector entry
-        // would cover its dot and supersede it unseen.
-        let dot = Dot { actor: core.actor.non_replica_actor(), counter };
-        let detached = |row| {
-            let mut update =
-                RowUpdate::new(&target.table.def, row, &SiblingSet::default(), dot, written, None);
-            // A partial row write inherits the cells it does not set, which are unavailable here. It therefore
-            // supersedes nothing.
-            if row.omits_columns(&target.table.def) {
-                update.supersedes = Context::new();
-            }
-            update.detached()
-        };
-        let sets: SmallVec<_> = request.rows.iter().map(detached).collect();
-        let context = sets.last().map(SiblingSet::seen).cloned().unwrap_or_default();
-        let record = request.join(sets);
+        let now = core.clock.tick(core.runtime.wall());
+        let nothing = request.rows.iter().map(|_| PriorRow::default()).collect();
+        let (record, dot) = Versioner::new(core, &target.table.def).add_sibling(
+            &request,
+            nothing,
+            Author::NonReplica,
+            now,
+        )?;
+        let last = request.rows.last().and_then(|row| SiblingWrite::siblings_in(&record, row));
+        let context = last.map(SiblingSet::seen).cloned().unwrap_or_default();
         let idempotent = request.request_id.map(|id| IdempotentWrite { id, mark: WriteMark::Dot(dot) });
         let (table_id, key) = (request.table, request.key.clone());
         if level == Consistency::Any {

@@ -1,21 +1,10 @@
 //! State of the local replica for one token, as needed to assign a version to a write.
 
+use super::version::LocalRangeState;
 use crate::core::ReplicationCore;
 use crate::repair::observer::RepairObserver;
 use crate::view::{TableView, View};
 use dunlin_types::{Generation, Micros, TableId, Token};
-
-/// Local replica state for a token. Queried under the key's lock, because the ring layouts may have changed
-/// since the request was admitted.
-pub(crate) trait LocalRangeState {
-    /// Returns whether the local replica still has every write to this token that this node coordinated since
-    /// it started. (The store itself rejects writes to a range that has lost data.)
-    fn is_complete(&self) -> bool;
-
-    /// Returns whether it is certain that no write coordinated by this host's process runs before
-    /// `incarnation` is still in flight.
-    fn earlier_incarnations_ended(&self, incarnation: Generation) -> bool;
-}
 
 /// The local replica of one token of a table.
 pub(crate) struct LocalRange<'a> {

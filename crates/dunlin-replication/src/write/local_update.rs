@@ -3,11 +3,13 @@
 //! It is one synchronous step under the token's mutex. If the record is not in memory, or an earlier update of
 //! the token is waiting, the write first waits in [`super::update_queue`] and is then admitted again.
 
-use super::assign_version::{Observed, Version, VersionAssignment};
 use super::local_range::LocalRange;
+use super::read_before_write::PriorState;
+use super::sibling_write::PerRow;
+use super::version::{Author, Versioner};
 use crate::coordinator::Coordinator;
 use crate::core::count;
-use crate::message::{IdempotentWrite, ReplicaRejection, SiblingWrite};
+use crate::message::{IdempotentWrite, KnownWrite, ReplicaRejection, SiblingWrite, WriteMark};
 use crate::quorum::errors::{not_applied, not_started_error, rejection_of};
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::{ClientWrite, RecordUpdate, StoreError, Updated};
@@ -15,7 +17,7 @@ use bytes::Bytes;
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
-use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, MonoTime, Record};
+use dunlin_types::{ClusterError, Consistency, Dot, ErrorCode, HostId, MonoTime, Record};
 use std::sync::Arc;
 
 /// If the siblings that a write does not supersede total at least this many bytes, the write is stored and
@@ -39,7 +41,41 @@ pub(crate) struct CoordinatedWrite<'a> {
     pub deadline: MonoTime,
 }
 
-/// One attempt to assign a version to a write, as the store calls it under the token's mutex.
+/// Result of asking the other replicas before a write.
+pub(crate) enum Observed {
+    /// A replica recognised the request id: the write is a duplicate.
+    Duplicate(Box<KnownWrite>),
+    /// The state of each row.
+    Rows(PerRow<PriorState>),
+}
+
+/// Version of a write that was applied to the local record.
+#[derive(Clone, Copy)]
+pub(crate) enum Version {
+    /// The write was given this dot.
+    New(Dot),
+    /// The write is a retry, and this is the version of its first attempt.
+    Duplicate(WriteMark),
+}
+
+impl Version {
+    pub fn mark(self) -> WriteMark {
+        match self {
+            Version::New(dot) => WriteMark::Dot(dot),
+            Version::Duplicate(mark) => mark,
+        }
+    }
+}
+
+/// Result of an update of the local record that did not fail.
+pub(crate) enum LocalUpdate {
+    Applied(Updated, Version),
+    /// Nothing was applied: the replica has not seen a context, so a [deferred](PriorState::Deferred) read is needed
+    /// after all.
+    NeedsRead,
+}
+
+/// One attempt to assign a version to a write, as the store calls it under the token's mutex (invariant V9).
 struct AssignmentAttempt<'a> {
     coordinator: &'a Coordinator,
     request: &'a SiblingWrite,
@@ -49,30 +85,57 @@ struct AssignmentAttempt<'a> {
     version: Option<Version>,
 }
 
+impl AssignmentAttempt<'_> {
+    /// Returns the version of the write, and the record to merge into the stored record `old`. A duplicate gets no
+    /// new dot. Fails with [`StoreError::Aborted`] if a deferred read is needed.
+    fn assign(&self, old: Option<Record>) -> Result<(Record, Version), StoreError> {
+        let AssignmentAttempt { coordinator, request, target, .. } = *self;
+        let core = &*coordinator.core;
+        let now = core.clock.tick(core.runtime.wall());
+        let detach_threshold_bytes =
+            if core.runtime.buggify("write_alone") { 0 } else { DETACH_THRESHOLD_BYTES };
+        let priors = match self.observed {
+            Observed::Rows(priors) => priors,
+            Observed::Duplicate(known) => {
+                let mut record = known.record.clone();
+                old.inspect(|old| record.merge(old));
+                return Ok((record, Version::Duplicate(known.mark)));
+            }
+        };
+        // A concurrent attempt of the same write may have been applied since the lookup.
+        if let Some(known) =
+            request.request_id.and_then(|id| coordinator.requests.get(id, request.table, &request.key))
+            && let Some(old) = old.as_ref().filter(|old| known.mark.is_in(old))
+        {
+            return Ok((old.clone(), Version::Duplicate(known.mark)));
+        }
+        let sets = request.split(old);
+        let mut rows = request.rows.iter().zip(&sets).zip(priors);
+        if rows.any(|((row, set), prior)| matches!(prior, PriorState::Deferred) && row.supersedes_unseen(set))
+        {
+            return Err(StoreError::Aborted);
+        }
+        let priors = priors.iter().zip(sets).map(|(prior, set)| prior.with(set)).collect();
+        let range = &LocalRange {
+            core,
+            observer: &coordinator.observer,
+            table: target.table_id(),
+            token: target.token,
+        };
+        let author = Author::Replica { range, detach_threshold_bytes };
+        let versioned = Versioner::new(core, &target.table.def).add_sibling(request, priors, author, now);
+        versioned.map(|(record, dot)| (record, Version::New(dot))).map_err(StoreError::Rejected)
+    }
+}
+
 impl RecordUpdate for AssignmentAttempt<'_> {
     fn members(&self) -> &[Bytes] {
         &self.members
     }
 
-    fn change(&mut self, present: Option<Record>) -> Result<Record, Box<ClusterError>> {
-        let AssignmentAttempt { coordinator, request, target, observed, .. } = *self;
-        let (core, table, token) = (&*coordinator.core, target.table_id(), target.token);
-        let now = core.clock.tick(core.runtime.wall());
-        let detaches = core.runtime.buggify("write_alone");
-        let assignment = VersionAssignment {
-            actor: core.actor,
-            dots: &core.dots,
-            table: &target.table.def,
-            write: request,
-            now,
-            requests: &coordinator.requests,
-            observed,
-            detach_threshold_bytes: if detaches { 0 } else { DETACH_THRESHOLD_BYTES },
-            large_siblings: &core.large_siblings,
-            folded_rows: &core.folded_rows,
-            local: LocalRange { core, observer: &coordinator.observer, table, token },
-        };
-        let (record, version) = assignment.run(present)?;
+    fn change(&mut self, present: Option<Record>) -> Result<Record, StoreError> {
+        debug_assert!(self.version.is_none(), "invariant V1: an update assigns at most one version");
+        let (record, version) = self.assign(present)?;
         self.version = Some(version);
         Ok(record)
     }
@@ -81,6 +144,10 @@ impl RecordUpdate for AssignmentAttempt<'_> {
     /// write that fails: the next write of the key would cover its dot, and a retry would be acknowledged as a
     /// duplicate.
     fn applied(&mut self) {
+        debug_assert!(
+            self.version.is_some(),
+            "invariant V9: the version is assigned and applied in one step"
+        );
         if let (Some(id), Some(version)) = (self.request.request_id, self.version) {
             let write = IdempotentWrite { id, mark: version.mark() };
             self.coordinator.requests.record(write, self.target.table_id(), &self.request.key);
@@ -127,8 +194,9 @@ impl Coordinator {
         write: &CoordinatedWrite<'_>,
         target: &mut Arc<RequestTarget>,
         observed: &Observed,
-    ) -> Result<(Updated, Version), CoordinateError> {
+    ) -> Result<LocalUpdate, CoordinateError> {
         let number = self.updates.begin();
+        // Invariant V11: an update queues behind any that waits.
         let is_first = !self.updates.is_waiting(target.token);
         if is_first && let Some(applied) = self.try_update(write.request, target, observed, number)? {
             return Ok(applied);
@@ -145,7 +213,7 @@ impl Coordinator {
         observed: &Observed,
         number: u64,
         mut has_missed: bool,
-    ) -> Result<(Updated, Version), CoordinateError> {
+    ) -> Result<LocalUpdate, CoordinateError> {
         let (core, request, level) = (&*self.core, write.request, write.request.consistency);
         let Some(place) = self.updates.join(target.token, number) else {
             return Err(self.update_error(StoreError::Overloaded, level));
@@ -166,6 +234,7 @@ impl Coordinator {
                     }
                     place.keep(Box::new(pins));
                 }
+                // Invariant V10: the deadline, the layout and ownership may have changed during the wait.
                 self.admit(write, target)?;
                 if let Some(applied) = self.try_update(request, target, observed, number)? {
                     return Ok::<_, CoordinateError>(applied);
@@ -188,7 +257,7 @@ impl Coordinator {
         target: &RequestTarget,
         observed: &Observed,
         number: u64,
-    ) -> Result<Option<(Updated, Version)>, CoordinateError> {
+    ) -> Result<Option<LocalUpdate>, CoordinateError> {
         let mut attempt = AssignmentAttempt {
             coordinator: self,
             request,
@@ -204,10 +273,11 @@ impl Coordinator {
             match (self.core.local.store.update(at, &mut attempt, request.durability), attempt.version) {
                 (Ok(updated), Some(version)) => {
                     self.core.runtime.event("update_applied", target.token.0, number);
-                    return Ok(Some((updated, version)));
+                    return Ok(Some(LocalUpdate::Applied(updated, version)));
                 }
                 (Ok(_), None) => StoreError::Unconfirmed("the store did not call the update function".into()),
                 (Err(StoreError::NotInMemory), _) => return Ok(None),
+                (Err(StoreError::Aborted), _) => return Ok(Some(LocalUpdate::NeedsRead)),
                 (Err(error), _) => error,
             };
         Err(self.update_error(error, request.consistency))

@@ -1,9 +1,18 @@
-//! The write path of the coordinator.
+//! The write path of the coordinator: Dynamo's `put`.
 //!
-//! A write starts in `put`, and gets its timestamp (`put_latest`) or its version (`put_siblings`). `replicate`
-//! then sends the record to all replicas, waits for a quorum, and stores a hint for each replica that missed it.
+//! Every write has three steps. `put` validates it, `version` turns it into a record with a timestamp or a dot, and
+//! `replicate` sends that record to all replicas, waits for a quorum, and stores a hint for each that missed it.
+//!
+//! | write | path |
+//! |---|---|
+//! | to a `last_write_wins` table | `put`, `put_latest`, `version`, `replicate` |
+//! | to a `siblings` table | `put`, `put_siblings`; then on a replica `coordinate`, `local_update`, `version`, `replicate` |
+//! | in a logged batch | [`crate::batch`], `version`, `replicate` |
+//! | decided by Paxos | `conditional`, `version`, `replicate` |
+//!
+//! Before `version`, a write with a request id is looked up in `dedup`, and one that depends on the stored row reads
+//! it in `read_before_write`. In a `siblings` table, `range_delete` turns a range into deletions of its rows.
 
-pub(crate) mod assign_version;
 mod conditional;
 pub mod context_token;
 pub(crate) mod coordinate;
@@ -23,12 +32,11 @@ pub(crate) mod put_siblings;
 pub(crate) mod range_delete;
 pub(crate) mod read_before_write;
 pub(crate) mod replicate;
-pub(crate) mod restore;
-pub(crate) mod row_update;
 pub(crate) mod sibling_write;
 pub(crate) mod sloppy_quorum;
 pub mod stragglers;
 pub mod update_queue;
+pub(crate) mod version;
 pub(crate) mod write_call;
 
 // `idempotency_cache` imports these names from here, so that `tests/interleavings.rs` can substitute model-

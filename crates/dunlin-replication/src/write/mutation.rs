@@ -1,15 +1,19 @@
-//! Validation of a client's mutation, and the keys under which it is stored.
+//! Validation of a client's mutation, and the keys and replicas that store it.
 
-use crate::coordinator::PutRequest;
+use crate::coordinator::{Coordinator, PutRequest};
 use crate::quorum::errors::not_applied;
+use crate::quorum::target::RequestTarget;
+use crate::view::View;
 use bytes::Bytes;
+use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{
     KEY_BYTES_MAX, MUTATION_BYTES_MAX, MUTATION_CHANGES_MAX, TIMESTAMP_AHEAD_MAX_US, VALUE_BYTES_MAX,
 };
 use dunlin_types::mutation::{Change, ChangeKind, ElementChange};
 use dunlin_types::partition::{KeyRange, key};
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{ClusterError, ErrorCode, Key, Micros, TableDef};
+use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, Micros, TableDef};
+use std::sync::Arc;
 
 /// Returns the storage key of the row that a change names; `None` for a range, or if the key is too long.
 pub fn row_key(table: &TableDef, partition: &Key, change: &Change) -> Option<Key> {
@@ -58,6 +62,11 @@ impl PutRequest {
             let message = format!("the primary key is too large: the limit is {KEY_BYTES_MAX} bytes");
             not_applied(ErrorCode::TooLarge, message, self.consistency)
         })
+    }
+
+    /// Returns whether a change has no timestamp from the client. A client's timestamp is never adjusted.
+    pub(crate) fn needs_timestamp(&self) -> bool {
+        self.mutation.changes.iter().any(|change| change.timestamp.is_none())
     }
 
     /// Returns the ranges that the request deletes.
@@ -127,4 +136,29 @@ impl PutRequest {
         let message = format!("{what} is too large: {size} {unit}, the limit is {max} {unit}");
         Err(not_applied(ErrorCode::TooLarge, message, self.consistency))
     }
+}
+
+impl Coordinator {
+    /// Resolves the replicas of a write under `view`. Fails if the table is unknown or too few replicas are
+    /// up.
+    pub fn target(
+        &self,
+        view: Arc<View>,
+        def: &TableDef,
+        key: &Key,
+        level: Consistency,
+    ) -> Result<Arc<RequestTarget>, Box<ClusterError>> {
+        let table = self.table_view(&view, def).map_err(never_applied)?;
+        let Some(token) = view.newest_layout().map(|layout| layout.token(def, key)) else {
+            return Err(not_applied(ErrorCode::NotReady, "this node does not know the ring yet", level));
+        };
+        let target = RequestTarget::of_write(view, table, token, level);
+        target.check_reachable(&self.core, Some(WriteApplied::No))?;
+        Ok(Arc::new(target))
+    }
+}
+
+fn never_applied(mut error: Box<ClusterError>) -> Box<ClusterError> {
+    error.applied = Some(WriteApplied::No);
+    error
 }

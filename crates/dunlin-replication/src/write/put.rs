@@ -1,15 +1,15 @@
-//! Write path on the node that received the client's request.
+//! Start of a write, on the node that received it.
 
+use super::replicate::WriteFanout;
 use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
 use crate::load::hot_keys::KeyAccess;
-use crate::quorum::errors::not_applied;
-use crate::quorum::target::RequestTarget;
-use crate::view::View;
+use crate::message::MergeReason;
+use crate::quorum::errors::ReplicaOutcomes;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, TableDef};
-use std::sync::Arc;
+use dunlin_types::{ClusterError, Consistency, Durability, Key, Record, TableDef};
+use std::time::Duration;
 
 impl Coordinator {
     /// Changes one partition. Not cancel-safe: the write may still be applied after the future is dropped.
@@ -63,26 +63,35 @@ impl Coordinator {
         Ok(PutOutcome { context: request.context_row().map(|_| context) })
     }
 
-    /// Resolves the replicas of a write under `view`. Fails if the table is unknown or too few replicas are
-    /// up.
-    pub fn target(
+    /// Merges a record durably into every replica of its key, with the versions that it has, as for a restore from
+    /// a backup. Idempotent.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table is unknown, or if any replica is down or does not acknowledge in time. The error's
+    /// `applied` field says whether some replicas may have the record.
+    pub async fn restore_record(
         &self,
-        view: Arc<View>,
-        def: &TableDef,
-        key: &Key,
-        level: Consistency,
-    ) -> Result<Arc<RequestTarget>, Box<ClusterError>> {
-        let table = self.table_view(&view, def).map_err(never_applied)?;
-        let Some(token) = view.newest_layout().map(|layout| layout.token(def, key)) else {
-            return Err(not_applied(ErrorCode::NotReady, "this node does not know the ring yet", level));
-        };
-        let target = RequestTarget::of_write(view, table, token, level);
-        target.check_reachable(&self.core, Some(WriteApplied::No))?;
-        Ok(Arc::new(target))
+        table: &TableDef,
+        key: Key,
+        record: Record,
+        timeout: Duration,
+    ) -> Result<(), Box<ClusterError>> {
+        let core = &self.core;
+        let target = self.target(core.views.load(), table, &key, Consistency::All)?;
+        // Fallback replicas cannot help: their hints would be dropped, since restored values are usually
+        // older than `gc_grace_seconds`.
+        if target.fallbacks.mask() != 0 {
+            return Err(target
+                .failure(&target.tally(), &ReplicaOutcomes::new())
+                .unavailable(Some(WriteApplied::No)));
+        }
+        let deadline = core.runtime.mono().after(timeout);
+        let mut fanout = WriteFanout::new(self, target, (&key, &record), Durability::Synced, deadline);
+        // The elements are not new, so the limit on the size of a row does not apply.
+        if fanout.write.record.view().is_ok_and(|view| view.has_elements) {
+            fanout.write.reason = MergeReason::Repair;
+        }
+        fanout.run().await.map(drop)
     }
-}
-
-fn never_applied(mut error: Box<ClusterError>) -> Box<ClusterError> {
-    error.applied = Some(WriteApplied::No);
-    error
 }

@@ -1,54 +1,19 @@
 //! Writes to `last_write_wins` tables.
 
-use super::mutation::{expiry, row_of};
 use super::replicate::WriteFanout;
-use crate::coordinator::{Coordinator, PutRequest, WriteTime};
+use super::version::{VersionedWrite, Versioner};
+use crate::coordinator::{Coordinator, GetRequest, PutRequest, WriteTime};
 use crate::core::count;
-use crate::message::{IdempotentWrite, KnownWrite, MergeReason, WriteMark};
-use crate::quorum::errors::{not_started_error, rejection_error, rejection_of};
+use crate::message::IdempotentWrite;
+use crate::quorum::errors::{not_applied, not_started_error, rejection_error, rejection_of};
 use crate::quorum::target::RequestTarget;
 use crate::replica::local::later_write;
-use bytes::Bytes;
-use dunlin_types::mutation::{Change, ChangeKind};
-use dunlin_types::partition::key;
-use dunlin_types::record::row::{Row, encode_cells};
-use dunlin_types::record::{Bundle, LwwRecord, Origin, RangeTombstones};
+use dunlin_types::limits::{RANGE_TOMBSTONES_BYTES_MAX, RANGE_TOMBSTONES_MAX};
+use dunlin_types::partition::{KeyRange, Slice};
+use dunlin_types::record::{BundleMember, RangeTombstones};
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
-use dunlin_types::{ClusterError, Consistency, Key, Micros, MonoTime, Record, RecordValue};
-use std::collections::BTreeMap;
+use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, Key, Micros, MonoTime, Record};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// A write whose timestamp or version is fixed, so that it can be applied any number of times.
-pub(crate) struct VersionedWrite {
-    pub record: Record,
-    /// Timestamp or dot by which a retry is recognised.
-    pub mark: WriteMark,
-    pub reason: MergeReason,
-}
-
-/// A duplicate keeps its original version, so that it cannot overwrite writes made after the first attempt.
-impl From<KnownWrite> for VersionedWrite {
-    fn from(KnownWrite { mark, record }: KnownWrite) -> VersionedWrite {
-        VersionedWrite { record, mark, reason: MergeReason::Repair }
-    }
-}
-
-impl PutRequest {
-    /// Returns whether a change has no timestamp from the client. A client's timestamp is never adjusted.
-    pub(crate) fn needs_timestamp(&self) -> bool {
-        self.mutation.changes.iter().any(|change| change.timestamp.is_none())
-    }
-}
-
-/// Merges the writes of a batch to one row. Rows are merged all at once, because each may add elements.
-fn merge_writes(writes: &[(&Bytes, LwwRecord)]) -> Record {
-    Record::Latest(match writes {
-        [(_, only)] => only.clone(),
-        _ => LwwRecord::merge_all(writes.iter().map(|(_, write)| write.as_raw()))
-            .expect("this node encoded the rows"),
-    })
-}
 
 impl Coordinator {
     /// Coordinates a `last_write_wins` write on this node, without reading the record first.
@@ -85,6 +50,7 @@ impl Coordinator {
             Some(id) => boxed(self.find_duplicate(&target, key, &[], id, deadline)).await?,
             None => None,
         };
+        // Invariant V12: only a server's timestamp is compared with the stored ones.
         let adjusts = request.needs_timestamp() && known.is_none();
         if adjusts
             && let Some(later) = self.written_locally_since(&target, key, time.written, deadline).await?
@@ -92,7 +58,10 @@ impl Coordinator {
             time.written = core.clock.tick_after(later, time.wall);
         }
         for is_repeated in [false, true] {
-            let write = self.stamp(request, known.take(), time);
+            let write = match known.take() {
+                Some(known) => Versioner::new(core, &request.table).repeat(request, known, time.wall),
+                None => Versioner::new(core, &request.table).timestamp(request, time),
+            };
             let mut fanout = self.fanout_for(request, &target, key, &write, deadline);
             drop(write);
             // The first round succeeded, so a failure of the second must not report `applied=no`.
@@ -105,6 +74,10 @@ impl Coordinator {
             };
             core.runtime.event("write_superseded", target.token.0, 0);
             time.written = core.clock.tick_after(later, core.runtime.wall());
+            debug_assert!(
+                time.written > later || later.0 == u64::MAX,
+                "invariant V12: the repetition supersedes what a replica reported"
+            );
         }
         Ok(())
     }
@@ -140,94 +113,6 @@ impl Coordinator {
         }
     }
 
-    /// Builds the record of a request at `time`, or that of its `known` first attempt.
-    pub(crate) fn stamp(
-        &self,
-        request: &PutRequest,
-        known: Option<KnownWrite>,
-        time: WriteTime,
-    ) -> VersionedWrite {
-        if let Some(mut known) = known {
-            // A later timestamp in the stored row does not prove that it has the elements of this write.
-            let has_elements =
-                request.mutation.changes.iter().any(|change| !change.kind.elements().is_empty());
-            if let WriteMark::Time(written) = known.mark
-                && (has_elements || matches!(known.record, Record::Bundle(_)))
-            {
-                known.record = self.latest_record(request, WriteTime { written, ..time });
-            }
-            return known.into();
-        }
-        let record = self.latest_record(request, time);
-        let (written, reason) = match request.needs_timestamp() {
-            true => (time.written, MergeReason::Write),
-            false => (record.written_max(), MergeReason::TimestampedWrite),
-        };
-        VersionedWrite { record, mark: WriteMark::Time(written), reason }
-    }
-
-    /// Merges the changes of a request into the record of their only row, or into a bundle.
-    fn latest_record(&self, request: &PutRequest, time: WriteTime) -> Record {
-        let changes = &request.mutation.changes;
-        let record_of = |change| self.latest_row(change, time);
-        if let ([change], Some(_)) = (&changes[..], request.only_row()) {
-            return Record::Latest(record_of(change));
-        }
-        let mut rows: Vec<_> =
-            changes.iter().filter_map(|change| Some((row_of(change)?, record_of(change)))).collect();
-        rows.sort_by_key(|(row, _)| *row);
-        let mut members: Vec<_> = rows
-            .chunk_by(|a, b| a.0 == b.0)
-            .map(|of_row| (of_row[0].0.clone(), merge_writes(of_row)))
-            .collect();
-        if let Some((_, record)) = request.only_row().and_then(|_| members.pop()) {
-            return record;
-        }
-        let mut by_period = BTreeMap::<_, Vec<_>>::new();
-        for change in changes {
-            if let ChangeKind::DeleteRange(range) = &change.kind
-                && !range.is_empty()
-            {
-                let written = change.timestamp.unwrap_or(time.written);
-                let local = self.local_deletion_time(change, time.wall).unwrap_or_default();
-                let deleted = RangeTombstones::new(range.clone(), written).with_local_deletion_time(local);
-                let suffix =
-                    key::tombstones_suffix(written.max(local), self.core.config.tombstone_period_bits);
-                by_period.entry(suffix).or_default().push(deleted);
-            }
-        }
-        for (suffix, ranges) in by_period {
-            members.push((suffix, Record::RangeTombstones(RangeTombstones::union(&ranges))));
-        }
-        Record::Bundle(Bundle::new(members, None))
-    }
-
-    fn latest_row(&self, change: &Change, time: WriteTime) -> LwwRecord {
-        let (written, expires) = (change.timestamp.unwrap_or(time.written), expiry(change, time.wall));
-        let origin = if change.timestamp.is_some() { Origin::Client } else { Origin::Node(self.core.me()) };
-        let backdated = self.local_deletion_time(change, time.wall);
-        let ChangeKind::Write { cells, elements, .. } = &change.kind else {
-            let origin = backdated.map_or(origin, Origin::Backdated);
-            return LwwRecord { origin, value: RecordValue::tombstone(written) };
-        };
-        if elements.is_empty() && backdated.is_none() {
-            return LwwRecord { origin, value: encode_cells(written, expires, cells) };
-        }
-        let mut row = Row::from_cells(origin, written, expires, cells);
-        row.add_elements(origin, written, expires, elements);
-        if let Some(time) = backdated {
-            row.set_local_deletion_time(time);
-        }
-        LwwRecord::from_row(&row)
-    }
-
-    /// Returns `wall` if a change is backdated: its timestamp is more than a quarter of the purge margin before
-    /// that. Other tombstones need no local deletion time, because the margin covers the difference.
-    fn local_deletion_time(&self, change: &Change, wall: Micros) -> Option<Micros> {
-        let age = Duration::from_micros(wall.0.saturating_sub(change.timestamp?.0));
-        (age > self.core.config.repair.purge_margin / 4).then_some(wall)
-    }
-
     /// Returns the local replica's timestamp of a key, if this node is a replica and it is at or after `since`.
     pub(crate) async fn written_locally_since(
         &self,
@@ -251,4 +136,52 @@ impl Coordinator {
             rejection_error(&rejection_of(error, retry_after_ms), level, retry_after_ms)
         })
     }
+
+    /// Fails with TOO_LARGE if a request would raise the number or size of a partition's range tombstones beyond
+    /// the limit. Only the nearest replica is asked, and if it does not respond soon, the request is accepted.
+    pub(crate) async fn check_range_tombstones(
+        &self,
+        request: &PutRequest,
+        prefix: &Key,
+        written: Hlc,
+    ) -> Result<(), Box<ClusterError>> {
+        if request.ranges().all(|range| *range == KeyRange::partition()) {
+            return Ok(());
+        }
+        let slice = Slice { rows: 1, ..Slice::new([KeyRange::rows()].into()) };
+        let consistency =
+            if request.consistency.is_local() { Consistency::LocalOne } else { Consistency::One };
+        let read =
+            GetRequest { consistency, timeout: request.timeout / 4, ..request.read_of(prefix, Some(slice)) };
+        let Ok(stored) = self.read_for(request, &read).await else { return Ok(()) };
+        let mut merged = Versioner::new(&self.core, &request.table)
+            .timestamp(request, WriteTime { written, wall: written })
+            .record;
+        stored.iter().for_each(|stored| merged.merge(stored));
+        let (before, after) = (stored.as_ref().map(periods).unwrap_or_default(), periods(&merged));
+        let fits = |size: fn(&RangeTombstones) -> usize, max: usize| {
+            let total =
+                |periods: &[&RangeTombstones]| periods.iter().map(|period| size(period)).sum::<usize>();
+            let visible = |periods: &[&RangeTombstones]| size(&RangeTombstones::union(periods));
+            // A range that covers those of an earlier period is stored in addition to them.
+            total(&after) <= total(&before).max(max) || visible(&after) < visible(&before)
+        };
+        if fits(|period| period.intervals().len(), RANGE_TOMBSTONES_MAX)
+            && fits(RangeTombstones::approximate_size, RANGE_TOMBSTONES_BYTES_MAX)
+        {
+            return Ok(());
+        }
+        let message = format!(
+            "the partition would have more than {RANGE_TOMBSTONES_MAX} deleted ranges, or more than \
+             {RANGE_TOMBSTONES_BYTES_MAX} bytes of them: delete single rows, or one range that covers several \
+             earlier ones"
+        );
+        Err(not_applied(ErrorCode::TooLarge, message, request.consistency))
+    }
+}
+
+/// Returns the records of range tombstones in a bundle.
+fn periods(record: &Record) -> Vec<&RangeTombstones> {
+    let Record::Bundle(bundle) = record else { return Vec::new() };
+    bundle.records().map_while(Record::range_tombstones).collect()
 }

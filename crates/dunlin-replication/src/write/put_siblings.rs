@@ -74,8 +74,8 @@ impl Coordinator {
                         outcomes[index] = Some(outcome);
                         continue;
                     }
-                    // The replica may have assigned a version already. Trying another could apply the write
-                    // twice.
+                    // Invariant V13: the replica may have assigned a version already. Trying another could apply
+                    // the write twice.
                     Err(CallError::Unknown(outcome)) => {
                         outcomes[index] = Some(outcome);
                         count(&self.core.stats.timeouts);

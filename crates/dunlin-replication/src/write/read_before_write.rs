@@ -1,23 +1,30 @@
-//! The read that precedes a write to a `siblings` table when the write's effect depends on the key's current state.
+//! The reads that precede a write whose effect depends on the key's current state.
 //!
-//! A write without a context supersedes whatever a read at its consistency level returns, so the coordinating replica
-//! performs that read first (the query phase of a multi-writer register: Lynch and Shvartsman 1997, "Robust emulation
-//! of shared memory using dynamic quorum-acknowledged broadcasts"). A write that sets only some cells of a row also
-//! needs the other cells. `docs/decisions/writes-without-context.md` explains why the read cannot overlap the write.
+//! Invariant V8: a write without a context supersedes whatever a read at its consistency level returns, so the
+//! coordinating replica performs that read first (the query phase of a multi-writer register: Lynch and Shvartsman
+//! 1997, "Robust emulation of shared memory using dynamic quorum-acknowledged broadcasts"). A write that sets only
+//! some cells of a row also needs the other cells. `docs/decisions/writes-without-context.md` explains why the read
+//! cannot overlap the write.
 
-use super::row_update::PriorState;
 use super::sibling_write::PerRow;
-use crate::coordinator::Coordinator;
+use super::version::PriorRow;
+use crate::coordinator::{Coordinator, GetRequest, PutRequest};
 use crate::message::rows::RowWrite;
 use crate::message::{ReplicaReadKind, SiblingWrite};
+use crate::quorum::errors::not_applied;
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::read::get::{ReadExecutor, ReadPurpose};
 use crate::replica::store::check_rows_read;
+use dunlin_types::codec::DecodeError;
 use dunlin_types::error::WriteApplied;
+use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::record::SiblingSet;
+use dunlin_types::record::row::Row;
 use dunlin_types::runtime::boxed;
-use dunlin_types::{ClusterError, Consistency, Context, ErrorCode, HostId, MonoTime, Record, RecordBytes};
+use dunlin_types::{
+    ClusterError, Consistency, Context, ErrorCode, HostId, Key, MonoTime, Record, RecordBytes,
+};
 use futures::future::try_join_all;
 use std::sync::Arc;
 
@@ -27,6 +34,52 @@ pub(crate) const ROWS_IN_PARALLEL: usize = 32;
 /// Inverse of the share of its remaining time for which a write that sets all columns looks for the versions of
 /// its context.
 const SEARCH_DIVISOR: u32 = 8;
+
+/// State of a row on other replicas, as read before a write.
+pub(crate) enum PriorState {
+    /// The other replicas were not queried, or do not have the row.
+    Nothing,
+    /// The other replicas were not queried, on the assumption that this one has seen the write's context.
+    Deferred,
+    /// Versions and write times of the siblings on the other replicas, without their values. A write without
+    /// a causal context supersedes these versions.
+    Versions(SiblingSet),
+    /// Full rows of the other replicas, from which the write inherits the cells that it does not set.
+    Rows(SiblingSet),
+}
+
+impl PriorState {
+    /// Returns the size of the values that were read, in bytes.
+    fn size(&self) -> usize {
+        if let PriorState::Versions(set) | PriorState::Rows(set) = self { set.data_bytes() } else { 0 }
+    }
+
+    /// Combines what was read with the siblings that the writer already has.
+    pub fn with(&self, mut set: SiblingSet) -> PriorRow<'_> {
+        match self {
+            PriorState::Nothing | PriorState::Deferred => {}
+            PriorState::Versions(versions) => return PriorRow { versions: Some(versions), ..set.into() },
+            PriorState::Rows(rows) => set.merge(rows),
+        }
+        set.into()
+    }
+}
+
+impl PutRequest {
+    /// Returns a read at the level of this write, or at ONE if that is ANY.
+    pub(crate) fn read_of(&self, key: &Key, slice: Option<Slice>) -> GetRequest {
+        let consistency =
+            if self.consistency == Consistency::Any { Consistency::One } else { self.consistency };
+        GetRequest {
+            table: Arc::clone(&self.table),
+            key: key.clone(),
+            slice,
+            consistency,
+            timeout: self.timeout,
+            after: None,
+        }
+    }
+}
 
 /// Parameters of the read that must precede a write.
 #[derive(Clone, Copy)]
@@ -151,16 +204,46 @@ impl Coordinator {
         }
         let level = if target.level == Consistency::Any { Consistency::One } else { target.level };
         let covering = row.context.clone().filter(|_| row.inherits(&target.table.def)).unwrap_or_default();
-        let (read, mut set) =
-            (PriorRead { level, needs_rows: true, covering: Some(&covering) }, SiblingSet::default());
-        self.read_prior_state(row, read, target, deadline).await?.merge_into(&mut set);
+        let read = PriorRead { level, needs_rows: true, covering: Some(&covering) };
+        let mut set = SiblingSet::default();
+        if let PriorState::Rows(rows) = self.read_prior_state(row, read, target, deadline).await? {
+            set = rows;
+        }
         if covering.is_empty()
             && row.supersedes_unseen(&set)
-            && let Some(found) = self.search_context(row, target, deadline).await
+            && let Some(PriorState::Rows(rows)) = self.search_context(row, target, deadline).await
         {
-            found.merge_into(&mut set);
+            set.merge(&rows);
         }
         Ok(set)
+    }
+
+    /// Reads the row with this key suffix at the level of a write that depends on it. Siblings are combined.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Coordinator::get`], but with a write error that says `applied=no`.
+    pub async fn read_row_for(&self, write: &PutRequest, suffix: &[u8]) -> Result<Row, Box<ClusterError>> {
+        // A slice includes the range tombstones that only some replicas have.
+        let slice = write.table.is_clustered().then(|| {
+            Slice::new(KeyRange::single(suffix).intersection(&KeyRange::rows()).into_iter().collect())
+        });
+        let found = self.read_for(write, &write.read_of(&write.key_of(&[])?, slice)).await?;
+        let record =
+            if let Some(Record::Bundle(bundle)) = &found { bundle.get(suffix) } else { found.as_ref() };
+        record
+            .map_or(Ok(Row::default()), |record| record.combined_row(self.core.runtime.wall()))
+            .map_err(|error| corrupt(write, &error))
+    }
+
+    /// Performs a client read on behalf of a write, and reports its failure as that of the write.
+    pub(crate) async fn read_for(
+        &self,
+        write: &PutRequest,
+        read: &GetRequest,
+    ) -> Result<Option<Record>, Box<ClusterError>> {
+        let found = self.get(read).await.map_err(|error| as_write_error(error, write.consistency))?;
+        found.map(|found| found.decode()).transpose().map_err(|error| corrupt(write, &error))
     }
 
     async fn read_prior_state(
@@ -210,6 +293,14 @@ impl Coordinator {
     }
 }
 
+fn corrupt(write: &PutRequest, error: &DecodeError) -> Box<ClusterError> {
+    not_applied(
+        ErrorCode::WriteFailure,
+        format!("the read before the write failed: {error}"),
+        write.consistency,
+    )
+}
+
 fn observed(found: Option<RecordBytes>, read: PriorRead<'_>) -> PriorState {
     match found.map(|found| found.decode()) {
         Some(Ok(Record::Siblings(set))) if read.needs_rows => PriorState::Rows(set),
@@ -219,7 +310,7 @@ fn observed(found: Option<RecordBytes>, read: PriorRead<'_>) -> PriorState {
 }
 
 /// Converts the error of the read that precedes a write into a write error with `applied=no`.
-pub(crate) fn as_write_error(mut error: Box<ClusterError>, level: Consistency) -> Box<ClusterError> {
+fn as_write_error(mut error: Box<ClusterError>, level: Consistency) -> Box<ClusterError> {
     match error.code {
         ErrorCode::Stale => {
             error.message =

@@ -16,9 +16,7 @@ use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
-use dunlin_types::{
-    ClusterError, Durability, Key, KeyRef, Record, RecordBytes, TableDef, TableId, Token, TokenRange,
-};
+use dunlin_types::{Durability, Key, KeyRef, Record, RecordBytes, TableDef, TableId, Token, TokenRange};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -92,7 +90,7 @@ struct StaleUpdate<'a> {
 }
 
 impl RecordUpdate for StaleUpdate<'_> {
-    fn change(&mut self, _: Option<Record>) -> Result<Record, Box<ClusterError>> {
+    fn change(&mut self, _: Option<Record>) -> Result<Record, StoreError> {
         self.inner.change(self.read.take())
     }
 

@@ -208,9 +208,9 @@ impl RecordingUpdate {
 }
 
 impl RecordUpdate for RecordingUpdate {
-    fn change(&mut self, present: Option<Record>) -> Result<Record, Box<ClusterError>> {
+    fn change(&mut self, present: Option<Record>) -> Result<Record, StoreError> {
         self.present = present;
-        self.result.clone()
+        self.result.clone().map_err(StoreError::Rejected)
     }
 
     fn applied(&mut self) {

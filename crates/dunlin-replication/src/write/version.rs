@@ -1,0 +1,585 @@
+//! Version assignment: turns a client's changes into the record that replicas merge. It performs no I/O.
+//!
+//! In a `last_write_wins` table, the version is a timestamp ([`Versioner::timestamp`]). In a `siblings` table it is a
+//! dot of the key's [vector clock](dunlin_types::version), and the write supersedes the versions in its context
+//! ([`Versioner::add_sibling`]). Which dot that is depends on the [`Author`].
+
+use super::folded_rows::FoldedRows;
+use super::large_siblings::{LargeSiblingSets, SiblingSetSize};
+use super::mutation::{expiry, row_of};
+use super::sibling_write::PerRow;
+use crate::coordinator::{PutRequest, WriteTime};
+use crate::core::ReplicationCore;
+use crate::message::rows::RowWrite;
+use crate::message::{KnownWrite, MergeReason, SiblingWrite, WriteMark};
+use crate::quorum::errors::row_too_large;
+use bytes::Bytes;
+use dunlin_types::error::WriteApplied;
+use dunlin_types::limits::{ROW_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
+use dunlin_types::mutation::{Change, ChangeKind};
+use dunlin_types::partition::key;
+use dunlin_types::paxos::PaxosScope;
+use dunlin_types::record::fold::fold_new_sibling;
+use dunlin_types::record::row::{RawRow, Row, encode_cells, sibling_rows};
+use dunlin_types::record::{Bundle, LwwRecord, Origin, RangeTombstones, RawValue, SiblingSet};
+use dunlin_types::{
+    Actor, ClusterError, Context, Dot, ErrorCode, Generation, Hlc, HostId, Micros, Record, RecordValue,
+    TableDef,
+};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Maximum number of dots of one actor that a record lists outside its version vector. At this limit the
+/// actor's next write is sent together with the key's other siblings, which folds those dots into one version
+/// vector entry.
+const DETACHED_DOTS_MAX: usize = 32;
+
+/// The party that assigns the dot of a write to a `siblings` table.
+///
+/// A version vector entry covers all earlier writes of its actor, so only an author that has seen those writes may
+/// add one. Each kind of author has its own actor, and the others add their dots individually.
+#[derive(Clone, Copy)]
+pub(crate) enum Author<'a> {
+    /// A replica of the key, under the token's mutex. This is the usual case, and the only one in Dynamo.
+    Replica {
+        /// State of the local replica for the key's token.
+        range: &'a dyn LocalRangeState,
+        /// If the siblings that the write does not supersede total at least this many bytes, the write is stored
+        /// and sent without them ("detached"), so that they are not rewritten or resent.
+        detach_threshold_bytes: usize,
+    },
+    /// The node that received a write which no replica can coordinate. It has read nothing.
+    NonReplica,
+    /// The coordinator of a logged batch, which logs the record before any replica sees it.
+    Batch {
+        /// Id of the batch.
+        id: Dot,
+        /// Counter up to which all batches of this actor have finished.
+        finished: u64,
+    },
+    /// The proposer of a conditional write, which has read all earlier ones of this scope.
+    Paxos(&'a PaxosScope),
+}
+
+/// Local replica state for a token. Queried under the token's mutex, because the ring layouts may have changed
+/// since the request was admitted.
+pub(crate) trait LocalRangeState {
+    /// Returns whether the local replica still has every write to this token that this node coordinated since
+    /// it started. (The store itself rejects writes to a range that has lost data.)
+    fn is_complete(&self) -> bool;
+
+    /// Returns whether it is certain that no write coordinated by this host's process runs before
+    /// `incarnation` is still in flight.
+    fn earlier_incarnations_ended(&self, incarnation: Generation) -> bool;
+}
+
+/// State of a row that an [`Author`] has read before it writes.
+#[derive(Default)]
+pub(crate) struct PriorRow<'a> {
+    /// The siblings, with their values.
+    pub set: Cow<'a, SiblingSet>,
+    /// Siblings that were read without their values. The write supersedes them too.
+    pub versions: Option<&'a SiblingSet>,
+    /// Whether a batch has read `set` from every replica.
+    pub is_from_all: bool,
+}
+
+impl PriorRow<'_> {
+    /// Returns the latest write time of any sibling.
+    pub fn written_max(&self) -> Hlc {
+        self.set.written_max().max(self.versions.map(SiblingSet::written_max).unwrap_or_default())
+    }
+}
+
+impl From<SiblingSet> for PriorRow<'_> {
+    fn from(set: SiblingSet) -> Self {
+        PriorRow { set: Cow::Owned(set), ..PriorRow::default() }
+    }
+}
+
+/// A write whose timestamp or dot is fixed, so that it can be applied any number of times.
+pub(crate) struct VersionedWrite {
+    pub record: Record,
+    /// Timestamp or dot by which a retry is recognised.
+    pub mark: WriteMark,
+    pub reason: MergeReason,
+}
+
+/// A new version of a row.
+struct NewSibling {
+    dot: Dot,
+    value: RecordValue,
+    /// Versions that it replaces.
+    supersedes: Context,
+}
+
+/// Assigns this node's versions to writes to one table.
+pub(crate) struct Versioner<'a> {
+    table: &'a TableDef,
+    /// The current incarnation of this node.
+    actor: Actor,
+    /// Counter of the latest dot of this incarnation.
+    dots: &'a AtomicU64,
+    /// Age of a client's timestamp beyond which it is backdated. A tombstone that is not needs no local deletion
+    /// time, because the purge margin covers the difference.
+    backdated_after: Duration,
+    tombstone_period_bits: u32,
+    large_siblings: &'a LargeSiblingSets,
+    folded_rows: &'a FoldedRows,
+}
+
+impl<'a> Versioner<'a> {
+    pub fn new(core: &'a ReplicationCore, table: &'a TableDef) -> Versioner<'a> {
+        Versioner {
+            table,
+            actor: core.actor,
+            dots: &core.dots,
+            backdated_after: core.config.repair.purge_margin / 4,
+            tombstone_period_bits: core.config.tombstone_period_bits,
+            large_siblings: &core.large_siblings,
+            folded_rows: &core.folded_rows,
+        }
+    }
+
+    /// Returns the write of a request to a `last_write_wins` table at `time`.
+    pub fn timestamp(&self, request: &PutRequest, time: WriteTime) -> VersionedWrite {
+        let record = self.latest_record(request, time);
+        let (written, reason) = match request.needs_timestamp() {
+            true => (time.written, MergeReason::Write),
+            false => (record.written_max(), MergeReason::TimestampedWrite),
+        };
+        VersionedWrite { record, mark: WriteMark::Time(written), reason }
+    }
+
+    /// Returns the write that repeats the `known` first attempt of a request. It keeps the original version, so
+    /// that it cannot overwrite later writes.
+    pub fn repeat(&self, request: &PutRequest, known: KnownWrite, wall: Micros) -> VersionedWrite {
+        let KnownWrite { mark, mut record } = known;
+        // A later timestamp in the stored row does not prove that it has the elements of this write.
+        let has_elements = request.mutation.changes.iter().any(|change| !change.kind.elements().is_empty());
+        if let WriteMark::Time(written) = mark
+            && (has_elements || matches!(record, Record::Bundle(_)))
+        {
+            record = self.latest_record(request, WriteTime { written, wall });
+        }
+        VersionedWrite { record, mark, reason: MergeReason::Repair }
+    }
+
+    /// Merges the changes of a request into the record of their only row, or into a bundle.
+    fn latest_record(&self, request: &PutRequest, time: WriteTime) -> Record {
+        let changes = &request.mutation.changes;
+        if let ([change], Some(_)) = (&changes[..], request.only_row()) {
+            return Record::Latest(self.latest_row(change, time));
+        }
+        let mut rows: Vec<_> = changes
+            .iter()
+            .filter_map(|change| Some((row_of(change)?, self.latest_row(change, time))))
+            .collect();
+        rows.sort_by_key(|(row, _)| *row);
+        let by_row = rows.chunk_by(|a, b| a.0 == b.0);
+        let mut members: Vec<_> = by_row.map(|writes| (writes[0].0.clone(), merge_writes(writes))).collect();
+        if let Some((_, record)) = request.only_row().and_then(|_| members.pop()) {
+            debug_assert!(members.is_empty(), "invariant V2: the rows of one write are one record");
+            return record;
+        }
+        let mut by_period = BTreeMap::<_, Vec<_>>::new();
+        for change in changes {
+            if let ChangeKind::DeleteRange(range) = &change.kind
+                && !range.is_empty()
+            {
+                let written = change.timestamp.unwrap_or(time.written);
+                let local = self.local_deletion_time(change, time.wall).unwrap_or_default();
+                let deleted = RangeTombstones::new(range.clone(), written).with_local_deletion_time(local);
+                let suffix = key::tombstones_suffix(written.max(local), self.tombstone_period_bits);
+                by_period.entry(suffix).or_default().push(deleted);
+            }
+        }
+        for (suffix, ranges) in by_period {
+            members.push((suffix, Record::RangeTombstones(RangeTombstones::union(&ranges))));
+        }
+        Record::Bundle(Bundle::new(members, None))
+    }
+
+    fn latest_row(&self, change: &Change, time: WriteTime) -> LwwRecord {
+        let written = change.timestamp.unwrap_or(time.written);
+        let expires = expiry(change, time.wall);
+        let origin = if change.timestamp.is_some() { Origin::Client } else { Origin::Node(self.actor.host) };
+        let backdated = self.local_deletion_time(change, time.wall);
+        let ChangeKind::Write { cells, elements, .. } = &change.kind else {
+            let origin = backdated.map_or(origin, Origin::Backdated);
+            return LwwRecord { origin, value: RecordValue::tombstone(written) };
+        };
+        if elements.is_empty() && backdated.is_none() {
+            return LwwRecord { origin, value: encode_cells(written, expires, cells) };
+        }
+        let mut row = Row::from_cells(origin, written, expires, cells);
+        row.add_elements(origin, written, expires, elements);
+        if let Some(time) = backdated {
+            row.set_local_deletion_time(time);
+        }
+        LwwRecord::from_row(&row)
+    }
+
+    /// Returns `wall` if a change is backdated.
+    fn local_deletion_time(&self, change: &Change, wall: Micros) -> Option<Micros> {
+        let age = Duration::from_micros(wall.0.saturating_sub(change.timestamp?.0));
+        (age > self.backdated_after).then_some(wall)
+    }
+
+    /// Gives a write to a `siblings` table its dot, and returns that with the record to merge into every replica.
+    /// The record may omit siblings of `priors`, which has an entry for each row of `write`.
+    ///
+    /// `now` is a reading of the hybrid clock. For a batch or a proposer, it must be later than every sibling.
+    ///
+    /// # Errors
+    ///
+    /// Fails with TOO_MANY_SIBLINGS if a row would exceed the limit on the number or total size of siblings, and
+    /// with TOO_LARGE if the write adds elements to a row that is too large.
+    pub fn add_sibling(
+        &self,
+        write: &SiblingWrite,
+        priors: PerRow<PriorRow<'_>>,
+        author: Author<'_>,
+        now: Hlc,
+    ) -> Result<(Record, Dot), Box<ClusterError>> {
+        debug_assert_eq!(
+            priors.len(),
+            write.rows.len(),
+            "invariant V2: all rows of a write get their version together"
+        );
+        let (dot, written) = self.next_version(&priors, author, now);
+        let mut sets = PerRow::with_capacity(priors.len());
+        for (row, prior) in write.rows.iter().zip(priors) {
+            let folded = match author {
+                Author::NonReplica => None,
+                Author::Batch { .. } if !prior.is_from_all => None,
+                _ => self.folded_rows.get(self.table, &row.key),
+            };
+            let mut supersedes = row.context.as_ref().unwrap_or(prior.set.seen()).clone();
+            let value = self.complete_row(row, &prior.set, &supersedes, (dot, written), folded);
+            if let Some(versions) = prior.versions {
+                supersedes.join(versions.seen());
+            }
+            let new = NewSibling { dot, value, supersedes };
+            let surviving = match author {
+                Author::NonReplica => SiblingSetSize::default(),
+                _ => self.check_limits(write, row, &new, &prior.set)?,
+            };
+            let set = self.insert(new, row, prior, surviving, author);
+            debug_assert!(set.seen().covers(dot), "invariant V1: one dot names the write in all its rows");
+            sets.push(set);
+        }
+        Ok((write.join(sets), dot))
+    }
+
+    /// Returns the dot and the write time of a new version. That time must be later than every sibling: it
+    /// distinguishes a row's own cells from inherited ones, and orders deletions after the cells they remove.
+    fn next_version(&self, priors: &[PriorRow<'_>], author: Author<'_>, now: Hlc) -> (Dot, Hlc) {
+        // Invariant V1: all keys share the counter. A replica takes it under the token's mutex, so the counters of
+        // one key increase in write order.
+        let next_counter = || self.dots.fetch_add(1, Ordering::Relaxed) + 1;
+        let latest = || priors.iter().map(PriorRow::written_max).max().unwrap_or_default();
+        match author {
+            Author::Replica { range, .. } => {
+                let counter = next_counter();
+                // If the range was given away and removed, or is not back yet, a version vector entry would
+                // supersede the missing writes.
+                let actor = if range.is_complete() { self.actor } else { self.actor.non_replica_actor() };
+                (Dot { actor, counter }, now.max(Micros(latest().0.saturating_add(1))))
+            }
+            // Under the node's usual actor, a later version vector entry would supersede this write unseen.
+            Author::NonReplica => {
+                (Dot { actor: self.actor.non_replica_actor(), counter: next_counter() }, now)
+            }
+            Author::Batch { id, finished } => {
+                debug_assert!(
+                    finished < id.counter,
+                    "invariant V5: a batch gets its versions before it finishes"
+                );
+                debug_assert!(
+                    now > latest() || now.0 == u64::MAX,
+                    "invariant V5: a batch is later than what it has read"
+                );
+                (id, now)
+            }
+            Author::Paxos(scope) => {
+                let actor = paxos_actor(scope);
+                // The write time is the higher one, unless the rows were restored from a cluster with later clocks.
+                let seen =
+                    priors.iter().map(|prior| prior.set.seen().counter(actor)).max().unwrap_or_default();
+                (Dot { actor, counter: now.0.max(seen.saturating_add(1)) }, now)
+            }
+        }
+    }
+
+    /// Returns the value of a new version: the cells of `write`, and the others of the siblings that it supersedes.
+    /// Elements that were dead before `folded` are not inherited.
+    fn complete_row(
+        &self,
+        write: &RowWrite,
+        set: &SiblingSet,
+        supersedes: &Context,
+        (dot, written): (Dot, Hlc),
+        folded: Option<Micros>,
+    ) -> RecordValue {
+        let table = self.table;
+        let own = RecordValue { written, expires: write.expires, data: write.value.clone() };
+        if own.data.is_none() || write.replaces_row(set, table) {
+            return own;
+        }
+        let Ok(mut row) = Row::decode(dot.actor.host, &own) else { return own };
+        // If the siblings that the writer has read were replaced since, it inherits from all current ones.
+        let is_read = set.values().iter().any(|(dot, _)| supersedes.covers(*dot));
+        let siblings = set.values().iter().zip(sibling_rows(set, written));
+        let sources = siblings.filter(|((dot, _), _)| !is_read || supersedes.covers(*dot));
+        let mut earlier = Row::combine(sources.map(|(_, row)| row), written);
+        // A column that this node does not know is kept: it was added more recently.
+        earlier.retain(|cell| !table.columns.is_dropped(cell.column));
+        let is_multi_cell = |id| table.column_by_id(id).is_some_and(|column| column.is_multi_cell);
+        row.inherit(earlier, dot.actor.host, is_read, is_multi_cell);
+        if let Some(before) = folded {
+            fold_new_sibling(&mut row, set, before);
+        }
+        row.to_value(written, dot.actor.host)
+    }
+
+    /// Returns the size of the siblings in `set` that survive `new`, and notes whether the row is now large.
+    fn check_limits(
+        &self,
+        write: &SiblingWrite,
+        row: &RowWrite,
+        new: &NewSibling,
+        set: &SiblingSet,
+    ) -> Result<SiblingSetSize, Box<ClusterError>> {
+        let size = new.value.data_bytes();
+        if size > ROW_BYTES_MAX {
+            let own = RawValue {
+                data: row.value.as_deref(),
+                ..RawValue::new(new.dot.actor.host.into(), &new.value)
+            };
+            let limit = RawRow::open(own).ok().and_then(RawRow::size_limit);
+            if limit.is_some_and(|limit| set.data_bytes().min(size) >= limit) {
+                return Err(row_too_large(self.table, write.consistency));
+            }
+        }
+        let surviving = set.values().iter().filter(|(dot, _)| !new.supersedes.covers(*dot));
+        let (siblings, bytes) =
+            surviving.fold((0, 0), |(n, sum), (_, left)| (n + 1, sum + left.data_bytes()));
+        let all = SiblingSetSize { siblings: siblings + 1, bytes: bytes + size };
+        self.large_siblings.record(write.table, &row.key, all);
+        // Only surviving siblings count, so a write that supersedes them all is always accepted and can
+        // resolve a key that has reached the limits.
+        if siblings >= SIBLINGS_MAX || (siblings > 0 && all.bytes > SIBLINGS_BYTES_MAX) {
+            let mut error = too_many_siblings(set);
+            // Contexts in responses belong to the last row. That of another row would supersede unread versions.
+            error.context = write.rows.last().filter(|last| last.key == row.key).map(|_| set.seen().clone());
+            return Err(error);
+        }
+        Ok(SiblingSetSize { siblings, bytes })
+    }
+
+    /// Returns the siblings to write: the new one alone, or with those that survive it.
+    fn insert(
+        &self,
+        new: NewSibling,
+        row: &RowWrite,
+        prior: PriorRow<'_>,
+        surviving: SiblingSetSize,
+        author: Author<'_>,
+    ) -> SiblingSet {
+        let NewSibling { dot, value, mut supersedes } = new;
+        match author {
+            Author::Replica { range, detach_threshold_bytes } => {
+                let mut set = prior.set.into_owned();
+                let of_actor = set.seen().dots().iter().filter(|other| other.actor == dot.actor).count();
+                if surviving.siblings > 0
+                    && surviving.bytes >= detach_threshold_bytes
+                    && of_actor < DETACHED_DOTS_MAX
+                {
+                    // A detached write cannot close earlier incarnations, because it omits their surviving siblings.
+                    return SiblingSet::detached(&supersedes, dot, value);
+                }
+                if dot.actor == self.actor {
+                    set.write(&supersedes, dot.actor, dot.counter, value);
+                    debug_assert_eq!(
+                        set.values().len(),
+                        surviving.siblings + 1,
+                        "invariant V3: a write supersedes only its context"
+                    );
+                } else {
+                    set.merge(&SiblingSet::detached(&supersedes, dot, value));
+                }
+                for actor in [self.actor, self.actor.non_replica_actor(), self.actor.batch_actor()] {
+                    close_ended_incarnations(&mut set, actor, range);
+                }
+                set
+            }
+            // A partial write inherits the cells that it does not set, which are unavailable here.
+            Author::NonReplica if row.omits_columns(self.table) => {
+                SiblingSet::detached(&Context::new(), dot, value)
+            }
+            Author::Batch { finished, .. } if prior.is_from_all => {
+                // Invariant V5: every finished batch that wrote this row was read. So a vector entry that ends
+                // before the first surviving one covers no version that is still needed.
+                let survivors = prior
+                    .set
+                    .values()
+                    .iter()
+                    .map(|(other, _)| *other)
+                    .filter(|other| !supersedes.covers(*other));
+                let own = survivors.filter(|other| other.actor == dot.actor);
+                let last = own.map(|other| other.counter.saturating_sub(1)).fold(finished, u64::min);
+                supersedes.advance(dot.actor, last);
+                debug_assert_eq!(
+                    prior.set.values().iter().filter(|(other, _)| !supersedes.covers(*other)).count(),
+                    surviving.siblings,
+                    "invariant V5: the vector entry of a batch actor covers no surviving version"
+                );
+                SiblingSet::detached(&supersedes, dot, value)
+            }
+            Author::NonReplica | Author::Batch { .. } => SiblingSet::detached(&supersedes, dot, value),
+            Author::Paxos(_) => {
+                let mut set = prior.set.into_owned();
+                set.write(&supersedes, dot.actor, dot.counter, value);
+                set
+            }
+        }
+    }
+}
+
+/// Merges the writes of a batch to one row. Rows are merged all at once, because each may add elements.
+fn merge_writes(writes: &[(&Bytes, LwwRecord)]) -> Record {
+    Record::Latest(match writes {
+        [(_, only)] => only.clone(),
+        _ => LwwRecord::merge_all(writes.iter().map(|(_, write)| write.as_raw()))
+            .expect("this node encoded the rows"),
+    })
+}
+
+/// Returns the version vector actor of all conditional writes in a scope. Each has read all earlier ones, so one
+/// entry covers them. The proposer's own actor would not do: its next plain write would cover a pending change.
+fn paxos_actor(scope: &PaxosScope) -> Actor {
+    // Determines stored actor ids, and must not change.
+    let id = xxhash_rust::xxh3::xxh3_64(scope.name().as_bytes());
+    Actor { host: HostId::from_words(u64::from_be_bytes(*b"paxos..."), id), generation: Generation(1) }
+}
+
+/// Shortens the version vector of `set` by marking earlier incarnations (process runs) of the actor's host as
+/// closed, that is, fully seen, if they provably have no writes in flight (invariant V7). Incarnations named in the
+/// record are checked as well as the current one, so that this also works for a node that restarts more often than
+/// once per `gc_grace`.
+fn close_ended_incarnations(set: &mut SiblingSet, actor: Actor, local: &dyn LocalRangeState) {
+    let seen = set.seen();
+    let known = seen.vector().iter().map(|(other, _)| *other).chain(seen.dots().iter().map(|dot| dot.actor));
+    let own = known.filter(|other| other.host == actor.host && other.generation < actor.generation);
+    let proved =
+        |later: &Actor| seen.is_open_before(*later) && local.earlier_incarnations_ended(later.generation);
+    if let Some(later) = own.chain([actor]).filter(proved).max() {
+        let last = Actor { generation: Generation(later.generation.0 - 1), ..actor };
+        debug_assert!(last.generation < actor.generation, "invariant V7: only ended incarnations are closed");
+        set.close(last);
+    }
+}
+
+fn too_many_siblings(set: &SiblingSet) -> Box<ClusterError> {
+    let message = format!(
+        "the key has {} siblings, too many or too large to add another; read the key, merge the siblings, \
+         and write the result with the returned context",
+        set.values().len()
+    );
+    let mut error = ClusterError::new(ErrorCode::TooManySiblings, message);
+    error.applied = Some(WriteApplied::No);
+    Box::new(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dunlin_types::schema::ConflictMode;
+    use dunlin_types::{Consistency, Durability, Key, TableId};
+
+    /// Stub replica state with a fixed completeness flag.
+    struct StubRange(bool);
+
+    impl LocalRangeState for StubRange {
+        fn is_complete(&self) -> bool {
+            self.0
+        }
+
+        fn earlier_incarnations_ended(&self, _: Generation) -> bool {
+            false
+        }
+    }
+
+    #[test]
+    fn incarnations_before_an_old_one_are_closed_while_the_current_one_is_recent() {
+        struct OldUpTo(u64);
+        impl LocalRangeState for OldUpTo {
+            fn is_complete(&self) -> bool {
+                true
+            }
+
+            fn earlier_incarnations_ended(&self, incarnation: Generation) -> bool {
+                incarnation.0 <= self.0
+            }
+        }
+        let actor = |generation| Actor { host: HostId::from_words(1, 2), generation: Generation(generation) };
+        let mut set = SiblingSet::default();
+        for generation in [10, 20, 30, 40] {
+            let value = RecordValue { written: Hlc::default(), expires: None, data: None };
+            set.write(&set.seen().clone(), actor(generation), 1, value);
+        }
+        close_ended_incarnations(&mut set, actor(40), &OldUpTo(35));
+        assert_eq!(set.seen().vector(), [(actor(29), u64::MAX), (actor(30), 1), (actor(40), 1)]);
+    }
+
+    /// Regression test from the simulator: a ring layout was retired during a request, and the local replica
+    /// was emptied.
+    #[test]
+    fn incomplete_replica_does_not_supersede_its_own_earlier_writes() {
+        let actor = Actor { host: HostId::from_words(1, 2), generation: Generation(7) };
+        for (complete, kept) in [(true, false), (false, true)] {
+            let table = &TableDef::key_value(TableId(1), "ks", "t", ConflictMode::Siblings);
+            let key = Key::new("k").expect("a key");
+            let row = RowWrite {
+                key: key.clone(),
+                value: Some("new".into()),
+                is_partial: false,
+                expires: None,
+                context: Some(Context::new()),
+            };
+            let write = SiblingWrite {
+                table: table.id,
+                key,
+                rows: [row].into(),
+                request_id: None,
+                consistency: Consistency::One,
+                durability: Durability::Synced,
+            };
+            let versioner = Versioner {
+                table,
+                actor,
+                dots: &AtomicU64::new(5),
+                backdated_after: Duration::MAX,
+                tombstone_period_bits: key::PERIOD_BITS,
+                large_siblings: &LargeSiblingSets::default(),
+                folded_rows: &FoldedRows::default(),
+            };
+            let author = Author::Replica { range: &StubRange(complete), detach_threshold_bytes: usize::MAX };
+            let value = RecordValue { written: Hlc::default(), expires: None, data: Some("old".into()) };
+            let before = SiblingSet::detached(&Context::new(), Dot { actor, counter: 3 }, value);
+            let mut elsewhere = Record::Siblings(before);
+            let (record, made) = versioner
+                .add_sibling(&write, [PriorRow::default()].into(), author, Hlc::default())
+                .expect("the key is below the sibling limit");
+            elsewhere.merge(&record);
+            let Record::Siblings(set) = &elsewhere else {
+                panic!("merging sibling sets yields a sibling set")
+            };
+            assert_eq!(set.values().len() == 2, kept, "complete: {complete}");
+            assert!(set.values().iter().any(|(dot, _)| *dot == made));
+        }
+    }
+}
