@@ -8,8 +8,7 @@ use crate::sstables::{self, Inventory};
 use crate::store::BackupStore;
 use crate::{catalog, probe};
 use anyhow::{Context, bail};
-use dunlin_admin::client::{AdminAddress, AdminClient, escape, read};
-use dunlin_admin::{InfoResponse, SnapshotList, SnapshotMetadata};
+use dunlin_admin::{ClearSnapshotParams, InfoResponse, SnapshotMetadata, SnapshotParams, endpoint as api};
 use dunlin_storage::fs::{Fs, OsFs, read_file};
 use dunlin_storage::snapshot;
 use dunlin_terminal::ProgressReporter;
@@ -34,9 +33,8 @@ pub async fn create(
     if let Some(dir) = data_dir {
         return add_existing(store, name, &dir, None, out);
     }
-    let address = AdminAddress::from_options(node.host.as_deref(), None)?;
-    let mut admin = AdminClient::connect(&address, None, node.token_file.clone()).await?;
-    let info: InfoResponse = read(&admin.get("/api/v1/info").await?)?;
+    let mut admin = node.connect().await?;
+    let info = admin.call(api::Info, &()).await?.read()?;
     let dir = PathBuf::from(&info.data_dir);
     if !dir.is_dir() {
         bail!(
@@ -45,7 +43,7 @@ pub async fn create(
             info.name
         );
     }
-    let present: SnapshotList = read(&admin.get("/api/v1/listsnapshots").await?)?;
+    let present = admin.call(api::Snapshots, &()).await?.read()?;
     let snapshot_exists = |name: &str| present.snapshots.iter().any(|snapshot| snapshot.name == name);
     let temporary_name = format!("backup-{name}");
     for snapshot in present
@@ -62,8 +60,8 @@ pub async fn create(
     if snapshot_exists(name) {
         return add_existing(store, name, &dir, Some(&info), out);
     }
-    let [take, clear] = ["snapshot", "clearsnapshot"]
-        .map(|endpoint| format!("/api/v1/{endpoint}?name={}", escape(&temporary_name)));
+    let take = SnapshotParams { name: Some(temporary_name.clone()) };
+    let clear = ClearSnapshotParams { name: take.name.clone(), all: false };
     let before = assess(store, name)?;
     // A snapshot left by an interrupted run may be arbitrarily old. Reuse it only if it matches parts already
     // in the backup.
@@ -73,9 +71,9 @@ pub async fn create(
             .is_ok_and(|(_, snapshot)| admit(name, &before, &snapshot).is_ok());
     if !resumes {
         if snapshot_exists(&temporary_name) {
-            admin.post_and_wait(&clear, &mut ProgressReporter::silent()).await?;
+            admin.call_and_wait(api::ClearSnapshot, &clear, &mut ProgressReporter::silent()).await?;
         }
-        admin.post_and_wait(&take, &mut ProgressReporter::start()).await?;
+        admin.call_and_wait(api::Snapshot, &take, &mut ProgressReporter::start()).await?;
     }
     // If the upload fails, the temporary snapshot is kept so that a later run can resume from it.
     let (fs, part) = open_snapshot(&dir, &temporary_name, Some(&info))?;
@@ -84,7 +82,7 @@ pub async fn create(
         upload(store, name, &fs, &part, out)?;
     }
     // A snapshot that was not admitted is cleared too: no later run could resume from it.
-    admin.post_and_wait(&clear, &mut ProgressReporter::silent()).await?;
+    admin.call_and_wait(api::ClearSnapshot, &clear, &mut ProgressReporter::silent()).await?;
     admitted.and_then(|()| report(name, &assess(store, name)?, &part, out))
 }
 

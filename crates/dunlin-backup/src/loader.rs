@@ -11,17 +11,16 @@ use crate::output::BackupOutput;
 use crate::store::BackupStore;
 use anyhow::Context;
 use bytes::Bytes;
-use dunlin_admin::client::{AdminAddress, AdminClient, escape, read};
+use dunlin_admin::client::AdminClient;
+use dunlin_admin::{LoadParams, endpoint as api};
 use dunlin_storage::EngineError;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::snapshot::{self, SstFile, UnreadableSstRanges};
 use dunlin_terminal::ProgressReporter;
 use dunlin_types::Token;
 use dunlin_types::codec::put_bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
@@ -55,55 +54,25 @@ pub type SnapshotTimes = BTreeMap<String, u64>;
 
 /// Admin API connection to the node that receives the restored records.
 pub struct RestoreConnection {
-    address: AdminAddress,
-    token_file: Option<PathBuf>,
-    admin: AdminClient,
+    /// Kept for reconnecting.
+    pub options: AdminOptions,
+    pub admin: AdminClient,
 }
 
 impl RestoreConnection {
-    /// Connects to the node's admin API.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the address is invalid or the connection cannot be established.
-    pub async fn open(node: &AdminOptions) -> anyhow::Result<RestoreConnection> {
-        let address = AdminAddress::from_options(node.host.as_deref(), None)?;
-        let token_file = node.token_file.clone();
-        let admin = AdminClient::connect(&address, None, token_file.clone()).await?;
-        Ok(RestoreConnection { address, token_file, admin })
-    }
-
-    /// Sends a GET request to the admin API and decodes the JSON response.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the request fails or the response cannot be decoded.
-    pub async fn get<T: DeserializeOwned>(&mut self, path: &str) -> anyhow::Result<T> {
-        read(&self.admin.get(path).await?)
-    }
-
-    /// Sends a POST request, which may take as long as a schema change, and decodes the JSON response.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the request fails or the response cannot be decoded.
-    pub async fn post<T: DeserializeOwned>(&mut self, path: &str, body: Bytes) -> anyhow::Result<T> {
-        read(&self.admin.send(path, body).await?)
-    }
-
     /// Sends a batch of records, retrying for up to `RETRY_TIMEOUT` because a node may be briefly down or
     /// overloaded.
-    async fn send(&mut self, path: &str, body: Bytes) -> anyhow::Result<()> {
+    async fn send(&mut self, request: &LoadParams, body: Bytes) -> anyhow::Result<()> {
         let until = Instant::now() + RETRY_TIMEOUT;
         loop {
             // Resending is safe even if the batch was applied, because records keep their original versions.
-            let Err(error) = self.admin.send(path, body.clone()).await else { return Ok(()) };
+            let Err(error) = self.admin.upload(api::Load, request, body.clone()).await else { return Ok(()) };
             if Instant::now() >= until {
                 return Err(error);
             }
             tokio::time::sleep(RETRY_DELAY).await;
             // Reconnect in case the connection itself was lost.
-            if let Ok(admin) = AdminClient::connect(&self.address, None, self.token_file.clone()).await {
+            if let Ok(admin) = self.options.connect().await {
                 self.admin = admin;
             }
         }
@@ -145,7 +114,7 @@ pub async fn load_table(
     save_checkpoint: &mut dyn FnMut(&RestoreCheckpoint) -> anyhow::Result<()>,
     out: &dyn BackupOutput,
 ) -> anyhow::Result<u64> {
-    let path = format!("/api/v1/load?table={}&of={of}", escape(table));
+    let request = LoadParams { table: table.to_owned(), of: of.to_owned() };
     let (batches, mut ready) = mpsc::channel(READ_AHEAD_BATCHES);
     let (fs, from) = (store.fs.clone(), Token(checkpoint.token));
     let reader = std::thread::Builder::new().name("backup".to_owned());
@@ -154,7 +123,7 @@ pub async fn load_table(
     let reader = reader.spawn(move || read_batches(&*fs, &files, from, corrupt_ranges.as_ref(), &batches))?;
     let (mut count, mut last_checkpoint, mut progress) = (0, Instant::now(), ProgressReporter::start());
     while let Some(RecordBatch { body, count: more, token }) = ready.recv().await {
-        connection.send(&path, body.into()).await?;
+        connection.send(&request, body.into()).await?;
         count += more;
         // Advance the checkpoint only after the node has accepted the batch.
         checkpoint.token = token;

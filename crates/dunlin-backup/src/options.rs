@@ -1,5 +1,6 @@
 //! Options of the backup operations.
 
+use dunlin_admin::client::{AdminAddress, AdminClient};
 use std::path::PathBuf;
 
 /// Address and credentials of a node's admin API. Missing values are taken from the environment.
@@ -9,6 +10,14 @@ pub struct AdminOptions {
     pub host: Option<String>,
     /// File that contains the admin token.
     pub token_file: Option<PathBuf>,
+}
+
+impl AdminOptions {
+    /// Connects to the node's admin API.
+    pub(crate) async fn connect(&self) -> anyhow::Result<AdminClient> {
+        let address = AdminAddress::from_options(self.host.as_deref(), None)?;
+        AdminClient::connect(&address, None, self.token_file.clone()).await
+    }
 }
 
 /// Selects the data to restore and the checks to skip.

@@ -14,9 +14,10 @@ use crate::part::{BackupPart, StoredSstable};
 use crate::sstables::Inventory;
 use crate::store::BackupStore;
 use anyhow::{Context, bail};
-use bytes::Bytes;
-use dunlin_admin::client::escape;
-use dunlin_admin::{DefineResponse, InfoResponse, SnapshotGrant, SnapshotMetadata, SnapshotTableDef};
+use dunlin_admin::client::AdminReply;
+use dunlin_admin::{
+    DefineParams, DefineResponse, SnapshotGrant, SnapshotMetadata, SnapshotTableDef, endpoint as api,
+};
 use dunlin_cql::name::TableName;
 use dunlin_storage::archive::ArchiveSorter;
 use dunlin_storage::fs::remove_tree;
@@ -58,8 +59,8 @@ pub async fn restore(
         .map(|until| roll_forward(store, parts, schema, until, options.partial, out))
         .transpose()?;
     let schema = forward.as_ref().map_or(schema, |forward| &forward.schema.origin);
-    let mut connection = RestoreConnection::open(node).await?;
-    let info: InfoResponse = connection.get("/api/v1/info").await?;
+    let mut connection = RestoreConnection { options: node.clone(), admin: node.connect().await? };
+    let info = connection.admin.call(api::Info, &()).await?.read()?;
     let cluster = info.cluster_id.with_context(|| format!("{} has not joined a cluster yet", info.name))?;
     // Restores to different target times have separate checkpoints.
     let until = options.until.map(|until| format!("@{until}")).unwrap_or_default();
@@ -283,7 +284,8 @@ async fn restore_roles(
         ));
     }
     for role in &schema.roles {
-        let defined = post(connection, "/api/v1/loadrole", serde_json::to_vec(role)?.into(), out).await;
+        let defined = connection.admin.upload(api::LoadRole, &(), serde_json::to_vec(role)?.into()).await;
+        let defined = defined.and_then(|reply| warn_of(&reply, out));
         let context = || format!("cannot restore role {} (--without-roles skips all roles)", role.name);
         if defined.with_context(context)?.warning.is_none() {
             out.line(&format!("role {}: {}", role.name, format_count(role.grants.len() as u64, "grant")))?;
@@ -322,22 +324,14 @@ async fn define(
     has_rows: bool,
     out: &dyn BackupOutput,
 ) -> anyhow::Result<DefineResponse> {
-    let (path, escaped) = (format!("/api/v1/define?for_rows={has_rows}"), escape(statement));
-    // A URL has at most 64 KiB. Earlier builds ignore the body, but they have no such wide tables either.
-    match escaped.len() < 48 << 10 {
-        true => post(connection, &format!("{path}&statement={escaped}"), Bytes::new(), out).await,
-        false => post(connection, &path, statement.to_owned().into(), out).await,
-    }
+    // The statement is the body, because a URL has at most 64 KiB.
+    let request = DefineParams { statement: None, for_rows: has_rows };
+    warn_of(&connection.admin.upload(api::Define, &request, statement.to_owned().into()).await?, out)
 }
 
-/// Posts a schema or role definition to the node and reports any warning it returns.
-async fn post(
-    connection: &mut RestoreConnection,
-    path: &str,
-    body: Bytes,
-    out: &dyn BackupOutput,
-) -> anyhow::Result<DefineResponse> {
-    let defined: DefineResponse = connection.post(path, body).await?;
+/// Reads the response to a schema or role definition, and reports its warning if it has one.
+fn warn_of(reply: &AdminReply<DefineResponse>, out: &dyn BackupOutput) -> anyhow::Result<DefineResponse> {
+    let defined = reply.read()?;
     if let Some(warning) = &defined.warning {
         out.warn(warning);
     }

@@ -1,6 +1,8 @@
 //! Command-line arguments of `nodetool`.
 
 use clap::{Parser, Subcommand, ValueEnum};
+use dunlin_admin::client::AdminAddress;
+use dunlin_admin::{KeyParams, TableParams, TableScope};
 use dunlin_terminal::Format;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -83,11 +85,11 @@ pub enum NodetoolCommand {
     Layout,
     /// Show a key's replicas and why they were chosen, what each stores (versions, tombstones, whether it is
     /// behind), pending hints, and when the key's range was last repaired
-    Explain(KeyArgs),
+    Explain(KeyParams),
     /// List the replicas of a key
-    Getendpoints(KeyArgs),
+    Getendpoints(KeyParams),
     /// List this node's SSTables that may contain a key
-    Getsstables(KeyArgs),
+    Getsstables(KeyParams),
     /// Show internode message statistics
     Netstats,
     /// Show the node's async tasks with their longest polls, and its queues
@@ -106,20 +108,13 @@ pub enum NodetoolCommand {
         cancel: Option<u64>,
     },
     /// Show table statistics (size, SSTables, memtables, corruption) and block cache and filter efficiency
-    Tablestats {
-        /// Limit to this keyspace
-        keyspace: Option<String>,
-        /// Limit to this table of the keyspace
-        table: Option<String>,
-    },
+    Tablestats(TableScope),
     /// List open client connections with address, protocol, user, driver and statement count
     Clientstats,
     /// Show the keys most often read and written on this node in the last minute or two
     Toppartitions {
-        /// Limit to this keyspace
-        keyspace: Option<String>,
-        /// Limit to this table of the keyspace
-        table: Option<String>,
+        #[command(flatten)]
+        scope: TableScope,
         /// Number of keys to show for reads and for writes
         #[arg(short = 'k', long, default_value_t = 10)]
         top: usize,
@@ -136,52 +131,25 @@ pub enum NodetoolCommand {
     },
     /// Show a table's read and write latencies on this node over the last minute or two, its row sizes, and
     /// the number of SSTables searched per row
-    Tablehistograms {
-        /// Keyspace name
-        keyspace: String,
-        /// Table name
-        table: String,
-    },
+    Tablehistograms(TableParams),
     /// Write memtables to SSTables
-    Flush {
-        /// Limit to this keyspace
-        keyspace: Option<String>,
-        /// Limit to this table of the keyspace
-        table: Option<String>,
-    },
+    Flush(TableScope),
     /// Merge SSTables into as few as possible
-    Compact {
-        /// Limit to this keyspace
-        keyspace: Option<String>,
-        /// Limit to this table of the keyspace
-        table: Option<String>,
-    },
+    Compact(TableScope),
     /// Read and verify every SSTable; exit status 1 if any is corrupt
-    Verify {
-        /// Limit to this keyspace
-        keyspace: Option<String>,
-        /// Limit to this table of the keyspace
-        table: Option<String>,
-    },
+    Verify(TableScope),
     /// Rewrite corrupt SSTables without their unreadable parts, and fetch the lost data from the other
     /// replicas. With --data-dir, recover a stopped node whose SSTables, manifests, catalog or commit log are
     /// missing or corrupt
     Scrub {
-        /// Limit to this keyspace
-        keyspace: Option<String>,
-        /// Limit to this table of the keyspace
-        table: Option<String>,
+        #[command(flatten)]
+        scope: TableScope,
         /// The data directory of a stopped node (node.data_dir)
         #[arg(long, conflicts_with = "keyspace")]
         data_dir: Option<PathBuf>,
     },
     /// Remove data that this node no longer owns after other nodes have joined
-    Cleanup {
-        /// Limit to this keyspace
-        keyspace: Option<String>,
-        /// Limit to this table of the keyspace
-        table: Option<String>,
-    },
+    Cleanup(TableScope),
     /// Take a named snapshot of all tables on this node
     Snapshot {
         /// Snapshot name: letters, digits, `-`, `_` and `.` [default: the current time in seconds]
@@ -223,12 +191,7 @@ pub enum NodetoolCommand {
     /// Compare this node's vnodes with every other replica now, and repair the differences
     Repair(RepairArgs),
     /// Show tombstones that have not been purged yet, and what prevents the purge
-    Tombstones {
-        /// Limit to this keyspace
-        keyspace: Option<String>,
-        /// Limit to this table of the keyspace
-        table: Option<String>,
-    },
+    Tombstones(TableScope),
     /// Manage hints stored for nodes that were down; defaults to `hints list`
     Hints {
         #[command(subcommand)]
@@ -258,20 +221,13 @@ pub enum NodetoolCommand {
     },
     /// Follow this new node's join until it is a member. A node requests to join at startup; this repeats the
     /// request after `abort`
-    Join {
-        #[command(flatten)]
-        loss: AcceptDataLoss,
-        #[command(flatten)]
-        wait_args: WaitArgs,
-    },
+    Join(ChangeArgs),
     /// Make this new node replace the dead member of the same name, as `dunlin server --replace` does
     Replace {
         /// Name of the dead member, which must also be this node's name
         node: String,
         #[command(flatten)]
-        loss: AcceptDataLoss,
-        #[command(flatten)]
-        wait_args: WaitArgs,
+        change: ChangeArgs,
     },
     /// Remove this node from the cluster after streaming its data to the other nodes
     Decommission {
@@ -279,9 +235,7 @@ pub enum NodetoolCommand {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        loss: AcceptDataLoss,
-        #[command(flatten)]
-        wait_args: WaitArgs,
+        change: ChangeArgs,
     },
     /// Remove a permanently dead node from the cluster
     Removenode {
@@ -292,9 +246,7 @@ pub enum NodetoolCommand {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        loss: AcceptDataLoss,
-        #[command(flatten)]
-        wait_args: WaitArgs,
+        change: ChangeArgs,
     },
     /// Cancel a topology change at any time before it completes
     Abort {
@@ -372,30 +324,13 @@ pub struct SelftestArgs {
     pub user: Option<String>,
 }
 
-/// Arguments that identify one key of a table.
-#[derive(clap::Args, Debug)]
-pub struct KeyArgs {
-    /// Keyspace name
-    pub keyspace: String,
-    /// Table name
-    pub table: String,
-    /// Partition key, without quotes. Colons separate the values of several columns, and \: is a colon within a
-    /// value. For explain, clustering values may follow
-    pub key: String,
-}
-
-/// Arguments that accept data loss caused by a topology change.
+/// Arguments of every topology change.
 #[derive(clap::Args, Debug, Default)]
-pub struct AcceptDataLoss {
+pub struct ChangeArgs {
     /// Proceed even though the last replica of some ranges of these keyspaces is dropped; --force does not
     /// allow this
     #[arg(long = "accept-data-loss", value_name = "KEYSPACE,...", value_delimiter = ',')]
     pub keyspaces: Vec<String>,
-}
-
-/// Arguments that select whether to wait for a topology change to complete.
-#[derive(clap::Args, Debug, Default)]
-pub struct WaitArgs {
     /// Return once the change has completed; the default if standard output is a terminal
     #[arg(long, conflicts_with = "no_wait")]
     pub wait: bool,
@@ -487,89 +422,77 @@ pub enum HintsCommand {
     List,
     /// Wait until all currently stored hints are delivered or dropped by a rule; exit status 1 if --timeout
     /// expires
-    Wait {
-        /// Limit to hints for this target node (name or host id)
-        #[arg(long)]
-        target: Option<String>,
-    },
+    Wait(HintTargetArgs),
     /// Pause hint delivery until `resume` or a restart of this node; hints are still stored
-    Pause {
-        /// Limit to hints for this target node (name or host id)
-        #[arg(long)]
-        target: Option<String>,
-    },
+    Pause(HintTargetArgs),
     /// Resume hint delivery
-    Resume {
-        /// Limit to hints for this target node (name or host id)
-        #[arg(long)]
-        target: Option<String>,
-    },
+    Resume(HintTargetArgs),
     /// Delete stored hints; repair must then deliver the missed writes
-    Truncate {
-        /// Limit to hints for this target node (name or host id)
-        #[arg(long)]
-        target: Option<String>,
-    },
+    Truncate(HintTargetArgs),
+}
+
+/// Arguments that select hints.
+#[derive(clap::Args, Debug)]
+pub struct HintTargetArgs {
+    /// Limit to hints for this target node (name or host id)
+    #[arg(long)]
+    pub target: Option<String>,
+}
+
+impl NodetoolCli {
+    /// Returns the address of the node to ask, from the options or the environment.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the host or port is malformed.
+    pub fn address(&self) -> anyhow::Result<AdminAddress> {
+        AdminAddress::from_options(self.host.as_deref(), self.port)
+    }
 }
 
 impl NodetoolCommand {
-    /// Returns the subcommand's name, as used on the command line and in admin API paths.
-    pub fn name(&self) -> &'static str {
+    /// Returns the subcommand's name for messages. Like clap, it takes that of the variant.
+    pub fn name(&self) -> String {
         match self {
-            NodetoolCommand::Status => "status",
-            NodetoolCommand::Top { .. } => "top",
-            NodetoolCommand::Info => "info",
-            NodetoolCommand::Config { .. } => "config",
-            NodetoolCommand::Ready => "ready",
-            NodetoolCommand::Ring => "ring",
-            NodetoolCommand::Describecluster => "describecluster",
-            NodetoolCommand::Gossipinfo => "gossipinfo",
-            NodetoolCommand::Failuredetector => "failuredetector",
-            NodetoolCommand::Layout => "layout",
-            NodetoolCommand::Explain(_) => "explain",
-            NodetoolCommand::Getendpoints(_) => "getendpoints",
-            NodetoolCommand::Getsstables(_) => "getsstables",
-            NodetoolCommand::Netstats => "netstats",
-            NodetoolCommand::Tpstats { .. } => "tpstats",
-            NodetoolCommand::Compactionstats => "compactionstats",
-            NodetoolCommand::Tasks { .. } => "tasks",
-            NodetoolCommand::Tablestats { .. } => "tablestats",
-            NodetoolCommand::Clientstats => "clientstats",
-            NodetoolCommand::Toppartitions { .. } => "toppartitions",
-            NodetoolCommand::Proxyhistograms => "proxyhistograms",
-            NodetoolCommand::Paxosstats => "paxosstats",
-            NodetoolCommand::Indexes { .. } => "indexes",
-            NodetoolCommand::Tablehistograms { .. } => "tablehistograms",
-            NodetoolCommand::Flush { .. } => "flush",
-            NodetoolCommand::Compact { .. } => "compact",
-            NodetoolCommand::Verify { .. } => "verify",
-            NodetoolCommand::Scrub { .. } => "scrub",
-            NodetoolCommand::Cleanup { .. } => "cleanup",
-            NodetoolCommand::Snapshot { .. } => "snapshot",
-            NodetoolCommand::Listsnapshots => "listsnapshots",
-            NodetoolCommand::Clearsnapshot { .. } => "clearsnapshot",
-            NodetoolCommand::Restore { .. } => "restore",
-            NodetoolCommand::Repair(_) => "repair",
-            NodetoolCommand::Tombstones { .. } => "tombstones",
-            NodetoolCommand::Hints { .. } | NodetoolCommand::Listpendinghints => "hints",
-            NodetoolCommand::Selftest(_) => "selftest",
-            NodetoolCommand::Drain => "drain",
-            NodetoolCommand::Stopdaemon => "stopdaemon",
-            NodetoolCommand::Setlogginglevel { .. } => "setlogginglevel",
-            NodetoolCommand::Reloadcerts => "reloadcerts",
-            NodetoolCommand::Plan { .. } => "plan",
-            NodetoolCommand::Wait { .. } => "wait",
-            NodetoolCommand::Join { .. } => "join",
-            NodetoolCommand::Replace { .. } => "replace",
-            NodetoolCommand::Decommission { .. } => "decommission",
-            NodetoolCommand::Removenode { .. } => "removenode",
-            NodetoolCommand::Abort { .. } => "abort",
-            NodetoolCommand::Version { .. } => "version",
-            NodetoolCommand::Manpages { .. } => "manpages",
-            NodetoolCommand::Completions { .. } => "completions",
+            NodetoolCommand::Listpendinghints => "hints".to_owned(),
+            _ => format!("{self:?}")
+                .chars()
+                .take_while(char::is_ascii_alphabetic)
+                .collect::<String>()
+                .to_lowercase(),
         }
     }
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_command_line_is_consistent() {
+        NodetoolCli::command().debug_assert();
+        let cli = NodetoolCli::parse_from(["nodetool", "status", "--format", "json", "--port", "1"]);
+        assert_eq!((cli.format, cli.port, &*cli.subcommand.name()), (Format::Json, Some(1), "status"));
+        let cli = NodetoolCli::parse_from(["nodetool", "removenode", "h", "--force"]);
+        assert!(matches!(cli.subcommand, NodetoolCommand::Removenode { force: true, .. }));
+        let cli = NodetoolCli::parse_from(["nodetool", "hints", "wait", "--target", "n2", "--timeout", "5"]);
+        assert!(matches!(cli.subcommand, NodetoolCommand::Hints { subcommand: Some(HintsCommand::Wait(_)) }));
+        assert_eq!(cli.timeout, Some(Duration::from_secs(5)));
+        assert!(matches!(
+            NodetoolCli::parse_from(["nodetool", "hints"]).subcommand,
+            NodetoolCommand::Hints { subcommand: None }
+        ));
+        let wrong = |args: &[&str]| NodetoolCli::try_parse_from([&["nodetool"], args].concat()).is_err();
+        assert!(
+            wrong(&["--timeout", "0", "status"])
+                && wrong(&["--timeout", "-1", "status"])
+                && wrong(&["clearsnapshot"])
+                && wrong(&["clearsnapshot", "a", "--all"])
+                && wrong(&["restore", "a"])
+        );
+        assert!(wrong(&["restore", "a", "--data-dir", "d", "--table", "ks.t"]));
+        let cli = NodetoolCli::parse_from(["nodetool", "restore", "a", "--data-dir", "d"]);
+        assert_eq!(cli.subcommand.name(), "restore");
+    }
+}

@@ -1,129 +1,123 @@
 //! Subcommands that start topology changes and wait for them to complete.
 
-use crate::args::{AcceptDataLoss, HintsCommand, NodetoolCommand, PlanCommand, WaitArgs, WaitGoal};
-use crate::poll;
-use crate::render::CompletionMessage;
+use crate::args::{ChangeArgs, NodetoolCommand, PlanCommand, WaitGoal};
+use crate::hints;
+use crate::render::CommandReport;
+use crate::session::NodeSession;
 use crate::wait::describe_progress;
-use anyhow::{Context, bail};
-use dunlin_admin::client::{self, AdminClient};
-use dunlin_admin::{InfoResponse, StagedResponse, StatusResponse};
-use dunlin_terminal::ProgressReporter;
-use serde_json::{Value, json};
+use anyhow::{Context, bail, ensure};
+use dunlin_admin::client::AdminReply;
+use dunlin_admin::{
+    ChangeParams, PlanParams, PlannedChange, StagedResponse, StatusResponse, endpoint as api,
+};
 use std::io::IsTerminal as _;
 
-/// Executes a subcommand that changes cluster membership.
+/// Executes a subcommand that changes cluster membership, or waits for such changes.
 ///
 /// # Errors
 ///
 /// Fails if the node rejects the change, a request fails, or the wait is interrupted, times out or ends with
 /// the change aborted.
-pub async fn run(
-    admin: &mut AdminClient,
-    subcommand: &NodetoolCommand,
-    progress: &mut ProgressReporter,
-) -> anyhow::Result<Value> {
-    let path = |host: &str| format!("/api/v1/{}?host={}", subcommand.name(), client::escape(host));
-    let accept =
-        |loss: &AcceptDataLoss| format!("accept_data_loss={}", client::escape(&loss.keyspaces.join(",")));
-    match subcommand {
-        NodetoolCommand::Join { loss, wait_args } => {
-            request_join(admin, &format!("/api/v1/join?{}", accept(loss)), wait_args, progress).await
+pub async fn run(node: &mut NodeSession, command: &NodetoolCommand) -> anyhow::Result<CommandReport> {
+    let request = |host: Option<&String>, force: bool, args: &ChangeArgs| ChangeParams {
+        host: host.cloned(),
+        force,
+        accept_data_loss: Some(args.keyspaces.join(",")),
+    };
+    let admin = &mut node.admin;
+    match command {
+        NodetoolCommand::Join(args) => {
+            let staged = admin.call(api::Join, &request(None, false, args)).await?;
+            follow_join(node, staged.read()?, args).await
         }
-        NodetoolCommand::Replace { node, loss, wait_args } => {
-            request_join(admin, &format!("{}&{}", path(node), accept(loss)), wait_args, progress).await
+        NodetoolCommand::Replace { node: dead, change } => {
+            let staged = admin.call(api::Replace, &request(Some(dead), false, change)).await?;
+            follow_join(node, staged.read()?, change).await
         }
-        NodetoolCommand::Decommission { force, loss, wait_args } => {
-            leave(admin, &format!("/api/v1/decommission?force={force}&{}", accept(loss)), wait_args, progress)
-                .await
+        NodetoolCommand::Decommission { force, change } => {
+            let staged = admin.call(api::Decommission, &request(None, *force, change)).await?;
+            follow_leave(node, staged, change).await
         }
-        NodetoolCommand::Removenode { host_id, force, loss, wait_args } => {
-            leave(admin, &format!("{}&force={force}&{}", path(host_id), accept(loss)), wait_args, progress)
-                .await
+        NodetoolCommand::Removenode { host_id, force, change } => {
+            let staged = admin.call(api::RemoveNode, &request(Some(host_id), *force, change)).await?;
+            follow_leave(node, staged, change).await
         }
-        NodetoolCommand::Abort { host_id } => admin.post(&path(host_id)).await,
+        NodetoolCommand::Abort { host_id } => {
+            let request = ChangeParams { host: Some(host_id.clone()), ..ChangeParams::default() };
+            let aborted = admin.call(api::Abort, &request).await?;
+            Ok(CommandReport::new(aborted, |change| format!("the change of {} was aborted\n", change.name)))
+        }
+        NodetoolCommand::Wait { .. } => {
+            wait(node, None, "nodetool abort NODE").await?;
+            Ok(CommandReport::done("no topology change is in progress"))
+        }
         other => bail!("{} is not a membership subcommand", other.name()),
     }
 }
 
 /// Returns whether to wait for a change to complete: with `--wait`, or by default if standard output is a
 /// terminal.
-fn should_wait(wait_args: &WaitArgs) -> bool {
-    wait_args.wait || std::io::stdout().is_terminal() && !wait_args.no_wait
+fn should_wait(args: &ChangeArgs) -> bool {
+    args.wait || std::io::stdout().is_terminal() && !args.no_wait
 }
 
-/// Makes a new node request to join, and optionally waits until it has joined.
-async fn request_join(
-    admin: &mut AdminClient,
-    path: &str,
-    wait_args: &WaitArgs,
-    progress: &mut ProgressReporter,
-) -> anyhow::Result<Value> {
-    let StagedResponse { name, .. } = client::read(&admin.post(path).await?)?;
-    match should_wait(wait_args) {
-        true => crate::wait::run(admin, WaitGoal::Joined, progress).await,
-        false => Ok(json!(CompletionMessage {
-            done: format!("{name} has requested to join: `nodetool wait joined` returns once it has joined")
-        })),
+/// Optionally waits until a node that has requested to join has joined.
+async fn follow_join(
+    node: &mut NodeSession,
+    staged: StagedResponse,
+    args: &ChangeArgs,
+) -> anyhow::Result<CommandReport> {
+    if should_wait(args) {
+        return crate::wait::run(node, WaitGoal::Joined).await;
     }
+    let advice = "`nodetool wait joined` returns once it has joined";
+    Ok(CommandReport::done(&format!("{} has requested to join: {advice}", staged.name)))
 }
 
-/// Decommissions or removes a node, and optionally waits for completion. A decommissioned node must also
-/// deliver its hints.
-async fn leave(
-    admin: &mut AdminClient,
-    path: &str,
-    wait_args: &WaitArgs,
-    progress: &mut ProgressReporter,
-) -> anyhow::Result<Value> {
-    let response = admin.post(path).await?;
-    if !should_wait(wait_args) {
-        return Ok(response);
+/// Optionally waits for a decommission or removal to complete. A decommissioned node must also deliver its hints.
+async fn follow_leave(
+    node: &mut NodeSession,
+    staged: AdminReply<StagedResponse>,
+    args: &ChangeArgs,
+) -> anyhow::Result<CommandReport> {
+    if !should_wait(args) {
+        return Ok(CommandReport::new(staged, removal_started));
     }
-    let StagedResponse { name, host_id, .. } = client::read(&response)?;
+    let StagedResponse { name, host_id, .. } = staged.read()?;
     let host_id = host_id.unwrap_or_default();
-    let status = wait(admin, Some(&host_id), &format!("nodetool abort {name}"), progress).await?;
-    let node = status.nodes.iter().find(|node| node.host_id == host_id);
-    if node.is_some_and(|node| node.state != "left") {
+    let status = wait(node, Some(&host_id), &format!("nodetool abort {name}")).await?;
+    if status.nodes.iter().find(|node| node.host_id == host_id).is_some_and(|node| node.state != "left") {
         bail!("the change was aborted: {name} remains a member");
     }
     let mut done = format!("{name} has left the cluster");
-    if client::read::<InfoResponse>(&admin.poll("/api/v1/info").await?)?.host_id == host_id {
+    if node.admin.poll(api::Info, &()).await?.read()?.host_id == host_id {
         // First, because a replay stores hints.
-        crate::hints::wait_for_batches(admin, progress).await.context(done.clone())?;
-        crate::hints::run(admin, &HintsCommand::Wait { target: None }, progress)
-            .await
-            .context(done.clone())?;
+        hints::wait_for_batches(node).await.context(done.clone())?;
+        hints::wait(node, None).await.context(done.clone())?;
         done += ": its process can be stopped and its data directory removed";
     }
-    Ok(json!(CompletionMessage { done }))
+    Ok(CommandReport::done(&done))
 }
 
-/// Waits until no topology change is staged or in progress.
-///
-/// # Errors
-///
-/// Fails if a request fails, the timeout expires or the wait is interrupted.
-pub async fn wait_for_all(admin: &mut AdminClient, progress: &mut ProgressReporter) -> anyhow::Result<Value> {
-    wait(admin, None, "nodetool abort NODE", progress).await?;
-    Ok(json!(CompletionMessage { done: "no topology change is in progress".to_owned() }))
+/// Describes a decommission or removal that was started without waiting.
+fn removal_started(StagedResponse { name, .. }: &StagedResponse) -> String {
+    format!(
+        "{name} is leaving the cluster: its data is first streamed to the new owners\n`nodetool status` \
+         shows the progress, `nodetool wait` waits for completion, `nodetool abort {name}` cancels the \
+         change\n"
+    )
 }
 
 /// Waits for the topology change of one node, or for all changes if `host` is `None`. `abort` is the command
 /// that error messages suggest for cancelling it.
-async fn wait(
-    admin: &mut AdminClient,
-    host: Option<&str>,
-    abort: &str,
-    progress: &mut ProgressReporter,
-) -> anyhow::Result<StatusResponse> {
+async fn wait(node: &mut NodeSession, host: Option<&str>, abort: &str) -> anyhow::Result<StatusResponse> {
     // Use one signal listener for the whole loop, so that a signal arriving during a request is not lost.
-    let interrupted = tokio::signal::ctrl_c();
-    tokio::pin!(interrupted);
+    let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     loop {
-        let status: StatusResponse = client::read(&admin.poll("/api/v1/status").await?)?;
+        let status = node.admin.poll(api::Status, &()).await?.read()?;
         let changes = &status.transition.changes;
         let waits = match host {
-            // An older server can still report the state of a change that it no longer lists.
+            // Only the node's final state tells a completed change from an aborted one.
             Some(host) => {
                 changes.iter().any(|change| change.host_id.as_deref() == Some(host))
                     || status.nodes.iter().any(|node| node.host_id == host && node.state == "leaving")
@@ -134,48 +128,47 @@ async fn wait(
             return Ok(status);
         }
         let (text, share) = describe_progress(&status.transition);
-        progress.show(&text, share);
         let advice = format!("`nodetool wait` resumes waiting, `{abort}` cancels it");
-        tokio::select! {
+        let is_in_time = tokio::select! {
             biased;
             _ = &mut interrupted => bail!("interrupted; the change continues in the background: {advice}"),
-            () = poll::sleep() => {}
-        }
-        if admin.is_past_deadline() {
-            bail!("the change did not complete within --timeout and continues in the background: {advice}");
-        }
+            is_in_time = node.pause(&text, share) => is_in_time,
+        };
+        ensure!(
+            is_in_time,
+            "the change did not complete within --timeout and continues in the background: {advice}"
+        );
     }
 }
 
-/// Returns the admin API path and query for a `plan` subcommand.
-pub fn plan_path(subcommand: Option<&PlanCommand>) -> String {
-    let named = |name: &str, value: &str| format!("&{name}={}", client::escape(value));
-    let optional =
-        |name: &str, value: Option<&String>| value.map_or_else(String::new, |value| named(name, value));
-    let change = match subcommand {
-        None => return "/api/v1/plan".to_owned(),
-        Some(PlanCommand::Decommission { node }) => {
-            "decommission".to_owned() + &optional("host", node.as_ref())
-        }
-        Some(PlanCommand::Join { nodes, data_center, rack, weight }) => {
-            let weight = optional("weight", weight.map(|weight| weight.to_string()).as_ref());
-            format!(
-                "join&nodes={nodes}{weight}{}{}",
-                optional("data_center", data_center.as_ref()),
-                optional("rack", rack.as_ref())
-            )
-        }
-        Some(PlanCommand::Removenode { node }) => "removenode".to_owned() + &named("host", node),
-        Some(PlanCommand::Replace { node }) => "replace".to_owned() + &named("host", node),
-        Some(PlanCommand::Weight { node, weight }) => {
-            format!("weight&weight={weight}{}", named("host", node))
-        }
-        Some(PlanCommand::Replication { keyspace, replicas }) => {
-            let replicas = replicas.join(",");
-            "replication".to_owned() + &named("keyspace", keyspace) + &named("replication", &replicas)
-        }
+/// Returns the request for a `plan` subcommand.
+pub fn plan(command: Option<&PlanCommand>) -> PlanParams {
+    let of = |change, host: Option<&String>| PlanParams {
+        change: Some(change),
+        host: host.cloned(),
+        ..PlanParams::default()
     };
-    format!("/api/v1/plan?change={change}")
+    match command {
+        None => PlanParams::default(),
+        Some(PlanCommand::Join { nodes, data_center, rack, weight }) => PlanParams {
+            nodes: Some((*nodes).into()),
+            data_center: data_center.clone(),
+            rack: rack.clone(),
+            weight: *weight,
+            ..of(PlannedChange::Join, None)
+        },
+        Some(PlanCommand::Decommission { node }) => of(PlannedChange::Decommission, node.as_ref()),
+        Some(PlanCommand::Removenode { node }) => of(PlannedChange::RemoveNode, Some(node)),
+        Some(PlanCommand::Replace { node }) => of(PlannedChange::Replace, Some(node)),
+        Some(PlanCommand::Weight { node, weight }) => {
+            PlanParams { weight: Some(*weight), ..of(PlannedChange::Weight, Some(node)) }
+        }
+        Some(PlanCommand::Replication { keyspace, replicas }) => PlanParams {
+            keyspace: Some(keyspace.clone()),
+            replication: Some(replicas.join(",")),
+            ..of(PlannedChange::Replication, None)
+        },
+    }
 }
 
 #[cfg(test)]
@@ -185,6 +178,7 @@ mod tests {
     #[test]
     fn plan_path_encodes_the_change() {
         let text = str::to_owned;
+        let plan_path = |command: Option<&PlanCommand>| dunlin_admin::params::url(api::Plan, &plan(command));
         assert_eq!(plan_path(None), "/api/v1/plan");
         assert_eq!(
             plan_path(Some(&PlanCommand::Decommission { node: None })),

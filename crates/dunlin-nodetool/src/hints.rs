@@ -1,21 +1,13 @@
 //! The `nodetool hints` subcommands.
 
-use crate::args::HintsCommand;
-use crate::poll;
-use anyhow::{bail, ensure};
-use dunlin_admin::client::{self, AdminClient};
-use dunlin_admin::{HintStatusResponse, HintTarget, StatusResponse};
-use dunlin_terminal::ProgressReporter;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use crate::args::{HintTargetArgs, HintsCommand};
+use crate::render::CommandReport;
+use crate::render::format::{age, grid, size};
+use crate::session::NodeSession;
+use anyhow::ensure;
+use dunlin_admin::{HintAction, HintParams, HintStatusResponse, HintTarget, endpoint as api};
+use dunlin_terminal::printable;
 use std::collections::BTreeMap;
-
-/// Result of `nodetool hints wait`.
-#[derive(Serialize, Deserialize)]
-pub struct HintsWaitResult {
-    /// Number of hints that were pending when the wait started, all since delivered or dropped.
-    pub waited_for: u64,
-}
 
 /// Executes a `hints` subcommand. Returns the resulting hint list or, for `wait`, the number of hints waited
 /// for.
@@ -23,35 +15,32 @@ pub struct HintsWaitResult {
 /// # Errors
 ///
 /// Fails if a request fails, the target is unknown or the wait times out.
-pub async fn run(
-    admin: &mut AdminClient,
-    subcommand: &HintsCommand,
-    progress: &mut ProgressReporter,
-) -> anyhow::Result<Value> {
-    let (what, target) = match subcommand {
-        HintsCommand::List => return admin.get("/api/v1/hints").await,
-        HintsCommand::Wait { target } => return wait(admin, target.as_deref(), progress).await,
-        HintsCommand::Pause { target } => ("pause", target),
-        HintsCommand::Resume { target } => ("resume", target),
-        HintsCommand::Truncate { target } => ("truncate", target),
+pub async fn run(node: &mut NodeSession, subcommand: &HintsCommand) -> anyhow::Result<CommandReport> {
+    let (action, HintTargetArgs { target }) = match subcommand {
+        HintsCommand::List => return Ok(CommandReport::new(node.admin.call(api::Hints, &()).await?, text)),
+        HintsCommand::Wait(HintTargetArgs { target }) => {
+            let count = wait(node, target.as_deref()).await?;
+            let text = format!("{count} hints waited for: all were delivered or dropped\n");
+            return Ok(CommandReport::of(&BTreeMap::from([("waited_for", count)]), &text));
+        }
+        HintsCommand::Pause(args) => (HintAction::Pause, args),
+        HintsCommand::Resume(args) => (HintAction::Resume, args),
+        HintsCommand::Truncate(args) => (HintAction::Truncate, args),
     };
-    let target = target.as_ref().map(|t| format!("&target={}", client::escape(t))).unwrap_or_default();
-    admin.post(&format!("/api/v1/hints?do={what}{target}")).await
+    let request = HintParams { action: Some(action), target: target.clone() };
+    Ok(CommandReport::new(node.admin.call(api::ControlHints, &request).await?, text))
 }
 
-/// Waits until the currently stored hints are delivered or dropped, ignoring hints added meanwhile.
-async fn wait(
-    admin: &mut AdminClient,
-    only: Option<&str>,
-    progress: &mut ProgressReporter,
-) -> anyhow::Result<Value> {
-    let mut now: HintStatusResponse = client::read(&admin.get("/api/v1/hints").await?)?;
+/// Waits until the currently stored hints are delivered or dropped, ignoring hints added meanwhile. Returns their
+/// number.
+pub async fn wait(node: &mut NodeSession, only: Option<&str>) -> anyhow::Result<u64> {
+    let mut now = node.admin.call(api::Hints, &()).await?.read()?;
     let wanted = |t: &&HintTarget| only.is_none_or(|only| t.target == only || t.host_id == only);
     // The list has only the nodes that have missed a write.
     if let Some(only) = only
         && !now.targets.iter().any(|t| wanted(&t))
     {
-        let StatusResponse { nodes, .. } = client::read(&admin.get("/api/v1/status").await?)?;
+        let nodes = node.admin.call(api::Status, &()).await?.read()?.nodes;
         let is_known = nodes.iter().any(|node| node.name == only || node.host_id == only);
         ensure!(is_known, "no node has the name or host id {only:?}");
     }
@@ -62,32 +51,93 @@ async fn wait(
         let left = |t: &HintTarget| goal.get(&t.host_id).map_or(0, |goal| goal.saturating_sub(t.gone_ever));
         let left: u64 = now.targets.iter().map(left).sum();
         if left == 0 {
-            return Ok(json!(HintsWaitResult { waited_for }));
+            return Ok(waited_for);
         }
         let share = waited_for.saturating_sub(left) as f64 / waited_for.max(1) as f64;
-        progress.show(&format!("{left} of {waited_for} hints are still pending"), Some(share));
-        poll::sleep().await;
-        if admin.is_past_deadline() {
-            bail!("{left} of {waited_for} hints are still pending; see `nodetool hints list`");
-        }
-        now = client::read(&admin.poll("/api/v1/hints").await?)?;
+        let pending = format!("{left} of {waited_for} hints are still pending");
+        ensure!(node.pause(&pending, Some(share)).await, "{pending}; see `nodetool hints list`");
+        now = node.admin.poll(api::Hints, &()).await?.read()?;
     }
 }
 
 /// Waits until a node that has left has replayed its logged batches, or passed them to another node.
-pub(crate) async fn wait_for_batches(
-    admin: &mut AdminClient,
-    progress: &mut ProgressReporter,
-) -> anyhow::Result<()> {
+pub async fn wait_for_batches(node: &mut NodeSession) -> anyhow::Result<()> {
     loop {
-        let HintStatusResponse { batches, .. } = client::read(&admin.poll("/api/v1/hints").await?)?;
+        let batches = node.admin.poll(api::Hints, &()).await?.read()?.batches;
         if batches == 0 {
             return Ok(());
         }
-        progress.show(&format!("{batches} logged batches are still pending"), None);
-        poll::sleep().await;
-        if admin.is_past_deadline() {
-            bail!("{batches} logged batches are still pending; keep the node running until another is up");
+        let pending = format!("{batches} logged batches are still pending");
+        ensure!(node.pause(&pending, None).await, "{pending}; keep the node running until another is up");
+    }
+}
+
+const COLUMNS: [&str; 10] =
+    ["target", "state", "hints", "size", "oldest", "rate", "eta", "delivered", "moved", "dropped"];
+
+/// Renders one row per node that hints are stored for, ending with the number of hints dropped for each
+/// reason.
+fn text(hints: &HintStatusResponse) -> String {
+    let paused = if hints.paused {
+        "Hint delivery is paused; run `nodetool hints resume` to resume it.\n"
+    } else {
+        ""
+    };
+    if hints.targets.is_empty() {
+        return format!("{paused}No hints.\n");
+    }
+    grid(COLUMNS, hints.targets.iter().map(row)) + paused
+}
+
+fn row(target: &HintTarget) -> [String; 10] {
+    let rate = target.rate_bytes.map_or("-".to_owned(), |rate| format!("{}/s", size(rate)));
+    let time = |seconds: Option<u64>| seconds.filter(|_| target.count > 0).map_or("-".to_owned(), age);
+    let rules = target.dropped_by_rule.iter().filter(|(_, count)| **count > 0);
+    let dropped: Vec<String> = rules.map(|(rule, count)| format!("{}={count}", printable(rule))).collect();
+    [
+        printable(&target.target),
+        printable(&target.state),
+        target.count.to_string(),
+        size(target.bytes),
+        time(target.oldest_s),
+        rate,
+        time(Some(target.eta_s)),
+        target.delivered.to_string(),
+        target.moved.to_string(),
+        if dropped.is_empty() { "-".to_owned() } else { dropped.join(" ") },
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_is_one_line() {
+        let dropped = [("window", 2), ("disk", 0), ("bytes", 1)];
+        let target = HintTarget {
+            target: "n2".to_owned(),
+            state: "delivering".to_owned(),
+            count: 3,
+            bytes: 2048,
+            oldest_s: Some(90),
+            rate_bytes: Some(1 << 20),
+            eta_s: 5,
+            delivered: 7,
+            dropped_by_rule: dropped.map(|(rule, count)| (rule.to_owned(), count)).into(),
+            ..HintTarget::default()
+        };
+        let text = text(&HintStatusResponse { targets: vec![target], ..HintStatusResponse::default() });
+        let fields: Vec<&str> = text.lines().nth(1).expect("a line").split_whitespace().collect();
+        let line = fields.join(" ");
+        for part in
+            ["n2", "delivering", "3", "2.0 KiB", "1 min 30 s", "1.0 MiB/s", "5 s", "7", "bytes=1 window=2"]
+        {
+            assert!(line.contains(part), "{part:?} in {line:?}");
         }
+        assert!(
+            super::text(&HintStatusResponse { paused: true, ..HintStatusResponse::default() })
+                .contains("paused")
+        );
     }
 }

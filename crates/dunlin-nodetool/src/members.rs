@@ -2,8 +2,8 @@
 
 use crate::args::NodetoolCli;
 use anyhow::{Context, ensure};
-use dunlin_admin::client::{AdminAddress, AdminClient, read};
-use dunlin_admin::{InfoResponse, NodeStatusEntry, StatusResponse};
+use dunlin_admin::client::{AdminAddress, AdminClient};
+use dunlin_admin::{InfoResponse, NodeStatusEntry, StatusResponse, endpoint as api};
 use futures::{StreamExt, stream};
 use std::time::Duration;
 
@@ -26,9 +26,9 @@ impl Members {
     ///
     /// Fails if the status or info request fails or cannot be parsed.
     pub async fn fetch(admin: &mut AdminClient) -> anyhow::Result<Members> {
-        let mut status: StatusResponse = read(&admin.get("/api/v1/status").await?)?;
+        let mut status = admin.call(api::Status, &()).await?.read()?;
         status.nodes.retain(|node| node.state != "left");
-        Ok(Members { status, first: read::<InfoResponse>(&admin.get("/api/v1/info").await?)?.host_id })
+        Ok(Members { status, first: admin.call(api::Info, &()).await?.read()?.host_id })
     }
 
     /// Runs `request` against every node and returns the results in node order. `limit` is the timeout per
@@ -42,18 +42,18 @@ impl Members {
         &self,
         cli: &NodetoolCli,
         limit: Option<Duration>,
-        request: impl AsyncFn(&mut AdminClient, InfoResponse) -> anyhow::Result<T>,
+        request: impl AsyncFn(AdminClient, InfoResponse) -> anyhow::Result<T>,
     ) -> Vec<(&NodeStatusEntry, anyhow::Result<T>)> {
         let one = async |node: &NodeStatusEntry| {
             let address = match node.host_id == self.first {
-                true => AdminAddress::from_options(cli.host.as_deref(), cli.port)?,
+                true => cli.address()?,
                 false => AdminAddress::from_options(
                     Some(node.admin.as_deref().context("the node's admin address is unknown")?),
                     None,
                 )?,
             };
             let mut admin = AdminClient::connect(&address, limit, cli.token_file.clone()).await?;
-            let info: InfoResponse = read(&admin.get("/api/v1/info").await?)?;
+            let info = admin.call(api::Info, &()).await?.read()?;
             // A node that advertises a loopback address would be confused with whichever node runs on this
             // machine.
             ensure!(
@@ -63,7 +63,7 @@ impl Members {
                 info.name,
                 node.name
             );
-            request(&mut admin, info).await
+            request(admin, info).await
         };
         let responses: Vec<_> =
             stream::iter(&self.status.nodes).map(&one).buffered(CONCURRENCY).collect().await;

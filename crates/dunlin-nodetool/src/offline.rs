@@ -5,7 +5,7 @@ use dunlin_admin::SnapshotMetadata;
 use dunlin_ring::LayoutChain;
 use dunlin_storage::fs::{Fs, LockGuard, OsFs, read_file};
 use dunlin_storage::{DirectoryScrub, EngineOptions, format, scrub_directory, snapshot};
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -22,13 +22,43 @@ const LAYOUTS_OFFSET: usize = "dunlin layouts 1\n".len() + 16;
 const NEXT_STEPS: &str = "start the node: it serves reads again once it has resynchronised with the \
      other replicas";
 
+/// Result of [`restore`].
+#[derive(Debug, Serialize)]
+pub struct OfflineRestore {
+    restored: String,
+    tables: Vec<String>,
+    files: usize,
+    size_bytes: u64,
+    next: &'static str,
+    dropped_since: String,
+}
+
+/// Result of [`scrub`].
+#[derive(Debug, Serialize)]
+pub struct OfflineScrub {
+    segments: u64,
+    records_kept: u64,
+    corruption: Vec<LostRegion>,
+    set_aside: Vec<String>,
+    next: String,
+}
+
+/// A missing file, or a corrupt region of one.
+#[derive(Debug, Serialize)]
+struct LostRegion {
+    file: String,
+    offset: u64,
+    length_bytes: Option<u64>,
+    what: String,
+}
+
 /// Restores a stopped node's data directory from a snapshot.
 ///
 /// # Errors
 ///
 /// Fails if the directory is not a stopped node's, or if the snapshot is missing, holds only a dropped table,
 /// belongs to another node or predates a change of token ownership. Also fails on I/O errors.
-pub fn restore(dir: &Path, name: &str) -> anyhow::Result<Value> {
+pub fn restore(dir: &Path, name: &str) -> anyhow::Result<OfflineRestore> {
     let (fs, _lock) = open(dir)?;
     if name.starts_with(snapshot::AUTO_SNAPSHOT_PREFIX) {
         bail!(
@@ -39,19 +69,24 @@ pub fn restore(dir: &Path, name: &str) -> anyhow::Result<Value> {
     check_snapshot_owner(&fs, dir, name)?;
     let restored = snapshot::restore(&fs, name).with_context(|| format!("in {}", dir.display()))?;
     let tables = restored.tables.iter();
-    Ok(json!({
-        "restored": restored.name,
-        "tables": tables.clone().map(|t| t.dir.strip_prefix("tables/").unwrap_or(&t.dir).replace('/', ".")).collect::<Vec<_>>(),
-        "files": tables.clone().map(|t| t.sstables.len()).sum::<usize>(),
-        "size_bytes": tables.map(|t| t.bytes()).sum::<u64>(),
-        "next": NEXT_STEPS,
-        "dropped_since": format!("tables dropped or truncated after the snapshot are not restored: once the node is running, run \
-             `nodetool restore {name} --table KEYSPACE.TABLE` on each node to restore their rows"),
-    }))
+    Ok(OfflineRestore {
+        restored: restored.name.clone(),
+        tables: tables
+            .clone()
+            .map(|t| t.dir.strip_prefix("tables/").unwrap_or(&t.dir).replace('/', "."))
+            .collect(),
+        files: tables.clone().map(|t| t.sstables.len()).sum(),
+        size_bytes: tables.map(|t| t.bytes()).sum(),
+        next: NEXT_STEPS,
+        dropped_since: format!(
+            "tables dropped or truncated after the snapshot are not restored: once the node is running, run \
+             `nodetool restore {name} --table KEYSPACE.TABLE` on each node to restore their rows"
+        ),
+    })
 }
 
 /// Rejects a snapshot from another cluster or node, whose tables this node would not know and whose rows it
-/// does not own. A snapshot without metadata comes from an older version and is accepted.
+/// does not own. A snapshot without metadata is accepted.
 fn check_snapshot_owner(fs: &OsFs, dir: &Path, name: &str) -> anyhow::Result<()> {
     let about = read_file(fs, &format!("{}/{name}/{}", snapshot::DIR, snapshot::METADATA));
     let Ok(about) = about else { return Ok(()) };
@@ -101,19 +136,15 @@ fn check_ring(fs: &OsFs, metadata: &SnapshotMetadata, name: &str) -> anyhow::Res
 /// # Errors
 ///
 /// Fails if the directory is not a stopped node's, has an unsupported format, or cannot be read or rewritten.
-pub fn scrub(dir: &Path) -> anyhow::Result<Value> {
+pub fn scrub(dir: &Path) -> anyhow::Result<OfflineScrub> {
     let (fs, _lock) = open(dir)?;
     let DirectoryScrub { files, log } =
         scrub_directory(&fs, &EngineOptions::default()).with_context(|| format!("in {}", dir.display()))?;
-    let in_tables =
-        files.iter().map(|f| json!({ "file": f.file, "offset": 0, "length_bytes": null, "what": f.what }));
-    let in_log = log
-        .corruption
-        .iter()
-        .map(|d| json!({ "file": d.file, "offset": d.offset, "length_bytes": d.bytes, "what": d.what }));
-    let corruption: Vec<Value> = in_tables.chain(in_log).collect();
-    let set_aside: Vec<&String> =
-        files.iter().filter_map(|f| f.quarantined.as_ref()).chain(&log.quarantined).collect();
+    let set_aside = files.iter().filter_map(|f| f.quarantined.clone()).chain(log.quarantined).collect();
+    let in_tables = files.into_iter().map(|f| (f.file, 0, None, f.what.to_owned()));
+    let in_log = log.corruption.into_iter().map(|d| (d.file, d.offset, d.bytes, d.what));
+    let region = |(file, offset, length_bytes, what)| LostRegion { file, offset, length_bytes, what };
+    let corruption: Vec<_> = in_tables.chain(in_log).map(region).collect();
     let next = match corruption.is_empty() {
         true => "no files are missing and the commit log is intact, so nothing was changed; to check the \
              contents of SSTables, start the node and run `nodetool scrub`"
@@ -123,9 +154,7 @@ pub fn scrub(dir: &Path) -> anyhow::Result<Value> {
              snapshots and backups, and values that it had overwritten or deleted can reappear"
         ),
     };
-    Ok(json!({
-        "segments": log.segments, "records_kept": log.records, "corruption": corruption, "set_aside": set_aside, "next": next,
-    }))
+    Ok(OfflineScrub { segments: log.segments, records_kept: log.records, corruption, set_aside, next })
 }
 
 /// Opens and locks an existing data directory. Requires `node.toml`, so that a mistyped path is not turned
@@ -189,14 +218,14 @@ mod tests {
         let open = || Engine::open(Arc::new(OsFs::new(dir.path()).unwrap()), EngineOptions::default());
         open().unwrap().snapshot("s", Micros(1), &[]).unwrap();
         let found = scrub(dir.path()).unwrap();
-        assert_eq!(found["corruption"], json!([]), "{found}");
+        assert!(found.corruption.is_empty(), "{found:?}");
         assert!(!marked(&fs), "an intact commit log should not set the marker");
         let error = format!("{:#}", restore(dir.path(), "t").unwrap_err());
         assert!(error.contains("there is no snapshot t"), "{error}");
         let error = format!("{:#}", restore(dir.path(), "dropped-a.b-0000000000000007").unwrap_err());
         assert!(error.contains("--table"), "{error}");
         assert!(!marked(&fs));
-        assert_eq!(restore(dir.path(), "s").unwrap()["restored"], "s");
+        assert_eq!(restore(dir.path(), "s").unwrap().restored, "s");
         assert!(marked(&fs));
         scrub(dir.path()).unwrap();
         assert!(marked(&fs), "an existing marker should be kept");

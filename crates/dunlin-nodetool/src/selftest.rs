@@ -2,14 +2,13 @@
 //! consistency checker.
 
 use crate::args::SelftestArgs;
-use anyhow::{Context, bail};
-use dunlin_admin::StatusResponse;
-use dunlin_admin::client::{AdminClient, read};
+use crate::render::CommandReport;
+use crate::session::NodeSession;
+use anyhow::{Context, anyhow, bail};
+use dunlin_admin::endpoint as api;
 use dunlin_check::oracle::TableMode;
 use dunlin_check::real::{CheckOptions, CheckRun, ClusterUnderTest, connector};
-use dunlin_terminal::ProgressReporter;
 use dunlin_types::time::{Nanos, SECOND};
-use serde_json::{Value, json};
 
 /// Number of test clients. Each sends at most 50 requests per second, a small load for a production cluster.
 const CLIENTS: u32 = 8;
@@ -23,12 +22,8 @@ const FINAL_READ_TIMEOUT: Nanos = 20 * SECOND;
 ///
 /// Fails if the node has no cluster, a member is down, a client port is unreachable, or the workload cannot
 /// run.
-pub async fn run(
-    admin: &mut AdminClient,
-    args: &SelftestArgs,
-    progress: &mut ProgressReporter,
-) -> anyhow::Result<Value> {
-    let StatusResponse { mut nodes, .. } = read(&admin.get("/api/v1/status").await?)?;
+pub async fn run(session: &mut NodeSession, args: &SelftestArgs) -> anyhow::Result<CommandReport> {
+    let mut nodes = session.admin.call(api::Status, &()).await?.read()?.nodes;
     nodes.retain(|node| ["normal", "leaving"].contains(&node.state.as_str()));
     if nodes.is_empty() {
         bail!("this node has not joined a cluster yet: run `nodetool ready` for the reason");
@@ -59,6 +54,8 @@ pub async fn run(
         recovery_timeout: FINAL_READ_TIMEOUT,
     };
     let workload = CheckRun::create(ClusterUnderTest::new(&hosts, connector)?, options).await?;
-    progress.show(&format!("{CLIENTS} clients are writing and reading {}", workload.table()), None);
-    Ok(json!(workload.run_and_check(&Default::default(), None).await?))
+    session.progress.show(&format!("{CLIENTS} clients are writing and reading {}", workload.table()), None);
+    let report = workload.run_and_check(&Default::default(), None).await?;
+    let failure = (!report.passed()).then(|| anyhow!("the cluster failed the self-test"));
+    Ok(CommandReport { failure, ..CommandReport::of(&report, &report.to_string()) })
 }

@@ -4,45 +4,18 @@
 #![allow(clippy::disallowed_methods, reason = "command-line tools run on tokio, never in the simulator")]
 
 use crate::args::WaitGoal;
-use crate::poll;
-use crate::render::{self, CompletionMessage};
-use anyhow::bail;
-use dunlin_admin::client::{self, AdminAddress, AdminClient};
-use dunlin_admin::{InfoResponse, StatusResponse, StreamingStatus, Transition};
-use dunlin_terminal::ProgressReporter;
-use serde_json::{Value, json};
-use std::path::PathBuf;
+use crate::render::CommandReport;
+use crate::render::format::{age, size};
+use crate::session::NodeSession;
+use anyhow::ensure;
+use dunlin_admin::client::AdminAddress;
+use dunlin_admin::{InfoResponse, StatusResponse, StreamingStatus, Transition, endpoint as api};
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 /// Timeout for a TCP connection attempt to be accepted or rejected.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
-
-/// Connects to a node, retrying until it responds. A node that was just started may first have a long commit
-/// log to replay.
-///
-/// # Errors
-///
-/// Returns the last connection error once `limit` expires.
-pub async fn connect(
-    address: &AdminAddress,
-    limit: Option<Duration>,
-    token_file: Option<PathBuf>,
-    progress: &mut ProgressReporter,
-) -> anyhow::Result<AdminClient> {
-    let began = Instant::now();
-    loop {
-        let left = limit.map(|limit| limit.saturating_sub(began.elapsed()));
-        match AdminClient::connect(address, left, token_file.clone()).await {
-            Err(error) if left.is_none_or(|left| left > client::POLL_EVERY) => {
-                progress.show(&format!("waiting for a node: {error}"), None);
-                poll::sleep().await;
-            }
-            done => return done,
-        }
-    }
-}
 
 async fn listens(address: &AdminAddress) -> bool {
     matches!(timeout(CONNECT_WITHIN, TcpStream::connect(address.to_string())).await, Ok(Ok(_)))
@@ -53,32 +26,24 @@ async fn listens(address: &AdminAddress) -> bool {
 /// # Errors
 ///
 /// Fails if a request fails or the timeout expires.
-pub async fn run(
-    admin: &mut AdminClient,
-    goal: WaitGoal,
-    progress: &mut ProgressReporter,
-) -> anyhow::Result<Value> {
+pub async fn run(node: &mut NodeSession, goal: WaitGoal) -> anyhow::Result<CommandReport> {
     loop {
-        let info: InfoResponse = client::read(&admin.poll("/api/v1/info").await?)?;
-        let status: StatusResponse = client::read(&admin.poll("/api/v1/status").await?)?;
+        let info = node.admin.poll(api::Info, &()).await?.read()?;
+        let status = node.admin.poll(api::Status, &()).await?.read()?;
         let Some(missing) = missing(goal, &info, &status) else {
             let done = match goal {
                 WaitGoal::Ready => "serves clients",
                 WaitGoal::Joined => "is a member and has its share of the data",
                 WaitGoal::Synced => "has all of its data, and no topology change is in progress",
             };
-            return Ok(json!(CompletionMessage { done: format!("{} {done}", info.name) }));
+            return Ok(CommandReport::done(&format!("{} {done}", info.name)));
         };
         let (text, share) = if status.transition.changes.is_empty() {
             (missing.clone(), None)
         } else {
             describe_progress(&status.transition)
         };
-        progress.show(&text, share);
-        poll::sleep().await;
-        if admin.is_past_deadline() {
-            bail!("--timeout expired: {missing}");
-        }
+        ensure!(node.pause(&text, share).await, "--timeout expired: {missing}");
     }
 }
 
@@ -124,10 +89,10 @@ pub fn describe_progress(transition: &Transition) -> (String, Option<f64>) {
     if ranges == 0 {
         return (text, None);
     }
-    let (bytes, rate) = (render::size(sum(|c| c.bytes)), render::size(sum(|c| c.rate_bytes)));
+    let (bytes, rate) = (size(sum(|c| c.bytes)), size(sum(|c| c.rate_bytes)));
     text += &format!(": {copied} of {ranges} ranges, {bytes} at {rate}/s");
     if let Some(eta_s) = copying.iter().filter_map(|c| c.eta_s).max().filter(|eta_s| *eta_s > 0) {
-        text += &format!(", {} left", render::age(eta_s));
+        text += &format!(", {} left", age(eta_s));
     }
     (text, Some((copied + done) as f64 / (2 * ranges) as f64))
 }
@@ -137,20 +102,14 @@ pub fn describe_progress(transition: &Transition) -> (String, Option<f64>) {
 /// # Errors
 ///
 /// Fails if the request fails or the node does not stop within the timeout.
-pub async fn stop(
-    admin: &mut AdminClient,
-    address: &AdminAddress,
-    progress: &mut ProgressReporter,
-) -> anyhow::Result<Value> {
-    admin.post("/api/v1/stopdaemon").await?;
+pub async fn stop(node: &mut NodeSession, address: &AdminAddress) -> anyhow::Result<CommandReport> {
+    node.admin.call(api::Stop, &()).await?;
+    let mut is_in_time = !node.admin.is_past_deadline();
     while listens(address).await {
-        if admin.is_past_deadline() {
-            bail!("the node at {address} did not stop within --timeout and is still shutting down");
-        }
-        progress.show(&format!("the node at {address} is stopping"), None);
-        poll::sleep().await;
+        ensure!(is_in_time, "the node at {address} did not stop within --timeout and is still shutting down");
+        is_in_time = node.pause(&format!("the node at {address} is stopping"), None).await;
     }
-    Ok(json!(CompletionMessage { done: format!("the node at {address} has stopped") }))
+    Ok(CommandReport::done(&format!("the node at {address} has stopped")))
 }
 
 #[cfg(test)]

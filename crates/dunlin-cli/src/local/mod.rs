@@ -14,7 +14,7 @@ use crate::args::LocalArgs;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use comfy_table::{Table, presets};
-use dunlin_admin::{StatusResponse, http};
+use dunlin_admin::{StatusResponse, endpoint, http, params};
 use dunlin_terminal::{ProgressReporter, errln, ignore_broken_pipe, outln};
 use plan::{LocalClusterPlan, NodePlan};
 use process::NodeProcess;
@@ -181,8 +181,9 @@ async fn not_ready_reason(plan: &LocalClusterPlan) -> Option<String> {
 
 /// Returns how many nodes `node` reports as joined and up; zero while a topology change is in progress.
 async fn nodes_seen_up(node: &NodePlan) -> anyhow::Result<usize> {
-    let (address, path) = (node.admin, "/api/v1/status");
-    let (code, body) = admin_get(node, path).await?;
+    let address = node.admin;
+    let path = params::url(endpoint::Status, &());
+    let (code, body) = admin_get(node, &path).await?;
     if code != 200 {
         bail!("{address} returned HTTP status {code} for {path}");
     }

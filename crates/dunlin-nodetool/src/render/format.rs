@@ -1,7 +1,7 @@
 //! Text formatting shared by all subcommands: trees, tables, sizes, durations and numbers.
 
 use bytesize::ByteSize;
-use comfy_table::{Table, presets};
+use comfy_table::{Row, Table, presets};
 use dunlin_terminal::printable;
 use serde_json::Value;
 use std::fmt::Write;
@@ -41,7 +41,7 @@ pub(super) fn tree(value: &Value, depth: usize) -> String {
     out
 }
 
-pub(super) fn table(list: &[Value], pad: &str) -> String {
+pub(crate) fn table(list: &[Value], pad: &str) -> String {
     let mut columns: Vec<&String> = Vec::new();
     for row in list {
         for name in row.as_object().into_iter().flat_map(|map| map.keys()) {
@@ -51,11 +51,9 @@ pub(super) fn table(list: &[Value], pad: &str) -> String {
         }
     }
     // Put the identifying columns first; the others stay in alphabetical order.
-    let subjects =
-        ["name", "node", "peer", "table", "task", "target", "worker", "pool name", "snapshot name"];
+    let subjects = ["name", "node", "peer", "table", "task", "target", "worker", "pool name"];
     columns.sort_by_key(|name| !subjects.contains(&name.to_lowercase().as_str()));
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(columns.iter().map(|name| {
+    let mut table = plain_table(columns.iter().map(|name| {
         // Drop the unit suffix from the header if any value is printed with its unit.
         let units = list.iter().map(|row| label(name, &row[name.as_str()]));
         units.min_by_key(|label| label.len()).unwrap_or(name).to_owned()
@@ -64,6 +62,18 @@ pub(super) fn table(list: &[Value], pad: &str) -> String {
         table.add_row(columns.iter().map(|c| with_unit(c, &row[c.as_str()])));
     }
     lines(&mut table).lines().map(|line| format!("{pad}{line}")).collect::<Vec<_>>().join("\n")
+}
+
+/// Creates a table without borders, for [`lines`].
+pub(crate) fn plain_table(header: impl Into<Row>) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header(header);
+    table
+}
+
+/// Renders a header and rows as [`lines`] does.
+pub(crate) fn grid<R: Into<Row>>(header: impl Into<Row>, rows: impl IntoIterator<Item = R>) -> String {
+    lines(plain_table(header).add_rows(rows))
 }
 
 /// Renders a table with two spaces between columns and no trailing whitespace.

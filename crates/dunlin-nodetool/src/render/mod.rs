@@ -1,118 +1,89 @@
 //! Rendering of admin API responses as human-readable text.
 
-mod clients;
-mod explain;
-mod format;
-mod hints;
-pub(crate) mod indexes;
-mod names;
-mod paxos;
-mod plan;
-mod reachability;
-mod repair;
-mod ring;
-mod status;
-mod storage;
-pub(crate) mod tasks;
-mod traffic;
-mod versions;
+pub mod format;
+pub mod names;
+pub mod placement;
+pub mod plan;
+pub mod status;
+pub mod storage;
+pub mod traffic;
 
-pub(crate) use format::{age, size};
-#[cfg(feature = "top")]
-pub(crate) use format::{duration_us, lines};
-
-use crate::args::{HintsCommand, NodetoolCommand};
-use crate::hints::HintsWaitResult;
-use dunlin_admin::client::read;
-use dunlin_admin::{
-    EndpointsResponse, LoggingLevel, ReplicaEndpoint, Setting, SstablesResponse, StagedResponse,
-    VersionResponse,
-};
+use dunlin_admin::Setting;
+use dunlin_admin::client::AdminReply;
 use dunlin_terminal::printable;
-use format::{or_dash, tree};
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use format::tree;
+use names::Labels;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// Result of a subcommand that reports only a completion message.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct CompletionMessage {
-    /// Message that says what the subcommand did, such as "n3 has left the cluster".
-    pub done: String,
+/// The result of a subcommand, in both output formats.
+pub struct CommandReport {
+    /// The node's response as it was sent, or the result that `nodetool` has put together.
+    pub json: Value,
+    /// Newline-terminated text with control characters escaped, or the reason that the response cannot be parsed.
+    pub text: anyhow::Result<String>,
+    /// A problem that the result shows. It is reported after the result, and makes the exit status 1.
+    pub failure: Option<anyhow::Error>,
 }
 
-/// Renders a subcommand's response as newline-terminated text, with control characters escaped.
-///
-/// # Errors
-///
-/// Fails if the response does not have the expected structure.
-pub fn text(subcommand: &NodetoolCommand, response: &Value) -> anyhow::Result<String> {
-    Ok(rendered(subcommand, response)?.lines().map(|line| printable(line) + "\n").collect())
+impl CommandReport {
+    /// Reports a response, which `render` turns into text.
+    pub fn new<T: DeserializeOwned>(
+        reply: AdminReply<T>,
+        render: impl FnOnce(&T) -> String,
+    ) -> CommandReport {
+        CommandReport {
+            text: reply.read().map(|value| escaped(&render(&value))),
+            json: reply.json,
+            failure: None,
+        }
+    }
+
+    /// Reports a response that may show a problem, for which `check` fails.
+    pub fn checked<T: DeserializeOwned>(
+        reply: AdminReply<T>,
+        render: impl FnOnce(&T) -> String,
+        check: impl FnOnce(&T) -> anyhow::Result<()>,
+    ) -> CommandReport {
+        let failure = reply.read().and_then(|value| check(&value)).err();
+        CommandReport { failure, ..CommandReport::new(reply, render) }
+    }
+
+    /// Reports every field of a response, including those that this build does not know.
+    pub fn fields<T>(reply: AdminReply<T>) -> CommandReport {
+        CommandReport::of_fields(&reply.json)
+    }
+
+    /// Like [`CommandReport::fields`], with Cassandra's labels.
+    pub fn labelled<T>(reply: AdminReply<T>, labels: Labels) -> CommandReport {
+        CommandReport::of(&reply.json, &tree(&names::renamed(&reply.json, labels), 0))
+    }
+
+    /// Reports a result with its text.
+    pub fn of(result: &impl Serialize, text: &str) -> CommandReport {
+        CommandReport { json: json!(result), text: Ok(escaped(text)), failure: None }
+    }
+
+    /// Reports every field of a result.
+    pub fn of_fields(result: &impl Serialize) -> CommandReport {
+        CommandReport::of(result, &tree(&json!(result), 0))
+    }
+
+    /// Reports what a subcommand has done, such as "n3 has left the cluster".
+    pub fn done(message: &str) -> CommandReport {
+        CommandReport::of(&BTreeMap::from([("done", message)]), &format!("{message}\n"))
+    }
 }
 
-fn rendered(subcommand: &NodetoolCommand, response: &Value) -> anyhow::Result<String> {
-    Ok(match subcommand {
-        NodetoolCommand::Status => status::text(&read(response)?),
-        NodetoolCommand::Failuredetector => reachability::text(&read(response)?),
-        NodetoolCommand::Selftest(_) => read::<dunlin_check::real::CheckReport>(response)?.to_string(),
-        NodetoolCommand::Tasks { cancel: None } => tasks::text(&read(response)?),
-        NodetoolCommand::Tasks { cancel: Some(id) } => {
-            format!("task {id} will stop after its current step\n")
-        }
-        NodetoolCommand::Ring => ring::text(&read(response)?),
-        NodetoolCommand::Listsnapshots => storage::snapshots(&read(response)?),
-        NodetoolCommand::Snapshot { cluster: true, .. } => storage::cluster_snapshot(&read(response)?),
-        NodetoolCommand::Snapshot { .. } => storage::taken(&read(response)?),
-        NodetoolCommand::Verify { .. } => storage::verified(&read(response)?),
-        NodetoolCommand::Scrub { data_dir: None, .. } => storage::scrubbed(&read(response)?),
-        NodetoolCommand::Hints { subcommand: Some(HintsCommand::Wait { .. }) } => {
-            let HintsWaitResult { waited_for } = read(response)?;
-            format!("{waited_for} hints waited for: all were delivered or dropped\n")
-        }
-        NodetoolCommand::Hints { .. } | NodetoolCommand::Listpendinghints => hints::text(&read(response)?),
-        NodetoolCommand::Repair(what) if what.cancel => repair::cancelled(read(response)?),
-        NodetoolCommand::Repair(_) => repair::text(&read(response)?),
-        NodetoolCommand::Plan { .. } => plan::text(&read(response)?),
-        NodetoolCommand::Wait { .. }
-        | NodetoolCommand::Join { .. }
-        | NodetoolCommand::Replace { .. }
-        | NodetoolCommand::Stopdaemon => read::<CompletionMessage>(response)?.done + "\n",
-        NodetoolCommand::Setlogginglevel { .. } => {
-            let LoggingLevel { level, was } = read(response)?;
-            format!("log.level is now {level} (was {was})\n")
-        }
-        NodetoolCommand::Decommission { .. } | NodetoolCommand::Removenode { .. } => {
-            match read::<CompletionMessage>(response) {
-                Ok(CompletionMessage { done }) => done + "\n",
-                Err(_) => removal_started(&read(response)?),
-            }
-        }
-        NodetoolCommand::Abort { .. } => {
-            format!("the change of {} was aborted\n", read::<StagedResponse>(response)?.name)
-        }
-        NodetoolCommand::Config { subcommand: None } => toml(response),
-        NodetoolCommand::Config { .. } => setting(&read(response)?),
-        NodetoolCommand::Version { all: true } => versions::text(&read(response)?)?,
-        NodetoolCommand::Version { .. } => read::<VersionResponse>(response)?.version + "\n",
-        NodetoolCommand::Clientstats => clients::text(&read(response)?),
-        NodetoolCommand::Toppartitions { .. } => traffic::partitions(&read(response)?),
-        NodetoolCommand::Indexes { .. } => indexes::text(&read(response)?),
-        NodetoolCommand::Paxosstats => paxos::text(&read(response)?),
-        NodetoolCommand::Proxyhistograms => traffic::proxy(&read(response)?),
-        NodetoolCommand::Tablehistograms { .. } => traffic::table(&read(response)?),
-        NodetoolCommand::Explain(_) => explain::text(&read(response)?),
-        NodetoolCommand::Getendpoints(_) => {
-            read::<EndpointsResponse>(response)?.endpoints.iter().map(endpoint_line).collect()
-        }
-        NodetoolCommand::Getsstables(_) => {
-            read::<SstablesResponse>(response)?.sstables.iter().map(|path| printable(path) + "\n").collect()
-        }
-        _ => tree(names::with_labels(subcommand.name(), response).as_ref().unwrap_or(response), 0),
-    })
+fn escaped(text: &str) -> String {
+    text.lines().map(|line| printable(line) + "\n").collect()
 }
 
 /// Renders configuration sections as TOML, whose strings, numbers and lists have the same syntax as in JSON.
-fn toml(response: &Value) -> String {
+pub fn toml(response: &Value) -> String {
     let mut out = String::new();
     for (section, keys) in response.as_object().into_iter().flatten() {
         let _ = writeln!(out, "{}[{section}]", if out.is_empty() { "" } else { "\n" });
@@ -123,7 +94,8 @@ fn toml(response: &Value) -> String {
     out
 }
 
-fn setting(Setting { key, value, was, live }: &Setting) -> String {
+/// Renders one setting, with a remark on how it can be changed.
+pub fn setting(Setting { key, value, was, live }: &Setting) -> String {
     let remark = match (was, live) {
         (Some(was), _) => {
             format!("was {was}; lasts until SIGHUP or a restart, so also update the configuration file")
@@ -134,25 +106,10 @@ fn setting(Setting { key, value, was, live }: &Setting) -> String {
     format!("{key} = {value}  # {remark}\n")
 }
 
-/// Describes a decommission or removal that was started without waiting.
-fn removal_started(StagedResponse { name, .. }: &StagedResponse) -> String {
-    format!(
-        "{name} is leaving the cluster: its data is first streamed to the new owners\n`nodetool status` \
-         shows the progress, `nodetool wait` waits for completion, `nodetool abort {name}` cancels the \
-         change\n"
-    )
-}
-
-/// Formats one replica of a key. The address comes first, for scripts that need only that.
-fn endpoint_line(ReplicaEndpoint { address, name, up, host_id, rack }: &ReplicaEndpoint) -> String {
-    let (name, host_id, up) = (printable(name), printable(host_id), if *up { "yes" } else { "no" });
-    format!("{}  host_id={host_id}  name={name}  rack={}  up={up}\n", or_dash(address), or_dash(rack))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::render::format::{cell, table};
+    use crate::render::format::{age, cell, table};
     use serde_json::json;
 
     #[test]
@@ -194,12 +151,5 @@ mod tests {
         assert_eq!(table(&[json!({ "age_s": null }), json!({ "age_s": 90_000 })], ""), "age\n-\n1 d 1 h");
         assert_eq!(cell(&json!({ "a": 1, "b_bytes": 2048 })), "a=1 b_bytes=2.0 KiB");
         assert_eq!(cell(&json!("\u{1b}[31m")), "\\x1b[31m");
-    }
-
-    #[test]
-    fn endpoints_come_with_the_address_first() {
-        let (address, name) = (Some("10.0.0.1".to_owned()), "n1".to_owned());
-        let line = endpoint_line(&ReplicaEndpoint { address, name, up: true, ..ReplicaEndpoint::default() });
-        assert_eq!(line, "10.0.0.1  host_id=  name=n1  rack=-  up=yes\n");
     }
 }

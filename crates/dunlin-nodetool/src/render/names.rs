@@ -4,35 +4,28 @@
 use super::format::{UNITS, cell};
 use serde_json::{Map, Value};
 
-/// Per subcommand, pairs of response field name and display label. A unit suffix is printed with the value.
-const CASSANDRA: &[(&str, &[(&str, &str)])] = &[
-    ("info", &[("host_id", "ID"), ("generation", "Generation No"), ("data_center", "Data Center")]),
-    ("tpstats", &[("task", "Pool Name"), ("running", "Active")]),
-    (
-        "tablestats",
-        &[
-            ("sstables", "SSTable count"),
-            ("sstable_bytes", "Space used (live)_bytes"),
-            ("sstable_entries", "Number of rows (estimate)"),
-            ("memtable_entries", "Memtable cell count"),
-            ("memtable_bytes", "Memtable data size_bytes"),
-            ("sstables_level0", "SSTables in level 0"),
-            ("sstables_corrupt", "Corrupt SSTables"),
-        ],
-    ),
-    ("compactionstats", &[("why", "Compaction type"), ("done_bytes", "Completed_bytes")]),
-    ("netstats", &[("calls_in_flight", "Pending"), ("calls", "Completed"), ("overloaded", "Dropped")]),
-    ("describecluster", &[("members", "Nodes")]),
+/// Pairs of a response's field name and its display label. A unit suffix is printed with the value.
+pub type Labels = &'static [(&'static str, &'static str)];
+
+pub const INFO: Labels =
+    &[("host_id", "ID"), ("generation", "Generation No"), ("data_center", "Data Center")];
+pub const TASKS: Labels = &[("task", "Pool Name"), ("running", "Active")];
+pub const TABLES: Labels = &[
+    ("sstables", "SSTable count"),
+    ("sstable_bytes", "Space used (live)_bytes"),
+    ("sstable_entries", "Number of rows (estimate)"),
+    ("memtable_entries", "Memtable cell count"),
+    ("memtable_bytes", "Memtable data size_bytes"),
+    ("sstables_level0", "SSTables in level 0"),
+    ("sstables_corrupt", "Corrupt SSTables"),
 ];
+pub const COMPACTIONS: Labels = &[("why", "Compaction type"), ("done_bytes", "Completed_bytes")];
+pub const NETWORK: Labels =
+    &[("calls_in_flight", "Pending"), ("calls", "Completed"), ("overloaded", "Dropped")];
+pub const CLUSTER: Labels = &[("members", "Nodes")];
 
-/// Replaces a response's field names with display labels. Returns `None` if the subcommand has no label
-/// table.
-pub(super) fn with_labels(subcommand: &str, response: &Value) -> Option<Value> {
-    let (_, names) = CASSANDRA.iter().find(|(known, _)| *known == subcommand)?;
-    Some(renamed(response, names))
-}
-
-fn renamed(value: &Value, names: &[(&str, &str)]) -> Value {
+/// Replaces a response's field names with display labels.
+pub(super) fn renamed(value: &Value, names: Labels) -> Value {
     let field = |(name, value): (&String, &Value)| {
         let label =
             names.iter().find(|(known, _)| known == name).map_or_else(|| spaced(name), |n| n.1.to_owned());
@@ -79,17 +72,11 @@ mod tests {
 
     #[test]
     fn text_output_uses_cassandra_labels() {
-        let shown = |subcommand, response| tree(&with_labels(subcommand, &response).unwrap(), 0);
+        let shown = |labels, response| tree(&renamed(&response, labels), 0);
         let info = json!({ "host_id": "0f", "load_bytes": 2048, "client_reads": 3 });
-        assert_eq!(shown("info", info), "Client reads : 3\nID           : 0f\nLoad         : 2.0 KiB\n");
+        assert_eq!(shown(INFO, info), "Client reads : 3\nID           : 0f\nLoad         : 2.0 KiB\n");
         let tables = json!({ "tables": [{ "table": "shop.open_orders", "sstable_bytes": 1024 }] });
-        assert_eq!(
-            shown("tablestats", tables),
-            "Tables:\n  shop.open_orders:\n    Space used (live) : 1.0 KiB\n"
-        );
-        assert_eq!(
-            shown("describecluster", json!({ "keyspaces": { "my_shop": 3 } })),
-            "Keyspaces:\n  my_shop : 3\n"
-        );
+        assert_eq!(shown(TABLES, tables), "Tables:\n  shop.open_orders:\n    Space used (live) : 1.0 KiB\n");
+        assert_eq!(shown(CLUSTER, json!({ "keyspaces": { "my_shop": 3 } })), "Keyspaces:\n  my_shop : 3\n");
     }
 }

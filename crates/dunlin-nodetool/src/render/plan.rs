@@ -1,7 +1,6 @@
 //! Output of `nodetool plan`: the data that would move and the resulting replica placement.
 
-use super::format::{lines, size};
-use comfy_table::{Table, presets};
+use super::format::{grid, size};
 use dunlin_admin::{PlanDataCenter, PlanKeyspace, PlanNode, PlanResponse};
 use dunlin_terminal::printable;
 use std::fmt::Write as _;
@@ -20,9 +19,8 @@ pub fn text(plan: &PlanResponse) -> String {
             writeln!(out, "If {change}, after the pending changes ({}):", staged.join("; "))
         }
     };
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(COLUMNS).add_rows(nodes.iter().map(row));
-    let _ = writeln!(out, "\n{}", lines(&mut table));
+    let table = grid(COLUMNS, nodes.iter().map(row));
+    let _ = writeln!(out, "\n{table}");
     for keyspace in keyspaces {
         out += &line(keyspace);
     }

@@ -1,7 +1,7 @@
-//! Output of `nodetool status`: Cassandra's node table for each data center, followed by warnings.
+//! Output about the members: Cassandra's node table with the warnings, the reachability matrix, and versions.
 
-use super::format::{or_dash, size};
-use dunlin_admin::{NodeStatusEntry, StatusResponse};
+use super::format::{age, lines, or_dash, plain_table, rounded, size};
+use dunlin_admin::{FailureDetectorResponse, NodeStatusEntry, StatusResponse, VersionResponse};
 use dunlin_terminal::printable;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -82,9 +82,58 @@ fn balance(nodes: &[&NodeStatusEntry]) -> Option<String> {
     })
 }
 
+/// Renders the reachability matrix, the duration of each broken link, and the node's remarks.
+pub fn reachability(response: &FailureDetectorResponse) -> String {
+    let names = response.nodes.iter().map(|node| printable(&node.name));
+    let mut table = plain_table(["observer".to_owned()].into_iter().chain(names).chain(["phi".to_owned()]));
+    let mut broken_links = String::new();
+    for node in &response.nodes {
+        let mut row = vec![printable(&node.name)];
+        for other in &response.nodes {
+            let heard = node.hears.iter().find(|heard| heard.host_id == other.host_id);
+            row.push(match heard.map(|heard| heard.through.as_str()) {
+                _ if other.host_id == node.host_id => "-".to_owned(),
+                None => "?".to_owned(),
+                Some("itself") => "yes".to_owned(),
+                Some(through) => printable(through),
+            });
+            if let Some((heard, seconds)) = heard.and_then(|heard| Some((heard, heard.for_s?))) {
+                let how = if heard.through == "down" { "no messages" } else { "only relayed gossip" };
+                let (name, other) = (printable(&node.name), printable(&heard.name));
+                let _ = writeln!(
+                    broken_links,
+                    "{name} has received {how} from {other} for {}",
+                    age(seconds as u64)
+                );
+            }
+        }
+        row.push(node.phi.map_or("-".to_owned(), rounded));
+        table.add_row(row);
+    }
+    let mut out = lines(&mut table);
+    if !broken_links.is_empty() {
+        let _ = write!(out, "\n{broken_links}");
+    }
+    for (i, line) in response.remarks.iter().enumerate() {
+        let _ = writeln!(out, "{}! {}", if i == 0 { "\n" } else { "" }, printable(line));
+    }
+    out
+}
+
+/// Renders each node's version, and the protocol revision that all of them support.
+pub fn versions(version: &VersionResponse) -> String {
+    let mut table = plain_table(["Node", "Up", "Version", "Revision"]);
+    for node in &version.nodes {
+        let up = if node.up { "yes" } else { "no" };
+        table.add_row([&node.name, up, node.version.as_deref().unwrap_or("?"), &node.revision.to_string()]);
+    }
+    format!("{}\nprotocol revision in use: {}\n", lines(&mut table), version.revision_in_use)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_admin::{NodeReachability, PeerReachability};
 
     #[test]
     fn balance_is_by_bytes() {
@@ -126,6 +175,41 @@ mod tests {
              --  Address    Load     Vnodes  Owns   Host ID  Rack  Name\n\
              UN  127.0.0.1  1.0 KiB  85      33.3%  0f0e     r1    n1\n\
              DL  127.0.0.1  1.0 KiB  85      33.3%  0f0e     r1    n2\n\n! n2 is down since 10 s\n"
+        );
+    }
+
+    #[test]
+    fn matrix_has_one_row_per_observer() {
+        let heard = |name: &str, through: &str, for_s| PeerReachability {
+            name: name.to_owned(),
+            host_id: name.to_owned(),
+            through: through.to_owned(),
+            for_s,
+        };
+        let node = |name: &str, phi, hears| NodeReachability {
+            name: name.to_owned(),
+            host_id: name.to_owned(),
+            up: true,
+            phi,
+            hears,
+        };
+        let response = FailureDetectorResponse {
+            nodes: vec![
+                node("n1", None, vec![heard("n2", "itself", None), heard("n3", "down", Some(61.0))]),
+                node(
+                    "n2",
+                    Some(0.25),
+                    vec![heard("n1", "others", Some(9.5)), heard("n3", "down", Some(60.0))],
+                ),
+                node("n3", None, vec![]),
+            ],
+            remarks: vec!["one-way link".to_owned()],
+        };
+        assert_eq!(
+            reachability(&response),
+            "observer  n1      n2   n3    phi\nn1        -       yes  down  -\nn2        others  -    down  0.25\nn3        ?       ?    -     -\n\nn1 \
+             has received no messages from n3 for 1 min 1 s\nn2 has received only relayed gossip from n1 for \
+             9 s\nn2 has received no messages from n3 for 1 min 0 s\n\n! one-way link\n"
         );
     }
 }

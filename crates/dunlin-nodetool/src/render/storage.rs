@@ -1,6 +1,6 @@
 //! Output of the snapshot, `verify` and `scrub` subcommands.
 
-use super::format::{age, size, table};
+use super::format::{age, grid, size, table};
 use dunlin_admin::{ClusterSnapshot, NodeSnapshot, ScrubResult, SnapshotList, SnapshotSummary, VerifyResult};
 use dunlin_terminal::printable;
 use serde_json::{Value, json};
@@ -11,9 +11,12 @@ pub fn snapshots(response: &SnapshotList) -> String {
     if response.snapshots.is_empty() {
         return "There are no snapshots. `nodetool snapshot --name NAME` takes one.\n".to_owned();
     }
-    let row = |s: &SnapshotSummary| json!({ "Snapshot name": s.name, "Age": age(s.age_s), "Size on disk_bytes": s.size_bytes, "Files": s.files, "Tables": s.tables });
-    let rows: Vec<Value> = response.snapshots.iter().map(row).collect();
-    format!("{}\nin {}\n", table(&rows, ""), printable(&response.directory))
+    let row = |s: &SnapshotSummary| {
+        let tables = if s.tables.is_empty() { "none".to_owned() } else { printable(&s.tables.join(", ")) };
+        [printable(&s.name), age(s.age_s), s.files.to_string(), size(s.size_bytes), tables]
+    };
+    let header = ["Snapshot name", "Age", "Files", "Size on disk", "Tables"];
+    format!("{}in {}\n", grid(header, response.snapshots.iter().map(row)), printable(&response.directory))
 }
 
 /// Renders the result of `verify`: one line per corrupt location, followed by a summary.

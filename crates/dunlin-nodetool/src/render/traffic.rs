@@ -1,22 +1,22 @@
-//! Output of hot keys and latency percentiles, with Cassandra's columns.
+//! Output of hot keys, latencies and connections, with Cassandra's columns, and of conditional statements.
 
-use super::format::{age, lines};
-use comfy_table::{CellAlignment, Table, presets};
-use dunlin_admin::{PartitionCount, Percentiles, ProxyHistograms, TableHistograms, TopPartitions};
+use super::format::{age, grid, lines, or_dash, plain_table};
+use comfy_table::CellAlignment;
+use dunlin_admin::{
+    ClientGroup, ClientStatsResponse, PartitionCount, PaxosStatsResponse, Percentiles, ProxyHistograms,
+    StalledPartition, TableHistograms, TopPartitions,
+};
 use dunlin_terminal::printable;
 
 /// Renders a list of partitions and their request counts under a title.
-pub(super) fn counted_partitions(title: &str, partitions: &[PartitionCount]) -> String {
+fn counted_partitions(title: &str, partitions: &[PartitionCount]) -> String {
     if partitions.is_empty() {
         return format!("{title}: none\n");
     }
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(["Table", "Partition", "Count", "+/-"]);
-    table.add_rows(partitions.iter().map(|found| {
-        let (count, error) = (found.count.to_string(), found.error.to_string());
-        [printable(&found.table), printable(&found.key), count, error]
-    }));
-    format!("{title}:\n{}", lines(&mut table))
+    let row = |found: &PartitionCount| {
+        [printable(&found.table), printable(&found.key), found.count.to_string(), found.error.to_string()]
+    };
+    format!("{title}:\n{}", grid(["Table", "Partition", "Count", "+/-"], partitions.iter().map(row)))
 }
 
 /// Renders the most frequently read keys, then the most frequently written keys.
@@ -61,9 +61,8 @@ fn values(p: &Percentiles) -> [Option<u64>; 7] {
 }
 
 fn histograms(columns: &[(&str, &str, &Percentiles)]) -> String {
-    let mut table = Table::new();
     let names = columns.iter().map(|(name, ..)| *name);
-    table.load_style(presets::NOTHING).set_header(["Percentile"].into_iter().chain(names));
+    let mut table = plain_table(["Percentile"].into_iter().chain(names));
     table.add_row([""].into_iter().chain(columns.iter().map(|(_, unit, _)| *unit)));
     for (at, name) in ROWS.into_iter().enumerate() {
         let cell = |p: &Percentiles| values(p)[at].map_or("-".to_owned(), |value| value.to_string());
@@ -73,9 +72,65 @@ fn histograms(columns: &[(&str, &str, &Percentiles)]) -> String {
     lines(&mut table)
 }
 
+const CLIENT_COLUMNS: [&str; 8] =
+    ["Address", "Protocol", "SSL", "User", "Driver-Name", "Driver-Version", "Connections", "Requests"];
+
+/// Renders one row per group of similar connections, followed by the totals.
+pub fn clients(stats: &ClientStatsResponse) -> String {
+    let mut total = format!("Total connected clients: {}\n", stats.connections);
+    if stats.watch_polls_waiting > 0 {
+        total += &format!("Waiting WATCH statements: {}\n", stats.watch_polls_waiting);
+    }
+    for (reason, count) in stats.watch_resets.iter().filter(|(_, count)| **count > 0) {
+        total += &format!("WATCH resets ({}): {count}\n", printable(reason));
+    }
+    if stats.clients.is_empty() {
+        return total;
+    }
+    let table = grid(CLIENT_COLUMNS, stats.clients.iter().map(client_row));
+    format!("{table}\n{total}")
+}
+
+fn client_row(clients: &ClientGroup) -> [String; 8] {
+    [
+        printable(&clients.address),
+        printable(&clients.protocol),
+        clients.ssl.to_string(),
+        or_dash(&clients.user),
+        or_dash(&clients.driver_name),
+        or_dash(&clients.driver_version),
+        clients.connections.to_string(),
+        clients.requests.to_string(),
+    ]
+}
+
+const COORDINATOR: [&str; 6] =
+    ["applied", "not_applied", "unknown_outcomes", "serial_reads", "quick_reads", "failovers"];
+const PROPOSER: [&str; 5] = ["rounds", "contended", "preemptions", "duplicates", "recoveries"];
+
+/// Renders the counters, the most contended partitions and the unfinished ones.
+pub fn paxos(stats: &PaxosStatsResponse) -> String {
+    let line =
+        |name: &str| format!("  {:16} : {}\n", name.replace('_', " "), stats.counts.get(name).unwrap_or(&0));
+    let mut parts = vec![
+        format!("Requests from clients since this node started:\n{}", COORDINATOR.map(line).concat()),
+        format!("As a proposer:\n{}", PROPOSER.map(line).concat()),
+        counted_partitions(&format!("Most contended in the last {}", age(stats.over_s)), &stats.contended),
+        format!("Partitions with unfinished changes: {}\n", stats.unfinished),
+    ];
+    if !stats.stalled.is_empty() {
+        let row =
+            |found: &StalledPartition| [printable(&found.table), printable(&found.key), age(found.age_s)];
+        let table = grid(["Table", "Partition", "Age"], stats.stalled.iter().map(row));
+        parts.push(format!("Waiting for recovery, which needs a majority of the replicas:\n{table}"));
+    }
+    parts.join("\n")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_admin::StalledPartition;
 
     #[test]
     fn histograms_and_top_partitions_match_cassandra_format() {
@@ -92,6 +147,41 @@ mod tests {
             text,
             "Requests received by this node in the last 9 s\n\nREADS:\n\
              Table   Partition  Count  +/-\nshop.b  alice      7      1\n\nWRITES: none\n"
+        );
+    }
+
+    #[test]
+    fn each_client_group_is_one_row() {
+        let clients = ClientGroup {
+            address: "10.0.0.9".to_owned(),
+            protocol: "native".to_owned(),
+            driver_name: Some("gocql".to_owned()),
+            connections: 2,
+            requests: 70,
+            ..ClientGroup::default()
+        };
+        let text = super::clients(&ClientStatsResponse {
+            connections: 2,
+            clients: vec![clients],
+            watch_polls_waiting: 1,
+            watch_resets: [("lost".to_owned(), 0), ("purged".to_owned(), 3)].into(),
+        });
+        assert_eq!(
+            text,
+            "Address   Protocol  SSL    User  Driver-Name  Driver-Version  Connections  Requests\n\
+             10.0.0.9  native    false  -     gocql        -               2            70\n\nTotal connected clients: 2\n\
+             Waiting WATCH statements: 1\nWATCH resets (purged): 3\n"
+        );
+    }
+
+    #[test]
+    fn counts_and_stalled_partitions_are_shown() {
+        let stalled = vec![StalledPartition { table: "a.b".into(), key: "ann".into(), age_s: 61 }];
+        let counts = [("unknown_outcomes".to_owned(), 3)].into();
+        let text = paxos(&PaxosStatsResponse { counts, stalled, ..PaxosStatsResponse::default() });
+        assert!(
+            text.contains("unknown outcomes : 3\n") && text.ends_with("a.b    ann        1 min 1 s\n"),
+            "{text}"
         );
     }
 }

@@ -2,11 +2,15 @@
 
 use crate::args::NodetoolCli;
 use crate::members::Members;
-use crate::render::{size, tasks};
-use dunlin_admin::client::{AdminAddress, AdminClient, read};
-use dunlin_admin::{InfoResponse, NodeStatusEntry, ProxyHistograms, TaskList};
+use crate::render::format::size;
+use crate::tasks;
+use dunlin_admin::client::AdminClient;
+use dunlin_admin::{
+    CompactionReport, InfoResponse, NodeStatusEntry, ProxyHistograms, RunningCompaction, TaskList,
+    endpoint as api,
+};
 use dunlin_terminal::explain;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -38,23 +42,6 @@ pub struct NodeSample {
     pub compaction_pending_bytes: Option<u64>,
 }
 
-/// The fields of the `compactionstats` response that `top` uses.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Compactions {
-    pending_bytes: u64,
-    running: Vec<RunningCompaction>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct RunningCompaction {
-    table: String,
-    why: String,
-    done_bytes: u64,
-    total_bytes: u64,
-}
-
 /// Counts of reads, writes and repaired records since a node started.
 struct Counts {
     generation: u64,
@@ -70,22 +57,16 @@ pub struct ClusterSampler<'a> {
 }
 
 async fn members(cli: &NodetoolCli, limit: Option<Duration>) -> anyhow::Result<Members> {
-    Members::fetch(
-        &mut AdminClient::connect(&AdminAddress::from_options(cli.host.as_deref(), cli.port)?, limit, None)
-            .await?,
-    )
-    .await
+    Members::fetch(&mut AdminClient::connect(&cli.address()?, limit, None).await?).await
 }
 
 async fn fetch_stats(
-    admin: &mut AdminClient,
+    mut admin: AdminClient,
     info: InfoResponse,
-) -> anyhow::Result<(InfoResponse, ProxyHistograms, Compactions, TaskList)> {
-    let latencies = read(&admin.get("/api/v1/proxyhistograms").await?)?;
-    let compactions = read(&admin.get("/api/v1/compactionstats").await?)?;
-    // Older nodes have no tasks endpoint.
-    let tasks = admin.get("/api/v1/tasks").await.and_then(|tasks| read(&tasks)).unwrap_or_default();
-    Ok((info, latencies, compactions, tasks))
+) -> anyhow::Result<(InfoResponse, ProxyHistograms, CompactionReport, TaskList)> {
+    let latencies = admin.call(api::ProxyLatencies, &()).await?.read()?;
+    let compactions = admin.call(api::CompactionStats, &()).await?.read()?;
+    Ok((info, latencies, compactions, admin.call(api::Tasks, &()).await?.read()?))
 }
 
 impl ClusterSampler<'_> {
@@ -158,7 +139,7 @@ fn state(node: &NodeStatusEntry) -> String {
     if node.up { node.obstacle.as_deref().or(busy).unwrap_or("up") } else { "down" }.to_owned()
 }
 
-fn job(RunningCompaction { table, why, done_bytes, total_bytes }: &RunningCompaction) -> String {
+fn job(RunningCompaction { table, why, done_bytes, total_bytes, .. }: &RunningCompaction) -> String {
     let what = if why == "flush" { why.clone() } else { format!("compaction ({why})") };
     format!("{what} of {table}: {} of {}", size(*done_bytes), size(*total_bytes))
 }

@@ -1,7 +1,7 @@
 //! Rendering of a `top` sample as a terminal dashboard or as plain text.
 
 use super::sample::{ClusterSample, NodeSample};
-use crate::render::{duration_us, lines, size};
+use crate::render::format::{duration_us, lines, size};
 use dunlin_terminal::printable;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};

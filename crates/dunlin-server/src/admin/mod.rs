@@ -3,6 +3,6 @@
 mod handlers;
 mod http;
 
-pub use handlers::AdminApi;
+pub use handlers::{AdminApi, AdminError};
 pub(crate) use http::host_names;
-pub use http::{AdminBackend, AdminError, AdminGuard, AdminLimits, Params, serve};
+pub use http::{AdminGuard, AdminLimits, serve};

@@ -1,7 +1,7 @@
 //! Integration tests for a node whose data is corrupt or older than the writes it acknowledged.
 
 use crate::support::{Hub, address, config, is_converged, ok, run, start, stop, until};
-use dunlin_server::admin::{AdminBackend, Params};
+use dunlin_admin::params::Params;
 use dunlin_server::{AdminApi, Node};
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::RESTORED;

@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::support::{Hub, address, config, is_converged, ok, run, start, start_to_replace, stop, until};
+use dunlin_admin::params::Params;
 use dunlin_admin::{PlanResponse, StatusResponse};
-use dunlin_server::admin::{AdminBackend, Params};
 use dunlin_server::config::Config;
 use dunlin_server::{AdminApi, Node};
 use dunlin_testkit::fs::MemFs;
@@ -51,7 +51,7 @@ fn params(named: &[(&str, &str)]) -> Params {
     named.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
-fn admin(node: &Arc<Node>) -> impl AdminBackend {
+fn admin(node: &Arc<Node>) -> AdminApi {
     AdminApi::new(node.clone(), None, None)
 }
 

@@ -1,7 +1,7 @@
 //! Integration tests of the folding of collections, and of the limit on the size of a row.
 
 use crate::support::{Hub, config, is_converged, ok, run, start, stop, until};
-use dunlin_server::admin::{AdminBackend, Params};
+use dunlin_admin::params::Params;
 use dunlin_server::{AdminApi, Node};
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{ErrorCode, TableId, TokenRange};

@@ -4,10 +4,10 @@ use crate::support::{
     Hub, address, config, is_converged, ok, run, start, start_to_bootstrap, stop, try_start, until,
     wait_until_unlocked,
 };
+use dunlin_admin::params::Params;
 use dunlin_cluster::message::MembershipMessage;
 use dunlin_cluster::{NameResolver, NoNameResolver, OperateError};
 use dunlin_server::AdminApi;
-use dunlin_server::admin::{AdminBackend, Params};
 use dunlin_storage::fs::Fs;
 use dunlin_testkit::fs::{FsFault, FsOperation, FsOperationKind, MemFs};
 use dunlin_transport::{Handler, Incoming, Lane};

@@ -3,11 +3,12 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::support::{Hub, address, config, is_converged, ok, run, start, until};
+use dunlin_admin::params::Params;
 use dunlin_admin::{
     EndpointsResponse, ExplainResponse, PlanResponse, ProxyHistograms, StagedResponse, StatusResponse,
     TableHistograms, TopPartitions,
 };
-use dunlin_server::admin::{AdminBackend, AdminError, Params};
+use dunlin_server::admin::AdminError;
 use dunlin_server::config::Config;
 use dunlin_server::{AdminApi, Node};
 use dunlin_testkit::fs::MemFs;

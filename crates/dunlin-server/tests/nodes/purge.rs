@@ -2,7 +2,7 @@
 //! resurrected.
 
 use crate::support::{Hub, address, config, is_converged, ok, run, start, stop, until};
-use dunlin_server::admin::{AdminBackend, Params};
+use dunlin_admin::params::Params;
 use dunlin_server::config::Config;
 use dunlin_server::{AdminApi, Node};
 use dunlin_storage::Engine;

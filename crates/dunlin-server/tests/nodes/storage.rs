@@ -1,7 +1,7 @@
 //! Integration tests of nodes with missing files, a compaction backlog, or keys with a large sibling set.
 
 use crate::support::{Hub, config, is_converged, ok, run, start, stop, try_start, until};
-use dunlin_server::admin::{AdminBackend, Params};
+use dunlin_admin::params::Params;
 use dunlin_server::config::Size;
 use dunlin_server::{AdminApi, Node};
 use dunlin_storage::fs::Fs;

@@ -1,8 +1,8 @@
 //! Integration tests of a node with several workers: what they share, and what operators see of them.
 
 use crate::support::{Hub, config, is_converged, ok, run, start_with_workers, stop, until};
+use dunlin_admin::params::Params;
 use dunlin_server::AdminApi;
-use dunlin_server::admin::{AdminBackend, Params};
 use std::sync::Arc;
 
 #[test]

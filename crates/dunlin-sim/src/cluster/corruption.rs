@@ -2,9 +2,9 @@
 
 use super::SimCluster;
 use crate::planted;
+use dunlin_admin::params::Params;
 use dunlin_cluster::{JoinMode, Membership};
 use dunlin_server::AdminApi;
-use dunlin_server::admin::{AdminBackend, Params};
 use dunlin_storage::snapshot;
 use dunlin_storage::{EngineOptions, scrub_directory};
 use dunlin_types::TableId;

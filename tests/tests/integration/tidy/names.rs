@@ -33,14 +33,7 @@ const RETIRED: &[(&str, &str)] = &[
 ];
 
 /// Former external names that remain as aliases, exempt from [`RETIRED`].
-const ALIASES: &[&str] = &[
-    "\"damaged_blocks\"",
-    "\"damaged_places\"",
-    "\"sstables_damaged\"",
-    "\"tables_in_doubt\"",
-    "\"with-doubtful\"",
-    "\"patience\"",
-];
+const ALIASES: &[&str] = &["\"damaged_blocks\"", "\"sstables_damaged\"", "\"with-doubtful\"", "\"patience\""];
 
 /// Openings of doc comments that paraphrase their subject instead of naming it.
 const QUESTIONS: &[&str] = &["What", "Whatever", "Where", "Which", "Who", "Whom", "Whose", "Why"];

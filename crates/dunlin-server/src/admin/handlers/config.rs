@@ -1,38 +1,25 @@
-//! The `config` endpoint: shows the configuration in effect and changes reloadable settings.
+//! Shows the configuration in effect, and changes what is reloadable: settings, the log level and certificates.
 
-use super::work::required_param;
-use crate::admin::{AdminError, Params};
+use crate::admin::AdminError;
 use crate::config::Config;
 use crate::node::Node;
 use crate::reload;
-use dunlin_admin::Setting;
-use serde_json::{Value, json};
+use dunlin_admin::{CertificateEntry, CertificateList, LevelParams, LoggingLevel, Setting, SettingChange};
 
-fn effective_config(node: &Node) -> Config {
+pub(super) fn effective_config(node: &Node) -> Config {
     reload::effective_config(node, node.config.clone())
 }
 
-fn setting(node: &Node, key: &str) -> Result<Setting, AdminError> {
+pub(super) fn setting(node: &Node, key: &str) -> Result<Setting, AdminError> {
     let value = effective_config(node).value(key).map_err(AdminError::BadRequest)?;
     Ok(Setting { key: key.to_owned(), value, was: None, live: reload::keys().any(|live| live == key) })
 }
 
-/// Returns the whole configuration in effect, or the single setting named by `key=`.
-pub(super) fn show(node: &Node, params: &Params) -> Result<Value, AdminError> {
-    Ok(match params.get("key") {
-        Some(key) => json!(setting(node, key)?),
-        None => json!(effective_config(node)),
-    })
-}
-
-/// Sets the setting `key=` to `value=` until the next SIGHUP or restart. Fails if the setting is not
+/// Sets a setting until the next SIGHUP or restart. Fails if the setting is not
 /// reloadable.
-pub(super) fn set(node: &Node, params: &Params) -> Result<Setting, AdminError> {
-    let key = required_param(params, "key")?;
+pub(super) fn set(node: &Node, SettingChange { key, value }: &SettingChange) -> Result<Setting, AdminError> {
     let was = Some(setting(node, key)?.value);
-    let new = effective_config(node)
-        .with_value(key, required_param(params, "value")?)
-        .map_err(AdminError::BadRequest)?;
+    let new = effective_config(node).with_value(key, value).map_err(AdminError::BadRequest)?;
     if !reload::apply(node, key, &new) {
         let remedy = if key == "log.file" { "send SIGHUP" } else { "restart the node" };
         return Err(AdminError::Conflict(format!(
@@ -42,4 +29,27 @@ pub(super) fn set(node: &Node, params: &Params) -> Result<Setting, AdminError> {
         )));
     }
     Ok(Setting { was, ..setting(node, key)? })
+}
+
+/// Handles `setlogginglevel`.
+pub(super) fn set_logging_level(LevelParams { level }: LevelParams) -> Result<LoggingLevel, AdminError> {
+    let was = crate::observability::log::set_level(&level)
+        .map_err(|error| AdminError::BadRequest(format!("{error:#}")))?;
+    tracing::info!(from = was, to = level, "log level changed by an operator");
+    Ok(LoggingLevel { level, was })
+}
+
+/// Handles `reloadcerts`: reloads the certificate files and lists the certificates now in effect.
+pub(super) fn reload_certificates(node: &Node) -> Result<CertificateList, AdminError> {
+    let loaded = node.certificates.reload().map_err(|reason| {
+        AdminError::Failed(format!(
+            "the new certificates cannot be used, so the current ones stay in effect: {reason}"
+        ))
+    })?;
+    let certificates = loaded.certificates.iter().map(|certificate| CertificateEntry {
+        file: certificate.validity.file.display().to_string(),
+        holder: certificate.holder.name().to_owned(),
+        valid_until: certificate.validity.until(),
+    });
+    Ok(CertificateList { certificates: certificates.collect() })
 }

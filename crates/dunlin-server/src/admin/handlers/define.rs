@@ -1,10 +1,10 @@
 //! Recreates keyspaces, user types, tables, indexes and roles from their definitions in a snapshot or backup.
 
-use super::work::{is_flag_set, required_param};
-use crate::admin::{AdminError, Params};
+use crate::admin::AdminError;
 use crate::maintenance::snapshot_metadata::import_role;
 use crate::node::Node;
-use dunlin_admin::DefineResponse;
+use dunlin_admin::params::required;
+use dunlin_admin::{DefineParams, DefineResponse};
 use dunlin_cluster::schema::{check_data_centers, too_few_nodes};
 use dunlin_cql::name::TableName;
 use dunlin_cql::operation::{RoleChange, SchemaChange, TypeChange};
@@ -25,20 +25,22 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of entries per scan page when checking whether a table has rows.
 const SCAN_PAGE_ENTRIES: u32 = 1000;
 
-/// Handles `define`: runs the `CREATE KEYSPACE`, `CREATE TYPE` or `CREATE TABLE` in `statement=`, as stored in
-/// a snapshot, unless the object exists.
-///
-/// With `for_rows=true`, rejects a keyspace that has more replicas than the cluster has nodes, because no row
-/// could then be written to all replicas.
-pub(super) async fn define(node: &Arc<Node>, params: &Params) -> Result<DefineResponse, AdminError> {
-    let statement = required_param(params, "statement")?;
+/// Handles `define`: runs the `CREATE KEYSPACE`, `CREATE TYPE` or `CREATE TABLE` of a snapshot, unless the
+/// object exists.
+pub(super) async fn define(
+    node: &Arc<Node>,
+    params: &DefineParams,
+    body: &[u8],
+) -> Result<DefineResponse, AdminError> {
+    let statement = match str::from_utf8(body) {
+        Ok("") => required(params.statement.as_deref(), "statement")?,
+        body => body.map_err(|error| AdminError::BadRequest(format!("malformed request body: {error}")))?,
+    };
     match plan_definition(&node.view().schema, statement)? {
         create @ SchemaChange::Type(_) => {
             Ok(DefineResponse { warning: change(node, create).await?, ..DefineResponse::default() })
         }
-        SchemaChange::CreateKeyspace(requested) => {
-            keyspace(node, requested, is_flag_set(params, "for_rows")).await
-        }
+        SchemaChange::CreateKeyspace(requested) => keyspace(node, requested, params.for_rows).await,
         SchemaChange::CreateTable(requested) => {
             let (table, warning) = create_table(node, requested).await?;
             let id = table.id.to_string();

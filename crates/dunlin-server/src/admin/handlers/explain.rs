@@ -2,10 +2,10 @@
 //! Read-only.
 
 use super::status::named_key;
-use crate::admin::{AdminError, Params};
+use crate::admin::AdminError;
 use crate::node::Node;
 use crate::observability::keys::KeyArgument;
-use dunlin_admin::{ExplainResponse, KeyReplica, PeerReachability};
+use dunlin_admin::{ExplainResponse, KeyParams, KeyReplica, PeerReachability};
 use dunlin_cql::ReplyCell;
 use dunlin_query::routing::{KeyRoute, RouteReplica};
 use dunlin_replication::view::View;
@@ -18,7 +18,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Handles `nodetool explain`: returns the replicas of the key named in `params`, why each was chosen, and
 /// what each stores for the key.
-pub(super) async fn explain(node: &Node, params: &Params) -> Result<ExplainResponse, AdminError> {
+pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainResponse, AdminError> {
     let (def, KeyArgument { key, slice, literals }, token) = named_key(node, params, TableDef::primary_key)?;
     let view = node.view();
     let found = view.table(def.id).and_then(|table| KeyRoute::for_key(&view, table, &key));

@@ -1,9 +1,10 @@
 //! The `hints` endpoint: shows and controls the hints that this node stores for other nodes.
 
-use crate::admin::{AdminError, Params};
+use super::work;
+use crate::admin::AdminError;
 use crate::node::Node;
 use crate::observability::metrics::MetricSample;
-use dunlin_admin::{HintStatusResponse, HintTarget};
+use dunlin_admin::{HintAction, HintParams, HintStatusResponse, HintTarget};
 use dunlin_replication::hints::{HintStats, HintsDropped};
 use dunlin_types::HostId;
 use std::collections::BTreeSet;
@@ -57,16 +58,14 @@ fn oldest_s(node: &Node, h: &HintStats) -> Option<u64> {
     h.oldest.map(|at| node.runtime.wall().0.saturating_sub(at.0) / 1_000_000)
 }
 
-/// Pauses, resumes or truncates hints (`do=pause|resume|truncate`), for all targets or only the one named by
-/// `target=`.
-pub(super) fn control(node: &Node, params: &Params) -> Result<HintStatusResponse, AdminError> {
-    let named = params.get("target").map(|text| node.membership.status().host_of(text));
-    let only = named.transpose().map_err(AdminError::BadRequest)?;
-    match params.get("do").map(String::as_str) {
-        Some("pause") => node.hints.set_paused(only, true),
-        Some("resume") => node.hints.set_paused(only, false),
-        Some("truncate") => node.hints.truncate(only),
-        _ => {
+/// Pauses, resumes or truncates hints, for all targets or for one.
+pub(super) fn control(node: &Node, params: &HintParams) -> Result<HintStatusResponse, AdminError> {
+    let only = params.target.as_ref().map(|name| work::host(node, name)).transpose()?;
+    match params.action {
+        Some(HintAction::Pause) => node.hints.set_paused(only, true),
+        Some(HintAction::Resume) => node.hints.set_paused(only, false),
+        Some(HintAction::Truncate) => node.hints.truncate(only),
+        Some(HintAction::Unknown(_)) | None => {
             return Err(AdminError::BadRequest("parameter do= must be pause, resume or truncate".to_owned()));
         }
     }

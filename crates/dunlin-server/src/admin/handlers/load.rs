@@ -2,15 +2,14 @@
 //! whichever node they came from.
 
 use super::restore::convert_record;
-use super::work::required_param;
-use crate::admin::{AdminError, Params};
+use crate::admin::AdminError;
 use crate::node::Node;
 use bytes::Bytes;
+use dunlin_admin::{LoadParams, LoadResponse};
 use dunlin_query::yield_budget::KeyYieldBudget;
 use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::{Key, Record, TableId};
 use futures::{StreamExt, TryStreamExt, stream};
-use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,13 +18,13 @@ const CONCURRENCY: usize = 256;
 /// Timeout for writing one record.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Merges records into the table `table=KEYSPACE.TABLE`; the parameter `of=` is the id of the backed-up table
-/// that they came from.
-///
-/// The body is a sequence of keys and encoded records, each prefixed with its length as a varint. The request
-/// is idempotent; after an error, some records may have been written.
-pub(super) async fn load(node: &Arc<Node>, params: &Params, body: &Bytes) -> Result<Value, AdminError> {
-    let (name, of) = (required_param(params, "table")?, required_param(params, "of")?);
+/// Handles `load`. The request is idempotent; after an error, some records may have been written.
+pub(super) async fn load(
+    node: &Arc<Node>,
+    params: &LoadParams,
+    body: &Bytes,
+) -> Result<LoadResponse, AdminError> {
+    let LoadParams { table: name, of } = params;
     let of = u64::from_str_radix(of, 16)
         .map_err(|_| AdminError::BadRequest(format!("parameter of={of} is not a table id")))?;
     let view = node.view();
@@ -50,5 +49,5 @@ pub(super) async fn load(node: &Arc<Node>, params: &Params, body: &Bytes) -> Res
         }
     };
     stream::iter(records).map(put).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
-    Ok(json!({ "records": count }))
+    Ok(LoadResponse { records: count })
 }

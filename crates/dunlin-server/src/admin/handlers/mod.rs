@@ -31,21 +31,25 @@ mod watch;
 mod work;
 mod workers;
 
-use crate::admin::{AdminBackend, AdminError, Params};
+pub use work::AdminError;
+
 use crate::node::Node;
 use crate::runtime::TokioRuntime;
 use bytes::Bytes;
-use dunlin_admin::LoggingLevel;
+use dunlin_admin::endpoint::{self as api, Endpoint};
+use dunlin_admin::params::{self, Params};
+use dunlin_admin::{CancelResponse, StopResponse, TaskList, TaskParams};
 use dunlin_transport::quic::QuicTransport;
 use dunlin_types::runtime::BoxFuture;
 use repairs::Repairs;
-use serde::Serialize;
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tasks::OperatorTasks;
 use tokio::sync::Notify;
+use work::off_worker;
 
 /// Implementation of the admin API endpoints for a running node.
+#[derive(Clone)]
 pub struct AdminApi {
     node: Arc<Node>,
     /// Source of task statistics for `tpstats` and metrics, by worker; empty in tests.
@@ -79,17 +83,21 @@ impl AdminApi {
     pub(crate) async fn stop_requested(&self) {
         self.stop.notified().await;
     }
-}
 
-impl AdminBackend for AdminApi {
-    fn ready(&self) -> Result<(), String> {
+    /// Checks that the node is serving clients.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if the node is not ready.
+    pub fn ready(&self) -> Result<(), String> {
         let Some(why) = self.node.readiness.summary() else { return Ok(()) };
         // A node whose certificate is rejected searches for its peers forever, so report that cause too.
         let rejected = self.node.certificates.rejection_reason(self.node.runtime.wall());
         Err([Some(why), rejected].into_iter().flatten().collect::<Vec<_>>().join("; "))
     }
 
-    fn metrics(&self) -> String {
+    /// Returns the node's metrics as OpenMetrics text. May wait for the disk.
+    pub fn metrics(&self) -> String {
         let mut samples = stats::samples(&self.node, &self.transports);
         samples.extend(paxos::samples(&self.node));
         samples.extend(indexes::samples(&self.node));
@@ -99,133 +107,196 @@ impl AdminBackend for AdminApi {
         self.node.metrics.render(samples, crate::observability::process_metrics::samples())
     }
 
-    fn show(&self, endpoint: &str, params: &Params) -> Result<Value, AdminError> {
-        let node = &*self.node;
-        Ok(match endpoint {
-            "status" => json!(status::status(node)),
-            "info" => json!(status::info(node)),
-            "config" => config::show(node, params)?,
-            "ring" => json!(status::ring(node)),
-            "describecluster" => status::describe_cluster(node),
-            "failuredetector" => json!(reachability::failure_detector(node)),
-            "gossipinfo" => status::gossip_info(node),
-            "layout" => status::layout(node),
-            "getendpoints" => json!(status::endpoints(node, params)?),
-            "getsstables" => json!(status::sstables_of(node, params)?),
-            "version" => json!(builds::versions(node)),
-            "hints" => json!(hints::show(node)),
-            "netstats" => stats::network(node, &self.transports),
-            "tpstats" => stats::tasks(node, &self.runtimes),
-            "compactionstats" => stats::compactions(node, &self.tasks),
-            "tablestats" => stats::tables(node, &work::tables(node, params)?),
-            "indexes" => json!(indexes::list(node)),
-            "listsnapshots" => json!(storage::list_snapshots(node)?),
-            "clientstats" => json!(traffic::clients(node)),
-            "toppartitions" => json!(traffic::top_partitions(node, params)?),
-            "paxosstats" => json!(paxos::stats(node, params)?),
-            "proxyhistograms" => json!(traffic::proxy_histograms(node)),
-            "tombstones" => tombstones::tombstones(node, params)?,
-            "tasks" => {
-                let mut tasks = [self.tasks.all(), self.repairs.as_tasks(node.runtime.mono())].concat();
-                tasks.sort_by_key(|task| task.id);
-                json!(dunlin_admin::TaskList { tasks })
-            }
-            "task" => self.tasks.show(params)?,
-            "repair" => self.repairs.show(params)?,
-            other => return Err(AdminError::UnknownEndpoint(other.to_owned())),
-        })
+    /// Returns the response of a GET endpoint. May wait for the disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the endpoint is unknown, a parameter is invalid, or the node cannot provide the data now.
+    pub fn show(&self, name: &str, params: &Params) -> Result<Value, AdminError> {
+        find(&ROUTES.queries, name, params)?(self, params)
     }
 
-    fn show_async(
-        &self,
-        endpoint: &str,
-        params: &Params,
-    ) -> Option<BoxFuture<'static, Result<Value, AdminError>>> {
-        let (node, params) = (self.node.clone(), params.clone());
-        Some(match endpoint {
-            "plan" => Box::pin(async move {
-                to_json(work::off_worker(&node, move |node| plan::plan(node, &params)).await)
-            }),
-            "explain" => Box::pin(async move { to_json(explain::explain(&node, &params).await) }),
-            "tablehistograms" => {
-                Box::pin(async move { to_json(traffic::table_histograms(&node, &params).await) })
-            }
-            _ => return None,
-        })
+    /// Starts a GET endpoint that runs on the worker. Returns `None` for those of [`Self::show`].
+    pub fn show_async(&self, name: &str, params: &Params) -> Option<PendingResponse> {
+        Some(find(&ROUTES.async_queries, name, params).ok()?(self.clone(), params, Bytes::new()))
     }
 
-    fn execute(&self, endpoint: String, params: Params) -> BoxFuture<'static, Result<Value, AdminError>> {
-        let (node, repairs, tasks) = (self.node.clone(), self.repairs.clone(), self.tasks.clone());
-        let (runtimes, stop) = (self.runtimes.clone(), self.stop.clone());
-        Box::pin(async move {
-            if let Some(started) = storage::start(&node, &tasks, &endpoint, &params).await {
-                return to_json(started);
-            }
-            match endpoint.as_str() {
-                "flush" => work::flush(&node, &params).await,
-                "cleanup" => to_json(storage::cleanup(&node, &tasks, &params).await),
-                "snapshot" => storage::take_snapshot(&node, &params).await,
-                "define" => to_json(define::define(&node, &params).await),
-                "restore" => to_json(restore::start(&node, &tasks, &params).await),
-                "clearsnapshot" => storage::clear_snapshot(&node, &params).await,
-                "repair" => repairs.start(&node, &tasks, &params),
-                "cancel" => cancel(&tasks, &repairs, &params),
-                "hints" => to_json(work::off_worker(&node, move |node| hints::control(node, &params)).await),
-                "tpstats" => {
-                    let before = stats::tasks(&node, &runtimes);
-                    runtimes.iter().for_each(|runtime| runtime.reset_step_stats());
-                    Ok(before)
-                }
-                "setlogginglevel" => to_json(set_logging_level(&params)),
-                "stopdaemon" => {
-                    stop.notify_one();
-                    Ok(json!({ "stopping": true }))
-                }
-                "config" => to_json(config::set(&node, &params)),
-                "drain" => work::drain(&node).await,
-                "reloadcerts" => work::off_worker(&node, |node| work::reload_certificates(node)).await,
-                "join" => to_json(topology::join(&node, &params).await),
-                "replace" => to_json(topology::replace(&node, &params).await),
-                "decommission" => to_json(topology::decommission(&node, &params).await),
-                "removenode" => to_json(topology::remove(&node, &params).await),
-                "abort" => to_json(topology::abort(&node, &params).await),
-                other => Err(AdminError::UnknownEndpoint(other.to_owned())),
-            }
-        })
+    /// Runs the operation of a POST endpoint.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the endpoint is unknown, a parameter is invalid, or the operation is rejected or fails.
+    pub fn execute(&self, name: String, params: Params) -> PendingResponse {
+        self.upload(&name, &params, Bytes::new())
     }
 
-    fn load(&self, params: Params, body: Bytes) -> BoxFuture<'static, Result<Value, AdminError>> {
-        let node = self.node.clone();
-        Box::pin(async move { load::load(&node, &params, &body).await })
+    /// Like [`Self::execute`], for a request with a body.
+    pub(crate) fn upload(&self, name: &str, params: &Params, body: Bytes) -> PendingResponse {
+        match find(&ROUTES.operations, name, params) {
+            Ok(handler) => handler(self.clone(), params, body),
+            Err(error) => Box::pin(async { Err(error) }),
+        }
     }
 
-    fn load_role(&self, body: Bytes) -> BoxFuture<'static, Result<Value, AdminError>> {
-        let node = self.node.clone();
-        Box::pin(async move { to_json(define::role(&node, &body).await) })
+    /// Lists the tasks and the repairs.
+    fn all_tasks(&self) -> TaskList {
+        let mut tasks = [self.tasks.all(), self.repairs.as_tasks(self.node.runtime.mono())].concat();
+        tasks.sort_by_key(|task| task.id);
+        TaskList { tasks }
+    }
+
+    /// Cancels a task or a repair.
+    fn cancel(&self, TaskParams { id }: TaskParams) -> Result<CancelResponse, AdminError> {
+        match self.tasks.cancel(id) || self.repairs.cancel(Some(id)).cancelled > 0 {
+            true => Ok(CancelResponse { cancelled: 1 }),
+            false => Err(AdminError::Conflict(format!(
+                "no task {id} is running on this node: `nodetool tasks` lists the running tasks"
+            ))),
+        }
     }
 }
 
-/// Handles `setlogginglevel`: sets the log level to the `level` parameter.
-fn set_logging_level(params: &Params) -> Result<LoggingLevel, AdminError> {
-    let level = work::required_param(params, "level")?;
-    let was = crate::observability::log::set_level(level)
-        .map_err(|error| AdminError::BadRequest(format!("{error:#}")))?;
-    tracing::info!(from = was, to = level, "log level changed by an operator");
-    Ok(LoggingLevel { level: level.to_owned(), was })
+/// The response of an endpoint that runs on the worker.
+type PendingResponse = BoxFuture<'static, Result<Value, AdminError>>;
+type BlockingHandler = Box<dyn Fn(&AdminApi, &Params) -> Result<Value, AdminError> + Send + Sync>;
+type AsyncHandler = Box<dyn Fn(AdminApi, &Params, Bytes) -> PendingResponse + Send + Sync>;
+
+/// The handler of each endpoint, by its path.
+#[derive(Default)]
+struct AdminRoutes {
+    queries: Vec<(&'static str, BlockingHandler)>,
+    async_queries: Vec<(&'static str, AsyncHandler)>,
+    operations: Vec<(&'static str, AsyncHandler)>,
 }
 
-/// Handles `cancel`: cancels the task or repair given by the `id` parameter.
-fn cancel(tasks: &OperatorTasks, repairs: &Repairs, params: &Params) -> Result<Value, AdminError> {
-    let id = work::required_param(params, "id")?;
-    match id.parse().is_ok_and(|id| tasks.cancel(id)) || repairs.cancel(params)?.cancelled > 0 {
-        true => Ok(json!(dunlin_admin::CancelResponse { cancelled: 1 })),
-        false => Err(AdminError::Conflict(format!(
-            "no task {id} is running on this node: `nodetool tasks` lists the running tasks"
-        ))),
+static ROUTES: LazyLock<AdminRoutes> =
+    LazyLock::new(|| AdminRoutes::default().with_queries().with_operations());
+
+/// Returns the handler of a request. Among those of one name, a path that requires a parameter is the longer one.
+fn find<'a, H>(routes: &'a [(&str, H)], name: &str, params: &Params) -> Result<&'a H, AdminError> {
+    let matching = routes.iter().filter(|(path, _)| params::selects(path, name, params));
+    let found = matching.max_by_key(|(path, _)| path.len());
+    found.map(|(_, handler)| handler).ok_or_else(|| AdminError::UnknownEndpoint(name.to_owned()))
+}
+
+impl AdminRoutes {
+    /// Adds a query that may wait for the disk.
+    fn query<E: Endpoint>(
+        mut self,
+        _: E,
+        handler: fn(&AdminApi, E::Request) -> Result<E::Response, AdminError>,
+    ) -> Self {
+        assert!(!E::IS_POST, "{} would run without the admin token", E::PATH);
+        let handle = move |api: &AdminApi, params: &Params| Ok(json!(handler(api, params::parse(params)?)?));
+        self.queries.push((E::PATH, Box::new(handle)));
+        self
     }
-}
 
-/// Serialises a successful response to JSON.
-fn to_json(response: Result<impl Serialize, AdminError>) -> Result<Value, AdminError> {
-    response.map(|response| json!(response))
+    /// Adds an endpoint that runs on the worker, and so must not wait for the disk. The handler also gets the body.
+    fn run<E: Endpoint, F>(mut self, _: E, handler: fn(AdminApi, E::Request, Bytes) -> F) -> Self
+    where
+        F: Future<Output = Result<E::Response, AdminError>> + Send + 'static,
+    {
+        let handle = move |api: AdminApi, params: &Params, body: Bytes| -> PendingResponse {
+            let started = params::parse(params).map(|request| handler(api, request, body));
+            Box::pin(async move { started?.await.map(|response| json!(response)) })
+        };
+        let routes = if E::IS_POST { &mut self.operations } else { &mut self.async_queries };
+        routes.push((E::PATH, Box::new(handle)));
+        self
+    }
+
+    fn with_queries(self) -> Self {
+        self.query(api::Status, |a, ()| Ok(status::status(&a.node)))
+            .query(api::DescribeCluster, |a, ()| Ok(status::describe_cluster(&a.node)))
+            .query(api::Gossip, |a, ()| Ok(status::gossip_info(&a.node)))
+            .query(api::FailureDetector, |a, ()| Ok(reachability::failure_detector(&a.node)))
+            .query(api::Version, |a, ()| Ok(builds::versions(&a.node)))
+            .query(api::Ring, |a, ()| Ok(status::ring(&a.node)))
+            .query(api::Replicas, |a, key| status::endpoints(&a.node, &key))
+            .query(api::Sstables, |a, key| status::sstables_of(&a.node, &key))
+            .run(api::Explain, |a, key, _| async move { explain::explain(&a.node, &key).await })
+            .query(api::Layouts, |a, ()| Ok(status::layout(&a.node)))
+            .run(api::Plan, |a, change, _| async move {
+                off_worker(&a.node, move |node| plan::plan(node, &change)).await
+            })
+            .query(api::Info, |a, ()| Ok(status::info(&a.node)))
+            .query(api::AllSettings, |a, ()| Ok(json!(config::effective_config(&a.node))))
+            .query(api::GetSetting, |a, setting| config::setting(&a.node, &setting.key))
+            .query(api::Hints, |a, ()| Ok(hints::show(&a.node)))
+            .query(api::NetStats, |a, ()| Ok(stats::network(&a.node, &a.transports)))
+            .query(api::TpStats, |a, ()| Ok(stats::tasks(&a.node, &a.runtimes)))
+            .query(api::CompactionStats, |a, ()| Ok(stats::compactions(&a.node, &a.tasks)))
+            .query(api::TableStats, |a, scope| Ok(stats::tables(&a.node, &work::tables(&a.node, &scope)?)))
+            .query(api::Tombstones, |a, scope| tombstones::tombstones(&a.node, &scope))
+            .query(api::Indexes, |a, ()| Ok(indexes::list(&a.node)))
+            .query(api::ClientStats, |a, ()| Ok(traffic::clients(&a.node)))
+            .query(api::HotPartitions, |a, top| traffic::top_partitions(&a.node, &top))
+            .query(api::PaxosStats, |a, top| paxos::stats(&a.node, &top))
+            .query(api::ProxyLatencies, |a, ()| Ok(traffic::proxy_histograms(&a.node)))
+            .run(api::TableLatencies, |a, table, _| async move {
+                traffic::table_histograms(&a.node, &table).await
+            })
+            .query(api::Task, |a, task| a.tasks.show(task.id))
+            .query(api::MaintenanceTasks, |a, ()| Ok(TaskList { tasks: a.tasks.all() }))
+            .query(api::Tasks, |a, ()| Ok(a.all_tasks()))
+            .query(api::Repair, |a, repair| a.repairs.show(repair.id))
+            .query(api::Repairs, |a, ()| Ok(a.repairs.list()))
+            .query(api::Snapshots, |a, ()| storage::list_snapshots(&a.node))
+    }
+
+    fn with_operations(self) -> Self {
+        self.run(api::Join, |a, change, _| async move { topology::join(&a.node, &change).await })
+            .run(api::Replace, |a, change, _| async move { topology::replace(&a.node, &change).await })
+            .run(
+                api::Decommission,
+                |a, change, _| async move { topology::decommission(&a.node, &change).await },
+            )
+            .run(api::RemoveNode, |a, change, _| async move { topology::remove(&a.node, &change).await })
+            .run(api::Abort, |a, change, _| async move { topology::abort(&a.node, &change).await })
+            .run(api::SetSetting, |a, change, _| async move { config::set(&a.node, &change) })
+            .run(api::SetLoggingLevel, |_, level, _| async move { config::set_logging_level(level) })
+            .run(api::ReloadCerts, |a, (), _| async move {
+                off_worker(&a.node, |node| config::reload_certificates(node)).await
+            })
+            .run(api::ControlHints, |a, action, _| async move {
+                off_worker(&a.node, move |node| hints::control(node, &action)).await
+            })
+            .run(api::Drain, |a, (), _| async move { storage::drain(&a.node).await })
+            .run(api::Stop, |a, (), _| async move {
+                a.stop.notify_one();
+                Ok(StopResponse { stopping: true })
+            })
+            .run(api::ResetTpStats, |a, (), _| async move {
+                let before = stats::tasks(&a.node, &a.runtimes);
+                a.runtimes.iter().for_each(|runtime| runtime.reset_step_stats());
+                Ok(before)
+            })
+            .run(api::Flush, |a, scope, _| async move { storage::flush(&a.node, &scope).await })
+            .run(api::Compact, |a, scope, _| async move { storage::compact(&a.node, &a.tasks, &scope).await })
+            .run(api::Verify, |a, scope, _| async move { storage::verify(&a.node, &a.tasks, &scope).await })
+            .run(api::Scrub, |a, scope, _| async move { storage::scrub(&a.node, &a.tasks, &scope).await })
+            .run(api::Cleanup, |a, scope, _| async move { storage::cleanup(&a.node, &a.tasks, &scope).await })
+            .run(api::Cancel, |a, task, _| async move { a.cancel(task) })
+            .run(api::StartRepair, |a, repair, _| async move { a.repairs.start(&a.node, &a.tasks, repair) })
+            .run(api::CancelRepairs, |a, repair, _| async move { Ok(a.repairs.cancel(repair.id)) })
+            .run(
+                api::Snapshot,
+                |a, snapshot, _| async move { storage::snapshot_node(&a.node, snapshot).await },
+            )
+            .run(api::SnapshotCluster, |a, snapshot, _| async move {
+                storage::snapshot_all(&a.node, snapshot).await
+            })
+            .run(
+                api::ClearSnapshot,
+                |a, which, _| async move { storage::clear_snapshot(&a.node, which).await },
+            )
+            .run(api::Restore, |a, table, _| async move { restore::start(&a.node, &a.tasks, table).await })
+            .run(
+                api::Define,
+                |a, options, body| async move { define::define(&a.node, &options, &body).await },
+            )
+            .run(api::Load, |a, table, body| async move { load::load(&a.node, &table, &body).await })
+            .run(api::LoadRole, |a, (), body| async move { define::role(&a.node, &body).await })
+    }
 }

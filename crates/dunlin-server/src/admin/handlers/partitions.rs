@@ -2,9 +2,9 @@
 
 use crate::node::Node;
 use crate::observability::keys::partition_text;
+use dunlin_admin::LargePartition;
 use dunlin_storage::{PartitionSize, ReadMode};
 use dunlin_types::TableDef;
-use serde_json::{Value, json};
 
 /// Maximum number of partitions that are listed for a table.
 const LISTED_MAX: usize = 10;
@@ -12,10 +12,14 @@ const LISTED_MAX: usize = 10;
 const WARNING_BYTES: u64 = 1 << 30;
 
 /// Lists a table's largest partitions, with keys as `getendpoints` accepts them. May wait for the disk.
-pub(super) fn largest(node: &Node, table: &TableDef) -> Vec<Value> {
+pub(super) fn largest(node: &Node, table: &TableDef) -> Vec<LargePartition> {
     // A table that has just been dropped has none.
     let found = node.store.engine().largest_partitions(table.id, LISTED_MAX, ReadMode::Background);
-    let entry = |PartitionSize { key, records, bytes, .. }| json!({ "key": partition_text(table, &key), "records": records, "size_bytes": bytes });
+    let entry = |PartitionSize { key, records, bytes, .. }| LargePartition {
+        key: partition_text(table, &key),
+        records,
+        size_bytes: bytes,
+    };
     found.into_iter().flatten().map(entry).collect()
 }
 

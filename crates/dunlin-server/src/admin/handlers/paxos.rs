@@ -1,11 +1,11 @@
 //! Statistics of conditional statements, counters and serial reads, for `nodetool paxosstats` and `/metrics`.
 
 use super::traffic;
-use crate::admin::{AdminError, Params};
+use crate::admin::AdminError;
 use crate::node::Node;
 use crate::observability::keys::partition_text;
 use crate::observability::metrics::MetricSample;
-use dunlin_admin::{PaxosStatsResponse, StalledPartition};
+use dunlin_admin::{PaxosStatsResponse, StalledPartition, TopParams};
 use dunlin_cas::PaxosStats;
 use dunlin_replication::load::hot_keys::KeyAccess;
 use dunlin_replication::unfinished_registers::StalledRegister;
@@ -58,7 +58,7 @@ pub(super) fn samples(node: &Node) -> impl Iterator<Item = MetricSample> {
 }
 
 /// Handles `paxosstats`.
-pub(super) fn stats(node: &Node, params: &Params) -> Result<PaxosStatsResponse, AdminError> {
+pub(super) fn stats(node: &Node, params: &TopParams) -> Result<PaxosStatsResponse, AdminError> {
     let (view, unfinished) = (node.view(), &node.coordinator().core().unfinished);
     let describe = |StalledRegister { table, partition, oldest_change }| {
         Some(StalledPartition {

@@ -1,11 +1,13 @@
 //! The `plan` endpoint: a dry run of a topology change. It applies the real topology code to a copy of the
 //! cluster's ring state, so nothing changes.
 
-use super::work::required_param;
 use super::{changes, work};
-use crate::admin::{AdminError, Params};
+use crate::admin::AdminError;
 use crate::node::Node;
-use dunlin_admin::{PlanDataCenter, PlanKeyspace, PlanNode, PlanResponse, TopologyChange};
+use dunlin_admin::params::required;
+use dunlin_admin::{
+    PlanDataCenter, PlanKeyspace, PlanNode, PlanParams, PlanResponse, PlannedChange, TopologyChange,
+};
 use dunlin_cluster::BlockedChangeReport;
 use dunlin_cluster::schema::{check_data_centers, keyspaces_with_tables, too_few_nodes};
 use dunlin_cql::describe;
@@ -19,15 +21,12 @@ use dunlin_types::HostId;
 use dunlin_types::schema::{KeyspaceDef, Replication};
 use std::collections::BTreeMap;
 
-/// Handles `plan`, the dry run of a topology change, for
-/// `change=join|decommission|removenode|replace|weight|replication`, with the parameters `host=`, `nodes=`,
-/// `data_center=`, `rack=`, `weight=`, `keyspace=` and `replication=`. Without `change=`, reports on the
-/// changes that are already requested or running.
-pub(super) fn plan(node: &Node, params: &Params) -> Result<PlanResponse, AdminError> {
+/// Handles `plan`. Without a change, reports on the changes that are already requested or running.
+pub(super) fn plan(node: &Node, params: &PlanParams) -> Result<PlanResponse, AdminError> {
     let (view, mut chain) = (node.view(), chain(node)?);
     let staged = changes::pending(&chain, &view).iter().map(TopologyChange::describe).collect();
     let mut obstacles = Vec::new();
-    let change = match params.get("change") {
+    let change = match &params.change {
         Some(change) => stage(node, &mut chain, change, params, &mut obstacles)?,
         None => String::new(),
     };
@@ -99,18 +98,16 @@ fn new_shortfalls(view: &View, before: &Layout, after: &Layout) -> Vec<String> {
 fn stage(
     node: &Node,
     chain: &mut LayoutChain,
-    change: &str,
-    params: &Params,
+    change: &PlannedChange,
+    params: &PlanParams,
     obstacles: &mut Vec<String>,
 ) -> Result<String, AdminError> {
     let (me, view) = (node.host(), node.view());
-    let host = || match params.get("host") {
-        Some(_) => work::host(node, params),
-        None => Ok(me),
-    };
+    let named_host = || work::host(node, required(params.host.as_deref(), "host")?);
+    let host = || if params.host.is_some() { named_host() } else { Ok(me) };
     let rejected = |error: StageError| AdminError::Conflict(error.to_string());
     match change {
-        "join" => {
+        PlannedChange::Join => {
             let new = new_members(chain, me, params)?;
             let description =
                 if new.len() == 1 { "a node joins".to_owned() } else { format!("{} nodes join", new.len()) };
@@ -119,13 +116,13 @@ fn stage(
             }
             Ok(description)
         }
-        "decommission" => {
+        PlannedChange::Decommission => {
             let host = host()?;
             chain.stage(me, host, StagedChange::Leave).map_err(rejected)?;
             Ok(format!("{} leaves", view.name_of(host)))
         }
-        "removenode" => {
-            let host = work::host(node, params)?;
+        PlannedChange::RemoveNode => {
+            let host = named_host()?;
             if view.is_alive(host) {
                 obstacles.push(format!(
                     "{} is up: use nodetool decommission to make it leave",
@@ -138,23 +135,23 @@ fn stage(
             }
             Ok(format!("{} is removed", view.name_of(host)))
         }
-        "replace" => {
-            let host = work::host(node, params)?;
+        PlannedChange::Replace => {
+            let host = named_host()?;
             if view.is_alive(host) {
                 obstacles.push(format!("{} is up: only a dead node can be replaced", view.name_of(host)));
             }
             chain.stage(me, host, replacement(chain, host).map_err(rejected)?).map_err(rejected)?;
             Ok(format!("{} is replaced by a new node", view.name_of(host)))
         }
-        "weight" => {
-            let (host, weight) = (host()?, number(params, "weight")?);
+        PlannedChange::Weight => {
+            let (host, weight) = (host()?, required(params.weight, "weight")?);
             let member = chain.newest().member(host).ok_or_else(|| rejected(StageError::NotMember(host)))?;
             let member = Member { weight, ..member.clone() };
             chain.stage(me, host, StagedChange::Join(member)).map_err(rejected)?;
             Ok(format!("{} gets the weight {weight}", view.name_of(host)))
         }
-        "replication" => stage_replication(&view, chain, params, obstacles),
-        other => Err(AdminError::BadRequest(format!(
+        PlannedChange::Replication => stage_replication(&view, chain, params, obstacles),
+        PlannedChange::Unknown(other) => Err(AdminError::BadRequest(format!(
             "unknown change={other}: expected join, decommission, removenode, replace, weight or replication"
         ))),
     }
@@ -165,13 +162,13 @@ fn stage(
 fn stage_replication(
     view: &View,
     chain: &mut LayoutChain,
-    params: &Params,
+    params: &PlanParams,
     obstacles: &mut Vec<String>,
 ) -> Result<String, AdminError> {
-    let name = required_param(params, "keyspace")?;
+    let name = required(params.keyspace.as_deref(), "keyspace")?;
     let keyspace = view.schema.keyspace(name);
     let keyspace = keyspace.ok_or_else(|| AdminError::BadRequest(format!("unknown keyspace {name}")))?;
-    let replication = replication(required_param(params, "replication")?)?;
+    let replication = replication(required(params.replication.as_deref(), "replication")?)?;
     let change = format!("keyspace {name} gets replication {}", describe::replication(&replication));
     let to = KeyspaceDef { replication: replication.clone(), ..keyspace.clone() };
     let alter = SchemaChange::AlterKeyspace { from: keyspace.clone(), to, sets_replication: true };
@@ -182,19 +179,17 @@ fn stage_replication(
 
 /// Builds the hypothetical nodes that join in a dry run. Attributes not given in `params` are copied from
 /// this node.
-fn new_members(chain: &LayoutChain, me: HostId, params: &Params) -> Result<Vec<Member>, AdminError> {
+fn new_members(chain: &LayoutChain, me: HostId, params: &PlanParams) -> Result<Vec<Member>, AdminError> {
     let like = chain.newest().member(me).unwrap_or(&chain.newest().members[0]);
-    let param_or = |name: &str, own: &String| params.get(name).unwrap_or(own).clone();
-    let weight = if params.contains_key("weight") { number(params, "weight")? } else { like.weight };
-    let count = u8::try_from(number(params, "nodes")?).ok().filter(|count| *count > 0);
+    let count = u8::try_from(required(params.nodes, "nodes")?).ok().filter(|count| *count > 0);
     let count =
         count.ok_or_else(|| AdminError::BadRequest("the number of new nodes must be 1 to 255".to_owned()))?;
     let new = |number: u8| Member {
         host: HostId::from_words(0, number.into()),
         name: format!("new {number}"),
-        data_center: param_or("data_center", &like.data_center),
-        rack: param_or("rack", &like.rack),
-        weight,
+        data_center: params.data_center.as_ref().unwrap_or(&like.data_center).clone(),
+        rack: params.rack.as_ref().unwrap_or(&like.rack).clone(),
+        weight: params.weight.unwrap_or(like.weight),
         internode: ([0, 0, 0, 0], number.into()).into(),
         ..like.clone()
     };
@@ -206,11 +201,6 @@ fn replacement(chain: &LayoutChain, dead: HostId) -> Result<StagedChange, StageE
     let member = chain.completed().member(dead).ok_or(StageError::NotMember(dead))?;
     let (host, name) = (HostId(dead.0.map(|byte| !byte)), format!("new {}", member.name));
     Ok(StagedChange::Replace(Member { host, name, ..member.clone() }))
-}
-
-fn number(params: &Params, name: &str) -> Result<u32, AdminError> {
-    let text = required_param(params, name)?;
-    text.parse().map_err(|_| AdminError::BadRequest(format!("{name}={text} is not a whole number")))
 }
 
 /// Parses a replication given as `3` or `dc1=3,dc2=2`.

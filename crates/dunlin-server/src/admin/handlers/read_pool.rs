@@ -1,18 +1,24 @@
 //! Statistics of the read pool, as JSON for `nodetool tpstats` and as samples for `/metrics`.
 
 use crate::observability::metrics::MetricSample;
+use dunlin_admin::ReadQueueStats;
 use dunlin_store::{ReadPool, ReadPoolStats, ReadPriority};
-use serde_json::{Value, json};
 
 const PRIORITIES: [(&str, ReadPriority); 2] =
     [("client", ReadPriority::Client), ("background", ReadPriority::Background)];
 
 /// Returns one row for each priority.
-pub(super) fn rows(pool: &ReadPool) -> Vec<Value> {
+pub(super) fn rows(pool: &ReadPool) -> Vec<ReadQueueStats> {
     let row = |(name, priority): (&str, ReadPriority)| {
         let ReadPoolStats { active, pending, completed, rejected, dropped } = pool.stats(priority);
-        json!({ "task": format!("{name}-reads"), "running": active, "pending": pending, "completed": completed,
-            "rejected": rejected, "dropped": dropped })
+        ReadQueueStats {
+            task: format!("{name}-reads"),
+            running: active,
+            pending,
+            completed,
+            rejected,
+            dropped,
+        }
     };
     PRIORITIES.into_iter().map(row).collect()
 }

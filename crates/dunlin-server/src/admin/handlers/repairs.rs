@@ -2,15 +2,16 @@
 
 use super::tasks::{OperatorTasks, eta_s};
 use super::work;
-use crate::admin::{AdminError, Params};
+use crate::admin::AdminError;
 use crate::node::Node;
-use dunlin_admin::{CancelResponse, RepairCounts, RepairPeer, RepairStatus, TaskStatus};
+use dunlin_admin::{
+    CancelResponse, RepairCounts, RepairList, RepairParams, RepairPeer, RepairStatus, TableScope, TaskStatus,
+};
 use dunlin_replication::repair::{PairOutcome, RepairProgress, RepairScope};
 use dunlin_replication::view::View;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::TaskHandle;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -101,26 +102,22 @@ pub(super) struct Repairs {
 }
 
 impl Repairs {
-    /// Handles `repair`: starts a repair in the background and returns its initial status and id. With
-    /// `cancel=true`, cancels instead.
+    /// Handles `repair`: starts a repair in the background and returns its initial status and id.
     pub(super) fn start(
         self: &Arc<Self>,
         node: &Arc<Node>,
         others: &OperatorTasks,
-        params: &Params,
-    ) -> Result<Value, AdminError> {
-        if work::is_flag_set(params, "cancel") {
-            return self.cancel(params).map(|cancelled| json!(cancelled));
-        }
-        work::tables(node, params)?;
-        let peer = params.get("peer").map(|p| node.membership.status().host_of(p)).transpose();
-        let (keyspace, table) = work::keyspace_and_table(params);
+        RepairParams { keyspace, table, peer, primary, preview }: RepairParams,
+    ) -> Result<RepairStatus, AdminError> {
+        let tables = TableScope { keyspace, table };
+        work::tables(node, &tables)?;
+        let (keyspace, table) = work::keyspace_and_table(&tables);
         let scope = RepairScope {
             keyspace: keyspace.map(str::to_owned),
             table: table.map(str::to_owned),
-            peer: peer.map_err(AdminError::BadRequest)?,
-            primary: work::is_flag_set(params, "primary"),
-            preview: work::is_flag_set(params, "preview"),
+            peer: peer.map(|name| work::host(node, &name)).transpose()?,
+            primary,
+            preview,
         };
         let (id, first) = {
             let mut states = self.states.lock();
@@ -161,17 +158,11 @@ impl Repairs {
         let mut tasks = self.tasks.lock();
         tasks.retain(|_, task| !task.is_finished());
         tasks.insert(id, task);
-        Ok(json!(first))
+        Ok(first)
     }
 
-    /// Cancels the repair given by `id=`, or all running repairs. Data already transferred is kept.
-    pub(super) fn cancel(&self, params: &Params) -> Result<CancelResponse, AdminError> {
-        let only: Option<u64> = match params.get("id") {
-            Some(id) => {
-                Some(id.parse().map_err(|_| AdminError::BadRequest(format!("id={id} is not a number")))?)
-            }
-            None => None,
-        };
+    /// Cancels one repair, or all that are running. Data already transferred is kept.
+    pub(super) fn cancel(&self, only: Option<u64>) -> CancelResponse {
         let mut cancelled = 0;
         for (id, state) in
             self.states.lock().iter_mut().filter(|(id, s)| s.status.running && only.is_none_or(|o| o == **id))
@@ -182,7 +173,7 @@ impl Repairs {
             state.finish(Some("the repair was cancelled; the ranges repaired so far are in sync".to_owned()));
             cancelled += 1;
         }
-        Ok(CancelResponse { cancelled })
+        CancelResponse { cancelled }
     }
 
     fn with(&self, id: u64, change: impl FnOnce(&mut RepairJob)) {
@@ -208,16 +199,14 @@ impl Repairs {
         self.states.lock().values().map(task).collect()
     }
 
-    /// Returns the progress of the repair given by `id=`, or of all repairs.
-    pub(super) fn show(&self, params: &Params) -> Result<Value, AdminError> {
-        let states = self.states.lock();
-        let Some(id) = params.get("id") else {
-            return Ok(json!({ "repairs": states.values().map(|s| &s.status).collect::<Vec<_>>() }));
-        };
-        let id: u64 = id.parse().map_err(|_| AdminError::BadRequest(format!("id={id} is not a number")))?;
-        states
-            .get(&id)
-            .map(|s| json!(s.status))
-            .ok_or_else(|| AdminError::BadRequest(format!("no repair with id {id}")))
+    /// Returns the progress of one repair.
+    pub(super) fn show(&self, id: u64) -> Result<RepairStatus, AdminError> {
+        let status = self.states.lock().get(&id).map(|job| job.status.clone());
+        status.ok_or_else(|| AdminError::BadRequest(format!("no repair with id {id}")))
+    }
+
+    /// Returns the progress of all repairs.
+    pub(super) fn list(&self) -> RepairList {
+        RepairList { repairs: self.states.lock().values().map(|job| job.status.clone()).collect() }
     }
 }

@@ -5,19 +5,20 @@
 
 use super::define;
 use super::tasks::{OperatorTasks, TaskBody};
-use super::work::{failed, is_flag_set, reason, required_param};
-use crate::admin::{AdminError, Params};
+use super::work::{failed, reason};
+use crate::admin::AdminError;
 use crate::maintenance::auto_snapshot;
 use crate::maintenance::snapshot_metadata::members_only;
 use crate::node::Node;
-use dunlin_admin::{SnapshotMember, SnapshotMetadata, TaskStatus};
+use dunlin_admin::{
+    RestoreParams, RestoreResult, SnapshotMember, SnapshotMetadata, TaskStatus, endpoint as api,
+};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_ring::Layout;
 use dunlin_storage::{Engine, EngineError, EngineProgress};
 use dunlin_store::table_of_directory;
 use dunlin_types::{ConflictMode, Key, KeyRef, Record, TableDef, TableId, Token};
 use futures::{StreamExt, TryStreamExt, stream};
-use serde_json::json;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -44,14 +45,12 @@ struct RestoreSource {
     metadata: Option<Vec<u8>>,
 }
 
-/// Handles `restore`: starts a task that restores `table=KEYSPACE.TABLE` from the snapshot `name=`.
+/// Handles `restore`: starts a task that restores one table from a snapshot.
 pub(super) async fn start(
     node: &Arc<Node>,
     tasks: &Arc<OperatorTasks>,
-    params: &Params,
+    RestoreParams { name, table, allow_missing_nodes }: RestoreParams,
 ) -> Result<TaskStatus, AdminError> {
-    let (name, table) =
-        (required_param(params, "name")?.to_owned(), required_param(params, "table")?.to_owned());
     let found = Arc::new(OnceLock::new());
     let (slot, snapshot, wanted) = (found.clone(), name.clone(), table.clone());
     let lookup = move |engine: &Engine| {
@@ -70,7 +69,7 @@ pub(super) async fn start(
             check_same_ring(node, &name, &origin)?;
         } else {
             check_same_cluster(node, &name, &origin)?;
-            if !is_flag_set(params, "allow_missing_nodes") {
+            if !allow_missing_nodes {
                 check_members_remain(node, &name, &origin)?;
             }
         }
@@ -81,7 +80,7 @@ pub(super) async fn start(
     };
     let sizes = vec![(table.clone(), *bytes)];
     let work = restore_job(node, name, table, tables.clone(), *bytes, target);
-    tasks.start(node, "restore", sizes, work)
+    tasks.start(node, api::Restore, sizes, work)
 }
 
 fn find(engine: &Engine, name: &str, table: &str) -> Result<RestoreSource, EngineError> {
@@ -182,7 +181,7 @@ fn restore_job(
     from: Vec<TableId>,
     total: u64,
     to: Arc<TableDef>,
-) -> TaskBody {
+) -> TaskBody<RestoreResult> {
     let (batches, received) = mpsc::channel(1);
     drop(node.runtime.spawn("operator", Box::pin(forward(Arc::downgrade(node), to.clone(), received))));
     let mut forwarder = RowForwarder { batches, rows: Vec::new(), bytes: 0 };
@@ -216,7 +215,7 @@ fn restore_job(
         forwarder.flush()?;
         engine.commit()?;
         tracing::info!(table, snapshot = name, rows, elsewhere, "restored rows from a snapshot");
-        Ok(json!({ "restored": name, "table": table, "rows": rows, "rows_of_other_nodes": elsewhere }))
+        Ok(RestoreResult { restored: name, table, rows, rows_of_other_nodes: elsewhere })
     })
 }
 

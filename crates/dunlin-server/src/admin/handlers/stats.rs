@@ -6,12 +6,16 @@ use crate::node::{Node, Worker};
 use crate::observability::metrics::MetricSample;
 use crate::runtime::{TaskReport, TokioRuntime};
 use crate::settings::VERSION;
+use dunlin_admin::{
+    AsyncTaskStats, BlockCacheUse, CompactionReport, FilterUse, HandledRequests, NetworkStats,
+    PeerConnection, QueueLengths, RunningCompaction, TableReport, TableSizes, ThreadPoolStats,
+    TransportCounts,
+};
 use dunlin_gossip::key;
 use dunlin_replication::core::RequestStats;
-use dunlin_storage::CompactionReason;
+use dunlin_storage::{CompactionReason, EngineStats};
 use dunlin_transport::quic::{PeerStats, QuicTransport, TransportStats};
 use dunlin_types::{NotReadyReason, TableId};
-use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,31 +26,49 @@ fn count(counter: &AtomicU64) -> u64 {
 }
 
 /// Handles `netstats`: internode request counters, peer connections and streaming progress.
-pub(super) fn network(node: &Node, transports: &[Arc<QuicTransport>]) -> Value {
-    let mut response = json!({
-        "transition": super::changes::transition(node),
-        "handled": { "gossip": node.total(|w| &w.handler.stats.gossip), "requests": node.total(|w| &w.handler.stats.requests),
-            "bulk": node.total(|w| &w.handler.stats.bulk), "overloaded": node.total(|w| &w.handler.stats.overloaded) },
+pub(super) fn network(node: &Node, transports: &[Arc<QuicTransport>]) -> NetworkStats {
+    let view = node.view();
+    let name = |addr| view.peers.values().find(|p| p.address == addr).map(|p| p.name.clone());
+    let peers = peer_stats(transports, |addr| name(addr).is_some()).into_iter().map(|p| PeerConnection {
+        name: name(p.addr),
+        address: p.addr.to_string(),
+        connected: p.connected,
+        calls_in_flight: p.calls_in_flight,
+        bytes_in_flight: p.bytes_in_flight,
+        rtt_us: p.rtt_us,
+        packets_sent: p.packets_sent,
+        last_failure: p.last_failure,
     });
-    if !transports.is_empty() {
-        let stats: TransportStats = transports.iter().map(|transport| transport.stats()).sum();
-        response["transport"] = json!({
-            "calls": stats.calls, "timeouts": stats.timeouts, "overloaded": stats.overloaded, "frames": stats.frames,
-            "writes": stats.writes, "connections": stats.connections, "connect_failures": stats.connect_failures,
-            "accepted": stats.accepted, "refused": stats.rejected,
-        });
-        let view = node.view();
-        let name = |addr| view.peers.values().find(|p| p.address == addr).map(|p| p.name.clone());
-        let peers: Vec<Value> = peer_stats(transports, |addr| name(addr).is_some())
-            .into_iter()
-            .map(|p| {
-                json!({ "name": name(p.addr), "address": p.addr.to_string(), "connected": p.connected, "calls_in_flight": p.calls_in_flight,
-                    "bytes_in_flight": p.bytes_in_flight, "rtt_us": p.rtt_us, "packets_sent": p.packets_sent, "last_failure": p.last_failure })
-            })
-            .collect();
-        response["peers"] = json!(peers);
+    NetworkStats {
+        transition: super::changes::transition(node),
+        handled: handled(node),
+        transport: transport_counts(transports),
+        peers: (!transports.is_empty()).then(|| peers.collect()),
     }
-    response
+}
+
+fn handled(node: &Node) -> HandledRequests {
+    HandledRequests {
+        gossip: node.total(|w| &w.handler.stats.gossip),
+        requests: node.total(|w| &w.handler.stats.requests),
+        bulk: node.total(|w| &w.handler.stats.bulk),
+        overloaded: node.total(|w| &w.handler.stats.overloaded),
+    }
+}
+
+fn transport_counts(transports: &[Arc<QuicTransport>]) -> Option<TransportCounts> {
+    let stats: TransportStats = transports.iter().map(|transport| transport.stats()).sum();
+    (!transports.is_empty()).then_some(TransportCounts {
+        calls: stats.calls,
+        timeouts: stats.timeouts,
+        overloaded: stats.overloaded,
+        frames: stats.frames,
+        writes: stats.writes,
+        connections: stats.connections,
+        connect_failures: stats.connect_failures,
+        accepted: stats.accepted,
+        refused: stats.rejected,
+    })
 }
 
 /// Returns the statistics of the main worker's connection to each peer's main address, with the calls and
@@ -72,28 +94,31 @@ fn peer_stats(transports: &[Arc<QuicTransport>], is_main: impl Fn(SocketAddr) ->
 }
 
 /// Handles `tpstats`: task statistics and queue lengths.
-pub(super) fn tasks(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> Value {
+pub(super) fn tasks(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> ThreadPoolStats {
     let ms = |time: Duration| time.as_micros() as f64 / 1000.0;
-    let tasks: Vec<Value> = TokioRuntime::tasks_of_all(runtimes)
-        .into_iter()
-        .map(|task| {
-            json!({ "task": task.name, "running": task.running, "started": task.started, "steps": task.steps,
-                "steps_over_10_ms": task.long_steps, "steps_over_1_ms_of_work": task.long_work, "longest_step_ms": ms(task.longest_step), "longest_work_ms": ms(task.longest_work) })
-        })
-        .collect();
+    let tasks = TokioRuntime::tasks_of_all(runtimes).into_iter().map(|task| AsyncTaskStats {
+        task: task.name.to_owned(),
+        running: task.running,
+        started: task.started,
+        steps: task.steps,
+        steps_over_10_ms: task.long_steps,
+        steps_over_1_ms_of_work: task.long_work,
+        longest_step_ms: ms(task.longest_step),
+        longest_work_ms: ms(task.longest_work),
+    });
     let admission = node.admission();
-    json!({
-        "tasks": tasks,
-        "read_pool": super::read_pool::rows(node.store.reads()),
-        "workers": super::workers::rows(node, runtimes),
-        "queues": {
-            "writes_waiting_for_sync": node.store.waiting(),
-            "client_statements_in_flight": admission.in_flight,
-            "client_statements_in_flight_limit": admission.limit,
-            "client_statements_waiting": admission.waiting,
-            "client_connections": node.client_connections(),
+    ThreadPoolStats {
+        tasks: tasks.collect(),
+        read_pool: super::read_pool::rows(node.store.reads()),
+        workers: super::workers::rows(node, runtimes),
+        queues: QueueLengths {
+            writes_waiting_for_sync: node.store.waiting(),
+            client_statements_in_flight: admission.in_flight,
+            client_statements_in_flight_limit: admission.limit,
+            client_statements_waiting: admission.waiting,
+            client_connections: node.client_connections(),
         },
-    })
+    }
 }
 
 /// Returns, per task name, the number of polls that blocked a worker's thread for more than 10 ms.
@@ -107,29 +132,32 @@ pub(super) fn steps(runtimes: &[Arc<TokioRuntime>]) -> Vec<MetricSample> {
 }
 
 /// Handles `compactionstats`: flushes, compactions and running operator tasks.
-pub(super) fn compactions(node: &Node, tasks: &OperatorTasks) -> Value {
+pub(super) fn compactions(node: &Node, tasks: &OperatorTasks) -> CompactionReport {
     let view = node.view();
     let stats = node.store.engine().stats();
-    let running: Vec<Value> = stats
-        .running
-        .iter()
-        .map(|job| {
-            json!({
-                "id": job.id, "table": view.name_of_table(job.table), "why": job.reason.map_or("flush", compaction_reason), "inputs": job.inputs,
-                "output_level": job.output_level, "done_bytes": job.bytes_done, "total_bytes": job.bytes_total,
-            })
-        })
-        .collect();
-    json!({
-        "flushes": stats.flushes, "bytes_flushed": stats.bytes_flushed, "compactions": stats.compactions,
-        "bytes_compacted": stats.bytes_compacted, "write_amplification": amplification(stats.bytes_flushed, stats.bytes_compacted),
-        "flushes_pending": stats.tables.iter().map(|t| t.flushes_pending).sum::<u64>(),
-        "pending_bytes": stats.tables.iter().map(|t| t.bytes_pending).sum::<u64>(),
-        "put_off_for_space": stats.compactions_deferred,
-        "threads": node.config.storage.compaction_threads,
-        "rate_bytes": node.store.compaction_rate(),
-        "running": running, "tasks": tasks.running(),
-    })
+    let running = stats.running.iter().map(|job| RunningCompaction {
+        id: job.id,
+        table: view.name_of_table(job.table),
+        why: job.reason.map_or("flush", compaction_reason).to_owned(),
+        inputs: job.inputs,
+        output_level: job.output_level,
+        done_bytes: job.bytes_done,
+        total_bytes: job.bytes_total,
+    });
+    CompactionReport {
+        flushes: stats.flushes,
+        bytes_flushed: stats.bytes_flushed,
+        compactions: stats.compactions,
+        bytes_compacted: stats.bytes_compacted,
+        write_amplification: amplification(stats.bytes_flushed, stats.bytes_compacted),
+        flushes_pending: stats.tables.iter().map(|t| t.flushes_pending).sum(),
+        pending_bytes: stats.tables.iter().map(|t| t.bytes_pending).sum(),
+        put_off_for_space: stats.compactions_deferred,
+        threads: node.config.storage.compaction_threads,
+        rate_bytes: node.store.compaction_rate(),
+        running: running.collect(),
+        tasks: tasks.running(),
+    }
 }
 
 fn compaction_reason(why: CompactionReason) -> &'static str {
@@ -166,37 +194,43 @@ fn percent(part: u64, whole: u64) -> Option<f64> {
 
 /// Handles `tablestats`: sizes and SSTable counts of the given tables, and node-wide cache and filter
 /// statistics.
-pub(super) fn tables(node: &Node, wanted: &[TableId]) -> Value {
+pub(super) fn tables(node: &Node, wanted: &[TableId]) -> TableReport {
     let view = node.view();
     let stats = node.store.engine().stats();
-    let tables: Vec<Value> = stats
-        .tables
-        .iter()
-        .filter(|t| wanted.contains(&t.table))
-        .map(|t| {
-            let def = view.table(t.table).map(|table| &*table.def);
-            let mut shown = json!({
-                "table": view.name_of_table(t.table),
-                "compaction": def.map(|d| d.compaction.name()), "compression": def.map(|d| d.compression.name()),
-                "sstables": t.sstables, "sstables_level0": t.sstables_level0,
-                "write_amplification": amplification(t.bytes_flushed, t.bytes_compacted), "pending_bytes": t.bytes_pending, "sstable_bytes": t.sstable_bytes, "sstable_entries": t.sstable_entries,
-                "memtable_bytes": t.memtable_bytes, "memtable_entries": t.memtable_entries, "tombstones": t.tombstones,
-                "sstables_corrupt": t.sstables_corrupt, "pinned_bytes": t.pinned_bytes,
-            });
-            if let Some(def) = def.filter(|def| def.is_clustered() && !view.is_paxos_table(def.id)) {
-                shown["largest_partitions"] = super::partitions::largest(node, def).into();
-            }
-            shown
-        })
-        .collect();
-    let (hits, misses) = (stats.cache_hits, stats.cache_misses);
-    let (filtered, passed) = (stats.filtered, stats.unfiltered);
-    json!({
-        "tables": tables,
-        "block_cache": { "bytes": stats.cache_bytes, "hits": hits, "misses": misses, "hit_percent": percent(hits, hits + misses) },
-        "filters": { "lookups_ended": filtered, "lookups_passed": passed, "ended_percent": percent(filtered, filtered + passed) },
-        "corrupt_blocks": stats.corrupt_blocks,
-    })
+    let tables = stats.tables.iter().filter(|t| wanted.contains(&t.table)).map(|t| {
+        let def = view.table(t.table).map(|table| &*table.def);
+        let clustered = def.filter(|def| def.is_clustered() && !view.is_paxos_table(def.id));
+        TableSizes {
+            table: view.name_of_table(t.table),
+            compaction: def.map(|def| def.compaction.name().to_owned()),
+            compression: def.map(|def| def.compression.name().to_owned()),
+            sstables: t.sstables,
+            sstables_level0: t.sstables_level0,
+            sstables_corrupt: t.sstables_corrupt,
+            sstable_bytes: t.sstable_bytes,
+            sstable_entries: t.sstable_entries,
+            memtable_bytes: t.memtable_bytes,
+            memtable_entries: t.memtable_entries,
+            tombstones: t.tombstones,
+            write_amplification: amplification(t.bytes_flushed, t.bytes_compacted),
+            pending_bytes: t.bytes_pending,
+            pinned_bytes: t.pinned_bytes,
+            largest_partitions: clustered.map(|def| super::partitions::largest(node, def)),
+        }
+    });
+    let EngineStats {
+        cache_bytes: bytes, cache_hits: hits, cache_misses: misses, filtered, unfiltered, ..
+    } = stats;
+    TableReport {
+        tables: tables.collect(),
+        block_cache: BlockCacheUse { bytes, hits, misses, hit_percent: percent(hits, hits + misses) },
+        filters: FilterUse {
+            lookups_ended: filtered,
+            lookups_passed: unfiltered,
+            ended_percent: percent(filtered, filtered + unfiltered),
+        },
+        corrupt_blocks: stats.corrupt_blocks,
+    }
 }
 
 /// Collects the current values of all counters and gauges that the node's components maintain.

@@ -1,21 +1,21 @@
 //! Status endpoints: the cluster, the token ring and topology changes, as seen by this node.
 
-use super::work::required_param;
-use crate::admin::{AdminError, Params};
+use crate::admin::AdminError;
 use crate::node::{Node, load_bytes};
 use crate::observability::keys::KeyArgument;
 use crate::settings::VERSION;
 use dunlin_admin::{
-    EndpointsResponse, InfoResponse, LayoutSummary, NodeStatusEntry, ReplicaEndpoint, RingResponse,
-    RingVnode, SstablesResponse, StatusResponse,
+    ChainProgress, ClusterDescription, EndpointsResponse, GossipEntry, GossipInfo, InfoResponse, KeyParams,
+    LayoutEntry, LayoutResponse, LayoutSummary, LocalStreaming, NodeStatusEntry, NodeWatermarks,
+    ReplicaEndpoint, RingResponse, RingVnode, SstablesResponse, StagedNodeChange, StagedReplication,
+    StatusResponse, VnodeGain,
 };
 use dunlin_cluster::ObservedNode;
 use dunlin_cql::describe;
 use dunlin_gossip::key;
-use dunlin_ring::{Layout, Placement, moves_between};
+use dunlin_ring::{Layout, Placement, Watermarks, moves_between};
 use dunlin_types::schema::{ColumnDef, Replication};
 use dunlin_types::{HostId, TableDef, Token};
-use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
@@ -141,7 +141,7 @@ pub(super) fn ring(node: &Node) -> RingResponse {
 }
 
 /// Handles `describecluster`: cluster-wide settings, keyspaces and schema versions.
-pub(super) fn describe_cluster(node: &Node) -> Value {
+pub(super) fn describe_cluster(node: &Node) -> ClusterDescription {
     let view = node.view();
     let layout = view.read_layout();
     let mut schemas: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -149,89 +149,92 @@ pub(super) fn describe_cluster(node: &Node) -> Value {
         let digest = digest.map_or_else(|| "unknown".to_owned(), |d| hex(&d));
         schemas.entry(digest).or_default().push(view.name_of(host));
     }
-    let keyspaces: Map<String, Value> = view
-        .schema
-        .keyspaces()
-        .map(|k| (k.name.clone(), json!(describe::replication(&k.replication))))
-        .collect();
-    json!({
-        "name": node.config.cluster.name,
-        "cluster_id": layout.map(|l| l.cluster.to_string()),
-        "partitioner": node.config.cluster.partitioner.algorithm(),
-        "vnodes": layout.map_or(0, |l| l.vnodes.get()),
-        "members": layout.map_or(0, |l| l.members.len()),
-        "layout_version": view.newest_layout().map_or(0, |l| l.version),
-        "layouts_active": view.layouts.len(),
-        "schema_versions": schemas,
-        "keyspaces": keyspaces,
-    })
+    ClusterDescription {
+        name: node.config.cluster.name.clone(),
+        cluster_id: layout.map(|l| l.cluster.to_string()),
+        partitioner: node.config.cluster.partitioner.algorithm().to_owned(),
+        vnodes: layout.map_or(0, |l| l.vnodes.get()),
+        members: layout.map_or(0, |l| l.members.len()),
+        layout_version: view.newest_layout().map_or(0, |l| l.version),
+        layouts_active: view.layouts.len(),
+        schema_versions: schemas,
+        keyspaces: view
+            .schema
+            .keyspaces()
+            .map(|k| (k.name.clone(), describe::replication(&k.replication)))
+            .collect(),
+    }
 }
 
 /// Handles `gossipinfo`: the gossip state of every node.
-pub(super) fn gossip_info(node: &Node) -> Value {
-    let nodes: Vec<Value> = node
-        .membership.status().nodes()
-        .into_iter()
-        .map(|n| {
-            let values: Map<String, Value> = n.values.into_iter().map(|(k, v)| (k, json!(v))).collect();
-            json!({
-                "name": n.name, "host_id": n.host.to_string(), "up": n.up, "state": n.state, "generation": n.generation,
-                "heartbeat": n.heartbeat, "phi": n.phi, "values": values,
-            })
-        })
-        .collect();
-    json!({ "nodes": nodes })
+pub(super) fn gossip_info(node: &Node) -> GossipInfo {
+    let entry = |ObservedNode { name, host, up, state, generation, heartbeat, phi, values, .. }| {
+        let values = values.into_iter().collect();
+        GossipEntry {
+            name,
+            host_id: host.to_string(),
+            up,
+            state: state.to_owned(),
+            generation,
+            heartbeat,
+            phi,
+            values,
+        }
+    };
+    GossipInfo { nodes: node.membership.status().nodes().into_iter().map(entry).collect() }
 }
 
 /// Handles `nodetool layout`: the ring versions in effect, the requested topology changes, and each node's
 /// progress in them.
-pub(super) fn layout(node: &Node) -> Value {
-    let Some(chain) = node.membership.chain() else {
-        return json!({ "layouts": [], "staged": [], "watermarks": [] });
-    };
+pub(super) fn layout(node: &Node) -> LayoutResponse {
+    let Some(chain) = node.membership.chain() else { return LayoutResponse::default() };
     let view = node.view();
-    let describe = |layout: &Layout| {
-        let members: Vec<&str> = layout.members.iter().map(|m| m.name.as_str()).collect();
-        json!({ "version": layout.version, "digest": hex(&layout.digest()[..8]), "members": members.join(" ") })
-    };
-    let layouts: Vec<Value> = chain.write_layouts().iter().map(|l| describe(l)).collect();
-    let staged: Vec<Value> =
-        chain.pending_changes().map(|(host, c)| json!({ "node": view.name_of(host), "host_id": host.to_string(), "change": c.name() })).collect();
-    let altered: Vec<Value> = chain
-        .pending_keyspaces()
-        .map(|(name, to)| json!({ "keyspace": name, "replication": describe::replication(&to.replication) }))
-        .collect();
+    let layouts = chain.write_layouts().iter().map(|layout| LayoutEntry {
+        version: layout.version,
+        digest: hex(&layout.digest()[..8]),
+        members: layout.members.iter().map(|m| m.name.as_str()).collect::<Vec<_>>().join(" "),
+    });
+    let staged = chain.pending_changes().map(|(host, change)| StagedNodeChange {
+        node: view.name_of(host),
+        host_id: host.to_string(),
+        change: change.name().to_owned(),
+    });
+    let altered = chain.pending_keyspaces().map(|(name, to)| StagedReplication {
+        keyspace: name.to_owned(),
+        replication: describe::replication(&to.replication),
+    });
     let hosts: BTreeSet<HostId> =
         chain.write_layouts().iter().flat_map(|l| l.members.iter().map(|m| m.host)).collect();
-    let watermarks: Vec<Value> = hosts
-        .into_iter()
-        .map(|host| {
-            let marks = chain.watermarks(host);
-            let name = view.name_of(host);
-            json!({ "node": name, "ack": marks.ack, "sync": marks.sync, "sync_ack": marks.sync_ack, "commit": marks.commit })
-        })
-        .collect();
-    let moves: Vec<Value> =
-        moves(node, &chain).into_iter().map(|(to, vnodes)| json!({ "to": to, "vnodes": vnodes })).collect();
+    let watermarks = hosts.into_iter().map(|host| {
+        let Watermarks { ack, sync, sync_ack, commit, .. } = chain.watermarks(host);
+        NodeWatermarks { node: view.name_of(host), ack, sync, sync_ack, commit }
+    });
     let copying = node.membership.streamer().sync_progress().map(|p| {
         let transfer = p.transfer.unwrap_or_default();
-        let waiting: Vec<String> = transfer.waiting_for.iter().map(|h| view.name_of(*h)).collect();
-        json!({ "version": p.version, "ranges": transfer.ranges, "ranges_copied": transfer.ranges_copied,
-            "ranges_done": transfer.ranges_done, "records_received": transfer.outcome.records_received,
-            "bytes": transfer.outcome.bytes, "seconds": node.runtime.mono().since(p.started).as_secs_f64(),
-            "waiting_for": waiting })
+        LocalStreaming {
+            version: p.version,
+            ranges: transfer.ranges,
+            ranges_copied: transfer.ranges_copied,
+            ranges_done: transfer.ranges_done,
+            records_received: transfer.outcome.records_received,
+            bytes: transfer.outcome.bytes,
+            seconds: node.runtime.mono().since(p.started).as_secs_f64(),
+            waiting_for: transfer.waiting_for.iter().map(|host| view.name_of(*host)).collect(),
+        }
     });
-    json!({
-        "completed": chain.completed().version,
-        "reads_from": chain.read_layout(node.host()).version,
-        "in_transition": chain.in_transition(),
-        "layouts": layouts,
-        "staged": staged,
-        "altered": altered,
-        "watermarks": watermarks,
-        "moves": moves,
-        "copying": copying,
-    })
+    LayoutResponse {
+        layouts: layouts.collect(),
+        staged: staged.collect(),
+        watermarks: watermarks.collect(),
+        chain: Some(ChainProgress {
+            completed: chain.completed().version,
+            reads_from: chain.read_layout(node.host()).version,
+            in_transition: chain.in_transition(),
+            altered: altered.collect(),
+            moves: moves(node, &chain).into_iter().map(|(to, vnodes)| VnodeGain { to, vnodes }).collect(),
+            copying,
+        }),
+    }
 }
 
 /// Returns the number of vnodes that each node gains in the current topology change, summed over all
@@ -252,33 +255,32 @@ fn moves(node: &Node, chain: &dunlin_ring::LayoutChain) -> BTreeMap<String, usiz
     gains
 }
 
-/// Returns the table named by the `keyspace` and `table` parameters.
-pub(super) fn named_table(node: &Node, params: &Params) -> Result<TableDef, AdminError> {
-    let (keyspace, table) = (required_param(params, "keyspace")?, required_param(params, "table")?);
+/// Returns the definition of a table that a request names.
+pub(super) fn named_table(node: &Node, keyspace: &str, table: &str) -> Result<TableDef, AdminError> {
     let view = node.view();
     let found = view.schema.table(keyspace, table).cloned();
     found.ok_or_else(|| AdminError::BadRequest(format!("unknown table {keyspace}.{table}")))
 }
 
-/// Returns the table, key and token named by the `keyspace`, `table` and `key` parameters. `columns` selects
+/// Returns the table, key and token that a request names. `columns` selects
 /// the columns whose values the key may give.
 pub(super) fn named_key(
     node: &Node,
-    params: &Params,
+    params: &KeyParams,
     columns: fn(&TableDef) -> &[ColumnDef],
 ) -> Result<(TableDef, KeyArgument, Token), AdminError> {
-    let (def, text) = (named_table(node, params)?, required_param(params, "key")?);
+    let def = named_table(node, &params.keyspace, &params.table)?;
     let view = node.view();
     let layout = view
         .read_layout()
         .ok_or_else(|| AdminError::Conflict("this node is not part of a cluster yet".to_owned()))?;
-    let key = KeyArgument::parse(&def, columns(&def), text).map_err(AdminError::BadRequest)?;
+    let key = KeyArgument::parse(&def, columns(&def), &params.key).map_err(AdminError::BadRequest)?;
     let token = layout.token(&def, &key.key);
     Ok((def, key, token))
 }
 
 /// Handles `getsstables`: the local SSTables whose token range contains the key.
-pub(super) fn sstables_of(node: &Node, params: &Params) -> Result<SstablesResponse, AdminError> {
+pub(super) fn sstables_of(node: &Node, params: &KeyParams) -> Result<SstablesResponse, AdminError> {
     let (def, _, token) = named_key(node, params, TableDef::partition_key)?;
     let files = node
         .store
@@ -291,7 +293,7 @@ pub(super) fn sstables_of(node: &Node, params: &Params) -> Result<SstablesRespon
 }
 
 /// Handles `getendpoints`: the replicas of a key, in preference order.
-pub(super) fn endpoints(node: &Node, params: &Params) -> Result<EndpointsResponse, AdminError> {
+pub(super) fn endpoints(node: &Node, params: &KeyParams) -> Result<EndpointsResponse, AdminError> {
     let (def, _, token) = named_key(node, params, TableDef::partition_key)?;
     let view = node.view();
     let layout = view

@@ -1,21 +1,22 @@
-//! Maintenance operations on this node's data: compact, verify, scrub, cleanup and snapshots.
+//! Maintenance operations on this node's data: flush, drain, compact, verify, scrub, cleanup and snapshots.
 
 use super::tasks::{OperatorTasks, Sizes, TaskBody};
 use super::work;
-use crate::admin::{AdminError, Params};
+use crate::admin::AdminError;
 use crate::maintenance::cleanup::CleanupPlan;
 use crate::maintenance::{auto_snapshot, fold, snapshot_metadata};
 use crate::node::Node;
 use dunlin_admin::{
-    ClusterSnapshot, CorruptRegionInfo, NodeSnapshot, ScrubResult, ScrubbedTable, SnapshotList,
-    SnapshotMetadata, TaskStatus, VerifyResult,
+    CleanupResult, ClearSnapshotParams, ClusterSnapshot, CompactResult, CorruptRegionInfo, DrainResponse,
+    FlushResponse, NodeSnapshot, ScrubResult, ScrubbedTable, SnapshotList, SnapshotMetadata, SnapshotParams,
+    SnapshotSummary, SnapshotsCleared, TableScope, TaskStatus, VerifyResult, endpoint as api,
 };
 use dunlin_replication::replica::snapshot::snapshot_cluster;
 use dunlin_replication::replica::store::SnapshotRequest;
 use dunlin_storage::{Engine, EngineError, EngineSnapshot, FileCorruption, snapshot};
 use dunlin_store::table_of_directory;
-use dunlin_types::{TableId, TokenRange, TokenRanges};
-use serde_json::{Value, json};
+use dunlin_types::runtime::blocking;
+use dunlin_types::{Durability, HostId, TableId, TokenRange, TokenRanges};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
@@ -25,37 +26,30 @@ const CORRUPTION_MAX: usize = 1000;
 /// Table ids with their `KEYSPACE.TABLE` names.
 type NamedTables = Vec<(TableId, String)>;
 
-/// Builds the job for a maintenance operation, or returns the reason it cannot run now.
-type Prepare = fn(&Arc<Node>, NamedTables) -> Result<TaskBody, AdminError>;
-
-/// Returns the tables selected by the request parameters.
-fn tables(node: &Node, params: &Params) -> Result<NamedTables, AdminError> {
-    let tables = work::tables(node, params)?;
+/// Returns the tables in a scope.
+fn tables(node: &Node, scope: &TableScope) -> Result<NamedTables, AdminError> {
+    let tables = work::tables(node, scope)?;
     let view = node.view();
     Ok(tables.into_iter().map(|id| (id, view.name_of_table(id))).collect())
 }
 
-/// Starts a `compact`, `verify` or `scrub` task; returns `None` for any other endpoint.
-pub(super) async fn start(
-    node: &Arc<Node>,
-    tasks: &Arc<OperatorTasks>,
-    endpoint: &str,
-    params: &Params,
-) -> Option<Result<TaskStatus, AdminError>> {
-    let (endpoint, work): (&'static str, Prepare) = match endpoint {
-        "compact" => ("compact", compact),
-        "verify" => ("verify", verify),
-        "scrub" => ("scrub", scrub),
-        _ => return None,
-    };
-    let start = async {
-        let tables = tables(node, params)?;
-        let sizes = sizes(node, &tables).await?;
-        let folded = if endpoint == "compact" { with_elements(node, &tables) } else { Vec::new() };
-        let fold = Box::pin(fold::fold_tables(node.coordinator().clone(), folded));
-        tasks.start_after(fold, node, endpoint, sizes, work(node, tables)?)
-    };
-    Some(start.await)
+/// Handles `flush`: writes the memtables of the selected tables to SSTables.
+pub(super) async fn flush(node: &Node, scope: &TableScope) -> Result<FlushResponse, AdminError> {
+    let tables = work::tables(node, scope)?;
+    for &table in &tables {
+        node.store.run(Box::new(move |engine| engine.flush(Some(table)))).await.map_err(work::failed)?;
+    }
+    Ok(FlushResponse { tables_flushed: tables.len() })
+}
+
+/// Handles `drain`: stops serving clients and flushes hints and memtables to disk. The node remains a replica
+/// until it is stopped.
+pub(super) async fn drain(node: &Node) -> Result<DrainResponse, AdminError> {
+    node.drain();
+    let hints = node.hints.clone();
+    blocking(&*node.runtime, move || hints.flush(Durability::Synced)).await;
+    node.flush().await.map_err(work::failed)?;
+    Ok(DrainResponse { drained: true })
 }
 
 async fn sizes(node: &Arc<Node>, tables: &NamedTables) -> Result<Sizes, AdminError> {
@@ -75,20 +69,36 @@ fn with_elements(node: &Node, tables: &NamedTables) -> Vec<TableId> {
     .collect()
 }
 
-fn compact(node: &Arc<Node>, tables: NamedTables) -> Result<TaskBody, AdminError> {
+/// Handles `compact`, which first folds the deleted elements of collections.
+pub(super) async fn compact(
+    node: &Arc<Node>,
+    tasks: &Arc<OperatorTasks>,
+    scope: &TableScope,
+) -> Result<TaskStatus, AdminError> {
+    let tables = tables(node, scope)?;
+    let sizes = sizes(node, &tables).await?;
     let folded = with_elements(node, &tables);
-    Ok(Box::new(move |engine, report| {
+    let fold = Box::pin(fold::fold_tables(node.coordinator().clone(), folded.clone()));
+    let work: TaskBody<_> = Box::new(move |engine, report| {
         // The rows that were just folded are in the memtables.
         folded.into_iter().try_for_each(|table| engine.flush(Some(table)))?;
         for (table, name) in &tables {
             engine.compact_with_progress(Some(*table), &mut |step| report(name, step))?;
         }
-        Ok(json!({ "tables_compacted": tables.len() }))
-    }))
+        Ok(CompactResult { tables_compacted: tables.len() })
+    });
+    tasks.start_after(fold, node, api::Compact, sizes, work)
 }
 
-fn verify(_: &Arc<Node>, tables: NamedTables) -> Result<TaskBody, AdminError> {
-    Ok(Box::new(move |engine, report| {
+/// Handles `verify`.
+pub(super) async fn verify(
+    node: &Arc<Node>,
+    tasks: &Arc<OperatorTasks>,
+    scope: &TableScope,
+) -> Result<TaskStatus, AdminError> {
+    let tables = tables(node, scope)?;
+    let sizes = sizes(node, &tables).await?;
+    let work: TaskBody<_> = Box::new(move |engine, report| {
         let mut corruption = Vec::new();
         for (table, name) in &tables {
             let found = engine.verify(*table, &mut |step| report(name, step))?;
@@ -96,8 +106,9 @@ fn verify(_: &Arc<Node>, tables: NamedTables) -> Result<TaskBody, AdminError> {
         }
         let corrupt_locations = corruption.len();
         corruption.truncate(CORRUPTION_MAX);
-        Ok(json!(VerifyResult { tables_verified: tables.len(), corrupt_locations, corruption }))
-    }))
+        Ok(VerifyResult { tables_verified: tables.len(), corrupt_locations, corruption })
+    });
+    tasks.start(node, api::Verify, sizes, work)
 }
 
 fn corrupt_region(table: &str, corruption: FileCorruption) -> CorruptRegionInfo {
@@ -111,11 +122,21 @@ fn corrupt_region(table: &str, corruption: FileCorruption) -> CorruptRegionInfo 
     }
 }
 
-/// Builds the scrub job. Corrupt ranges are recorded as lost (to be refetched from other replicas) before any
+/// Handles `scrub`. Corrupt ranges are recorded as lost (to be refetched from other replicas) before any
 /// data is dropped, so that a crash in between cannot make the table look complete.
-fn scrub(node: &Arc<Node>, tables: NamedTables) -> Result<TaskBody, AdminError> {
+pub(super) async fn scrub(
+    node: &Arc<Node>,
+    tasks: &Arc<OperatorTasks>,
+    scope: &TableScope,
+) -> Result<TaskStatus, AdminError> {
+    let tables = tables(node, scope)?;
+    let sizes = sizes(node, &tables).await?;
+    tasks.start(node, api::Scrub, sizes, scrub_job(node, tables))
+}
+
+fn scrub_job(node: &Arc<Node>, tables: NamedTables) -> TaskBody<ScrubResult> {
     let (lost, node) = (node.lost.clone(), Arc::downgrade(node));
-    Ok(Box::new(move |engine, report| {
+    Box::new(move |engine, report| {
         let mut done = Vec::new();
         for (table, name) in &tables {
             let corruption = engine.verify(*table, &mut |step| report(name, step))?;
@@ -142,8 +163,8 @@ fn scrub(node: &Arc<Node>, tables: NamedTables) -> Result<TaskBody, AdminError> 
                 set_aside: scrubbed.quarantined,
             });
         }
-        Ok(json!(ScrubResult { tables_checked: tables.len(), scrubbed: done }))
-    }))
+        Ok(ScrubResult { tables_checked: tables.len(), scrubbed: done })
+    })
 }
 
 fn mark_lost(node: &Weak<Node>, table: TableId, name: &str, ranges: &TokenRanges) -> Result<(), EngineError> {
@@ -160,9 +181,9 @@ fn not_recorded(table: &str, reason: String) -> EngineError {
 pub(super) async fn cleanup(
     node: &Arc<Node>,
     tasks: &Arc<OperatorTasks>,
-    params: &Params,
+    scope: &TableScope,
 ) -> Result<TaskStatus, AdminError> {
-    let tables = tables(node, params)?;
+    let tables = tables(node, scope)?;
     if node.membership.chain().is_none_or(|chain| chain.in_transition()) {
         let message =
             "a topology change is in progress: run cleanup when `nodetool layout` shows in_transition false";
@@ -182,7 +203,7 @@ pub(super) async fn cleanup(
         removals.extend(removal.map(|removal| (*table, name.clone(), removal)));
     }
     let (sizes, weak) = (sizes(node, &tables).await?, Arc::downgrade(node));
-    let work: TaskBody = Box::new(move |engine, report| {
+    let work: TaskBody<_> = Box::new(move |engine, report| {
         let mut cleaned = 0;
         for (table, name, removal) in &removals {
             // Evaluated when the engine needs it, because the layout may have changed while the task was
@@ -194,23 +215,42 @@ pub(super) async fn cleanup(
                 node.repairer.invalidate(*table, &[TokenRange::ALL]);
             }
         }
-        let mut result = json!({ "tables_cleaned": cleaned });
         let unconfirmed: usize = removals.iter().map(|(_, _, removal)| removal.unconfirmed).sum();
-        if unconfirmed > 0 {
-            result["ranges_kept_unconfirmed"] = json!(unconfirmed);
-        }
-        Ok(result)
+        Ok(CleanupResult {
+            tables_cleaned: cleaned,
+            ranges_kept_unconfirmed: (unconfirmed > 0).then_some(unconfirmed),
+        })
     });
-    tasks.start(node, "cleanup", sizes, work)
+    tasks.start(node, api::Cleanup, sizes, work)
 }
 
-/// Handles `snapshot`: snapshots all tables on this node or, with `cluster=true`, on every member.
-pub(super) async fn take_snapshot(node: &Arc<Node>, params: &Params) -> Result<Value, AdminError> {
+/// Handles `snapshot` for this node.
+pub(super) async fn snapshot_node(
+    node: &Arc<Node>,
+    params: SnapshotParams,
+) -> Result<SnapshotSummary, AdminError> {
+    let ClusterSnapshot { name, nodes } = take_snapshot(node, params, |host| host == node.host()).await?;
+    if let Some(error) = nodes.into_iter().find_map(|node| node.error) {
+        return Err(AdminError::Failed(error));
+    }
+    let all = work::off_worker(node, |node| snapshots(node)).await?;
+    let found = all.iter().find(|snapshot| snapshot.name == name).map(|snapshot| summarize(node, snapshot));
+    found.ok_or_else(|| AdminError::Failed(format!("snapshot {name} was deleted right after it was taken")))
+}
+
+/// Handles `snapshot` for every member.
+pub(super) async fn snapshot_all(node: &Node, params: SnapshotParams) -> Result<ClusterSnapshot, AdminError> {
+    take_snapshot(node, params, |_| true).await
+}
+
+/// Snapshots all tables on the selected members.
+async fn take_snapshot(
+    node: &Node,
+    params: SnapshotParams,
+    is_selected: impl Fn(HostId) -> bool,
+) -> Result<ClusterSnapshot, AdminError> {
     let now = node.runtime.wall();
-    let name = match params.get("name") {
-        Some(name) => name.clone(),
-        None => (now.0 / 1_000_000).to_string(),
-    };
+    let name = params.name.unwrap_or_else(|| (now.0 / 1_000_000).to_string());
     if name.starts_with(auto_snapshot::PREFIX) {
         let message = format!(
             "snapshot names starting with {:?} are reserved for the automatic snapshots of DROP and \
@@ -219,7 +259,6 @@ pub(super) async fn take_snapshot(node: &Arc<Node>, params: &Params) -> Result<V
         );
         return Err(AdminError::BadRequest(message));
     }
-    let everywhere = work::is_flag_set(params, "cluster");
     let request = |origin: &SnapshotMetadata| -> Result<SnapshotRequest, AdminError> {
         let about = serde_json::to_vec_pretty(origin).map_err(|e| AdminError::Failed(e.to_string()))?;
         Ok(SnapshotRequest { name: name.clone(), created: now, metadata: about.into() })
@@ -227,27 +266,17 @@ pub(super) async fn take_snapshot(node: &Arc<Node>, params: &Params) -> Result<V
     let mut requests = Vec::new();
     for (host, origin) in snapshot_metadata::metadata_by_member(&node.view(), &node.config)
         .into_iter()
-        .filter(|(host, _)| everywhere || *host == node.host())
+        .filter(|(host, _)| is_selected(*host))
     {
         requests.push((host, request(&origin)?));
     }
     let done = snapshot_cluster(node.coordinator().core(), requests).await;
-    if everywhere {
-        let view = node.view();
-        let node_result = |(host, done): (_, Result<(), String>)| NodeSnapshot {
-            node: view.name_of(host),
-            error: done.err(),
-        };
-        let mut nodes: Vec<NodeSnapshot> = done.into_iter().map(node_result).collect();
-        nodes.sort_unstable_by(|a, b| a.node.cmp(&b.node));
-        return Ok(json!(ClusterSnapshot { name, nodes }));
-    }
-    done.into_iter().try_for_each(|(_, done)| done).map_err(AdminError::Failed)?;
-    let all = work::off_worker(node, |node| snapshots(node)).await?;
-    let found = all.iter().find(|snapshot| snapshot.name == name);
-    found
-        .map(|snapshot| json!(summarize(node, snapshot)))
-        .ok_or_else(|| AdminError::Failed(format!("snapshot {name} was deleted right after it was taken")))
+    let view = node.view();
+    let results =
+        done.into_iter().map(|(host, done)| NodeSnapshot { node: view.name_of(host), error: done.err() });
+    let mut nodes: Vec<NodeSnapshot> = results.collect();
+    nodes.sort_unstable_by(|a, b| a.node.cmp(&b.node));
+    Ok(ClusterSnapshot { name, nodes })
 }
 
 /// Handles `listsnapshots`: lists the snapshots on this node.
@@ -262,7 +291,7 @@ fn snapshots(node: &Node) -> Result<Vec<EngineSnapshot>, AdminError> {
     node.store.engine().snapshots().map_err(|e| AdminError::Failed(e.to_string()))
 }
 
-fn summarize(node: &Node, snapshot: &EngineSnapshot) -> dunlin_admin::SnapshotSummary {
+fn summarize(node: &Node, snapshot: &EngineSnapshot) -> SnapshotSummary {
     let view = node.view();
     let tables = snapshot
         .tables
@@ -274,7 +303,7 @@ fn summarize(node: &Node, snapshot: &EngineSnapshot) -> dunlin_admin::SnapshotSu
             }
         })
         .collect();
-    dunlin_admin::SnapshotSummary {
+    SnapshotSummary {
         name: snapshot.name.clone(),
         age_s: node.runtime.wall().0.saturating_sub(snapshot.created.0) / 1_000_000,
         files: snapshot.tables.iter().map(|t| t.sstables.len()).sum(),
@@ -283,11 +312,13 @@ fn summarize(node: &Node, snapshot: &EngineSnapshot) -> dunlin_admin::SnapshotSu
     }
 }
 
-/// Handles `clearsnapshot`: deletes the snapshot `name=`, or all snapshots with `all=true`.
-pub(super) async fn clear_snapshot(node: &Arc<Node>, params: &Params) -> Result<Value, AdminError> {
-    let all = params.get("all").is_some_and(|all| all == "true");
-    let names: Vec<String> = match (params.get("name"), all) {
-        (Some(name), false) => vec![name.clone()],
+/// Handles `clearsnapshot`.
+pub(super) async fn clear_snapshot(
+    node: &Arc<Node>,
+    params: ClearSnapshotParams,
+) -> Result<SnapshotsCleared, AdminError> {
+    let names: Vec<String> = match (params.name, params.all) {
+        (Some(name), false) => vec![name],
         (None, true) => {
             let all = work::off_worker(node, |node| snapshots(node)).await?;
             all.into_iter().map(|s| s.name).collect()
@@ -303,5 +334,5 @@ pub(super) async fn clear_snapshot(node: &Arc<Node>, params: &Params) -> Result<
     node.store.run_long(Box::new(job)).await.map_err(|error| {
         AdminError::Failed(format!("{}; `nodetool listsnapshots` lists the snapshots", work::reason(error)))
     })?;
-    Ok(json!({ "snapshots_cleared": cleared }))
+    Ok(SnapshotsCleared { snapshots_cleared: cleared })
 }

@@ -2,14 +2,15 @@
 //! progress and outcome can be queried by id.
 
 use super::work;
-use crate::admin::{AdminError, Params};
+use crate::admin::AdminError;
 use crate::node::Node;
 use dunlin_admin::TaskStatus;
+use dunlin_admin::endpoint::TaskEndpoint;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError, EngineProgress};
 use dunlin_types::runtime::{BoxFuture, timeout};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -27,10 +28,8 @@ const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// shutting down.
 pub(super) type ProgressCallback<'a> = &'a mut dyn FnMut(&str, EngineProgress) -> ControlFlow<()>;
 
-/// The work of an operator task (such as compact, scrub or restore), run on the store's thread. Its result is
-/// the JSON that `nodetool` prints.
-pub(super) type TaskBody =
-    Box<dyn FnOnce(&Engine, ProgressCallback<'_>) -> Result<Value, EngineError> + Send>;
+/// The work of an operator task (such as compact, scrub or restore), run on the store's thread.
+pub(super) type TaskBody<T> = Box<dyn FnOnce(&Engine, ProgressCallback<'_>) -> Result<T, EngineError> + Send>;
 
 /// Operator tasks of this node, by id.
 #[derive(Default)]
@@ -58,26 +57,26 @@ pub(super) fn eta_s(elapsed: Duration, share: f64) -> Option<u64> {
 impl OperatorTasks {
     /// Queues a task behind those already running and returns its initial status. Fails if too many are
     /// queued.
-    pub(super) fn start(
+    pub(super) fn start<E: TaskEndpoint>(
         self: &Arc<Self>,
         node: &Arc<Node>,
-        operation: &'static str,
+        endpoint: E,
         sizes: Sizes,
-        work: TaskBody,
+        work: TaskBody<E::Result>,
     ) -> Result<TaskStatus, AdminError> {
-        self.start_after(Box::pin(async {}), node, operation, sizes, work)
+        self.start_after(Box::pin(async {}), node, endpoint, sizes, work)
     }
 
     /// Like [`OperatorTasks::start`], but runs `preparation` on the worker before the task is queued.
-    pub(super) fn start_after(
+    pub(super) fn start_after<E: TaskEndpoint>(
         self: &Arc<Self>,
         mut preparation: BoxFuture<'static, ()>,
         node: &Arc<Node>,
-        operation: &'static str,
+        _: E,
         sizes: Sizes,
-        work: TaskBody,
+        work: TaskBody<E::Result>,
     ) -> Result<TaskStatus, AdminError> {
-        let first = self.add(operation)?;
+        let first = self.add(E::PATH)?;
         let id = first.id;
         let (tasks, store) = (Arc::clone(self), Arc::downgrade(&node.store));
         let runtime = node.runtime.clone();
@@ -100,7 +99,7 @@ impl OperatorTasks {
                 }
             };
             let result = work(engine, &mut report)?;
-            tasks.with(id, |state| (state.result, state.share) = (result, 1.0));
+            tasks.with(id, |state| (state.result, state.share) = (json!(result), 1.0));
             Ok(())
         });
         let (tasks, store, runtime) = (Arc::clone(self), Arc::downgrade(&node.store), node.runtime.clone());
@@ -169,13 +168,9 @@ impl OperatorTasks {
         self.states.lock().values().filter(|task| task.running).cloned().collect()
     }
 
-    /// Handles `task`: returns the task given by `id=`, or all tasks.
-    pub(super) fn show(&self, params: &Params) -> Result<Value, AdminError> {
-        let Some(id) = params.get("id") else {
-            return Ok(json!({ "tasks": self.all() }));
-        };
-        let id: u64 = id.parse().map_err(|_| AdminError::BadRequest(format!("id={id} is not a number")))?;
-        self.with(id, |state| json!(state)).ok_or_else(|| {
+    /// Handles `task`.
+    pub(super) fn show(&self, id: u64) -> Result<TaskStatus, AdminError> {
+        self.with(id, |state| state.clone()).ok_or_else(|| {
             AdminError::BadRequest(format!(
                 "no task with id {id}: the node was restarted, or the task finished too long ago"
             ))

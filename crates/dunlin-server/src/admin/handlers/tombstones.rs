@@ -2,12 +2,12 @@
 //! repair metrics.
 
 use super::work;
-use crate::admin::{AdminError, Params};
+use crate::admin::AdminError;
 use crate::node::Node;
 use crate::observability::metrics::MetricSample;
+use dunlin_admin::{TableScope, TableTombstones, TombstoneReport};
 use dunlin_replication::view::{OwnedVnode, TableView, View};
 use dunlin_types::{HostId, Micros};
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -62,9 +62,9 @@ fn age_s(now: Micros, at: Micros) -> u64 {
 
 /// Handles `tombstones`: per table, the tombstone count, the age of the oldest, and the reasons it is still
 /// kept.
-pub(super) fn tombstones(node: &Node, params: &Params) -> Result<Value, AdminError> {
+pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneReport, AdminError> {
     let (view, now) = (node.view(), node.runtime.wall());
-    let wanted = work::tables(node, params)?;
+    let wanted = work::tables(node, scope)?;
     let stats = node.store.engine().stats();
     let margin_s = node.config.repair.purge_margin_s;
     let mut tables = Vec::new();
@@ -108,18 +108,22 @@ pub(super) fn tombstones(node: &Node, params: &Params) -> Result<Value, AdminErr
             kept_by.push("repair.interval_s is 0: repair runs only through `nodetool repair`".to_owned());
         }
         let repaired_s = state.repaired_at.filter(|at| *at < Micros(u64::MAX)).map(|at| age_s(now, at));
-        tables.push(json!({
-            "table": format!("{}.{}", def.keyspace, def.name),
-            "tombstones": found.map_or(0, |t| t.tombstones), "tombstones_or_expiring": found.map_or(0, |t| t.dead_or_expiring),
-            "oldest_s": oldest.map(|at| age_s(now, at)), "gc_grace_s": def.gc_grace_s, "margin_s": margin_s,
-            "vnodes": state.vnodes, "repaired_s_ago": repaired_s,
-            "purgeable_if_older_s": (state.allowed > Micros(0) && state.allowed < Micros(u64::MAX)).then(|| age_s(now, state.allowed)),
-            "kept_by": kept_by,
-        }));
+        let has_horizon = state.allowed > Micros(0) && state.allowed < Micros(u64::MAX);
+        tables.push(TableTombstones {
+            table: format!("{}.{}", def.keyspace, def.name),
+            tombstones: found.map_or(0, |t| t.tombstones),
+            tombstones_or_expiring: found.map_or(0, |t| t.dead_or_expiring),
+            oldest_s: oldest.map(|at| age_s(now, at)),
+            gc_grace_s: def.gc_grace_s,
+            margin_s,
+            vnodes: state.vnodes,
+            repaired_s_ago: repaired_s,
+            purgeable_if_older_s: has_horizon.then(|| age_s(now, state.allowed)),
+            kept_by,
+        });
     }
-    Ok(
-        json!({ "tables": tables, "note": "counts are summed over SSTables: a key counts once for each SSTable that contains it" }),
-    )
+    let note = "counts are summed over SSTables: a key counts once for each SSTable that contains it";
+    Ok(TombstoneReport { tables, note: note.to_owned() })
 }
 
 /// Returns the repair gauges: divergence from peers, repair age and Merkle tree size.

@@ -1,18 +1,18 @@
 //! Topology operations: join, replace, decommission, remove and abort. Each is recorded immediately and then
 //! carried out in the background.
 
-use super::plan;
-use super::work;
-use crate::admin::{AdminError, Params};
+use super::{plan, work};
+use crate::admin::AdminError;
 use crate::node::Node;
-use dunlin_admin::StagedResponse;
+use dunlin_admin::params::required;
+use dunlin_admin::{ChangeParams, StagedResponse};
 use dunlin_cluster::{OperateError, accept_flag};
 use dunlin_ring::{StageError, StagedChange};
 use dunlin_types::HostId;
 
 /// Handles `join`: makes this node request membership, even if an earlier request was aborted.
 /// `accept_data_loss=` lists the keyspaces for which the join may proceed although it would lose data.
-pub(super) async fn join(node: &Node, params: &Params) -> Result<StagedResponse, AdminError> {
+pub(super) async fn join(node: &Node, params: &ChangeParams) -> Result<StagedResponse, AdminError> {
     node.membership.topology().retry_join().map_err(|why| AdminError::Conflict(why.to_owned()))?;
     let done = match accepted(params).as_slice() {
         [] => Ok(()),
@@ -23,17 +23,17 @@ pub(super) async fn join(node: &Node, params: &Params) -> Result<StagedResponse,
 
 /// Handles `replace`: makes this new node request the position of the dead node `host=`, which has the same
 /// name.
-pub(super) async fn replace(node: &Node, params: &Params) -> Result<StagedResponse, AdminError> {
+pub(super) async fn replace(node: &Node, params: &ChangeParams) -> Result<StagedResponse, AdminError> {
     node.membership
         .topology()
-        .replace_same_name(work::required_param(params, "host")?)
+        .replace_same_name(required(params.host.as_deref(), "host")?)
         .map_err(AdminError::Conflict)?;
     join(node, params).await
 }
 
 /// Handles `decommission`: makes this node leave the cluster. Requires `force=true` if a keyspace would be
 /// left with fewer nodes than replicas.
-pub(super) async fn decommission(node: &Node, params: &Params) -> Result<StagedResponse, AdminError> {
+pub(super) async fn decommission(node: &Node, params: &ChangeParams) -> Result<StagedResponse, AdminError> {
     let host = node.host();
     check_enough_nodes_remain(node, host, StagedChange::Leave, params)?;
     let name = node.config.node.name.clone();
@@ -41,8 +41,8 @@ pub(super) async fn decommission(node: &Node, params: &Params) -> Result<StagedR
 }
 
 /// Handles `removenode`: removes the dead node `host=`. Requires `force=true` if too few nodes would remain.
-pub(super) async fn remove(node: &Node, params: &Params) -> Result<StagedResponse, AdminError> {
-    let host = work::host(node, params)?;
+pub(super) async fn remove(node: &Node, params: &ChangeParams) -> Result<StagedResponse, AdminError> {
+    let host = work::host(node, required(params.host.as_deref(), "host")?)?;
     let name = name_of(node, host);
     // Checked first, because the next error advises `force`, which does not remove a live node.
     if node.membership.status().nodes().iter().any(|seen| seen.host == host && seen.up) {
@@ -51,30 +51,27 @@ pub(super) async fn remove(node: &Node, params: &Params) -> Result<StagedRespons
     check_enough_nodes_remain(node, host, StagedChange::ForceRemove, params)?;
     // `force` may only mean that fewer replicas are accepted, which is no promise that the node will never
     // return.
-    let vouched = work::is_flag_set(params, "force") && plan::leaves_no_majority(node, host)?;
+    let vouched = params.force && plan::leaves_no_majority(node, host)?;
     staged(name, Some(host), node.membership.topology().remove(host, vouched, &accepted(params)).await)
 }
 
 /// Returns the keyspaces in the comma-separated parameter `accept_data_loss=`.
-fn accepted(params: &Params) -> Vec<String> {
-    let names = params.get("accept_data_loss").into_iter().flat_map(|list| list.split(','));
+fn accepted(params: &ChangeParams) -> Vec<String> {
+    let names = params.accept_data_loss.iter().flat_map(|list| list.split(','));
     names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
 /// Handles `abort`: cancels the pending topology or replication change of the node or keyspace named by
 /// `host=`.
-pub(super) async fn abort(node: &Node, params: &Params) -> Result<StagedResponse, AdminError> {
-    let keyspace = params.get("host").filter(|name| {
-        let chain = node.membership.chain();
-        let altered =
-            chain.iter().flat_map(|chain| chain.pending_keyspaces()).any(|(altered, _)| altered == *name);
-        (altered || node.view().schema.keyspace(name).is_some())
-            && node.membership.status().host_of(name).is_err()
-    });
-    if let Some(keyspace) = keyspace {
-        return staged(keyspace.clone(), None, node.membership.topology().abort_replication(keyspace).await);
+pub(super) async fn abort(node: &Node, params: &ChangeParams) -> Result<StagedResponse, AdminError> {
+    let name = required(params.host.as_deref(), "host")?;
+    let chain = node.membership.chain();
+    let is_altered =
+        chain.iter().flat_map(|chain| chain.pending_keyspaces()).any(|(altered, _)| altered == name);
+    if (is_altered || node.view().schema.keyspace(name).is_some()) && work::host(node, name).is_err() {
+        return staged(name.to_owned(), None, node.membership.topology().abort_replication(name).await);
     }
-    let host = work::host(node, params)?;
+    let host = work::host(node, name)?;
     staged(name_of(node, host), Some(host), node.membership.topology().abort_change(host).await)
 }
 
@@ -110,9 +107,9 @@ fn check_enough_nodes_remain(
     node: &Node,
     host: HostId,
     change: StagedChange,
-    params: &Params,
+    params: &ChangeParams,
 ) -> Result<(), AdminError> {
-    if work::is_flag_set(params, "force") {
+    if params.force {
         return Ok(());
     }
     let short = plan::replica_shortfall(node, host, change, &accepted(params))?;

@@ -3,12 +3,12 @@
 
 use super::status::named_table;
 use super::{watch, work};
-use crate::admin::{AdminError, Params};
+use crate::admin::AdminError;
 use crate::node::Node;
 use crate::observability::keys::partition_text;
 use dunlin_admin::{
     ClientGroup, ClientStatsResponse, PartitionCount, Percentiles, ProxyHistograms, TableHistograms,
-    TopPartitions,
+    TableParams, TableScope, TopParams, TopPartitions,
 };
 use dunlin_replication::load::hot_keys::{Frequency, KeyAccess, RequestSampler, SampledKey};
 use dunlin_replication::load::latencies::LatencyBuckets;
@@ -54,9 +54,8 @@ pub(super) fn clients(node: &Node) -> ClientStatsResponse {
     }
 }
 
-/// Handles `toppartitions`: the `top=` keys most often read and written recently on this node, in the tables
-/// selected by `keyspace=` and `table=`.
-pub(super) fn top_partitions(node: &Node, params: &Params) -> Result<TopPartitions, AdminError> {
+/// Handles `toppartitions`: the keys most often read and written recently on this node.
+pub(super) fn top_partitions(node: &Node, params: &TopParams) -> Result<TopPartitions, AdminError> {
     let (reads, over_s) = most_frequent(node, params, KeyAccess::Read)?;
     let (writes, _) = most_frequent(node, params, KeyAccess::Write)?;
     Ok(TopPartitions { over_s, reads, writes })
@@ -65,14 +64,11 @@ pub(super) fn top_partitions(node: &Node, params: &Params) -> Result<TopPartitio
 /// Returns the partitions with the most requests of one kind, and the sampled period in seconds.
 pub(super) fn most_frequent(
     node: &Node,
-    params: &Params,
+    params: &TopParams,
     access: KeyAccess,
 ) -> Result<(Vec<PartitionCount>, u64), AdminError> {
-    let tables = work::tables(node, params)?;
-    let top = match params.get("top") {
-        None => TOP,
-        Some(top) => top.parse().map_err(|_| AdminError::BadRequest(format!("top={top} is not a number")))?,
-    };
+    let scope = TableScope { keyspace: params.keyspace.clone(), table: params.table.clone() };
+    let tables = work::tables(node, &scope)?;
     let view = node.view();
     let partition = |((table, key), found): (SampledKey, Frequency)| {
         let def = view.schema.table_by_id(table)?;
@@ -86,7 +82,10 @@ pub(super) fn most_frequent(
     };
     let (keys, over) = RequestSampler::keys(&samplers(node), access, node.runtime.mono());
     let wanted = keys.into_iter().filter(|((table, _), _)| tables.contains(table));
-    Ok((wanted.filter_map(partition).take(top).collect(), over.min(node.uptime()).as_secs()))
+    Ok((
+        wanted.filter_map(partition).take(params.top.unwrap_or(TOP)).collect(),
+        over.min(node.uptime()).as_secs(),
+    ))
 }
 
 /// Returns the request sampler of each worker.
@@ -126,9 +125,9 @@ fn percentiles(latencies: &LatencyBuckets) -> Percentiles {
 /// this node.
 pub(super) async fn table_histograms(
     node: &Arc<Node>,
-    params: &Params,
+    params: &TableParams,
 ) -> Result<TableHistograms, AdminError> {
-    let def = named_table(node, params)?;
+    let def = named_table(node, &params.keyspace, &params.table)?;
     let table = def.id;
     let sample = work::off_worker(node, move |node| {
         RowSample::of(node.store.engine(), table).map_err(|e| AdminError::Failed(e.to_string()))

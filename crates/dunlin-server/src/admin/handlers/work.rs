@@ -1,24 +1,54 @@
-//! Short operations (`flush`, `drain`, `reloadcerts`) and helpers for parsing admin request parameters.
+//! The error of the admin API, and what all handlers need: naming tables and nodes, and leaving the worker.
 
-use crate::admin::{AdminError, Params};
 use crate::node::Node;
+use dunlin_admin::TableScope;
+use dunlin_admin::params::ParamError;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_types::runtime::blocking;
-use dunlin_types::{Durability, HostId, TableId};
-use serde_json::{Value, json};
+use dunlin_types::{HostId, TableId};
 use std::sync::Arc;
 
-/// Returns `keyspace=` and `table=`. The first alone may have the form `KEYSPACE.TABLE`.
-pub(super) fn keyspace_and_table(params: &Params) -> (Option<&str>, Option<&str>) {
-    let [keyspace, table] = ["keyspace", "table"].map(|name| params.get(name).map(String::as_str));
+/// Error returned by an admin endpoint; each variant maps to an HTTP status.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AdminError {
+    /// Invalid request (400); the message says what is expected.
+    #[error("{0}")]
+    BadRequest(String),
+    /// Unknown endpoint (404).
+    #[error("no such endpoint: {0}")]
+    UnknownEndpoint(String),
+    /// The request cannot run now (409): the node is starting or draining, or something else blocks it.
+    #[error("{0}")]
+    Conflict(String),
+    /// The operation was attempted and failed (500).
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl AdminError {
+    /// Returns the error for work that was not done because the process is exiting.
+    pub(crate) fn stopping() -> AdminError {
+        AdminError::Conflict("the node is shutting down".to_owned())
+    }
+}
+
+impl From<ParamError> for AdminError {
+    fn from(error: ParamError) -> AdminError {
+        AdminError::BadRequest(error.to_string())
+    }
+}
+
+/// Returns the keyspace and the table of a scope, whose keyspace alone may have the form `KEYSPACE.TABLE`.
+pub(super) fn keyspace_and_table(scope: &TableScope) -> (Option<&str>, Option<&str>) {
+    let [keyspace, table] = [&scope.keyspace, &scope.table].map(Option::as_deref);
     let qualified = keyspace.filter(|_| table.is_none()).and_then(|name| name.split_once('.'));
     if qualified.is_some() { qualified.unzip() } else { (keyspace, table) }
 }
 
-/// Returns the tables selected by `keyspace=` and `table=`, with their Paxos tables; all tables if both are absent.
-pub(super) fn tables(node: &Node, params: &Params) -> Result<Vec<TableId>, AdminError> {
+/// Returns the tables in a scope, with their Paxos tables.
+pub(super) fn tables(node: &Node, scope: &TableScope) -> Result<Vec<TableId>, AdminError> {
     let view = node.view();
-    let (keyspace, table) = keyspace_and_table(params);
+    let (keyspace, table) = keyspace_and_table(scope);
     let fits = |given: Option<&str>, name: &str| given.is_none_or(|g| g == name);
     let found: Vec<TableId> = view
         .schema
@@ -31,11 +61,6 @@ pub(super) fn tables(node: &Node, params: &Params) -> Result<Vec<TableId>, Admin
         return Err(AdminError::BadRequest(format!("unknown table {name}")));
     }
     Ok(found)
-}
-
-/// Returns whether a boolean parameter is set to `true`.
-pub(super) fn is_flag_set(params: &Params, name: &str) -> bool {
-    params.get(name).is_some_and(|value| value == "true")
 }
 
 pub(super) fn failed(error: StoreError) -> AdminError {
@@ -60,50 +85,7 @@ pub(super) async fn off_worker<T: Send + 'static>(
     blocking(&*node.runtime, move || work(&owned)).await.unwrap_or_else(|| Err(AdminError::stopping()))
 }
 
-/// Handles `flush`: writes the memtables of the selected tables to SSTables.
-pub(super) async fn flush(node: &Node, params: &Params) -> Result<Value, AdminError> {
-    let tables = tables(node, params)?;
-    for table in &tables {
-        let table = *table;
-        node.store.run(Box::new(move |engine| engine.flush(Some(table)))).await.map_err(failed)?;
-    }
-    Ok(json!({ "tables_flushed": tables.len() }))
-}
-
-/// Handles `drain`: stops serving clients and flushes hints and memtables to disk. The node remains a replica
-/// until it is stopped.
-pub(super) async fn drain(node: &Node) -> Result<Value, AdminError> {
-    node.drain();
-    let hints = node.hints.clone();
-    blocking(&*node.runtime, move || hints.flush(Durability::Synced)).await;
-    node.flush().await.map_err(failed)?;
-    Ok(json!({ "drained": true }))
-}
-
-/// Handles `reloadcerts`: reloads the certificate files and lists the certificates now in effect.
-pub(super) fn reload_certificates(node: &Node) -> Result<Value, AdminError> {
-    let loaded = node.certificates.reload().map_err(|reason| {
-        AdminError::Failed(format!(
-            "the new certificates cannot be used, so the current ones stay in effect: {reason}"
-        ))
-    })?;
-    let certificates: Vec<Value> = loaded
-        .certificates
-        .iter()
-        .map(|c| json!({ "file": c.validity.file.display().to_string(), "holder": c.holder.name(), "valid_until": c.validity.until() }))
-        .collect();
-    Ok(json!({ "certificates": certificates }))
-}
-
-/// Returns a required parameter, or a bad-request error if it is missing.
-pub(super) fn required_param<'p>(params: &'p Params, name: &str) -> Result<&'p str, AdminError> {
-    params
-        .get(name)
-        .map(String::as_str)
-        .ok_or_else(|| AdminError::BadRequest(format!("required parameter {name}= is missing")))
-}
-
-/// Resolves the `host=` parameter to a host id.
-pub(super) fn host(node: &Node, params: &Params) -> Result<HostId, AdminError> {
-    node.membership.status().host_of(required_param(params, "host")?).map_err(AdminError::BadRequest)
+/// Resolves a node's name or host id.
+pub(super) fn host(node: &Node, name: &str) -> Result<HostId, AdminError> {
+    node.membership.status().host_of(name).map_err(AdminError::BadRequest)
 }

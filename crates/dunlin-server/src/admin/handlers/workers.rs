@@ -3,59 +3,31 @@
 use crate::node::{Node, Worker};
 use crate::observability::metrics::MetricSample;
 use crate::runtime::TokioRuntime;
-use serde_json::{Value, json};
+use dunlin_admin::WorkerStats;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-/// Counters of one worker.
-struct WorkerLoad {
-    connections: u64,
-    statements: u64,
-    replica_requests: u64,
-    in_flight: u64,
-    waiting: u64,
-    /// Time for which the worker has run tasks.
-    busy: Duration,
-}
-
-impl WorkerLoad {
-    /// Returns the counters of each worker. Without its runtime, a worker's busy time is zero.
-    fn of_all(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> Vec<WorkerLoad> {
-        let busy =
-            runtimes.iter().map(|runtime| runtime.busy_time()).chain(std::iter::repeat(Duration::ZERO));
-        node.workers.iter().zip(busy).map(|(worker, busy)| WorkerLoad::of(worker, busy)).collect()
-    }
-
-    fn of(worker: &Worker, busy: Duration) -> WorkerLoad {
-        let (clients, admission) = (&worker.clients.stats, worker.clients.admission.stats());
+/// Returns the load of each worker. Without its runtime, a worker's busy time is zero.
+pub(super) fn rows(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> Vec<WorkerStats> {
+    let row = |(number, worker): (usize, &Worker)| {
+        let admission = worker.clients.admission.stats();
         let handled = &worker.handler.stats;
-        WorkerLoad {
-            connections: clients.connections.load(Ordering::Relaxed) as u64,
-            statements: clients.statements.load(Ordering::Relaxed),
+        WorkerStats {
+            worker: number,
+            connections: worker.clients.stats.connections.load(Ordering::Relaxed) as u64,
+            statements: worker.clients.stats.statements.load(Ordering::Relaxed),
             replica_requests: handled.requests.load(Ordering::Relaxed) + handled.bulk.load(Ordering::Relaxed),
             in_flight: admission.in_flight as u64,
             waiting: admission.waiting as u64,
-            busy,
+            busy_us: runtimes.get(number).map_or(0, |runtime| runtime.busy_time().as_micros() as u64),
         }
-    }
-}
-
-/// Returns the `workers` table of `tpstats`.
-pub(super) fn rows(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> Vec<Value> {
-    let row = |(number, load): (usize, &WorkerLoad)| {
-        json!({
-            "worker": number, "connections": load.connections, "statements": load.statements,
-            "replica_requests": load.replica_requests, "in_flight": load.in_flight, "waiting": load.waiting,
-            "busy_us": load.busy.as_micros() as u64,
-        })
     };
-    WorkerLoad::of_all(node, runtimes).iter().enumerate().map(row).collect()
+    node.workers.iter().enumerate().map(row).collect()
 }
 
 /// Returns the metrics that have a `worker` label.
 pub(super) fn samples(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> Vec<MetricSample> {
-    let workers = WorkerLoad::of_all(node, runtimes);
+    let workers = rows(node, runtimes);
     let mut all = vec![MetricSample::gauge("workers", "Threads that serve requests", workers.len() as u64)];
     for (number, load) in workers.iter().enumerate() {
         let samples = [
@@ -83,7 +55,7 @@ pub(super) fn samples(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> Vec<Metric
             MetricSample::counter(
                 "worker_busy_seconds",
                 "Time for which a worker has run tasks",
-                load.busy.as_secs_f64(),
+                load.busy_us as f64 / 1e6,
             ),
         ];
         all.extend(samples.map(|sample| sample.with("worker", number.to_string())));

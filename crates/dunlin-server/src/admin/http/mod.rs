@@ -11,10 +11,11 @@
 //! | `POST /api/v1/loadrole` | creates the role in the body, unless one of that name exists |
 //! | `GET /` | the status page, one self-contained file |
 //!
-//! Tokens are sent as strings, as is any integer that a JSON parser might round ([`large_integers`]).
+//! Tokens are sent as strings, as is any integer that a JSON parser might round ([`stringify`]).
 //!
 //! An error is `{"error": "..."}` with status 400 (invalid request), 404 (unknown endpoint), 409 (not
-//! possible now) or 500. The node implements the endpoints through [`AdminBackend`]. Every request except a
+//! possible now) or 500. [`dunlin_admin::endpoint`] declares the endpoints, and [`AdminApi`] implements them.
+//! Every request except a
 //! health probe is first checked by [`AdminGuard`], which rejects with status 401, 403 or 421.
 
 #![allow(
@@ -24,13 +25,14 @@
 )]
 
 mod guard;
-mod large_integers;
 mod metrics_format;
 mod page;
 
 pub use guard::AdminGuard;
 pub(crate) use guard::host_names;
 
+use crate::admin::AdminError;
+use crate::admin::handlers::AdminApi;
 use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
@@ -38,14 +40,16 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use bytes::Bytes;
+use dunlin_admin::endpoint::{Define, Endpoint as _, Load, LoadRole, PREFIX};
+use dunlin_admin::params::Params;
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
-use dunlin_types::runtime::{BoxFuture, TaskObserver, instrumented};
+use dunlin_types::runtime::{TaskObserver, instrumented};
 use guard::AdminCaller;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use metrics_format::MetricsFormat;
-use serde_json::{Value, json};
+use serde_json::{Number, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,100 +68,24 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 /// Maximum body size of `define`, `load` and `loadrole` requests.
 const RECORDS_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 
-/// Query-string parameters of an admin request.
-pub type Params = BTreeMap<String, String>;
-
-/// Error returned by an admin endpoint; each variant maps to an HTTP status.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum AdminError {
-    /// Invalid request (400); the message says what is expected.
-    #[error("{0}")]
-    BadRequest(String),
-    /// Unknown endpoint (404).
-    #[error("no such endpoint: {0}")]
-    UnknownEndpoint(String),
-    /// The request cannot run now (409): the node is starting or draining, or something else blocks it.
-    #[error("{0}")]
-    Conflict(String),
-    /// The operation was attempted and failed (500).
-    #[error("{0}")]
-    Failed(String),
-}
-
-impl AdminError {
-    /// Returns the error for work that was not done because the process is exiting.
-    pub(crate) fn stopping() -> AdminError {
-        AdminError::Conflict("the node is shutting down".to_owned())
-    }
-}
-
-/// Interface through which the admin HTTP server queries and controls the node.
-pub trait AdminBackend: Send + Sync {
-    /// Checks that the node is serving clients.
-    ///
-    /// # Errors
-    ///
-    /// Returns the reason if the node is not ready.
-    fn ready(&self) -> Result<(), String>;
-
-    /// Returns the node's metrics as OpenMetrics text. May wait for the disk.
-    fn metrics(&self) -> String;
-
-    /// Returns the JSON response of a read-only (GET) endpoint. May wait for the disk.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the endpoint is unknown, a parameter is invalid, or the node cannot provide the data now.
-    fn show(&self, endpoint: &str, params: &Params) -> Result<Value, AdminError>;
-
-    /// Returns the response of a read-only endpoint that needs asynchronous work. Returns `None` for
-    /// endpoints handled by [`Self::show`].
-    fn show_async(
-        &self,
-        endpoint: &str,
-        params: &Params,
-    ) -> Option<BoxFuture<'static, Result<Value, AdminError>>>;
-
-    /// Runs the operation of a mutating (POST) endpoint.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the endpoint is unknown, a parameter is invalid, or the operation is rejected or fails.
-    fn execute(&self, endpoint: String, params: Params) -> BoxFuture<'static, Result<Value, AdminError>>;
-
-    /// Merges the records in a request body into a table.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a parameter or the body is malformed, the table is unknown, or a record does not fit the table
-    /// or cannot be written. Other records may have been written by then.
-    fn load(&self, params: Params, body: Bytes) -> BoxFuture<'static, Result<Value, AdminError>>;
-
-    /// Creates the role described in a request body, unless one of that name exists.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the body is not a valid role or the schema change fails.
-    fn load_role(&self, body: Bytes) -> BoxFuture<'static, Result<Value, AdminError>>;
-}
-
 struct AdminServer {
-    backend: Arc<dyn AdminBackend>,
+    api: Arc<AdminApi>,
     request_permits: Semaphore,
     /// Bounds the queries on blocking threads, which go on when their request has timed out or was abandoned.
     query_permits: Arc<Semaphore>,
 }
 
 impl AdminServer {
-    /// Runs a query of the backend, which may wait for the disk, on a blocking thread.
+    /// Runs a query, which may wait for the disk, on a blocking thread.
     async fn query<T: Send + 'static>(
         &self,
-        query: impl FnOnce(&dyn AdminBackend) -> Result<T, AdminError> + Send + 'static,
+        query: impl FnOnce(&AdminApi) -> Result<T, AdminError> + Send + 'static,
     ) -> Result<T, AdminError> {
-        let (backend, permit) = (self.backend.clone(), self.query_permits.clone().acquire_owned().await);
+        let permit = self.query_permits.clone().acquire_owned().await;
+        let api = self.api.clone();
         let done = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            query(&*backend)
+            query(&api)
         });
         done.await.unwrap_or_else(|_| Err(AdminError::stopping()))
     }
@@ -176,25 +104,23 @@ pub struct AdminLimits {
 /// to `watch`.
 pub async fn serve(
     listener: TcpListener,
-    backend: Arc<dyn AdminBackend>,
+    api: Arc<AdminApi>,
     guard: Arc<AdminGuard>,
     AdminLimits { requests_max, connections_max }: AdminLimits,
     watch: Arc<dyn TaskObserver>,
 ) {
     let admin = Arc::new(AdminServer {
-        backend,
+        api,
         request_permits: Semaphore::new(requests_max),
         query_permits: Arc::new(Semaphore::new(QUERIES_MAX)),
     });
     let app = Router::new()
         .route("/", get(page::page))
         .route("/metrics", get(metrics))
-        .route("/api/v1/load", post(load).layer(DefaultBodyLimit::max(RECORDS_BYTES_MAX)))
-        .route("/api/v1/define", post(define).layer(DefaultBodyLimit::max(RECORDS_BYTES_MAX)))
-        .route("/api/v1/loadrole", post(load_role).layer(DefaultBodyLimit::max(RECORDS_BYTES_MAX)))
+        .merge(uploads())
         // A layer wraps only the routes added before it, and the last layer runs first: the guard rejects a
         // request before it takes a permit.
-        .route("/api/v1/{verb}", get(show).post(execute))
+        .route(&format!("{PREFIX}{{name}}"), get(show).post(execute))
         .layer(middleware::from_fn_with_state(Arc::clone(&admin), limit_requests))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn_with_state(guard, check_access))
@@ -275,14 +201,14 @@ async fn limit_requests(State(admin): State<Arc<AdminServer>>, request: Request,
 async fn metrics(State(admin): State<Arc<AdminServer>>, headers: HeaderMap) -> Response {
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
     let form = MetricsFormat::from_accept(accept.unwrap_or_default());
-    match admin.query(|backend| Ok(backend.metrics())).await {
+    match admin.query(|api| Ok(api.metrics())).await {
         Ok(text) => ([(header::CONTENT_TYPE, form.content_type())], form.render(text)).into_response(),
         Err(error) => json_response(Err(error)),
     }
 }
 
 async fn ready(State(admin): State<Arc<AdminServer>>) -> Response {
-    match admin.backend.ready() {
+    match admin.api.ready() {
         Ok(()) => "ready\n".into_response(),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, why + "\n").into_response(),
     }
@@ -293,9 +219,9 @@ async fn show(
     Path(endpoint): Path<String>,
     Query(params): Query<Params>,
 ) -> Response {
-    match admin.backend.show_async(&endpoint, &params) {
+    match admin.api.show_async(&endpoint, &params) {
         Some(pending) => json_response(pending.await),
-        None => json_response(admin.query(move |backend| backend.show(&endpoint, &params)).await),
+        None => json_response(admin.query(move |api| api.show(&endpoint, &params)).await),
     }
 }
 
@@ -304,32 +230,24 @@ async fn execute(
     Path(endpoint): Path<String>,
     Query(params): Query<Params>,
 ) -> Response {
-    json_response(admin.backend.execute(endpoint, params).await)
+    json_response(admin.api.execute(endpoint, params).await)
 }
 
-/// Runs `define`, whose statement is in the body if it is too long for the query string.
-async fn define(
-    State(admin): State<Arc<AdminServer>>,
-    Query(mut params): Query<Params>,
-    body: String,
-) -> Response {
-    if !body.is_empty() {
-        params.insert("statement".to_owned(), body);
-    }
-    json_response(admin.backend.execute("define".to_owned(), params).await)
-}
-
-async fn load(State(admin): State<Arc<AdminServer>>, Query(params): Query<Params>, body: Bytes) -> Response {
-    json_response(admin.backend.load(params, body).await)
-}
-
-async fn load_role(State(admin): State<Arc<AdminServer>>, body: Bytes) -> Response {
-    json_response(admin.backend.load_role(body).await)
+/// Returns the routes of the endpoints that have a body, which may be large.
+fn uploads() -> Router<Arc<AdminServer>> {
+    [Define::PATH, Load::PATH, LoadRole::PATH].into_iter().fold(Router::new(), |router, name| {
+        let upload = move |State(admin): State<Arc<AdminServer>>,
+                           Query(params): Query<Params>,
+                           body: Bytes| async move {
+            json_response(admin.api.upload(name, &params, body).await)
+        };
+        router.route(&format!("{PREFIX}{name}"), post(upload).layer(DefaultBodyLimit::max(RECORDS_BYTES_MAX)))
+    })
 }
 
 fn json_response(result: Result<Value, AdminError>) -> Response {
     match result {
-        Ok(value) => Json(large_integers::stringify(value)).into_response(),
+        Ok(value) => Json(stringify(value)).into_response(),
         Err(error) => {
             let status = match &error {
                 AdminError::BadRequest(_) => StatusCode::BAD_REQUEST,
@@ -343,5 +261,39 @@ fn json_response(result: Result<Value, AdminError>) -> Response {
 }
 
 fn error_response(status: StatusCode, error: &str) -> Response {
-    (status, Json(json!({ "error": error }))).into_response()
+    (status, Json(BTreeMap::from([("error", error)]))).into_response()
+}
+
+/// Limit up to which a double represents every integer exactly. Many JSON parsers (jq, JavaScript) round
+/// above it.
+const EXACT_MAX: u64 = 1 << 53;
+
+/// Recursively replaces integers of magnitude above 2^53 with their decimal strings.
+fn stringify(value: Value) -> Value {
+    match value {
+        Value::Number(number) if is_rounded(&number) => Value::String(number.to_string()),
+        Value::Array(list) => Value::Array(list.into_iter().map(stringify).collect()),
+        Value::Object(map) => {
+            Value::Object(map.into_iter().map(|(name, value)| (name, stringify(value))).collect())
+        }
+        other => other,
+    }
+}
+
+fn is_rounded(number: &Number) -> bool {
+    let size = number.as_u64().or_else(|| number.as_i64().map(i64::unsigned_abs));
+    size.is_some_and(|size| size > EXACT_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn large_integers_become_strings() {
+        let value = json!({ "a": [u64::MAX, 1_u64 << 53, (1_u64 << 53) + 1], "b": { "c": i64::MIN, "d": 0.5, "e": -1 } });
+        let text = r#"{"a":["18446744073709551615",9007199254740992,"9007199254740993"],"b":{"c":"-9223372036854775808","d":0.5,"e":-1}}"#;
+        assert_eq!(stringify(value).to_string(), text);
+    }
 }

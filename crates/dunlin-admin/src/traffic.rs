@@ -1,6 +1,7 @@
-//! Client request statistics: hot keys and latency histograms.
+//! Client traffic: hot keys, latencies, connections, and conditional statements.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// Response to `toppartitions`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -97,4 +98,68 @@ impl Percentiles {
         let [p50, p75, p95, p98, p99, min, max] = [0.5, 0.75, 0.95, 0.98, 0.99, 0.0, 1.0].map(quantile);
         Percentiles { count, p50, p75, p95, p98, p99, min, max }
     }
+}
+
+/// Response to `clientstats`.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientStatsResponse {
+    /// Number of open client connections.
+    pub connections: u64,
+    /// Open connections, grouped by client.
+    pub clients: Vec<ClientGroup>,
+    /// Number of `WATCH` statements that are waiting for a change.
+    pub watch_polls_waiting: u64,
+    /// Number of resets of watchers since startup, by reason.
+    pub watch_resets: BTreeMap<String, u64>,
+}
+
+/// A group of connections with the same address, protocol, TLS use, user and driver.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientGroup {
+    /// Client's source address.
+    pub address: String,
+    /// Client protocol: `text` or `native`.
+    pub protocol: String,
+    /// Whether the connections use TLS.
+    pub ssl: bool,
+    /// Authenticated user, if any.
+    pub user: Option<String>,
+    /// Driver name, if the driver reported one.
+    pub driver_name: Option<String>,
+    /// Driver version, if the driver reported one.
+    pub driver_version: Option<String>,
+    /// Number of connections in the group.
+    pub connections: u64,
+    /// Number of statements received over the group's connections.
+    pub requests: u64,
+}
+
+/// Response to `paxosstats`.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PaxosStatsResponse {
+    /// The value of each metric `dunlin_paxos_NAME_total`, by `NAME`.
+    pub counts: BTreeMap<String, u64>,
+    /// The partitions whose requests most often waited for each other, in descending order.
+    pub contended: Vec<PartitionCount>,
+    /// Length of the sampling window of `contended`, in seconds.
+    pub over_s: u64,
+    /// Number of partitions with unfinished changes, including those of running statements.
+    pub unfinished: u64,
+    /// Some of the partitions whose changes wait for recovery.
+    pub stalled: Vec<StalledPartition>,
+}
+
+/// A partition with Paxos changes that their proposer has not finished.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StalledPartition {
+    /// Table name, qualified by its keyspace.
+    pub table: String,
+    /// The key, in the form that `nodetool explain` accepts.
+    pub key: String,
+    /// Age of the oldest change, in seconds.
+    pub age_s: u64,
 }

@@ -1,29 +1,7 @@
-//! Storage operations on a node: indexes, snapshots, restore, verify and scrub.
+//! Snapshots, their metadata, and restoring from them.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-/// State of a secondary index on one node. The response to `indexes` is a list of these.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct IndexStatus {
-    /// Keyspace name.
-    pub keyspace: String,
-    /// Table name.
-    pub table: String,
-    /// Index name.
-    pub name: String,
-    /// Whether all memtables and SSTables have the index.
-    pub is_built: bool,
-    /// Size of the table's memtables and SSTables, in bytes.
-    pub data_bytes: u64,
-    /// Size of those that have the index, in bytes. Queries scan the others.
-    pub indexed_bytes: u64,
-    /// Size of the index in the SSTables, in bytes.
-    pub disk_bytes: u64,
-    /// Number of index entries in the SSTables.
-    pub entries: u64,
-}
 
 /// Response to `listsnapshots`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -108,7 +86,6 @@ pub struct SnapshotMetadata {
     pub roles: Vec<SnapshotRole>,
     /// Ids of tables in which the node had lost data that was not yet recovered. Its replica of these tables
     /// lacks writes, and may contain deleted rows whose tombstones the other replicas have purged.
-    #[serde(alias = "tables_in_doubt")]
     pub tables_stale: Vec<String>,
     /// If the node archives its commit log: the time, in microseconds since 1970, up to which the archive
     /// contains nothing that the snapshot lacks.
@@ -217,63 +194,32 @@ pub struct DefineResponse {
     pub warning: Option<String>,
 }
 
-/// Result of `verify`.
+/// Response to `clearsnapshot`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct VerifyResult {
-    /// Number of tables read.
-    pub tables_verified: usize,
-    /// Number of corrupt regions found. Older nodes use the alias as the field name; without it, their
-    /// reports would be read as clean.
-    #[serde(alias = "damaged_places")]
-    pub corrupt_locations: usize,
-    /// Details of the first corrupt regions found.
-    pub corruption: Vec<CorruptRegionInfo>,
+pub struct SnapshotsCleared {
+    /// Number of snapshots deleted.
+    pub snapshots_cleared: usize,
 }
 
-/// A corrupt region of a data file.
+/// Result of `restore`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct CorruptRegionInfo {
-    /// Table that the file belongs to.
+pub struct RestoreResult {
+    /// Snapshot name.
+    pub restored: String,
+    /// Table name, qualified by its keyspace.
     pub table: String,
-    /// Path of the file, relative to the data directory.
-    pub file: String,
-    /// Byte offset of the region in the file.
-    pub offset: u64,
-    /// Description of the corruption.
-    pub what: String,
-    /// First token that the region may contain, if known.
-    pub first_token: Option<String>,
-    /// Last token that the region may contain, if known.
-    pub last_token: Option<String>,
+    /// Number of rows merged on this node.
+    pub rows: u64,
+    /// Number of rows sent to the nodes that now own them.
+    pub rows_of_other_nodes: u64,
 }
 
-/// Result of `scrub`.
+/// Response to `load`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ScrubResult {
-    /// Number of tables read.
-    pub tables_checked: usize,
-    /// Tables in which corruption was found.
-    pub scrubbed: Vec<ScrubbedTable>,
-}
-
-/// Scrub result for one corrupt table.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ScrubbedTable {
-    /// Table name.
-    pub table: String,
-    /// Number of corrupt regions found.
-    pub corrupt_locations: usize,
-    /// Number of SSTables rewritten.
-    pub sstables_rewritten: u64,
-    /// Number of readable entries that were kept.
-    pub entries_kept: u64,
-    /// Number of token ranges that contained unreadable entries, whose data must be refetched from other
-    /// replicas.
-    pub ranges_lost: usize,
-    /// Paths of the quarantined corrupt files, relative to the data directory.
-    pub set_aside: Vec<String>,
+pub struct LoadResponse {
+    /// Number of records written.
+    pub records: usize,
 }

@@ -1,7 +1,8 @@
-//! Address of the admin port to connect to, from command-line options or the environment.
+//! The address of the admin port and the admin token (`admin.token_file`), from options or the environment.
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use std::fmt;
+use std::path::{Path, PathBuf};
 
 /// Default host of the admin port; `DEFAULT_PORT` is its default port.
 const DEFAULT_HOST: &str = "127.0.0.1";
@@ -80,7 +81,46 @@ fn split(text: &str) -> anyhow::Result<(&str, Option<u16>)> {
     Ok((host, port.transpose()?))
 }
 
+/// Environment variables used without `--token-file`: the token itself, or a file that contains it.
+const TOKEN_VARIABLE: &str = "DUNLIN_ADMIN_TOKEN";
+const FILE_VARIABLE: &str = "DUNLIN_ADMIN_TOKEN_FILE";
+
+/// Returns the admin token from the `--token-file` option, else from the environment; `None` if neither
+/// provides one.
+///
+/// # Errors
+///
+/// Fails if the file or variable is unreadable or does not contain a single printable token.
+pub(super) fn find_token(option: Option<&Path>) -> anyhow::Result<Option<String>> {
+    if let Some(file) = option {
+        return read_token(file, "--token-file").map(Some);
+    }
+    if let Some(token) = dunlin_terminal::variable::<String>(TOKEN_VARIABLE)? {
+        return Ok(Some(checked_token(&token, TOKEN_VARIABLE)?));
+    }
+    let file: Option<PathBuf> = dunlin_terminal::variable(FILE_VARIABLE)?;
+    file.map(|file| read_token(&file, FILE_VARIABLE)).transpose()
+}
+
+fn read_token(file: &Path, source: &str) -> anyhow::Result<String> {
+    let source = format!("{source} {}", file.display());
+    let text = std::fs::read_to_string(file).with_context(|| source.clone())?;
+    checked_token(&text, &source)
+}
+
+/// Trims and validates a token. The error message never includes the token.
+fn checked_token(text: &str, source: &str) -> anyhow::Result<String> {
+    let token = text.trim();
+    let good = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
+    ensure!(
+        good,
+        "{source}: the token must be a non-empty string of printable ASCII characters without whitespace"
+    );
+    Ok(token.to_owned())
+}
+
 #[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "tests write files")]
 mod tests {
     use super::*;
 
@@ -109,5 +149,18 @@ mod tests {
         assert_eq!(named(Some("::1"), Some(2)).unwrap(), "[::1]:2");
         assert_eq!(named(Some("n1:2"), Some(2)).unwrap(), "n1:2");
         assert!(named(Some("n1:1"), Some(2)).unwrap_err().to_string().contains("two ports"));
+    }
+
+    #[test]
+    fn token_file_must_contain_a_single_token() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("token");
+        std::fs::write(&file, "0123456789abcdef\n").unwrap();
+        assert_eq!(find_token(Some(&file)).unwrap().as_deref(), Some("0123456789abcdef"));
+        std::fs::write(&file, "two secrets\n").unwrap();
+        let error = format!("{:#}", find_token(Some(&file)).unwrap_err());
+        assert!(error.contains("--token-file") && !error.contains("secrets"), "{error}");
+        let error = format!("{:#}", find_token(Some(&dir.path().join("nowhere"))).unwrap_err());
+        assert!(error.contains("nowhere"), "{error}");
     }
 }

@@ -1,0 +1,228 @@
+//! The parameters of the endpoints. The first three are also arguments of `nodetool`, whose help shows their comments.
+
+use serde::{Deserialize, Serialize};
+
+/// Selects tables; all by default. `keyspace` alone may have the form `KEYSPACE.TABLE`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "client", derive(clap::Args))]
+pub struct TableScope {
+    /// Limit to this keyspace
+    pub keyspace: Option<String>,
+    /// Limit to this table of the keyspace
+    pub table: Option<String>,
+}
+
+/// Names one table.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "client", derive(clap::Args))]
+pub struct TableParams {
+    /// Keyspace name
+    pub keyspace: String,
+    /// Table name
+    pub table: String,
+}
+
+/// Names one key of a table.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "client", derive(clap::Args))]
+pub struct KeyParams {
+    /// Keyspace name
+    pub keyspace: String,
+    /// Table name
+    pub table: String,
+    /// Partition key, without quotes. Colons separate the values of several columns, and \: is a colon within a
+    /// value. For explain, clustering values may follow
+    pub key: String,
+}
+
+/// Selects the most requested partitions.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct TopParams {
+    /// As in [`TableScope`].
+    pub keyspace: Option<String>,
+    /// As in [`TableScope`].
+    pub table: Option<String>,
+    /// Number of partitions in each list; 10 by default.
+    pub top: Option<usize>,
+}
+
+/// Names one setting.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SettingKey {
+    /// Configuration key, as `SECTION.KEY`.
+    pub key: String,
+}
+
+/// Changes a reloadable setting until the next SIGHUP or restart.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SettingChange {
+    /// Configuration key, as `SECTION.KEY`.
+    pub key: String,
+    /// The new value, without TOML quotes.
+    pub value: String,
+}
+
+/// Changes the log level until the next SIGHUP or restart.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct LevelParams {
+    /// A value for `log.level`.
+    pub level: String,
+}
+
+/// Controls the delivery of hints.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct HintParams {
+    /// The action, which is required.
+    #[serde(rename = "do")]
+    pub action: Option<HintAction>,
+    /// Name or host id of the only node whose hints are affected.
+    pub target: Option<String>,
+}
+
+/// Names one task or repair.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct TaskParams {
+    /// Its id.
+    pub id: u64,
+}
+
+/// Starts a repair.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct RepairParams {
+    /// As in [`TableScope`].
+    pub keyspace: Option<String>,
+    /// As in [`TableScope`].
+    pub table: Option<String>,
+    /// Name or host id of the only node to repair against.
+    pub peer: Option<String>,
+    /// Repairs only the vnodes whose first replica is this node.
+    #[serde(default)]
+    pub primary: bool,
+    /// Counts the differences without transferring data.
+    #[serde(default)]
+    pub preview: bool,
+}
+
+/// Cancels repairs. Data that they have transferred is kept.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct CancelRepairParams {
+    /// The repair; by default, all that are running.
+    pub id: Option<u64>,
+}
+
+/// Takes a snapshot of all tables.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SnapshotParams {
+    /// Its name; by default, the time in seconds.
+    pub name: Option<String>,
+}
+
+/// Deletes either one snapshot or all.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ClearSnapshotParams {
+    /// The one snapshot.
+    pub name: Option<String>,
+    /// Deletes all snapshots.
+    #[serde(default)]
+    pub all: bool,
+}
+
+/// Merges the rows of one table in a snapshot into that table.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct RestoreParams {
+    /// Snapshot name.
+    pub name: String,
+    /// The table, as `KEYSPACE.TABLE`.
+    pub table: String,
+    /// Restores an automatic snapshot even if nodes have left since it was taken.
+    #[serde(default)]
+    pub allow_missing_nodes: bool,
+}
+
+/// Creates a keyspace, type or table from its definition in a snapshot, unless it exists.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct DefineParams {
+    /// The definition, unless it is the body of the request.
+    pub statement: Option<String>,
+    /// Rejects a keyspace with more replicas than nodes, to which no row could be written on all replicas.
+    #[serde(default)]
+    pub for_rows: bool,
+}
+
+/// Merges the records in the body: keys and encoded records, each prefixed with its length as a varint.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct LoadParams {
+    /// The table to write to, as `KEYSPACE.TABLE`.
+    pub table: String,
+    /// Id of the table that the records came from, in hexadecimal.
+    pub of: String,
+}
+
+/// Requests or aborts a topology change.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ChangeParams {
+    /// Name or host id of the node to replace or remove, or the node or keyspace whose change to abort.
+    pub host: Option<String>,
+    /// Proceeds even if fewer nodes than replicas, or no majority of the members, would remain.
+    #[serde(default)]
+    pub force: bool,
+    /// The keyspaces that may lose data, separated by commas.
+    pub accept_data_loss: Option<String>,
+}
+
+/// Describes the topology change of a dry run. New nodes resemble the queried node by default.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct PlanParams {
+    /// The kind of change; `None` for the changes that are already requested.
+    pub change: Option<PlannedChange>,
+    /// Name or host id of the node that changes.
+    pub host: Option<String>,
+    /// Number of nodes that join.
+    pub nodes: Option<u32>,
+    /// Their data centre.
+    pub data_center: Option<String>,
+    /// Their rack.
+    pub rack: Option<String>,
+    /// Their weight, or the new weight of `host`.
+    pub weight: Option<u32>,
+    /// The keyspace whose replication changes.
+    pub keyspace: Option<String>,
+    /// Its new replication, as `3` or `dc1=3,dc2=2`.
+    pub replication: Option<String>,
+}
+
+/// An action on stored hints.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum HintAction {
+    /// Pauses their delivery.
+    Pause,
+    /// Resumes their delivery.
+    Resume,
+    /// Deletes them.
+    Truncate,
+    /// Any other word, which the node rejects.
+    #[serde(untagged)]
+    Unknown(String),
+}
+
+/// A kind of topology change in a dry run.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PlannedChange {
+    /// New nodes join.
+    Join,
+    /// A node leaves.
+    Decommission,
+    /// A dead node is removed.
+    RemoveNode,
+    /// A dead node is replaced.
+    Replace,
+    /// A node gets another weight.
+    Weight,
+    /// A keyspace gets another replication.
+    Replication,
+    /// Any other word, which the node rejects.
+    #[serde(untagged)]
+    Unknown(String),
+}
