@@ -1,14 +1,72 @@
-//! Options of the backup operations.
+//! Options of the backup operations, which are also the arguments of `dunlin backup`.
 
+use clap::Args;
 use dunlin_admin::client::{AdminAddress, AdminClient};
 use std::path::PathBuf;
 
-/// Address and credentials of a node's admin API. Missing values are taken from the environment.
-#[derive(Clone, Debug, Default)]
+/// Parses the value of `--until` into microseconds since the Unix epoch; `latest` gives `u64::MAX`.
+fn parse_restore_time(text: &str) -> Result<u64, String> {
+    if text == "latest" {
+        return Ok(u64::MAX);
+    }
+    let time = text.parse::<jiff::Timestamp>().ok().and_then(|time| time.as_microsecond().try_into().ok());
+    time.ok_or_else(|| {
+        "expected `latest` or a timestamp with a time zone, such as 2026-12-24T18:30:05Z or \
+         2026-12-24T19:30:05+01:00"
+            .to_owned()
+    })
+}
+
+/// Selects the data to restore and the checks to skip.
+#[derive(Args, Debug)]
+pub struct RestoreOptions {
+    /// Name of the backup or snapshot
+    pub name: String,
+    /// The backup store written by `create`, or a directory with copies of the nodes' snapshots/ up to four
+    /// levels deep
+    #[arg(long, value_name = "DIR|URL")]
+    pub from: String,
+    /// Roll the backup forward by replaying archived commit logs, up to a time (2026-12-24T18:30:05Z) or to
+    /// their end (latest)
+    #[arg(long, value_name = "TIME|latest", value_parser = parse_restore_time)]
+    pub until: Option<u64>,
+    /// Restore only this table
+    #[arg(long, value_name = "KEYSPACE.TABLE")]
+    pub table: Option<String>,
+    /// Restore the table under this name, for example to compare old rows with current ones
+    #[arg(long = "as", value_name = "KEYSPACE.TABLE", requires = "table")]
+    pub into: Option<String>,
+    /// Allow restoring into tables that already hold rows; writes made after the backup are kept
+    #[arg(long)]
+    pub merge: bool,
+    /// Do not restore roles and grants (by default they are restored unless --table is given)
+    #[arg(long, conflicts_with = "table")]
+    pub without_roles: bool,
+    /// Restore even if the backup is incomplete, SSTables are corrupt, or commit logs have gaps; rows with no
+    /// other replica in the backup are not restored
+    #[arg(long)]
+    pub partial: bool,
+    /// Also restore the stale replicas that --partial skips: those of nodes that were resynchronising or
+    /// whose snapshots are too old. Use when no other replica exists; rows deleted long before the backup may
+    /// reappear
+    #[arg(long, alias = "with-doubtful", requires = "partial")]
+    pub include_stale: bool,
+    #[allow(missing_docs, reason = "clap takes the help from the fields of the flattened type")]
+    #[command(flatten)]
+    pub node: AdminOptions,
+}
+
+/// Address and credentials of a node's admin API.
+#[derive(Args, Clone, Debug)]
 pub struct AdminOptions {
-    /// Address of the admin API, as `HOST` or `HOST:PORT`.
+    /// Address of the node's admin API [default: 127.0.0.1:7199, or the variables DUNLIN_ADMIN_HOST and
+    /// DUNLIN_ADMIN_PORT]
+    #[arg(long, value_name = "HOST[:PORT]")]
     pub host: Option<String>,
-    /// File that contains the admin token.
+    /// File with the admin token, which the node requires for requests that change state (admin.token_file in
+    /// its configuration) [default: the variable DUNLIN_ADMIN_TOKEN, or the file named by
+    /// DUNLIN_ADMIN_TOKEN_FILE]
+    #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
 }
 
@@ -18,26 +76,4 @@ impl AdminOptions {
         let address = AdminAddress::from_options(self.host.as_deref(), None)?;
         AdminClient::connect(&address, None, self.token_file.clone()).await
     }
-}
-
-/// Selects the data to restore and the checks to skip.
-#[derive(Clone, Debug, Default)]
-pub struct RestoreOptions {
-    /// Name of the backup.
-    pub name: String,
-    /// Replays archived commit logs up to this time, in microseconds since the Unix epoch; `u64::MAX` replays
-    /// them to their end.
-    pub until: Option<u64>,
-    /// Restores only this table, given as `KEYSPACE.TABLE`.
-    pub table: Option<String>,
-    /// Restores `table` under this name, given as `KEYSPACE.TABLE`.
-    pub into: Option<String>,
-    /// Allows restoring into tables that already hold rows.
-    pub merge: bool,
-    /// Skips roles and grants.
-    pub without_roles: bool,
-    /// Restores what is readable even if the backup is incomplete or corrupt.
-    pub partial: bool,
-    /// Also restores stale replicas, which may bring back deleted rows.
-    pub include_stale: bool,
 }

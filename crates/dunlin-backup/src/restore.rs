@@ -8,7 +8,7 @@ use crate::catalog;
 use crate::completeness::{self, Assessment, BackupProblemKind, Problem};
 use crate::forward::RollForward;
 use crate::loader::{RestoreCheckpoint, RestoreConnection, SnapshotTimes, TableLoad, load_table};
-use crate::options::{AdminOptions, RestoreOptions};
+use crate::options::RestoreOptions;
 use crate::output::{BackupOutput, format_count};
 use crate::part::{BackupPart, StoredSstable};
 use crate::sstables::Inventory;
@@ -49,7 +49,6 @@ struct RestoreTable {
 pub async fn restore(
     store: &BackupStore,
     options: &RestoreOptions,
-    node: &AdminOptions,
     out: &dyn BackupOutput,
 ) -> anyhow::Result<()> {
     let backup = completeness::check(&catalog::find(store, &options.name)?, &mut Inventory::new(store))?;
@@ -59,7 +58,8 @@ pub async fn restore(
         .map(|until| roll_forward(store, parts, schema, until, options.partial, out))
         .transpose()?;
     let schema = forward.as_ref().map_or(schema, |forward| &forward.schema.origin);
-    let mut connection = RestoreConnection { options: node.clone(), admin: node.connect().await? };
+    let mut connection =
+        RestoreConnection { options: options.node.clone(), admin: options.node.connect().await? };
     let info = connection.admin.call(api::Info, &()).await?.read()?;
     let cluster = info.cluster_id.with_context(|| format!("{} has not joined a cluster yet", info.name))?;
     // Restores to different target times have separate checkpoints.

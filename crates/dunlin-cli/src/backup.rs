@@ -1,8 +1,9 @@
 //! `dunlin backup`: runs an operation of [`dunlin_backup`] and prints its messages.
 
-use crate::args::{AdminNode, ArchiveArgs, BackupArgs, BackupCommand, RestoreArgs};
+use clap::{Args, Subcommand};
 use dunlin_backup::{AdminOptions, BackupOutput, BackupStore, RestoreOptions};
-use dunlin_terminal::{errln, ignore_broken_pipe, outln};
+use dunlin_terminal::{errln, outln};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ struct TerminalOutput;
 
 impl BackupOutput for TerminalOutput {
     fn line(&self, text: &str) -> anyhow::Result<()> {
-        Ok(ignore_broken_pipe(outln!("{text}"))?)
+        Ok(outln!("{text}")?)
     }
 
     fn warn(&self, text: &str) {
@@ -28,7 +29,7 @@ pub async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
     let (open, out) = (BackupStore::open, &TerminalOutput);
     match args.command {
         BackupCommand::Create { name, to, data_dir, node } => {
-            dunlin_backup::create(&open(&to)?, &name, data_dir, &admin_options(node), out).await?
+            dunlin_backup::create(&open(&to)?, &name, data_dir, &node, out).await?
         }
         BackupCommand::Archive(ArchiveArgs { to, data_dir, every, once }) => {
             let interval = (!once).then_some(Duration::from_secs(every));
@@ -36,21 +37,88 @@ pub async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
         }
         BackupCommand::List { from } => dunlin_backup::list(&open(&from)?, out)?,
         BackupCommand::Verify { name, from } => dunlin_backup::verify(&open(&from)?, &name, out)?,
-        BackupCommand::Restore(args) => restore(args).await?,
+        BackupCommand::Restore(options) => {
+            // All SSTables of a table are open at the same time.
+            dunlin_server::process::raise_descriptors();
+            dunlin_backup::restore(&open(&options.from)?, &options, out).await?
+        }
         BackupCommand::Prune { keep, from } => dunlin_backup::prune(&open(&from)?, keep as usize, out)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
-    let RestoreArgs { name, from, until, table, into, merge, without_roles, partial, include_stale, node } =
-        args;
-    let options = RestoreOptions { name, until, table, into, merge, without_roles, partial, include_stale };
-    // All SSTables of a table are open at the same time.
-    dunlin_server::process::raise_descriptors();
-    dunlin_backup::restore(&BackupStore::open(&from)?, &options, &admin_options(node), &TerminalOutput).await
+#[derive(Args, Debug)]
+#[command(after_help = "On each node:   dunlin backup create monday --to /mnt/backups\n\
+    On any machine: dunlin backup list --from /mnt/backups\n\
+    To restore into a new, running cluster: dunlin backup restore monday --from /mnt/backups --host 10.0.0.1\n\
+    --from also accepts a directory that contains copies of the nodes' snapshots/ directories.")]
+pub struct BackupArgs {
+    #[command(subcommand)]
+    pub command: BackupCommand,
 }
 
-fn admin_options(AdminNode { host, token_file }: AdminNode) -> AdminOptions {
-    AdminOptions { host, token_file }
+#[derive(Subcommand, Debug)]
+pub enum BackupCommand {
+    /// Back up the local node to a directory or S3; SSTables already in the backup store are not uploaded
+    /// again. Run on each node with the same backup name
+    Create {
+        /// Backup name: letters, digits, `-`, `_` and `.`. An existing snapshot of that name is used as is;
+        /// otherwise a snapshot is taken, and removed afterwards
+        name: String,
+        /// Backup store, shared by all nodes and all backups: a directory on a mounted disk or share, or
+        /// s3://BUCKET/PREFIX with credentials, region and endpoint in the environment (AWS_ACCESS_KEY_ID,
+        /// AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT)
+        #[arg(long, value_name = "DIR|URL")]
+        to: String,
+        /// Read the snapshot from this data directory without contacting a node. Use for a stopped node
+        #[arg(long, value_name = "DIR", conflicts_with_all = ["host", "token_file"])]
+        data_dir: Option<PathBuf>,
+        #[command(flatten)]
+        node: AdminOptions,
+    },
+    /// Continuously move the local node's archived commit log (storage.archive) to the backup store, for
+    /// `restore --until`. Run on each node, as the node's user
+    Archive(ArchiveArgs),
+    /// List backups with their nodes and, for incomplete backups, the reason
+    List {
+        /// The backup store: a directory or s3://BUCKET/PREFIX
+        #[arg(long, value_name = "DIR|URL")]
+        from: String,
+    },
+    /// Read a backup and check every checksum; exit status 1 if anything is corrupt or missing
+    Verify {
+        /// Backup name
+        name: String,
+        /// The backup store: a directory or s3://BUCKET/PREFIX
+        #[arg(long, value_name = "DIR|URL")]
+        from: String,
+    },
+    /// Restore a backup into a running cluster of any size. Missing keyspaces, tables and roles are created.
+    /// To resume an interrupted restore, run the same command again
+    Restore(RestoreOptions),
+    /// Remove old backups and the SSTables that no remaining backup references
+    Prune {
+        /// Keep the latest N complete backups of each cluster, and all newer backups
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        keep: u32,
+        /// The backup store: a directory or s3://BUCKET/PREFIX
+        #[arg(long, value_name = "DIR|URL")]
+        from: String,
+    },
+}
+
+#[derive(Args, Debug)]
+pub struct ArchiveArgs {
+    /// The backup store, as given to `create --to`
+    #[arg(long, value_name = "DIR|URL")]
+    pub to: String,
+    /// The node's data directory (node.data_dir); the node need not be running
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: PathBuf,
+    /// Seconds between uploads; writes from this interval are lost if all machines are lost
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=240))]
+    pub every: u64,
+    /// Move the archived commit log once and exit
+    #[arg(long, conflicts_with = "every")]
+    pub once: bool,
 }

@@ -1,8 +1,9 @@
 //! `dunlin certs init` and `dunlin certs issue`: create a certificate authority and node certificates.
 
-use crate::args::{CertsArgs, CertsCommand};
+use clap::{Args, Subcommand};
 use dunlin_terminal::outln;
 use dunlin_transport::certs;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Creates the CA or issues a node certificate, and prints how to use the files.
@@ -29,4 +30,34 @@ pub fn run(args: CertsArgs) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Example: dunlin certs init --dir certs && dunlin certs issue n1 --san 10.0.0.5 --dir certs"
+)]
+pub struct CertsArgs {
+    #[command(subcommand)]
+    pub command: CertsCommand,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum CertsCommand {
+    /// Create the cluster's certificate authority (CA): ca.crt and ca.key (do not copy the key to the nodes)
+    Init {
+        /// Output directory
+        #[arg(long, default_value = "certs")]
+        dir: PathBuf,
+    },
+    /// Issue a node certificate and key, signed by the CA in --dir
+    Issue {
+        /// The node's name, as in [node] name of its configuration
+        name: String,
+        /// Additional host names or IP addresses for which the certificate is valid
+        #[arg(long = "san", value_name = "NAME|IP")]
+        sans: Vec<String>,
+        /// Directory with ca.crt and ca.key; the node's certificate and key are written there too
+        #[arg(long, default_value = "certs")]
+        dir: PathBuf,
+    },
 }

@@ -1,12 +1,11 @@
 //! The `dunlin` command: server, local cluster, shell and other client tools.
 //!
-//! Each subcommand has its own module. Exit status: 0 on success, 1 if the operation failed, 2 on a usage
+//! Each subcommand has its own module, with its arguments. Exit status: 0 on success, 1 if the operation failed, 2 on a usage
 //! error.
 
 // A closed pipe or a full disk must not cause a panic: print with `dunlin_terminal::outln!` instead.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-mod args;
 mod atomic_file;
 mod backup;
 mod bench;
@@ -22,10 +21,10 @@ mod table_client;
 mod verify;
 mod watch;
 
-use args::{DunlinCli, DunlinCommand};
-use clap::CommandFactory;
-use dunlin_terminal::BufferedStdout;
-use std::path::Path;
+use clap::{CommandFactory, Parser, Subcommand};
+use dunlin_terminal::Format;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 #[global_allocator]
@@ -76,9 +75,7 @@ fn main() -> ExitCode {
 fn completions(shell: clap_complete::Shell) -> anyhow::Result<ExitCode> {
     let mut text = Vec::new();
     clap_complete::generate(shell, &mut DunlinCli::command(), "dunlin", &mut text);
-    let mut out = BufferedStdout::new();
-    out.write(&text)?;
-    out.flush()?;
+    dunlin_terminal::write_output(&text)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -88,4 +85,99 @@ fn block_on<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resul
     // Do not wait for background tasks: the terminal's line reader may still be blocked in a read.
     runtime.shutdown_background();
     done
+}
+
+#[derive(Parser, Debug)]
+#[command(
+    name = "dunlin",
+    version,
+    about = "A leaderless key-value store: server, local cluster, CQL shell and load generator"
+)]
+#[command(
+    after_help = "Start a cluster on this machine:  dunlin local\nThen, in another terminal:        dunlin shell"
+)]
+struct DunlinCli {
+    #[command(subcommand)]
+    command: DunlinCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum DunlinCommand {
+    /// Run one node in the foreground; logs to stderr; SIGTERM drains and exits
+    Server(server::ConfigArgs),
+    /// Run a cluster of node processes on this machine
+    Local(local::LocalArgs),
+    /// Interactive CQL shell with history, multi-line input, completion, and COPY from and to CSV
+    Shell(shell::ShellArgs),
+    /// Run nodetool, which inspects and operates a cluster
+    #[command(disable_help_flag = true)]
+    Nodetool {
+        /// The arguments of nodetool; `dunlin nodetool --help` lists them
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<OsString>,
+    },
+    /// Read one key
+    Get(oneshot::GetArgs),
+    /// Write one key
+    Put(oneshot::PutArgs),
+    /// Delete one key
+    Delete(oneshot::DeleteArgs),
+    /// Print every key and value, tab-separated
+    Scan(oneshot::ScanArgs),
+    /// Print a table's rows, and then its changes as they happen, as JSON lines
+    Watch(watch::WatchArgs),
+    /// Check that the cluster holds every key and value of a CSV file
+    Verify(verify::VerifyArgs),
+    /// Create the cluster's certificate authority (CA) and node certificates
+    Certs(certs::CertsArgs),
+    /// Back up nodes to a directory or S3, and restore backups into a running cluster
+    Backup(backup::BackupArgs),
+    /// Move from Apache Cassandra: check a schema, copy the data, and verify it
+    #[cfg(feature = "migrate")]
+    Migrate(dunlin_migrate::MigrateArgs),
+    /// Move from Apache Cassandra (not in this build)
+    #[cfg(not(feature = "migrate"))]
+    Migrate {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
+        _arguments: Vec<OsString>,
+    },
+    /// Generate load on a cluster and measure throughput and latency
+    Bench(bench::BenchArgs),
+    /// Validate a configuration file, including the files, host names and ports it refers to
+    CheckConfig(server::CheckConfigArgs),
+    /// Print completions for a shell
+    Completions {
+        /// The shell to generate completions for
+        shell: clap_complete::Shell,
+    },
+    /// Write man pages
+    Manpages {
+        /// Output directory, such as /usr/local/share/man/man1
+        dir: PathBuf,
+    },
+}
+
+impl DunlinCommand {
+    /// Returns the format (text or JSON) in which this subcommand reports errors.
+    fn format(&self) -> Format {
+        match self {
+            DunlinCommand::Get(args) => args.format,
+            DunlinCommand::Put(args) => args.format,
+            DunlinCommand::Delete(args) => args.format,
+            DunlinCommand::Scan(args) => args.format,
+            DunlinCommand::Bench(args) => args.format,
+            _ => Format::Text,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn clap_definition_is_valid() {
+        DunlinCli::command().debug_assert();
+    }
 }

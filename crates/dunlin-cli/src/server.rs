@@ -1,9 +1,10 @@
 //! `dunlin server` and `dunlin check-config`: run a node, or validate its configuration.
 
-use crate::args::{CheckConfigArgs, ConfigArgs};
+use clap::Args;
 use dunlin_cluster::JoinMode;
 use dunlin_server::process::ConfigReport;
 use dunlin_terminal::{errln, explain, outln, printable};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Runs a node until it is asked to shut down.
@@ -45,4 +46,40 @@ pub fn check(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
         errln!("{}", problem.lines().map(printable).collect::<Vec<_>>().join("\n"));
     }
     Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "Example: dunlin server --config /etc/dunlin/dunlin.toml")]
+pub struct ConfigArgs {
+    /// The node's TOML configuration file; conf/dunlin.toml is the annotated reference
+    #[arg(long, value_name = "FILE")]
+    pub config: PathBuf,
+    /// Also shut down when standard input closes, so that a node started through a pipe does not outlive its
+    /// parent process
+    #[arg(long)]
+    pub until_stdin_closes: bool,
+    /// Bootstrap a new cluster on this node even if some seeds are unreachable. Use once, when the cluster
+    /// does not exist yet; ignored if an existing cluster is known
+    #[arg(long, alias = "found")]
+    pub bootstrap: bool,
+    /// Replace a permanently dead member, given by name or host id. For a node without data; ignored once
+    /// this node is a member
+    #[arg(long, value_name = "NODE", conflicts_with = "bootstrap")]
+    pub replace: Option<String>,
+}
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Examples:\n  dunlin check-config /etc/dunlin/dunlin.toml\n  dunlin check-config --text-only \
+         dunlin.toml\nRuns the checks that a node runs at startup, with the same environment: unknown keys, \
+         values, certificates and their validity dates,\nthe data directory, host names and ports. Changes \
+         nothing. Exit status is 1 if there is an error; notes do not count as errors."
+)]
+pub struct CheckConfigArgs {
+    /// The file to check
+    pub file: PathBuf,
+    /// Check only the file's contents, not the paths, hosts and ports it refers to. Use for a file meant for
+    /// another machine
+    #[arg(long)]
+    pub text_only: bool,
 }

@@ -1,10 +1,11 @@
-//! The client of a subcommand that works on one table.
+//! The options and the client of a subcommand that works on one table.
 
-use crate::args::TargetArgs;
-use crate::settings::Settings;
+use crate::settings::{ConnectArgs, Settings};
 use anyhow::anyhow;
-use dunlin_client::{Client, ClientError, CqlKey, CqlValue, TableSchema};
+use clap::Args;
+use dunlin_client::{Client, ClientError, CqlKey, CqlValue, TableName, TableSchema};
 use dunlin_cql::key_text;
+use dunlin_types::Consistency;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -65,4 +66,32 @@ fn explain_error(error: ClientError, timeout: Duration, is_write: bool) -> anyho
         text.push_str("; the write may have been applied");
     }
     anyhow!(text)
+}
+
+/// Default request timeout of the client subcommands.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Table, consistency level and connection options of a key-value subcommand.
+#[derive(Args, Debug, Clone)]
+pub struct TargetArgs {
+    /// Table, as table or keyspace.table
+    #[arg(long, default_value = "dunlin.kv")]
+    pub table: TableName,
+    /// ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, ANY [env: DUNLIN_CONSISTENCY] [default: QUORUM]
+    #[arg(long, value_name = "LEVEL")]
+    pub consistency: Option<Consistency>,
+    #[command(flatten)]
+    pub connect: ConnectArgs,
+}
+
+impl TargetArgs {
+    /// Resolves the client settings; options not given as flags come from the environment or the client
+    /// configuration file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a setting is invalid or a file it refers to cannot be read.
+    pub fn settings(&self) -> anyhow::Result<Settings> {
+        Settings::resolve(&self.connect, self.consistency, TIMEOUT)
+    }
 }

@@ -2,15 +2,17 @@
 
 #![allow(clippy::disallowed_methods, reason = "CLI tool: reads the file named by the user")]
 
-use crate::args::VerifyArgs;
 use crate::copy::dialect::CsvDialect;
 use crate::copy::mapping::{Mapping, listed};
 use crate::copy::records::CsvReader;
 use crate::copy::values::{ParsedRecord, RecordValues, literal};
+use crate::table_client::TargetArgs;
 use anyhow::{Context, bail};
+use clap::Args;
 use dunlin_client::{ColumnSchema, Connection, SharedText, StatementReply};
-use dunlin_terminal::{ProgressReporter, ignore_broken_pipe, outln, printable};
+use dunlin_terminal::{ProgressReporter, outln, printable};
 use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Maximum number of reads in flight.
@@ -87,7 +89,7 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
             Err(reason) => {
                 results.unreadable += 1;
                 if results.unreadable <= SHOWN_MAX {
-                    ignore_broken_pipe(outln!("line {}: {}", record.line, printable(&reason)))?;
+                    outln!("line {}: {}", record.line, printable(&reason))?;
                 }
                 continue;
             }
@@ -240,14 +242,14 @@ fn report(results: &VerifyResults) -> anyhow::Result<ExitCode> {
     }
     lines.sort_unstable();
     for (_, line) in lines.iter().take(SHOWN_MAX as usize) {
-        ignore_broken_pipe(outln!("{}", printable(line)))?;
+        outln!("{}", printable(line))?;
     }
     let mismatches = results.mismatches.len() as u64 + results.untracked;
-    ignore_broken_pipe(outln!(
+    outln!(
         "checked: {}, mismatches: {mismatches} (missing {missing}, different {different}, with siblings {siblings}), unreadable rows: {}",
         results.checked,
         results.unreadable
-    ))?;
+    )?;
     Ok(if mismatches + results.unreadable == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -258,4 +260,18 @@ fn shorten(literal: &str) -> String {
         Some((end, _)) => format!("{}…", &literal[..end]),
         None => literal.to_owned(),
     }
+}
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "The file has the columns of SELECT * or, with --header, those that its first row names. Exits 1 if a key is missing or differs."
+)]
+pub struct VerifyArgs {
+    /// The CSV file
+    pub file: PathBuf,
+    /// The first row is a header
+    #[arg(long)]
+    pub header: bool,
+    #[command(flatten)]
+    pub target: TargetArgs,
 }

@@ -14,7 +14,7 @@ use crate::target::ClusterPair;
 use crate::writer::{PartWriter, current_write_time};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use dunlin_terminal::{explain, outln, printable};
+use dunlin_terminal::{explain, outln_or_stop, printable};
 use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -38,16 +38,24 @@ pub(crate) async fn run(args: MigrateVerifyArgs) -> Result<bool> {
         let writer = if args.repair { Some(PartWriter::prepare(target).await?) } else { None };
         let verifier = PartVerifier { args: &args, source, target, writer, differences: Cell::new(0) };
         let rows = verifier.run(&scanner).await.with_context(|| format!("cannot verify {part}"))?;
-        outln!("{part}: {} in the source, {} different", count_rows(rows), verifier.differences.get())?;
+        outln_or_stop!(
+            "{part}: {} in the source, {} different",
+            count_rows(rows),
+            verifier.differences.get()
+        )?;
         total += verifier.differences.get();
     }
     if args.clusters.without_element_times {
-        outln!("The TTLs and write times of collections and user types were not compared.")?;
+        outln_or_stop!("The TTLs and write times of collections and user types were not compared.")?;
     }
     match total {
-        0 => outln!("No differences.")?,
-        _ if args.repair => outln!("{} differed. Verify again to confirm the repair.", count_rows(total))?,
-        _ => outln!("{} differed. --repair makes the target equal to the source.", count_rows(total))?,
+        0 => outln_or_stop!("No differences.")?,
+        _ if args.repair => {
+            outln_or_stop!("{} differed. Verify again to confirm the repair.", count_rows(total))?
+        }
+        _ => {
+            outln_or_stop!("{} differed. --repair makes the target equal to the source.", count_rows(total))?
+        }
     }
     Ok(total == 0)
 }
@@ -164,7 +172,7 @@ impl PartVerifier<'_> {
         let part = self.source.part;
         self.differences.update(|count| count + 1);
         if self.differences.get() <= self.args.show {
-            outln!("{part} WHERE {}: {}", part.key_text(key), printable(difference))?;
+            outln_or_stop!("{part} WHERE {}: {}", part.key_text(key), printable(difference))?;
         }
         Ok(())
     }

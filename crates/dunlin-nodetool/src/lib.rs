@@ -27,7 +27,7 @@ use anyhow::{Context, bail};
 use args::{NodetoolCli, NodetoolCommand};
 use clap::CommandFactory;
 use dunlin_admin::client::AdminClient;
-use dunlin_terminal::{BufferedStdout, Format, ProgressReporter, StdoutError, ignore_broken_pipe, printable};
+use dunlin_terminal::{Format, ProgressReporter, printable, write_output};
 use members::Members;
 use render::CommandReport;
 use serde::Serialize;
@@ -74,7 +74,7 @@ async fn run(cli: &NodetoolCli) -> anyhow::Result<()> {
         Completions { shell } => {
             let mut text = Vec::new();
             clap_complete::generate(*shell, &mut NodetoolCli::command(), "nodetool", &mut text);
-            return Ok(write(&text)?);
+            return Ok(write_output(&text)?);
         }
         command => {
             let progress = match cli.format {
@@ -87,8 +87,8 @@ async fn run(cli: &NodetoolCli) -> anyhow::Result<()> {
     };
     let CommandReport { json, text, failure } = report;
     match cli.format {
-        Format::Text => write(text?.as_bytes())?,
-        Format::Json => write(format!("{json:#}\n").as_bytes())?,
+        Format::Text => write_output(text?.as_bytes())?,
+        Format::Json => write_output(format!("{json:#}\n").as_bytes())?,
     }
     failure.map_or(Ok(()), Err)
 }
@@ -133,15 +133,9 @@ async fn run_on_all_nodes(cli: &NodetoolCli) -> anyhow::Result<()> {
         Format::Text => texts.into_iter().collect::<anyhow::Result<Vec<_>>>()?.join("\n"),
         Format::Json => serde_json::to_string_pretty(&AllNodesOutput { nodes })? + "\n",
     };
-    write(output.as_bytes())?;
+    write_output(output.as_bytes())?;
     if !failed.is_empty() {
         bail!("{} failed on {}", cli.subcommand.name(), failed.join(", "));
     }
     Ok(())
-}
-
-/// Writes to standard output. A closed pipe is ignored, so that it cannot hide a failure that is reported later.
-fn write(text: &[u8]) -> Result<(), StdoutError> {
-    let mut out = BufferedStdout::new();
-    ignore_broken_pipe(out.write(text).and_then(|()| out.flush()))
 }

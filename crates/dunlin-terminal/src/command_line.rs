@@ -1,9 +1,11 @@
-//! Command-line parsing that prints help and usage errors through this crate's non-panicking output.
+//! Command-line parsing that prints help and usage errors through this crate's non-panicking output, and man pages.
 
 use crate::{Format, errln, finish_as, outln};
+use anyhow::Context;
 use clap::Parser;
 use std::ffi::{OsStr, OsString};
 use std::io::IsTerminal as _;
+use std::path::Path;
 use std::process::ExitCode;
 
 /// Parses a command line, whose first element is the program's name.
@@ -48,6 +50,20 @@ fn requests_json(arguments: impl Iterator<Item = OsString>) -> bool {
         before = argument;
     }
     false
+}
+
+/// Writes `COMMAND.1`, and `COMMAND-SUBCOMMAND.1` for every subcommand, into `dir`, creating the directory if
+/// needed.
+///
+/// # Errors
+///
+/// Fails if the directory, a page or standard output cannot be written.
+pub fn write_manpages(command: clap::Command, dir: &Path) -> anyhow::Result<()> {
+    let name = command.get_name().to_owned();
+    std::fs::create_dir_all(dir)
+        .and_then(|()| clap_mangen::generate_to(command, dir))
+        .with_context(|| format!("cannot write to {}", dir.display()))?;
+    Ok(crate::outln!("wrote {} and a page for each subcommand", dir.join(name + ".1").display())?)
 }
 
 #[cfg(test)]

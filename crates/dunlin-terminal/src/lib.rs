@@ -1,8 +1,11 @@
 //! Terminal output, command-line parsing and environment handling shared by `dunlin` and `nodetool`.
 //!
-//! Standard output may be a closed pipe or a full disk, so every line is written with [`outln!`], whose error
-//! propagates to [`finish`]: a broken pipe ends the command quietly, and any other failure prints one line
-//! and exits with status 1. If standard error is unusable, [`errln!`] prints nothing. Neither macro panics,
+//! Standard output may be a closed pipe or a full disk, so every line is written with [`outln!`]. It ignores a
+//! closed pipe, so that the command finishes its work and returns its real exit status. Any other error propagates
+//! to [`finish`], which prints one line and exits with status 1. A command that has no purpose without a reader uses
+//! [`outln_or_stop!`] or [`BufferedStdout`]; a closed pipe then ends it quietly.
+//!
+//! If standard error is unusable, [`errln!`] prints nothing. None of these macros panics,
 //! unlike `println!`, which clippy therefore forbids in both commands. The parser's help, version and usage
 //! output is handled the same way ([`parse`]). The conformance suite in `dunlin-testkit` tests every
 //! subcommand for this behaviour.
@@ -11,23 +14,27 @@
 
 mod command_line;
 mod environment;
-mod manual;
 mod output;
-mod printable;
 mod progress;
 mod status;
 
-pub use command_line::parse;
+pub use command_line::{parse, write_manpages};
 pub use environment::{InvalidVariable, variable};
-pub use manual::write_manpages;
-pub use output::{BufferedStdout, StdoutError, ignore_broken_pipe, write_error_line, write_line};
-pub use printable::{is_bidi_control, printable};
+pub use output::{
+    BufferedStdout, StdoutError, is_bidi_control, printable, write_error_line, write_line, write_output,
+};
 pub use progress::ProgressReporter;
 pub use status::{Format, explain, finish, finish_as};
 
-/// Writes a line to standard output. Evaluates to a `Result`, which should be propagated with `?`.
+/// Writes a line to standard output, ignoring a closed pipe. Evaluates to a `Result`, to be propagated with `?`.
 #[macro_export]
 macro_rules! outln {
+    ($($arg:tt)*) => { $crate::write_output(::std::format!("{}\n", ::std::format_args!($($arg)*)).as_bytes()) };
+}
+
+/// Like [`outln!`], but a closed pipe is an error too, which stops the command.
+#[macro_export]
+macro_rules! outln_or_stop {
     ($($arg:tt)*) => { $crate::write_line(::std::format_args!($($arg)*)) };
 }
 

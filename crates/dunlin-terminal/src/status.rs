@@ -22,7 +22,7 @@ pub fn finish(command: &str, done: anyhow::Result<ExitCode>) -> ExitCode {
 /// output also fails the command, unless it is a broken pipe. Errors are printed on standard error, as a line
 /// or as an object `{"error": "..."}`.
 pub fn finish_as(command: &str, format: Format, done: anyhow::Result<ExitCode>) -> ExitCode {
-    match done.and_then(|status| Ok(output::ignore_broken_pipe(output::flush()).map(|()| status)?)) {
+    match done.and_then(|status| Ok(output::write_output(&[]).map(|()| status)?)) {
         Ok(status) => status,
         Err(error) if error.downcast_ref().is_some_and(StdoutError::is_broken_pipe) => ExitCode::SUCCESS,
         Err(error) => {

@@ -1,8 +1,7 @@
 //! Pipelined bulk operations over all benchmark keys: preloading before reads are measured, and deletion
 //! afterwards.
 
-use super::plan::BenchPlan;
-use super::progress::with_progress;
+use super::plan::{BenchPlan, with_progress};
 use dunlin_types::ErrorCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

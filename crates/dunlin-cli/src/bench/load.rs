@@ -2,10 +2,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "a load generator measures real time and runs tasks on tokio")]
 
-use super::plan::BenchPlan;
-use super::progress::with_progress;
+use super::args::Mix;
+use super::plan::{BenchPlan, with_progress};
 use super::stats::{MixResult, StatsRecorder};
-use crate::args::Mix;
 use dunlin_client::{Connection, ErrorReply};
 use futures::FutureExt;
 use parking_lot::Mutex;

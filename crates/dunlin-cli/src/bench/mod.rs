@@ -6,21 +6,25 @@
 
 #![allow(clippy::disallowed_methods, reason = "a load generator measures real time and runs tasks on tokio")]
 
-mod check;
+mod args;
 mod fill;
 mod load;
 mod plan;
-mod progress;
 mod report;
 mod stats;
 mod table;
 
-use crate::args::{BenchArgs, Format};
+pub use args::BenchArgs;
+
 use anyhow::Context;
-use dunlin_terminal::{errln, outln};
-use plan::BenchPlan;
+use args::BenchConflictMode;
+use dunlin_check::oracle::TableMode;
+use dunlin_check::real::{CheckOptions, CheckRun, ClusterUnderTest};
+use dunlin_types::time::{Nanos, SECOND};
+use dunlin_terminal::{Format, errln, outln};
+use plan::{BenchPlan, with_progress};
 use std::process::ExitCode;
-use table::BenchTable;
+use table::{BenchTable, REPLICAS, nodes_per_data_centre};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Measures each workload mix in turn and then cleans up. Returns a failure status if nothing succeeded, any
@@ -31,7 +35,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// Fails if the settings are invalid, the cluster is unreachable, or the benchmark table cannot be prepared.
 pub async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     if args.check {
-        return check::run(&args).await;
+        return check(&args).await;
     }
     let mut stop = StopSignals::new()?;
     let plan = BenchPlan::new(args.clone())?;
@@ -100,4 +104,41 @@ impl StopSignals {
             _ = self.terminate.recv() => {}
         }
     }
+}
+
+/// Maximum time to wait for faulted nodes to recover.
+const RECOVERY_TIMEOUT: Nanos = 120 * SECOND;
+
+/// Runs the checked workload and prints the report. Returns a failure status if a guarantee was violated.
+///
+/// # Errors
+///
+/// Fails if the cluster is unreachable or the check cannot be completed.
+async fn check(args: &BenchArgs) -> anyhow::Result<ExitCode> {
+    let settings = args.settings()?;
+    let (hosts, connector) = (settings.hosts(), settings.connector());
+    let members: usize =
+        nodes_per_data_centre(&mut connector.connect(&hosts[0]).await?).await?.values().sum();
+    let options = CheckOptions {
+        seed: args.seed,
+        mode: match args.conflicts {
+            BenchConflictMode::Siblings => TableMode::Siblings,
+            BenchConflictMode::LastWriteWins => TableMode::LastWriteWins,
+        },
+        replicas: members.clamp(1, REPLICAS),
+        disks_lost: 0,
+        older_builds: false,
+        serial: None,
+        clients: args.clients,
+        duration: args.seconds.as_nanos().try_into()?,
+        recovery_timeout: RECOVERY_TIMEOUT,
+    };
+    let run = CheckRun::create(ClusterUnderTest::new(&hosts, connector)?, options).await?;
+    let (text, notes) = (|| (format!("checking in {}", run.table()), None), Default::default());
+    let report = with_progress(args.format, text, run.run_and_check(&notes, args.history.as_deref())).await?;
+    match args.format {
+        Format::Text => outln!("{report}")?,
+        Format::Json => outln!("{:#}", serde_json::json!(report))?,
+    }
+    Ok(if report.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

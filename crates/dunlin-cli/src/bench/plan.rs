@@ -1,14 +1,16 @@
 //! The benchmark plan: settings, key names and CQL statements of one run.
 
-use crate::args::BenchArgs;
+use super::args::BenchArgs;
 use crate::settings::Settings;
 use dunlin_client::Connection;
 use dunlin_cql::Literal;
 use dunlin_cql::name::TableName;
+use dunlin_terminal::{Format, ProgressReporter};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// Settings and statement templates of one benchmark run.
 pub struct BenchPlan {
@@ -123,4 +125,29 @@ impl BenchPlan {
 /// Returns the zero-padded suffix of key `n`.
 fn key_suffix(n: u64) -> String {
     format!("{n:013}")
+}
+
+/// Interval between two progress updates.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Runs `work` while showing its progress on standard error. No progress is shown with JSON output.
+pub async fn with_progress<T>(
+    format: Format,
+    mut text: impl FnMut() -> (String, Option<f64>),
+    work: impl Future<Output = T>,
+) -> T {
+    let mut progress = match format {
+        Format::Text => ProgressReporter::start(),
+        Format::Json => ProgressReporter::silent(),
+    };
+    tokio::pin!(work);
+    loop {
+        let (text, share) = text();
+        progress.show(&text, share);
+        tokio::select! {
+            biased;
+            done = &mut work => return done,
+            () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
+        }
+    }
 }

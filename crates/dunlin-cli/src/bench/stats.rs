@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "a load generator measures real time, and writes a file")]
 
-use crate::args::Mix;
+use super::args::Mix;
 use anyhow::Context;
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;

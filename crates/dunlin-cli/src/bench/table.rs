@@ -3,10 +3,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "a load generator runs in real time")]
 
+use super::args::BenchArgs;
 use super::fill;
-use super::plan::BenchPlan;
-use super::progress::with_progress;
-use crate::args::BenchArgs;
+use super::plan::{BenchPlan, with_progress};
 use anyhow::{Context, ensure};
 use dunlin_client::Connection;
 use dunlin_cql::Literal;

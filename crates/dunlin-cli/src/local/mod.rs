@@ -10,12 +10,13 @@ mod plan;
 mod process;
 mod signals;
 
-use crate::args::LocalArgs;
+pub use plan::LocalArgs;
+
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use comfy_table::{Table, presets};
 use dunlin_admin::{StatusResponse, endpoint, http, params};
-use dunlin_terminal::{ProgressReporter, errln, ignore_broken_pipe, outln};
+use dunlin_terminal::{ProgressReporter, errln, outln};
 use plan::{LocalClusterPlan, NodePlan};
 use process::NodeProcess;
 use signals::Signals;
@@ -94,7 +95,7 @@ async fn supervise(
 
 /// Prints a line to standard output, ignoring a closed pipe.
 fn print_line(text: &str) {
-    if let Err(error) = ignore_broken_pipe(outln!("{text}")) {
+    if let Err(error) = outln!("{text}") {
         errln!("dunlin local: {error}");
     }
 }

@@ -1,7 +1,7 @@
 //! Names, addresses and files of a local cluster.
 
-use crate::args::LocalArgs;
 use anyhow::{Context, bail, ensure};
+use clap::Args;
 use dunlin_transport::certs;
 use std::fmt::Write as _;
 use std::fs::{File, TryLockError};
@@ -256,6 +256,27 @@ impl LocalClusterPlan {
         );
         out
     }
+}
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Example: dunlin local --nodes 5 --dir /tmp/five\nWithout --base-port node i listens on 127.0.0.i with the standard ports \
+    (client 9041, cql 9042, internode 7000, admin 7199).\nWith it all are on 127.0.0.1: node i (from 0) has client N+10i, internode N+10i+1, admin N+10i+2, cql N+10i+3."
+)]
+pub struct LocalArgs {
+    /// Number of nodes
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=99))]
+    pub nodes: u16,
+    /// Directory for certificates, configuration, data and logs; kept on exit and reused at the next start
+    #[arg(long, default_value = "dunlin-data")]
+    pub dir: PathBuf,
+    /// Run all nodes on 127.0.0.1, using ports from N upwards
+    #[arg(long, value_name = "N")]
+    pub base_port: Option<u16>,
+    /// Run the nodes on consecutive loopback addresses starting at IP, with the standard ports. Use for a
+    /// second cluster that drivers can connect to
+    #[arg(long, value_name = "IP", conflicts_with = "base_port")]
+    pub first_ip: Option<Ipv4Addr>,
 }
 
 #[cfg(test)]

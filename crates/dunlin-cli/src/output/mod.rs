@@ -6,6 +6,7 @@ mod table;
 pub use json::{json_cell, members, object};
 pub use table::{expanded, framed};
 
+use clap::ValueEnum;
 use dunlin_client::{ColumnType, SharedText, StatementReply};
 use dunlin_terminal::printable;
 use std::fmt::Write as _;
@@ -69,6 +70,13 @@ fn width_of(out: impl IsTerminal + std::os::fd::AsFd) -> Option<usize> {
         return None;
     }
     rustix::termios::tcgetwinsize(out).ok().map(|size| usize::from(size.ws_col)).filter(|width| *width > 0)
+}
+
+#[derive(ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RowFormat {
+    Table,
+    Tsv,
+    Json,
 }
 
 #[cfg(test)]

@@ -2,25 +2,28 @@
 
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: opens the user's files and uses real time")]
 
-use super::context::{ExecutionStatus, StatementContext};
-use super::failure::ShellError;
+use super::failure::{ExecutionStatus, ShellError, StatementContext};
 use super::session::ShellSession;
 use super::state::ShellState;
-use super::terminal::Terminal;
-use crate::args::RowFormat;
 use crate::copy::records::CsvReader;
 use crate::copy::{self, CopyDirection, CopyProgress, CopyStatement, Source};
-use anyhow::{Context, bail};
+use crate::output::RowFormat;
+use anyhow::{Context as _, bail};
 use dunlin_client::{ErrorReply, TableName, TableSchema};
 use dunlin_cql::Statement;
 use dunlin_cql::statement::{CreateTable, SchemaStatement};
-use dunlin_terminal::{ProgressReporter, StdoutError, errln, explain, outln, printable};
+use dunlin_terminal::{ProgressReporter, StdoutError, errln, explain, outln_or_stop, printable};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::json;
-use std::io::IsTerminal;
-use std::os::fd::AsFd;
+use std::io::{IsTerminal, Read as _};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::time::Sleep;
 
 /// Outcome of a COPY.
 enum CopyOutcome {
@@ -251,10 +254,10 @@ fn report(
         // Standard output carries the rows, so print the summary to standard error.
         _ if writes_stdout => errln!("{summary}"),
         RowFormat::Json if is_load => {
-            outln!("{}", json!({ "rows": rows, "rejected": rejected, "seconds": seconds }))?;
+            outln_or_stop!("{}", json!({ "rows": rows, "rejected": rejected, "seconds": seconds }))?;
         }
-        RowFormat::Json => outln!("{}", json!({ "rows": rows, "seconds": seconds }))?,
-        _ => outln!("{summary}")?,
+        RowFormat::Json => outln_or_stop!("{}", json!({ "rows": rows, "seconds": seconds }))?,
+        _ => outln_or_stop!("{summary}")?,
     }
     Ok(if failed || rejected > 0 { ExecutionStatus::Failed } else { status })
 }
@@ -263,4 +266,39 @@ fn report(
 /// pipes and devices receive the rows as they are read.
 fn is_atomic_output(copy: &CopyStatement) -> bool {
     copy.file.as_ref().is_some_and(|path| path.is_file() || !path.exists())
+}
+
+/// Interval at which the terminal is polled for a typed line.
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
+
+/// Cancel-safe reader of standard input when it is a terminal. It reads only when a line is available, so that a
+/// cancelled read leaves no blocked thread to consume the next line.
+#[derive(Default)]
+pub struct Terminal(Option<Pin<Box<Sleep>>>);
+
+impl AsyncRead for Terminal {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        out: &mut ReadBuf<'_>,
+    ) -> Poll<std::io::Result<()>> {
+        let mut stdin = std::io::stdin().lock();
+        loop {
+            if let Some(pause) = &mut self.0 {
+                ready!(pause.as_mut().poll(context));
+            }
+            self.0 = None;
+            let mut wanted = [PollFd::new(&stdin, PollFlags::IN)];
+            if poll(&mut wanted, Some(&Timespec::default()))? > 0 {
+                break;
+            }
+            self.0 = Some(Box::pin(tokio::time::sleep(POLL_INTERVAL)));
+        }
+        // A terminal returns the available line without waiting for another, so this read does not block.
+        let mut line = [0; 4096];
+        let capacity = out.remaining().min(line.len());
+        let length = stdin.read(&mut line[..capacity])?;
+        out.put_slice(&line[..length]);
+        Poll::Ready(Ok(()))
+    }
 }

@@ -2,20 +2,18 @@
 
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: the shell measures real time")]
 
-use super::batch;
 use super::classify::StatementClass;
 use super::command::{self, ShellCommand};
-use super::context::{ExecutionStatus, StatementContext};
-use super::failure::ShellError;
-use super::origin::StatementOrigin;
+use super::failure::{ExecutionStatus, ShellError, StatementContext, StatementOrigin};
 use super::response::{ResponsePrinter, show_fields};
 use super::result_types::conditional_types;
 use super::session::StatementOutcome;
 use super::state::ShellState;
 use super::statements::ScriptReader;
+use crate::output::RowFormat;
 use dunlin_client::{RETRY_WINDOW, StatementReply};
-use dunlin_cql::splitter::{ConstructKind, ScriptSegment, TextPosition, Unterminated};
-use dunlin_terminal::outln;
+use dunlin_cql::splitter::{self, ConstructKind, ScriptSegment, TextPosition, Unterminated};
+use dunlin_terminal::{errln, outln_or_stop};
 use std::io::IsTerminal;
 use std::path::Path;
 use std::pin::pin;
@@ -78,7 +76,7 @@ impl ShellState {
             ShellCommand::More => return self.more(ctx).await,
             ShellCommand::Clear => {
                 if std::io::stdout().is_terminal() {
-                    outln!("\x1b[H\x1b[2J")?;
+                    outln_or_stop!("\x1b[H\x1b[2J")?;
                 }
             }
             ShellCommand::ShowHost => {
@@ -213,7 +211,7 @@ impl ShellState {
             Err(error) => return Ok(ctx.report_error(&ShellError::new(format!("{error:#}")))),
         };
         self.depth += 1;
-        let done = Box::pin(batch::run(self, statements)).await;
+        let done = Box::pin(run_script(self, statements)).await;
         self.depth -= 1;
         let status = done?;
         if status == ExecutionStatus::Failed && !ctx.origin.is_prompt() {
@@ -246,8 +244,52 @@ impl ShellState {
 
     pub(super) fn print_elapsed(&self, origin: &StatementOrigin<'_>, started: Instant) -> anyhow::Result<()> {
         if origin.is_prompt() {
-            outln!("{:.1} ms", started.elapsed().as_secs_f64() * 1000.0)?;
+            outln_or_stop!("{:.1} ms", started.elapsed().as_secs_f64() * 1000.0)?;
         }
         Ok(())
     }
+}
+
+/// Runs statements in order until one fails. The last statement needs no `;`.
+///
+/// # Errors
+///
+/// Fails if standard output cannot be written. Failed statements are reported through the returned status.
+pub async fn run_script(
+    shell: &mut ShellState,
+    mut statements: ScriptReader,
+) -> anyhow::Result<ExecutionStatus> {
+    while !shell.ended {
+        let read = tokio::select! {
+            biased;
+            () = shell.interrupts.next() => return Ok(ExecutionStatus::Interrupted),
+            read = statements.next() => read,
+        };
+        let chunk = match read {
+            Ok(Some(chunk)) => chunk,
+            Ok(None) => break,
+            Err(error) => {
+                // The error already includes the location.
+                print_error(shell.style.format, &error);
+                return Ok(ExecutionStatus::Failed);
+            }
+        };
+        let origin = StatementOrigin::of(&statements, &chunk);
+        for piece in splitter::statements(&chunk.text) {
+            let status = shell.run(&piece, &origin).await?;
+            if status != ExecutionStatus::Done {
+                if statements.has_more() {
+                    errln!("{}: the remaining statements were not run", statements.name());
+                }
+                return Ok(status);
+            }
+        }
+    }
+    Ok(ExecutionStatus::Done)
+}
+
+/// Prints an error that is not tied to a statement, in the given output format.
+pub fn print_error(format: RowFormat, error: &anyhow::Error) {
+    let text = dunlin_terminal::explain(error);
+    ShellError::new(text).print(format, &StatementOrigin::PROMPT, "", (1, 1));
 }

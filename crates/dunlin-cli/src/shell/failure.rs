@@ -1,12 +1,12 @@
 //! Reports statement errors, with the node's error fields and a caret at the error position.
 
-use super::origin::StatementOrigin;
-use crate::args::RowFormat;
-use crate::output;
+use super::statements::{ScriptChunk, ScriptReader};
+use crate::output::{self, RowFormat};
 use dunlin_client::ErrorReply;
 use dunlin_terminal::{errln, printable};
 use serde_json::{Map, Value};
-use unicode_width::UnicodeWidthStr;
+use std::path::Path;
+use unicode_width::UnicodeWidthStr as _;
 
 /// Width in columns of a quoted source line when standard error is not a terminal.
 const WIDTH: usize = 100;
@@ -112,6 +112,76 @@ fn excerpt_with_caret(line: &str, column: usize, width: usize) -> (String, Strin
     let before = format!("{}{}", dots(from > 0), text(&chars[from..at]));
     let mark = format!("{}^", " ".repeat(before.width()));
     (format!("{before}{}{}", text(&chars[at..to]), dots(to < chars.len())), mark)
+}
+
+/// Result of running a statement or a script.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExecutionStatus {
+    /// Completed successfully.
+    Done,
+    /// Failed; the error has already been printed.
+    Failed,
+    /// Interrupted by Ctrl-C; any message has already been printed.
+    Interrupted,
+}
+
+/// A statement's text and source position, with the output format; used for executing it and reporting its
+/// errors.
+#[derive(Clone, Copy)]
+pub(super) struct StatementContext<'a> {
+    pub text: &'a str,
+    pub start: (u32, u32),
+    pub origin: &'a StatementOrigin<'a>,
+    pub format: RowFormat,
+}
+
+impl StatementContext<'_> {
+    pub fn report_error(&self, error: &ShellError) -> ExecutionStatus {
+        error.print(self.format, self.origin, self.text, self.start);
+        ExecutionStatus::Failed
+    }
+}
+
+/// The source of a statement: the prompt, or a position in a script.
+#[derive(Clone, Copy)]
+pub struct StatementOrigin<'a> {
+    /// Name of the script in error messages: a file name, `-e` or `stdin`. `None` at the prompt.
+    pub name: Option<&'a str>,
+    /// Base directory for relative file names; `None` means the shell's working directory.
+    pub directory: Option<&'a Path>,
+    /// The script that the statement was read from, which may have more input.
+    pub statements: Option<&'a ScriptReader>,
+    line: u32,
+    column: u32,
+}
+
+impl<'a> StatementOrigin<'a> {
+    /// The origin of statements typed at the prompt.
+    pub const PROMPT: StatementOrigin<'static> =
+        StatementOrigin { name: None, directory: None, statements: None, line: 1, column: 1 };
+
+    /// Returns the origin of `chunk`, a piece of script text with at most one statement.
+    pub fn of(statements: &'a ScriptReader, chunk: &ScriptChunk) -> StatementOrigin<'a> {
+        StatementOrigin {
+            name: Some(statements.name()),
+            directory: statements.directory(),
+            statements: Some(statements),
+            line: chunk.line,
+            column: chunk.column,
+        }
+    }
+
+    /// Returns whether the statement was typed at the interactive prompt.
+    pub fn is_prompt(&self) -> bool {
+        self.name.is_none()
+    }
+
+    /// Converts a line and column within this statement's piece of the script to a position in the whole
+    /// script.
+    pub fn script_position(&self, line: u32, column: u32) -> (u32, u32) {
+        let shift = if line <= 1 { self.column - 1 } else { 0 };
+        (self.line.saturating_add(line.saturating_sub(1)), column.saturating_add(shift))
+    }
 }
 
 #[cfg(test)]

@@ -1,21 +1,16 @@
 //! `dunlin shell`: runs statements typed at a prompt, given with `-e`, or read from a file or pipe.
 //!
-//! [`repl`] handles the prompt and [`batch`] the other inputs. Both split text into statements and pass them
+//! [`repl`] handles the prompt and [`statements`] reads the other inputs. Their statements go
 //! to [`execute`], which runs the shell's built-in commands ([`command`]) and sends everything else through
 //! [`session`]. [`response`] and [`failure`] print the results.
 
-mod batch;
 mod classify;
 mod command;
-mod context;
 mod copy;
 mod execute;
 mod failure;
 mod help;
 mod history;
-mod input;
-mod interrupts;
-mod origin;
 mod repl;
 mod response;
 mod result_types;
@@ -23,21 +18,23 @@ mod select;
 mod session;
 mod state;
 mod statements;
-mod terminal;
 mod watch;
 
-use crate::args::{RowFormat, ShellArgs};
-use context::ExecutionStatus;
+use crate::output::RowFormat;
+use crate::settings::{ConnectArgs, Settings};
+use clap::Args;
+use dunlin_client::NodeAddress;
 use dunlin_terminal::StdoutError;
-use interrupts::Interrupts;
+use failure::ExecutionStatus;
 use response::Style;
 use session::ShellSession;
-use state::ShellState;
+use state::{Interrupts, ShellState};
 use statements::ScriptReader;
 use std::io::IsTerminal;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;
+use std::time::Duration;
 
 /// Exit status after Ctrl-C; the same as for a process killed by SIGINT.
 const INTERRUPTED: u8 = 130;
@@ -54,7 +51,7 @@ pub async fn run(args: ShellArgs) -> anyhow::Result<ExitCode> {
     let format = args.format.unwrap_or(if terminal { RowFormat::Table } else { RowFormat::Tsv });
     match run_as(args, format).await {
         Err(error) if format == RowFormat::Json && !error.is::<StdoutError>() => {
-            batch::print_error(format, &error);
+            execute::print_error(format, &error);
             Ok(ExitCode::FAILURE)
         }
         done => done,
@@ -84,9 +81,47 @@ async fn run_as(args: ShellArgs, format: RowFormat) -> anyhow::Result<ExitCode> 
         depth: 0,
     };
     let Some(statements) = statements else { return repl::run(&mut shell).await };
-    Ok(match batch::run(&mut shell, statements).await? {
+    Ok(match execute::run_script(&mut shell, statements).await? {
         ExecutionStatus::Done => ExitCode::SUCCESS,
         ExecutionStatus::Failed => ExitCode::FAILURE,
         ExecutionStatus::Interrupted => ExitCode::from(INTERRUPTED),
     })
+}
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Examples:\n  dunlin shell\n  dunlin shell 10.0.0.5 -e \"SELECT * FROM kv WHERE key = 'alice'\"\n  dunlin shell -e \"COPY kv FROM 'rows.csv' WITH HEADER = true\"\n-e, -f and a pipe stop at the first statement that fails, with status 1; Ctrl-C stops them with status 130.\nHistory: ~/.dunlin_history, or $DUNLIN_HISTORY (empty: none)."
+)]
+pub struct ShellArgs {
+    /// Node to connect to; same as --host
+    #[arg(value_name = "HOST[:PORT]", conflicts_with = "host")]
+    pub node: Option<NodeAddress>,
+    /// Run these statements and exit
+    #[arg(short = 'e', long, value_name = "STATEMENTS", allow_hyphen_values = true)]
+    pub execute: Option<String>,
+    /// Run the statements in this file and exit; - is standard input
+    #[arg(short = 'f', long, value_name = "FILE", conflicts_with = "execute")]
+    pub file: Option<PathBuf>,
+    /// table, tsv (the default when the output is not a terminal) or json
+    #[arg(long, value_enum)]
+    pub format: Option<RowFormat>,
+    #[command(flatten)]
+    pub connect: ConnectArgs,
+}
+
+/// Default request timeout of the shell.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+impl ShellArgs {
+    /// Resolves the client settings; options not given as flags come from the environment or the client
+    /// configuration file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a setting is invalid or a file it refers to cannot be read.
+    pub fn settings(&self) -> anyhow::Result<Settings> {
+        let mut connect = self.connect.clone();
+        connect.host.extend(self.node.clone());
+        Settings::resolve(&connect, None, TIMEOUT)
+    }
 }

@@ -1,10 +1,9 @@
 //! Prints a node's response in the selected output format.
 
 use super::classify::StatementClass;
-use crate::args::RowFormat;
-use crate::output::{self, json_cell};
+use crate::output::{self, RowFormat, json_cell};
 use dunlin_client::{ColumnType, StatementReply};
-use dunlin_terminal::{BufferedStdout, StdoutError, errln, outln, printable};
+use dunlin_terminal::{BufferedStdout, StdoutError, errln, outln_or_stop, printable};
 use serde_json::Value;
 
 /// Output options of the shell.
@@ -116,9 +115,9 @@ impl<'a> ResponsePrinter<'a> {
             RowFormat::Table => {
                 let extra: String =
                     extra.iter().map(|(name, value)| format!(", {name}={}", printable(value))).collect();
-                outln!("({})", if has_more { more_hint } else { format!("{count}{extra}") })?;
+                outln_or_stop!("({})", if has_more { more_hint } else { format!("{count}{extra}") })?;
                 if self.is_truncated {
-                    outln!(
+                    outln_or_stop!(
                         "… marks values truncated to the terminal width: use EXPAND ON; to show them in full"
                     )?;
                 }
@@ -151,11 +150,11 @@ pub fn show_fields<'a>(
         RowFormat::Table if changes || fields.is_empty() => {
             let fields: String =
                 fields.iter().map(|(name, value)| format!("  {name}={}", printable(value))).collect();
-            outln!("OK{fields}")
+            outln_or_stop!("OK{fields}")
         }
         RowFormat::Table => {
             let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-            fields.iter().try_for_each(|(name, value)| outln!("{name:width$}  {}", printable(value)))
+            fields.iter().try_for_each(|(name, value)| outln_or_stop!("{name:width$}  {}", printable(value)))
         }
         RowFormat::Tsv => {
             let cell = |text: &str| Some(text.into());
@@ -174,5 +173,5 @@ fn show_object<'a>(fields: impl Iterator<Item = (&'a str, &'a str)>) -> Result<(
         let ty = if ["rows", "applied"].contains(&name) { ColumnType::Bigint } else { ColumnType::Text };
         (name, json_cell(&ty, value))
     });
-    outln!("{}", output::object(typed.collect::<Vec<(&str, Value)>>().into_iter()).trim_end())
+    outln_or_stop!("{}", output::object(typed.collect::<Vec<(&str, Value)>>().into_iter()).trim_end())
 }

@@ -3,17 +3,15 @@
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: the shell measures real time")]
 
 use super::classify::StatementClass;
-use super::context::{ExecutionStatus, StatementContext};
-use super::failure::ShellError;
+use super::failure::{ExecutionStatus, ShellError, StatementContext};
 use super::response::ResponsePrinter;
 use super::result_types::result_types;
 use super::session::StatementOutcome;
 use super::state::{PausedSelect, ShellState};
-use crate::args::RowFormat;
+use crate::output::RowFormat;
 use dunlin_client::{ColumnType, StatementReply, TableName, TableSchema};
 use dunlin_cql::Statement;
-use dunlin_cql::statement::{Bindable, SelectStatement};
-use dunlin_cql::statement::{CreateTable, SchemaStatement};
+use dunlin_cql::statement::{Bindable, CreateTable, SchemaStatement, SelectStatement};
 use dunlin_terminal::errln;
 use std::time::Instant;
 

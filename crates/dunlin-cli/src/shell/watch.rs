@@ -3,8 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: the shell waits in real time")]
 
 use super::classify::StatementClass;
-use super::context::{ExecutionStatus, StatementContext};
-use super::failure::ShellError;
+use super::failure::{ExecutionStatus, ShellError, StatementContext};
 use super::response::ResponsePrinter;
 use super::result_types::watch_types;
 use super::session::StatementOutcome;

@@ -256,7 +256,7 @@ fn files_are_accessed_only_through_the_fs_trait() {
         "crates/dunlin-nodetool/",
         "crates/dunlin-admin/src/client/",
         "crates/dunlin-sim/src/cli/",
-        "crates/dunlin-terminal/src/manual.rs",
+        "crates/dunlin-terminal/src/command_line.rs",
         "tests/",
         "xtask/",
     ];

@@ -1,10 +1,10 @@
 //! Arguments of `dunlin bench`.
 
-use super::Format;
 use crate::settings::{ConnectArgs, Settings};
 use clap::{Args, ValueEnum};
 use dunlin_client::NodeAddress;
 use dunlin_cql::name::TableName;
+use dunlin_terminal::Format;
 use dunlin_types::Consistency;
 use std::path::PathBuf;
 use std::time::Duration;
