@@ -66,14 +66,14 @@ pub struct SnapshotMetadata {
     /// owned.
     pub layout_version: u64,
     /// Hash of which node owned which token ranges, used to detect that the ring has changed since the
-    /// snapshot; `None` if an older build took the snapshot.
+    /// snapshot; `None` if the node had not joined a cluster, and in automatic snapshots.
     pub ownership: Option<String>,
     /// Number of vnodes in the ring.
     pub vnodes: u32,
     /// Cluster members at the time of the snapshot.
     pub members: Vec<SnapshotMember>,
-    /// Version of the recorded schema; within a cluster, later versions sort after earlier ones. `None` if
-    /// the build that took the snapshot recorded neither the version nor the roles.
+    /// Version of the recorded schema; within a cluster, later versions sort after earlier ones. `None` in
+    /// automatic snapshots.
     pub schema_version: Option<String>,
     /// `CREATE KEYSPACE` statement of each keyspace.
     pub keyspaces: BTreeMap<String, String>,
@@ -104,11 +104,7 @@ impl SnapshotMetadata {
     /// Fails if range ownership has changed since the snapshot. The message names the command that restores
     /// every row.
     pub fn check_ring(&self, name: &str, layout_version: u64, ownership: &str) -> Result<(), String> {
-        let is_same = match &self.ownership {
-            Some(then) => then == ownership,
-            None => self.cluster_id.is_none() || self.layout_version == layout_version,
-        };
-        if is_same {
+        if self.ownership.as_ref().is_none_or(|then| then == ownership) {
             return Ok(());
         }
         let members: Vec<&str> = self.members.iter().map(|member| member.name.as_str()).collect();

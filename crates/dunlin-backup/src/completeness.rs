@@ -24,9 +24,6 @@ pub enum BackupProblemKind {
     MixedClusters,
     /// The token ring changed between the nodes' snapshots, so data that moved may be in none of them.
     MixedLayouts,
-    /// The backup's node snapshots have different tables and no schema version that shows which schema is
-    /// newer.
-    UnorderedSchemas,
     /// One node's snapshot is so much older than another's that it may hold deleted rows whose tombstones the
     /// other has purged.
     TooFarApart,
@@ -51,7 +48,6 @@ impl BackupProblemKind {
             self,
             BackupProblemKind::MixedClusters
                 | BackupProblemKind::MixedLayouts
-                | BackupProblemKind::UnorderedSchemas
                 | BackupProblemKind::TooFarApart
         )
     }
@@ -64,9 +60,7 @@ impl BackupProblemKind {
     /// Returns the remedy that an operator can apply while the cluster is still running.
     pub fn remedy(self) -> &'static str {
         match self {
-            BackupProblemKind::MixedClusters
-            | BackupProblemKind::MixedLayouts
-            | BackupProblemKind::UnorderedSchemas => {
+            BackupProblemKind::MixedClusters | BackupProblemKind::MixedLayouts => {
                 "create a new backup under a different name on all nodes"
             }
             BackupProblemKind::TooFarApart => {
@@ -208,14 +202,13 @@ impl Assessment {
     }
 }
 
-/// Returns the metadata of the node snapshot with the highest schema version. Those that record no version
-/// are ordered by snapshot time.
+/// Returns the metadata of the node snapshot with the highest schema version.
 fn newest_schema(parts: &[BackupPart]) -> Option<&SnapshotMetadata> {
     parts.iter().max_by_key(|part| (&part.of.schema_version, part.created_us)).map(|part| &part.of)
 }
 
-/// Finds a conflict between a backup's node snapshots that affects all tables: different clusters, ring
-/// versions or schemas, or snapshots too far apart.
+/// Finds a conflict between a backup's node snapshots that affects all tables: different clusters or
+/// rings, or snapshots too far apart.
 fn conflict(parts: &[BackupPart], schema: &SnapshotMetadata) -> Option<Problem> {
     let origins = || parts.iter().map(|part| &part.of);
     let node = &schema.node;
@@ -223,25 +216,13 @@ fn conflict(parts: &[BackupPart], schema: &SnapshotMetadata) -> Option<Problem> 
         let text = format!("the snapshots of {} and {node} are from different clusters", other.node);
         return Some(Problem::new(BackupProblemKind::MixedClusters, text));
     }
-    let has_other_ring = |other: &&SnapshotMetadata| match (&other.ownership, &schema.ownership) {
-        (Some(theirs), Some(ours)) => theirs != ours,
-        _ => other.layout_version != schema.layout_version,
-    };
-    if let Some(other) = origins().find(has_other_ring) {
+    if let Some(other) = origins().find(|other| other.ownership != schema.ownership) {
         let text = format!(
             "the cluster layout changed between the snapshots of {} (layout {}) and {node} (layout {}), so \
              data that moved may be missing from the backup",
             other.node, other.layout_version, schema.layout_version
         );
         return Some(Problem::new(BackupProblemKind::MixedLayouts, text));
-    }
-    let ids = |of: &SnapshotMetadata| of.tables.values().map(|table| table.id.clone()).collect::<Vec<_>>();
-    if let Some(other) = origins().find(|other| other.schema_version.is_none() && ids(other) != ids(schema)) {
-        let text = format!(
-            "{} and {node} have different tables, and no schema version shows which are newer",
-            other.node
-        );
-        return Some(Problem::new(BackupProblemKind::UnorderedSchemas, text));
     }
     let first = parts.iter().min_by_key(|part| part.created_us)?;
     let reason = "the limit for any backup";

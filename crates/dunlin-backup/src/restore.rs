@@ -277,12 +277,6 @@ async fn restore_roles(
     if options.without_roles {
         return Ok(());
     }
-    if schema.schema_version.is_none() {
-        out.warn(&format!(
-            "backup {} was made by a version that did not record roles: recreate any roles manually",
-            options.name
-        ));
-    }
     for role in &schema.roles {
         let defined = connection.admin.upload(api::LoadRole, &(), serde_json::to_vec(role)?.into()).await;
         let defined = defined.and_then(|reply| warn_of(&reply, out));

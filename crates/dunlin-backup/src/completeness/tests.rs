@@ -41,7 +41,7 @@ fn snapshot_taken_before_joining_is_ignored() {
 fn parts_of_another_cluster_or_layout_conflict() {
     let (mut foreign, mut moved) = (three([1, 2, 3]), three([1, 2, 3]));
     foreign[0].of.cluster_id = Some("other".to_owned());
-    moved[1].of.layout_version += 1;
+    moved[1].of.ownership = Some("other".to_owned());
     assert_eq!(
         [kinds(&foreign), kinds(&moved)],
         [[BackupProblemKind::MixedClusters], [BackupProblemKind::MixedLayouts]]
@@ -54,11 +54,9 @@ fn newest_schema_is_chosen_by_version_not_time() {
     for part in &mut parts[..2] {
         *part = truncated(part.clone());
     }
-    let found = Assessment::from_parts(parts.clone());
+    let found = Assessment::from_parts(parts);
     assert!(found.is_complete(), "{found:?}");
     assert_ne!(found.schema().unwrap().tables[TABLE].id, TABLE_ID);
-    parts[2].of.schema_version = None;
-    assert_eq!(kinds(&parts), [BackupProblemKind::UnorderedSchemas]);
 }
 
 #[test]

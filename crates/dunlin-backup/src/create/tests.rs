@@ -16,7 +16,8 @@ fn rejection(stored: &[BackupPart], part: &BackupPart) -> String {
 /// Builds the backup part of a node that replaced n2 and took over its name.
 fn successor() -> BackupPart {
     let mut part = part("n2b", &["n1", "n2b"], 9, &[]);
-    (part.of.node, part.of.layout_version) = ("n2".to_owned(), 1);
+    part.of.node = "n2".to_owned();
+    part.of.ownership = Some("other".to_owned());
     part
 }
 

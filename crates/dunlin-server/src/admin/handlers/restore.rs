@@ -302,17 +302,8 @@ fn check_members_remain(node: &Node, name: &str, origin: &SnapshotMetadata) -> R
 fn check_same_ring(node: &Node, name: &str, origin: &SnapshotMetadata) -> Result<(), AdminError> {
     let ours = node.view().newest_layout().map(|layout| layout.cluster.to_string());
     if origin.cluster_id == ours {
-        let check = |layout: &Arc<Layout>| {
-            // Older builds recorded only the layout version, which also changes with a new address. Rows are
-            // forwarded to their current owners, so none is lost as long as every member of that time can
-            // still restore its part.
-            let remains =
-                |then: &SnapshotMember| layout.members.iter().any(|now| now.host.to_string() == then.host_id);
-            if origin.ownership.is_none() && origin.members.iter().all(remains) {
-                return Ok(());
-            }
-            origin.check_ring(name, layout.version, &layout.ownership_digest())
-        };
+        let check =
+            |layout: &Arc<Layout>| origin.check_ring(name, layout.version, &layout.ownership_digest());
         return node.view().layouts.iter().try_for_each(check).map_err(AdminError::Conflict);
     }
     Err(AdminError::Conflict(format!(
