@@ -14,6 +14,7 @@ use dunlin_cql::{Operation, SessionState, Splitter};
 use dunlin_native::FrameCompression;
 use dunlin_native::frame::{self, FrameFormat, NativeFrameError};
 use dunlin_native::request::DecodedRequest;
+use dunlin_repair::merkle::tree_cache::TreeCache;
 use dunlin_replication::hints::segment::{HEADER_BYTES, HintSegmentReader, header, put_hint};
 use dunlin_replication::message::index::IndexStepRequest;
 use dunlin_replication::message::scan::{
@@ -23,7 +24,6 @@ use dunlin_replication::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRequest,
     ReplicaResponse, RequestIdLookup, ScanReplicaRequest, WriteMark,
 };
-use dunlin_replication::repair::tree_cache::TreeCache;
 use dunlin_ring::{Fence, LayoutChain};
 use dunlin_storage::{TableObserver, fuzzing};
 use dunlin_testkit::engine_fuzzing;

@@ -5,9 +5,9 @@
 use crate::identity::{Identity, IdentityError};
 use crate::parts::MembershipParts;
 use crate::schema::acceptor::SchemaAcceptor;
-use crate::system_file::{self, corrupt};
 use dunlin_ring::{LayoutChain, Partitioner};
 use dunlin_storage::fs::{Fs, create_dirs};
+use dunlin_storage::system_file::{self, corrupt};
 use dunlin_types::schema::Schema;
 use dunlin_types::{ClusterId, TableId};
 use std::io;

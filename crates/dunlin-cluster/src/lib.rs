@@ -30,9 +30,6 @@ mod gossip;
 mod handler;
 pub mod identity;
 mod layout;
-mod lost_ranges;
-#[cfg(test)]
-mod lost_ranges_tests;
 mod membership;
 pub mod message;
 mod parts;
@@ -48,18 +45,12 @@ mod shared_tests;
 mod state;
 mod status;
 mod streaming;
-pub mod system_file;
 mod topology;
-
-// `lost_ranges` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
-// versions.
-use {parking_lot::Mutex, parking_lot::RwLock, std::sync::atomic};
 
 pub use consensus::changes::SchemaChanges;
 pub use data_directory::{MembershipError, check_data_directory, load_schema};
 pub use gossip::Gossiper;
 pub use layout::store::OperateError;
-pub use lost_ranges::{LostMark, LostRanges};
 pub use membership::Membership;
 pub use parts::{MembershipParts, MembershipSettings};
 pub use peers::PeerClient;

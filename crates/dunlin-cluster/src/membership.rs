@@ -23,7 +23,7 @@ use crate::state::join_request::JoinMode;
 use crate::status::ClusterStatus;
 use crate::streaming::RangeStreamer;
 use crate::topology::Topology;
-use dunlin_replication::repair::Repairer;
+use dunlin_repair::Repairer;
 use dunlin_replication::view::View;
 use dunlin_replication::view::current::Views;
 use dunlin_ring::LayoutChain;

@@ -2,12 +2,12 @@
 
 use crate::clocks::ClusterClock;
 use crate::identity::Identity;
-use crate::lost_ranges::LostRanges;
 use crate::runs::RunLog;
 use crate::schema::sink::SchemaSink;
 use crate::seeds::NameResolver;
 use crate::state::join_request::JoinMode;
 use dunlin_gossip::GossipConfig;
+use dunlin_replication::ranges::lost_ranges::LostRanges;
 use dunlin_replication::readiness::Readiness;
 use dunlin_ring::{Member, Partitioner};
 use dunlin_storage::Engine;

@@ -4,8 +4,8 @@
 //! Once all members have announced one of the [`DATA_REVISIONS`], the cluster stores data that older builds
 //! would misread. Each node records that revision as *required*, and from then on rejects such builds.
 
-use crate::system_file;
 use dunlin_storage::fs::Fs;
+use dunlin_storage::system_file;
 use dunlin_types::ClusterId;
 use dunlin_types::schema::Schema;
 use std::io;

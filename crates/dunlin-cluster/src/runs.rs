@@ -6,8 +6,8 @@
 //! uncovered report proves that the data directory was replaced by an older copy. See
 //! `docs/decisions/rollback.md`.
 
-use crate::system_file;
 use dunlin_storage::fs::Fs;
+use dunlin_storage::system_file;
 use dunlin_storage::{LogHistory, LogPosition};
 use dunlin_types::{Generation, HostId};
 use serde::{Deserialize, Serialize};

@@ -85,7 +85,7 @@ fn new_node() -> Arc<MembershipCore> {
         (Arc::new(MemFs::new()), Arc::new(InstantRuntime::default()));
     let identity = Arc::new(Identity::open(fs.clone(), Path::new("data"), "test", &*runtime).unwrap());
     let engine = Arc::new(Engine::open(fs.clone(), EngineOptions::small()).unwrap());
-    create_dirs(&*fs, crate::system_file::DIR).unwrap();
+    create_dirs(&*fs, dunlin_storage::system_file::DIR).unwrap();
     let settings = MembershipSettings {
         cluster_name: "test".into(),
         vnodes: 16,

@@ -1,10 +1,11 @@
 //! State shared by the coordinator, replica, hint delivery and repair: a node's I/O interfaces and settings.
 
 use crate::config::ReplicationConfig;
-use crate::incomplete_ranges::IncompleteRanges;
 use crate::load::foreground::ForegroundLoad;
 use crate::message::ReplicaResponse;
-use crate::repair::repaired_at::RepairTimes;
+use crate::ranges::incomplete_ranges::IncompleteRanges;
+use crate::ranges::observer::RangeObserver;
+use crate::ranges::repaired_at::RepairTimes;
 use crate::replica::local::LocalReplica;
 use crate::replica::store::ReplicaStore;
 use crate::trace::{TraceSessions, TracingTransport};
@@ -104,7 +105,9 @@ pub struct ReplicationCore {
     pub large_siblings: Arc<LargeSiblingSets>,
     pub(crate) folded_rows: Arc<FoldedRows>,
     /// Repair times and purge horizons of the local replica.
-    pub(crate) repair_times: Arc<RepairTimes>,
+    pub repair_times: Arc<RepairTimes>,
+    /// Observer of all writes to the local replica.
+    pub observer: Arc<RangeObserver>,
     /// Paxos registers of the local replica that hold changes.
     pub unfinished: Arc<UnfinishedRegisters>,
     /// Number of times that this node has refetched lost data. It rises before that data is used again.
@@ -116,6 +119,9 @@ pub struct ReplicationCore {
 impl ReplicationCore {
     /// Creates the core, wrapping the transport so that traced requests record their calls.
     pub fn new(parts: CoreParts) -> Arc<ReplicationCore> {
+        let repair_times = Arc::<RepairTimes>::default();
+        let observer = Arc::new(RangeObserver::new(repair_times.clone(), Some(parts.views.clone())));
+        parts.store.observe(observer.clone());
         let local = LocalReplica::new(parts.store, parts.runtime.clone(), parts.clock.clone());
         let transport = Arc::new(TracingTransport { transport: parts.transport, views: parts.views.clone() });
         Arc::new(ReplicationCore {
@@ -132,7 +138,8 @@ impl ReplicationCore {
             incomplete_ranges: Arc::default(),
             large_siblings: Arc::default(),
             folded_rows: Arc::default(),
-            repair_times: Arc::default(),
+            repair_times,
+            observer,
             unfinished: Arc::default(),
             resyncs: Arc::default(),
             traces: Arc::default(),
@@ -163,6 +170,7 @@ impl ReplicationCore {
             large_siblings: self.large_siblings.clone(),
             folded_rows: self.folded_rows.clone(),
             repair_times: self.repair_times.clone(),
+            observer: self.observer.clone(),
             unfinished: self.unfinished.clone(),
             resyncs: self.resyncs.clone(),
             traces: self.traces.clone(),

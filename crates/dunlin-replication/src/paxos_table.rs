@@ -30,7 +30,11 @@ pub fn ballot_floor(core: &ReplicationCore, base: TableId, token: Token) -> Micr
 
 /// Rejects the request that completes a repair of a Paxos table, unless both nodes have the same newest layout.
 /// Otherwise one could purge a register while a new owner, unknown to it, holds a superseded proposal.
-pub(crate) fn check_repair_layout(
+///
+/// # Errors
+///
+/// Fails with `StaleLayout` or `Behind`, depending on which node has the older layout.
+pub fn check_repair_layout(
     core: &ReplicationCore,
     sender: (HostId, Fence),
     request: &RepairRequest,

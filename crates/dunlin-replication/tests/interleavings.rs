@@ -2,16 +2,14 @@
 //! file check late tombstones against repair and purging.
 #![allow(clippy::unwrap_used, dead_code)]
 
-#[path = "../src/repair/by_table.rs"]
-mod by_table;
 #[path = "../../dunlin-testkit/src/loom_sync.rs"]
 mod loom_sync;
-#[path = "../src/repair/repaired_at.rs"]
+#[path = "interleavings/lost.rs"]
+mod lost;
+#[path = "../src/ranges/repaired_at.rs"]
 mod repaired_at;
 #[path = "interleavings/request_ids.rs"]
 mod request_ids;
-#[path = "interleavings/trees.rs"]
-mod trees;
 #[path = "interleavings/view.rs"]
 mod view;
 #[path = "interleavings/view_copies.rs"]

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use dunlin_cas::{Proposer, acceptor};
+use dunlin_repair::Responder;
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::repair::Responder;
 use dunlin_replication::replica::{Replica, StartedRequest};
 use dunlin_replication::trace;
 use dunlin_transport::{Incoming, Lane};

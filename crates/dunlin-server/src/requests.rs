@@ -1,9 +1,9 @@
 //! Persists the ids that deduplicate retried writes in `system/requests` across a clean shutdown, so that a
 //! write retried across the restart is not applied twice.
 
-use dunlin_cluster::system_file;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_storage::fs::Fs;
+use dunlin_storage::system_file;
 use std::io;
 
 const FILE: &str = "system/requests";

@@ -5,7 +5,7 @@ use super::commit_queue::CommitQueue;
 use super::handle::{StoreDriver, StoreHandle};
 use super::jobs::JobQueue;
 use super::{Disk, EngineJob, StoreCore, StoreMode};
-use dunlin_cluster::LostRanges;
+use dunlin_replication::ranges::lost_ranges::LostRanges;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, MaintenanceLane};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, blocking};

@@ -40,7 +40,7 @@ mod waiters;
 
 use arc_swap::ArcSwap;
 use commit_queue::CommitQueue;
-use dunlin_cluster::LostRanges;
+use dunlin_replication::ranges::lost_ranges::LostRanges;
 use dunlin_replication::replica::store::{ReplicaStore, StoreError, WriteObserver};
 use dunlin_storage::{Engine, LockedToken, LogPosition, Strategy, TableOptions};
 use dunlin_types::record::raw::RecordView;

@@ -10,7 +10,7 @@ use super::notifier::ThreadNotifier;
 use super::rate_limiter::{CompactionRateLimiter, StoreLoad};
 use super::read_threads::ReadThreads;
 use super::{Disk, EngineJob, StoreCore, StoreMode, ready};
-use dunlin_cluster::LostRanges;
+use dunlin_replication::ranges::lost_ranges::LostRanges;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError, MaintenanceLane};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, blocking};

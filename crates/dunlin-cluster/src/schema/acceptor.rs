@@ -10,11 +10,11 @@
 //! The file has a format header followed by one checksummed line per entry. Each entry is fsynced before the
 //! response is sent. The file is rewritten when it grows large.
 
-use crate::system_file::{self, corrupt};
 use dunlin_paxos::acceptor::Promise;
 use dunlin_paxos::{Ballot, Preempted};
 use dunlin_ring::LayoutStamp;
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
+use dunlin_storage::system_file::{self, corrupt};
 use dunlin_types::schema::{Schema, SchemaStamp};
 use dunlin_types::{ClusterId, HostId};
 use serde::{Deserialize, Serialize};

@@ -21,13 +21,13 @@ mod upgrade;
 mod verification;
 
 use crate::contacts::Contacts;
-use crate::lost_ranges::LostRanges;
 use crate::revision;
 use crate::seeds::Seeds;
 use bytes::Bytes;
 use down_log::DownPeer;
 use dunlin_gossip::{Gossip, PeerView, key};
 use dunlin_paxos::Ballot;
+use dunlin_replication::ranges::lost_ranges::LostRanges;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{LayoutChain, LayoutDigest, Member};

@@ -7,7 +7,6 @@ use crate::core::ReplicationCore;
 use crate::hints::HintStore;
 use crate::message::RequestId;
 use crate::message::scan::{ScanFilter, ScanSource};
-use crate::repair::observer::RepairObserver;
 use crate::view::{TableView, View};
 use crate::write::idempotency_cache::IdempotencyCache;
 use crate::write::stragglers::BackgroundCalls;
@@ -26,7 +25,6 @@ use std::time::Duration;
 pub struct Coordinator {
     pub(crate) core: Arc<ReplicationCore>,
     pub(crate) hints: Arc<HintStore>,
-    pub(crate) observer: Arc<RepairObserver>,
     pub(crate) requests: Arc<IdempotencyCache>,
     /// Updates of this worker that wait for the disk.
     pub updates: Arc<UpdateQueue>,
@@ -125,31 +123,26 @@ pub struct IndexScanRequest {
 }
 
 impl Coordinator {
-    /// Creates a coordinator from the node's shared core, hint store and repair state.
-    pub fn new(
-        core: Arc<ReplicationCore>,
-        hints: Arc<HintStore>,
-        observer: Arc<RepairObserver>,
-    ) -> Coordinator {
+    /// Creates a coordinator from the node's shared core and hint store.
+    pub fn new(core: Arc<ReplicationCore>, hints: Arc<HintStore>) -> Coordinator {
         let requests = Arc::new(IdempotencyCache::new(core.config.idempotency_cache_max));
-        Coordinator::with_requests(core, hints, observer, requests)
+        Coordinator::with_requests(core, hints, requests)
     }
 
-    /// Creates the coordinator of another worker of the same node. It shares the hints, the repair state
+    /// Creates the coordinator of another worker of the same node. It shares the hints
     /// and the request ids, because a retry may come to any worker.
     pub fn for_worker(&self, core: Arc<ReplicationCore>) -> Coordinator {
-        let Coordinator { hints, observer, requests, .. } = self.clone();
-        Coordinator::with_requests(core, hints, observer, requests)
+        let Coordinator { hints, requests, .. } = self.clone();
+        Coordinator::with_requests(core, hints, requests)
     }
 
     fn with_requests(
         core: Arc<ReplicationCore>,
         hints: Arc<HintStore>,
-        observer: Arc<RepairObserver>,
         requests: Arc<IdempotencyCache>,
     ) -> Coordinator {
         let background_calls = Arc::new(BackgroundCalls::new(core.clone(), hints.clone()));
-        Coordinator { core, hints, observer, requests, updates: Arc::default(), background_calls }
+        Coordinator { core, hints, requests, updates: Arc::default(), background_calls }
     }
 
     /// Serializes the request ids of recent writes at a clean shutdown, for

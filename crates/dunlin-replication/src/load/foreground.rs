@@ -75,7 +75,7 @@ impl ForegroundLoad {
 
     /// Reduces the record and byte limits of one repair or streaming read to a size that does not delay
     /// clients noticeably.
-    pub(crate) fn limit_page(&self, now: MonoTime, (records, bytes): (usize, usize)) -> (usize, usize) {
+    pub fn limit_page(&self, now: MonoTime, (records, bytes): (usize, usize)) -> (usize, usize) {
         let chunk_bytes = self.node.throttle.lock().chunk_bytes(now);
         (records.min(chunk_bytes / RECORD_WEIGHT), bytes.min(chunk_bytes))
     }

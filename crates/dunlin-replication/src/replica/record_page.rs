@@ -14,7 +14,7 @@ pub struct ScannedRecord {
 }
 
 /// Returns whether all records received from a peer can be decoded.
-pub(crate) fn all_decodable(entries: &[ScannedRecord]) -> bool {
+pub fn all_decodable(entries: &[ScannedRecord]) -> bool {
     entries.iter().all(|entry| entry.record.view().is_ok())
 }
 

@@ -2,14 +2,12 @@
 
 use super::version::LocalRangeState;
 use crate::core::ReplicationCore;
-use crate::repair::observer::RepairObserver;
 use crate::view::{TableView, View};
 use dunlin_types::{Generation, Micros, TableId, Token};
 
 /// The local replica of one token of a table.
 pub(crate) struct LocalRange<'a> {
     pub core: &'a ReplicationCore,
-    pub observer: &'a RepairObserver,
     pub table: TableId,
     pub token: Token,
 }
@@ -21,7 +19,7 @@ impl LocalRange<'_> {
         let layout = view.newest_layout()?;
         let peers = view.other_owners(table, self.token);
         let range = layout.range_of(layout.vnode_of(self.token));
-        self.observer.repair_times.repaired_at(self.table, range, &peers).ok()
+        self.core.repair_times.repaired_at(self.table, range, &peers).ok()
     }
 }
 

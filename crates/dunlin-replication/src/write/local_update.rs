@@ -116,12 +116,7 @@ impl AssignmentAttempt<'_> {
             return Err(StoreError::Aborted);
         }
         let priors = priors.iter().zip(sets).map(|(prior, set)| prior.with(set)).collect();
-        let range = &LocalRange {
-            core,
-            observer: &coordinator.observer,
-            table: target.table_id(),
-            token: target.token,
-        };
+        let range = &LocalRange { core, table: target.table_id(), token: target.token };
         let author = Author::Replica { range, detach_threshold_bytes };
         let versioned = Versioner::new(core, &target.table.def).add_sibling(request, priors, author, now);
         versioned.map(|(record, dot)| (record, Version::New(dot))).map_err(StoreError::Rejected)

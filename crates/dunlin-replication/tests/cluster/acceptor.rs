@@ -230,7 +230,7 @@ fn read_writes_nothing_and_detects_a_concurrent_step() {
 fn ballots_up_to_the_purge_horizon_are_preempted() {
     let cluster = cluster();
     let vnode = cluster.layout.range_of(cluster.layout.vnode_of(Token(1)));
-    cluster.nodes[0].observer.repair_times.inherit_horizon(cluster.latest.id.paxos(), vnode, Micros(5));
+    cluster.nodes[0].core.repair_times.inherit_horizon(cluster.latest.id.paxos(), vnode, Micros(5));
     for action in [prepare(5), accept(5, 0)] {
         assert!(matches!(step(&cluster, action), Ok(PaxosResponse::Preempted(Ballot { round: 5, .. }))));
     }

@@ -5,9 +5,8 @@ use crate::net::LinkState;
 use crate::wide_table::set;
 use crate::{RequestTestCluster, key, member, member_in};
 use dunlin_cas::CasRequest;
+use dunlin_repair::streaming::handover::losses;
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::handover::losses;
-use dunlin_replication::repair::Repairer;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::schema::Replication;
@@ -245,8 +244,7 @@ fn round_that_spans_a_resync_of_the_proposer_is_repeated() {
         let node = &cluster.nodes[first];
         let resync = async {
             cluster.pause(1).await;
-            let repairer = Repairer::new(node.core.clone(), node.observer.clone());
-            repairer.resync(cluster.rows.id.paxos(), &TokenRanges::default()).await.unwrap();
+            node.repairer.resync(cluster.rows.id.paxos(), &TokenRanges::default()).await.unwrap();
         };
         futures::join!(cluster.decide(first, Increment(0)), resync);
         assert_eq!(cluster.sim.now_ms(), 2 + 6);

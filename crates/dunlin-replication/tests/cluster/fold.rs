@@ -12,7 +12,7 @@ fn row_that_cannot_be_folded_neither_ends_the_search_nor_repeats_it_at_once() {
     let (node, table) = (&cluster.nodes[0], TableDef { gc_grace_s: 80, ..TableDef::clone(&cluster.rows) });
     let retention_ms = 80_000 + node.core.config.repair.purge_margin.as_secs() * 1000;
     let search = |after| {
-        node.observer.repair_times.inherit_horizon(table.id, TokenRange::ALL, cluster.wall());
+        node.core.repair_times.inherit_horizon(table.id, TokenRange::ALL, cluster.wall());
         node.coordinator.fold_vnode(&table, TokenRange::ALL, after, 0)
     };
     let element = |n: u8| ElementChange {

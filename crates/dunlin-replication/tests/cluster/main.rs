@@ -35,14 +35,13 @@ mod without_context;
 
 use bytes::Bytes;
 use dunlin_cas::Proposer;
+use dunlin_repair::{Repairer, Responder};
 use dunlin_replication::config::ReplicationConfig;
 use dunlin_replication::coordinator::{Coordinator, GetRequest, PutOutcome, PutRequest};
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::{Envelope, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::readiness::Readiness;
-use dunlin_replication::repair::Responder;
-use dunlin_replication::repair::observer::RepairObserver;
 use dunlin_replication::replica::{Replica, StartedRequest};
 use dunlin_replication::view::current::{PeerSync, Views};
 use dunlin_replication::view::{View, ViewParts};
@@ -81,7 +80,7 @@ pub struct TestClusterNode {
     pub views: Arc<Views>,
     pub hints: Arc<HintStore>,
     pub core: Arc<ReplicationCore>,
-    pub observer: Arc<RepairObserver>,
+    pub repairer: Arc<Repairer>,
     /// Record of this node's layout reports and schema exchanges.
     pub peer_sync: Arc<RecordingPeerSync>,
     pub readiness: Arc<Readiness>,
@@ -309,9 +308,9 @@ impl RequestTestCluster {
             dots: Arc::new(AtomicU64::new(0)),
             config: ReplicationConfig::default(),
         });
-        let observer = RepairObserver::register(&core, Arc::default());
-        store.observe_tables(observer.trees.clone());
-        let coordinator = Coordinator::new(Arc::clone(&core), Arc::clone(&hints), Arc::clone(&observer));
+        let repairer = Repairer::new(Arc::clone(&core), Arc::default());
+        store.observe_tables(repairer.trees().clone());
+        let coordinator = Coordinator::new(Arc::clone(&core), Arc::clone(&hints));
         let readiness = Arc::new(Readiness::default());
         let proposer = Proposer::new(coordinator.clone(), Arc::new(cas_statement::NumberEvaluator));
         let watch = WatchCoordinator::new(coordinator.clone());
@@ -319,7 +318,7 @@ impl RequestTestCluster {
             replica: Replica::new(coordinator.clone(), readiness.clone()),
             proposer: proposer.clone(),
             watch: watch.replica.clone(),
-            repair: Responder::from_core(&core, &observer),
+            repair: Responder::of(&repairer),
         });
         port.listen(handler.clone());
         TestClusterNode {
@@ -333,7 +332,7 @@ impl RequestTestCluster {
             views,
             hints,
             core,
-            observer,
+            repairer,
             peer_sync,
             readiness,
         }

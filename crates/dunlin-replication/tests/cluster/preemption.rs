@@ -85,9 +85,13 @@ fn a_replica_does_not_acknowledge_a_write_applied_after_the_layout_changed() {
         idempotent: None,
     });
     join.assert_rejected_after("local_merge", request);
-    let unowned = &join.cluster.nodes[join.loser].observer.unowned_writes;
-    assert_eq!(unowned.take(), [join.cluster.latest.id].into(), "the record must be cleaned up");
-    assert!(unowned.take().is_empty());
+    let unowned = &join.cluster.nodes[join.loser].core.observer;
+    assert_eq!(
+        unowned.take_unowned_writes(),
+        [join.cluster.latest.id].into(),
+        "the record must be cleaned up"
+    );
+    assert!(unowned.take_unowned_writes().is_empty());
 }
 
 #[test]
@@ -105,12 +109,12 @@ fn a_coordinator_sends_a_write_that_it_applied_late_to_the_new_owners() {
 #[test]
 fn a_write_under_a_layout_that_arrives_later_is_not_cleaned_up() {
     let join = Join::new();
-    let (cluster, unowned) = (&join.cluster, &join.cluster.nodes[3].observer.unowned_writes);
+    let (cluster, unowned) = (&join.cluster, &join.cluster.nodes[3].core.observer);
     (0..3).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &join.next], 2));
     cluster.sim.run(cluster.put(0, cluster.blind_write(&join.key, "v", Consistency::All))).unwrap();
-    assert!(unowned.take().is_empty());
+    assert!(unowned.take_unowned_writes().is_empty());
     cluster.set_layouts(3, &[&cluster.layout, &join.next], 2);
-    assert!(unowned.take().is_empty());
+    assert!(unowned.take_unowned_writes().is_empty());
 }
 
 #[test]

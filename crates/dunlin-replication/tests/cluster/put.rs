@@ -4,7 +4,7 @@ use crate::net::LinkState;
 use crate::{EditWrite, RequestTestCluster, context, insert, key, text_table};
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::ReplicaRequest;
-use dunlin_replication::repair::repaired_at::{ExchangeId, ExchangeRole};
+use dunlin_replication::ranges::repaired_at::{ExchangeId, ExchangeRole};
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
 use dunlin_types::error::WriteApplied;
@@ -475,8 +475,8 @@ fn earlier_incarnations_are_closed_after_repair_with_all_owners() {
         let range = cluster.layout.range_of(cluster.layout.vnode_of(token));
         let mark_repaired = |peer: usize| {
             let exchange = ExchangeId { peer: crate::host(peer), side: ExchangeRole::Initiator, number: 1 };
-            node.observer.repair_times.begin(table, range, exchange, node.core.local.now());
-            node.observer.repair_times.ended(table, range, exchange);
+            node.core.repair_times.begin(table, range, exchange, node.core.local.now());
+            node.core.repair_times.ended(table, range, exchange);
         };
         cluster.put(0, cluster.write(&key, "a", Consistency::All)).await.unwrap();
         mark_repaired(1);
@@ -545,8 +545,8 @@ fn writes_to_an_incomplete_range_get_standalone_dots() {
         assert_eq!(dot_of(put().await.unwrap()), node.core.actor.non_replica_actor());
         for peer in [1, 2] {
             let exchange = ExchangeId { peer: crate::host(peer), side: ExchangeRole::Initiator, number: 1 };
-            node.observer.repair_times.begin(table, range, exchange, Micros(5));
-            node.observer.repair_times.ended(table, range, exchange);
+            node.core.repair_times.begin(table, range, exchange, Micros(5));
+            node.core.repair_times.ended(table, range, exchange);
         }
         assert_eq!(dot_of(put().await.unwrap()), node.core.actor);
     });

@@ -1,17 +1,16 @@
 //! Test cluster with real views, layouts and messages over in-memory stores; calls are delivered immediately.
 
 use bytes::Bytes;
+use dunlin_repair::Repairer;
+use dunlin_repair::Responder;
+use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
 use dunlin_replication::config::ReplicationConfig;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::{Envelope, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::repair::Repairer;
-use dunlin_replication::repair::Responder;
-use dunlin_replication::repair::observer::RepairObserver;
 use dunlin_replication::replica::Replica;
 use dunlin_replication::replica::store::ReplicaStore;
-use dunlin_replication::transfer::{self, TransferError, TransferProgress};
 use dunlin_replication::view::current::Views;
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{Layout, LayoutStamp, Member, VnodeCount};
@@ -288,10 +287,10 @@ pub fn node(
         dots: Arc::new(AtomicU64::new(0)),
         config: ReplicationConfig::default(),
     });
-    let watch = RepairObserver::register(&core, Arc::default());
-    store.observe_tables(watch.trees.clone());
-    let coordinator = Coordinator::new(Arc::clone(&core), hints, Arc::clone(&watch));
-    net.responders.lock().insert(address(i), Arc::new(Responder::from_core(&core, &watch)));
+    let repairer = Repairer::new(Arc::clone(&core), Arc::default());
+    store.observe_tables(repairer.trees().clone());
+    let coordinator = Coordinator::new(Arc::clone(&core), hints);
+    net.responders.lock().insert(address(i), Arc::new(Responder::of(&repairer)));
     net.replicas.lock().insert(address(i), Replica::new(coordinator, Arc::default()));
-    RepairClusterNode { store, views, repairer: Repairer::new(Arc::clone(&core), watch), core }
+    RepairClusterNode { store, views, repairer, core }
 }

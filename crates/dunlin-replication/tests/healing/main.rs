@@ -6,12 +6,12 @@ mod cluster;
 mod partitions;
 
 use cluster::{RepairTestCluster, TABLE, address, host, run, schema, text_table, view};
+use dunlin_repair::RepairScope;
+use dunlin_repair::streaming::resync::ResyncOutcome;
+use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
 use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
-use dunlin_replication::repair::RepairScope;
-use dunlin_replication::repair::resync::ResyncOutcome;
-use dunlin_replication::transfer::{self, TransferError, TransferProgress};
 use dunlin_ring::LayoutStamp;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::{

@@ -16,9 +16,10 @@
 //! may have to queue behind other long-running work.
 
 use super::held_ranges::{self, FILE, GainedRanges, HeldRanges};
+use dunlin_cluster::Membership;
 use dunlin_cluster::identity::Identity;
-use dunlin_cluster::{LostRanges, Membership};
-use dunlin_replication::repair::Repairer;
+use dunlin_repair::Repairer;
+use dunlin_replication::ranges::lost_ranges::LostRanges;
 use dunlin_replication::view::View;
 use dunlin_replication::view::current::Views;
 use dunlin_ring::Layout;
@@ -182,7 +183,7 @@ impl CleanupTask {
     async fn note_unowned_writes(&self, state: &Mutex<CleanupState>) {
         loop {
             self.runtime.sleep(POLL_INTERVAL).await;
-            for table in self.repairer.unowned_writes().take() {
+            for table in self.repairer.core().observer.take_unowned_writes() {
                 let mut state = state.lock();
                 state.empty.remove(&table);
                 state.written.insert(table);

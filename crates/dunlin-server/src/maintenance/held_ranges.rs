@@ -1,8 +1,8 @@
 //! The token ranges that this node has owned without interruption, as stored in `system/held`, and the check of
 //! newly gained ranges for data from an earlier ownership. See [`super::cleanup`].
 
-use dunlin_cluster::system_file;
 use dunlin_storage::fs::Fs;
+use dunlin_storage::system_file;
 use dunlin_storage::{Engine, TableContents};
 use dunlin_types::{TableId, TokenRange, TokenRanges};
 use std::collections::BTreeMap;

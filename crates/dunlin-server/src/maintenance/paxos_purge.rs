@@ -7,7 +7,7 @@
 //! An old proposal may also be in a message that was sent just before it was superseded. A limit therefore takes
 //! effect only when the purge margin has passed since it was computed.
 
-use dunlin_replication::repair::repaired_at::RepairTimes;
+use dunlin_replication::ranges::repaired_at::RepairTimes;
 use dunlin_replication::unfinished_registers::UnfinishedRegisters;
 use dunlin_replication::view::{OwnedVnode, TableView, View};
 use dunlin_types::{Micros, TableId, Token};

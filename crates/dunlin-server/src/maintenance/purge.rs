@@ -3,19 +3,21 @@
 //!
 //! A tombstone may be purged when it is older than the table's `gc_grace` plus a margin (so that no hint or
 //! message carrying the deleted data is still in flight), and its vnode has since been repaired against every
-//! other owner (see `dunlin_replication::repair::repaired_at`). The purge horizons (per vnode, the time
+//! other owner (see `dunlin_replication::ranges::repaired_at`). The purge horizons (per vnode, the time
 //! before which tombstones may be purged) are stored in `system/repaired` and are durable before anything is
 //! purged. Repair times are stored there too, for the start after a clean shutdown; after a crash they may
 //! overstate what was repaired, so all vnodes are repaired again.
 
 use super::paxos_purge::PaxosPurgeLimits;
-use dunlin_cluster::{LostRanges, Membership, system_file};
-use dunlin_replication::repair::Repairer;
-use dunlin_replication::repair::repaired_at::{RepairRecords, RepairTimes, VnodeRepairRecord};
+use dunlin_cluster::Membership;
+use dunlin_repair::Repairer;
+use dunlin_replication::ranges::lost_ranges::LostRanges;
+use dunlin_replication::ranges::repaired_at::{RepairRecords, RepairTimes, VnodeRepairRecord};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::unfinished_registers::UnfinishedRegisters;
 use dunlin_replication::view::{OwnedVnode, View};
 use dunlin_storage::fs::Fs;
+use dunlin_storage::system_file;
 use dunlin_storage::{Engine, EngineError, PurgeRule};
 use dunlin_store::LocalStore;
 use dunlin_types::runtime::SharedRuntime;
@@ -312,7 +314,7 @@ fn without_times(mut proofs: RepairRecords) -> RepairRecords {
 mod tests {
     use super::*;
     use crate::runtime::TokioRuntime;
-    use dunlin_replication::repair::repaired_at::{ExchangeId, ExchangeRole};
+    use dunlin_replication::ranges::repaired_at::{ExchangeId, ExchangeRole};
     use dunlin_storage::fs::create_dirs;
     use dunlin_testkit::fs::MemFs;
     use dunlin_types::{HostId, Token};

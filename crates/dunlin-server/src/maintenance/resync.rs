@@ -1,13 +1,14 @@
 //! Resynchronisation: refetches token ranges whose local data is lost or stale from every other replica.
 //! Until that is done, the local replica of those ranges serves no reads and is not sent to other nodes.
 
-use dunlin_store::{LocalStore, run_job};
-use dunlin_cluster::{LostMark, LostRanges, Membership};
-use dunlin_replication::repair::Repairer;
+use dunlin_cluster::Membership;
+use dunlin_repair::Repairer;
+use dunlin_replication::ranges::lost_ranges::{LostMark, LostRanges};
 use dunlin_replication::view::View;
 use dunlin_storage::Engine;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::snapshot::RESTORED;
+use dunlin_store::{LocalStore, run_job};
 use dunlin_types::TableId;
 use dunlin_types::runtime::SharedRuntime;
 use std::collections::{BTreeMap, VecDeque};

@@ -9,13 +9,13 @@ use crate::settings;
 use crate::tables::{self, EngineTables};
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};
-use dunlin_cluster::{LostRanges, Membership, MembershipParts, RunLog};
+use dunlin_cluster::{Membership, MembershipParts, RunLog};
+use dunlin_repair::merkle::tree_cache::TreeCache;
+use dunlin_repair::{Repairer, Responder};
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::HintStore;
-use dunlin_replication::repair::observer::RepairObserver;
-use dunlin_replication::repair::tree_cache::TreeCache;
-use dunlin_replication::repair::{Repairer, Responder};
+use dunlin_replication::ranges::lost_ranges::LostRanges;
 use dunlin_storage::Engine;
 use dunlin_storage::fs::create_dirs;
 use dunlin_store::{Disk, LocalStore, StoreHandle, StoreMode};
@@ -156,13 +156,12 @@ impl ReplicationServices {
             dots: dots.clone(),
             config: settings::replication(config, parts.store_mode),
         });
-        let watch = RepairObserver::register(&core, local.trees.clone());
-        let coordinator = Coordinator::new(core.clone(), hints.clone(), watch.clone());
+        let repairer = Repairer::new(core.clone(), local.trees.clone());
+        let coordinator = Coordinator::new(core.clone(), hints.clone());
         if identity.clean_predecessor().is_some() {
             requests::load(&**fs, &coordinator);
         }
-        let responder = Arc::new(Responder::from_core(&core, &watch));
-        let repairer = Repairer::new(core.clone(), watch);
+        let responder = Arc::new(Responder::of(&repairer));
         if !TombstonePurger::load(&**fs, repairer.repair_times(), identity.clean_predecessor().is_some()) {
             // The file also held the ballot floors, without which the node must not vote.
             for table in core.views.load().tables().filter(|table| table.base.is_some()) {

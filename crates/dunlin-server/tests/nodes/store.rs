@@ -1,7 +1,7 @@
 //! Tests of the store on the production runtime: conformance, shutdown races and background threads.
 #![allow(clippy::disallowed_methods, reason = "the store's own threads are under test")]
 
-use dunlin_cluster::LostRanges;
+use dunlin_replication::ranges::lost_ranges::LostRanges;
 use dunlin_replication::replica::store::{ReplicaStore, StoreError};
 use dunlin_server::runtime::TokioRuntime;
 use dunlin_storage::{Engine, EngineOptions};

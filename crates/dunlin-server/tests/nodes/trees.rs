@@ -1,8 +1,8 @@
 //! Integration tests that Merkle trees survive a restart and are verified against the data.
 
 use crate::support::{Hub, config, is_converged, ok, run, start, stop, until};
-use dunlin_replication::repair::RepairScope;
-use dunlin_replication::repair::leaf::LeafRead;
+use dunlin_repair::RepairScope;
+use dunlin_repair::merkle::leaf::LeafRead;
 use dunlin_server::Node;
 use dunlin_server::config::Config;
 use dunlin_storage::TableObserver;

@@ -5,7 +5,7 @@ use crate::disk::SimDisk;
 use crate::native::SimClientPort;
 use crate::random::RandomPurpose;
 use dunlin_cluster::JoinMode;
-use dunlin_replication::repair::tree_cache::TreeCache;
+use dunlin_repair::merkle::tree_cache::TreeCache;
 use dunlin_server::Node;
 use dunlin_testkit::executor::{MachineId, SimWorld};
 use dunlin_types::random::SeededRng;

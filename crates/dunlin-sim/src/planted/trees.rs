@@ -1,7 +1,7 @@
 //! Bugs planted in the checkpoints of Merkle trees.
 
 use crate::bug::Bug;
-use dunlin_replication::repair::tree_cache::TreeCache;
+use dunlin_repair::merkle::tree_cache::TreeCache;
 use dunlin_storage::{Engine, EngineOptions, ObserverState, OpenError, TableObserver};
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::codec::DecodeError;

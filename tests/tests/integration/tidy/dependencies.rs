@@ -20,6 +20,7 @@ const LAYERS: &[&[&str]] = &[
     ],
     &["dunlin-replication"],
     &["dunlin-cas", "dunlin-watch"],
+    &["dunlin-repair"],
     &["dunlin-cluster", "dunlin-testkit"],
     &["dunlin-store", "dunlin-query"],
     &["dunlin-frontend"],

@@ -27,7 +27,6 @@ use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::readiness::Readiness;
-use dunlin_replication::repair::observer::RepairObserver;
 use dunlin_replication::view::current::{PeerSync, Views};
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{Layout, LayoutStamp, Member, VnodeCount};
@@ -280,8 +279,7 @@ impl TestNode {
         let backend = Arc::new(Backend { views, layout, readiness: Readiness::default() });
         backend.set_schema(Schema::default());
         backend.views.set_peer_sync(backend.clone());
-        let watch = RepairObserver::register(&core, Arc::default());
-        let services = ClientServices::new(Coordinator::new(core, hints, watch), backend.clone(), settings);
+        let services = ClientServices::new(Coordinator::new(core, hints), backend.clone(), settings);
         let node = TestNode { services, store, backend, runtime };
         let mut session = super::TextSession::new(Arc::clone(&node.services));
         for statement in [

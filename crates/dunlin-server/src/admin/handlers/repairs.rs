@@ -7,7 +7,7 @@ use crate::node::Node;
 use dunlin_admin::{
     CancelResponse, RepairCounts, RepairList, RepairParams, RepairPeer, RepairStatus, TableScope, TaskStatus,
 };
-use dunlin_replication::repair::{PairOutcome, RepairProgress, RepairScope};
+use dunlin_repair::{PairOutcome, RepairProgress, RepairScope};
 use dunlin_replication::view::View;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::TaskHandle;

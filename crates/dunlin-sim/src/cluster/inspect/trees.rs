@@ -2,9 +2,9 @@
 
 use crate::cluster::SimCluster;
 use dunlin_check::oracle::{Rule, Violation};
-use dunlin_replication::repair::leaf::LeafRead;
-use dunlin_replication::repair::tree::{RecordHasher, slice};
-use dunlin_replication::repair::tree_cache::TreeReadPlan;
+use dunlin_repair::merkle::leaf::LeafRead;
+use dunlin_repair::merkle::tree::{RecordHasher, slice};
+use dunlin_repair::merkle::tree_cache::TreeReadPlan;
 use dunlin_replication::replica::store::ScannedRecord;
 use dunlin_server::Node;
 use dunlin_storage::{Engine, ReadMode};

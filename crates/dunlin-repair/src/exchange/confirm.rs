@@ -1,0 +1,84 @@
+//! Confirmation that the current owners have a range, before a former owner deletes its data.
+//!
+//! A completed layout only shows that the owners once finished streaming, so they are queried again now. An
+//! owner confirms a range if it responds under the initiator's layout or a later one and the range does not
+//! need resynchronisation. No records are compared or sent, because the former owner's data is stale and may
+//! include values that have since been deleted and purged.
+
+use super::initiator::RepairError;
+use super::repairer::{ExchangeParams, Repairer, RootsComparison};
+use dunlin_replication::message::repair::{ROOTS_MAX, RangeRoot, RepairDigest, RepairPurpose};
+use dunlin_replication::view::View;
+use dunlin_types::{HostId, Micros, TableId, TokenRange};
+use std::collections::{BTreeMap, BTreeSet};
+
+impl Repairer {
+    /// Asks the current owners of `vnodes` whether they have the data, and returns the ranges that not every
+    /// owner confirms, in input order.
+    ///
+    /// A vnode is unconfirmed if it has no owner, or if an owner is down or does not respond.
+    pub async fn unconfirmed_ranges(
+        &self,
+        view: &View,
+        table: TableId,
+        vnodes: &[TokenRange],
+    ) -> Vec<TokenRange> {
+        let Some(placed) = view.table(table) else { return vnodes.to_vec() };
+        // `view` may be as old as the last change of ownership, or from a start, when all peers count as down.
+        let current = self.core.views.load();
+        let mut unconfirmed = BTreeSet::new();
+        let mut by_owner: BTreeMap<HostId, Vec<TokenRange>> = BTreeMap::new();
+        for range in vnodes {
+            let owners = view.other_owners(placed, range.first);
+            if owners.is_empty() || owners.iter().any(|owner| !current.is_alive(*owner)) {
+                unconfirmed.insert(range.first);
+                continue;
+            }
+            owners.into_iter().for_each(|owner| by_owner.entry(owner).or_default().push(*range));
+        }
+        for (host, ranges) in by_owner {
+            let params = ExchangeParams {
+                table,
+                host,
+                layout: view.fence.newest.version,
+                purpose: RepairPurpose::Preview,
+            };
+            let lacking = self.lost_ranges_of_peer(params, &ranges).await.unwrap_or_else(|error| {
+                tracing::debug!(peer = %host, %table, %error, "a current owner did not confirm that it has the ranges that this node gave up");
+                ranges
+            });
+            unconfirmed.extend(lacking.iter().map(|range| range.first));
+        }
+        vnodes.iter().copied().filter(|range| unconfirmed.contains(&range.first)).collect()
+    }
+
+    /// Returns the ranges in which the peer reports that it has lost data.
+    async fn lost_ranges_of_peer(
+        &self,
+        params: ExchangeParams,
+        mut ranges: &[TokenRange],
+    ) -> Result<Vec<TokenRange>, RepairError> {
+        let mut lacking = Vec::new();
+        while !ranges.is_empty() {
+            let RootsComparison { compared, needs_resync, .. } = self.probe(params, ranges).await?;
+            lacking.extend(needs_resync.iter().filter_map(|index| ranges.get(*index as usize)));
+            ranges = &ranges[compared..];
+        }
+        Ok(lacking)
+    }
+
+    /// Sends placeholder roots for as many leading `ranges` as fit in one request, to learn the peer's purge
+    /// horizons and where it has lost data.
+    pub(crate) async fn probe(
+        &self,
+        params: ExchangeParams,
+        ranges: &[TokenRange],
+    ) -> Result<RootsComparison, RepairError> {
+        let root = |range: &TokenRange| RangeRoot {
+            range: *range,
+            horizon: Micros(0),
+            root: RepairDigest::default(),
+        };
+        self.compare_roots(params, 0, ranges.iter().take(ROOTS_MAX).map(root).collect()).await
+    }
+}

@@ -1,0 +1,18 @@
+//! Repair exchanges between two replicas.
+//!
+//! `schedule` decides what to repair when. `repairer` compares the roots, `narrow` descends to the records that
+//! differ, and `initiator` transfers them; `respond` is the other side. `verify` slowly reads unchanged leaves again.
+
+pub(crate) mod confirm;
+mod covering;
+pub(crate) mod diff;
+pub(crate) mod initiator;
+mod narrow;
+pub(crate) mod repairer;
+pub(crate) mod report;
+pub(crate) mod respond;
+pub(crate) mod schedule;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod verify;

@@ -1,0 +1,279 @@
+//! Narrows the difference between two replicas down to records: from Merkle trees to leaves, within wide
+//! partitions to chunks, and then to lists of summaries.
+
+use super::diff::{PeerSummary, RecordListDiff, RecordNaming};
+use super::initiator::{Exchange, RangeDiff, RangeDiffBatch, RepairError};
+use crate::merkle::chunk_scan::ChunkScan;
+use crate::merkle::read::{ListBudget, TokenKeyPosition};
+use crate::merkle::tree::{HashSum, MerkleTree};
+use dunlin_replication::message::repair::{
+    ChunkSummary, KeySlice, LEVELS_MAX, PARENTS_MAX, RangeSlice, RepairRequest, RepairResponse, SLICES_MAX,
+    TokenTail,
+};
+use dunlin_types::{Key, Micros, Token, TokenRange, TokenRanges};
+use std::collections::VecDeque;
+
+/// Parts of a table that may differ, and have yet to be compared.
+#[derive(Default)]
+struct PendingSlices {
+    /// Slices to list.
+    slices: VecDeque<KeySlice>,
+    /// Wide partitions, whose chunks are compared first.
+    wide: Vec<TokenTail>,
+}
+
+impl PendingSlices {
+    /// Adds a token range, in which the ascending tokens `wide` are wide partitions.
+    fn add(&mut self, mut tokens: TokenRange, wide: &[Token], horizon: Micros) {
+        for &token in wide {
+            self.wide.push(TokenTail { token, after: None, horizon });
+            if tokens.first < token {
+                self.slices.push_back(KeySlice::of_range(
+                    TokenRange { last: Token(token.0 - 1), ..tokens },
+                    horizon,
+                ));
+            }
+            if token == tokens.last {
+                return;
+            }
+            tokens.first = Token(token.0 + 1);
+        }
+        self.slices.push_back(KeySlice::of_range(tokens, horizon));
+    }
+
+    /// Puts back the part of a slice that follows `cut`, which lies in a wide partition if `is_wide` is set.
+    fn resume(&mut self, slice: KeySlice, (token, key): TokenKeyPosition, is_wide: bool) {
+        let KeySlice { tokens, horizon, .. } = slice;
+        if !is_wide {
+            let tokens = TokenRange { first: token, ..tokens };
+            return self.slices.push_front(KeySlice { tokens, after: Some((token, key)), ..slice });
+        }
+        self.wide.push(TokenTail { token, after: Some(key), horizon });
+        if token < tokens.last {
+            self.slices
+                .push_front(KeySlice::of_range(TokenRange { first: Token(token.0 + 1), ..tokens }, horizon));
+        }
+    }
+}
+
+impl Exchange<'_> {
+    /// Compares the Merkle trees of the differing ranges and transfers the differing records. Small ranges
+    /// share messages and fsyncs, so the cost depends on the number of records rather than of ranges.
+    pub(crate) async fn run(&self, ranges: &mut RangeDiffBatch) -> Result<(), RepairError> {
+        let (mut pending, has_chunks) = (PendingSlices::default(), self.naming == RecordNaming::ByKey);
+        for RangeDiff { theirs, done } in ranges.0.values_mut() {
+            let horizon = theirs.horizon;
+            let (mine, _) = self.reader.tree(self.hasher, self.table, done.range, horizon).await?;
+            // The roots may be equal now that the local tree is built at the common horizon.
+            if mine.root() == theirs.root {
+                continue;
+            }
+            // The two trees may have different depths; they are comparable down to the shallower one.
+            let depth = mine.leaves_log2().min(theirs.leaves_log2);
+            let leaves = self.descend(&mine, done.range, horizon, depth).await?;
+            done.outcome.leaves_differing = leaves.len() as u64;
+            let differing = leaves.iter().map(|&leaf| mine.slice(depth, leaf));
+            let joined: TokenRanges = differing.collect();
+            for tokens in joined {
+                let wide = has_chunks.then(|| self.reader.trees.chunks().wide_tokens(self.table, tokens));
+                pending.add(tokens, &wide.unwrap_or_default(), horizon);
+            }
+        }
+        self.compare_lists(&mut pending, has_chunks, ranges).await?;
+        for tail in std::mem::take(&mut pending.wide) {
+            self.compare_chunks(tail, &mut pending, ranges).await?;
+        }
+        self.compare_lists(&mut pending, false, ranges).await
+    }
+
+    /// Descends both trees and returns the indexes of the differing nodes at `depth`.
+    async fn descend(
+        &self,
+        mine: &MerkleTree,
+        range: TokenRange,
+        horizon: Micros,
+        depth: u8,
+    ) -> Result<Vec<u32>, RepairError> {
+        let mut level = 0;
+        let mut differing = vec![0u32];
+        while level < depth {
+            let down = LEVELS_MAX.min(depth - level);
+            let mut below = Vec::new();
+            for parents in differing.chunks(PARENTS_MAX) {
+                let (table, parents) = (self.table, parents.to_vec());
+                let request =
+                    RepairRequest::Nodes { table, range, horizon, level, down, parents: parents.clone() };
+                let theirs = match self.peer.request(request).await? {
+                    RepairResponse::Nodes(nodes) if nodes.len() == parents.len() << down => nodes,
+                    _ => return Err(RepairError::Protocol("invalid response to Nodes")),
+                };
+                let children = parents.iter().flat_map(|&p| p << down..(p + 1) << down);
+                for (index, digest) in children.zip(theirs) {
+                    if mine.node(level + down, index) != Some(digest) {
+                        below.push(index);
+                    }
+                }
+            }
+            differing = below;
+            level += down;
+        }
+        Ok(differing)
+    }
+
+    /// Compares the chunks of a wide partition, and adds the slices that differ to `pending`.
+    ///
+    /// Sums are compared between the boundaries that both replicas have. One lacks a boundary if it lacks that
+    /// row, or has larger chunks.
+    async fn compare_chunks(
+        &self,
+        tail: TokenTail,
+        pending: &mut PendingSlices,
+        ranges: &mut RangeDiffBatch,
+    ) -> Result<(), RepairError> {
+        let mut scan = ChunkScan::new(self.reader, self.hasher, self.table, tail.clone());
+        let (mut unlisted, mut uncompared) = (tail.clone(), tail);
+        let mut mine = scan.next().await?;
+        let (mut my_sum, mut their_sum) = (mine.read.sum, HashSum::default());
+        loop {
+            for ChunkSummary { last, sum } in self.peer_chunks(&mut unlisted).await? {
+                their_sum = their_sum + HashSum::from_digest(sum);
+                while ends_before(mine.last.as_ref(), last.as_ref()) {
+                    mine = scan.next().await?;
+                    my_sum = my_sum + mine.read.sum;
+                }
+                if mine.last != last {
+                    continue;
+                }
+                if std::mem::take(&mut my_sum) != std::mem::take(&mut their_sum) {
+                    pending.slices.push_back(KeySlice::of_token(uncompared.clone(), last.clone()));
+                }
+                uncompared.after = last;
+            }
+            if pending.slices.len() >= SLICES_MAX {
+                self.compare_lists(pending, false, ranges).await?;
+            }
+            if unlisted.after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the peer's first chunks of `tail`, and sets the start of `tail` to the end of the last of them.
+    async fn peer_chunks(&self, tail: &mut TokenTail) -> Result<Vec<ChunkSummary>, RepairError> {
+        let request = RepairRequest::Chunks { table: self.table, purpose: self.purpose, tail: tail.clone() };
+        let RepairResponse::Chunks(chunks) = self.peer.request(request).await? else {
+            return Err(RepairError::Protocol("wrong response type for Chunks"));
+        };
+        let ends = tail.after.iter().map(Some).chain(chunks.iter().map(|chunk| chunk.last.as_ref()));
+        let ascends = ends.is_sorted_by(|a, b| ends_before(*a, *b));
+        let last = chunks.last().filter(|_| ascends);
+        tail.after.clone_from(
+            &last.ok_or(RepairError::Protocol("a list of chunks is empty or out of order"))?.last,
+        );
+        Ok(chunks)
+    }
+
+    /// Lists all pending slices on both replicas, and transfers the records that differ. With `defers_wide`, the
+    /// rest of a partition that turns out to be wide on the peer is left to a comparison of chunks.
+    async fn compare_lists(
+        &self,
+        pending: &mut PendingSlices,
+        defers_wide: bool,
+        ranges: &mut RangeDiffBatch,
+    ) -> Result<(), RepairError> {
+        while !pending.slices.is_empty() {
+            let (lists, mut cut) = self.peer_lists(&pending.slices).await?;
+            let listed: Vec<KeySlice> = pending.slices.drain(..lists.len()).collect();
+            let mut found = RecordListDiff::default();
+            for (count, (mut slice, theirs)) in (1..).zip(listed.into_iter().zip(&lists)) {
+                // The peer stops at its size limit, so only the last list can be truncated.
+                if let Some(cut) = cut.take_if(|_| count == lists.len()) {
+                    // A truncation point that does not advance would make this loop run forever.
+                    if !slice.tokens.contains(cut.0) || slice.after.as_ref() >= Some(&cut) {
+                        return Err(RepairError::Protocol(
+                            "a truncated record list has an invalid end position",
+                        ));
+                    }
+                    let rows = theirs.iter().rev().take_while(|listed| listed.name.token() == cut.0).count();
+                    let is_wide = rows == theirs.len() || rows as u64 >= self.reader.wide_records();
+                    pending.resume(slice.clone(), cut.clone(), defers_wide && is_wide);
+                    slice.upto = Some(cut);
+                }
+                self.compare_slice(slice, theirs, &mut found, ranges).await?;
+            }
+            self.reconcile(found, ranges).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the peer's lists of at least one of the first slices, and the position after which the last list
+    /// was truncated.
+    async fn peer_lists(
+        &self,
+        slices: &VecDeque<KeySlice>,
+    ) -> Result<(Vec<Vec<PeerSummary>>, Option<TokenKeyPosition>), RepairError> {
+        let (table, purpose, mut budget) = (self.table, self.purpose, ListBudget::MESSAGE);
+        let fits = |slice: &&KeySlice| {
+            slice.after.iter().chain(&slice.upto).for_each(|(_, key)| budget.spend(Some(key)));
+            !budget.is_spent()
+        };
+        let asked: Vec<KeySlice> = slices.iter().take(SLICES_MAX).take_while(fits).cloned().collect();
+        let count = asked.len();
+        let request = match self.naming {
+            RecordNaming::ByKey => RepairRequest::ListKeys { table, purpose, slices: asked },
+            // Without chunks, only a truncated list leaves a slice with a bound.
+            RecordNaming::ByKeyHash => {
+                let slices =
+                    asked.iter().map(|s| RangeSlice { tokens: s.tokens, horizon: s.horizon }).collect();
+                RepairRequest::List { table, purpose, slices, after: asked[0].after.clone() }
+            }
+        };
+        let (lists, cut) = match (self.peer.request(request).await?, self.naming) {
+            (RepairResponse::KeyLists { lists, cut }, RecordNaming::ByKey) => (peer_summaries(lists), cut),
+            (RepairResponse::Lists { lists, cut }, RecordNaming::ByKeyHash) => (peer_summaries(lists), cut),
+            _ => return Err(RepairError::Protocol("wrong response type for List")),
+        };
+        // An empty response would make no progress, and extra lists would have no slice to match.
+        if lists.is_empty() || lists.len() > count {
+            return Err(RepairError::Protocol("wrong number of lists in the response to List"));
+        }
+        Ok((lists, cut))
+    }
+
+    /// Compares the local records of a slice with the peer's list. Local records are listed in bounded pieces.
+    ///
+    /// If a piece ends within a token whose records are named by key hash, they may be transferred needlessly.
+    /// With 64-bit tokens that happens only if keys were crafted to collide.
+    async fn compare_slice(
+        &self,
+        mut slice: KeySlice,
+        mut theirs: &[PeerSummary],
+        found: &mut RecordListDiff,
+        ranges: &mut RangeDiffBatch,
+    ) -> Result<(), RepairError> {
+        loop {
+            let mut budget = ListBudget::MESSAGE;
+            let (mine, cut) = self.reader.list(self.table, slice.clone(), &mut budget).await?;
+            let until =
+                cut.as_ref().map_or(theirs.len(), |cut| theirs.partition_point(|l| l.name.is_upto(cut)));
+            let (piece, rest) = theirs.split_at(until);
+            found.add(self.naming, mine, piece);
+            if found.is_full() {
+                self.reconcile(std::mem::take(found), ranges).await?;
+            }
+            if cut.is_none() {
+                return Ok(());
+            }
+            (theirs, slice.after) = (rest, cut);
+        }
+    }
+}
+
+/// Compares the upper bounds of two chunks; `None` is the end of the token.
+fn ends_before(first: Option<&Key>, second: Option<&Key>) -> bool {
+    (first.is_none(), first) < (second.is_none(), second)
+}
+
+fn peer_summaries(lists: Vec<Vec<impl Into<PeerSummary>>>) -> Vec<Vec<PeerSummary>> {
+    lists.into_iter().map(|list| list.into_iter().map(Into::into).collect()).collect()
+}

@@ -1,0 +1,377 @@
+//! Responder side of a repair exchange.
+
+use super::covering::covering;
+use crate::merkle::chunk_scan::ChunkScan;
+use crate::merkle::read::{ListBudget, RepairReader, TokenKeyPosition};
+use crate::merkle::tree::{LEAVES_LOG2_MAX, MerkleTree, RecordHasher, key_hash};
+use dunlin_replication::message::ReplicaRejection;
+use dunlin_replication::message::repair::{
+    ChunkSummary, DifferingRange, KeySlice, KeySummary, LEVELS_MAX, PARENTS_MAX, RECORDS_MAX, ROOTS_MAX,
+    ROOTS_RECORDS_MAX, RangeRoot, RangeSlice, RecordSummary, RepairDigest, RepairPurpose, RepairRequest,
+    RepairResponse, SLICES_MAX, TokenTail,
+};
+use dunlin_replication::ranges::repaired_at::{ExchangeId, ExchangeRole, RepairTimes};
+use dunlin_replication::replica::local::LocalReplica;
+use dunlin_replication::replica::store::{ScannedRecord, StoreError, all_decodable};
+use dunlin_ring::LayoutStamp;
+use dunlin_types::{
+    Durability, HostId, KeyRef, Micros, NotReadyReason, PartitionerKey, TableId, Token, TokenRange,
+};
+use futures::future::{join, join_all};
+use std::sync::Arc;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// Maximum number of concurrent tree requests; further ones are rejected as overloaded.
+const READS_MAX: usize = 32;
+/// Retry delay suggested to an initiator that is rejected as overloaded.
+const RETRY_AFTER_MS: u32 = 200;
+
+/// Cluster state that the repair responder depends on.
+pub trait RepairClusterInfo: Send + Sync {
+    /// Returns the version and digest of the newest ring layout known to this node.
+    fn newest_layout(&self) -> LayoutStamp;
+    /// Returns all tables in this node's schema.
+    fn tables(&self) -> Vec<TableId>;
+    /// Returns whether this node owns the token in any active ring layout.
+    fn owns(&self, table: TableId, token: Token) -> bool;
+    /// Returns whether `range` is exactly one vnode.
+    fn is_vnode(&self, range: TokenRange) -> bool;
+    /// Returns the cluster's partitioner key, or `None` if no ring layout is known yet.
+    fn partitioner(&self) -> Option<PartitionerKey>;
+}
+
+/// Serves [`RepairRequest`]s from other replicas.
+pub struct Responder {
+    reader: RepairReader,
+    local: LocalReplica,
+    repair_times: Arc<RepairTimes>,
+    cluster: Arc<dyn RepairClusterInfo>,
+    reads: Semaphore,
+}
+
+impl Responder {
+    /// Creates a responder over the local replica.
+    pub fn new(
+        reader: RepairReader,
+        local: LocalReplica,
+        repair_times: Arc<RepairTimes>,
+        cluster: Arc<dyn RepairClusterInfo>,
+    ) -> Responder {
+        Responder { reader, local, repair_times, cluster, reads: Semaphore::new(READS_MAX) }
+    }
+
+    /// Handles one repair request from `from`. A request that exceeds a size limit is rejected.
+    pub async fn handle(&self, from: HostId, request: RepairRequest) -> RepairResponse {
+        match self.dispatch(from, request).await {
+            Ok(response) => response,
+            Err(rejection) => RepairResponse::Rejected(rejection),
+        }
+    }
+
+    async fn dispatch(
+        &self,
+        from: HostId,
+        request: RepairRequest,
+    ) -> Result<RepairResponse, ReplicaRejection> {
+        match request {
+            RepairRequest::Tables { layout } => {
+                self.require_layout(layout)?;
+                Ok(RepairResponse::Tables(self.cluster.tables()))
+            }
+            RepairRequest::Roots { layout, table, purpose, exchange, ranges } => {
+                self.require_layout(layout)?;
+                ensure(ranges.len() <= ROOTS_MAX)?;
+                let exchange = ExchangeId { peer: from, side: ExchangeRole::Responder, number: exchange };
+                self.compare_roots(table, purpose, exchange, ranges).await
+            }
+            RepairRequest::Nodes { table, range, horizon, level, down, parents } => {
+                self.nodes(table, range, horizon, level, down, &parents).await
+            }
+            RepairRequest::List { table, purpose, slices, mut after } => {
+                let slice = |RangeSlice { tokens, horizon }| KeySlice {
+                    tokens,
+                    after: after.take(),
+                    upto: None,
+                    horizon,
+                };
+                let (lists, cut) =
+                    self.lists(table, purpose, slices.into_iter().map(slice).collect()).await?;
+                let lists = lists.iter().map(|list| list.iter().map(with_key_hash).collect()).collect();
+                Ok(RepairResponse::Lists { lists, cut })
+            }
+            RepairRequest::ListKeys { table, purpose, slices } => {
+                let (lists, cut) = self.lists(table, purpose, slices).await?;
+                Ok(RepairResponse::KeyLists { lists, cut })
+            }
+            RepairRequest::Fetch { table, purpose, wanted } => {
+                let tokens = wanted.iter().map(|(token, _)| *token).collect();
+                self.read_as_source(table, purpose, tokens, self.fetch_hashed(table, &wanted)).await
+            }
+            RepairRequest::FetchKeys { table, purpose, wanted } => {
+                let tokens = wanted.iter().map(|(token, _)| *token).collect();
+                let read =
+                    async { Ok(self.records(self.reader.find_keys(table, wanted.into_iter()).await?).await) };
+                self.read_as_source(table, purpose, tokens, read).await
+            }
+            RepairRequest::Chunks { table, purpose, tail } => {
+                let (hasher, _permit) = self.begin_hashing()?;
+                self.read_as_source(table, purpose, vec![tail.token], self.chunks(&hasher, table, tail)).await
+            }
+            RepairRequest::Covering { table, purpose, rows } => {
+                let tokens = rows.iter().map(|row| row.token).collect();
+                let found =
+                    self.read_as_source(table, purpose, tokens, covering(&self.reader, table, &rows)).await?;
+                Ok(RepairResponse::Covering(found.into_iter().collect()))
+            }
+            RepairRequest::Store { table, entries } => self.store(table, entries).await,
+            RepairRequest::Ended { table, exchange, ranges } => {
+                ensure(ranges.len() <= ROOTS_MAX)?;
+                // The repair time may advance only once everything received in the exchange is durable.
+                self.local.store.sync().await.map_err(store_rejection)?;
+                let exchange = ExchangeId { peer: from, side: ExchangeRole::Responder, number: exchange };
+                ranges.iter().for_each(|range| self.repair_times.ended(table, *range, exchange));
+                Ok(RepairResponse::Acknowledged)
+            }
+        }
+    }
+
+    /// Rejects reads of a range in which this replica lost data, unless the exchange's purpose allows them.
+    fn check_source(
+        &self,
+        table: TableId,
+        purpose: RepairPurpose,
+        range: TokenRange,
+    ) -> Result<(), ReplicaRejection> {
+        match self.local.store.check_readable(table, range) {
+            Err(error) if !purpose.allows_stale_responder() => {
+                Err(ReplicaRejection::Failed(error.to_string()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs a read of at most [`RECORDS_MAX`] tokens, if this replica may be a source for them.
+    async fn read_as_source<T>(
+        &self,
+        table: TableId,
+        purpose: RepairPurpose,
+        tokens: Vec<Token>,
+        read: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, ReplicaRejection> {
+        ensure(tokens.len() <= RECORDS_MAX)?;
+        let at = |token: Token| TokenRange { first: token, last: token };
+        let check = || tokens.iter().try_for_each(|token| self.check_source(table, purpose, at(*token)));
+        check()?;
+        let result = read.await.map_err(store_rejection)?;
+        // A scrub may have dropped tombstones since the first check.
+        check().map(|()| result)
+    }
+
+    fn require_layout(&self, layout: u64) -> Result<(), ReplicaRejection> {
+        let newest = self.cluster.newest_layout();
+        if newest.version < layout { Err(ReplicaRejection::Behind(newest)) } else { Ok(()) }
+    }
+
+    async fn compare_roots(
+        &self,
+        table: TableId,
+        purpose: RepairPurpose,
+        exchange: ExchangeId,
+        ranges: Vec<RangeRoot>,
+    ) -> Result<RepairResponse, ReplicaRejection> {
+        let (mut compared, mut records) = (0, 0);
+        let (mut differing, mut needs_resync) = (Vec::new(), Vec::new());
+        for theirs in ranges {
+            let range = theirs.range;
+            ensure(range.first <= range.last)?;
+            if self.local.store.check_readable(table, range).is_err() {
+                needs_resync.push(compared);
+                if !purpose.allows_stale_responder() {
+                    compared += 1;
+                    continue;
+                }
+            }
+            if purpose == RepairPurpose::Repair
+                && self.cluster.is_vnode(range)
+                && self.cluster.owns(table, range.first)
+            {
+                self.repair_times.begin(table, range, exchange, self.local.now());
+            }
+            let purged = self.repair_times.horizon(table, range);
+            let horizon = theirs.horizon.max(purged);
+            let (tree, read) = self.tree(table, range, horizon).await?;
+            // Equal sums imply equal records, even at different horizons. A new or resynchronising owner is
+            // sent the horizon even if the roots match, because it must know what was purged.
+            let inherits = matches!(purpose, RepairPurpose::Transfer | RepairPurpose::Resync);
+            if tree.root() != theirs.root || (inherits && purged > theirs.horizon) {
+                let (root, leaves_log2) = (tree.root(), tree.leaves_log2());
+                differing.push(DifferingRange { index: compared, horizon, root, leaves_log2, purged });
+            }
+            compared += 1;
+            records += read;
+            if records >= ROOTS_RECORDS_MAX {
+                break;
+            }
+        }
+        Ok(RepairResponse::Differ { compared, differing, needs_resync })
+    }
+
+    /// Admits a request that may have to hash a whole range.
+    fn begin_hashing(&self) -> Result<(RecordHasher, SemaphorePermit<'_>), ReplicaRejection> {
+        let hasher = RecordHasher::new(
+            self.cluster.partitioner().ok_or(ReplicaRejection::NotServing(NotReadyReason::Joining))?,
+        );
+        let permit = self
+            .reads
+            .try_acquire()
+            .map_err(|_| ReplicaRejection::Overloaded { retry_after_ms: RETRY_AFTER_MS })?;
+        Ok((hasher, permit))
+    }
+
+    async fn tree(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        horizon: Micros,
+    ) -> Result<(MerkleTree, u64), ReplicaRejection> {
+        ensure(range.first <= range.last)?;
+        let (hasher, _permit) = self.begin_hashing()?;
+        self.reader.tree(&hasher, table, range, horizon).await.map_err(store_rejection)
+    }
+
+    async fn nodes(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        horizon: Micros,
+        level: u8,
+        down: u8,
+        parents: &[u32],
+    ) -> Result<RepairResponse, ReplicaRejection> {
+        ensure((1..=LEVELS_MAX).contains(&down) && level <= LEAVES_LOG2_MAX && parents.len() <= PARENTS_MAX)?;
+        // Each parent index must exist at its level.
+        ensure(parents.iter().all(|parent| parent >> level == 0))?;
+        let (tree, _) = self.tree(table, range, horizon).await?;
+        let mut nodes: Vec<RepairDigest> = Vec::with_capacity(parents.len() << down);
+        for &parent in parents {
+            for index in parent << down..(parent + 1) << down {
+                nodes.push(tree.node(level + down, index).ok_or(ReplicaRejection::Malformed)?);
+            }
+        }
+        Ok(RepairResponse::Nodes(nodes))
+    }
+
+    async fn chunks(
+        &self,
+        hasher: &RecordHasher,
+        table: TableId,
+        tail: TokenTail,
+    ) -> Result<RepairResponse, StoreError> {
+        let mut scan = ChunkScan::new(&self.reader, hasher, table, tail);
+        let (mut chunks, mut budget) = (Vec::new(), ListBudget::MESSAGE);
+        loop {
+            let chunk = scan.next().await?;
+            budget.spend(chunk.last.as_ref());
+            let is_last = chunk.last.is_none() || budget.is_spent() || scan.records >= ROOTS_RECORDS_MAX;
+            chunks.push(ChunkSummary { last: chunk.last, sum: chunk.read.sum.digest() });
+            if is_last {
+                return Ok(RepairResponse::Chunks(chunks));
+            }
+        }
+    }
+
+    async fn lists(
+        &self,
+        table: TableId,
+        purpose: RepairPurpose,
+        slices: Vec<KeySlice>,
+    ) -> Result<(Vec<Vec<KeySummary>>, Option<TokenKeyPosition>), ReplicaRejection> {
+        ensure(slices.len() <= SLICES_MAX && slices.iter().all(|s| s.tokens.first <= s.tokens.last))?;
+        slices.iter().try_for_each(|slice| self.check_source(table, purpose, slice.tokens))?;
+        let (mut lists, mut budget) = (Vec::new(), ListBudget::MESSAGE);
+        for slice in slices {
+            let (listed, cut) = self.reader.list(table, slice, &mut budget).await.map_err(store_rejection)?;
+            lists.push(listed);
+            if cut.is_some() {
+                return Ok((lists, cut));
+            }
+        }
+        Ok((lists, None))
+    }
+
+    async fn fetch_hashed(
+        &self,
+        table: TableId,
+        wanted: &[(Token, RepairDigest)],
+    ) -> Result<RepairResponse, StoreError> {
+        let of_tokens = self.reader.find_tokens(table, wanted.iter().map(|(token, _)| *token));
+        let mut found = Vec::new();
+        for (records, (_, hash)) in of_tokens.await?.into_iter().zip(wanted) {
+            found.push(records.into_iter().find(|entry| key_hash(&entry.key) == *hash));
+        }
+        Ok(self.records(found).await)
+    }
+
+    /// Returns the response with the results of some lookups, after the throttling pause.
+    async fn records(&self, found: Vec<Option<ScannedRecord>>) -> RepairResponse {
+        let processed = u32::try_from(found.len()).unwrap_or(u32::MAX);
+        let entries: Vec<ScannedRecord> = found.into_iter().flatten().collect();
+        self.reader.throttle(&entries).await;
+        RepairResponse::Records { processed, entries }
+    }
+
+    async fn store(
+        &self,
+        table: TableId,
+        entries: Vec<ScannedRecord>,
+    ) -> Result<RepairResponse, ReplicaRejection> {
+        ensure(entries.len() <= RECORDS_MAX && all_decodable(&entries))?;
+        let (owned, others): (Vec<_>, Vec<_>) =
+            (0u32..).zip(entries).partition(|(_, entry)| self.cluster.owns(table, entry.token));
+        let stored = owned.len() as u32;
+        let owned = owned.into_iter().map(|(_, entry)| entry).collect();
+        merge_all(&self.reader, &self.local, table, owned).await.map_err(store_rejection)?;
+        Ok(RepairResponse::Stored { stored, rejected: others.into_iter().map(|(index, _)| index).collect() })
+    }
+}
+
+/// Merges records into the local replica with shared fsyncs. Completes when all are durable and the
+/// throttling pause has elapsed.
+pub(super) async fn merge_all(
+    reader: &RepairReader,
+    local: &LocalReplica,
+    table: TableId,
+    entries: Vec<ScannedRecord>,
+) -> Result<(), StoreError> {
+    let pause = reader.throttle(&entries);
+    let merges = entries.into_iter().map(|entry| {
+        let at = KeyRef::new(table, entry.token, &entry.key);
+        let durable = local.merge(at, &entry.record, Durability::Synced);
+        reader.unfinished.note_record(at, &entry.record);
+        durable
+    });
+    join(join_all(merges), pause).await.0.into_iter().collect()
+}
+
+/// Returns the approximate size of an entry in a message, in bytes.
+pub(crate) fn entry_bytes(entry: &ScannedRecord) -> usize {
+    entry.record.length() + entry.key.as_bytes().len() + 16
+}
+
+fn with_key_hash(summary: &KeySummary) -> RecordSummary {
+    let KeySummary { token, digest, purgeable, .. } = *summary;
+    RecordSummary { token, key_hash: key_hash(&summary.key), digest, purgeable }
+}
+
+fn ensure(holds: bool) -> Result<(), ReplicaRejection> {
+    if holds { Ok(()) } else { Err(ReplicaRejection::Malformed) }
+}
+
+fn store_rejection(error: StoreError) -> ReplicaRejection {
+    match error {
+        StoreError::UnknownTable(_) => ReplicaRejection::UnknownTable,
+        StoreError::DiskFull(_) => ReplicaRejection::DiskFull,
+        StoreError::Overloaded => ReplicaRejection::Overloaded { retry_after_ms: RETRY_AFTER_MS },
+        other => ReplicaRejection::Failed(other.to_string()),
+    }
+}

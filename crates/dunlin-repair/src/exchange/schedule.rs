@@ -1,0 +1,250 @@
+//! Repair scheduling: decides which ranges to repair with which peers, and when.
+
+use super::initiator::RangeRepairResult;
+use super::initiator::RepairError;
+use super::repairer::{ExchangeParams, Repairer};
+use super::report::{Divergence, PairOutcome, PairReport, RepairProgress, RepairReport};
+use dunlin_replication::message::repair::RepairPurpose;
+use dunlin_replication::view::{OwnedVnode, TableView, View};
+use dunlin_types::{HostId, TableId, TokenRange};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Maximum time that the scheduler sleeps when there is nothing to repair.
+const IDLE: Duration = Duration::from_secs(5);
+
+/// Number of attempts to reach a peer that is marked up but unreachable, in an operator-requested repair.
+const REACH_TRIES: u32 = 8;
+
+/// Scope of an operator-requested repair. Unset filters match everything.
+#[derive(Clone, Debug, Default)]
+pub struct RepairScope {
+    /// Repair only this keyspace.
+    pub keyspace: Option<String>,
+    /// Repair only this table and its Paxos table.
+    pub table: Option<String>,
+    /// Repair only against this peer.
+    pub peer: Option<HostId>,
+    /// Repair only vnodes for which this node is the first replica. Run on every node, this covers each vnode
+    /// once.
+    pub primary: bool,
+    /// Count differences without transferring records.
+    pub preview: bool,
+}
+
+/// Ranges of one table to repair against one peer in an operator-requested repair.
+struct RequestedRepair {
+    table: TableId,
+    name: String,
+    peer: HostId,
+    ranges: Vec<TokenRange>,
+}
+
+/// Returns each node that shares ranges of a table with this node, with the shared ranges. Owners in any
+/// active ring layout count, since writes go to all of them.
+pub fn co_replicas(view: &View, table: &TableView) -> BTreeMap<HostId, Vec<TokenRange>> {
+    let mut shared: BTreeMap<HostId, Vec<TokenRange>> = BTreeMap::new();
+    for OwnedVnode { range, peers } in view.owned(table) {
+        for host in peers {
+            shared.entry(*host).or_default().push(*range);
+        }
+    }
+    shared
+}
+
+/// Returns whether `me` initiates the scheduled exchanges with `other`. One initiator per pair suffices,
+/// since an exchange needs both nodes up. Each node initiates for about half of its pairs, regardless of its
+/// id.
+fn initiates(me: HostId, other: HostId) -> bool {
+    let odd = (me.0[15] ^ other.0[15]) & 1 == 1;
+    (me < other) != odd
+}
+
+impl Repairer {
+    /// Repairs everything in `scope` and waits for completion. Peers that are down are skipped and reported
+    /// as such. A peer that is marked up but unreachable, such as one that has just restarted, is retried for
+    /// a few seconds. `progress` is called after each range, and after each table and peer.
+    pub async fn run_once(
+        &self,
+        scope: &RepairScope,
+        progress: &(dyn Fn(RepairProgress<'_>) + Send + Sync),
+    ) -> RepairReport {
+        let requested = self.resolve_scope(scope);
+        let total = requested.iter().map(|pair| pair.ranges.len() as u64).sum();
+        let purpose = if scope.preview { RepairPurpose::Preview } else { RepairPurpose::Repair };
+        let mut report = RepairReport::default();
+        let mut before = 0;
+        for RequestedRepair { table, name, peer, ranges } in requested {
+            let params = ExchangeParams { table, host: peer, layout: 0, purpose };
+            let mut result = None;
+            for attempt in 1..=REACH_TRIES {
+                if !self.core.views.peek().is_alive(peer) {
+                    break;
+                }
+                let mut done = before;
+                let mut finished = |_: RangeRepairResult| {
+                    done += 1;
+                    progress(RepairProgress { done, total, pair: None });
+                };
+                let compared = self.compare_ranges(params, &ranges, &mut finished).await;
+                let again = matches!(compared, Err(RepairError::Unreachable(_))) && attempt < REACH_TRIES;
+                result = Some(compared);
+                if !again {
+                    break;
+                }
+                self.core.runtime.sleep(self.core.config.repair.retry_pause * attempt).await;
+            }
+            before += ranges.len() as u64;
+            report.pairs.push(PairReport { table: name, peer, result });
+            progress(RepairProgress { done: before, total, pair: report.pairs.last() });
+        }
+        report
+    }
+
+    /// Returns the tables, peers and ranges that `scope` selects.
+    fn resolve_scope(&self, scope: &RepairScope) -> Vec<RequestedRepair> {
+        let view = self.core.views.load();
+        let wanted = |scope: &Option<String>, name: &str| scope.as_deref().is_none_or(|s| s == name);
+        let mut requested = Vec::new();
+        for table in view.tables() {
+            let named = &table.base.and_then(|base| view.table(base)).unwrap_or(table).def;
+            if !wanted(&scope.keyspace, &named.keyspace) || !wanted(&scope.table, &named.name) {
+                continue;
+            }
+            let first = |range: &TokenRange| {
+                let newest = table.keyspace.placements.last();
+                newest.is_some_and(|placed| placed.replicas(range.first).first() == Some(&view.me))
+            };
+            for (peer, mut ranges) in co_replicas(&view, table) {
+                ranges.retain(|range| !scope.primary || first(range));
+                if !ranges.is_empty() && scope.peer.is_none_or(|only| only == peer) {
+                    let name = format!("{}.{}", table.def.keyspace, table.def.name);
+                    requested.push(RequestedRepair { table: table.def.id, name, peer, ranges });
+                }
+            }
+        }
+        requested
+    }
+
+    /// Runs scheduled repair until the future is dropped. Exchanges are spread evenly over the repair
+    /// interval.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            let interval = self.interval();
+            tokio::select! {
+                biased;
+                () = self.rescheduled.notified() => {}
+                () = self.rounds(interval), if !interval.is_zero() => {}
+            }
+        }
+    }
+
+    /// Returns the interval of scheduled repair; zero if it is disabled.
+    pub fn interval(&self) -> Duration {
+        self.core.config.repair.interval.get()
+    }
+
+    /// Sets the repair interval and restarts the schedule, cancelling any scheduled exchange in progress.
+    pub fn set_interval(&self, interval: Duration) {
+        self.core.config.repair.interval.set(interval);
+        self.rescheduled.notify_one();
+    }
+
+    async fn rounds(&self, interval: Duration) {
+        loop {
+            let pairs = self.scheduled();
+            if pairs.is_empty() {
+                self.core.runtime.sleep(interval.min(IDLE)).await;
+                continue;
+            }
+            let pause = interval / u32::try_from(pairs.len()).unwrap_or(u32::MAX);
+            for (table, peer) in pairs {
+                // Add jitter, so that nodes started together do not repair in lockstep.
+                let early = self.core.runtime.below(pause.as_nanos() as u64 / 4);
+                self.core.runtime.sleep(pause - Duration::from_nanos(early)).await;
+                if !self.core.views.peek().is_alive(peer) {
+                    continue;
+                }
+                if let Err(error) = self.compare_with(table, peer).await {
+                    tracing::debug!(%peer, %table, %error, "scheduled repair failed");
+                }
+            }
+        }
+    }
+
+    /// Repairs all ranges of a table shared with `peer`, after waiting for any running exchange.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the peer is unreachable, rejects a request or responds incorrectly, or if the local store
+    /// fails.
+    pub async fn compare_with(&self, table: TableId, peer: HostId) -> Result<PairOutcome, RepairError> {
+        let view = self.core.views.load();
+        let shared = view.table(table).and_then(|t| co_replicas(&view, t).remove(&peer)).unwrap_or_default();
+        let params = ExchangeParams { table, host: peer, layout: 0, purpose: RepairPurpose::Repair };
+        self.compare_ranges(params, &shared, &mut |_| {}).await
+    }
+
+    async fn compare_ranges(
+        &self,
+        params: ExchangeParams,
+        ranges: &[TokenRange],
+        finished: &mut (dyn FnMut(RangeRepairResult) + Send),
+    ) -> Result<PairOutcome, RepairError> {
+        let _permit = self.exchanges.acquire().await.expect("the semaphore is never closed");
+        let result = self.compare(params, ranges, None, finished).await;
+        let counter = if result.is_ok() { &self.stats.comparisons } else { &self.stats.failures };
+        counter.fetch_add(1, Ordering::Relaxed);
+        if let Ok(found) = &result {
+            self.core.runtime.event("repair_compared", found.ranges, found.ranges_differing);
+            let at = self.core.runtime.wall();
+            let view = self.core.views.load();
+            let mut divergence = self.divergence.lock();
+            // Drop entries of dropped tables and removed nodes, so that the map stays bounded.
+            divergence
+                .retain(|(table, peer), _| view.table(*table).is_some() && view.peers.contains_key(peer));
+            divergence.insert((params.table, params.host), Divergence { at, found: *found });
+        }
+        result
+    }
+
+    /// Returns the differences found in this node's most recent repair of each table and peer.
+    pub fn divergence(&self) -> BTreeMap<(TableId, HostId), Divergence> {
+        self.divergence.lock().clone()
+    }
+
+    /// Returns the (table, peer) pairs whose scheduled repair this node initiates.
+    fn scheduled(&self) -> Vec<(TableId, HostId)> {
+        let view = self.core.views.load();
+        let mut pairs = Vec::new();
+        // All tables of a keyspace have the same peers.
+        let mut peers: BTreeMap<&str, BTreeSet<HostId>> = BTreeMap::new();
+        for table in view.tables() {
+            let peers = peers.entry(&table.def.keyspace).or_insert_with(|| {
+                let all = view.owned(table).iter().flat_map(|vnode| &vnode.peers).copied();
+                all.filter(|peer| initiates(view.me, *peer)).collect()
+            });
+            pairs.extend(peers.iter().map(|peer| (table.def.id, *peer)));
+        }
+        pairs
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_pair_has_one_initiator_and_the_work_is_balanced() {
+        let hosts: Vec<HostId> = (0..20).map(|i| HostId::from_words(i * 77, i * 13)).collect();
+        for (i, &a) in hosts.iter().enumerate() {
+            for &b in &hosts[..i] {
+                assert_ne!(initiates(a, b), initiates(b, a));
+            }
+            let begun = hosts.iter().filter(|b| **b != a && initiates(a, **b)).count();
+            assert!((4..=15).contains(&begun), "{begun}");
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! Anti-entropy repair: replicas compare Merkle trees of their shared ranges and exchange the differing
+//! records in both directions (DeCandia et al. 2007, section 4.7). Repair guarantees convergence; hints and
+//! read repair only speed it up.
+//!
+//! In an exchange, the initiator sends the roots of all shared ranges of a table in one message. The
+//! responder reports the ranges that differ, and the initiator descends their trees. For each differing leaf
+//! the responder lists key hashes and record digests. Only differing records are transferred, and both sides
+//! merge them. Small ranges are batched, so the duration depends on the amount of difference rather than on
+//! the number of tables and vnodes. Equal replicas cost one small message per peer and table. Any step may
+//! fail or be repeated: merging is idempotent, and the next exchange finds the remaining differences.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | [`merkle`] | defines the trees, and keeps them current as writes arrive |
+//! | [`exchange`] | both sides of an exchange, and the schedule of repairs |
+//! | [`streaming`] | moves ranges to new owners, and refetches lost ones; both are one-way exchanges |
+
+pub mod exchange;
+pub mod merkle;
+pub mod streaming;
+
+pub use exchange::initiator::{RepairError, RepairOutcome};
+pub use exchange::repairer::{RepairStats, Repairer};
+pub use exchange::report::{Divergence, PairOutcome, PairReport, RepairProgress, RepairReport};
+pub use exchange::respond::Responder;
+pub use exchange::schedule::RepairScope;

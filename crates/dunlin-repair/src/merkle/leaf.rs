@@ -1,0 +1,101 @@
+//! A Merkle tree leaf: the sum of its records' hashes, and the purge horizons for which that sum is valid.
+
+use super::summary::trimmed_digest;
+use super::tree::{HashSum, RecordHasher};
+use dunlin_replication::replica::store::ScannedRecord;
+use dunlin_types::Micros;
+use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
+use std::ops::RangeInclusive;
+
+/// Result of reading the records of one Merkle tree leaf.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeafRead {
+    /// Sum of the hashes of the leaf's records.
+    pub sum: HashSum,
+    /// Number of records in the leaf's token range, including long-deleted ones that are left out of `sum`.
+    pub records: u32,
+    /// Earliest purge horizon (the time before which deleted records are left out) for which `sum` is valid.
+    pub from: Micros,
+    /// Latest purge horizon (the time before which deleted records are left out) for which `sum` is valid.
+    pub upto: Micros,
+}
+
+impl Default for LeafRead {
+    /// Returns the result for an empty slice.
+    fn default() -> Self {
+        LeafRead { sum: HashSum::default(), records: 0, from: Micros(0), upto: Micros(u64::MAX) }
+    }
+}
+
+impl LeafRead {
+    /// Adds a record. It is excluded from the sum if it was fully deleted or expired (`gone_at`) before
+    /// `horizon`.
+    pub fn add(&mut self, gone_at: Option<Micros>, horizon: Micros, hash: impl FnOnce() -> HashSum) {
+        self.records = self.records.saturating_add(1);
+        match gone_at {
+            Some(at) if at < horizon => self.from = self.from.max(Micros(at.0 + 1)),
+            _ => {
+                self.upto = self.upto.min(gone_at.unwrap_or(Micros(u64::MAX)));
+                self.sum = self.sum + hash();
+            }
+        }
+    }
+
+    /// Adds a stored record, as an exchange at the purge horizon `horizon` sees it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record cannot be decoded.
+    pub fn add_stored(
+        &mut self,
+        entry: &ScannedRecord,
+        hasher: &RecordHasher,
+        horizon: Micros,
+    ) -> Result<(), DecodeError> {
+        let (digest, horizons) = trimmed_digest(&entry.record, horizon)?;
+        self.restrict_to(horizons);
+        let hash = || hasher.hash(entry.token, &entry.key, digest);
+        self.add(entry.record.view()?.purgeable_at(), horizon, hash);
+        Ok(())
+    }
+
+    /// Narrows the range of purge horizons (times before which deleted records are left out) for which the
+    /// leaf's hash sum is valid.
+    fn restrict_to(&mut self, horizons: RangeInclusive<Micros>) {
+        self.from = self.from.max(*horizons.start());
+        self.upto = self.upto.min(*horizons.end());
+    }
+
+    /// Appends the encoding that checkpoints use.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.sum.digest());
+        put_varint(out, self.records.into());
+        put_varint(out, self.from.0);
+        // Most leaves are valid for all horizons, and then take one byte here.
+        put_varint(out, self.upto.0.wrapping_add(1));
+    }
+
+    /// Decodes the result of [`LeafRead::encode`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bytes are truncated or malformed.
+    pub fn decode(reader: &mut ByteReader<'_>) -> Result<LeafRead, DecodeError> {
+        let sum = reader.array("sum")?;
+        let bad = reader.error("record count");
+        let records = u32::try_from(reader.varint("record count")?).map_err(|_| bad)?;
+        let from = Micros(reader.varint("first horizon")?);
+        let upto = Micros(reader.varint("last horizon")?.wrapping_sub(1));
+        Ok(LeafRead { sum: HashSum::from_digest(sum), records, from, upto })
+    }
+
+    /// Returns the result for the union of two disjoint slices.
+    pub fn join(self, other: LeafRead) -> LeafRead {
+        LeafRead {
+            sum: self.sum + other.sum,
+            records: self.records.saturating_add(other.records),
+            from: self.from.max(other.from),
+            upto: self.upto.min(other.upto),
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Builds the Merkle tree of a local range, reading only the leaves that are not cached.
+
+use super::chunk_scan::ChunkScan;
+use super::leaf::LeafRead;
+use super::read::RepairReader;
+use super::tree::{self, HashSum, MerkleTree, RecordHasher};
+use super::tree_cache::TreeReadPlan;
+use dunlin_replication::message::repair::{KeySlice, TokenTail};
+use dunlin_replication::replica::store::{RecordPage, StoreError};
+use dunlin_types::{Micros, TableId, Token, TokenRange};
+use std::ops::Range;
+
+/// Factor by which most leaves may exceed their target record count before the tree is rebuilt with more leaves.
+const REBUILD_FACTOR: u64 = 4;
+/// Number of levels that a rebuilt tree gains at least.
+const REBUILD_LEVELS: u8 = 2;
+
+impl RepairReader {
+    /// Returns the Merkle tree of a range, excluding records deleted or expired before `horizon`, and the
+    /// number of records read to build it. The tree includes every write applied before the call.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store cannot be read or a record cannot be decoded.
+    pub async fn tree(
+        &self,
+        hasher: &RecordHasher,
+        table: TableId,
+        range: TokenRange,
+        horizon: Micros,
+    ) -> Result<(MerkleTree, u64), StoreError> {
+        // Register the tree before reading, so that concurrent writes invalidate its leaves.
+        let mut plan = self
+            .trees
+            .plan(table, range, horizon)
+            .unwrap_or_else(|| self.trees.open(table, range, horizon, 0));
+        let mut first = None;
+        // With no cached leaves, resizing the tree costs nothing. Its depth may date from when the table was
+        // empty.
+        if plan.cached().all(|leaf| leaf.is_none()) {
+            let page = self.throttled_page(table, range, None, usize::MAX).await?;
+            match self.leaves_for(range, &page) {
+                more if more > plan.leaves_log2 => plan = self.trees.open(table, range, horizon, more),
+                // Most ranges are small: reuse this page so that they are read only once.
+                _ => first = Some(page),
+            }
+        }
+        let mut leaves: Vec<LeafRead> = plan.cached().map(Option::unwrap_or_default).collect();
+        let mut records = 0;
+        let mut scan = LeafScan { first, ..LeafScan::new(self, hasher, &plan) };
+        for run in unknown_runs(&plan) {
+            records += scan.run(run, &mut leaves).await?;
+        }
+        // If most leaves have grown too large, the next call builds a deeper tree. The total does not tell, because
+        // no depth divides a wide partition.
+        let records_max = self.trees.leaf_records() * REBUILD_FACTOR;
+        let large = leaves.iter().filter(|leaf| u64::from(leaf.records) > records_max).count();
+        let deeper = tree::leaves_log2_max(range).min(plan.leaves_log2 + REBUILD_LEVELS);
+        if 2 * large > leaves.len() && deeper > plan.leaves_log2 {
+            self.trees.open(table, range, horizon, deeper);
+        }
+        let sums: Vec<HashSum> = leaves.iter().map(|leaf| leaf.sum).collect();
+        Ok((MerkleTree::fold(range, &sums), records))
+    }
+
+    /// Chooses the tree depth for a range. Tokens are uniformly distributed, so the first page gives an
+    /// estimate of the record count.
+    fn leaves_for(&self, range: TokenRange, first_page: &RecordPage) -> u8 {
+        let found = first_page.entries.len() as u128;
+        let records = match first_page.entries.last() {
+            Some(last) if first_page.more => {
+                let seen = u128::from(last.token.0 - range.first.0) + 1;
+                let whole = u128::from(range.last.0 - range.first.0) + 1;
+                found * whole / seen
+            }
+            _ => found,
+        };
+        tree::leaves_log2_for(range, u64::try_from(records).unwrap_or(u64::MAX), self.trees.leaf_records())
+    }
+}
+
+/// Returns the runs of adjacent Merkle leaves that are not cached and must be read from the store.
+fn unknown_runs(plan: &TreeReadPlan) -> Vec<Range<u32>> {
+    let mut runs: Vec<Range<u32>> = Vec::new();
+    for (index, leaf) in (0u32..).zip(plan.cached()) {
+        match runs.last_mut() {
+            _ if leaf.is_some() => {}
+            Some(run) if run.end == index => run.end += 1,
+            _ => runs.push(index..index + 1),
+        }
+    }
+    runs
+}
+
+/// State for reading leaves of one tree from the store.
+pub(crate) struct LeafScan<'a> {
+    reader: &'a RepairReader,
+    hasher: &'a RecordHasher,
+    plan: &'a TreeReadPlan,
+    /// First page of the first leaf, if it has already been read.
+    first: Option<RecordPage>,
+    /// Index of the leaf that is being read, and the sum of its tokens so far.
+    current: (u32, LeafRead),
+    /// Number of records read in this run.
+    records: u64,
+}
+
+impl<'a> LeafScan<'a> {
+    pub(crate) fn new(reader: &'a RepairReader, hasher: &'a RecordHasher, plan: &'a TreeReadPlan) -> Self {
+        LeafScan { reader, hasher, plan, first: None, current: Default::default(), records: 0 }
+    }
+
+    /// Reads a run of leaves into `leaves`, caching each as soon as it is complete. Returns the number of
+    /// records read.
+    pub(crate) async fn run(&mut self, run: Range<u32>, leaves: &mut [LeafRead]) -> Result<u64, StoreError> {
+        let TreeReadPlan { table, range, horizon, leaves_log2: depth, .. } = *self.plan;
+        let mut rest = TokenRange {
+            first: tree::slice(range, depth, run.start).first,
+            last: tree::slice(range, depth, run.end - 1).last,
+        };
+        (self.current, self.records) = ((run.start, LeafRead::default()), 0);
+        let known = self.reader.trees.chunks().wide_tokens(table, rest);
+        loop {
+            let next_wide = known.get(known.partition_point(|token| *token < rest.first)).copied();
+            let Some(token) = self.read_until_wide(rest, next_wide, leaves).await? else { break };
+            let tail = TokenTail { token, after: None, horizon };
+            let mut chunks = ChunkScan::new(self.reader, self.hasher, table, tail);
+            let sum = chunks.sum().await?;
+            self.add(token, sum, leaves);
+            self.records += chunks.records;
+            if token == rest.last {
+                break;
+            }
+            rest.first = Token(token.0 + 1);
+        }
+        self.advance_to(run.end, leaves);
+        Ok(self.records)
+    }
+
+    /// Adds the records of `tokens` that precede the first wide partition, and returns its token. That is
+    /// `next_wide`, unless an earlier partition turns out to be wide.
+    async fn read_until_wide(
+        &mut self,
+        mut tokens: TokenRange,
+        next_wide: Option<Token>,
+        leaves: &mut [LeafRead],
+    ) -> Result<Option<Token>, StoreError> {
+        let TreeReadPlan { table, horizon, .. } = *self.plan;
+        let first = self.first.take().filter(|_| next_wide.is_none());
+        match next_wide {
+            Some(wide) if wide == tokens.first => return Ok(next_wide),
+            Some(wide) => tokens.last = Token(wide.0 - 1),
+            None => {}
+        }
+        let wide_records = self.reader.wide_records();
+        let mut pages =
+            self.reader.pages(table, KeySlice::of_range(tokens, horizon)).paced().starting_with(first);
+        let (mut token, mut read) = (tokens.first, LeafRead::default());
+        while let Some(page) = pages.next().await? {
+            self.records += page.len() as u64;
+            for entry in &page {
+                if entry.token != token {
+                    self.add(std::mem::replace(&mut token, entry.token), std::mem::take(&mut read), leaves);
+                }
+                read.add_stored(entry, self.hasher, horizon)?;
+                if u64::from(read.records) >= wide_records {
+                    return Ok(Some(token));
+                }
+            }
+        }
+        self.add(token, read, leaves);
+        Ok(next_wide)
+    }
+
+    /// Adds the sum of all records of one token.
+    fn add(&mut self, token: Token, read: LeafRead, leaves: &mut [LeafRead]) {
+        self.advance_to(tree::leaf_of(self.plan.range, self.plan.leaves_log2, token), leaves);
+        self.current.1 = self.current.1.join(read);
+    }
+
+    /// Completes the leaves before `leaf`.
+    fn advance_to(&mut self, leaf: u32, leaves: &mut [LeafRead]) {
+        while self.current.0 < leaf {
+            let (index, read) = self.current;
+            leaves[index as usize] = read;
+            self.reader.trees.store_leaf(self.plan, index as usize, read);
+            self.current = (index + 1, LeafRead::default());
+        }
+    }
+}

@@ -1,0 +1,18 @@
+//! Merkle trees of the local replica.
+//!
+//! [`tree`] defines the tree, [`tree_cache`] keeps trees current as writes arrive, and `leaf_scan` reads changed
+//! leaves again. Wide partitions are hashed in chunks ([`chunk_cache`]).
+
+pub(crate) mod cached_chunks;
+mod cached_tree;
+pub mod chunk_cache;
+pub(crate) mod chunk_scan;
+pub mod leaf;
+pub(crate) mod leaf_scan;
+pub(crate) mod read;
+pub mod summary;
+pub mod tree;
+pub mod tree_cache;
+
+// `tree_cache` imports this name from here, so that `tests/interleavings.rs` can substitute a model-checked version.
+use parking_lot::Mutex;

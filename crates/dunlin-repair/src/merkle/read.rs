@@ -1,0 +1,224 @@
+//! Paged and throttled reads of the local replica for repair.
+
+use super::chunk_cache;
+use super::summary::trimmed_digest;
+use super::tree_cache::TreeCache;
+use dunlin_replication::load::foreground::ForegroundLoad;
+use dunlin_replication::message::repair::{
+    KEYS_BYTES_MAX, KeySlice, KeySummary, LISTED_MAX, RECORD_BYTES_MAX, RECORDS_MAX,
+};
+use dunlin_replication::replica::store::{RecordPage, ReplicaStore, ScannedRecord, StoreError};
+use dunlin_replication::unfinished_registers::UnfinishedRegisters;
+use dunlin_types::runtime::{BoxFuture, SharedRuntime};
+use dunlin_types::{Key, Record, TableId, Token, TokenRange};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// A position in (token, key) order.
+pub type TokenKeyPosition = (Token, Key);
+
+/// Fixed cost of one scan call, expressed as a number of records.
+const SCAN_RECORDS: usize = 8;
+/// Number of records in the first pages of a slice that ends within a token, where the store cannot stop.
+const SHORT_PAGE_RECORDS: usize = 32;
+
+/// Space that is left in a list of summaries.
+pub(crate) struct ListBudget {
+    entries: usize,
+    keys_bytes: usize,
+}
+
+impl ListBudget {
+    /// The space in one message.
+    pub(crate) const MESSAGE: ListBudget = ListBudget { entries: LISTED_MAX, keys_bytes: KEYS_BYTES_MAX };
+
+    /// Accounts for one entry.
+    pub(crate) fn spend(&mut self, key: Option<&Key>) {
+        self.entries = self.entries.saturating_sub(1);
+        self.keys_bytes = self.keys_bytes.saturating_sub(key.map_or(0, |key| key.as_bytes().len()));
+    }
+
+    pub(crate) fn is_spent(&self) -> bool {
+        self.entries == 0 || self.keys_bytes == 0
+    }
+}
+
+/// Throttled reader of the local replica for repair.
+#[derive(Clone)]
+pub struct RepairReader {
+    /// Clock and timers.
+    pub runtime: SharedRuntime,
+    /// Storage of the local replica.
+    pub store: Arc<dyn ReplicaStore>,
+    /// Merkle tree cache of the local replica.
+    pub trees: Arc<TreeCache>,
+    /// Client load, used for throttling.
+    pub foreground: Arc<ForegroundLoad>,
+    /// Maximum number of records per page.
+    pub page_records: usize,
+    /// Approximate maximum size of a page in bytes.
+    pub page_bytes: usize,
+    /// Pause after each page, in addition to throttling for client load.
+    pub page_pause: Duration,
+    /// See [`RepairConfig::chunk_bits`](dunlin_replication::config::RepairConfig::chunk_bits).
+    pub chunk_bits: u32,
+    /// Counter of the records that were read in pages.
+    pub records_read: Arc<AtomicU64>,
+    /// Index to which the Paxos state received from peers is reported.
+    pub unfinished: Arc<UnfinishedRegisters>,
+}
+
+impl RepairReader {
+    /// Returns the pages of a slice.
+    pub(crate) fn pages(&self, table: TableId, slice: KeySlice) -> SlicePages<'_> {
+        SlicePages { reader: self, table, rest: Some(slice), first: None, records: 0, since_pause: None }
+    }
+
+    /// Lists summaries of the records of a slice until `budget` is spent. Also returns the position after which
+    /// the list was truncated, if it was.
+    pub(crate) async fn list(
+        &self,
+        table: TableId,
+        slice: KeySlice,
+        budget: &mut ListBudget,
+    ) -> Result<(Vec<KeySummary>, Option<TokenKeyPosition>), StoreError> {
+        let mut listed = Vec::new();
+        let horizon = slice.horizon;
+        let mut pages = self.pages(table, slice);
+        while let Some(page) = pages.next().await? {
+            // A page is empty if range tombstones cover all rows that the store examined.
+            if let Some(rest) = pages.rest.as_ref().filter(|_| page.is_empty()) {
+                budget.spend(None);
+                if budget.is_spent() {
+                    return Ok((listed, rest.after.clone()));
+                }
+            }
+            for ScannedRecord { token, key, record } in page {
+                let view = record.view()?;
+                let is_latest = record.as_slice().starts_with(&[Record::LATEST]);
+                listed.push(KeySummary {
+                    token,
+                    key: key.detached(),
+                    digest: trimmed_digest(&record, horizon)?.0,
+                    purgeable: view.purgeable_at().is_some_and(|at| at < horizon),
+                    old_write: Some(view.written_min).filter(|written| is_latest && *written < horizon),
+                });
+                budget.spend(Some(&key));
+                if budget.is_spent() {
+                    return Ok((listed, Some((token, key))));
+                }
+            }
+        }
+        Ok((listed, None))
+    }
+
+    /// Returns the records of each of the first tokens: of at least one, and of at most as many as one
+    /// message may hold without delaying clients.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store cannot be read.
+    pub(crate) fn find_tokens(
+        &self,
+        table: TableId,
+        tokens: impl Iterator<Item = Token>,
+    ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>> {
+        let (records, bytes) = self.batch_size();
+        self.store.scan_tokens(table, tokens.take(records).collect(), bytes)
+    }
+
+    /// Like [`RepairReader::find_tokens`], but returns the record of each of the first keys, if it exists.
+    pub(crate) fn find_keys(
+        &self,
+        table: TableId,
+        keys: impl Iterator<Item = TokenKeyPosition>,
+    ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>> {
+        let (records, bytes) = self.batch_size();
+        self.store.scan_keys(table, keys.take(records).collect(), bytes)
+    }
+
+    /// Returns the number of records from which a partition is hashed and compared in chunks.
+    pub(crate) fn wide_records(&self) -> u64 {
+        chunk_cache::wide_records(self.trees.chunks().bits(self.chunk_bits))
+    }
+
+    /// Returns the current record and byte limits of a message with single records.
+    pub(crate) fn batch_size(&self) -> (usize, usize) {
+        self.foreground.limit_page(self.runtime.mono(), (RECORDS_MAX, RECORD_BYTES_MAX))
+    }
+
+    /// Reads a page of at most `limit` records, then pauses as required by client load.
+    pub(crate) async fn throttled_page(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<TokenKeyPosition>,
+        limit: usize,
+    ) -> Result<RecordPage, StoreError> {
+        let (records, bytes) = self.page_size();
+        let page = self.store.scan(table, range, after, records.min(limit), bytes).await?;
+        self.records_read.fetch_add(page.entries.len() as u64, Ordering::Relaxed);
+        self.throttle(&page.entries).await;
+        Ok(page)
+    }
+
+    /// Returns the current record and byte limits of a page.
+    pub(crate) fn page_size(&self) -> (usize, usize) {
+        self.foreground.limit_page(self.runtime.mono(), (self.page_records, self.page_bytes))
+    }
+
+    /// Calls [`ForegroundLoad::throttle`]. The pause starts at the call, not when the future is first polled.
+    pub(crate) fn throttle(&self, entries: &[ScannedRecord]) -> impl Future<Output = ()> + use<> {
+        self.foreground.throttle(&*self.runtime, entries)
+    }
+}
+
+/// The records of a [`KeySlice`], page by page.
+pub(crate) struct SlicePages<'a> {
+    reader: &'a RepairReader,
+    table: TableId,
+    /// Part that has not been read; `None` at the end.
+    rest: Option<KeySlice>,
+    first: Option<RecordPage>,
+    records: usize,
+    /// Records read since the last pause, including the fixed cost of each scan call; `None` without pauses.
+    since_pause: Option<usize>,
+}
+
+impl SlicePages<'_> {
+    /// Adds a pause of [`RepairReader::page_pause`] between full pages.
+    pub(crate) fn paced(self) -> Self {
+        SlicePages { since_pause: Some(0), ..self }
+    }
+
+    /// Supplies the first page, if it has already been read.
+    pub(crate) fn starting_with(self, first: Option<RecordPage>) -> Self {
+        SlicePages { first, ..self }
+    }
+
+    /// Returns the next page, which may be empty; `None` after the last.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<ScannedRecord>>, StoreError> {
+        let Some(KeySlice { tokens, after, upto, horizon }) = self.rest.take() else { return Ok(None) };
+        if self.since_pause >= Some(self.reader.page_records) {
+            self.since_pause = Some(0);
+            self.reader.runtime.sleep(self.reader.page_pause).await;
+        }
+        // Pages grow with what has been read, so that little is read beyond the end.
+        let limit = if upto.is_some() { SHORT_PAGE_RECORDS.max(self.records / 2) } else { usize::MAX };
+        let mut page = match self.first.take() {
+            Some(page) => page,
+            None => self.reader.throttled_page(self.table, tokens, after, limit).await?,
+        };
+        self.records += page.entries.len();
+        self.since_pause = self.since_pause.map(|since| since + page.entries.len() + SCAN_RECORDS);
+        let after = page.last_position();
+        if let Some((token, key)) = &upto {
+            page.entries.retain(|entry| (entry.token, &entry.key) <= (*token, key));
+        }
+        if page.more && (upto.is_none() || after < upto) {
+            self.rest = Some(KeySlice { tokens, after, upto, horizon });
+        }
+        Ok(Some(page.entries))
+    }
+}

@@ -1,0 +1,366 @@
+//! Merkle tree cache: a write invalidates its leaf, and only invalid leaves are re-read for the next
+//! exchange.
+//!
+//! Invariant: a valid leaf equals the result of reading its slice now. A write therefore invalidates its leaf
+//! after it is applied, and a leaf invalidated while it is being read stays invalid. The cache is the storage
+//! engine's [`TableObserver`], so it is saved in checkpoints and the invariant also holds after a restart.
+//!
+//! Memory is bounded: when there are too many leaves, every tree is folded to half as many by adding up the
+//! sums of adjacent leaves.
+
+use super::Mutex;
+use super::cached_tree::{CachedLeaf, CachedTree};
+use super::chunk_cache::{CHUNKS_PART, ChunkCache};
+use super::leaf::LeafRead;
+use super::tree::LEAF_RECORDS;
+use dunlin_storage::{ObserverState, TableObserver};
+use dunlin_types::codec::{ByteReader, DecodeError};
+use dunlin_types::{KeyRef, Micros, TableId, Token, TokenRange};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// Maximum number of leaves that a node caches.
+const LEAVES_MAX: usize = 1 << 20;
+/// Memory for the chunks of wide partitions, in bytes for each leaf that may be cached.
+const CHUNK_BYTES_PER_LEAF: usize = 32;
+/// Number of leading token bits that select the stripe in which a write looks for its tree.
+const STRIPE_BITS: u32 = 6;
+/// Largest number of foldings that raise the target number of records per leaf.
+const FOLDED_MAX: u8 = 32;
+
+/// Lock order: `TreeCache::index`, a stripe, a tree.
+type SharedTree = Arc<Mutex<CachedTree>>;
+
+/// Read plan for one tree: its leaves at one moment, which tell the ones that must be read and reveal writes
+/// that arrive in the meantime.
+#[derive(Debug)]
+pub struct TreeReadPlan {
+    /// Table of the tree.
+    pub table: TableId,
+    /// Token range of the tree.
+    pub range: TokenRange,
+    /// Purge horizon: records deleted before it are left out.
+    pub horizon: Micros,
+    /// Base-2 logarithm of the number of leaves.
+    pub leaves_log2: u8,
+    tree: SharedTree,
+    leaves: Vec<CachedLeaf>,
+}
+
+impl TreeReadPlan {
+    fn new(table: TableId, tree: &SharedTree, horizon: Micros) -> TreeReadPlan {
+        let locked = tree.lock();
+        let (range, leaves_log2, leaves) = (locked.range, locked.leaves_log2(), locked.leaves().to_vec());
+        TreeReadPlan { table, range, horizon, leaves_log2, tree: tree.clone(), leaves }
+    }
+
+    /// Returns each leaf's cached value, or `None` if it must be read from the store.
+    pub fn cached(&self) -> impl Iterator<Item = Option<LeafRead>> {
+        self.leaves.iter().map(|leaf| leaf.at(self.horizon))
+    }
+
+    /// Returns whether nothing was written to a leaf since the plan was made, and its tree was neither folded nor
+    /// evicted.
+    pub(crate) fn is_current(&self, leaf: usize) -> bool {
+        self.is_current_in(&self.tree.lock(), leaf)
+    }
+
+    fn is_current_in(&self, tree: &CachedTree, leaf: usize) -> bool {
+        let now = tree.leaves();
+        now.len() == self.leaves.len() && now[leaf].invalidations == self.leaves[leaf].invalidations
+    }
+}
+
+/// Size-bounded cache of Merkle tree leaves, by table and range.
+pub struct TreeCache {
+    leaves_max: usize,
+    index: Mutex<TreeIndex>,
+    /// Copies of parts of the index for writes, which must not all take one lock.
+    stripes: Box<[TreeStripe]>,
+    /// Invalidated before the leaves, which are computed from them.
+    chunks: ChunkCache,
+}
+
+/// The trees that overlap one part of the token space, by table and first token.
+#[derive(Default)]
+#[repr(align(128))]
+struct TreeStripe(Mutex<BTreeMap<(TableId, Token), SharedTree>>);
+
+#[derive(Default)]
+struct TreeIndex {
+    /// Trees by table and first token. The ranges of one table are disjoint.
+    by_range: BTreeMap<(TableId, Token), (TokenRange, SharedTree)>,
+    leaves: usize,
+    /// Number of times that every tree's leaves were halved to keep the cache within its size limit.
+    folded: u8,
+    /// Tables whose trees have changed, other than by writes, since their last checkpoint.
+    unsaved: BTreeSet<TableId>,
+}
+
+impl TreeIndex {
+    fn of_table(&self, table: TableId) -> impl Iterator<Item = &(TokenRange, SharedTree)> {
+        self.by_range.range((table, Token(0))..=(table, Token(u64::MAX))).map(|(_, tree)| tree)
+    }
+
+    fn get(&self, table: TableId, range: TokenRange) -> Option<&SharedTree> {
+        self.by_range.get(&(table, range.first)).filter(|(cached, _)| *cached == range).map(|(_, tree)| tree)
+    }
+
+    /// Halves the number of leaves of every tree. Returns `false` if no tree has more than one leaf.
+    fn fold(&mut self) -> bool {
+        if self.leaves == self.by_range.len() {
+            return false;
+        }
+        self.leaves = 0;
+        for ((table, _), (_, tree)) in &self.by_range {
+            let mut tree = tree.lock();
+            tree.fold();
+            self.leaves += tree.leaves().len();
+            self.unsaved.insert(*table);
+        }
+        self.folded = FOLDED_MAX.min(self.folded + 1);
+        true
+    }
+}
+
+impl Default for TreeCache {
+    /// Creates the cache of a node, whose leaves take at most 41 MiB, and its chunks 32 MiB.
+    fn default() -> TreeCache {
+        TreeCache::new(LEAVES_MAX)
+    }
+}
+
+impl fmt::Debug for TreeCache {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TreeCache").field("leaves_max", &self.leaves_max).finish_non_exhaustive()
+    }
+}
+
+impl TreeCache {
+    /// Creates a cache for at most `leaves_max` leaves (41 bytes each), and thus at most that many trees.
+    pub fn new(leaves_max: usize) -> TreeCache {
+        let stripes = (0..1 << STRIPE_BITS).map(|_| TreeStripe::default()).collect();
+        let chunks = ChunkCache::new(leaves_max.saturating_mul(CHUNK_BYTES_PER_LEAF));
+        TreeCache { leaves_max, index: Mutex::default(), stripes, chunks }
+    }
+
+    /// Returns the cached chunks of wide partitions.
+    pub fn chunks(&self) -> &ChunkCache {
+        &self.chunks
+    }
+
+    /// Returns the target number of records per leaf. It doubles whenever a full cache halves the leaves of
+    /// its trees, so that new trees fit too.
+    pub fn leaf_records(&self) -> u64 {
+        LEAF_RECORDS << self.index.lock().folded
+    }
+
+    /// Returns which leaves of a range's Merkle tree are cached and which must be read, leaving out records
+    /// deleted before `horizon`. Returns `None` if no tree is cached for the range.
+    pub fn plan(&self, table: TableId, range: TokenRange, horizon: Micros) -> Option<TreeReadPlan> {
+        self.index.lock().get(table, range).map(|tree| TreeReadPlan::new(table, tree, horizon))
+    }
+
+    /// Creates a tree for a range with all leaves unread, evicting any trees that overlap it.
+    pub fn open(&self, table: TableId, range: TokenRange, horizon: Micros, leaves_log2: u8) -> TreeReadPlan {
+        let tree = CachedTree::new(range, leaves_log2);
+        let mut index = self.index.lock();
+        let tree = self.insert(&mut index, table, tree);
+        index.unsaved.insert(table);
+        TreeReadPlan::new(table, &tree, horizon)
+    }
+
+    /// Caches a leaf that was read, unless it has been invalidated since `plan` was made or its tree has been
+    /// replaced.
+    pub(crate) fn store_leaf(&self, plan: &TreeReadPlan, leaf: usize, read: LeafRead) {
+        let mut tree = plan.tree.lock();
+        if plan.is_current_in(&tree, leaf) {
+            tree.store(leaf, read);
+            drop(tree);
+            self.index.lock().unsaved.insert(plan.table);
+        }
+    }
+
+    /// Invalidates the leaf that contains `token`, if one is cached.
+    pub fn invalidate_leaf(&self, table: TableId, token: Token) {
+        let stripe = self.stripes[stripe_of(token)].0.lock();
+        if let Some((_, tree)) = stripe.range((table, Token(0))..=(table, token)).next_back() {
+            tree.lock().invalidate(token);
+        }
+    }
+
+    /// Returns a tree's number of leaves, and the time up to which its rolling verification has advanced.
+    pub(crate) fn verification(&self, table: TableId, range: TokenRange) -> Option<(usize, Micros)> {
+        let index = self.index.lock();
+        let tree = index.get(table, range)?.lock();
+        Some((tree.leaves().len(), tree.verified_until))
+    }
+
+    /// Records that a tree's rolling verification has read all leaves that were due at `until`.
+    pub(crate) fn set_verified(&self, table: TableId, range: TokenRange, until: Micros) {
+        let mut index = self.index.lock();
+        let Some(tree) = index.get(table, range) else { return };
+        tree.lock().verified_until = until;
+        index.unsaved.insert(table);
+    }
+
+    /// Evicts the trees that overlap a range, because its records changed other than by writes or it needs a
+    /// different depth.
+    pub fn evict(&self, table: TableId, range: TokenRange) {
+        self.chunks.evict(table, range);
+        self.remove(&mut self.index.lock(), table, range);
+    }
+
+    /// Returns the tables that have cached trees.
+    pub fn tables(&self) -> Vec<TableId> {
+        tables_of(&self.index.lock().by_range)
+    }
+
+    /// Returns the ranges of a table that have cached trees.
+    pub fn ranges(&self, table: TableId) -> Vec<TokenRange> {
+        self.index.lock().of_table(table).map(|(range, _)| *range).collect()
+    }
+
+    /// Evicts the trees of a table for which `wanted` returns `false`.
+    pub fn retain(&self, table: TableId, wanted: impl Fn(TokenRange) -> bool) {
+        self.ranges(table)
+            .into_iter()
+            .filter(|range| !wanted(*range))
+            .for_each(|range| self.evict(table, range));
+    }
+
+    /// Returns the number of cached leaves, for metrics.
+    pub fn leaves(&self) -> usize {
+        self.index.lock().leaves
+    }
+
+    #[cfg(test)]
+    pub(crate) fn are_stripes_empty(&self) -> bool {
+        self.stripes.iter().all(|stripe| stripe.0.lock().is_empty())
+    }
+
+    fn stripes_of(&self, range: TokenRange) -> &[TreeStripe] {
+        &self.stripes[stripe_of(range.first)..=stripe_of(range.last).max(stripe_of(range.first))]
+    }
+
+    fn insert(&self, index: &mut TreeIndex, table: TableId, tree: CachedTree) -> SharedTree {
+        let (range, count) = (tree.range, tree.leaves().len());
+        self.remove(index, table, range);
+        // Make space by lowering the resolution first; evict whole trees only when folding no longer helps.
+        while index.leaves + count > self.leaves_max && index.fold() {}
+        while index.leaves + count > self.leaves_max
+            && let Some((&(table, _), &(range, _))) = index.by_range.first_key_value()
+        {
+            self.remove(index, table, range);
+        }
+        let tree = Arc::new(Mutex::new(tree));
+        for stripe in self.stripes_of(range) {
+            stripe.0.lock().insert((table, range.first), tree.clone());
+        }
+        index.leaves += count;
+        index.by_range.insert((table, range.first), (range, tree.clone()));
+        tree
+    }
+
+    fn remove(&self, index: &mut TreeIndex, table: TableId, range: TokenRange) {
+        // Ranges are disjoint and sorted, so those that overlap `range` are the last that start up to its end.
+        let up_to_end = index.by_range.range((table, Token(0))..=(table, range.last)).rev();
+        let overlapping = up_to_end.take_while(|(_, (cached, _))| cached.last >= range.first);
+        for at in overlapping.map(|(at, _)| *at).collect::<Vec<_>>() {
+            let Some((range, tree)) = index.by_range.remove(&at) else { continue };
+            // Cleared first: a checkpoint must not copy leaves that writes no longer invalidate.
+            index.leaves -= tree.lock().clear();
+            for stripe in self.stripes_of(range) {
+                stripe.0.lock().remove(&at);
+            }
+            index.unsaved.insert(table);
+        }
+        if index.of_table(table).next().is_none() {
+            index.unsaved.remove(&table);
+        }
+    }
+}
+
+fn stripe_of(token: Token) -> usize {
+    (token.0 >> (u64::BITS - STRIPE_BITS)) as usize
+}
+
+impl TableObserver for TreeCache {
+    fn written(&self, at: KeyRef<'_>, record: &[u8]) {
+        self.chunks.written(at, record);
+        self.invalidate_leaf(at.table, at.token);
+    }
+
+    fn removed(&self, table: TableId, range: TokenRange) {
+        self.evict(table, range);
+    }
+
+    fn state(&self, table: TableId) -> ObserverState {
+        let index = self.index.lock();
+        match index.of_table(table).next() {
+            None => ObserverState::Empty,
+            Some(_) if index.unsaved.contains(&table) => ObserverState::Unsaved,
+            Some(_) => ObserverState::Saved,
+        }
+    }
+
+    fn save(&self, table: TableId, whole: bool, part: &mut dyn FnMut(&[u8])) {
+        let mut index = self.index.lock();
+        index.unsaved.remove(&table);
+        let trees: Vec<SharedTree> = index.of_table(table).map(|(_, tree)| tree.clone()).collect();
+        let mut bytes = vec![index.folded];
+        drop(index);
+        for tree in trees {
+            let mut tree = tree.lock();
+            if !tree.leaves().is_empty() {
+                bytes.truncate(1);
+                tree.encode(whole, &mut bytes);
+                drop(tree);
+                part(&bytes);
+            }
+        }
+        self.chunks.save(table, whole, part);
+    }
+
+    fn restore(&self, table: TableId, checkpoints: &[Vec<&[u8]>]) -> Result<(), DecodeError> {
+        let (mut trees, mut folded) = (BTreeMap::new(), 0);
+        for parts in checkpoints {
+            let (mut previous, mut leaves) = (std::mem::take(&mut trees), 0);
+            for part in parts.iter().filter(|part| !part.starts_with(&[CHUNKS_PART])) {
+                let mut reader = ByteReader::from_slice(part);
+                folded = reader.u8("number of foldings")?.min(FOLDED_MAX);
+                let tree = CachedTree::decode(&mut reader, |first| previous.remove(&first))?;
+                leaves += tree.leaves().len();
+                if leaves > self.leaves_max {
+                    return Err(reader.error("number of leaves"));
+                }
+                reader.finish("end of tree")?;
+                trees.insert(tree.range.first, tree);
+            }
+        }
+        self.chunks.restore(table, checkpoints)?;
+        let mut index = self.index.lock();
+        // Otherwise trees that were folded would be rebuilt for having too many records per leaf.
+        index.folded = index.folded.max(folded);
+        for tree in trees.into_values() {
+            self.insert(&mut index, table, tree);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the distinct tables that have an entry in the map.
+fn tables_of<V>(by_table: &BTreeMap<(TableId, Token), V>) -> Vec<TableId> {
+    let mut tables = Vec::new();
+    let mut next = by_table.keys().next();
+    while let Some(&(table, _)) = next {
+        tables.push(table);
+        next = by_table
+            .range((Bound::Excluded((table, Token(u64::MAX))), Bound::Unbounded))
+            .next()
+            .map(|(at, _)| at);
+    }
+    tables
+}

@@ -1,0 +1,9 @@
+//! Movement of whole ranges: a new owner pulls them ([`transfer`]), a former owner pushes them ([`handover`]), and a
+//! replica that lost data fetches them again ([`resync`]).
+
+mod ballot_floors;
+pub mod handover;
+mod ownership_change;
+mod purged;
+pub mod resync;
+pub mod transfer;

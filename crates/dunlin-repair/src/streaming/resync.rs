@@ -1,0 +1,228 @@
+//! Resynchronisation: restores a replica's lost data without resurrecting deleted data.
+//!
+//! A replica that lost fsynced data (through corruption, a restored snapshot, or old data of a range that it
+//! owns again) may lack tombstones yet still have the values they deleted, and the other replicas may have
+//! purged those tombstones. It therefore serves as no source (see [`crate::exchange::respond`]) until it has
+//!
+//! 1. fetched everything that every other owner has, and
+//! 2. deleted whatever *all* of them lack, if it was written before the purge horizon of one of them. That
+//!    owner was repaired against this replica after the write, so it had the value or its tombstone, and what
+//!    it lacks now was deleted.
+//!
+//! Owners that lost data themselves send their records to such a replica, but are not evidence of what was
+//! deleted.
+//!
+//! Records, or parts of records, found to be deleted are deleted again locally ([`super::purged`]). A last
+//! exchange with one owner finds the candidates, which are checked as they are listed, so that memory does not
+//! grow with their number.
+
+use super::purged::redelete;
+use crate::exchange::diff::fetch_request;
+use crate::exchange::initiator::RangeRepairResult;
+use crate::exchange::initiator::{ExchangePeer, LackingHandler, RepairError, RepairOutcome};
+use crate::exchange::repairer::{ExchangeParams, Repairer};
+use crate::exchange::schedule::co_replicas;
+use crate::merkle::read::TokenKeyPosition;
+use dunlin_replication::message::ReplicaRejection;
+use dunlin_replication::message::repair::{RepairPurpose, RepairResponse};
+use dunlin_replication::replica::store::{ScannedRecord, StoreError};
+use dunlin_types::runtime::BoxFuture;
+use dunlin_types::{
+    Dot, Durability, HostId, KeyRef, Micros, Record, RecordBytes, TableId, Token, TokenRange, TokenRanges,
+};
+use futures::future::try_join_all;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Statistics of a resync, in which a replica refetches lost data from the other owners.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ResyncOutcome {
+    /// Number of other owners that were compared with.
+    pub peers: u64,
+    /// Statistics of the records received.
+    pub outcome: RepairOutcome,
+    /// Number of records deleted locally because they had been deleted on the other replicas.
+    pub deleted: u64,
+}
+
+/// Maximum number of passes over all owners. Passes stop early once one brings no new records.
+const PASSES_MAX: usize = 4;
+
+/// Evidence from the other owners about what was deleted in one range.
+#[derive(Default)]
+struct DeletionEvidence {
+    /// Owners that have not lost data, each with the number of local records that it lacks or has in a different
+    /// version.
+    intact_owners: BTreeMap<HostId, u64>,
+    /// Latest time before which any owner that has not lost data may have purged tombstones.
+    purged: Micros,
+}
+
+impl DeletionEvidence {
+    fn add(&mut self, host: HostId, done: RangeRepairResult) {
+        if done.needs_resync {
+            return;
+        }
+        self.intact_owners.insert(host, done.lacking);
+        self.purged = self.purged.max(done.purged);
+    }
+}
+
+impl Repairer {
+    /// Refetches the vnodes of a table that overlap `lost` from all their other owners, and deletes the local
+    /// values whose tombstones those owners have already purged. Afterwards the replica is fully usable.
+    /// The lost ranges of a Paxos table must have been emptied.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an owner is down or an exchange or local write fails. The ranges then still need
+    /// resynchronisation, and the call may be repeated.
+    pub async fn resync(&self, table: TableId, lost: &TokenRanges) -> Result<ResyncOutcome, RepairError> {
+        let _permit = self.exchanges.acquire().await.expect("the semaphore is never closed");
+        let view = self.core.views.load();
+        let mut shared = view.table(table).map(|t| co_replicas(&view, t)).unwrap_or_default();
+        shared.values_mut().for_each(|ranges| ranges.retain(|range| lost.overlaps(*range)));
+        // Skip nodes that an operator is removing: data that only they had is abandoned, and their removal
+        // may be waiting for this replica.
+        let removed = |host: &HostId| view.layouts.iter().any(|layout| layout.removed.contains(host));
+        shared.retain(|host, ranges| !ranges.is_empty() && !removed(host) && !view.excused.contains(host));
+        let mut result = ResyncOutcome { peers: shared.len() as u64, ..ResyncOutcome::default() };
+        let mut evidence: BTreeMap<Token, (TokenRange, DeletionEvidence)> = BTreeMap::new();
+        // Repeat, because records fetched from the last owner have not been compared with the first.
+        for _ in 0..PASSES_MAX {
+            evidence.clear();
+            let before = result.outcome.records_received;
+            for (host, ranges) in &shared {
+                self.pull_from(table, *host, ranges, &mut evidence, &mut result).await?;
+            }
+            if result.outcome.records_received == before {
+                break;
+            }
+        }
+        self.core.resyncs.fetch_add(1, Ordering::SeqCst);
+        // A Paxos table is emptied before it is resynchronised, so nothing in it needs to be deleted.
+        if view.is_paxos_table(table) {
+            return Ok(result);
+        }
+        for (range, evidence) in evidence.into_values().filter(|(_, v)| v.purged > Micros(0)) {
+            let purged = evidence.purged;
+            result.deleted +=
+                DeletionCheck { repairer: self, table, evidence, deleted: 0.into() }.run(range).await?;
+            // This replica now lacks what the owners purged, and must report that horizon when another
+            // replica resynchronises from it.
+            self.repair_times().inherit_horizon(table, range, purged);
+        }
+        if result.deleted > 0 {
+            self.core.runtime.event("resync_deleted", table.0, result.deleted);
+        }
+        Ok(result)
+    }
+
+    async fn pull_from(
+        &self,
+        table: TableId,
+        host: HostId,
+        ranges: &[TokenRange],
+        evidence: &mut BTreeMap<Token, (TokenRange, DeletionEvidence)>,
+        result: &mut ResyncOutcome,
+    ) -> Result<(), RepairError> {
+        let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Resync };
+        let mut finished = |done: RangeRepairResult| {
+            result.outcome.add(done.outcome);
+            evidence
+                .entry(done.range.first)
+                .or_insert_with(|| (done.range, DeletionEvidence::default()))
+                .1
+                .add(host, done);
+        };
+        self.compare(params, ranges, None, &mut finished).await?;
+        self.inherit_ballot_floors(params, ranges).await
+    }
+}
+
+/// Deletion of the local data of one range whose tombstones the other owners have purged.
+struct DeletionCheck<'a> {
+    repairer: &'a Repairer,
+    table: TableId,
+    evidence: DeletionEvidence,
+    /// Number of records of which all or part was deleted.
+    deleted: AtomicU64,
+}
+
+impl LackingHandler for DeletionCheck<'_> {
+    fn handle(&self, positions: Vec<TokenKeyPosition>) -> BoxFuture<'_, Result<(), RepairError>> {
+        Box::pin(async move {
+            let mut rest = &positions[..];
+            while !rest.is_empty() {
+                let mine = self.repairer.reader.find_keys(self.table, rest.iter().cloned()).await?;
+                let (count, theirs) = self.fetch_merged(&rest[..mine.len()]).await?;
+                let pairs = mine.into_iter().zip(&rest[..count]);
+                try_join_all(pairs.filter_map(|(mine, at)| Some(self.delete_again(mine?, theirs.get(at)))))
+                    .await?;
+                rest = &rest[count..];
+            }
+            Ok(())
+        })
+    }
+}
+
+impl DeletionCheck<'_> {
+    /// Checks the range, and returns the number of records of which all or part was deleted.
+    async fn run(self, range: TokenRange) -> Result<u64, RepairError> {
+        // A deleted record differs on every intact owner, so the one with the fewest differences suffices.
+        let nearest = self.evidence.intact_owners.iter().min_by_key(|(_, lacking)| **lacking);
+        let Some((&host, 1..)) = nearest else { return Ok(0) };
+        let params = ExchangeParams { table: self.table, host, layout: 0, purpose: RepairPurpose::Resync };
+        let mut is_intact = true;
+        self.repairer
+            .compare(params, &[range], Some(&self), &mut |done| is_intact &= !done.needs_resync)
+            .await?;
+        if !is_intact {
+            return Err(RepairError::Rejected(ReplicaRejection::Failed("it has lost data too".to_owned())));
+        }
+        Ok(self.deleted.into_inner())
+    }
+
+    /// Fetches as many of the first keys as fit in one response of each intact owner. Returns their number, which
+    /// is at least one, and the merged records.
+    async fn fetch_merged(
+        &self,
+        positions: &[TokenKeyPosition],
+    ) -> Result<(usize, BTreeMap<TokenKeyPosition, Record>), RepairError> {
+        let mut merged: BTreeMap<TokenKeyPosition, Record> = BTreeMap::new();
+        let naming = self.repairer.naming(self.table);
+        let mut names: Vec<_> = positions.iter().map(|(token, key)| naming.name(*token, key)).collect();
+        for owner in self.evidence.intact_owners.keys() {
+            // With this purpose, an owner that has lost data since it was compared rejects the request.
+            let request = fetch_request(self.table, RepairPurpose::Preview, &names);
+            let entries = match self.repairer.peer(*owner).request(request).await? {
+                RepairResponse::Records { processed, entries }
+                    if (1..=names.len()).contains(&(processed as usize)) =>
+                {
+                    names.truncate(processed as usize);
+                    entries
+                }
+                _ => return Err(RepairError::Protocol("invalid response to Fetch")),
+            };
+            for ScannedRecord { token, key, record } in entries {
+                let record = record
+                    .decode()
+                    .map_err(|_| RepairError::Protocol("undecodable record in the response to Fetch"))?;
+                merged.entry((token, key)).and_modify(|all| all.merge(&record)).or_insert(record);
+            }
+        }
+        Ok((names.len(), merged))
+    }
+
+    /// Deletes the parts of a local record that are missing from the other owners' record `theirs` and were
+    /// written before their purge horizon.
+    async fn delete_again(&self, mine: ScannedRecord, theirs: Option<&Record>) -> Result<(), StoreError> {
+        let (core, at) = (&self.repairer.core, KeyRef::new(self.table, mine.token, &mine.key));
+        let new_dot = || Dot { actor: core.actor, counter: core.dots.fetch_add(1, Ordering::Relaxed) + 1 };
+        if let Some(deletion) = redelete(mine.record.decode()?, theirs, self.evidence.purged, new_dot) {
+            core.local.merge(at, &RecordBytes::from_record(&deletion), Durability::Synced).await?;
+            self.deleted.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}

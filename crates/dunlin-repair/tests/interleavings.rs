@@ -1,0 +1,73 @@
+//! A valid leaf of the Merkle tree cache equals its records, however writes overlap the cache's other users.
+#![allow(clippy::unwrap_used, dead_code)]
+
+#[path = "../src/merkle/cached_tree.rs"]
+mod cached_tree;
+#[path = "../../dunlin-testkit/src/loom_sync.rs"]
+mod loom_sync;
+#[path = "../src/merkle/tree_cache.rs"]
+mod tree_cache;
+
+use dunlin_repair::merkle::{chunk_cache, leaf, tree};
+use dunlin_storage::TableObserver;
+use dunlin_types::{Micros, TableId, Token, TokenRange};
+use leaf::LeafRead;
+use loom::sync::atomic::{AtomicU32, Ordering};
+use loom_sync::{Mutex, model, spawn};
+use std::sync::Arc;
+use tree_cache::TreeCache;
+
+const TABLE: TableId = TableId(1);
+const FIRST: TokenRange = TokenRange { first: Token(0), last: Token(99) };
+const SECOND: TokenRange = TokenRange { first: Token(100), last: Token(199) };
+const HORIZON: Micros = Micros(0);
+
+/// Returns the number of records in the first leaf of a range's tree, if that leaf is valid.
+fn cached_records(trees: &TreeCache, range: TokenRange) -> Option<u32> {
+    trees.plan(TABLE, range, HORIZON)?.cached().next()?.map(|leaf| leaf.records)
+}
+
+/// The second tree does not fit, so it has the first one folded or is evicted by it.
+#[test]
+fn leaf_that_is_read_during_a_write_and_a_folding_is_current_or_invalid() {
+    model(2, || {
+        let (trees, records) = (Arc::new(TreeCache::new(2)), Arc::new(AtomicU32::new(0)));
+        let (writing, written, folding) = (trees.clone(), records.clone(), trees.clone());
+        let writer = spawn(move || {
+            written.store(1, Ordering::Relaxed);
+            writing.invalidate_leaf(TABLE, FIRST.first);
+        });
+        let opener = spawn(move || drop(folding.open(TABLE, SECOND, HORIZON, 0)));
+        let plan = trees.open(TABLE, FIRST, HORIZON, 1);
+        trees.store_leaf(&plan, 1, LeafRead::default());
+        trees.store_leaf(
+            &plan,
+            0,
+            LeafRead { records: records.load(Ordering::Relaxed), ..Default::default() },
+        );
+        [writer, opener].into_iter().for_each(|thread| thread.join().unwrap());
+        assert_ne!(cached_records(&trees, FIRST), Some(0));
+    });
+}
+
+#[test]
+fn checkpoint_has_no_outdated_leaf_of_a_tree_that_is_being_evicted() {
+    model(3, || {
+        let trees = Arc::new(TreeCache::new(2));
+        for range in [FIRST, SECOND] {
+            trees.store_leaf(&trees.open(TABLE, range, HORIZON, 0), 0, LeafRead::default());
+        }
+        let evicting = trees.clone();
+        let evictor = spawn(move || evicting.evict(TABLE, SECOND));
+        let mut parts = Vec::new();
+        // The write ends after the checkpoint has listed the second tree, and before it copies that tree.
+        trees.save(TABLE, true, &mut |part| {
+            parts.push(part.to_vec());
+            trees.invalidate_leaf(TABLE, SECOND.first);
+        });
+        evictor.join().unwrap();
+        let restored = TreeCache::new(2);
+        restored.restore(TABLE, &[parts.iter().map(Vec::as_slice).collect()]).unwrap();
+        assert_eq!([FIRST, SECOND].map(|range| cached_records(&restored, range)), [Some(0), None]);
+    });
+}
