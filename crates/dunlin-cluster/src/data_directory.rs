@@ -7,14 +7,19 @@ use crate::parts::MembershipParts;
 use crate::schema::acceptor::SchemaAcceptor;
 use dunlin_ring::{LayoutChain, Partitioner};
 use dunlin_storage::fs::{Fs, create_dirs};
-use dunlin_storage::system_file::{self, corrupt};
+use dunlin_storage::state_file::{self, StateFile};
 use dunlin_types::schema::Schema;
 use dunlin_types::{ClusterId, TableId};
 use std::io;
 use std::sync::Arc;
 
-const LAYOUTS: &str = "system/layouts";
-const LAYOUTS_HEAD: &str = "dunlin layouts 1\n";
+/// The layout chain; missing until the node has joined a cluster.
+pub(crate) const LAYOUTS: StateFile<LayoutChain> = StateFile::new(
+    "system/layouts",
+    1,
+    |chain| chain.encode().to_vec(),
+    |bytes| LayoutChain::decode(&bytes.to_vec().into()).map_err(|e| e.to_string()),
+);
 
 /// Error that prevents the membership service from starting.
 #[derive(Debug, thiserror::Error)]
@@ -72,8 +77,8 @@ impl StoredState {
     /// Loads and checks the saved ring layouts and schema, and creates the schema's tables in storage.
     pub(crate) fn open(parts: &MembershipParts) -> Result<StoredState, MembershipError> {
         let MembershipParts { fs, identity, settings, tables, .. } = parts;
-        create_dirs(&**fs, system_file::DIR)?;
-        let chain = load_chain(&**fs)?;
+        create_dirs(&**fs, state_file::DIR)?;
+        let chain = LAYOUTS.load(&**fs)?;
         let mut acceptor = SchemaAcceptor::open(fs.clone())?;
         if chain.is_none() && identity.cluster().is_none() {
             // Any votes come from an unfinished bootstrap or join, and must not carry over into another
@@ -93,17 +98,6 @@ impl StoredState {
     }
 }
 
-/// Loads the saved ring layouts and staged topology changes; `None` if the node has not joined a cluster.
-fn load_chain(fs: &dyn Fs) -> io::Result<Option<LayoutChain>> {
-    let chain = system_file::read(fs, LAYOUTS, LAYOUTS_HEAD)?;
-    chain.map(|bytes| LayoutChain::decode(&bytes).map_err(|e| corrupt(LAYOUTS, &e.to_string()))).transpose()
-}
-
-/// Atomically replaces the file that holds the ring layouts and staged topology changes.
-pub(crate) fn save_chain(fs: &dyn Fs, chain: &LayoutChain) -> io::Result<()> {
-    system_file::write(fs, LAYOUTS, LAYOUTS_HEAD, &chain.encode())
-}
-
 /// Checks, read-only, that a node with these ring settings could start from the data directory.
 ///
 /// # Errors
@@ -114,7 +108,7 @@ pub fn check_data_directory(
     vnodes: u32,
     partitioner: Partitioner,
 ) -> Result<(), MembershipError> {
-    match load_chain(fs)? {
+    match LAYOUTS.load(fs)? {
         Some(chain) => check_ring_settings(vnodes, partitioner, &chain),
         None => Ok(()),
     }

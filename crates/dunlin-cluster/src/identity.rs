@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 const FILE: &str = "node.toml";
 const LOCK: &str = "LOCK";
@@ -110,7 +109,6 @@ pub struct Identity {
     clean_predecessor: Option<Generation>,
     first_start: bool,
     rolled_back: bool,
-    force_unclean: AtomicBool,
     file: Mutex<NodeFile>,
     lock: Mutex<Option<Box<dyn LockGuard>>>,
 }
@@ -170,7 +168,6 @@ impl Identity {
             clean_predecessor,
             first_start,
             rolled_back,
-            force_unclean: AtomicBool::new(false),
             file: Mutex::new(file),
             lock: Mutex::new(Some(lock)),
         })
@@ -206,12 +203,6 @@ impl Identity {
     /// [`RESTORED`]. The file is removed once the node has recorded which token ranges it must refetch.
     pub fn was_rolled_back(&self) -> bool {
         self.rolled_back
-    }
-
-    /// Records that durable data was lost, so that the next start is treated as a crash recovery even after
-    /// an orderly shutdown.
-    pub fn mark_unclean(&self) {
-        self.force_unclean.store(true, Ordering::Release);
     }
 
     /// Returns the id of the cluster that the node has joined, if any.
@@ -251,7 +242,7 @@ impl Identity {
         self.lock.lock().take();
     }
 
-    /// Records a clean shutdown, unless [`Identity::mark_unclean`] was called. `dots`, the node's write
+    /// Records a clean shutdown. `dots`, the node's write
     /// counter for version vectors, is stored for older builds, which continue counting from it. Call this
     /// once all writes are durable and no more can arrive, then call [`Identity::release`].
     ///
@@ -259,9 +250,6 @@ impl Identity {
     ///
     /// Fails if `node.toml` cannot be written.
     pub fn record_clean_shutdown(&self, dots: u64) -> Result<(), IdentityError> {
-        if self.force_unclean.load(Ordering::Acquire) {
-            return Ok(());
-        }
         let mut file = self.file.lock();
         file.clean = true;
         file.dots = dots;

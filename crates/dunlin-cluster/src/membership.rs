@@ -24,12 +24,14 @@ use crate::status::ClusterStatus;
 use crate::streaming::RangeStreamer;
 use crate::topology::Topology;
 use dunlin_repair::Repairer;
+use dunlin_repair::maintenance::ClusterState;
 use dunlin_replication::view::View;
 use dunlin_replication::view::current::Views;
 use dunlin_ring::LayoutChain;
 use dunlin_transport::{Incoming, Lane};
 use dunlin_types::HostId;
 use dunlin_types::runtime::{BoxFuture, TaskHandle};
+use dunlin_types::{TableId, TokenRanges};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -251,5 +253,19 @@ impl Membership {
     /// that neither data directory was replaced by an older copy.
     pub fn gate(&self) -> &Arc<TrafficGate> {
         &self.gate
+    }
+}
+
+impl ClusterState for Membership {
+    fn has_caught_up(&self) -> bool {
+        self.status().has_caught_up()
+    }
+
+    fn lacks_resync_source(&self, table: TableId, lost: &TokenRanges) -> bool {
+        self.status().lacks_resync_source(table, lost)
+    }
+
+    fn save_runs(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(self.rollback().save_runs())
     }
 }

@@ -7,7 +7,7 @@ use crate::schema::sink::SchemaSink;
 use crate::seeds::NameResolver;
 use crate::state::join_request::JoinMode;
 use dunlin_gossip::GossipConfig;
-use dunlin_replication::ranges::lost_ranges::LostRanges;
+use dunlin_replication::ranges::Ranges;
 use dunlin_replication::readiness::Readiness;
 use dunlin_ring::{Member, Partitioner};
 use dunlin_storage::Engine;
@@ -52,7 +52,7 @@ pub struct MembershipParts {
     /// Storage engine, used to read the durable commit log position.
     pub engine: Arc<Engine>,
     /// Token ranges in which this node lost data that it must still refetch from other replicas.
-    pub lost: Arc<LostRanges>,
+    pub ranges: Arc<Ranges>,
 }
 
 /// Configuration of cluster membership and gossip.

@@ -5,13 +5,12 @@
 //! would misread. Each node records that revision as *required*, and from then on rejects such builds.
 
 use dunlin_storage::fs::Fs;
-use dunlin_storage::system_file;
+use dunlin_storage::state_file::StateFile;
 use dunlin_types::ClusterId;
 use dunlin_types::schema::Schema;
 use std::io;
 
-const FILE: &str = "system/revision";
-const HEAD: &str = "dunlin revision 1\n";
+const FILE: StateFile<(ClusterId, u32)> = StateFile::json("system/revision", 1);
 
 pub(crate) const PARTITIONS_REVISION: u32 = 5;
 pub(crate) const COLLECTIONS_REVISION: u32 = 6;
@@ -44,13 +43,12 @@ pub(crate) fn required_by(schema: &Schema) -> u32 {
 /// Returns the revision that is recorded as required in `cluster`. If the record is unreadable, gossip restores
 /// it.
 pub(crate) fn load_required(fs: &dyn Fs, cluster: ClusterId) -> Option<u32> {
-    let content = system_file::read(fs, FILE, HEAD).ok()??;
-    str::from_utf8(&content).ok()?.strip_prefix(&format!("{cluster} "))?.parse().ok()
+    FILE.load(fs).ok()?.filter(|(of, _)| *of == cluster).map(|(_, revision)| revision)
 }
 
 /// Durably records that `cluster` requires `revision`.
 pub(crate) fn save_required(fs: &dyn Fs, cluster: ClusterId, revision: u32) -> io::Result<()> {
-    system_file::write(fs, FILE, HEAD, format!("{cluster} {revision}").as_bytes())
+    FILE.save(fs, &(cluster, revision))
 }
 
 /// Parses a node's gossiped protocol revision. Defaults to 1, because builds that predate revisions announce

@@ -7,15 +7,14 @@
 //! `docs/decisions/rollback.md`.
 
 use dunlin_storage::fs::Fs;
-use dunlin_storage::system_file;
+use dunlin_storage::state_file::StateFile;
 use dunlin_storage::{LogHistory, LogPosition};
 use dunlin_types::{Generation, HostId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
 
-pub(crate) const FILE: &str = "system/runs";
-const HEAD: &str = "dunlin runs 1\n";
+const FILE: StateFile<RunLogFile> = StateFile::json("system/runs", 1);
 /// Maximum number of this node's process runs (starts) that are remembered. A rollback of the data directory
 /// is not detected from older ones.
 const OWN_RUNS_MAX: usize = 256;
@@ -100,13 +99,7 @@ impl RunLog {
         recovered: LogPosition,
         restored: bool,
     ) -> io::Result<RunLog> {
-        let stored = system_file::read(fs, FILE, HEAD).and_then(|bytes| match bytes {
-            Some(bytes) => {
-                serde_json::from_slice(&bytes).map_err(|e| system_file::corrupt(FILE, &e.to_string()))
-            }
-            None => Ok(RunLogFile::default()),
-        });
-        let RunLogFile { mut own, peers } = match stored {
+        let RunLogFile { mut own, peers } = match FILE.load(fs) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 tracing::warn!(
                     %error,
@@ -114,7 +107,7 @@ impl RunLog {
                 );
                 RunLogFile::default()
             }
-            other => other?,
+            other => other?.unwrap_or_default(),
         };
         if let Some(previous) = own.runs.last_mut() {
             previous.position = recovered.0;
@@ -141,8 +134,7 @@ impl RunLog {
     /// Durably saves the recorded commit log positions, replacing the file `system/runs`.
     pub(crate) fn save(&self, fs: &dyn Fs) -> io::Result<()> {
         let stored = RunLogFile { own: self.own.clone(), peers: self.peers.clone().into_iter().collect() };
-        let bytes = serde_json::to_vec(&stored).expect("the run log always serialises to JSON");
-        system_file::write(fs, FILE, HEAD, &bytes)
+        FILE.save(fs, &stored)
     }
 
     /// Returns this node's process runs, after setting the current run's commit log position to `durable`.
@@ -257,7 +249,7 @@ mod tests {
         log.save(&fs).unwrap();
         fs.crash(1);
         assert_eq!(start(&fs, 2, 0).reports_of(PEER), [at(5, 50), at(6, 10)]);
-        replace_file(&fs, FILE, b"garbage").unwrap();
+        replace_file(&fs, "system/runs", b"garbage").unwrap();
         assert_eq!(start(&fs, 3, 0).reports_of(PEER), []);
     }
 }

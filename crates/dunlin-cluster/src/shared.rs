@@ -6,7 +6,7 @@
 
 use crate::clocks::ClusterClock;
 use crate::contacts::Contacts;
-use crate::data_directory::save_chain;
+use crate::data_directory::LAYOUTS;
 use crate::identity::Identity;
 use crate::parts::{MembershipParts, MembershipSettings};
 use crate::revision;
@@ -144,7 +144,7 @@ impl MembershipCore {
             not_ready: None,
             startup_sync: StartupSync::new(acceptor.undecided_vote().is_some()),
             detector: RollbackState::new(parts.runs, parts.engine),
-            lost_ranges: parts.lost,
+            ranges: parts.ranges,
             seeds: seeds.clone(),
             contacts: contacts.clone(),
             discovery_status: "it is searching for its cluster".to_owned(),
@@ -307,7 +307,7 @@ impl MembershipCore {
 
     /// Durably records the cluster of `chain`, and `chain` as its ring layouts. Blocks on disk I/O.
     pub(crate) fn save_first_chain(&self, chain: &LayoutChain) -> Result<(), String> {
-        save_chain(&*self.fs, chain).map_err(|e| e.to_string())?;
+        LAYOUTS.save(&*self.fs, chain).map_err(|e| e.to_string())?;
         self.identity.set_cluster(chain.cluster()).map_err(|e| e.to_string())
     }
 

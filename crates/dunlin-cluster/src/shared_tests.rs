@@ -6,7 +6,7 @@ use crate::identity::Identity;
 use crate::revision::{COLLECTIONS_REVISION, INDEX_REVISION, PARTITIONS_REVISION, PAXOS_REVISION};
 use crate::schema::acceptor::SchemaAcceptor;
 use crate::shared::MembershipCore;
-use crate::{JoinMode, LostRanges, MembershipParts, MembershipSettings, NoNameResolver, RunLog, SchemaSink};
+use crate::{JoinMode, MembershipParts, MembershipSettings, NoNameResolver, RunLog, SchemaSink};
 use bytes::Bytes;
 use dunlin_replication::view::View;
 use dunlin_ring::{Layout, LayoutChain, Member, Partitioner, VnodeCount};
@@ -85,7 +85,7 @@ fn new_node() -> Arc<MembershipCore> {
         (Arc::new(MemFs::new()), Arc::new(InstantRuntime::default()));
     let identity = Arc::new(Identity::open(fs.clone(), Path::new("data"), "test", &*runtime).unwrap());
     let engine = Arc::new(Engine::open(fs.clone(), EngineOptions::small()).unwrap());
-    create_dirs(&*fs, dunlin_storage::system_file::DIR).unwrap();
+    create_dirs(&*fs, dunlin_storage::state_file::DIR).unwrap();
     let settings = MembershipSettings {
         cluster_name: "test".into(),
         vnodes: 16,
@@ -109,7 +109,7 @@ fn new_node() -> Arc<MembershipCore> {
         tables: Arc::new(UnusedParts),
         readiness: Arc::default(),
         runs: RunLog::open(&*fs, (identity.generation(), 1), engine.recovered_end(), false).unwrap(),
-        lost: Arc::new(LostRanges::open(fs.clone()).unwrap()),
+        ranges: Arc::default(),
         runtime,
         identity,
         engine,

@@ -141,7 +141,10 @@ impl RangeStreamer {
                         &done,
                         self.core.runtime.mono().since(started),
                     ));
-                    self.wait_for_ballot_floors(repairer).await;
+                    // Invariant P7: the ballot floors that came with the Paxos state must be durable.
+                    if self.core.committed().schema.has_paxos_tables() {
+                        repairer.core().ranges.saved().await;
+                    }
                     tracing::info!(
                         version,
                         ranges = done.ranges,
@@ -179,16 +182,6 @@ impl RangeStreamer {
             if !self.is_sync_pending(&digest) {
                 return;
             }
-            self.core.runtime.sleep(RETRY).await;
-        }
-    }
-
-    /// Waits until the ballot floors that came with the streamed Paxos state are durable.
-    async fn wait_for_ballot_floors(&self, repairer: &Repairer) {
-        let inherited = repairer.repair_times().inherited();
-        while repairer.repair_times().inherited_saved() < inherited
-            && self.core.committed().schema.has_paxos_tables()
-        {
             self.core.runtime.sleep(RETRY).await;
         }
     }

@@ -14,9 +14,14 @@
 //! | [`merkle`] | defines the trees, and keeps them current as writes arrive |
 //! | [`exchange`] | both sides of an exchange, and the schedule of repairs |
 //! | [`streaming`] | moves ranges to new owners, and refetches lost ones; both are one-way exchanges |
+//! | [`cleanup`] | deletes the ranges that the node no longer owns |
+//! | [`purge`] | lets compaction drop the tombstones that repair has spread |
 
+pub mod cleanup;
 pub mod exchange;
+pub mod maintenance;
 pub mod merkle;
+pub mod purge;
 pub mod streaming;
 
 pub use exchange::initiator::{RepairError, RepairOutcome};

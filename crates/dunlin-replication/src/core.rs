@@ -3,9 +3,8 @@
 use crate::config::ReplicationConfig;
 use crate::load::foreground::ForegroundLoad;
 use crate::message::ReplicaResponse;
-use crate::ranges::incomplete_ranges::IncompleteRanges;
+use crate::ranges::Ranges;
 use crate::ranges::observer::RangeObserver;
-use crate::ranges::repaired_at::RepairTimes;
 use crate::replica::local::LocalReplica;
 use crate::replica::store::ReplicaStore;
 use crate::trace::{TraceSessions, TracingTransport};
@@ -32,6 +31,8 @@ pub struct CoreParts {
     pub transport: Arc<dyn Transport>,
     /// Storage of the local replica.
     pub store: Arc<dyn ReplicaStore>,
+    /// State of the local replica's ranges, which the store also uses.
+    pub ranges: Arc<Ranges>,
     /// The node's hybrid logical clock.
     pub clock: Arc<HlcClock>,
     /// This node's identity in version vectors: its host id and the generation of the current process run.
@@ -98,20 +99,15 @@ pub struct ReplicationCore {
     pub stats: RequestStats,
     /// Client load on this node, used to throttle background work.
     pub foreground: Arc<ForegroundLoad>,
-    /// Ranges that this node gave away or lost since it started, so that it may lack some of its own writes
-    /// there.
-    pub incomplete_ranges: Arc<IncompleteRanges>,
     /// Keys with many or large siblings.
     pub large_siblings: Arc<LargeSiblingSets>,
     pub(crate) folded_rows: Arc<FoldedRows>,
-    /// Repair times and purge horizons of the local replica.
-    pub repair_times: Arc<RepairTimes>,
+    /// State of the local replica's ranges: trust, repair times and purge horizons.
+    pub ranges: Arc<Ranges>,
     /// Observer of all writes to the local replica.
     pub observer: Arc<RangeObserver>,
     /// Paxos registers of the local replica that hold changes.
     pub unfinished: Arc<UnfinishedRegisters>,
-    /// Number of times that this node has refetched lost data. It rises before that data is used again.
-    pub resyncs: Arc<AtomicU64>,
     /// Recent traces that native protocol clients requested from this node.
     pub traces: Arc<TraceSessions>,
 }
@@ -119,8 +115,7 @@ pub struct ReplicationCore {
 impl ReplicationCore {
     /// Creates the core, wrapping the transport so that traced requests record their calls.
     pub fn new(parts: CoreParts) -> Arc<ReplicationCore> {
-        let repair_times = Arc::<RepairTimes>::default();
-        let observer = Arc::new(RangeObserver::new(repair_times.clone(), Some(parts.views.clone())));
+        let observer = Arc::new(RangeObserver::new(parts.ranges.clone(), Some(parts.views.clone())));
         parts.store.observe(observer.clone());
         let local = LocalReplica::new(parts.store, parts.runtime.clone(), parts.clock.clone());
         let transport = Arc::new(TracingTransport { transport: parts.transport, views: parts.views.clone() });
@@ -135,13 +130,11 @@ impl ReplicationCore {
             config: parts.config,
             stats: RequestStats::default(),
             foreground: Arc::default(),
-            incomplete_ranges: Arc::default(),
             large_siblings: Arc::default(),
             folded_rows: Arc::default(),
-            repair_times,
+            ranges: parts.ranges,
             observer,
             unfinished: Arc::default(),
-            resyncs: Arc::default(),
             traces: Arc::default(),
         })
     }
@@ -166,13 +159,11 @@ impl ReplicationCore {
             config: self.config.clone(),
             stats: RequestStats::default(),
             foreground: Arc::new(self.foreground.for_worker()),
-            incomplete_ranges: self.incomplete_ranges.clone(),
             large_siblings: self.large_siblings.clone(),
             folded_rows: self.folded_rows.clone(),
-            repair_times: self.repair_times.clone(),
+            ranges: self.ranges.clone(),
             observer: self.observer.clone(),
             unfinished: self.unfinished.clone(),
-            resyncs: self.resyncs.clone(),
             traces: self.traces.clone(),
         })
     }

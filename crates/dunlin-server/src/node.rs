@@ -12,10 +12,7 @@ use crate::config::Config;
 use crate::handler::NodeHandler;
 use crate::maintenance::archive::Archiver;
 use crate::maintenance::auto_snapshot;
-use crate::maintenance::cleanup::CleanupTask;
 use crate::maintenance::fold;
-use crate::maintenance::purge::TombstonePurger;
-use crate::maintenance::resync::Resync;
 use crate::maintenance::tree_checkpoints;
 use crate::observability::metrics::Metrics;
 use crate::observability::siblings;
@@ -29,11 +26,15 @@ use dunlin_cluster::identity::Identity;
 use dunlin_frontend::text::TextSession;
 use dunlin_query::admission::AdmissionStats;
 use dunlin_repair::Repairer;
+use dunlin_repair::cleanup::Cleanup;
+use dunlin_repair::maintenance::Maintenance;
+use dunlin_repair::purge::TombstonePurger;
+use dunlin_repair::streaming::lost;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::hints::{HintStore, delivery};
 use dunlin_replication::load::foreground::ForegroundLoad;
-use dunlin_replication::ranges::lost_ranges::LostRanges;
+use dunlin_replication::ranges::{RangeEvent, RangeFile, RangeStates, Ranges};
 use dunlin_replication::replica::store::{ClientWrite, StoreError};
 use dunlin_replication::view::View;
 use dunlin_storage::Engine;
@@ -70,8 +71,8 @@ pub struct Node {
     pub membership: Arc<Membership>,
     /// Local replica storage.
     pub store: Arc<dyn LocalStore>,
-    /// Token ranges whose local data is lost or stale and must be refetched from the other replicas.
-    pub lost: Arc<LostRanges>,
+    /// State of the local ranges: trust, repair times and purge horizons.
+    pub ranges: Arc<Ranges>,
     /// Total size of all snapshots at the last periodic check.
     snapshot_bytes: Arc<AtomicU64>,
     /// Hints stored for other nodes.
@@ -115,21 +116,22 @@ impl Node {
         let (local, runs) = LocalData::open(&parts)?;
         let clock = Arc::new(HlcClock::default());
         let membership = local.open_membership(&parts, clock.clone(), clocks, runs)?;
-        let ReplicationServices { core, coordinator, repairer, responder, purge, dots } =
+        let ReplicationServices { core, coordinator, repairer, responder, dots } =
             ReplicationServices::new(&parts, &local, &membership, clock)?;
         let workers = Worker::build_all(&parts, &local, &membership, &coordinator, &responder);
         let NodeParts { config, fs, certificates, .. } = parts;
-        let LocalData { readiness, identity, started, lost, store, hints, .. } = local;
+        let LocalData { readiness, identity, started, ranges, store, hints, .. } = local;
         let runtime = core.runtime.clone();
         let metrics =
             Arc::new(Metrics::new(store.meters(), workers.iter().map(|w| w.metrics.clone()).collect()));
+        let purge = TombstonePurger::new(Maintenance { repairer: repairer.clone(), store: store.clone() });
         let node = Arc::new(Node {
             config,
             runtime,
             identity,
             membership,
             store,
-            lost,
+            ranges,
             snapshot_bytes: Arc::default(),
             hints,
             repairer,
@@ -154,17 +156,10 @@ impl Node {
             name = self.config.node.name, host = %self.identity.host(), generation = self.identity.generation().0,
             incarnation = self.identity.actor().generation.0, version = VERSION, "node starting"
         );
-        let cleanup = CleanupTask {
-            fs: self.fs.clone(),
-            runtime: self.runtime.clone(),
-            membership: self.membership.clone(),
-            store: self.store.clone(),
-            lost: self.lost.clone(),
-            repairer: self.repairer.clone(),
-            identity: self.identity.clone(),
-        };
-        // Opened first: it marks the gained ranges that no request may read.
-        let cleanup = cleanup.open();
+        let cleanup = Cleanup::new(self.maintenance());
+        let following = cleanup.clone();
+        // Registered first: it marks the gained ranges that no request may read.
+        self.membership.observe_views(move |view| following.follow(view));
         self.workers.iter().for_each(|worker| worker.transport.listen(worker.handler.clone()));
         self.membership.start(self.repairer.clone());
         let mut tasks = self.tasks.lock();
@@ -176,21 +171,21 @@ impl Node {
         let checkpoints = tree_checkpoints::run(self.store.clone(), self.runtime.clone());
         tasks.push(self.runtime.spawn("save-trees", Box::pin(checkpoints)));
         let other_workers = self.workers.iter().skip(1).map(|worker| worker.runtime.clone()).collect();
-        tasks.push(self.runtime.spawn("purge", Box::pin(self.purge.clone().run(other_workers))));
+        tasks.push(
+            self.runtime
+                .spawn("purge", Box::pin(self.purge.clone().run(self.membership.clone(), other_workers))),
+        );
         tasks.push(self.runtime.spawn("fold", Box::pin(fold::run(self.coordinator().clone()))));
         let recovery =
             dunlin_cas::recovery::run(self.main().clients.proposer.clone(), self.readiness.clone());
         tasks.push(self.runtime.spawn("paxos-recovery", Box::pin(recovery)));
-        tasks.push(self.runtime.spawn("cleanup", Box::pin(cleanup)));
-        let resync = Resync {
-            fs: self.fs.clone(),
-            lost: self.lost.clone(),
-            membership: self.membership.clone(),
-            repairer: self.repairer.clone(),
-            runtime: self.runtime.clone(),
-            store: self.store.clone(),
-        };
-        tasks.push(self.runtime.spawn("resync", Box::pin(resync.run())));
+        tasks.push(self.runtime.spawn("cleanup", Box::pin(cleanup.run())));
+        tasks.push(
+            self.runtime.spawn("resync", Box::pin(lost::run(self.maintenance(), self.membership.clone()))),
+        );
+        tasks.push(
+            self.runtime.spawn("save-ranges", Box::pin(self.maintenance().save_ranges(self.fs.clone()))),
+        );
         let reporter = StatusReporter {
             membership: self.membership.clone(),
             store: self.store.clone(),
@@ -218,6 +213,11 @@ impl Node {
             runtime: self.runtime.clone(),
             config: self.config.clone(),
         }))
+    }
+
+    /// Returns the components that cleanup, purging and resynchronisation work with.
+    pub fn maintenance(&self) -> Maintenance {
+        Maintenance { repairer: self.repairer.clone(), store: self.store.clone() }
     }
 
     /// Returns the node's host id.
@@ -311,14 +311,14 @@ impl Node {
     /// Returns the work that saves the node's state and records a clean shutdown, blocking on disk I/O. The
     /// store must have closed with all writes durable, so that no write can follow what is saved here.
     fn final_save(&self) -> impl FnOnce() + Send + use<> {
-        let (archiver, purge, coordinator) =
-            (self.archiver(), self.purge.clone(), self.coordinator().clone());
+        let (archiver, ranges, coordinator) =
+            (self.archiver(), self.ranges.clone(), self.coordinator().clone());
         let (fs, identity, dots) = (self.fs.clone(), self.identity.clone(), self.dots.clone());
         move || {
             if let Some(Err(error)) = archiver.map(|archiver| archiver.write_chunk(None)) {
                 tracing::warn!(%error, "failed to archive the last writes; they will be archived at the next start");
             }
-            if let Err(error) = purge.save() {
+            if let Err(error) = ranges.save_at_shutdown(&*fs) {
                 tracing::warn!(
                     %error,
                     "failed to save repair times: after the restart, tombstones are kept until their ranges \
@@ -329,7 +329,11 @@ impl Node {
                 tracing::warn!(%error, "failed to save request ids: a write retried after the restart may be applied twice");
             }
             // The clean flag is written last.
-            match identity.record_clean_shutdown(dots.load(Ordering::Acquire) + DOTS_SKIPPED) {
+            match if ranges.read(RangeStates::is_intact) {
+                identity.record_clean_shutdown(dots.load(Ordering::Acquire) + DOTS_SKIPPED)
+            } else {
+                Ok(())
+            } {
                 Ok(()) => tracing::info!("node stopped"),
                 Err(error) => tracing::warn!(
                     %error,
@@ -347,9 +351,8 @@ impl Node {
     ///
     /// Fails if the lost ranges cannot be persisted.
     pub fn mark_lost(&self, table: TableId, ranges: &[TokenRange]) -> io::Result<()> {
-        self.identity.mark_unclean();
-        self.repairer.mark_incomplete(table, ranges);
-        self.lost.add(table, ranges)
+        self.repairer.discard(table, ranges, RangeEvent::Corrupted(ranges));
+        self.ranges.save_file(&*self.fs, RangeFile::Lost)
     }
 
     /// Flushes every memtable to an SSTable.

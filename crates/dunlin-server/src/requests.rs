@@ -3,16 +3,15 @@
 
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_storage::fs::Fs;
-use dunlin_storage::system_file;
+use dunlin_storage::state_file::StateFile;
 use std::io;
 
-const FILE: &str = "system/requests";
-const HEAD: &str = "dunlin requests 1\n";
+const FILE: StateFile<Vec<u8>> = StateFile::new("system/requests", 1, Vec::clone, |bytes| Ok(bytes.to_vec()));
 
 /// Loads the ids that deduplicate retried writes, as saved at the last shutdown. Call it only if that
 /// shutdown was clean.
 pub(crate) fn load(fs: &dyn Fs, coordinator: &Coordinator) {
-    match system_file::read(fs, FILE, HEAD) {
+    match FILE.load(fs) {
         Ok(saved) => coordinator.restore_request_ids(&saved.unwrap_or_default()),
         Err(error) => {
             tracing::warn!(%error, "failed to load saved request ids: writes retried now may be applied twice")
@@ -22,5 +21,5 @@ pub(crate) fn load(fs: &dyn Fs, coordinator: &Coordinator) {
 
 /// Saves the ids that deduplicate retried writes, at shutdown. No write may follow.
 pub(crate) fn save(fs: &dyn Fs, coordinator: &Coordinator) -> io::Result<()> {
-    system_file::write(fs, FILE, HEAD, &coordinator.export_request_ids())
+    FILE.save(fs, &coordinator.export_request_ids())
 }

@@ -57,7 +57,6 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("failed to remove a compacted SSTable", DISK),
     ("compaction deferred", DISK),
     ("compaction backlog in", DISK),
-    ("failed to record that lost data was recovered", DISK),
     ("cannot bootstrap the cluster", DISK),
     ("failed to save repair times", DISK),
     ("failed to save request ids", DISK),

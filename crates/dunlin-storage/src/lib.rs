@@ -76,7 +76,7 @@ mod read_mode;
 mod salvage;
 pub mod snapshot;
 mod sstable;
-pub mod system_file;
+pub mod state_file;
 mod terms;
 
 pub use compaction::CompactionReason;

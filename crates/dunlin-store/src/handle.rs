@@ -215,7 +215,7 @@ impl ReplicaStore for StoreHandle {
     }
 
     fn check_readable(&self, table: TableId, range: TokenRange) -> Result<(), StoreError> {
-        self.core.lost.check(table, range)
+        self.core.check_trusted(table, range)
     }
 
     fn scan(

@@ -5,7 +5,7 @@ use super::commit_queue::CommitQueue;
 use super::handle::{StoreDriver, StoreHandle};
 use super::jobs::JobQueue;
 use super::{Disk, EngineJob, StoreCore, StoreMode};
-use dunlin_replication::ranges::lost_ranges::LostRanges;
+use dunlin_replication::ranges::Ranges;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, MaintenanceLane};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, blocking};
@@ -38,12 +38,12 @@ impl StoreHandle {
     /// Starts a store on an open engine, with tasks for commits and maintenance.
     pub fn start_inline(
         engine: Engine,
-        lost: Arc<LostRanges>,
+        ranges: Arc<Ranges>,
         disk: Disk,
         runtime: &SharedRuntime,
     ) -> Arc<StoreHandle> {
         let core =
-            StoreCore::new(Arc::new(engine), lost, disk, runtime.clone(), runtime.clone(), READ_THREADS);
+            StoreCore::new(Arc::new(engine), ranges, disk, runtime.clone(), runtime.clone(), READ_THREADS);
         let driver = Arc::new(InlineDriver {
             core: Arc::new(core),
             commit: Arc::default(),

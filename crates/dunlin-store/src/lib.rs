@@ -40,13 +40,15 @@ mod waiters;
 
 use arc_swap::ArcSwap;
 use commit_queue::CommitQueue;
-use dunlin_replication::ranges::lost_ranges::LostRanges;
+use dunlin_replication::ranges::Ranges;
 use dunlin_replication::replica::store::{ReplicaStore, StoreError, WriteObserver};
 use dunlin_storage::{Engine, LockedToken, LogPosition, Strategy, TableOptions};
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::Compaction;
-use dunlin_types::{Durability, Hlc, KeyRef, MonoTime, Record, RecordBytes, TableDef, TableId, Token};
+use dunlin_types::{
+    Durability, Hlc, KeyRef, MonoTime, Record, RecordBytes, TableDef, TableId, Token, TokenRange,
+};
 use meters::Average;
 use row_sizes::RowSizes;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -169,7 +171,7 @@ pub async fn run_job<T: Send + 'static>(
 struct StoreCore {
     engine: Arc<Engine>,
     runtime: SharedRuntime,
-    lost: Arc<LostRanges>,
+    ranges: Arc<Ranges>,
     disk: Disk,
     reads: ReadPool,
     /// The waiting requests of each worker.
@@ -191,7 +193,7 @@ struct StoreCore {
 impl StoreCore {
     fn new(
         engine: Arc<Engine>,
-        lost: Arc<LostRanges>,
+        ranges: Arc<Ranges>,
         disk: Disk,
         runtime: SharedRuntime,
         thread_source: impl read_pool::ThreadSource + 'static,
@@ -202,7 +204,7 @@ impl StoreCore {
             row_sizes: RowSizes::new(runtime.clone()),
             engine,
             runtime,
-            lost,
+            ranges,
             disk,
             queues: ArcSwap::default(),
             meters: Meters::default(),
@@ -212,6 +214,16 @@ impl StoreCore {
             flush_checked_at: AtomicU64::new(0),
             unwatched_released_at: Mutex::new(MonoTime(0)),
             observer: OnceLock::new(),
+        }
+    }
+
+    /// Invariant R2: fails with [`StoreError::Corrupt`] unless the data in all of `range` may be served.
+    fn check_trusted(&self, table: TableId, range: TokenRange) -> Result<(), StoreError> {
+        match self.ranges.may_serve(table, range) {
+            true => Ok(()),
+            false => Err(StoreError::Corrupt(
+                "this replica lost data and has not been resynchronised from the other replicas yet".into(),
+            )),
         }
     }
 

@@ -10,16 +10,17 @@ impl StoreCore {
         &self,
         SnapshotRequest { name, created, metadata: about }: SnapshotRequest,
     ) -> EngineJob {
-        let (lost, runtime) = (self.lost.clone(), self.runtime.clone());
+        let ranges = self.ranges.clone();
+        let runtime = self.runtime.clone();
         Box::new(move |engine| {
-            let lost_before = lost.all();
+            let lost_before = ranges.untrusted();
             let archived_us = engine.archive_stats().and_then(|stats| stats.newest).map(|newest| newest.0);
             let build_metadata = || {
                 let Ok(mut metadata) = serde_json::from_slice::<SnapshotMetadata>(&about) else {
                     return about.to_vec();
                 };
                 // Include ranges that were lost at either the start or the end of the snapshot.
-                let mut stale = lost.all();
+                let mut stale = ranges.untrusted();
                 stale.extend(lost_before.clone());
                 metadata.tables_stale = stale.keys().map(ToString::to_string).collect();
                 (metadata.archived_us, metadata.completed_us) = (archived_us, runtime.wall().0);

@@ -10,7 +10,7 @@ use super::notifier::ThreadNotifier;
 use super::rate_limiter::{CompactionRateLimiter, StoreLoad};
 use super::read_threads::ReadThreads;
 use super::{Disk, EngineJob, StoreCore, StoreMode, ready};
-use dunlin_replication::ranges::lost_ranges::LostRanges;
+use dunlin_replication::ranges::Ranges;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError, MaintenanceLane};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, blocking};
@@ -64,13 +64,14 @@ impl StoreHandle {
     /// Fails if a thread cannot be spawned.
     pub fn start_threaded(
         engine: Engine,
-        lost: Arc<LostRanges>,
+        ranges: Arc<Ranges>,
         disk: Disk,
         runtime: &SharedRuntime,
         options: ThreadOptions,
     ) -> io::Result<Arc<StoreHandle>> {
         let reads = ReadThreads::start(options.read_threads)?;
-        let core = StoreCore::new(Arc::new(engine), lost, disk, runtime.clone(), reads, options.read_threads);
+        let core =
+            StoreCore::new(Arc::new(engine), ranges, disk, runtime.clone(), reads, options.read_threads);
         let driver = Arc::new(ThreadedDriver {
             core: Arc::new(core),
             options,

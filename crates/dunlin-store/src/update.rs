@@ -25,7 +25,7 @@ impl TokenRecords for LockedRecords<'_> {
     fn get(&self, table: TableId, key: &[u8]) -> Result<Option<Record>, StoreError> {
         let found = self.locked.get(table, key).map_err(store_error);
         // Checked after the read, because a range is marked as lost before its data is removed.
-        self.core.lost.check(table, TokenRange { first: self.token, last: self.token }).and(found)
+        self.core.check_trusted(table, TokenRange { first: self.token, last: self.token }).and(found)
     }
 
     fn merge(&mut self, table: TableId, key: &[u8], record: &[u8]) -> Result<(), StoreError> {
@@ -64,7 +64,7 @@ impl StoreCore {
         let present = read_for_update(at.key, update, |key| locked.get(at.table, key).map_err(store_error));
         // A write without a context supersedes the local record, so the local replica must be complete. Checked
         // after the read, because a scrub marks a range as lost before it removes data.
-        self.lost.check(at.table, TokenRange { first: at.token, last: at.token })?;
+        self.check_trusted(at.table, TokenRange { first: at.token, last: at.token })?;
         let record = update.change(present?)?;
         let oldest_deletion = record.oldest_deletion();
         self.before_write(at.table, at.token, oldest_deletion);

@@ -131,7 +131,7 @@ impl PartitionerKey {
 
 /// Inclusive token range from `first` to `last`. It never wraps: a range that crosses the end of the ring is
 /// represented as two ranges.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Hash, Eq, Debug, Serialize, Deserialize)]
 pub struct TokenRange {
     /// Lowest token in the range.
     pub first: Token,

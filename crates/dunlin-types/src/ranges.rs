@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::Deref;
 
 /// Set of tokens, stored as sorted ranges that neither overlap nor touch, so equal sets compare equal.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Vec<TokenRange>")]
 pub struct TokenRanges(Vec<TokenRange>);
 

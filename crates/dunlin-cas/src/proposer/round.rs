@@ -31,7 +31,6 @@ use dunlin_types::{
 use futures::FutureExt;
 use smallvec::SmallVec;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Number of running proposers from which a node is busy, and saves work rather than latency.
@@ -116,7 +115,7 @@ impl<'a> PaxosRound<'a> {
     /// replicas that do not vote get them as a write, and those that miss them get a hint.
     pub async fn run(mut self, committed: Option<&RecordBytes>) -> Result<Vec<PaxosVote>, BallotError> {
         let (core, voters) = (&*self.proposer.core, self.voters);
-        let resyncs = core.resyncs.load(Ordering::SeqCst);
+        let resyncs = core.ranges.resyncs();
         let own_vote = self.vote_locally().await?;
         let mut calls = AcceptorCalls::new();
         self.collect_votes(own_vote, &mut calls).await;
@@ -125,7 +124,7 @@ impl<'a> PaxosRound<'a> {
             return Err(self.own_rejection(store_rejection(core, error)));
         }
         // This node may have lost its vote, and been resynchronised before the others received the request.
-        if core.resyncs.load(Ordering::SeqCst) != resyncs {
+        if core.ranges.resyncs() != resyncs {
             return Err(BallotError::LayoutChanged);
         }
         if self.is_layout_stale() || !self.phase.has_succeeded(voters) {

@@ -56,16 +56,6 @@ fn restored_directory_skips_generations_of_later_quick_restarts() {
 }
 
 #[test]
-fn a_node_that_lost_data_does_not_count_as_cleanly_stopped() {
-    let fs = MemFs::new();
-    let first = open(&fs).unwrap();
-    first.mark_unclean();
-    first.record_clean_shutdown(41).unwrap();
-    drop(first);
-    assert_eq!(open(&fs).unwrap().clean_predecessor(), None);
-}
-
-#[test]
 fn generations_seen_by_peers_are_skipped() {
     let fs = MemFs::new();
     let first = open(&fs).unwrap();

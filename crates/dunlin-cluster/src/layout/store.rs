@@ -1,7 +1,7 @@
 //! Persistence of the ring layouts and staged topology changes (the *layout chain*). A modified chain is a
 //! private draft until a background task has saved it, off the node's main thread.
 
-use crate::data_directory::save_chain;
+use crate::data_directory::LAYOUTS;
 use crate::schema::keyspaces_with_tables;
 use crate::shared::MembershipCore;
 use dunlin_ring::{ChangeSubject, LayoutChain, StageError};
@@ -55,7 +55,8 @@ impl LayoutStore {
             self.core.save_now.notified().await;
             let Some(draft) = self.core.state.lock().draft.clone() else { continue };
             let (fs, chain) = (self.core.fs.clone(), draft.clone());
-            match self.core.run_blocking(move || save_chain(&*fs, &chain).map_err(|e| e.to_string())).await {
+            match self.core.run_blocking(move || LAYOUTS.save(&*fs, &chain).map_err(|e| e.to_string())).await
+            {
                 // Changes made to the draft during the write are saved in the next iteration.
                 Ok(()) => self.core.update_state(|state| state.chain = Some(draft)),
                 Err(error) => {

@@ -8,7 +8,7 @@
 
 use crate::message::{HistoryMessage, MembershipMessage};
 use crate::peers::PeerClient;
-use crate::runs::{self, RunProgress};
+use crate::runs::RunProgress;
 use crate::shared::MembershipCore;
 use dunlin_gossip::key;
 use dunlin_types::{Generation, HostId, runtime};
@@ -170,7 +170,7 @@ impl RollbackDetector {
             futures::future::join_all(peers.iter().map(|(peer, _)| self.exchange_progress(*peer)));
         runtime::timeout(&*self.core.runtime, timeout, exchanges).await;
         if let Err(error) = self.save_runs().await {
-            tracing::warn!(error, "cannot write the peers' commit log positions to {}", runs::FILE);
+            tracing::warn!(error, "cannot write the peers' commit log positions to system/runs");
         }
     }
 
@@ -204,8 +204,7 @@ impl RollbackDetector {
             if let Err(error) = self.save_runs().await {
                 tracing::warn!(
                     error,
-                    "cannot write the peers' commit log positions to {}; retrying",
-                    runs::FILE
+                    "cannot write the peers' commit log positions to system/runs; retrying"
                 );
                 self.runs_changed.notify_one();
             }

@@ -14,7 +14,7 @@ use dunlin_paxos::acceptor::Promise;
 use dunlin_paxos::{Ballot, Preempted};
 use dunlin_ring::LayoutStamp;
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
-use dunlin_storage::system_file::{self, corrupt};
+use dunlin_storage::state_file::{self, corrupt};
 use dunlin_types::schema::{Schema, SchemaStamp};
 use dunlin_types::{ClusterId, HostId};
 use serde::{Deserialize, Serialize};
@@ -23,8 +23,6 @@ use std::sync::Arc;
 
 const FILE: &str = "system/schema";
 const HEAD: &str = "dunlin schema 2\n";
-/// Header of the older format 1 of the schema file, which holds one complete schema and no Paxos votes.
-const HEAD_1: &str = "dunlin schema 1\n";
 /// Rewrite threshold: the file is rewritten once the appended entries exceed both this size and the size of
 /// its initial schema.
 const REWRITE_THRESHOLD_BYTES: u64 = 256 << 10;
@@ -159,14 +157,14 @@ impl SchemaVotes {
 fn encode_entry(entry: &AcceptorEntry) -> Vec<u8> {
     let json =
         serde_json::to_string(entry).expect("a schema serialises to JSON: all its map keys are strings");
-    let sum = data_encoding::HEXLOWER.encode(&system_file::sum(json.as_bytes()));
+    let sum = data_encoding::HEXLOWER.encode(&state_file::checksum(json.as_bytes()));
     format!("{sum} {json}\n").into_bytes()
 }
 
 fn decode_entry(line: &[u8]) -> Option<AcceptorEntry> {
     let (sum, json) = line.split_at_checked(SUM_DIGITS)?;
     let json = json.strip_prefix(b" ")?.strip_suffix(b"\n")?;
-    let is_valid = data_encoding::HEXLOWER.decode(sum).is_ok_and(|sum| sum == system_file::sum(json));
+    let is_valid = data_encoding::HEXLOWER.decode(sum).is_ok_and(|sum| sum == state_file::checksum(json));
     if is_valid { serde_json::from_slice(json).ok() } else { None }
 }
 
@@ -188,12 +186,6 @@ impl SchemaAcceptor {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(acceptor),
             Err(error) => return Err(error),
         };
-        if bytes.starts_with(HEAD_1.as_bytes()) {
-            let json = system_file::read(&*acceptor.fs, FILE, HEAD_1)?.unwrap_or_default();
-            let news = serde_json::from_slice(&json).map_err(|e| corrupt(FILE, &e.to_string()))?;
-            acceptor.votes.apply(&AcceptorEntry::Choose { ballot: Ballot::NONE, news });
-            return Ok(acceptor);
-        }
         let steps = bytes.strip_prefix(HEAD.as_bytes()).ok_or_else(|| corrupt(FILE, "unknown format"))?;
         let lines: Vec<&[u8]> = steps.split_inclusive(|b| *b == b'\n').collect();
         for (number, line) in lines.iter().enumerate() {

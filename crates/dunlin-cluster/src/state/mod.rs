@@ -27,7 +27,7 @@ use bytes::Bytes;
 use down_log::DownPeer;
 use dunlin_gossip::{Gossip, PeerView, key};
 use dunlin_paxos::Ballot;
-use dunlin_replication::ranges::lost_ranges::LostRanges;
+use dunlin_replication::ranges::Ranges;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{LayoutChain, LayoutDigest, Member};
@@ -78,7 +78,7 @@ pub(crate) struct MembershipState {
     pub(crate) startup_sync: StartupSync,
     pub(crate) detector: RollbackState,
     /// Token ranges in which this node lost data that it must still refetch from other replicas.
-    pub(crate) lost_ranges: Arc<LostRanges>,
+    pub(crate) ranges: Arc<Ranges>,
     pub(crate) seeds: Arc<Seeds>,
     pub(crate) contacts: Arc<Contacts>,
     /// Human-readable status of cluster discovery.

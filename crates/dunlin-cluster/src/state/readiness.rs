@@ -221,7 +221,7 @@ impl MembershipState {
         let since = *self.startup_sync.majority_since.get_or_insert(runtime.mono());
         // No other replica could serve the lost ranges meanwhile.
         if members == 1
-            && !self.lost_ranges.is_empty()
+            && !self.ranges.is_all_trusted()
             && runtime.mono().since(since) < SOLE_MEMBER_RESYNC_WAIT
         {
             return Some("it is recovering from a scrub or a restore".to_owned());

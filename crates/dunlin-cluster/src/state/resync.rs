@@ -24,7 +24,7 @@ impl MembershipState {
     /// Gossips whether this node is refetching lost data ([`key::RESYNCING`]), and returns whether that value
     /// changed.
     pub(super) fn announce_resync(&mut self, view: &View) -> bool {
-        let value = match self.lost_ranges.is_empty() {
+        let value = match self.ranges.is_all_trusted() {
             true => "",
             false if self.only_pending_ranges_are_lost(view) => PENDING_ONLY,
             false => "true",
@@ -38,7 +38,7 @@ impl MembershipState {
     /// [`MembershipState::may_advance`]), in which case this returns `false`.
     fn only_pending_ranges_are_lost(&self, view: &View) -> bool {
         let Some(chain) = &self.chain else { return false };
-        if self.lost_ranges.is_everything() || chain.watermarks(view.me).commitment().is_some() {
+        if self.ranges.is_everything_lost() || chain.watermarks(view.me).commitment().is_some() {
             return false;
         }
         let completed = chain.completed().digest();
@@ -47,7 +47,7 @@ impl MembershipState {
             let placed = table.keyspace.placements.iter().find(|placed| placed.layout.digest() == completed);
             placed.is_some_and(|placed| !lost.iter().any(|range| owns_part_of(placed, view.me, *range)))
         };
-        self.lost_ranges.all().iter().all(is_pending)
+        self.ranges.untrusted().iter().all(is_pending)
     }
 }
 

@@ -36,7 +36,8 @@ impl MembershipState {
         let me = self.me();
         let is_checked = |host| host == me || !self.gossip.is_up(host) || self.is_verified(host);
         let has_committed = self.chain.as_ref().is_some_and(|c| c.watermarks(me).commitment().is_some());
-        has_committed || (self.lost_ranges.is_empty() && self.members().all(|member| is_checked(member.host)))
+        has_committed
+            || (self.ranges.is_all_trusted() && self.members().all(|member| is_checked(member.host)))
     }
 
     pub(crate) fn history_message(&mut self, peer: HostId) -> HistoryMessage {

@@ -18,7 +18,9 @@ use dunlin_replication::message::repair::{
 };
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::paxos_table::check_repair_layout;
-use dunlin_replication::ranges::repaired_at::{ExchangeId, ExchangeRole, RepairTimes};
+use dunlin_replication::ranges::RangeEvent;
+use dunlin_replication::ranges::RangeStates;
+use dunlin_replication::ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::view::OwnedVnode;
 use dunlin_replication::view::current::Views;
 use dunlin_ring::{Fence, LayoutStamp};
@@ -113,24 +115,23 @@ impl Repairer {
     /// Discards the cached Merkle trees and repair times of ranges whose records were lost or removed other
     /// than by writes.
     pub fn invalidate(&self, table: TableId, ranges: &[TokenRange]) {
-        ranges.iter().for_each(|range| self.reader.trees.evict(table, *range));
-        self.core.repair_times.invalidate(table, ranges);
+        self.discard(table, ranges, RangeEvent::Invalidated(ranges));
     }
 
-    /// Records that this replica gave away or lost its data in `ranges`, and so may lack some of its own
-    /// writes there. Also discards the ranges' cached Merkle trees and repair times.
-    pub fn mark_incomplete(&self, table: TableId, ranges: &[TokenRange]) {
-        self.core.incomplete_ranges.add(table, ranges);
-        self.core.runtime.preemption_point("range_marked_incomplete");
-        self.invalidate(table, ranges);
+    /// Discards the cached Merkle trees of `ranges`, and then applies `event`, which discards their repair times. An
+    /// exchange that starts after the event must not find the old trees.
+    pub fn discard(&self, table: TableId, ranges: &[TokenRange], event: RangeEvent<'_>) {
+        ranges.iter().for_each(|range| self.reader.trees.evict(table, *range));
+        self.core.runtime.preemption_point("trees_discarded");
+        self.core.ranges.apply(table, event);
     }
 
     /// Discards the cached trees and repair times of dropped tables and of vnodes that this node no longer
     /// owns, and the repair times with nodes that have left the cluster.
     pub async fn drop_unowned(&self) {
         let trees = self.trees();
-        let repair_times = self.repair_times();
-        let tables: BTreeSet<TableId> = trees.tables().into_iter().chain(repair_times.tables()).collect();
+        let repaired = self.core.ranges.read(RangeStates::repaired_tables);
+        let tables: BTreeSet<TableId> = trees.tables().into_iter().chain(repaired).collect();
         for table in tables {
             // Reload the view for each table: a vnode gained since the previous yield has a purge horizon
             // that must be retained.
@@ -141,8 +142,9 @@ impl Repairer {
                 owned.get(at).is_some_and(|vnode| vnode.range.first <= range.first)
             };
             trees.retain(table, is_owned);
-            repair_times.retain(table, is_owned);
-            repair_times.retain_peers(table, |peer| view.peers.contains_key(peer));
+            self.core
+                .ranges
+                .apply(table, RangeEvent::Pruned(&is_owned, &|peer| view.peers.contains_key(peer)));
             self.core.runtime.yield_now().await;
         }
     }
@@ -150,12 +152,6 @@ impl Repairer {
     /// Returns the cache of the local replica's Merkle trees.
     pub fn trees(&self) -> &Arc<TreeCache> {
         &self.reader.trees
-    }
-
-    /// Returns the tracker of when each of this node's vnodes was last repaired, and which tombstones may
-    /// therefore be purged.
-    pub fn repair_times(&self) -> &Arc<RepairTimes> {
-        &self.core.repair_times
     }
 
     /// Returns the runtime, transport, store and settings that all replication components share.
@@ -267,9 +263,11 @@ impl Repairer {
             // Record the start time before reading the tree, so that the tree includes every tombstone
             // that the repair time will cover.
             if params.purpose == RepairPurpose::Repair {
-                self.core.repair_times.begin(params.table, range, exchange, self.core.local.now());
+                self.core
+                    .ranges
+                    .apply(params.table, RangeEvent::ExchangeStarted(range, exchange, self.core.local.now()));
             }
-            let horizon = self.core.repair_times.horizon(params.table, range);
+            let horizon = self.core.ranges.horizon(params.table, range);
             let (tree, read) = self.reader.tree(hasher, params.table, range, horizon).await?;
             records += read;
             roots.push(RangeRoot { range, horizon, root: tree.root() });
@@ -301,7 +299,9 @@ impl Repairer {
         let request = RepairRequest::Ended { table, exchange: exchange.number, ranges: ranges.clone() };
         match self.peer(params.host).request(request).await? {
             RepairResponse::Acknowledged => {
-                ranges.iter().for_each(|range| self.core.repair_times.ended(table, *range, exchange));
+                ranges.iter().for_each(|range| {
+                    self.core.ranges.apply(table, RangeEvent::ExchangeEnded(*range, exchange))
+                });
                 Ok(())
             }
             _ => Err(RepairError::Protocol("wrong response type for Ended")),
@@ -456,7 +456,7 @@ impl Responder {
     /// Creates the responder of the node that has `repairer`.
     pub fn of(Repairer { core, reader, .. }: &Repairer) -> Responder {
         let cluster = Arc::new(ViewClusterInfo(Arc::clone(&core.views)));
-        Responder::new(reader.clone(), core.local.clone(), core.repair_times.clone(), cluster)
+        Responder::new(reader.clone(), core.local.clone(), core.ranges.clone(), cluster)
     }
 
     /// Serves the request of another node, on the worker that has `core`.

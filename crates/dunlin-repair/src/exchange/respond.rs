@@ -10,7 +10,9 @@ use dunlin_replication::message::repair::{
     ROOTS_RECORDS_MAX, RangeRoot, RangeSlice, RecordSummary, RepairDigest, RepairPurpose, RepairRequest,
     RepairResponse, SLICES_MAX, TokenTail,
 };
-use dunlin_replication::ranges::repaired_at::{ExchangeId, ExchangeRole, RepairTimes};
+use dunlin_replication::ranges::RangeEvent;
+use dunlin_replication::ranges::Ranges;
+use dunlin_replication::ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::{ScannedRecord, StoreError, all_decodable};
 use dunlin_ring::LayoutStamp;
@@ -44,7 +46,7 @@ pub trait RepairClusterInfo: Send + Sync {
 pub struct Responder {
     reader: RepairReader,
     local: LocalReplica,
-    repair_times: Arc<RepairTimes>,
+    ranges: Arc<Ranges>,
     cluster: Arc<dyn RepairClusterInfo>,
     reads: Semaphore,
 }
@@ -54,10 +56,10 @@ impl Responder {
     pub fn new(
         reader: RepairReader,
         local: LocalReplica,
-        repair_times: Arc<RepairTimes>,
+        ranges: Arc<Ranges>,
         cluster: Arc<dyn RepairClusterInfo>,
     ) -> Responder {
-        Responder { reader, local, repair_times, cluster, reads: Semaphore::new(READS_MAX) }
+        Responder { reader, local, ranges, cluster, reads: Semaphore::new(READS_MAX) }
     }
 
     /// Handles one repair request from `from`. A request that exceeds a size limit is rejected.
@@ -129,7 +131,9 @@ impl Responder {
                 // The repair time may advance only once everything received in the exchange is durable.
                 self.local.store.sync().await.map_err(store_rejection)?;
                 let exchange = ExchangeId { peer: from, side: ExchangeRole::Responder, number: exchange };
-                ranges.iter().for_each(|range| self.repair_times.ended(table, *range, exchange));
+                ranges
+                    .iter()
+                    .for_each(|range| self.ranges.apply(table, RangeEvent::ExchangeEnded(*range, exchange)));
                 Ok(RepairResponse::Acknowledged)
             }
         }
@@ -195,9 +199,9 @@ impl Responder {
                 && self.cluster.is_vnode(range)
                 && self.cluster.owns(table, range.first)
             {
-                self.repair_times.begin(table, range, exchange, self.local.now());
+                self.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, self.local.now()));
             }
-            let purged = self.repair_times.horizon(table, range);
+            let purged = self.ranges.horizon(table, range);
             let horizon = theirs.horizon.max(purged);
             let (tree, read) = self.tree(table, range, horizon).await?;
             // Equal sums imply equal records, even at different horizons. A new or resynchronising owner is

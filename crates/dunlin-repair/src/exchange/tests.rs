@@ -15,8 +15,9 @@ use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
     RangeRoot, RangeSlice, RepairPurpose, RepairRequest, RepairResponse,
 };
+use dunlin_replication::ranges::RangeEvent;
+use dunlin_replication::ranges::Ranges;
 use dunlin_replication::ranges::observer::RangeObserver;
-use dunlin_replication::ranges::repaired_at::RepairTimes;
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_ring::LayoutStamp;
@@ -70,7 +71,7 @@ struct RepairTestNode {
     local: LocalReplica,
     responder: Responder,
     naming: super::diff::RecordNaming,
-    repair_times: Arc<RepairTimes>,
+    ranges: Arc<Ranges>,
     /// Total size of the requests that this node received and the responses it sent.
     bytes: AtomicU64,
     /// Runs when the first `Store` request arrives.
@@ -85,8 +86,8 @@ impl RepairTestNode {
         let local = LocalReplica::new(store.clone(), runtime.clone(), Arc::new(HlcClock::default()));
         let trees = Arc::new(TreeCache::new(1 << 16));
         store.observe_tables(trees.clone());
-        let repair_times = Arc::new(RepairTimes::default());
-        store.observe(Arc::new(RangeObserver::new(repair_times.clone(), None)));
+        let ranges = Arc::new(Ranges::default());
+        store.observe(Arc::new(RangeObserver::new(ranges.clone(), None)));
         let reader = RepairReader {
             unfinished: Arc::default(),
             runtime,
@@ -102,7 +103,7 @@ impl RepairTestNode {
         let responder = Responder::new(
             reader.clone(),
             local.clone(),
-            repair_times.clone(),
+            ranges.clone(),
             Arc::new(FixedClusterInfo { version: 5 }),
         );
         RepairTestNode {
@@ -112,7 +113,7 @@ impl RepairTestNode {
             local,
             responder,
             naming: super::diff::RecordNaming::ByKeyHash,
-            repair_times,
+            ranges,
             bytes: AtomicU64::new(0),
             on_store: Mutex::default(),
         }
@@ -148,7 +149,7 @@ impl RepairTestNode {
 
     /// Sets the purge horizon, as if tombstones written before `before` had been purged.
     fn purged(&self, before: u64) {
-        self.repair_times.allow(TABLE, RANGE, &BTreeSet::new(), Micros(before));
+        self.ranges.apply(TABLE, RangeEvent::HorizonInherited(RANGE, Micros(before)));
     }
 
     fn contents(&self) -> BTreeMap<(Token, Key), Record> {

@@ -11,6 +11,7 @@ use crate::merkle::leaf::LeafRead;
 use crate::merkle::leaf_scan::LeafScan;
 use crate::merkle::tree::{RecordHasher, slice};
 use crate::merkle::tree_cache::TreeReadPlan;
+use dunlin_replication::ranges::RangeEvent;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_types::{Micros, TableId, TokenRange};
 use std::ops::Range;
@@ -64,7 +65,7 @@ impl Repairer {
             if due_runs(range, leaves, since..now, period_us).next().is_none() {
                 return Ok(());
             }
-            let horizon = self.repair_times().horizon(table, range);
+            let horizon = self.core.ranges.horizon(table, range);
             let Some(plan) = trees.plan(table, range, horizon) else { return Ok(()) };
             for run in due_runs(range, 1 << plan.leaves_log2, since..now, period_us) {
                 self.verify_leaves(hasher, &plan, run).await?;
@@ -86,7 +87,7 @@ impl Repairer {
         run.clone().for_each(|leaf| self.trees().chunks().evict(table, slice(range, leaves_log2, leaf)));
         let scanned = LeafScan::new(&self.reader, hasher, plan).run(run.clone(), &mut leaves).await;
         // Sums also change if compactions were allowed to purge more in the meantime.
-        let is_comparable = self.repair_times().horizon(table, range) == horizon;
+        let is_comparable = self.core.ranges.horizon(table, range) == horizon;
         let differs = |(index, (cached, read)): (usize, (Option<LeafRead>, &LeafRead))| {
             cached.filter(|cached| is_comparable && cached.sum != read.sum).map(|_| index)
         };
@@ -94,7 +95,7 @@ impl Repairer {
         wrong.retain(|index| plan.is_current(*index));
         if !wrong.is_empty() {
             // Earlier exchanges may have taken the replicas for equal because of these leaves.
-            self.repair_times().invalidate(table, &[range]);
+            self.core.ranges.apply(table, RangeEvent::Invalidated(&[range]));
             self.core.runtime.sleep(WRITES_SETTLE).await;
             wrong.retain(|index| plan.is_current(*index));
             self.report_wrong(plan, wrong.len() as u64);

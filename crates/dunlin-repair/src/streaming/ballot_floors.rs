@@ -7,6 +7,7 @@ use crate::exchange::initiator::RepairError;
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::RepairPurpose;
+use dunlin_replication::ranges::RangeEvent;
 use dunlin_types::TokenRange;
 
 impl Repairer {
@@ -29,7 +30,7 @@ impl Repairer {
                 let range = ranges
                     .get(theirs.index as usize)
                     .ok_or(RepairError::Protocol("invalid response to Roots"))?;
-                self.repair_times().inherit_horizon(params.table, *range, theirs.purged);
+                self.core.ranges.apply(params.table, RangeEvent::HorizonInherited(*range, theirs.purged));
             }
             ranges = &ranges[found.compared..];
         }

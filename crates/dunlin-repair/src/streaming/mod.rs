@@ -3,6 +3,7 @@
 
 mod ballot_floors;
 pub mod handover;
+pub mod lost;
 mod ownership_change;
 mod purged;
 pub mod resync;

@@ -25,6 +25,7 @@ use crate::exchange::schedule::co_replicas;
 use crate::merkle::read::TokenKeyPosition;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{RepairPurpose, RepairResponse};
+use dunlin_replication::ranges::RangeEvent;
 use dunlin_replication::replica::store::{ScannedRecord, StoreError};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{
@@ -68,76 +69,76 @@ impl DeletionEvidence {
     }
 }
 
-impl Repairer {
-    /// Refetches the vnodes of a table that overlap `lost` from all their other owners, and deletes the local
-    /// values whose tombstones those owners have already purged. Afterwards the replica is fully usable.
-    /// The lost ranges of a Paxos table must have been emptied.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an owner is down or an exchange or local write fails. The ranges then still need
-    /// resynchronisation, and the call may be repeated.
-    pub async fn resync(&self, table: TableId, lost: &TokenRanges) -> Result<ResyncOutcome, RepairError> {
-        let _permit = self.exchanges.acquire().await.expect("the semaphore is never closed");
-        let view = self.core.views.load();
-        let mut shared = view.table(table).map(|t| co_replicas(&view, t)).unwrap_or_default();
-        shared.values_mut().for_each(|ranges| ranges.retain(|range| lost.overlaps(*range)));
-        // Skip nodes that an operator is removing: data that only they had is abandoned, and their removal
-        // may be waiting for this replica.
-        let removed = |host: &HostId| view.layouts.iter().any(|layout| layout.removed.contains(host));
-        shared.retain(|host, ranges| !ranges.is_empty() && !removed(host) && !view.excused.contains(host));
-        let mut result = ResyncOutcome { peers: shared.len() as u64, ..ResyncOutcome::default() };
-        let mut evidence: BTreeMap<Token, (TokenRange, DeletionEvidence)> = BTreeMap::new();
-        // Repeat, because records fetched from the last owner have not been compared with the first.
-        for _ in 0..PASSES_MAX {
-            evidence.clear();
-            let before = result.outcome.records_received;
-            for (host, ranges) in &shared {
-                self.pull_from(table, *host, ranges, &mut evidence, &mut result).await?;
-            }
-            if result.outcome.records_received == before {
-                break;
-            }
+/// Refetches the vnodes of a table that overlap `lost` from all their other owners, and deletes the local
+/// values whose tombstones those owners have already purged. Afterwards the replica is fully usable.
+/// The lost ranges of a Paxos table must have been emptied.
+///
+/// # Errors
+///
+/// Fails if an owner is down or an exchange or local write fails. The ranges then still need
+/// resynchronisation, and the call may be repeated.
+pub async fn resync(
+    repairer: &Repairer,
+    table: TableId,
+    lost: &TokenRanges,
+) -> Result<ResyncOutcome, RepairError> {
+    let _permit = repairer.exchanges.acquire().await.expect("the semaphore is never closed");
+    let view = repairer.core.views.load();
+    let mut shared = view.table(table).map(|t| co_replicas(&view, t)).unwrap_or_default();
+    shared.values_mut().for_each(|ranges| ranges.retain(|range| lost.overlaps(*range)));
+    // Skip nodes that an operator is removing: data that only they had is abandoned, and their removal
+    // may be waiting for this replica.
+    let removed = |host: &HostId| view.layouts.iter().any(|layout| layout.removed.contains(host));
+    shared.retain(|host, ranges| !ranges.is_empty() && !removed(host) && !view.excused.contains(host));
+    let mut result = ResyncOutcome { peers: shared.len() as u64, ..ResyncOutcome::default() };
+    let mut evidence: BTreeMap<Token, (TokenRange, DeletionEvidence)> = BTreeMap::new();
+    // Repeat, because records fetched from the last owner have not been compared with the first.
+    for _ in 0..PASSES_MAX {
+        evidence.clear();
+        let before = result.outcome.records_received;
+        for (host, ranges) in &shared {
+            pull_from(repairer, table, *host, ranges, &mut evidence, &mut result).await?;
         }
-        self.core.resyncs.fetch_add(1, Ordering::SeqCst);
-        // A Paxos table is emptied before it is resynchronised, so nothing in it needs to be deleted.
-        if view.is_paxos_table(table) {
-            return Ok(result);
+        if result.outcome.records_received == before {
+            break;
         }
-        for (range, evidence) in evidence.into_values().filter(|(_, v)| v.purged > Micros(0)) {
-            let purged = evidence.purged;
-            result.deleted +=
-                DeletionCheck { repairer: self, table, evidence, deleted: 0.into() }.run(range).await?;
-            // This replica now lacks what the owners purged, and must report that horizon when another
-            // replica resynchronises from it.
-            self.repair_times().inherit_horizon(table, range, purged);
-        }
-        if result.deleted > 0 {
-            self.core.runtime.event("resync_deleted", table.0, result.deleted);
-        }
-        Ok(result)
     }
+    // A Paxos table is emptied before it is resynchronised, so nothing in it needs to be deleted.
+    if view.is_paxos_table(table) {
+        return Ok(result);
+    }
+    for (range, evidence) in evidence.into_values().filter(|(_, v)| v.purged > Micros(0)) {
+        let purged = evidence.purged;
+        result.deleted += DeletionCheck { repairer, table, evidence, deleted: 0.into() }.run(range).await?;
+        // This replica now lacks what the owners purged, and must report that horizon when another
+        // replica resynchronises from it.
+        repairer.core().ranges.apply(table, RangeEvent::HorizonInherited(range, purged));
+    }
+    if result.deleted > 0 {
+        repairer.core.runtime.event("resync_deleted", table.0, result.deleted);
+    }
+    Ok(result)
+}
 
-    async fn pull_from(
-        &self,
-        table: TableId,
-        host: HostId,
-        ranges: &[TokenRange],
-        evidence: &mut BTreeMap<Token, (TokenRange, DeletionEvidence)>,
-        result: &mut ResyncOutcome,
-    ) -> Result<(), RepairError> {
-        let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Resync };
-        let mut finished = |done: RangeRepairResult| {
-            result.outcome.add(done.outcome);
-            evidence
-                .entry(done.range.first)
-                .or_insert_with(|| (done.range, DeletionEvidence::default()))
-                .1
-                .add(host, done);
-        };
-        self.compare(params, ranges, None, &mut finished).await?;
-        self.inherit_ballot_floors(params, ranges).await
-    }
+async fn pull_from(
+    repairer: &Repairer,
+    table: TableId,
+    host: HostId,
+    ranges: &[TokenRange],
+    evidence: &mut BTreeMap<Token, (TokenRange, DeletionEvidence)>,
+    result: &mut ResyncOutcome,
+) -> Result<(), RepairError> {
+    let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Resync };
+    let mut finished = |done: RangeRepairResult| {
+        result.outcome.add(done.outcome);
+        evidence
+            .entry(done.range.first)
+            .or_insert_with(|| (done.range, DeletionEvidence::default()))
+            .1
+            .add(host, done);
+    };
+    repairer.compare(params, ranges, None, &mut finished).await?;
+    repairer.inherit_ballot_floors(params, ranges).await
 }
 
 /// Deletion of the local data of one range whose tombstones the other owners have purged.

@@ -31,6 +31,7 @@ use crate::exchange::initiator::RangeRepairResult;
 use crate::exchange::initiator::{ExchangePeer, RepairError, RepairOutcome};
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
+use dunlin_replication::ranges::RangeEvent;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::view::View;
 use dunlin_ring::LayoutStamp;
@@ -356,7 +357,7 @@ async fn pull_table(
     let mut finished = |range: RangeRepairResult| {
         done.push(range.range);
         // The streamed data lacks the tombstones that the source purged, so its horizon applies here too.
-        repairer.repair_times().inherit_horizon(table, range.range, range.purged);
+        repairer.core().ranges.apply(table, RangeEvent::HorizonInherited(range.range, range.purged));
         let first = tracker.copied.lock().insert((table, range.range.first));
         tracker.update(|progress| {
             progress.outcome.add(range.outcome);

@@ -1,14 +1,31 @@
-//! The state of this node's ranges: whether their data can be trusted, and which tombstones may be purged.
+//! The state of this node's ranges: whether their data may be served, and which tombstones may be purged
+//! (`docs/decisions/range-states.md`).
+//!
+//! [`RangeStates`] is a state machine without I/O that owns all of it, in three parts:
+//!
+//! | module | question |
+//! |---|---|
+//! | [`trust`] | May this replica's data be served, or must it be resynchronised first? |
+//! | [`purge`] | Which tombstones may be purged, and which ballots must be rejected? |
+//! | `ownership` | Has the node owned a range without interruption, and is there anything to clean up? |
+//!
+//! [`Ranges`] shares the machine among the workers and saves it.
 
-pub mod incomplete_ranges;
-pub mod lost_ranges;
-#[cfg(test)]
-mod lost_ranges_tests;
+mod files;
 pub mod observer;
-pub mod repaired_at;
+mod ownership;
+pub mod purge;
+mod shared;
+mod states;
 #[cfg(test)]
-mod repaired_at_tests;
+mod tests;
+pub mod trust;
 
-// `lost_ranges` and `repaired_at` import these names from here, so that `tests/interleavings.rs` can substitute
-// model-checked versions.
+pub use files::{
+    FileContent, LastRun, RangeFile, RangesByTable, RepairRecords, StoredRanges, VnodeRepairRecord,
+};
+pub use shared::{OnPurgeLimits, Ranges};
+pub use states::{Effects, RangeEvent, RangeStates};
+
+// `shared` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked versions.
 use {parking_lot::Mutex, parking_lot::RwLock, std::sync::atomic};

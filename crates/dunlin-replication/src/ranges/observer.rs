@@ -5,7 +5,7 @@
 //! cleaned up. The record must then be cleaned up too. Otherwise it would be trusted if the node gained the
 //! range again, long after its tombstone was purged.
 
-use super::repaired_at::RepairTimes;
+use super::shared::Ranges;
 use crate::replica::store::WriteObserver;
 use crate::view::current::Views;
 use dunlin_types::{Hlc, TableId, Token};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// Observer of every write to the local replica.
 pub struct RangeObserver {
-    repair_times: Arc<RepairTimes>,
+    ranges: Arc<Ranges>,
     views: Option<Arc<Views>>,
     /// Table and first token of each vnode that was written although this node does not own it.
     unowned: Mutex<BTreeSet<(TableId, Token)>>,
@@ -23,8 +23,8 @@ pub struct RangeObserver {
 
 impl RangeObserver {
     /// Creates the observer. Without `views`, every range counts as owned.
-    pub fn new(repair_times: Arc<RepairTimes>, views: Option<Arc<Views>>) -> RangeObserver {
-        RangeObserver { repair_times, views, unowned: Mutex::default() }
+    pub fn new(ranges: Arc<Ranges>, views: Option<Arc<Views>>) -> RangeObserver {
+        RangeObserver { ranges, views, unowned: Mutex::default() }
     }
 
     /// Checks a write after it has been applied. If the node still owns the token then, every cleanup of its
@@ -57,7 +57,7 @@ impl RangeObserver {
 impl WriteObserver for RangeObserver {
     fn before_write(&self, table: TableId, token: Token, oldest_deletion: Option<Hlc>) {
         if let Some(oldest) = oldest_deletion {
-            self.repair_times.lower_to(table, token, oldest);
+            self.ranges.note_tombstone(table, token, oldest);
         }
     }
 
@@ -72,21 +72,22 @@ impl WriteObserver for RangeObserver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ranges::repaired_at::{ExchangeId, ExchangeRole};
+    use crate::ranges::RangeEvent;
+    use crate::ranges::purge::{ExchangeId, ExchangeRole};
     use dunlin_types::{HostId, Micros, TokenRange};
 
     #[test]
     fn tombstone_missed_by_an_exchange_lowers_its_repair_time() {
-        let repair_times = Arc::new(RepairTimes::default());
-        let observer = RangeObserver::new(repair_times.clone(), None);
+        let ranges = Arc::new(Ranges::default());
+        let observer = RangeObserver::new(ranges.clone(), None);
         let (table, range, peer) = (TableId(1), TokenRange::ALL, HostId([2; 16]));
         let deletion = Some(Micros(50));
         observer.before_write(table, Token(7), deletion);
         let exchange = ExchangeId { peer, side: ExchangeRole::Initiator, number: 1 };
-        repair_times.begin(table, range, exchange, Micros(100));
+        ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, Micros(100)));
         // The exchange reads the replica at this point, without the record.
         observer.after_write(table, Token(7), deletion);
-        repair_times.ended(table, range, exchange);
-        assert_eq!(repair_times.repaired_at(table, range, &[peer].into()), Ok(Micros(50)));
+        ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
+        assert_eq!(ranges.repaired_at(table, range, &[peer].into()), Ok(Micros(50)));
     }
 }

@@ -31,8 +31,7 @@ impl Coordinator {
         let retention = Duration::from_secs(table.gc_grace_s.into()) + config.purge_margin;
         let retention_us = u64::try_from(retention.as_micros()).ok()?;
         // The grace period may have been raised since the horizon was set.
-        let before =
-            core.repair_times.horizon(table.id, range).min(Micros(now.0.saturating_sub(retention_us)));
+        let before = core.ranges.horizon(table.id, range).min(Micros(now.0.saturating_sub(retention_us)));
         if before <= after {
             return Some(after);
         }

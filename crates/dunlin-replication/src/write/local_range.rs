@@ -19,7 +19,7 @@ impl LocalRange<'_> {
         let layout = view.newest_layout()?;
         let peers = view.other_owners(table, self.token);
         let range = layout.range_of(layout.vnode_of(self.token));
-        self.core.repair_times.repaired_at(self.table, range, &peers).ok()
+        self.core.ranges.repaired_at(self.table, range, &peers).ok()
     }
 }
 
@@ -30,7 +30,7 @@ impl LocalRangeState for LocalRange<'_> {
     fn is_complete(&self) -> bool {
         let view = self.core.views.peek();
         view.is_read_from(self.table, self.token, self.core.me())
-            && (!self.core.incomplete_ranges.contains(self.table, self.token)
+            && (!self.core.ranges.is_incomplete(self.table, self.token)
                 || view.table(self.table).is_some_and(|table| self.repaired_at(&view, table).is_some()))
     }
 

@@ -3,6 +3,7 @@
 use crate::{RequestTestCluster, host, key, member};
 use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosRequest, PaxosResponse, PaxosVote};
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_replication::ranges::RangeEvent;
 use dunlin_types::paxos::{Ballot, PaxosScope, Proposal, ReceiptId, register_key};
 use dunlin_types::record::{LwwRecord, PartitionChanges, PaxosRecord, Receipt, ReceiptOutcome};
 use dunlin_types::{Durability, KeyAddress, Micros, NotReadyReason, Record, RecordBytes, RecordValue, Token};
@@ -230,7 +231,10 @@ fn read_writes_nothing_and_detects_a_concurrent_step() {
 fn ballots_up_to_the_purge_horizon_are_preempted() {
     let cluster = cluster();
     let vnode = cluster.layout.range_of(cluster.layout.vnode_of(Token(1)));
-    cluster.nodes[0].core.repair_times.inherit_horizon(cluster.latest.id.paxos(), vnode, Micros(5));
+    cluster.nodes[0]
+        .core
+        .ranges
+        .apply(cluster.latest.id.paxos(), RangeEvent::HorizonInherited(vnode, Micros(5)));
     for action in [prepare(5), accept(5, 0)] {
         assert!(matches!(step(&cluster, action), Ok(PaxosResponse::Preempted(Ballot { round: 5, .. }))));
     }

@@ -7,10 +7,12 @@ use crate::{RequestTestCluster, key, member, member_in};
 use dunlin_cas::CasRequest;
 use dunlin_repair::streaming::handover::losses;
 use dunlin_replication::coordinator::PutRequest;
+use dunlin_replication::ranges::RangeEvent;
+use dunlin_testkit::fs::MemFs;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::schema::Replication;
-use dunlin_types::{ClusterError, ConflictMode, Consistency, ErrorCode, SerialConsistency, TokenRanges};
+use dunlin_types::{ClusterError, ConflictMode, Consistency, ErrorCode, SerialConsistency, TokenRange};
 use futures::future::{join_all, try_join_all};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -244,7 +246,15 @@ fn round_that_spans_a_resync_of_the_proposer_is_repeated() {
         let node = &cluster.nodes[first];
         let resync = async {
             cluster.pause(1).await;
-            node.repairer.resync(cluster.rows.id.paxos(), &TokenRanges::default()).await.unwrap();
+            let table = cluster.rows.id.paxos();
+            let ranges = &node.core.ranges;
+            ranges.apply(table, RangeEvent::Corrupted(&[TokenRange::ALL]));
+            // No time passes until the range is served again.
+            let fs = MemFs::new();
+            dunlin_storage::fs::create_dirs(&fs, "system").unwrap();
+            ranges.save(&fs).unwrap();
+            ranges.apply(table, RangeEvent::Resynced(&ranges.read(|states| states.marks())[&table]));
+            ranges.save(&fs).unwrap();
         };
         futures::join!(cluster.decide(first, Increment(0)), resync);
         assert_eq!(cluster.sim.now_ms(), 2 + 6);

@@ -2,6 +2,7 @@
 
 use crate::RequestTestCluster;
 use crate::wide_table::suffix;
+use dunlin_replication::ranges::RangeEvent;
 use dunlin_types::mutation::{Cells, ChangeKind, ElementChange, ElementOperation};
 use dunlin_types::{ConflictMode, Micros, TableDef, TokenRange};
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,7 +13,7 @@ fn row_that_cannot_be_folded_neither_ends_the_search_nor_repeats_it_at_once() {
     let (node, table) = (&cluster.nodes[0], TableDef { gc_grace_s: 80, ..TableDef::clone(&cluster.rows) });
     let retention_ms = 80_000 + node.core.config.repair.purge_margin.as_secs() * 1000;
     let search = |after| {
-        node.core.repair_times.inherit_horizon(table.id, TokenRange::ALL, cluster.wall());
+        node.core.ranges.apply(table.id, RangeEvent::HorizonInherited(TokenRange::ALL, cluster.wall()));
         node.coordinator.fold_vnode(&table, TokenRange::ALL, after, 0)
     };
     let element = |n: u8| ElementChange {

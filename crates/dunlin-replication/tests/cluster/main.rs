@@ -299,6 +299,7 @@ impl RequestTestCluster {
         let peer_sync = Arc::new(RecordingPeerSync::default());
         views.set_peer_sync(peer_sync.clone());
         let core = ReplicationCore::new(CoreParts {
+            ranges: Arc::default(),
             runtime,
             views: Arc::clone(&views),
             transport: port.clone(),

@@ -4,7 +4,8 @@ use crate::net::LinkState;
 use crate::{EditWrite, RequestTestCluster, context, insert, key, text_table};
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::ReplicaRequest;
-use dunlin_replication::ranges::repaired_at::{ExchangeId, ExchangeRole};
+use dunlin_replication::ranges::RangeEvent;
+use dunlin_replication::ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
 use dunlin_types::error::WriteApplied;
@@ -475,8 +476,10 @@ fn earlier_incarnations_are_closed_after_repair_with_all_owners() {
         let range = cluster.layout.range_of(cluster.layout.vnode_of(token));
         let mark_repaired = |peer: usize| {
             let exchange = ExchangeId { peer: crate::host(peer), side: ExchangeRole::Initiator, number: 1 };
-            node.core.repair_times.begin(table, range, exchange, node.core.local.now());
-            node.core.repair_times.ended(table, range, exchange);
+            node.core
+                .ranges
+                .apply(table, RangeEvent::ExchangeStarted(range, exchange, node.core.local.now()));
+            node.core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
         };
         cluster.put(0, cluster.write(&key, "a", Consistency::All)).await.unwrap();
         mark_repaired(1);
@@ -541,12 +544,12 @@ fn writes_to_an_incomplete_range_get_standalone_dots() {
             cluster.put(0, write)
         };
         assert_eq!(dot_of(put().await.unwrap()), node.core.actor);
-        node.core.incomplete_ranges.add(table, &[range]);
+        node.core.ranges.apply(table, RangeEvent::Deleting(&[range]));
         assert_eq!(dot_of(put().await.unwrap()), node.core.actor.non_replica_actor());
         for peer in [1, 2] {
             let exchange = ExchangeId { peer: crate::host(peer), side: ExchangeRole::Initiator, number: 1 };
-            node.core.repair_times.begin(table, range, exchange, Micros(5));
-            node.core.repair_times.ended(table, range, exchange);
+            node.core.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, Micros(5)));
+            node.core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
         }
         assert_eq!(dot_of(put().await.unwrap()), node.core.actor);
     });

@@ -278,6 +278,7 @@ pub fn node(
     let transport = Arc::new(InstantTransport { net: Arc::clone(net), from: address(i) });
     let hints = HintStore::open(Arc::new(MemFs::new()), runtime.clone(), HintConfig::default()).unwrap();
     let core = ReplicationCore::new(CoreParts {
+        ranges: Arc::default(),
         runtime,
         views: Arc::clone(&views),
         transport,

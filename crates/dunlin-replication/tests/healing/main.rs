@@ -12,6 +12,7 @@ use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
 use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
+use dunlin_replication::ranges::RangeEvent;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::{
@@ -53,10 +54,10 @@ fn both_sides_of_an_exchange_record_the_repair_time() {
     let scope = RepairScope { peer: Some(host(1)), ..RepairScope::default() };
     assert!(run(cluster.nodes[0].repairer.run_once(&scope, &|_| {})).is_complete());
     let at = |node: usize, peers: &[usize]| {
-        let repair_times = cluster.nodes[node].repairer.repair_times();
+        let ranges = cluster.nodes[node].core.ranges.clone();
         let peers = peers.iter().map(|p| host(*p)).collect();
-        let ranges = cluster.layouts[0].vnodes.iter().map(|v| cluster.layouts[0].range_of(v));
-        ranges.map(|range| repair_times.repaired_at(TABLE, range, &peers)).collect::<Vec<_>>()
+        let vnodes = cluster.layouts[0].vnodes.iter().map(|v| cluster.layouts[0].range_of(v));
+        vnodes.map(|range| ranges.repaired_at(TABLE, range, &peers)).collect::<Vec<_>>()
     };
     assert!(at(0, &[1]).iter().chain(&at(1, &[0])).all(Result::is_ok));
     assert!(at(0, &[1, 2]).iter().all(|at| *at == Err(host(2))));
@@ -70,21 +71,30 @@ fn failed_exchange_records_no_repair_time() {
     cluster.set_down(1);
     run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
     let range = cluster.layouts[0].range_of(cluster.layouts[0].vnode_of(Token(0)));
-    let repair_times = cluster.nodes[0].repairer.repair_times();
-    assert_eq!(repair_times.repaired_at(TABLE, range, &[host(1)].into()), Err(host(1)));
-    assert!(repair_times.repaired_at(TABLE, range, &[host(2)].into()).is_ok());
+    let ranges = cluster.nodes[0].core.ranges.clone();
+    assert_eq!(ranges.repaired_at(TABLE, range, &[host(1)].into()), Err(host(1)));
+    assert!(ranges.repaired_at(TABLE, range, &[host(2)].into()).is_ok());
 }
 
 /// Sets a node's purge horizon, as if tombstones written before `before` had been purged.
 fn purged(cluster: &RepairTestCluster, node: usize, before: u64) {
     let layout = &cluster.layouts[0];
     for range in layout.vnodes.iter().map(|vnode| layout.range_of(vnode)) {
-        cluster.nodes[node].repairer.repair_times().allow(TABLE, range, &BTreeSet::new(), Micros(before));
+        cluster.nodes[node]
+            .repairer
+            .core()
+            .ranges
+            .apply(TABLE, RangeEvent::HorizonInherited(range, Micros(before)));
     }
 }
 
 fn resync(cluster: &RepairTestCluster, node: usize) -> ResyncOutcome {
-    run(cluster.nodes[node].repairer.resync(TABLE, &TokenRange::ALL.into())).unwrap()
+    run(dunlin_repair::streaming::resync::resync(
+        &cluster.nodes[node].repairer,
+        TABLE,
+        &TokenRange::ALL.into(),
+    ))
+    .unwrap()
 }
 
 #[test]
@@ -98,10 +108,10 @@ fn replica_that_lost_data_is_not_a_repair_source() {
         assert!(total.ranges_needing_resync >= 16, "{initiator}: {total:?}");
     }
     assert_eq!((cluster.contents(0).len(), cluster.contents(1).len(), cluster.contents(2).len()), (1, 1, 1));
-    let repair_times = cluster.nodes[0].repairer.repair_times();
+    let ranges = cluster.nodes[0].core.ranges.clone();
     let range = cluster.layouts[0].range_of(cluster.layouts[0].vnode_of(Token(0)));
     assert!(
-        repair_times.repaired_at(TABLE, range, &[host(1)].into()).is_err(),
+        ranges.repaired_at(TABLE, range, &[host(1)].into()).is_err(),
         "a skipped range gets no repair time"
     );
 }
@@ -196,7 +206,14 @@ fn resync_deletes_nothing_if_the_other_owner_loses_data_during_its_last_read() {
     let store = cluster.nodes[1].store.clone();
     let lose_data = Box::new(move || store.needs_resync.store(true, Ordering::Relaxed));
     cluster.runtime.at.lock().insert(counted.runtime.waits.load(Ordering::Relaxed), lose_data);
-    assert!(run(cluster.nodes[0].repairer.resync(TABLE, &TokenRange::ALL.into())).is_err());
+    assert!(
+        run(dunlin_repair::streaming::resync::resync(
+            &cluster.nodes[0].repairer,
+            TABLE,
+            &TokenRange::ALL.into()
+        ))
+        .is_err()
+    );
     assert!(cluster.contents(0).values().all(|record| !record.is_tombstone()));
 }
 
@@ -204,7 +221,14 @@ fn resync_deletes_nothing_if_the_other_owner_loses_data_during_its_last_read() {
 fn resync_fails_if_an_owner_is_unreachable() {
     let cluster = RepairTestCluster::new(3, 3);
     cluster.set_down(2);
-    assert!(run(cluster.nodes[0].repairer.resync(TABLE, &TokenRange::ALL.into())).is_err());
+    assert!(
+        run(dunlin_repair::streaming::resync::resync(
+            &cluster.nodes[0].repairer,
+            TABLE,
+            &TokenRange::ALL.into()
+        ))
+        .is_err()
+    );
 }
 
 #[test]
@@ -264,7 +288,13 @@ fn a_new_owner_inherits_the_purge_horizon_even_of_empty_ranges() {
     (0..3).for_each(|node| purged(&cluster, node, 10));
     cluster.grow(&[0, 1, 2, 3]);
     let gained = cluster.sync(3).unwrap().ranges;
-    let records = cluster.nodes[3].repairer.repair_times().records().remove(&TABLE).unwrap_or_default();
+    let records = cluster.nodes[3]
+        .repairer
+        .core()
+        .ranges
+        .read(|states| states.records())
+        .remove(&TABLE)
+        .unwrap_or_default();
     assert!(gained > 0);
     assert_eq!(records.iter().filter(|record| record.horizon == Micros(10)).count() as u64, gained);
 }

@@ -1,6 +1,5 @@
 //! Replacement for the crate's `view` module, with only what `views` uses. The real one keeps that private.
 
-pub use dunlin_replication::view::OwnedVnode;
 use dunlin_ring::Fence;
 use std::sync::Arc;
 

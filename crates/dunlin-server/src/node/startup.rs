@@ -2,7 +2,6 @@
 
 use super::parts::{NodeParts, StartError, WorkerParts};
 use crate::config::Config;
-use crate::maintenance::purge::TombstonePurger;
 use crate::readiness::Readiness;
 use crate::requests;
 use crate::settings;
@@ -15,13 +14,12 @@ use dunlin_repair::{Repairer, Responder};
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::HintStore;
-use dunlin_replication::ranges::lost_ranges::LostRanges;
+use dunlin_replication::ranges::{LastRun, RangeStates, Ranges, StoredRanges};
 use dunlin_storage::Engine;
 use dunlin_storage::fs::create_dirs;
 use dunlin_store::{Disk, LocalStore, StoreHandle, StoreMode};
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{HlcClock, MonoTime};
-use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -32,7 +30,7 @@ pub(super) struct LocalData {
     pub(super) identity: Arc<Identity>,
     /// Monotonic time just before the commit log was replayed.
     pub(super) started: MonoTime,
-    pub(super) lost: Arc<LostRanges>,
+    pub(super) ranges: Arc<Ranges>,
     pub(super) store: Arc<dyn LocalStore>,
     pub(super) hints: Arc<HintStore>,
     /// Merkle trees, which the engine has restored and keeps current.
@@ -64,11 +62,17 @@ impl LocalData {
         let runs = RunLog::open(&**fs, run, engine.recovered_end(), identity.was_rolled_back())
             .map_err(|source| StartError::Runs { dir: dir.display().to_string(), source })?;
         engine.set_history(runs.log_history());
-        let lost = Arc::new(LostRanges::open(fs.clone()).map_err(failed)?);
-        let store = start_store(parts.store_mode, config, engine, lost.clone(), disk, runtime)?;
+        let last_run = match identity.clean_predecessor() {
+            Some(_) => LastRun::Clean,
+            None if identity.was_rolled_back() => LastRun::RolledBack,
+            None => LastRun::Unclean,
+        };
+        let ranges =
+            Arc::new(Ranges::new(RangeStates::new(StoredRanges::load(&**fs, last_run).map_err(failed)?)));
+        let store = start_store(parts.store_mode, config, engine, ranges.clone(), disk, runtime)?;
         let hints = HintStore::open(fs.clone(), runtime.clone(), settings::hints(config))
             .map_err(StartError::Hints)?;
-        Ok((LocalData { readiness, identity, started, lost, store, hints, trees }, runs))
+        Ok((LocalData { readiness, identity, started, ranges, store, hints, trees }, runs))
     }
 
     /// Creates the membership component from the stored token ring and schema, and checks the stored tables
@@ -82,9 +86,7 @@ impl LocalData {
     ) -> Result<Arc<Membership>, StartError> {
         let NodeParts { config, fs, certificates, names, entry, .. } = parts;
         let WorkerParts { runtime, transport } = &parts.workers[0];
-        let LocalData { readiness, identity, lost, store, .. } = self;
-        // Membership decides at once whether the node is ready, which depends on this.
-        lost.set_all_lost(identity.was_rolled_back());
+        let LocalData { readiness, identity, ranges, store, .. } = self;
         let membership = Membership::new(MembershipParts {
             runtime: runtime.clone(),
             transport: transport.clone(),
@@ -108,7 +110,7 @@ impl LocalData {
             readiness: readiness.clone(),
             runs,
             engine: store.engine().clone(),
-            lost: lost.clone(),
+            ranges: ranges.clone(),
         })?;
         for (table, directory) in tables::orphaned(store.engine(), &membership.views().load().schema) {
             tracing::warn!(
@@ -116,7 +118,18 @@ impl LocalData {
                 "this table directory matches no table in the schema; keeping its files"
             );
         }
-        mark_lost_if_restored(store.engine(), identity, lost).map_err(|error| lost_error(config, error))?;
+        let view = membership.views().load();
+        let paxos: Vec<_> =
+            view.tables().filter(|table| table.base.is_some()).map(|table| table.def.id).collect();
+        let stored = store.engine().tables();
+        ranges.update(|states| states.open_tables(&stored, &paxos));
+        ranges.save(&**fs).map_err(|error| lost_error(config, error))?;
+        if identity.was_rolled_back() {
+            tracing::warn!(
+                "this node's data was restored from a snapshot: it serves no reads until it has been repaired \
+                 against the other replicas"
+            );
+        }
         Ok(membership)
     }
 }
@@ -127,15 +140,14 @@ pub(super) struct ReplicationServices {
     pub(super) coordinator: Coordinator,
     pub(super) repairer: Arc<Repairer>,
     pub(super) responder: Arc<Responder>,
-    pub(super) purge: Arc<TombstonePurger>,
     /// Counter from which this node numbers its writes in version vectors, starting at 0 with each process
     /// start.
     pub(super) dots: Arc<AtomicU64>,
 }
 
 impl ReplicationServices {
-    /// Builds the coordinator, repairer and tombstone purger, and loads the write deduplication ids and
-    /// repair times saved at the last shutdown.
+    /// Builds the coordinator and the repairer, and loads the request ids that were
+    /// saved at the last shutdown.
     pub(super) fn new(
         parts: &NodeParts,
         local: &LocalData,
@@ -144,13 +156,14 @@ impl ReplicationServices {
     ) -> Result<ReplicationServices, StartError> {
         let NodeParts { config, fs, .. } = parts;
         let WorkerParts { runtime, transport } = &parts.workers[0];
-        let LocalData { identity, lost, store, hints, .. } = local;
+        let LocalData { identity, ranges, store, hints, .. } = local;
         let dots = Arc::new(AtomicU64::new(0));
         let core = ReplicationCore::new(CoreParts {
             runtime: runtime.clone(),
             views: membership.views().clone(),
             transport: membership.gate().gated(transport.clone()),
             store: store.clone(),
+            ranges: ranges.clone(),
             clock,
             actor: identity.actor(),
             dots: dots.clone(),
@@ -162,28 +175,7 @@ impl ReplicationServices {
             requests::load(&**fs, &coordinator);
         }
         let responder = Arc::new(Responder::of(&repairer));
-        if !TombstonePurger::load(&**fs, repairer.repair_times(), identity.clean_predecessor().is_some()) {
-            // The file also held the ballot floors, without which the node must not vote.
-            for table in core.views.load().tables().filter(|table| table.base.is_some()) {
-                lost.add_tables([table.def.id]).map_err(|error| lost_error(config, error))?;
-            }
-        }
-        // Earlier repair results no longer hold for lost ranges.
-        for (table, ranges) in lost.all() {
-            repairer.invalidate(table, &ranges);
-        }
-        let purge = Arc::new(TombstonePurger {
-            fs: fs.clone(),
-            runtime: runtime.clone(),
-            membership: membership.clone(),
-            store: store.clone(),
-            lost: lost.clone(),
-            repairer: repairer.clone(),
-            unfinished: core.unfinished.clone(),
-            margin: core.config.repair.purge_margin,
-            coverage: Mutex::default(),
-        });
-        Ok(ReplicationServices { core, coordinator, repairer, responder, purge, dots })
+        Ok(ReplicationServices { core, coordinator, repairer, responder, dots })
     }
 }
 
@@ -196,29 +188,15 @@ fn start_store(
     mode: StoreMode,
     config: &Config,
     engine: Engine,
-    lost: Arc<LostRanges>,
+    ranges: Arc<Ranges>,
     disk: Disk,
     runtime: &SharedRuntime,
 ) -> Result<Arc<dyn LocalStore>, StartError> {
     Ok(match mode {
         StoreMode::Threads => {
-            StoreHandle::start_threaded(engine, lost, disk, runtime, settings::threads(config))
+            StoreHandle::start_threaded(engine, ranges, disk, runtime, settings::threads(config))
                 .map_err(StartError::Threads)?
         }
-        StoreMode::Inline => StoreHandle::start_inline(engine, lost, disk, runtime),
+        StoreMode::Inline => StoreHandle::start_inline(engine, ranges, disk, runtime),
     })
-}
-
-/// Marks all tables as needing to be refetched from other replicas if the data directory was restored from a
-/// snapshot, because it lacks every later write.
-fn mark_lost_if_restored(engine: &Engine, identity: &Identity, lost: &LostRanges) -> io::Result<()> {
-    if !identity.was_rolled_back() {
-        return Ok(());
-    }
-    lost.add_tables(engine.tables())?;
-    tracing::warn!(
-        "this node's data was restored from a snapshot: it serves no reads until it has been repaired \
-         against the other replicas"
-    );
-    Ok(())
 }

@@ -60,7 +60,7 @@ fn moved_ranges_are_cleaned_up_and_refilled_when_they_return() {
         until("only owned data remains", || nodes.iter().all(|node| keys(node, table).1 == 0)).await;
         let held: usize = nodes.iter().map(|node| keys(node, table).0).sum();
         assert_eq!(held, 2 * KEYS, "every key should be on both of its replicas");
-        assert!(nodes.iter().all(|node| node.lost.all().is_empty()));
+        assert!(nodes.iter().all(|node| node.ranges.untrusted().is_empty()));
 
         write_unowned_record(&nodes[0], table).await;
         until("a delayed write is removed too", || keys(&nodes[0], table).1 == 0).await;
@@ -84,8 +84,10 @@ fn moved_ranges_are_cleaned_up_and_refilled_when_they_return() {
             nodes.iter().all(|node| keys(node, table) == (KEYS, 0))
         })
         .await;
-        until("no ranges need resynchronisation", || nodes.iter().all(|node| node.lost.all().is_empty()))
-            .await;
+        until("no ranges need resynchronisation", || {
+            nodes.iter().all(|node| node.ranges.untrusted().is_empty())
+        })
+        .await;
         for node in nodes {
             node.stop().await;
         }

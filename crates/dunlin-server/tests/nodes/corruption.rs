@@ -210,7 +210,7 @@ fn restored_node_reuses_no_dots_and_serves_no_reads_until_resynced() {
         let table = cluster.table();
         let third = cluster.start_third();
         assert_ne!(third.identity.actor(), before);
-        assert_eq!(third.lost.all(), [(table, TokenRange::ALL.into())].into());
+        assert_eq!(third.ranges.untrusted(), [(table, TokenRange::ALL.into())].into());
         assert!(third.store.check_readable(table, TokenRange::ALL).is_err());
         let gone = || cluster.disks[2].list("").expect("the directory").iter().all(|e| e.name != RESTORED);
         until("the restore marker is removed once the lost ranges are durable", gone).await;
@@ -221,7 +221,7 @@ fn restored_node_reuses_no_dots_and_serves_no_reads_until_resynced() {
         assert!(warnings(&cluster.nodes[2]).contains("data of dunlin.kv was lost on this node"));
 
         cluster.hub.cut(address(1), false);
-        until("the resync completes", || cluster.nodes[2].lost.all().is_empty()).await;
+        until("the resync completes", || cluster.nodes[2].ranges.untrusted().is_empty()).await;
         assert!(cluster.nodes[2].store.check_readable(table, TokenRange::ALL).is_ok());
         until("three nodes again", || is_converged(&cluster.nodes, 3)).await;
         // At consistency level ONE, the restored node must now serve the reads by itself.

@@ -5,6 +5,7 @@
 use crate::support::{Hub, address, config, is_converged, ok, run, start, start_to_replace, stop, until};
 use dunlin_admin::params::Params;
 use dunlin_admin::{PlanResponse, StatusResponse};
+use dunlin_replication::ranges::RangeEvent;
 use dunlin_server::config::Config;
 use dunlin_server::{AdminApi, Node};
 use dunlin_testkit::fs::MemFs;
@@ -159,19 +160,23 @@ fn lost_ranges_block_a_removal_only_if_they_are_owned_in_the_completed_layout() 
             let seen = nodes[0].membership.status().nodes();
             seen.iter().filter(|node| node.value("resyncing") == Some(value)).count() == nodes.len()
         };
-        nodes.iter().for_each(|node| node.lost.add(table, &[TokenRange::ALL]).unwrap());
+        nodes.iter().for_each(|node| node.mark_lost(table, &[TokenRange::ALL]).unwrap());
         until("every node announces stale replicas", || all_announce("true")).await;
         let error = act(&nodes[0], "removenode", &[("host", "n4")]).await.unwrap_err();
         assert!(error.contains("still resynchronising"), "{error}");
 
-        nodes.iter().for_each(|node| node.lost.remove(table, &node.lost.marks()[&table]).unwrap());
+        nodes.iter().for_each(|node| {
+            node.ranges
+                .apply(table, RangeEvent::Resynced(&node.ranges.read(|states| states.marks())[&table]));
+            node.ranges.request_save();
+        });
         until("every node announces that its replicas are intact", || {
             // Mark the ranges repeatedly, because their resynchronisation needs no peer and ends quickly.
             for node in &nodes {
                 let view = node.view();
                 let owned: TokenRanges =
                     view.owned(view.table(table).unwrap()).iter().map(|vnode| vnode.range).collect();
-                node.lost.add(table, &owned.complement()).unwrap();
+                node.mark_lost(table, &owned.complement()).unwrap();
             }
             all_announce("pending")
         })

@@ -217,8 +217,9 @@ fn restored_replica_does_not_resurrect_deleted_data() {
         disks[2] = older;
         replace_file(&disks[2], RESTORED, b"").expect("the restore marker is written");
         nodes.push(start(&hub, &disks[2], fast_purge_config(3), 3));
-        assert!(!nodes[2].lost.all().is_empty());
-        until("the resync completes", || nodes[2].lost.all().is_empty() && is_converged(&nodes, 3)).await;
+        assert!(!nodes[2].ranges.untrusted().is_empty());
+        until("the resync completes", || nodes[2].ranges.untrusted().is_empty() && is_converged(&nodes, 3))
+            .await;
         wait_until_purged(&nodes, table).await;
         for node in &nodes {
             let reply = ok(node, "SELECT COUNT(*) FROM dunlin.t USING CONSISTENCY ONE").await;
@@ -262,7 +263,7 @@ fn restored_replica_resynchronises_before_others_drop_their_ranges() {
         nodes.push(start(&hub, &disks[2], fast_purge_config(3), 3));
         let is_altered = |node: &Arc<Node>| !node.view().layouts[0].altered.is_empty();
         until("one replica", || is_converged(&nodes, 3) && nodes.iter().all(is_altered)).await;
-        until("the resync completes", || nodes[2].lost.is_empty()).await;
+        until("the resync completes", || nodes[2].ranges.is_all_trusted()).await;
         for (table, rows) in [("t", 0), ("later", KEYS)] {
             let reply = ok(&nodes[0], &format!("SELECT COUNT(*) FROM dunlin.{table}")).await;
             assert!(reply.contains(&format!("ROW\t{rows}\n")), "{table}: {reply}");
@@ -442,7 +443,8 @@ fn removing_the_only_intact_replica_during_resync_requires_accepting_data_loss()
             .remove(dead, false, &["dunlin".to_owned()])
             .await
             .expect("the loss is accepted");
-        until("the dead node is removed", || is_converged(&nodes, 2) && nodes[1].lost.is_empty()).await;
+        until("the dead node is removed", || is_converged(&nodes, 2) && nodes[1].ranges.is_all_trusted())
+            .await;
         for node in nodes {
             node.stop().await;
         }

@@ -55,7 +55,8 @@ fn a_single_node_keeps_all_other_data_when_files_are_missing() {
         assert!(error.contains("nodetool scrub --data-dir"), "{error}");
         scrub_directory(&disks[0], &EngineOptions::default()).expect("scrub");
         nodes.push(start(&hub, &disks[0], config(1, 1), 1));
-        until("the node is ready", || is_converged(&nodes, 1) && nodes[0].lost.all().is_empty()).await;
+        until("the node is ready", || is_converged(&nodes, 1) && nodes[0].ranges.untrusted().is_empty())
+            .await;
         for (table, rows) in [("hurt", 0), ("flushed", 1), ("logged", 1)] {
             let reply = ok(&nodes[0], &format!("SELECT COUNT(*) FROM dunlin.{table}")).await;
             assert!(reply.contains(&format!("ROW\t{rows}\n")), "{table}: {reply}");
@@ -77,8 +78,9 @@ fn a_missing_sstable_is_resynchronised_from_the_other_replicas() {
         let mut without_repair = config(2, 2);
         without_repair.repair.interval_s = 0;
         nodes.push(start(&hub, &disks[1], without_repair, 2));
-        assert!(nodes[1].identity.actor() != actor && !nodes[1].lost.all().is_empty());
-        until("the resync completes", || is_converged(&nodes, 2) && nodes[1].lost.all().is_empty()).await;
+        assert!(nodes[1].identity.actor() != actor && !nodes[1].ranges.untrusted().is_empty());
+        until("the resync completes", || is_converged(&nodes, 2) && nodes[1].ranges.untrusted().is_empty())
+            .await;
         let table = nodes[1].view().schema.table("dunlin", "kv").expect("the table").id;
         assert_eq!(nodes[1].store.engine().digest(table, TokenRange::ALL).expect("read").entries, 1);
         for node in nodes {

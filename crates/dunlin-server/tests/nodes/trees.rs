@@ -80,7 +80,7 @@ fn verification_replaces_a_wrong_leaf_and_discards_its_repair_times() {
         until("the leaf is found", || repairer.stats.leaves_wrong.load(Ordering::Relaxed) == 1).await;
         assert_eq!(leaves(&nodes[0], table), right);
         let is_repaired =
-            |range| repairer.repair_times().repaired_at(table, range, &[nodes[1].host()].into()).is_ok();
+            |range| repairer.core().ranges.repaired_at(table, range, &[nodes[1].host()].into()).is_ok();
         let ranges = repairer.trees().ranges(table);
         assert_eq!((is_repaired(ranges[0]), is_repaired(ranges[1])), (false, true));
     });

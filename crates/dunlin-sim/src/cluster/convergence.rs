@@ -6,9 +6,9 @@ use crate::workload::unpadded;
 use bytes::Bytes;
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_ring::StagedChange;
-use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::trim::trim_expired;
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::{HostId as NodeId, Key, KeyRef, Micros, Record, RecordValue, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -191,7 +191,7 @@ impl SimCluster {
             if *self.machine(number).needs_scrub.lock() {
                 return not_converged(Rule::NotHealed, format!("n{name} has not been scrubbed yet"));
             }
-            if !running.node.lost.all().is_empty() {
+            if !running.node.ranges.untrusted().is_empty() {
                 return not_converged(
                     Rule::NotHealed,
                     format!("n{name} has not recovered its lost ranges yet"),

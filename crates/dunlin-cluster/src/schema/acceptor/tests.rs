@@ -217,30 +217,6 @@ fn acknowledged_entries_survive_a_crash_and_corruption_is_reported() {
 }
 
 #[test]
-fn format_1_schema_file_is_readable() {
-    let fs = MemFs::new();
-    create_dirs(&fs, "system").unwrap();
-    let schema = crate::schema::default_schema((Micros(1), host(0)), 7, 3);
-    let mut old = serde_json::to_value(&schema).unwrap();
-    // Format 1 also predates roles, the list of columns, and the compaction option (its tables are leveled).
-    old.as_object_mut().unwrap().remove("roles").unwrap();
-    *old.pointer_mut("/tables/dunlin/kv/value").unwrap() = serde_json::json!({
-        "id": 7, "keyspace": "dunlin", "name": "kv",
-        "key_column": "key", "key_type": "Text", "value_column": "value", "value_type": "Text",
-        "conflicts": "Siblings", "default_time_to_live_s": 0, "gc_grace_s": 864_000,
-        "compression": "Lz4", "speculative_retry": "99p", "comment": "",
-    });
-    system_file::write(&fs, FILE, HEAD_1, old.to_string().as_bytes()).unwrap();
-    let mut acceptor = open(&fs);
-    assert_eq!(**acceptor.schema(), schema);
-    let next = with_keyspace(&schema, "k", host(1));
-    acceptor.commit(Ballot { round: 1, host: host(1) }, &next.since(schema.version())).unwrap();
-    assert_eq!(**open(&fs).schema(), next);
-}
-
-/// Regression test from the simulator: after a failed fsync, even the next process reads data that is not on
-/// disk.
-#[test]
 fn file_is_rewritten_after_failed_fsync_in_previous_process() {
     let step = |number: u64| {
         let ballot = Ballot { round: number, host: host(0) };

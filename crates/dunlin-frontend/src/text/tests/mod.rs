@@ -267,6 +267,7 @@ impl TestNode {
         let hints =
             HintStore::open(Arc::new(MemFs::new()), Arc::clone(&shared), HintConfig::default()).unwrap();
         let core = ReplicationCore::new(CoreParts {
+            ranges: Arc::default(),
             runtime: shared,
             views: Arc::clone(&views),
             transport: Arc::new(NoPeers),

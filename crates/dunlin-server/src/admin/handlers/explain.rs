@@ -92,7 +92,7 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
 /// it.
 fn replica(node: &Node, view: &View, route: &KeyRoute, table: TableId, owner: &RouteReplica) -> KeyReplica {
     let host = owner.host;
-    let equal = node.repairer.repair_times().repaired_at(table, route.range, &[host].into()).ok();
+    let equal = node.ranges.repaired_at(table, route.range, &[host].into()).ok();
     let since = |at: Micros| node.runtime.wall().0.saturating_sub(at.0) / 1_000_000;
     KeyReplica {
         name: view.name_of(host),

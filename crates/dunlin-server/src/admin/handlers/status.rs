@@ -113,7 +113,7 @@ pub(super) fn info(node: &Node) -> InfoResponse {
         memtable_bytes: stats.memtable_bytes,
         writes_waiting: node.store.waiting(),
         store_failure: stats.failure,
-        tables_incomplete: node.lost.all().len(),
+        tables_incomplete: node.ranges.untrusted().len(),
     }
 }
 

@@ -3,7 +3,6 @@
 use super::tasks::{OperatorTasks, Sizes, TaskBody};
 use super::work;
 use crate::admin::AdminError;
-use crate::maintenance::cleanup::CleanupPlan;
 use crate::maintenance::{auto_snapshot, fold, snapshot_metadata};
 use crate::node::Node;
 use dunlin_admin::{
@@ -11,6 +10,8 @@ use dunlin_admin::{
     FlushResponse, NodeSnapshot, ScrubResult, ScrubbedTable, SnapshotList, SnapshotMetadata, SnapshotParams,
     SnapshotSummary, SnapshotsCleared, TableScope, TaskStatus, VerifyResult, endpoint as api,
 };
+use dunlin_repair::cleanup::CleanupPlan;
+use dunlin_replication::ranges::RangeEvent;
 use dunlin_replication::replica::snapshot::snapshot_cluster;
 use dunlin_replication::replica::store::SnapshotRequest;
 use dunlin_storage::{Engine, EngineError, EngineSnapshot, FileCorruption, snapshot};
@@ -135,7 +136,8 @@ pub(super) async fn scrub(
 }
 
 fn scrub_job(node: &Arc<Node>, tables: NamedTables) -> TaskBody<ScrubResult> {
-    let (lost, node) = (node.lost.clone(), Arc::downgrade(node));
+    let states = node.ranges.clone();
+    let node = Arc::downgrade(node);
     Box::new(move |engine, report| {
         let mut done = Vec::new();
         for (table, name) in &tables {
@@ -146,14 +148,19 @@ fn scrub_job(node: &Arc<Node>, tables: NamedTables) -> TaskBody<ScrubResult> {
             let ranges: TokenRanges = corruption.iter().map(|d| d.range.unwrap_or(TokenRange::ALL)).collect();
             mark_lost(&node, *table, name, &ranges)?;
             // The scrub may find more than the verification did.
-            let (recorded, id, label) = (lost.clone(), *table, name.clone());
-            let on_loss = move |ranges: &TokenRanges| {
-                recorded.add(id, ranges).map_err(|e| not_recorded(&label, e.to_string()))
+            let on_loss = {
+                let node = node.clone();
+                let table = *table;
+                let name = name.clone();
+                move |ranges: &TokenRanges| mark_lost(&node, table, &name, ranges)
             };
-            let scrubbed = lost.keep_during(id, || {
-                let scrubbed = engine.scrub(id, on_loss, &mut |step| report(name, step))?;
-                mark_lost(&node, id, name, &scrubbed.lost).map(|()| scrubbed)
-            })?;
+            // Invariant R7: a resynchronisation that overlaps the scrub clears nothing.
+            states.apply(*table, RangeEvent::ScrubStarted);
+            let scrubbed = engine
+                .scrub(*table, on_loss, &mut |step| report(name, step))
+                .and_then(|scrubbed| mark_lost(&node, *table, name, &scrubbed.lost).map(|()| scrubbed));
+            states.apply(*table, RangeEvent::ScrubEnded);
+            let scrubbed = scrubbed?;
             done.push(ScrubbedTable {
                 table: name.clone(),
                 corrupt_locations: corruption.len(),
@@ -191,15 +198,7 @@ pub(super) async fn cleanup(
     }
     let (view, mut removals) = (node.view(), Vec::new());
     for (table, name) in &tables {
-        let removal = CleanupPlan::prepare(
-            &view,
-            *table,
-            node.store.engine(),
-            &*node.runtime,
-            &node.repairer,
-            &node.identity,
-        )
-        .await;
+        let removal = CleanupPlan::prepare(&node.maintenance(), &view, *table).await;
         removals.extend(removal.map(|removal| (*table, name.clone(), removal)));
     }
     let (sizes, weak) = (sizes(node, &tables).await?, Arc::downgrade(node));

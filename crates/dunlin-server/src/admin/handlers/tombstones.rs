@@ -27,8 +27,8 @@ struct TableRepairState {
 
 impl TableRepairState {
     fn of(node: &Node, view: &View, table: &TableView) -> TableRepairState {
-        let (id, compared) = (table.def.id, node.repairer.repair_times());
-        let lost = node.lost.all().remove(&id).unwrap_or_default();
+        let (id, compared) = (table.def.id, &node.ranges);
+        let lost = node.ranges.untrusted().remove(&id).unwrap_or_default();
         let mut state = TableRepairState {
             vnodes: 0,
             repaired_at: Some(Micros(u64::MAX)),
@@ -36,10 +36,13 @@ impl TableRepairState {
             stale: 0,
             allowed: Micros(u64::MAX),
         };
-        for &OwnedVnode { range, ref peers } in view.owned(table) {
+        let owned = view.owned(table);
+        for (&OwnedVnode { range, ref peers }, status) in
+            owned.iter().zip(compared.read(|s| s.statuses(id, owned)))
+        {
             state.vnodes += 1;
             state.stale += usize::from(lost.overlaps(range));
-            state.allowed = state.allowed.min(compared.allowed_before(id, range));
+            state.allowed = state.allowed.min(status.limit);
             let mut equal = Micros(u64::MAX);
             for peer in peers {
                 match compared.repaired_at(id, range, &[*peer].into()) {
@@ -151,9 +154,7 @@ pub(super) fn samples(node: &Node) -> Vec<MetricSample> {
         }
     }
     // Use the purge task's cached result: a ring may have many vnodes, and client requests share this thread.
-    for (table, proved) in
-        node.purge.coverage.lock().iter().filter(|(table, _)| view.table(**table).is_some())
-    {
+    for (table, proved) in node.purge.coverage().iter().filter(|(table, _)| view.table(**table).is_some()) {
         let name = || view.name_of_table(*table);
         let help = "Vnodes not yet repaired against every other owner";
         all.push(MetricSample::gauge("unrepaired_vnodes", help, proved.missing).with("table", name()));

@@ -121,7 +121,7 @@ fn layouts(node: &Node) -> Vec<String> {
 /// Warns about corrupt SSTables, and about data lost through corruption or a restore.
 fn corrupt_or_lost_data(node: &Node) -> Vec<String> {
     let view = node.view();
-    let mut lost = node.lost.all();
+    let mut lost = node.ranges.untrusted();
     // One warning covers a table and its Paxos table.
     lost.clone().keys().for_each(|table| drop(lost.remove(&table.paxos())));
     let lost = lost.into_iter().map(|(id, ranges)| {

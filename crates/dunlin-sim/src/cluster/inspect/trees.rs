@@ -37,8 +37,7 @@ pub(in crate::cluster) fn check_trees(node: &Node) -> Result<usize, Violation> {
     let hasher = RecordHasher::new(layout.partitioner_key);
     for table in view.tables() {
         let id = table.def.id;
-        let plan =
-            |range| node.repairer.trees().plan(id, range, node.repairer.repair_times().horizon(id, range));
+        let plan = |range| node.repairer.trees().plan(id, range, node.ranges.horizon(id, range));
         for plan in view.owned(table).iter().filter_map(|vnode| plan(vnode.range)) {
             for (leaf, cached) in (0u32..).zip(plan.cached()) {
                 let Some(cached) = cached else { continue };

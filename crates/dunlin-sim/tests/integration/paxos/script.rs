@@ -209,7 +209,7 @@ impl PaxosScript {
     }
 
     pub fn floor(&self, machine: u32) -> Micros {
-        self.node(machine).repairer.repair_times().horizon(self.at().table.paxos(), self.vnode())
+        self.node(machine).ranges.horizon(self.at().table.paxos(), self.vnode())
     }
 
     pub fn records(&self, machine: u32, table: TableId) -> u64 {

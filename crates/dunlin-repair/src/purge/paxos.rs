@@ -1,13 +1,13 @@
 //! Further limits on purging in Paxos tables and their base tables (`docs/decisions/paxos.md`).
 //!
-//! A change may be committed long after its write time. A base table therefore keeps every tombstone that is newer
+//! Invariant P8: a change may be committed long after its write time. A base table therefore keeps every tombstone that is newer
 //! than a change in any register. The local registers include those of the other replicas as of the last repair of
 //! the Paxos table.
 //!
 //! An old proposal may also be in a message that was sent just before it was superseded. A limit therefore takes
 //! effect only when the purge margin has passed since it was computed.
 
-use dunlin_replication::ranges::repaired_at::RepairTimes;
+use dunlin_replication::ranges::Ranges;
 use dunlin_replication::unfinished_registers::UnfinishedRegisters;
 use dunlin_replication::view::{OwnedVnode, TableView, View};
 use dunlin_types::{Micros, TableId, Token};
@@ -52,7 +52,7 @@ impl PaxosPurgeLimits {
     pub(super) fn update(
         &mut self,
         view: &View,
-        repair_times: &RepairTimes,
+        ranges: &Ranges,
         unfinished: &UnfinishedRegisters,
         now: Micros,
         settled: Micros,
@@ -61,7 +61,7 @@ impl PaxosPurgeLimits {
         for (table, base) in view.tables().filter_map(|table| Some((table, table.base?))) {
             let (id, owned) = (table.def.id, view.owned(table));
             // Repair times are read first, so that the registers include all that those repairs brought.
-            for (vnode, status) in owned.iter().zip(repair_times.statuses(id, owned)) {
+            for (vnode, status) in owned.iter().zip(ranges.read(|states| states.statuses(id, owned))) {
                 let repaired = status.repaired_at.unwrap_or_default().min(now);
                 // A change that was proposed after the repair may have its time from a slower clock.
                 let finished = Micros(repaired.0.saturating_sub(self.margin_us))

@@ -1,0 +1,240 @@
+//! The background task that raises the purge limits, and so lets compaction drop tombstones and expired values.
+//!
+//! The rule is in [`dunlin_replication::ranges::purge`]. This task supplies its inputs: the time before which no message
+//! is in flight any more, and the limits of Paxos.
+
+mod paxos;
+
+use crate::maintenance::{ClusterState, Maintenance};
+use dunlin_replication::core::ReplicationCore;
+use dunlin_replication::ranges::RangeEvent;
+use dunlin_replication::ranges::purge::VnodeRepairStatus;
+use dunlin_replication::view::{OwnedVnode, View};
+use dunlin_storage::PurgeRule;
+use dunlin_types::runtime::SharedRuntime;
+use dunlin_types::{Micros, TableId};
+use futures::channel::oneshot;
+use parking_lot::Mutex;
+use paxos::PaxosPurgeLimits;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// Maximum interval between checks for purgeable tombstones.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// Minimum interval between checks for purgeable tombstones.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Pause after each table, to let other tasks run.
+const BETWEEN_TABLES: Duration = Duration::from_millis(1);
+/// A purge limit advances in steps of `1 / STEPS` of the minimum tombstone lifetime, because each step costs an fsync.
+/// The check interval is likewise `1 / STEPS` of the margin.
+const STEPS: u32 = 16;
+
+/// Background task that raises the purge limits, and passes them to the storage engine.
+pub struct TombstonePurger {
+    node: Maintenance,
+    coverage: Mutex<BTreeMap<TableId, RepairCoverage>>,
+}
+
+/// Extent to which a table's vnodes have been repaired against all their other owners.
+#[derive(Clone, Copy, Debug)]
+pub struct RepairCoverage {
+    /// Number of vnodes not yet repaired against every other owner.
+    pub missing: u64,
+    /// Oldest repair time over all vnodes; the maximum time if no vnode has another owner. `None` if some
+    /// vnode is unrepaired.
+    pub since: Option<Micros>,
+}
+
+impl RepairCoverage {
+    fn of(statuses: &[VnodeRepairStatus]) -> RepairCoverage {
+        let mut times = statuses.iter().map(|status| status.repaired_at.ok());
+        RepairCoverage {
+            missing: times.clone().filter(Option::is_none).count() as u64,
+            since: times.try_fold(Micros(u64::MAX), |since, time| Some(since.min(time?))),
+        }
+    }
+}
+
+/// Timer for the extra time that tombstones are kept to outlast delayed messages. It counts periodic checks
+/// as well as clock time, so that time during which the process was paused does not count: messages from that
+/// time still wait in its sockets, and a tombstone among them must outlive the older writes queued behind it.
+struct PurgeMargin {
+    length: Duration,
+    /// Interval between two checks for purgeable tombstones.
+    pause: Duration,
+    /// Times of the most recent checks for purgeable tombstones, oldest first.
+    checks: VecDeque<Micros>,
+}
+
+impl PurgeMargin {
+    fn new(length: Duration, now: Micros) -> PurgeMargin {
+        PurgeMargin {
+            length,
+            pause: (length / STEPS).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX),
+            checks: [now].into(),
+        }
+    }
+
+    /// Records a check for purgeable tombstones at `now`. Returns a time such that every message sent before
+    /// it has been processed or is lost.
+    fn settled_before(&mut self, now: Micros) -> Micros {
+        if self.checks.len() as u128 > self.length.as_micros().div_ceil(self.pause.as_micros()) {
+            self.checks.pop_front();
+        }
+        self.checks.push_back(now);
+        // After a process pause the oldest check is the earlier bound, so the pause does not use up the
+        // margin.
+        self.checks[0].min(Micros(now.0.saturating_sub(self.length.as_micros() as u64)))
+    }
+}
+
+/// Waits until each of `workers` has run a task or has stopped.
+async fn wait_for_workers(workers: &[SharedRuntime]) {
+    for worker in workers {
+        let (sender, has_run) = oneshot::channel::<()>();
+        drop(worker.spawn("purge-margin", Box::pin(async move { drop(sender) })));
+        let _ = has_run.await;
+    }
+}
+
+impl TombstonePurger {
+    /// Creates the task.
+    pub fn new(node: Maintenance) -> Arc<TombstonePurger> {
+        Arc::new(TombstonePurger { node, coverage: Mutex::default() })
+    }
+
+    /// Returns how completely each table has been repaired, as of the last check for purgeable tombstones.
+    pub fn coverage(&self) -> BTreeMap<TableId, RepairCoverage> {
+        self.coverage.lock().clone()
+    }
+
+    /// Runs the task until the future is dropped. `other_workers` are all but the one that runs it.
+    pub async fn run(self: Arc<Self>, cluster: Arc<dyn ClusterState>, other_workers: Vec<SharedRuntime>) {
+        let core = self.node.core();
+        self.pass_limits_to_engine();
+        let mut margin = PurgeMargin::new(core.config.repair.purge_margin, core.runtime.wall());
+        let mut paxos = PaxosPurgeLimits::new(margin.length);
+        let mut pruned = Weak::new();
+        for round in (0..STEPS).cycle() {
+            core.runtime.sleep(margin.pause).await;
+            // A suspended worker has messages waiting too, so the margin must not run meanwhile.
+            wait_for_workers(&other_workers).await;
+            let settled = margin.settled_before(core.runtime.wall());
+            let view = core.views.load();
+            // Until the layout and schema are known, ownership is unknown, so no repair state may be dropped.
+            if view.newest_layout().is_some() && view.tables().next().is_some() {
+                // Within one view only exchanges that were in flight leave state to drop, so prune once per
+                // cycle or when the view changes.
+                if round == 0 || !Weak::ptr_eq(&pruned, &Arc::downgrade(&view)) {
+                    self.node.repairer.drop_unowned().await;
+                    pruned = Arc::downgrade(&view);
+                }
+                paxos.update(&view, &core.ranges, &core.unfinished, core.runtime.wall(), settled);
+                self.raise_limits(&*cluster, &view, settled, &paxos).await;
+            }
+            // This also saves the horizons that were inherited since the last round.
+            core.ranges.request_save();
+        }
+    }
+
+    /// Raises each vnode's purge limit as far as the rule allows. No message sent before `settled` is still in flight.
+    async fn raise_limits(
+        &self,
+        cluster: &dyn ClusterState,
+        view: &View,
+        settled: Micros,
+        paxos: &PaxosPurgeLimits,
+    ) {
+        let ReplicationCore { runtime, ranges, config, .. } = self.node.core();
+        let mut coverage = BTreeMap::new();
+        let mut steps: BTreeMap<TableId, Vec<(&OwnedVnode, Micros)>> = BTreeMap::new();
+        for table in view.tables() {
+            let id = table.def.id;
+            let lifetime = Duration::from_secs(table.def.gc_grace_s.into()) + config.repair.purge_margin;
+            let step_us = (lifetime / STEPS).as_micros() as u64;
+            let owned = view.owned(table);
+            let statuses = ranges.read(|states| states.statuses(id, owned));
+            for (vnode, status) in owned.iter().zip(&statuses) {
+                let before = status.purge_before(settled, table.def.gc_grace_s, paxos.limit(table, vnode));
+                if before.0 >= (status.limit.0 + step_us).max(1) {
+                    steps.entry(id).or_default().push((vnode, before));
+                }
+            }
+            coverage.insert(id, RepairCoverage::of(&statuses));
+            // A ring may have many vnodes, and client requests share this thread.
+            runtime.sleep(BETWEEN_TABLES).await;
+        }
+        *self.coverage.lock() = coverage;
+        // Invariant R1: the repairs counted above depend on what the peers had stored. Their reports are saved first,
+        // so that a rollback to before those repairs is detected.
+        if !steps.is_empty()
+            && let Err(error) = cluster.save_runs().await
+        {
+            tracing::warn!(
+                %error,
+                "failed to write system/runs (the history that detects rolled-back nodes): tombstones are \
+                 not purged until a retry succeeds; check the disk"
+            );
+            return;
+        }
+        for (table, vnodes) in steps {
+            runtime.preemption_point("purge_limit_raised");
+            ranges.apply(table, RangeEvent::PurgeAllowed(&vnodes));
+            vnodes
+                .iter()
+                .for_each(|(vnode, before)| runtime.event("purge_allowed", vnode.range.first.0, before.0));
+            runtime.yield_now().await;
+        }
+    }
+
+    /// Has every change of a table's purge limits passed to the storage engine.
+    fn pass_limits_to_engine(&self) {
+        let core = self.node.core();
+        // The receiver is stored in the state of the ranges, so a reference to the store or core would form a cycle.
+        let engine = Arc::clone(self.node.store.engine());
+        let runtime = core.runtime.clone();
+        let views = Arc::clone(&core.views);
+        core.ranges.on_purge_limits(Box::new(move |table, limits| {
+            let Some(rule) = PurgeRule::new(runtime.wall(), limits) else {
+                let table = views.load().name_of_table(table);
+                return tracing::error!(
+                    table,
+                    "internal error: vnodes overlap, so the purge limits were not updated"
+                );
+            };
+            // Errors are ignored: a table that was dropped in the meantime needs no rule.
+            let _ = engine.set_purge_rule(table, rule);
+        }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dunlin_testkit::executor::{SimRuntime, SimWorld};
+    use futures::FutureExt;
+
+    #[test]
+    fn process_pauses_do_not_count_towards_the_margin() {
+        let at = |seconds: u64| Micros(seconds * 1_000_000);
+        let mut margin = PurgeMargin::new(Duration::from_secs(16), at(100));
+        for now in 101..=200 {
+            assert_eq!(margin.settled_before(at(now)), at(now - 16));
+        }
+        for now in 5000..5016 {
+            assert!(margin.settled_before(at(now)) <= at(200), "{now}");
+        }
+        assert_eq!(margin.settled_before(at(5016)), at(5000));
+    }
+
+    #[test]
+    fn check_waits_for_a_suspended_worker() {
+        let world = SimWorld::scripted();
+        // Its tasks run only while the world does.
+        let workers: [SharedRuntime; 1] = [SimRuntime::start(&world)];
+        let mut wait = std::pin::pin!(wait_for_workers(&workers));
+        assert!(wait.as_mut().now_or_never().is_none());
+        world.block_on(wait);
+    }
+}

@@ -1,0 +1,118 @@
+//! The background task that resynchronises this node's lost ranges, table by table.
+
+use super::resync::resync;
+use crate::maintenance::{ClusterState, Maintenance, POLL_INTERVAL};
+use dunlin_replication::core::ReplicationCore;
+use dunlin_replication::ranges::trust::LostMark;
+use dunlin_replication::ranges::{RangeEvent, RangeStates};
+use dunlin_replication::view::View;
+use dunlin_storage::Engine;
+use dunlin_types::TableId;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Polling interval while a node that was rolled back waits for the current layouts and schema.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
+
+/// Resynchronises the lost ranges until the future is dropped.
+pub async fn run(node: Maintenance, cluster: Arc<dyn ClusterState>) {
+    let ReplicationCore { runtime, views, ranges, .. } = node.core();
+    let mut task = ResyncTask { node: &node, cluster: &*cluster, emptied: BTreeMap::new() };
+    loop {
+        if ranges.is_everything_lost() {
+            // The layouts and the schema were rolled back too.
+            if !cluster.has_caught_up() {
+                runtime.sleep(CATCH_UP_PAUSE).await;
+                continue;
+            }
+            let tables: Vec<TableId> = views.load().tables().map(|table| table.def.id).collect();
+            ranges.update(|states| states.catch_up(&tables));
+            ranges.saved().await;
+        }
+        // The other replicas are known only once this node is in a layout.
+        let view = views.load();
+        if view.layouts.iter().any(|layout| layout.contains(view.me)) {
+            task.resync_tables(&view).await;
+        }
+        runtime.sleep(POLL_INTERVAL).await;
+    }
+}
+
+struct ResyncTask<'a> {
+    node: &'a Maintenance,
+    cluster: &'a dyn ClusterState,
+    /// The marks for which Paxos tables have been emptied.
+    emptied: BTreeMap<TableId, LostMark>,
+}
+
+impl ResyncTask<'_> {
+    /// Makes one attempt to resynchronise each table's lost ranges.
+    async fn resync_tables(&mut self, view: &View) {
+        let ReplicationCore { views, ranges, .. } = self.node.core();
+        let marks = ranges.read(RangeStates::marks);
+        self.emptied.retain(|table, mark| marks.get(table) == Some(mark));
+        for (table, mark) in marks {
+            if views.load().is_paxos_table(table) && !self.emptied.contains_key(&table) {
+                if !self.empty_paxos_table(table, &mark).await {
+                    continue;
+                }
+                self.emptied.insert(table, mark.clone());
+            }
+            // Invariant R2: if the layouts have changed, the new owners must be consulted too.
+            if self.resync_table(table, &mark).await && !views.load().supersedes(view) {
+                ranges.apply(table, RangeEvent::Resynced(&mark));
+                ranges.request_save();
+            }
+        }
+    }
+
+    /// Invariant P7: deletes the lost ranges of a Paxos table, once the node knows the current layouts, and returns
+    /// whether it did. They may hold proposals that the other replicas have superseded and then purged.
+    async fn empty_paxos_table(&self, table: TableId, mark: &LostMark) -> bool {
+        if !self.cluster.has_caught_up() || self.cluster.lacks_resync_source(table, &mark.ranges) {
+            return false;
+        }
+        debug_assert!(
+            !mark.ranges.iter().any(|range| self.node.core().ranges.may_serve(table, *range)),
+            "invariant P7: Paxos state is emptied only where the node does not vote"
+        );
+        let kept = mark.ranges.complement();
+        let job = move |engine: &Engine| engine.cleanup(table, &|| Some(kept.clone())).map(drop);
+        if let Err(error) = self.node.store.run_long(Box::new(job)).await {
+            tracing::debug!(%table, %error, "failed to delete outdated Paxos state; will retry");
+            return false;
+        }
+        self.node.repairer.invalidate(table, &mark.ranges);
+        self.node.core().runtime.event("paxos_table_emptied", table.0, 0);
+        true
+    }
+
+    async fn resync_table(&self, table: TableId, mark: &LostMark) -> bool {
+        let ReplicationCore { runtime, views, .. } = self.node.core();
+        let view = views.load();
+        // The schema is persisted before the engine creates a table, so a table missing from it was dropped.
+        let Some(def) = view.table(table).map(|table| &table.def) else { return true };
+        if self.cluster.lacks_resync_source(table, &mark.ranges) {
+            return false;
+        }
+        let done = resync(&self.node.repairer, table, &mark.ranges).await;
+        let is_complete = done.is_ok() && !views.load().supersedes(&view);
+        runtime.event("resync", table.0, u64::from(is_complete));
+        match done {
+            Ok(_) if !is_complete => {}
+            Ok(done) if done.peers == 0 => tracing::info!(
+                keyspace = %def.keyspace, table = %def.name,
+                "local data needed resynchronisation, but this node no longer owns it or has its only replica"
+            ),
+            Ok(done) => tracing::info!(
+                keyspace = %def.keyspace, table = %def.name, records = done.outcome.records_received,
+                deleted = done.deleted, "stale data was resynchronised from every other replica"
+            ),
+            Err(error) => tracing::debug!(
+                keyspace = %def.keyspace, table = %def.name, %error, "failed to refetch lost data; will retry"
+            ),
+        }
+        is_complete
+    }
+}

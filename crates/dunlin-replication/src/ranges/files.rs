@@ -1,0 +1,174 @@
+//! The files in which the state of the ranges is saved (`docs/formats.md`). Every function blocks on disk I/O.
+
+use dunlin_storage::fs::Fs;
+use dunlin_storage::snapshot::RESTORED;
+use dunlin_storage::state_file::StateFile;
+use dunlin_types::{HostId, Micros, TableId, TokenRange, TokenRanges};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io;
+
+const HORIZONS: StateFile<RepairRecords> = StateFile::json("system/repaired", 1);
+const LOST: StateFile<RangesByTable> = StateFile::json("system/lost", 1);
+const HELD: StateFile<RangesByTable> = StateFile::json("system/held", 1);
+
+/// Token ranges, by table.
+pub type RangesByTable = BTreeMap<TableId, TokenRanges>;
+
+/// Repair records of all tracked vnodes, by table.
+pub type RepairRecords = BTreeMap<TableId, Vec<VnodeRepairRecord>>;
+
+/// Repair times and purge horizon of a vnode, as they are saved.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub struct VnodeRepairRecord {
+    /// Token range of the vnode.
+    pub range: TokenRange,
+    /// Repair time with each peer. Saved only at a clean shutdown.
+    pub with: Vec<(HostId, Micros)>,
+    /// Purge horizon: tombstones written before it may have been purged.
+    pub horizon: Micros,
+}
+
+/// One of the files. They may be written in any order, but only one at a time.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum RangeFile {
+    /// `system/repaired`: the purge horizons.
+    Horizons,
+    /// `system/lost`: the ranges that must be resynchronised.
+    Lost,
+    /// `system/held`: the ranges that the node has owned without interruption.
+    Held,
+    /// `restored`: the marker of a rollback. Saving it means removing it.
+    Restored,
+}
+
+impl RangeFile {
+    /// All files, each after those that it may have to wait for, so that one pass saves everything.
+    pub const ALL: [RangeFile; 4] =
+        [RangeFile::Horizons, RangeFile::Lost, RangeFile::Held, RangeFile::Restored];
+}
+
+/// New content of the [`RangeFile`] with the same name.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum FileContent {
+    /// The purge horizons.
+    Horizons(RepairRecords),
+    /// The ranges that must be resynchronised.
+    Lost(RangesByTable),
+    /// The ranges that the node has owned without interruption.
+    Held(RangesByTable),
+    /// No marker.
+    Restored,
+}
+
+impl FileContent {
+    /// Replaces the file atomically and durably.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be written. It then has either its old or its new content.
+    pub fn write(&self, fs: &dyn Fs) -> io::Result<()> {
+        match self {
+            FileContent::Horizons(records) => HORIZONS.save(fs, records),
+            FileContent::Lost(ranges) => LOST.save(fs, ranges),
+            FileContent::Held(ranges) => HELD.save(fs, ranges),
+            FileContent::Restored => match fs.remove(RESTORED) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+                _ => fs.sync_dir(""),
+            },
+        }
+    }
+}
+
+/// How the previous run of the node ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LastRun {
+    /// It shut down cleanly and had lost no data.
+    Clean,
+    /// It crashed or lost data, or there was none.
+    Unclean,
+    /// The data directory has since been rolled back, and has the `restored` marker.
+    RolledBack,
+}
+
+/// Content of the files at a start.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct StoredRanges {
+    /// Purge horizons, and the repair times that are still valid; `None` if their file is unreadable.
+    pub horizons: Option<RepairRecords>,
+    /// Ranges that must be resynchronised.
+    pub lost: RangesByTable,
+    /// Ranges that the node has owned without interruption.
+    pub held: RangesByTable,
+    /// Whether the data directory was rolled back.
+    pub is_rolled_back: bool,
+}
+
+impl StoredRanges {
+    /// Reads the files. A missing one counts as empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `system/lost` is unreadable or corrupt. For the other files, that is only logged.
+    pub fn load(fs: &dyn Fs, last_run: LastRun) -> io::Result<StoredRanges> {
+        Ok(StoredRanges {
+            lost: LOST.load(fs)?.unwrap_or_default(),
+            horizons: load_horizons(fs, last_run),
+            held: load_held(fs),
+            is_rolled_back: last_run == LastRun::RolledBack,
+        })
+    }
+}
+
+fn load_horizons(fs: &dyn Fs, last_run: LastRun) -> Option<RepairRecords> {
+    let loaded = HORIZONS.load(fs).inspect_err(|error| {
+        tracing::warn!(
+            %error,
+            "failed to read {HORIZONS} (the saved repair progress): tombstones are kept until all ranges have been \
+             repaired again"
+        );
+    });
+    let with_times = loaded.ok()?.unwrap_or_default();
+    let mut without_times = with_times.clone();
+    without_times.values_mut().flatten().for_each(|record| record.with.clear());
+    // Invariant R8: a late tombstone lowers repair times in memory only. They are therefore used only after a clean
+    // shutdown, and only if they can be erased from the file, so that no later start uses them again.
+    let are_times_valid = last_run == LastRun::Clean && HORIZONS.save(fs, &without_times).is_ok();
+    Some(if are_times_valid { with_times } else { without_times })
+}
+
+fn load_held(fs: &dyn Fs) -> RangesByTable {
+    let loaded = HELD.load(fs).inspect_err(|error| {
+        tracing::warn!(
+            %error,
+            "failed to read {HELD} (the list of token ranges that this node owned): cannot tell which ranges contain \
+             stale data, so all currently owned ranges are assumed to be up to date"
+        );
+    });
+    loaded.ok().flatten().unwrap_or_default()
+}
+
+/// Whether a change is on disk. A write that failed stays `Saving`, because it may or may not have taken effect.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub(super) enum SaveStatus {
+    #[default]
+    Saved,
+    Unsaved,
+    Saving,
+}
+
+impl SaveStatus {
+    /// Records that a write with the current value has begun.
+    pub(super) fn begin(&mut self) {
+        if *self == SaveStatus::Unsaved {
+            *self = SaveStatus::Saving;
+        }
+    }
+
+    /// Records that the last write has succeeded. A change during that write stays unsaved.
+    pub(super) fn end(&mut self) {
+        if *self == SaveStatus::Saving {
+            *self = SaveStatus::Saved;
+        }
+    }
+}

@@ -1,0 +1,367 @@
+//! The rule for purging tombstones (`docs/decisions/purge.md`).
+//!
+//! Compaction may purge the tombstones of a vnode that were written before a time T, its *purge limit*, if
+//!
+//! 1. T is `gc_grace` before the time up to which all messages have arrived ([`VnodeRepairStatus::purge_before`]),
+//! 2. no unfinished Paxos change is older than T (the same function),
+//! 3. the vnode has been repaired with every other owner since T (the same function, and again `allow`),
+//! 4. the replica has lost no data in the vnode (`allow`, `invalidate`), and
+//! 5. a purge horizon of at least T is on disk (`VnodeState::limit`).
+//!
+//! The *repair time* with a peer guarantees: *for every local tombstone written before that time, the peer has the
+//! tombstone too, or has no data for its key*. A completed exchange establishes that for its start time. Pairwise
+//! guarantees suffice: once no other owner can return an older value, the tombstone is not needed.
+//!
+//! A tombstone may arrive late: written before the repair time, but received only now (through a hint, repair
+//! with another replica, or a slow clock). The guarantee does not cover it. So **before** it is applied, all
+//! times of its vnode are lowered to its write time, including those of running exchanges and the purge limit.
+//! This does not depend on clock accuracy.
+//!
+//! The *purge horizon* of a vnode is the highest purge limit that it, or a replica from which its data came, has
+//! ever had. Exchanges ignore records deleted before it, and a replica that lost data uses the horizons of the
+//! others to work out what has been deleted. The horizon of a Paxos table is also its ballot floor.
+
+use super::files::{RepairRecords, SaveStatus, VnodeRepairRecord};
+use crate::view::OwnedVnode;
+use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of (table, vnode) pairs tracked. Further vnodes are not tracked, so their tombstones are
+/// not purged.
+const VNODES_MAX: usize = 1 << 20;
+
+/// The ranges of a table in which compaction may purge, each with its purge limit.
+pub type PurgeLimits = Vec<(TokenRange, Micros)>;
+
+/// Repair time and purge limit of one vnode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct VnodeRepairStatus {
+    /// Time before which the vnode's tombstones have reached all other owners (the maximum time if there are none),
+    /// or an owner with which it has not been repaired yet.
+    pub repaired_at: Result<Micros, HostId>,
+    /// Time before which compaction may purge the vnode's tombstones; zero if it may purge none.
+    pub limit: Micros,
+}
+
+impl VnodeRepairStatus {
+    /// Returns the time to which the vnode's purge limit may rise. No message sent before `settled` is still in
+    /// flight, and Paxos allows purging before `paxos_limit`.
+    pub fn purge_before(&self, settled: Micros, gc_grace_s: u32, paxos_limit: Micros) -> Micros {
+        // Within the grace period, a hint may still carry the data that the tombstone deletes.
+        let grace_start = Micros(settled.0.saturating_sub(u64::from(gc_grace_s) * 1_000_000));
+        // Invariants R8 and P8.
+        grace_start.min(self.repaired_at.unwrap_or(Micros(0))).min(paxos_limit)
+    }
+}
+
+/// Role of this node in a repair exchange.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum ExchangeRole {
+    /// This node started the exchange.
+    Initiator,
+    /// The peer started the exchange.
+    Responder,
+}
+
+/// Identifier of a repair exchange.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct ExchangeId {
+    /// The other node in the exchange.
+    pub peer: HostId,
+    /// Role of this node.
+    pub side: ExchangeRole,
+    /// Exchange number chosen by the initiator.
+    pub number: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+struct VnodeState {
+    range: TokenRange,
+    repair_times: BTreeMap<HostId, Micros>,
+    /// Exchanges in progress, each with the repair time that it will establish.
+    running: Vec<(ExchangeId, Micros)>,
+    /// Time that meets conditions 1 to 4 of the rule.
+    allowed: Micros,
+    horizon: Micros,
+    /// Horizon in the last write of the file that has begun.
+    saving: Micros,
+    /// Horizon in the last write of the file that has succeeded.
+    saved: Micros,
+}
+
+impl VnodeState {
+    fn new(range: TokenRange) -> VnodeState {
+        VnodeState {
+            range,
+            repair_times: BTreeMap::new(),
+            running: Vec::new(),
+            allowed: Micros(0),
+            horizon: Micros(0),
+            saving: Micros(0),
+            saved: Micros(0),
+        }
+    }
+
+    /// Returns the purge limit. Invariant R13: nothing is purged beyond the horizon on disk.
+    fn limit(&self) -> Micros {
+        self.allowed.min(self.saved)
+    }
+
+    /// Applies a change that may raise the purge limit, and returns whether it did. The horizon follows it.
+    fn raise(&mut self, change: impl FnOnce(&mut VnodeState)) -> bool {
+        let before = self.limit();
+        change(self);
+        self.horizon = self.horizon.max(self.limit());
+        self.limit() > before
+    }
+
+    fn horizon_to_save(&self) -> Micros {
+        self.allowed.max(self.horizon).max(self.saving)
+    }
+}
+
+/// Repair times, purge limits and purge horizons of this node's vnodes. A method that returns `bool` returns whether
+/// compaction must be told the table's [`PurgeState::limits`].
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(super) struct PurgeState {
+    /// The vnodes of each table, by first token.
+    tables: BTreeMap<TableId, BTreeMap<Token, VnodeState>>,
+    vnode_count: usize,
+    /// Upper bound of all repair times and purge limits: a tombstone that is not older than this is not late.
+    pub(super) latest: Micros,
+    pub(super) status: SaveStatus,
+}
+
+impl PurgeState {
+    pub(super) fn new(records: RepairRecords) -> PurgeState {
+        let mut state = PurgeState::default();
+        for (table, records) in records {
+            for VnodeRepairRecord { range, with, horizon } in records {
+                state.latest = with.iter().map(|(_, time)| *time).fold(state.latest, Micros::max);
+                let Some(vnode) = state.entry(table, range) else { continue };
+                vnode.repair_times = with.into_iter().collect();
+                [vnode.horizon, vnode.saving, vnode.saved] = [vnode.horizon.max(horizon); 3];
+            }
+        }
+        state
+    }
+
+    /// Raises the time that meets conditions 1 to 4 to `before`, as far as the vnode's repair times still permit.
+    pub(super) fn allow(
+        &mut self,
+        table: TableId,
+        owned: &OwnedVnode,
+        before: Micros,
+        is_trusted: bool,
+    ) -> bool {
+        // Checked again: a late tombstone or a loss may have come since `before` was computed.
+        let repaired_at = self.repaired_at(table, owned.range, &owned.peers).ok().filter(|_| is_trusted);
+        let Some(allowed) = repaired_at.map(|repaired_at| repaired_at.min(before)) else { return false };
+        self.latest = self.latest.max(allowed);
+        let Some(vnode) = self.entry(table, owned.range) else { return false };
+        let has_risen = vnode.raise(|vnode| vnode.allowed = vnode.allowed.max(allowed));
+        if vnode.allowed > vnode.saving {
+            self.status = SaveStatus::Unsaved;
+        }
+        has_risen
+    }
+
+    pub(super) fn start_exchange(
+        &mut self,
+        table: TableId,
+        range: TokenRange,
+        exchange: ExchangeId,
+        now: Hlc,
+    ) {
+        self.latest = self.latest.max(now);
+        let Some(vnode) = self.entry(table, range) else { return };
+        // An exchange that failed never ends, so its entry would otherwise stay forever.
+        vnode.running.retain(|(other, _)| (other.peer, other.side) != (exchange.peer, exchange.side));
+        vnode.running.push((exchange, now));
+    }
+
+    pub(super) fn end_exchange(&mut self, table: TableId, range: TokenRange, exchange: ExchangeId) {
+        let Some(vnode) = self.overlapping(table, range).find(|vnode| vnode.range == range) else { return };
+        let Some(at) = vnode.running.iter().position(|(running, _)| *running == exchange) else { return };
+        // The stored start time is used because a late tombstone may have lowered it during the exchange.
+        let (_, since) = vnode.running.swap_remove(at);
+        let repair_time = vnode.repair_times.entry(exchange.peer).or_default();
+        // Exchanges in the two roles may overlap, and the one that started earlier may end later.
+        *repair_time = since.max(*repair_time);
+        debug_assert!(
+            since <= self.latest,
+            "invariant R8: a tombstone before a repair time must count as late"
+        );
+    }
+
+    /// Invariant R8: lowers all times of the token's vnode to the write time of a late tombstone.
+    pub(super) fn lower_to(&mut self, table: TableId, token: Token, written: Hlc) -> bool {
+        let Some(vnode) = self.overlapping(table, TokenRange { first: token, last: token }).next() else {
+            return false;
+        };
+        // A running exchange may already have read past this key, so it proves nothing for the tombstone.
+        let running = vnode.running.iter_mut().map(|(_, since)| since);
+        vnode.repair_times.values_mut().chain(running).for_each(|time| *time = written.min(*time));
+        let is_lowered = written < vnode.limit();
+        vnode.allowed = vnode.allowed.min(written);
+        is_lowered
+    }
+
+    /// Discards the repair times and purge limits of the vnodes that overlap `ranges`. Their horizons stay.
+    pub(super) fn invalidate(&mut self, table: TableId, ranges: &[TokenRange]) -> bool {
+        let mut had_limit = false;
+        for range in ranges {
+            for vnode in self.overlapping(table, *range) {
+                had_limit |= vnode.limit() > Micros(0);
+                vnode.repair_times.clear();
+                // A running exchange may have compared the data that was lost, so it must not set a time.
+                vnode.running.clear();
+                vnode.allowed = Micros(0);
+            }
+        }
+        had_limit
+    }
+
+    pub(super) fn inherit(&mut self, table: TableId, range: TokenRange, horizon: Micros) {
+        if horizon > self.horizon(table, range)
+            && let Some(vnode) = self.entry(table, range)
+        {
+            vnode.horizon = horizon;
+            self.status = SaveStatus::Unsaved;
+        }
+    }
+
+    /// Discards the vnodes that are not owned, and the repair times and exchanges with nodes that are not members.
+    pub(super) fn prune(
+        &mut self,
+        table: TableId,
+        is_owned: &dyn Fn(TokenRange) -> bool,
+        is_member: &dyn Fn(&HostId) -> bool,
+    ) -> bool {
+        let Some(vnodes) = self.tables.get_mut(&table) else { return false };
+        let mut had_limit = false;
+        vnodes.retain(|_, vnode| {
+            vnode.repair_times.retain(|peer, _| is_member(peer));
+            vnode.running.retain(|(exchange, _)| is_member(&exchange.peer));
+            let is_kept = is_owned(vnode.range);
+            // Nothing would lower the limit of a vnode that is not tracked.
+            had_limit |= !is_kept && vnode.limit() > Micros(0);
+            self.vnode_count -= usize::from(!is_kept);
+            is_kept
+        });
+        if vnodes.is_empty() {
+            self.tables.remove(&table);
+        }
+        had_limit
+    }
+
+    /// Returns the horizons to write.
+    pub(super) fn begin_save(&mut self) -> RepairRecords {
+        self.status.begin();
+        for vnode in self.tables.values_mut().flat_map(BTreeMap::values_mut) {
+            vnode.saving = vnode.horizon_to_save();
+            debug_assert!(vnode.saving >= vnode.saved, "invariant R13: a horizon on disk never moves back");
+        }
+        // Repair times are left out while the node runs, because a crash would invalidate them.
+        self.records(false)
+    }
+
+    /// Returns the tables whose purge limits have risen because the horizons are on disk.
+    pub(super) fn end_save(&mut self) -> Vec<TableId> {
+        self.status.end();
+        let mut risen = Vec::new();
+        for (table, vnodes) in &mut self.tables {
+            let mut has_risen = false;
+            vnodes
+                .values_mut()
+                .for_each(|vnode| has_risen |= vnode.raise(|vnode| vnode.saved = vnode.saving));
+            risen.extend(has_risen.then_some(*table));
+        }
+        risen
+    }
+
+    pub(super) fn records(&self, with_times: bool) -> RepairRecords {
+        let record = |vnode: &VnodeState| VnodeRepairRecord {
+            range: vnode.range,
+            with: vnode.repair_times.iter().filter(|_| with_times).map(|(peer, at)| (*peer, *at)).collect(),
+            horizon: vnode.horizon_to_save(),
+        };
+        self.tables().map(|table| (table, self.vnodes(table).map(record).collect())).collect()
+    }
+
+    pub(super) fn are_horizons_saved(&self, table: TableId) -> bool {
+        self.vnodes(table).all(|vnode| vnode.horizon <= vnode.saved)
+    }
+
+    pub(super) fn limits(&self, table: TableId) -> PurgeLimits {
+        let limit = |vnode: &VnodeState| {
+            assert!(
+                vnode.limit() <= vnode.horizon,
+                "invariant R13: a purge limit must not exceed the horizon"
+            );
+            debug_assert!(
+                vnode.limit() <= self.latest,
+                "invariant S5: a late tombstone must lower the limit"
+            );
+            (vnode.range, vnode.limit())
+        };
+        self.vnodes(table).map(limit).filter(|(_, limit)| *limit > Micros(0)).collect()
+    }
+
+    pub(super) fn repaired_at(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        peers: &BTreeSet<HostId>,
+    ) -> Result<Micros, HostId> {
+        let vnode = self.get(table, range);
+        let with = |peer: &HostId| vnode.and_then(|vnode| vnode.repair_times.get(peer)).copied().ok_or(*peer);
+        peers.iter().try_fold(Micros(u64::MAX), |at, peer| Ok(at.min(with(peer)?)))
+    }
+
+    pub(super) fn status(
+        &self,
+        table: TableId,
+        OwnedVnode { range, peers }: &OwnedVnode,
+    ) -> VnodeRepairStatus {
+        VnodeRepairStatus {
+            repaired_at: self.repaired_at(table, *range, peers),
+            limit: self.get(table, *range).map_or(Micros(0), VnodeState::limit),
+        }
+    }
+
+    pub(super) fn horizon(&self, table: TableId, range: TokenRange) -> Micros {
+        self.get(table, range).map_or(Micros(0), |vnode| vnode.horizon)
+    }
+
+    pub(super) fn tables(&self) -> impl Iterator<Item = TableId> {
+        self.tables.keys().copied()
+    }
+
+    fn vnodes(&self, table: TableId) -> impl Iterator<Item = &VnodeState> {
+        self.tables.get(&table).into_iter().flat_map(BTreeMap::values)
+    }
+
+    fn get(&self, table: TableId, range: TokenRange) -> Option<&VnodeState> {
+        self.tables.get(&table)?.get(&range.first).filter(|vnode| vnode.range == range)
+    }
+
+    fn overlapping(&mut self, table: TableId, range: TokenRange) -> impl Iterator<Item = &mut VnodeState> {
+        // Vnodes are disjoint, so those that overlap `range` are the last that start up to its end.
+        let vnodes = self.tables.get_mut(&table).into_iter();
+        let backwards = vnodes.flat_map(move |vnodes| vnodes.range_mut(..=range.last).rev());
+        backwards.map(|(_, vnode)| vnode).take_while(move |vnode| vnode.range.last >= range.first)
+    }
+
+    fn entry(&mut self, table: TableId, range: TokenRange) -> Option<&mut VnodeState> {
+        if self.vnode_count >= VNODES_MAX && self.get(table, range).is_none() {
+            return None;
+        }
+        let vnode = self.tables.entry(table).or_default().entry(range.first).or_insert_with(|| {
+            self.vnode_count += 1;
+            VnodeState::new(range)
+        });
+        // An entry with the same start but a different end describes another range and must not be reused.
+        Some(vnode).filter(|vnode| vnode.range == range)
+    }
+}

@@ -1,0 +1,322 @@
+//! The state machine of this node's ranges: its events, and the rules that connect trust, purging and ownership.
+//!
+//! The machine decides what each file may contain, so that a crash between any two steps is safe, whatever the order
+//! of the events and of the writes. `tests/range_model` checks that.
+
+use super::files::{FileContent, RangeFile, RepairRecords, SaveStatus, StoredRanges};
+use super::ownership::{Ownership, UnownedData};
+use super::purge::{ExchangeId, PurgeLimits, PurgeState, VnodeRepairStatus};
+use super::trust::{IncompleteRanges, LostMark, Rollback, Trust, UntrustedRanges};
+use crate::view::OwnedVnode;
+use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange, TokenRanges};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Something that happens to the ranges of one table.
+#[derive(Clone, Copy)]
+pub enum RangeEvent<'a> {
+    /// The node owns these ranges in a view that is about to be published. The function tells, without the disk,
+    /// whether the table may have records in a range. Gained ranges that may have some become unverified.
+    Owned(&'a Arc<TokenRanges>, &'a dyn Fn(TokenRange) -> bool),
+    /// A layout that this node never saw may have given these ranges to other nodes.
+    Released(&'a TokenRanges),
+    /// The ranges of one [`Effects::unverified`] were checked, and the second ones had old data. They are lost.
+    Verified(&'a TokenRanges, &'a [TokenRange]),
+    /// The table was dropped.
+    Dropped,
+
+    /// A cleanup of the ranges that the node does not own has started ([`RangeStates::is_cleanup_due`]).
+    CleanupStarted,
+    /// A cleanup is about to delete these ranges.
+    Deleting(&'a [TokenRange]),
+    /// The cleanup has deleted everything that the node does not own.
+    CleanupEnded,
+    /// A delayed write has reached a range that the node does not own.
+    UnownedWrite,
+
+    /// These ranges are corrupt, and so lost. Their data may be dropped once [`RangeFile::Lost`] is saved.
+    Corrupted(&'a [TokenRange]),
+    /// A scrub has started to drop data from lost ranges. Scrubs of one table must not overlap.
+    ScrubStarted,
+    /// The scrub has ended, whether or not it succeeded.
+    ScrubEnded,
+    /// The ranges of this mark were resynchronised from all their current owners, or their table was dropped.
+    Resynced(&'a LostMark),
+
+    /// A repair exchange for a vnode started at this hybrid clock time, and has not read the replica yet. It replaces
+    /// any unfinished exchange with the same peer in the same role.
+    ExchangeStarted(TokenRange, ExchangeId, Hlc),
+    /// The exchange succeeded, and its records are durable on both sides. Ignored unless it is running.
+    ExchangeEnded(TokenRange, ExchangeId),
+    /// A record whose earliest tombstone or expiring value has this write time is about to be, or was just, applied.
+    Tombstone(Token, Hlc),
+    /// Earlier repairs of these ranges prove nothing, because records were removed or their Merkle tree was wrong.
+    Invalidated(&'a [TokenRange]),
+    /// The purge limits of these vnodes may rise to their [`VnodeRepairStatus::purge_before`].
+    PurgeAllowed(&'a [(&'a OwnedVnode, Micros)]),
+    /// A vnode's data came from a replica with this purge horizon, and so lacks the tombstones before it.
+    HorizonInherited(TokenRange, Micros),
+    /// Repair times and horizons are needed only for the vnodes and the peers that these functions accept.
+    Pruned(&'a dyn Fn(TokenRange) -> bool, &'a dyn Fn(&HostId) -> bool),
+}
+
+/// What must be done after a step of the machine, before anyone can see its new state.
+#[derive(Debug, Default)]
+#[must_use]
+pub struct Effects {
+    /// New purge limits, which compaction must be told (invariant S5).
+    pub limits: Vec<(TableId, PurgeLimits)>,
+    /// Whether [`RangeStates::untrusted`] or [`RangeStates::incomplete`] may have changed.
+    pub has_trust_changed: bool,
+    /// Whether lost ranges were resynchronised, and will be served again.
+    pub has_resynced: bool,
+    /// Ranges that must be checked for old data, with [`RangeEvent::Verified`] as the result.
+    pub unverified: TokenRanges,
+}
+
+/// Trust, repair times, purge horizons and ownership of all ranges of a node. Performs no I/O. The default is the state
+/// of a new node.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct RangeStates {
+    trust: Trust,
+    purge: PurgeState,
+    ownership: Ownership,
+    /// Whether the file of the horizons is unreadable, and the Paxos tables are not yet saved as lost because of it.
+    are_horizons_lost: bool,
+}
+
+impl RangeStates {
+    /// Creates the state at a start. [`RangeStates::open_tables`] must follow before anything is served or saved.
+    pub fn new(StoredRanges { horizons, lost, held, is_rolled_back }: StoredRanges) -> RangeStates {
+        let are_horizons_lost = horizons.is_none();
+        let mut purge = PurgeState::new(horizons.unwrap_or_default());
+        for (table, ranges) in &lost {
+            purge.invalidate(*table, ranges);
+        }
+        RangeStates {
+            trust: Trust::new(lost, is_rolled_back),
+            purge,
+            ownership: Ownership::new(held),
+            are_horizons_lost,
+        }
+    }
+
+    /// Takes note of the tables that the node has at its start. All are lost after a rollback. The Paxos tables are
+    /// lost if the horizons were, because a node must not vote without its ballot floors (invariant P7).
+    pub fn open_tables(&mut self, all: &[TableId], paxos: &[TableId]) -> Effects {
+        self.are_horizons_lost &= !paxos.is_empty();
+        let all = all.iter().filter(|_| self.trust.rollback.is_some());
+        let lost: Vec<TableId> =
+            all.chain(paxos.iter().filter(|_| self.are_horizons_lost)).copied().collect();
+        self.lose_tables(&lost)
+    }
+
+    /// Takes note of all tables in the cluster's current schema. After a rollback they are lost, even those that were
+    /// created since the copy.
+    pub fn catch_up(&mut self, tables: &[TableId]) -> Effects {
+        let Some(rollback) = &mut self.trust.rollback else { return Effects::default() };
+        *rollback = Rollback::TablesLost;
+        self.lose_tables(tables)
+    }
+
+    /// Applies an event of one table.
+    pub fn apply(&mut self, table: TableId, event: RangeEvent<'_>) -> Effects {
+        let mut effects = Effects::default();
+        let mut have_limits_changed = false;
+        match event {
+            RangeEvent::Owned(owned, may_have_data) => {
+                // Invariant R3: gained ranges are not served from now on until they have been checked.
+                effects.unverified = self.ownership.own(table, owned, may_have_data);
+                if !effects.unverified.is_empty() {
+                    self.trust.add_unverified(table, effects.unverified.clone());
+                    effects.has_trust_changed = true;
+                }
+            }
+            RangeEvent::Released(ranges) => self.ownership.release(table, ranges),
+            RangeEvent::Verified(checked, old) => {
+                self.trust.remove_unverified(table, checked);
+                have_limits_changed = self.lose(table, old);
+                effects.has_trust_changed = true;
+            }
+            RangeEvent::Dropped => self.ownership.remove(table),
+            RangeEvent::CleanupStarted => self.ownership.update_unowned(table, |_| UnownedData::Cleaning),
+            RangeEvent::Deleting(ranges) => {
+                self.trust.add_incomplete(table, ranges);
+                have_limits_changed = self.purge.invalidate(table, ranges);
+                effects.has_trust_changed = true;
+            }
+            RangeEvent::CleanupEnded => self.ownership.update_unowned(table, UnownedData::after_cleanup),
+            RangeEvent::UnownedWrite => self.ownership.update_unowned(table, |_| UnownedData::Possible),
+            RangeEvent::Corrupted(ranges) => {
+                self.trust.add_incomplete(table, ranges);
+                have_limits_changed = self.lose(table, ranges);
+                effects.has_trust_changed = true;
+            }
+            RangeEvent::ScrubStarted => self.trust.start_scrub(table),
+            RangeEvent::ScrubEnded => self.trust.end_scrub(table),
+            RangeEvent::Resynced(mark) => effects.has_resynced = self.trust.resync(table, mark),
+            RangeEvent::ExchangeStarted(range, id, now) => self.purge.start_exchange(table, range, id, now),
+            RangeEvent::ExchangeEnded(range, id) => self.purge.end_exchange(table, range, id),
+            RangeEvent::Tombstone(token, at) => have_limits_changed = self.purge.lower_to(table, token, at),
+            RangeEvent::Invalidated(ranges) => have_limits_changed = self.purge.invalidate(table, ranges),
+            RangeEvent::PurgeAllowed(vnodes) => {
+                let untrusted = self.trust.untrusted();
+                for (vnode, before) in vnodes {
+                    let is_trusted = untrusted.may_serve(table, vnode.range);
+                    have_limits_changed |= self.purge.allow(table, vnode, *before, is_trusted);
+                }
+            }
+            RangeEvent::HorizonInherited(range, horizon) => self.purge.inherit(table, range, horizon),
+            RangeEvent::Pruned(vnodes, peers) => have_limits_changed = self.purge.prune(table, vnodes, peers),
+        }
+        effects.limits.extend(have_limits_changed.then(|| self.limits(table)));
+        effects
+    }
+
+    /// Returns the new content of `file`, or `None` if it needs no write. Once that content is durable, call
+    /// [`RangeStates::end_save`]. If the write fails, just begin again.
+    pub fn begin_save(&mut self, file: RangeFile) -> Option<FileContent> {
+        self.needs_save(file).then(|| match file {
+            RangeFile::Horizons => FileContent::Horizons(self.purge.begin_save()),
+            // Invariants R2 and P7: a resynchronised table lacks what its sources purged. It stays lost until their
+            // horizons are on disk, so that it reports them and rejects the ballots below them after any crash.
+            RangeFile::Lost => {
+                FileContent::Lost(self.trust.begin_save(|table| self.purge.are_horizons_saved(table)))
+            }
+            // Invariant R3: a gained range is saved as held only when it is known to have no old data, or is saved as
+            // lost. After a crash before that, it counts as gained again.
+            RangeFile::Held => {
+                FileContent::Held(self.ownership.begin_save(|table| !self.trust.has_unrecorded(table)))
+            }
+            RangeFile::Restored => FileContent::Restored,
+        })
+    }
+
+    /// Records that the content from the last [`RangeStates::begin_save`] is durable.
+    pub fn end_save(&mut self, file: RangeFile) -> Effects {
+        let mut effects = Effects::default();
+        match file {
+            RangeFile::Horizons => {
+                effects.limits = self.purge.end_save().into_iter().map(|table| self.limits(table)).collect();
+            }
+            RangeFile::Lost => {
+                self.trust.end_save();
+                self.are_horizons_lost = false;
+            }
+            RangeFile::Held => self.ownership.end_save(),
+            RangeFile::Restored => {
+                let rollback = self.trust.rollback.take();
+                debug_assert_eq!(
+                    rollback,
+                    Some(Rollback::TablesLost),
+                    "invariant R2: the marker went too early"
+                );
+            }
+        }
+        effects.has_trust_changed = matches!(file, RangeFile::Lost | RangeFile::Restored);
+        effects
+    }
+
+    /// Returns whether `file` lacks a change that it may contain now.
+    pub fn needs_save(&self, file: RangeFile) -> bool {
+        match file {
+            // An unreadable file is not replaced while it is the only evidence that ballot floors were lost.
+            RangeFile::Horizons => self.purge.status != SaveStatus::Saved && !self.are_horizons_lost,
+            RangeFile::Lost => !self.trust.is_saved(),
+            RangeFile::Held => self.ownership.unsaved().any(|table| !self.trust.has_unrecorded(table)),
+            RangeFile::Restored => self.trust.may_remove_marker(),
+        }
+    }
+
+    /// Returns the ranges that must not be served.
+    pub fn untrusted(&self) -> UntrustedRanges {
+        self.trust.untrusted()
+    }
+
+    /// Returns the ranges in which this incarnation has deleted or lost data.
+    pub fn incomplete(&self) -> &IncompleteRanges {
+        &self.trust.incomplete
+    }
+
+    /// Returns whether this incarnation has neither deleted nor lost data, so that a shutdown may count as clean.
+    pub fn is_intact(&self) -> bool {
+        self.trust.incomplete.is_empty()
+    }
+
+    /// Returns the lost ranges that may be resynchronised now. They are on disk, so their data may be deleted.
+    pub fn marks(&self) -> BTreeMap<TableId, LostMark> {
+        self.trust.marks()
+    }
+
+    /// Returns the ranges of each table that the node has owned without interruption.
+    pub fn held(&self) -> BTreeMap<TableId, Arc<TokenRanges>> {
+        self.ownership.held()
+    }
+
+    /// Returns whether the table may have data in ranges that the node does not own, and that data may be deleted.
+    pub fn is_cleanup_due(&self, table: TableId) -> bool {
+        self.ownership.is_cleanup_due(table)
+    }
+
+    /// Returns the time before which all of a vnode's tombstones have reached all of `peers`; the maximum time if there
+    /// are no peers.
+    ///
+    /// # Errors
+    ///
+    /// Returns a peer with which the vnode has not been repaired yet.
+    pub fn repaired_at(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        peers: &BTreeSet<HostId>,
+    ) -> Result<Micros, HostId> {
+        self.purge.repaired_at(table, range, peers)
+    }
+
+    /// Returns the repair time and purge limit of each vnode in `owned`.
+    pub fn statuses(&self, table: TableId, owned: &[OwnedVnode]) -> Vec<VnodeRepairStatus> {
+        owned.iter().map(|vnode| self.purge.status(table, vnode)).collect()
+    }
+
+    /// Returns a vnode's purge horizon: tombstones written before it may have been purged. Zero if none have been.
+    pub fn horizon(&self, table: TableId, range: TokenRange) -> Micros {
+        self.purge.horizon(table, range)
+    }
+
+    /// Returns a time such that a [`RangeEvent::Tombstone`] that is not older changes nothing. It never decreases.
+    pub fn late_before(&self) -> Micros {
+        self.purge.latest
+    }
+
+    /// Returns the tables that have repair times or horizons.
+    pub fn repaired_tables(&self) -> Vec<TableId> {
+        self.purge.tables().collect()
+    }
+
+    /// Returns the horizons with the repair times. They may be saved only when no write can follow.
+    pub fn records(&self) -> RepairRecords {
+        self.purge.records(true)
+    }
+
+    /// Adds lost ranges, whose earlier repairs prove nothing any more. Returns whether a purge limit has changed.
+    fn lose(&mut self, table: TableId, ranges: &[TokenRange]) -> bool {
+        !ranges.is_empty() && self.purge.invalidate(table, &self.trust.add_lost(table, ranges))
+    }
+
+    fn lose_tables(&mut self, tables: &[TableId]) -> Effects {
+        let mut effects = Effects { has_trust_changed: true, ..Effects::default() };
+        for table in tables {
+            effects.limits.extend(self.lose(*table, &[TokenRange::ALL]).then(|| self.limits(*table)));
+        }
+        effects
+    }
+
+    fn limits(&self, table: TableId) -> (TableId, PurgeLimits) {
+        let limits = self.purge.limits(table);
+        debug_assert!(
+            !limits.iter().any(|(range, _)| self.trust.lost(table).iter().any(|lost| lost.overlaps(*range))),
+            "invariant R8: nothing is purged in a lost range"
+        );
+        (table, limits)
+    }
+}

@@ -1,0 +1,223 @@
+//! Which of this replica's data can be trusted.
+//!
+//! - A range is *lost* if the replica lacks fsynced data there, because a corrupt SSTable was scrubbed or the data
+//!   directory was rolled back, or if it has old data from an earlier ownership. It may then lack tombstones whose
+//!   values it still has. It serves no reads, counts toward no quorum and is sent to no peer until it has been
+//!   resynchronised (`docs/semantics.md`, "Durability"). It still accepts writes.
+//! - A range is *unverified* while the node finds out whether it has old data there. It is not served meanwhile, but
+//!   is neither saved nor resynchronised.
+//! - A range is *incomplete* if this incarnation has deleted or lost data there. Its counter in a version vector
+//!   covers all its earlier writes, which assumes that the local replica has them. That holds again only once the
+//!   range has been repaired with every other owner; until then, a write gets a standalone dot.
+
+use super::files::{RangesByTable, SaveStatus};
+use dunlin_types::{TableId, TokenRange, TokenRanges};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Maximum number of separate lost or incomplete ranges per table. Beyond it, the whole table counts as such.
+pub(super) const RANGES_MAX: usize = 1024;
+
+/// The incomplete ranges of each table.
+pub type IncompleteRanges = BTreeMap<TableId, Arc<TokenRanges>>;
+
+/// The lost ranges of a table at one moment. A resynchronisation clears them only if its mark is still current.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct LostMark {
+    /// The lost ranges.
+    pub ranges: TokenRanges,
+    number: u64,
+}
+
+/// The data that must not be served.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct UntrustedRanges {
+    /// Whether that is all data, including that of tables which the node does not know yet. This holds after a
+    /// rollback, until the node has the current schema and has saved each table as lost.
+    pub is_everything: bool,
+    /// The lost and the unverified ranges.
+    pub ranges: RangesByTable,
+}
+
+impl UntrustedRanges {
+    /// Returns whether all data may be served.
+    pub fn is_empty(&self) -> bool {
+        !self.is_everything && self.ranges.is_empty()
+    }
+
+    /// Returns whether all of `range` may be served.
+    pub fn may_serve(&self, table: TableId, range: TokenRange) -> bool {
+        !self.is_everything && !self.ranges.get(&table).is_some_and(|ranges| ranges.overlaps(range))
+    }
+}
+
+/// The lost ranges of one table.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+struct Loss {
+    mark: LostMark,
+    /// Whether they have been resynchronised. They stay lost until the file no longer lists them.
+    is_resynced: bool,
+    /// Whether the file lists them or, once they are resynchronised, no longer does.
+    status: SaveStatus,
+}
+
+impl Loss {
+    fn is_unrecorded(&self) -> bool {
+        !self.is_resynced && self.status != SaveStatus::Saved
+    }
+
+    fn needs_resync(&self) -> bool {
+        !self.is_resynced && self.status == SaveStatus::Saved
+    }
+}
+
+/// Progress of the recovery from a rollback.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) enum Rollback {
+    /// The schema was rolled back too, so the node may not know all tables.
+    SchemaOutdated,
+    /// All tables of the current schema are lost. The marker file is still there.
+    TablesLost,
+}
+
+/// The lost, unverified and incomplete ranges.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(super) struct Trust {
+    lost: BTreeMap<TableId, Loss>,
+    /// Number of the latest mark.
+    marks: u64,
+    /// Tables from which a scrub is dropping data.
+    scrubbing: BTreeSet<TableId>,
+    /// One entry for each time that ranges were gained, because each has a check of its own.
+    unverified: Vec<(TableId, TokenRanges)>,
+    pub(super) incomplete: IncompleteRanges,
+    pub(super) rollback: Option<Rollback>,
+}
+
+impl Trust {
+    pub(super) fn new(lost: RangesByTable, is_rolled_back: bool) -> Trust {
+        let loss = |ranges| Loss {
+            mark: LostMark { ranges, number: 0 },
+            is_resynced: false,
+            status: SaveStatus::Saved,
+        };
+        Trust {
+            lost: lost.into_iter().map(|(table, ranges)| (table, loss(ranges))).collect(),
+            rollback: is_rolled_back.then_some(Rollback::SchemaOutdated),
+            ..Trust::default()
+        }
+    }
+
+    /// Adds lost ranges, and returns all lost ranges of the table.
+    pub(super) fn add_lost(&mut self, table: TableId, ranges: &[TokenRange]) -> TokenRanges {
+        let ranges = union(self.lost(table), ranges);
+        self.marks += 1;
+        let mark = LostMark { ranges: ranges.clone(), number: self.marks };
+        self.lost.insert(table, Loss { mark, is_resynced: false, status: SaveStatus::Unsaved });
+        ranges
+    }
+
+    pub(super) fn add_incomplete(&mut self, table: TableId, ranges: &[TokenRange]) {
+        let incomplete = self.incomplete.entry(table).or_default();
+        *incomplete = Arc::new(union(incomplete, ranges));
+    }
+
+    pub(super) fn add_unverified(&mut self, table: TableId, ranges: TokenRanges) {
+        self.unverified.push((table, ranges));
+    }
+
+    pub(super) fn remove_unverified(&mut self, table: TableId, ranges: &TokenRanges) {
+        let found = self.unverified.iter().position(|entry| entry.0 == table && entry.1 == *ranges);
+        debug_assert!(found.is_some(), "invariant R3: each gain is verified once");
+        if let Some(index) = found {
+            self.unverified.remove(index);
+        }
+    }
+
+    pub(super) fn start_scrub(&mut self, table: TableId) {
+        let is_first = self.scrubbing.insert(table);
+        debug_assert!(is_first, "invariant R7: scrubs of one table must not overlap");
+    }
+
+    /// Invariant R7: a resynchronisation that began before now may have counted on data that the scrub dropped.
+    pub(super) fn end_scrub(&mut self, table: TableId) {
+        let was_running = self.scrubbing.remove(&table);
+        debug_assert!(was_running, "invariant R7: a scrub must be announced before it drops data");
+        if let Some(loss) = self.lost.get_mut(&table) {
+            self.marks += 1;
+            loss.mark.number = self.marks;
+        }
+    }
+
+    /// Records a resynchronisation, unless more data was lost since its mark was taken. Returns whether it did.
+    pub(super) fn resync(&mut self, table: TableId, mark: &LostMark) -> bool {
+        let is_current = |loss: &&mut Loss| loss.mark == *mark && !self.scrubbing.contains(&table);
+        let Some(loss) = self.lost.get_mut(&table).filter(is_current) else { return false };
+        debug_assert!(!loss.is_unrecorded(), "invariant R2: a loss is on disk before it is resynchronised");
+        loss.is_resynced = true;
+        loss.status = SaveStatus::Unsaved;
+        true
+    }
+
+    /// Returns the lost ranges to write. Those of a resynchronised table stay in the file until `may_clear` it.
+    pub(super) fn begin_save(&mut self, may_clear: impl Fn(TableId) -> bool) -> RangesByTable {
+        let mut listed = RangesByTable::new();
+        for (table, loss) in &mut self.lost {
+            if loss.is_resynced && may_clear(*table) {
+                loss.status.begin();
+                continue;
+            }
+            match loss.is_resynced {
+                // An earlier write that left the table out may have failed.
+                true => loss.status = SaveStatus::Unsaved,
+                false => loss.status.begin(),
+            }
+            listed.insert(*table, loss.mark.ranges.clone());
+        }
+        listed
+    }
+
+    pub(super) fn end_save(&mut self) {
+        self.lost.values_mut().for_each(|loss| loss.status.end());
+        self.lost.retain(|_, loss| !(loss.is_resynced && loss.status == SaveStatus::Saved));
+    }
+
+    pub(super) fn is_saved(&self) -> bool {
+        self.lost.values().all(|loss| loss.status == SaveStatus::Saved)
+    }
+
+    /// Returns whether the table has ranges that must not be served, although the file may not list them.
+    pub(super) fn has_unrecorded(&self, table: TableId) -> bool {
+        self.lost.get(&table).is_some_and(Loss::is_unrecorded)
+            || self.unverified.iter().any(|(unverified, _)| *unverified == table)
+    }
+
+    /// Returns whether the lost ranges on disk make the marker of a rollback unnecessary.
+    pub(super) fn may_remove_marker(&self) -> bool {
+        self.rollback == Some(Rollback::TablesLost) && !self.lost.values().any(Loss::is_unrecorded)
+    }
+
+    pub(super) fn marks(&self) -> BTreeMap<TableId, LostMark> {
+        let due = self.lost.iter().filter(|(_, loss)| loss.needs_resync() && self.rollback.is_none());
+        due.map(|(table, loss)| (*table, loss.mark.clone())).collect()
+    }
+
+    pub(super) fn lost(&self, table: TableId) -> &[TokenRange] {
+        self.lost.get(&table).map_or(&[], |loss| &loss.mark.ranges)
+    }
+
+    pub(super) fn untrusted(&self) -> UntrustedRanges {
+        let mut all: RangesByTable =
+            self.lost.iter().map(|(table, loss)| (*table, loss.mark.ranges.clone())).collect();
+        for (table, unverified) in &self.unverified {
+            let ranges = all.entry(*table).or_default();
+            *ranges = ranges.iter().chain(unverified.iter()).copied().collect();
+        }
+        UntrustedRanges { is_everything: self.rollback.is_some(), ranges: all }
+    }
+}
+
+fn union(ranges: &[TokenRange], added: &[TokenRange]) -> TokenRanges {
+    let all: TokenRanges = ranges.iter().chain(added).copied().collect();
+    if all.len() > RANGES_MAX { TokenRange::ALL.into() } else { all }
+}

@@ -1,0 +1,485 @@
+//! The state machine with its surroundings: the disk, the replica's data, and the tasks that send it events.
+//!
+//! The model assumes that a node gains a range again only after it has saved giving it up
+//! (`docs/decisions/range-states.md`, "Limits").
+
+use dunlin_replication::ranges::purge::{ExchangeId, ExchangeRole};
+use dunlin_replication::ranges::trust::LostMark;
+use dunlin_replication::ranges::{Effects, FileContent, RangeEvent, RangeFile, RangeStates, StoredRanges};
+use dunlin_replication::view::OwnedVnode;
+use dunlin_types::{HostId, Micros, TableId, Token, TokenRange, TokenRanges};
+use std::sync::Arc;
+
+const TABLE: TableId = TableId(1);
+const RANGE: TokenRange = TokenRange::ALL;
+const PEER: HostId = HostId([2; 16]);
+const EXCHANGE: ExchangeId = ExchangeId { peer: PEER, side: ExchangeRole::Initiator, number: 1 };
+/// Write time of the one tombstone, which may arrive at any moment.
+const DELETED_AT: Micros = Micros(1);
+const NOW: Micros = Micros(2);
+const PEER_HORIZON: Micros = Micros(3);
+
+/// How often each fault or outside event may still occur.
+#[derive(Clone, Copy, Hash, Debug)]
+pub struct Budget {
+    pub restarts: u8,
+    pub failed_writes: u8,
+    /// Restarts with a data directory that was rolled back, or with a corrupt file of horizons.
+    pub replaced_files: u8,
+    pub layouts: u8,
+    pub unowned_writes: u8,
+    pub scrubs: u8,
+    pub repairs: u8,
+    pub tombstones: u8,
+    pub purges: u8,
+}
+
+impl Budget {
+    pub const NONE: Budget = Budget {
+        restarts: 0,
+        failed_writes: 0,
+        replaced_files: 0,
+        layouts: 0,
+        unowned_writes: 0,
+        scrubs: 0,
+        repairs: 0,
+        tombstones: 0,
+        purges: 0,
+    };
+}
+
+/// A rule that the model can disable, by withholding an event from the machine or writing a file without it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Rule {
+    HorizonIsSavedBeforePurging,
+    LateTombstoneLowersTimes,
+    RepairTimesAreNotSaved,
+    ScrubVoidsResync,
+    HorizonIsSavedBeforeLossIsCleared,
+    LossIsSavedBeforeRangeIsHeld,
+    UnownedWriteRepeatsCleanup,
+    LossIsSavedBeforeMarkerIsRemoved,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Step {
+    /// Begins to write the file with this index in [`RangeFile::ALL`].
+    BeginWrite(usize),
+    /// The new content reaches the disk, which the node does not know yet.
+    Persist,
+    EndWrite,
+    CatchUp,
+    Verify,
+    Scrub,
+    Resync,
+    // The steps above are all that a node needs to recover.
+    Cleanup,
+    Prune,
+    EndRepair,
+    AllowPurge,
+    // Each of the rest uses up some of the budget.
+    FailWrite,
+    Crash,
+    CleanRestart,
+    RollBack,
+    CorruptHorizons,
+    ChangeLayout,
+    UnownedWrite,
+    FindCorruption,
+    StartRepair,
+    WriteTombstone,
+    ComputePurge,
+}
+
+use Step::*;
+
+/// All steps, in order.
+#[rustfmt::skip]
+pub const STEPS: [Step; 25] = [
+    BeginWrite(0), BeginWrite(1), BeginWrite(2), BeginWrite(3), Persist, EndWrite, CatchUp, Verify, Scrub, Resync,
+    Cleanup, Prune, EndRepair, AllowPurge, FailWrite, Crash, CleanRestart, RollBack, CorruptHorizons, ChangeLayout,
+    UnownedWrite, FindCorruption, StartRepair, WriteTombstone, ComputePurge,
+];
+
+/// Progress of a task that works in three steps: it announces the work, changes the data, and reports the end.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Phase {
+    Announced,
+    DataChanged,
+}
+
+/// What a crash discards.
+#[derive(Clone, Hash, Default)]
+struct Process {
+    states: RangeStates,
+    /// The purge limit that compaction was last told.
+    limit: Micros,
+    /// The file that is being written, with its content until that is on disk.
+    writing: Option<(RangeFile, Option<FileContent>)>,
+    has_caught_up: bool,
+    /// For each gain that is not verified yet, whether the range had old data.
+    gains: Vec<bool>,
+    scrub: Option<Phase>,
+    resync: Option<(Phase, LostMark)>,
+    cleanup: Option<Phase>,
+    /// Whether the running exchange has read the tombstone.
+    repair: Option<bool>,
+    /// The limit that the purger has computed and not applied yet.
+    purge: Option<Micros>,
+}
+
+/// One state of the model.
+#[derive(Clone, Hash)]
+pub struct World {
+    process: Process,
+    disk: StoredRanges,
+    is_owned: bool,
+    has_data: bool,
+    /// Whether the replica lacks data, or has values whose tombstones it lacks.
+    is_stale: bool,
+    /// Time before which the replica lacks tombstones and promises.
+    purged: Micros,
+    /// Whether the replica has the tombstone, and the peer does not.
+    is_tombstone_needed: bool,
+    budget: Budget,
+    without: Option<Rule>,
+}
+
+impl World {
+    pub fn new(budget: Budget, without: Option<Rule>) -> World {
+        let held = [(TABLE, RANGE.into())].into();
+        let mut world = World {
+            process: Process::default(),
+            disk: StoredRanges { horizons: Some(Default::default()), held, ..StoredRanges::default() },
+            is_owned: true,
+            has_data: true,
+            is_stale: false,
+            purged: Micros(0),
+            is_tombstone_needed: false,
+            budget,
+            without,
+        };
+        world.start(world.disk.clone());
+        world
+    }
+
+    /// Returns the guarantee that this state breaks, if any.
+    pub fn check(&self) -> Result<(), &'static str> {
+        let Process { states, limit, .. } = &self.process;
+        let saved =
+            self.disk.horizons.iter().flat_map(|all| all.values().flatten()).map(|record| record.horizon);
+        let guarantees = [
+            (!(self.serves() && self.is_stale), "R2, R3: stale data is not served"),
+            (
+                !(self.is_tombstone_needed && *limit > DELETED_AT),
+                "R8: a tombstone that the peer lacks is kept",
+            ),
+            (*limit <= saved.max().unwrap_or_default(), "R13: nothing is purged beyond the horizon on disk"),
+            (
+                !self.serves() || states.horizon(TABLE, RANGE) >= self.purged,
+                "P7: the floor covers what is purged",
+            ),
+            (*limit == states.statuses(TABLE, &[vnode()])[0].limit, "S5: compaction knows the purge limit"),
+        ];
+        guarantees.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, guarantee)| Err(guarantee))
+    }
+
+    /// Runs the tasks without further faults, and returns whether the node then trusts its data and has saved it all.
+    pub fn recovers(mut self) -> bool {
+        for _ in 0..100 {
+            match STEPS.into_iter().take_while(|step| *step <= Resync).find(|step| self.is_enabled(*step)) {
+                Some(step) => self.take(step),
+                None => return self.process.states.untrusted().is_empty() && self.disk.lost.is_empty(),
+            }
+        }
+        false
+    }
+
+    pub fn is_enabled(&self, step: Step) -> bool {
+        let World { process, budget, is_owned, .. } = self;
+        let Process { states, writing, .. } = process;
+        match step {
+            BeginWrite(file) => writing.is_none() && states.needs_save(RangeFile::ALL[file]),
+            Persist => matches!(writing, Some((_, Some(_)))),
+            EndWrite => matches!(writing, Some((_, None))),
+            CatchUp => !process.has_caught_up,
+            Verify => !process.gains.is_empty(),
+            // A scrub drops data only after it has saved the loss.
+            Scrub => process.scrub.is_some() && !states.needs_save(RangeFile::Lost),
+            Resync => process.resync.is_some() || !states.marks().is_empty(),
+            Cleanup => process.cleanup.is_some() || (!is_owned && states.is_cleanup_due(TABLE)),
+            Prune => !is_owned,
+            EndRepair => process.repair.is_some(),
+            AllowPurge => process.purge.is_some(),
+            FailWrite => budget.failed_writes > 0 && writing.is_some(),
+            Crash => budget.restarts > 0,
+            CleanRestart => budget.restarts > 0 && writing.is_none() && self.may_record_clean_shutdown(),
+            RollBack | CorruptHorizons => budget.replaced_files > 0,
+            ChangeLayout => budget.layouts > 0 && (*is_owned || self.is_release_saved()),
+            UnownedWrite => budget.unowned_writes > 0 && !is_owned,
+            FindCorruption => budget.scrubs > 0 && process.scrub.is_none(),
+            StartRepair => budget.repairs > 0 && self.serves(),
+            WriteTombstone => budget.tombstones > 0,
+            ComputePurge => budget.purges > 0 && *is_owned && process.purge.is_none(),
+        }
+    }
+
+    pub fn take(&mut self, step: Step) {
+        self.spend(step);
+        match step {
+            BeginWrite(file) => self.begin_write(RangeFile::ALL[file]),
+            Persist => self.persist(),
+            EndWrite => {
+                let (file, _) = self.process.writing.take().unwrap();
+                self.update(|states| states.end_save(file));
+            }
+            FailWrite => self.process.writing = None,
+            Crash | CleanRestart | RollBack | CorruptHorizons => self.restart(step),
+            CatchUp => {
+                self.process.has_caught_up = true;
+                self.update(|states| states.catch_up(&[TABLE]));
+                self.disk.is_rolled_back &= self.has(Rule::LossIsSavedBeforeMarkerIsRemoved);
+            }
+            ChangeLayout => self.change_layout(),
+            Verify => {
+                let old = Vec::from_iter(self.process.gains.remove(0).then_some(RANGE));
+                self.apply(RangeEvent::Verified(&RANGE.into(), &old));
+            }
+            Cleanup => self.clean(),
+            UnownedWrite => {
+                self.has_data = true;
+                self.is_stale = true;
+                self.apply_if(Rule::UnownedWriteRepeatsCleanup, RangeEvent::UnownedWrite);
+            }
+            Prune => {
+                self.purged = Micros(0);
+                self.apply(RangeEvent::Pruned(&|_| false, &|_| true));
+            }
+            FindCorruption | Scrub => self.scrub(),
+            Resync => self.resync(),
+            StartRepair => {
+                self.process.repair = Some(self.is_tombstone_needed);
+                self.apply(RangeEvent::ExchangeStarted(RANGE, EXCHANGE, NOW));
+            }
+            EndRepair => {
+                self.is_tombstone_needed &= !self.process.repair.take().unwrap();
+                self.apply(RangeEvent::ExchangeEnded(RANGE, EXCHANGE));
+            }
+            WriteTombstone => {
+                self.is_tombstone_needed = true;
+                if DELETED_AT < self.process.states.late_before() {
+                    self.apply_if(
+                        Rule::LateTombstoneLowersTimes,
+                        RangeEvent::Tombstone(Token(7), DELETED_AT),
+                    );
+                }
+            }
+            ComputePurge => {
+                let status = self.process.states.statuses(TABLE, &[vnode()])[0];
+                self.process.purge = Some(status.purge_before(NOW, 0, Micros(u64::MAX)));
+            }
+            AllowPurge => {
+                let before = self.process.purge.take().unwrap();
+                self.apply(RangeEvent::PurgeAllowed(&[(&vnode(), before)]));
+            }
+        }
+    }
+
+    fn spend(&mut self, step: Step) {
+        let budget = &mut self.budget;
+        *match step {
+            FailWrite => &mut budget.failed_writes,
+            Crash | CleanRestart => &mut budget.restarts,
+            RollBack | CorruptHorizons => &mut budget.replaced_files,
+            ChangeLayout => &mut budget.layouts,
+            UnownedWrite => &mut budget.unowned_writes,
+            FindCorruption => &mut budget.scrubs,
+            StartRepair => &mut budget.repairs,
+            WriteTombstone => &mut budget.tombstones,
+            ComputePurge => &mut budget.purges,
+            _ => return,
+        } -= 1;
+    }
+
+    fn begin_write(&mut self, file: RangeFile) {
+        let mut content = self.process.states.begin_save(file);
+        if file == RangeFile::Horizons && !self.has(Rule::RepairTimesAreNotSaved) {
+            content = Some(FileContent::Horizons(self.process.states.records()));
+        }
+        if file == RangeFile::Horizons && !self.has(Rule::HorizonIsSavedBeforePurging) {
+            self.update(|states| states.end_save(file));
+        }
+        self.process.writing = Some((file, content));
+    }
+
+    fn persist(&mut self) {
+        match self.process.writing.as_mut().and_then(|(_, content)| content.take()).unwrap() {
+            FileContent::Horizons(records) => self.disk.horizons = Some(records),
+            FileContent::Lost(ranges) => self.disk.lost = ranges,
+            FileContent::Held(ranges) => self.disk.held = ranges,
+            FileContent::Restored => self.disk.is_rolled_back = false,
+        }
+    }
+
+    fn restart(&mut self, step: Step) {
+        if step == RollBack {
+            self.disk = StoredRanges { is_rolled_back: true, ..World::new(Budget::NONE, None).disk };
+            self.has_data = true;
+            self.is_stale = true;
+            self.purged = Micros(0);
+            // The copy is from the current layout.
+            self.disk.held.insert(TABLE, self.owned());
+        } else if step == CorruptHorizons {
+            self.disk.horizons = None;
+        }
+        let mut stored = self.disk.clone();
+        if step == CleanRestart {
+            let mut records = self.process.states.records();
+            stored.horizons = Some(records.clone());
+            records.values_mut().flatten().for_each(|record| record.with.clear());
+            self.disk.horizons = Some(records);
+        }
+        self.start(stored);
+    }
+
+    fn start(&mut self, stored: StoredRanges) {
+        let has_caught_up = !stored.is_rolled_back;
+        self.process = Process { states: RangeStates::new(stored), has_caught_up, ..Process::default() };
+        // After a rollback, the table may have been created since the copy, so only the cluster's schema has it.
+        let known = Vec::from_iter(has_caught_up.then_some(TABLE));
+        self.update(|states| states.open_tables(&known, &known));
+        self.follow_view();
+    }
+
+    fn change_layout(&mut self) {
+        self.is_owned = !self.is_owned;
+        // The tasks give up when the layouts change.
+        self.process.cleanup = None;
+        self.process.resync = None;
+        self.follow_view();
+        if self.is_owned && !self.has(Rule::LossIsSavedBeforeRangeIsHeld) {
+            self.disk.held.insert(TABLE, RANGE.into());
+        }
+        // Streaming fills a range that is gained. One that is given up misses deletions from now on.
+        self.is_stale |= self.has_data && !self.is_owned;
+        self.has_data |= self.is_owned;
+    }
+
+    fn follow_view(&mut self) {
+        // Without the disk, the engine may be unable to tell that a gained range is empty.
+        let may_have_data = self.has_data || self.is_owned;
+        let owned = Arc::new(self.owned());
+        let unverified =
+            self.update(|states| states.apply(TABLE, RangeEvent::Owned(&owned, &|_| may_have_data)));
+        self.process.gains.extend((!unverified.is_empty()).then_some(self.has_data));
+    }
+
+    fn clean(&mut self) {
+        self.process.cleanup = match self.process.cleanup {
+            None => {
+                self.apply(RangeEvent::CleanupStarted);
+                self.apply(RangeEvent::Deleting(&[RANGE]));
+                Some(Phase::Announced)
+            }
+            Some(Phase::Announced) => {
+                [self.has_data, self.is_stale, self.is_tombstone_needed] = [false; 3];
+                self.purged = Micros(0);
+                Some(Phase::DataChanged)
+            }
+            Some(Phase::DataChanged) => {
+                self.apply(RangeEvent::CleanupEnded);
+                None
+            }
+        }
+    }
+
+    fn scrub(&mut self) {
+        self.process.scrub = match self.process.scrub {
+            None => {
+                self.apply(RangeEvent::Corrupted(&[RANGE]));
+                self.apply_if(Rule::ScrubVoidsResync, RangeEvent::ScrubStarted);
+                Some(Phase::Announced)
+            }
+            Some(Phase::Announced) => {
+                self.is_stale |= self.has_data;
+                Some(Phase::DataChanged)
+            }
+            Some(Phase::DataChanged) => {
+                self.apply_if(Rule::ScrubVoidsResync, RangeEvent::ScrubEnded);
+                None
+            }
+        }
+    }
+
+    /// A range that is not owned has no other owners, so its resynchronisation fetches nothing.
+    fn resync(&mut self) {
+        self.process.resync = match self.process.resync.take() {
+            None => {
+                // The Paxos table is emptied.
+                self.is_stale |= self.is_owned;
+                Some((Phase::Announced, self.process.states.marks()[&TABLE].clone()))
+            }
+            Some((Phase::Announced, mark)) => {
+                if self.is_owned {
+                    self.is_stale = false;
+                    self.purged = PEER_HORIZON;
+                    self.apply(RangeEvent::HorizonInherited(RANGE, PEER_HORIZON));
+                }
+                Some((Phase::DataChanged, mark))
+            }
+            Some((Phase::DataChanged, mark)) => {
+                let effects = self.process.states.apply(TABLE, RangeEvent::Resynced(&mark));
+                if effects.has_resynced && !self.has(Rule::HorizonIsSavedBeforeLossIsCleared) {
+                    self.disk.lost.clear();
+                }
+                None
+            }
+        }
+    }
+
+    fn update(&mut self, step: impl FnOnce(&mut RangeStates) -> Effects) -> TokenRanges {
+        let effects = step(&mut self.process.states);
+        for (_, limits) in effects.limits {
+            self.process.limit = limits.first().map_or(Micros(0), |(_, limit)| *limit);
+        }
+        // Compaction purges as soon as it may.
+        self.purged = self.purged.max(self.process.limit);
+        effects.unverified
+    }
+
+    fn apply(&mut self, event: RangeEvent<'_>) {
+        self.update(|states| states.apply(TABLE, event));
+    }
+
+    fn apply_if(&mut self, rule: Rule, event: RangeEvent<'_>) {
+        if self.has(rule) {
+            self.apply(event);
+        }
+    }
+
+    fn has(&self, rule: Rule) -> bool {
+        self.without != Some(rule)
+    }
+
+    fn serves(&self) -> bool {
+        self.is_owned && self.process.states.untrusted().may_serve(TABLE, RANGE)
+    }
+
+    fn owned(&self) -> TokenRanges {
+        self.is_owned.then_some(RANGE).into_iter().collect()
+    }
+
+    fn is_release_saved(&self) -> bool {
+        self.disk.held[&TABLE].is_empty() && !matches!(self.process.writing, Some((RangeFile::Held, _)))
+    }
+
+    /// A node that starts without its horizons has saved its Paxos tables as lost before it can be stopped.
+    fn may_record_clean_shutdown(&self) -> bool {
+        let states = &self.process.states;
+        states.is_intact() && (self.disk.horizons.is_some() || !states.needs_save(RangeFile::Lost))
+    }
+}
+
+fn vnode() -> OwnedVnode {
+    OwnedVnode { range: RANGE, peers: [PEER].into() }
+}
