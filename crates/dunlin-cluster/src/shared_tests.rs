@@ -8,6 +8,7 @@ use crate::schema::acceptor::SchemaAcceptor;
 use crate::shared::MembershipCore;
 use crate::{JoinMode, MembershipParts, MembershipSettings, NoNameResolver, RunLog, SchemaSink};
 use bytes::Bytes;
+use dunlin_replication::ranges::{RangeStates, Ranges, StoredRanges};
 use dunlin_replication::view::View;
 use dunlin_ring::{Layout, LayoutChain, Member, Partitioner, VnodeCount};
 use dunlin_storage::fs::{Fs, create_dirs};
@@ -167,10 +168,11 @@ fn node_is_not_ready_between_joining_and_starting() {
 #[test]
 fn sole_member_is_not_ready_while_it_would_reject_reads() {
     let core = new_node();
-    core.update_state(|state| state.lost_ranges.set_all_lost(true));
+    let rolled_back = StoredRanges { is_rolled_back: true, ..StoredRanges::default() };
+    core.update_state(|state| state.ranges = Arc::new(Ranges::new(RangeStates::new(rolled_back))));
     observe_join(&core, &[], |_| ());
     assert_eq!(reasons(&core), [NotReadyReason::Starting]);
-    core.update_state(|state| state.lost_ranges.set_all_lost(false));
+    core.update_state(|state| state.ranges = Arc::default());
     assert_eq!(reasons(&core), []);
 }
 

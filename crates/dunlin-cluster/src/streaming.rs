@@ -137,10 +137,8 @@ impl RangeStreamer {
             };
             match sync_layout(repairer, LayoutStamp::of(&layout), &lost, &progress).await {
                 Ok(done) => {
-                    self.announce_progress(StreamProgress::new(
-                        &done,
-                        self.core.runtime.mono().since(started),
-                    ));
+                    let took = self.core.runtime.mono().since(started);
+                    self.announce_progress(StreamProgress::new(&done, took));
                     // Invariant P7: the ballot floors that came with the Paxos state must be durable.
                     if self.core.committed().schema.has_paxos_tables() {
                         repairer.core().ranges.saved().await;
@@ -168,18 +166,21 @@ impl RangeStreamer {
             self.core.runtime.sleep(Duration::from_millis(700)).await;
         }
         self.core.runtime.event("layout_synced", version, self.core.me().short());
-        let digest = layout.digest();
+        self.mark_synced(&layout.digest()).await;
+    }
+
+    async fn mark_synced(&self, digest: &LayoutDigest) {
         // If the chain cannot be saved, the draft and its sync mark are discarded, so repeat until the mark
         // is durable.
         loop {
             self.core.update_state(|state| {
                 let me = state.me();
                 if let Some(chain) = state.draft() {
-                    chain.set_synced(me, &digest);
+                    chain.set_synced(me, digest);
                 }
             });
             self.layout_store.wait_until_saved().await;
-            if !self.is_sync_pending(&digest) {
+            if !self.is_sync_pending(digest) {
                 return;
             }
             self.core.runtime.sleep(RETRY).await;

@@ -57,6 +57,7 @@ pub(crate) fn fetch_request(table: TableId, purpose: RepairPurpose, names: &[Rec
             RecordName::Keyed(token, key) => keyed.push((token, key)),
         }
     }
+    debug_assert!(hashed.is_empty() || keyed.is_empty(), "one request cannot name records in both ways");
     match keyed.is_empty() {
         true => RepairRequest::Fetch { table, purpose, wanted: hashed },
         false => RepairRequest::FetchKeys { table, purpose, wanted: keyed },

@@ -36,6 +36,13 @@ pub enum RepairError {
     Protocol(&'static str),
 }
 
+impl RepairError {
+    /// Returns whether an immediate retry is likely to succeed.
+    pub(super) fn is_transient(&self) -> bool {
+        matches!(self, RepairError::Rejected(ReplicaRejection::Overloaded { .. }))
+    }
+}
+
 /// Statistics of a repair exchange.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RepairOutcome {
@@ -192,7 +199,7 @@ impl Exchange<'_> {
         Ok(())
     }
 
-    /// Transfers the range tombstones of either replica that cover old rows of the other ([`super::covering`]).
+    /// Invariant R11: transfers the range tombstones of either replica that cover old rows of the other ([`super::covering`]).
     /// The covered rows are then no longer found, and so are not transferred.
     async fn transfer_covering(
         &self,
@@ -254,6 +261,7 @@ impl Exchange<'_> {
 
     /// Fetches one batch. Returns the number of keys that the peer looked up, and the records it found.
     async fn fetch_some(&self, wanted: &[RecordName]) -> Result<(usize, Vec<ScannedRecord>), RepairError> {
+        debug_assert!(self.purpose.pulls(), "a handover or preview must not change the local replica");
         let request = fetch_request(self.table, self.purpose, wanted);
         let requested_at = self.reader.runtime.mono();
         let response = self.peer.request(request).await?;
@@ -329,6 +337,10 @@ impl Exchange<'_> {
         read_at: MonoTime,
         ranges: &mut RangeDiffBatch,
     ) -> Result<(), RepairError> {
+        debug_assert!(
+            self.purpose.pushes(),
+            "invariant R2: a replica that resynchronises or joins sends nothing"
+        );
         self.reader.throttle(&entries).await;
         // If this process was paused, the records may since have been deleted and their tombstones purged.
         if self.reader.runtime.mono().since(read_at) > READ_AGE_MAX {

@@ -1,13 +1,14 @@
 //! Repair exchanges between two replicas.
 //!
-//! `schedule` decides what to repair when. `repairer` compares the roots, `narrow` descends to the records that
+//! `schedule` decides what to repair when. `compare` compares the roots, `narrow` descends to the records that
 //! differ, and `initiator` transfers them; `respond` is the other side. `verify` slowly reads unchanged leaves again.
 
-pub(crate) mod confirm;
+mod compare;
 mod covering;
 pub(crate) mod diff;
 pub(crate) mod initiator;
 mod narrow;
+mod probe;
 pub(crate) mod repairer;
 pub(crate) mod report;
 pub(crate) mod respond;

@@ -26,6 +26,7 @@ impl PendingSlices {
     /// Adds a token range, in which the ascending tokens `wide` are wide partitions.
     fn add(&mut self, mut tokens: TokenRange, wide: &[Token], horizon: Micros) {
         for &token in wide {
+            debug_assert!(tokens.contains(token), "the slices must cover the range exactly once");
             self.wide.push(TokenTail { token, after: None, horizon });
             if tokens.first < token {
                 self.slices.push_back(KeySlice::of_range(

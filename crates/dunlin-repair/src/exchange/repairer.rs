@@ -1,26 +1,19 @@
-//! The initiator of repair exchanges: compares the Merkle roots of ranges with a peer, and exchanges those that
-//! differ.
+//! The repairer and its connections to peers, and the construction of the responder.
 
 use super::diff::RecordNaming;
-use super::initiator::{Exchange, ExchangePeer, LackingHandler, RangeDiff, RangeDiffBatch};
-use super::initiator::{RangeRepairResult, RepairError, RepairOutcome};
-use super::report::{Divergence, PairOutcome};
+use super::initiator::ExchangePeer;
+use super::initiator::RepairError;
+use super::report::Divergence;
 use super::respond::RepairClusterInfo;
 use super::respond::Responder;
 use crate::merkle::read::RepairReader;
-use crate::merkle::summary::Trimming;
-use crate::merkle::tree::{LEAF_RECORDS, LEAVES_LOG2_MAX, RecordHasher};
 use crate::merkle::tree_cache::TreeCache;
 use dunlin_replication::core::{ReplicationCore, decode_response};
-use dunlin_replication::message::repair::{
-    DifferingRange, LISTED_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RepairPurpose, RepairRequest,
-    RepairResponse,
-};
+use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::paxos_table::check_repair_layout;
 use dunlin_replication::ranges::RangeEvent;
 use dunlin_replication::ranges::RangeStates;
-use dunlin_replication::ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::view::OwnedVnode;
 use dunlin_replication::view::current::Views;
 use dunlin_ring::{Fence, LayoutStamp};
@@ -32,9 +25,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Semaphore;
-
-/// Maximum number of attempts at an exchange while the peer is overloaded.
-const TRIES_MAX: u32 = 4;
 
 /// Repair counters, exported as metrics.
 #[derive(Debug, Default)]
@@ -74,13 +64,6 @@ pub(crate) struct ExchangeParams {
     pub(crate) layout: u64,
     /// Purpose of the exchange.
     pub(crate) purpose: RepairPurpose,
-}
-
-/// The peer's response to a comparison of Merkle roots.
-pub(crate) struct RootsComparison {
-    pub(crate) compared: usize,
-    pub(crate) differing: Vec<DifferingRange>,
-    pub(crate) needs_resync: Vec<u32>,
 }
 
 /// Initiating side of anti-entropy: repairs ranges against co-replicas, on a schedule or on request.
@@ -168,218 +151,6 @@ impl Repairer {
         }
     }
 
-    /// Compares the Merkle roots of `ranges` with a peer and exchanges the ranges that differ. Calls
-    /// `finished` for each completed range. For `lacking`, see [`Exchange::lacking`].
-    pub(crate) async fn compare(
-        &self,
-        params: ExchangeParams,
-        ranges: &[TokenRange],
-        lacking: Option<&dyn LackingHandler>,
-        finished: &mut (dyn FnMut(RangeRepairResult) + Send),
-    ) -> Result<PairOutcome, RepairError> {
-        let hasher = RecordHasher::new(self.partitioner()?);
-        let exchange = ExchangeId {
-            peer: params.host,
-            side: ExchangeRole::Initiator,
-            number: self.core.runtime.random(),
-        };
-        let mut total = PairOutcome::default();
-        // A replica that lost data must not be a source: it may still have a value whose tombstone it lost.
-        let is_source = matches!(
-            params.purpose,
-            RepairPurpose::Repair | RepairPurpose::Handover | RepairPurpose::Preview
-        );
-        let usable = |range: &&TokenRange| {
-            !is_source || self.core.local.store.check_readable(params.table, **range).is_ok()
-        };
-        let usable: Vec<TokenRange> = ranges.iter().filter(usable).copied().collect();
-        total.ranges_needing_resync = (ranges.len() - usable.len()) as u64;
-        let mut rest = &usable[..];
-        while !rest.is_empty() {
-            let (roots, sizes) = self.read_roots(&hasher, params, exchange, rest).await?;
-            let RootsComparison { compared, differing, needs_resync } =
-                self.compare_roots(params, exchange.number, roots).await?;
-            let (compared, later) = rest.split_at(compared);
-            let (mut ended, mut differ) = (Vec::new(), Vec::new());
-            for (index, &range) in (0u32..).zip(compared) {
-                let done = RangeRepairResult::new(range, needs_resync.contains(&index));
-                if done.needs_resync && !self.allows_stale_peer(params) {
-                    total.ranges_needing_resync += 1;
-                } else if let Some(theirs) = differing.iter().find(|d| d.index == index).copied() {
-                    let records = sizes[index as usize].max(estimated_records(theirs.leaves_log2));
-                    differ.push((records, RangeDiff { theirs, done }));
-                } else {
-                    total.ranges += 1;
-                    ended.push(range);
-                    finished(done);
-                }
-            }
-            let mut result = Ok(());
-            let mut differ = differ.into_iter();
-            while result.is_ok()
-                && let Some(mut batch) = next_batch(&mut differ)
-            {
-                result = self.exchange(&hasher, params, lacking, &mut batch).await;
-                for RangeDiff { done, .. } in batch.0.into_values().filter(|_| result.is_ok()) {
-                    total.ranges += 1;
-                    total.ranges_differing += 1;
-                    total.outcome.add(done.outcome);
-                    self.count(done.outcome);
-                    // If the peer rejected records, the replicas are not equal and the range does not count
-                    // as repaired.
-                    if done.outcome.records_rejected == 0 {
-                        ended.push(done.range);
-                    }
-                    finished(done);
-                }
-            }
-            // Record the ranges that did complete, even if a later batch failed.
-            self.end(params, exchange, ended).await?;
-            result?;
-            rest = later;
-        }
-        Ok(total)
-    }
-
-    /// Returns whether an exchange includes the ranges in which the peer has lost data. Paxos state there may hold
-    /// proposals that were superseded and purged.
-    fn allows_stale_peer(&self, params: ExchangeParams) -> bool {
-        params.purpose.allows_stale_responder() && !self.core.views.peek().is_paxos_table(params.table)
-    }
-
-    /// Computes the Merkle roots of as many leading `ranges` as fit in one request. Also returns the
-    /// estimated number of records in each.
-    async fn read_roots(
-        &self,
-        hasher: &RecordHasher,
-        params: ExchangeParams,
-        exchange: ExchangeId,
-        ranges: &[TokenRange],
-    ) -> Result<(Vec<RangeRoot>, Vec<u64>), RepairError> {
-        let (mut roots, mut sizes): (Vec<RangeRoot>, Vec<u64>) = Default::default();
-        let mut records = 0;
-        while roots.len() < ROOTS_MAX && roots.len() < ranges.len() && records < ROOTS_RECORDS_MAX {
-            let range = ranges[roots.len()];
-            // Record the start time before reading the tree, so that the tree includes every tombstone
-            // that the repair time will cover.
-            if params.purpose == RepairPurpose::Repair {
-                self.core
-                    .ranges
-                    .apply(params.table, RangeEvent::ExchangeStarted(range, exchange, self.core.local.now()));
-            }
-            let horizon = self.core.ranges.horizon(params.table, range);
-            let (tree, read) = self.reader.tree(hasher, params.table, range, horizon).await?;
-            records += read;
-            roots.push(RangeRoot { range, horizon, root: tree.root() });
-            sizes.push(estimated_records(tree.leaves_log2()));
-        }
-        Ok((roots, sizes))
-    }
-
-    /// Records on both sides that the exchange of `ranges` is complete. Both sides fsync before the repair
-    /// time advances.
-    async fn end(
-        &self,
-        params: ExchangeParams,
-        exchange: ExchangeId,
-        ranges: Vec<TokenRange>,
-    ) -> Result<(), RepairError> {
-        if params.purpose != RepairPurpose::Repair || ranges.is_empty() {
-            return Ok(());
-        }
-        let table = params.table;
-        self.core.local.store.sync().await?;
-        // Tombstones are purged on the basis of this repair, so a later rollback of either side to before it
-        // must be detectable.
-        if !self.core.views.exchange_progress(params.host).await {
-            return Err(RepairError::Unreachable(
-                "the peer did not report its commit log position".to_owned(),
-            ));
-        }
-        let request = RepairRequest::Ended { table, exchange: exchange.number, ranges: ranges.clone() };
-        match self.peer(params.host).request(request).await? {
-            RepairResponse::Acknowledged => {
-                ranges.iter().for_each(|range| {
-                    self.core.ranges.apply(table, RangeEvent::ExchangeEnded(*range, exchange))
-                });
-                Ok(())
-            }
-            _ => Err(RepairError::Protocol("wrong response type for Ended")),
-        }
-    }
-
-    /// Sends Merkle roots to the peer and returns its comparison, retrying while the peer is overloaded.
-    pub(super) async fn compare_roots(
-        &self,
-        params: ExchangeParams,
-        exchange: u64,
-        roots: Vec<RangeRoot>,
-    ) -> Result<RootsComparison, RepairError> {
-        let ExchangeParams { table, layout, purpose, .. } = params;
-        let peer = self.peer(params.host);
-        for attempt in 1.. {
-            let request = RepairRequest::Roots { layout, table, purpose, exchange, ranges: roots.clone() };
-            match peer.request(request).await {
-                Ok(RepairResponse::Differ { compared, differing, needs_resync })
-                    if (1..=roots.len()).contains(&(compared as usize)) =>
-                {
-                    return Ok(RootsComparison { compared: compared as usize, differing, needs_resync });
-                }
-                Ok(_) => return Err(RepairError::Protocol("invalid response to Roots")),
-                Err(error) if attempt < TRIES_MAX && error.is_transient() => self.back_off(attempt).await,
-                Err(error) => return Err(error),
-            }
-        }
-        unreachable!("the last attempt always returns")
-    }
-
-    async fn exchange(
-        &self,
-        hasher: &RecordHasher,
-        params: ExchangeParams,
-        lacking: Option<&dyn LackingHandler>,
-        batch: &mut RangeDiffBatch,
-    ) -> Result<(), RepairError> {
-        let peer = self.peer(params.host);
-        let ExchangeParams { table, purpose, .. } = params;
-        let exchange = Exchange {
-            reader: &self.reader,
-            hasher,
-            local: &self.core.local,
-            peer: &peer,
-            table,
-            purpose,
-            naming: self.naming(table),
-            lacking,
-        };
-        let mut streamed = BTreeMap::new();
-        for (first, mut differs) in std::mem::take(&mut batch.0) {
-            differs.done.purged = differs.theirs.purged;
-            let is_done = self.stream(hasher, params, &mut differs).await?;
-            if is_done { &mut streamed } else { &mut batch.0 }.insert(first, differs);
-        }
-        for attempt in 1.. {
-            // Reset the counters, so that a retry does not count records twice.
-            for RangeDiff { theirs, done } in batch.0.values_mut() {
-                *done = RangeRepairResult {
-                    purged: theirs.purged,
-                    ..RangeRepairResult::new(done.range, done.needs_resync)
-                };
-            }
-            match exchange.run(batch).await {
-                Ok(()) => break,
-                Err(error) if attempt < TRIES_MAX && error.is_transient() => self.back_off(attempt).await,
-                Err(error) => return Err(error),
-            }
-        }
-        batch.0.append(&mut streamed);
-        for RangeDiff { done, .. } in batch.0.values() {
-            let RepairOutcome { records_sent, records_received, .. } = done.outcome;
-            self.core.runtime.event("repair_exchange", table.0, records_sent.max(records_received));
-        }
-        Ok(())
-    }
-
     /// Returns how messages name a table's records. Naming by key suits every table, so it is used for one that
     /// this node does not know yet.
     pub(crate) fn naming(&self, table: TableId) -> RecordNaming {
@@ -398,42 +169,6 @@ impl Repairer {
             .ok_or(RepairError::Rejected(ReplicaRejection::NotServing(NotReadyReason::Joining)))?;
         Ok(layout.partitioner_key)
     }
-
-    async fn back_off(&self, attempt: u32) {
-        self.core.runtime.sleep(self.core.config.repair.retry_pause * attempt).await;
-    }
-
-    fn count(&self, outcome: RepairOutcome) {
-        self.stats.ranges_differing.fetch_add(1, Ordering::Relaxed);
-        self.stats.records_sent.fetch_add(outcome.records_sent, Ordering::Relaxed);
-        self.stats.records_received.fetch_add(outcome.records_received, Ordering::Relaxed);
-        self.stats.bytes.fetch_add(outcome.bytes, Ordering::Relaxed);
-    }
-}
-
-impl RepairError {
-    /// Returns whether an immediate retry is likely to succeed.
-    fn is_transient(&self) -> bool {
-        matches!(self, RepairError::Rejected(ReplicaRejection::Overloaded { .. }))
-    }
-}
-
-/// Takes the next batch of ranges to exchange together: at least one, and in total about as many records as
-/// fit in one message.
-fn next_batch(differ: &mut impl Iterator<Item = (u64, RangeDiff)>) -> Option<RangeDiffBatch> {
-    let (mut batch, mut size) = (RangeDiffBatch::default(), 0);
-    while size < LISTED_MAX as u64
-        && let Some((records, differs)) = differ.next()
-    {
-        size += records;
-        batch.0.insert(differs.done.range.first, differs);
-    }
-    Some(batch).filter(|batch| !batch.0.is_empty())
-}
-
-/// Estimates the number of records in a tree with `2^leaves_log2` leaves.
-fn estimated_records(leaves_log2: u8) -> u64 {
-    LEAF_RECORDS << leaves_log2.min(LEAVES_LOG2_MAX)
 }
 
 fn reader(core: &ReplicationCore, trees: Arc<TreeCache>) -> RepairReader {

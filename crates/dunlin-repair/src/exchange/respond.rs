@@ -128,7 +128,7 @@ impl Responder {
             RepairRequest::Store { table, entries } => self.store(table, entries).await,
             RepairRequest::Ended { table, exchange, ranges } => {
                 ensure(ranges.len() <= ROOTS_MAX)?;
-                // The repair time may advance only once everything received in the exchange is durable.
+                // Invariant S5: the repair time may advance only once everything received in the exchange is durable.
                 self.local.store.sync().await.map_err(store_rejection)?;
                 let exchange = ExchangeId { peer: from, side: ExchangeRole::Responder, number: exchange };
                 ranges
@@ -139,7 +139,7 @@ impl Responder {
         }
     }
 
-    /// Rejects reads of a range in which this replica lost data, unless the exchange's purpose allows them.
+    /// Invariant R2: rejects reads of a range in which this replica lost data, unless the exchange's purpose allows them.
     fn check_source(
         &self,
         table: TableId,

@@ -4,7 +4,7 @@
 //! kept in chunks of consecutive keys, and a write removes only the chunks that it touches. A chunk ends at a key
 //! whose keyed hash ends in enough zero bits, so replicas choose the same boundaries without coordination.
 //!
-//! Invariant: a cached chunk equals the result of reading its keys now. Checkpoints save it with the leaves.
+//! Invariant R10: a cached chunk equals the result of reading its keys now. Checkpoints save it with the leaves.
 
 use super::cached_chunks::{Chunk, ChunkGap, PartitionChunks};
 use dunlin_types::codec::{ByteReader, DecodeError};

@@ -55,6 +55,10 @@ impl<'a> ChunkScan<'a> {
                 }
             },
         };
+        debug_assert!(
+            chunk.read.from <= horizon && horizon <= chunk.read.upto,
+            "invariant R10: a chunk must be valid for the horizon of the exchange"
+        );
         self.rest.after.clone_from(&chunk.last);
         self.chunks += 1;
         if self.chunks.is_multiple_of(CHUNKS_PER_YIELD) {

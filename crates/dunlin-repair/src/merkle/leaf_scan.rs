@@ -134,6 +134,10 @@ impl<'a> LeafScan<'a> {
             rest.first = Token(token.0 + 1);
         }
         self.advance_to(run.end, leaves);
+        debug_assert_eq!(
+            self.current.0, run.end,
+            "invariant R9: a scan must not cache leaves outside its run"
+        );
         Ok(self.records)
     }
 
@@ -175,6 +179,10 @@ impl<'a> LeafScan<'a> {
     /// Adds the sum of all records of one token.
     fn add(&mut self, token: Token, read: LeafRead, leaves: &mut [LeafRead]) {
         self.advance_to(tree::leaf_of(self.plan.range, self.plan.leaves_log2, token), leaves);
+        debug_assert!(
+            tree::slice(self.plan.range, self.plan.leaves_log2, self.current.0).contains(token),
+            "invariant R9: a record belongs to the leaf of its token"
+        );
         self.current.1 = self.current.1.join(read);
     }
 

@@ -1,7 +1,7 @@
 //! Merkle tree cache: a write invalidates its leaf, and only invalid leaves are re-read for the next
 //! exchange.
 //!
-//! Invariant: a valid leaf equals the result of reading its slice now. A write therefore invalidates its leaf
+//! Invariant R9: a valid leaf equals the result of reading its slice now. A write therefore invalidates its leaf
 //! after it is applied, and a leaf invalidated while it is being read stays invalid. The cache is the storage
 //! engine's [`TableObserver`], so it is saved in checkpoints and the invariant also holds after a restart.
 //!
@@ -259,6 +259,10 @@ impl TreeCache {
         for stripe in self.stripes_of(range) {
             stripe.0.lock().insert((table, range.first), tree.clone());
         }
+        debug_assert!(
+            !index.of_table(table).any(|(cached, _)| cached.overlaps(range)),
+            "invariant R9: a write would invalidate only one of two overlapping trees"
+        );
         index.leaves += count;
         index.by_range.insert((table, range.first), (range, tree.clone()));
         tree
@@ -289,6 +293,7 @@ fn stripe_of(token: Token) -> usize {
 
 impl TableObserver for TreeCache {
     fn written(&self, at: KeyRef<'_>, record: &[u8]) {
+        // Invariant R10: chunks first, because a leaf that is read again is computed from them.
         self.chunks.written(at, record);
         self.invalidate_leaf(at.table, at.token);
     }

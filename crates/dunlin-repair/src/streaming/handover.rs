@@ -1,4 +1,4 @@
-//! Handover: a node that loses a range in a new ring layout pushes its data to an owner in that layout.
+//! Handover (invariant L3): a node that loses a range in a new ring layout pushes its data to an owner in that layout.
 //!
 //! A write at ONE may exist on a single replica. A new owner pulls from a majority of the old owners
 //! ([`super::transfer`]), which need not include that replica, and after the old layout retires the replica
@@ -14,7 +14,7 @@
 //! The losing replica cannot gain unique data afterwards: once it knows the new layout it rejects writes and
 //! hints sent without it, and all others go to the owners in both layouts.
 
-use super::ownership_change::{OwnershipChange, ownership_changes};
+use super::{OwnershipChange, ownership_changes};
 use crate::exchange::initiator::RangeRepairResult;
 use crate::exchange::initiator::RepairError;
 use crate::exchange::repairer::{ExchangeParams, Repairer};
@@ -80,6 +80,10 @@ impl Handover {
     ) {
         let mut work: BTreeMap<(HostId, TableId), Vec<TokenRange>> = BTreeMap::new();
         for loss in losses.iter().filter(|loss| !self.is_done(loss)) {
+            debug_assert!(
+                !loss.new_owners.contains(&view.me),
+                "invariant L3: a range is handed to other nodes"
+            );
             let left =
                 loss.new_owners.iter().filter(|owner| view.is_alive(**owner) && !self.has(loss, owner));
             let mut left: Vec<&HostId> = left.collect();

@@ -1,10 +1,38 @@
 //! Movement of whole ranges: a new owner pulls them ([`transfer`]), a former owner pushes them ([`handover`]), and a
 //! replica that lost data fetches them again ([`resync`]).
 
-mod ballot_floors;
 pub mod handover;
 pub mod lost;
-mod ownership_change;
 mod purged;
 pub mod resync;
 pub mod transfer;
+
+use dunlin_replication::view::{LayoutPlacement, TableView, View};
+use dunlin_ring::LayoutStamp;
+use dunlin_types::{HostId, TableId, TokenRange};
+
+/// A range of a table with its owners in two ring layouts.
+struct OwnershipChange {
+    table: TableId,
+    range: TokenRange,
+    /// Owners in the ring layout that serves reads.
+    before: Vec<HostId>,
+    /// Owners in the new ring layout.
+    after: Vec<HostId>,
+}
+
+/// Returns every vnode of every table, with its owners in the ring layout that serves reads and in `layout`.
+fn ownership_changes(view: &View, layout: LayoutStamp) -> impl Iterator<Item = OwnershipChange> + '_ {
+    let of_table = move |table: &'_ TableView| {
+        let placed = &table.keyspace.placements;
+        let new = placed.iter().find(|p| LayoutStamp::of(&p.layout) == layout)?;
+        Some((table.def.id, placed.get(view.read)?.clone(), new.clone()))
+    };
+    view.tables().filter_map(of_table).flat_map(|(table, old, new)| {
+        let ranges: Vec<TokenRange> = new.layout.vnodes.iter().map(|v| new.layout.range_of(v)).collect();
+        ranges.into_iter().map(move |range| {
+            let owners = |placed: &LayoutPlacement| placed.replicas(range.first).to_vec();
+            OwnershipChange { table, range, before: owners(&old), after: owners(&new) }
+        })
+    })
+}

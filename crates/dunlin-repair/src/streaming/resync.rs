@@ -1,4 +1,4 @@
-//! Resynchronisation: restores a replica's lost data without resurrecting deleted data.
+//! Resynchronisation (invariant R2): restores a replica's lost data without resurrecting deleted data.
 //!
 //! A replica that lost fsynced data (through corruption, a restored snapshot, or old data of a range that it
 //! owns again) may lack tombstones yet still have the values they deleted, and the other replicas may have
@@ -170,6 +170,10 @@ impl LackingHandler for DeletionCheck<'_> {
 impl DeletionCheck<'_> {
     /// Checks the range, and returns the number of records of which all or part was deleted.
     async fn run(self, range: TokenRange) -> Result<u64, RepairError> {
+        debug_assert!(
+            !self.evidence.intact_owners.is_empty(),
+            "invariant R2: only the horizon of an intact owner is evidence of a deletion"
+        );
         // A deleted record differs on every intact owner, so the one with the fewest differences suffices.
         let nearest = self.evidence.intact_owners.iter().min_by_key(|(_, lacking)| **lacking);
         let Some((&host, 1..)) = nearest else { return Ok(0) };

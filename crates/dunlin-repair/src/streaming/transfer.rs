@@ -26,7 +26,7 @@
 //! pulled from the next owner, which usually has nothing to add.
 
 use super::handover::{Handover, losses};
-use super::ownership_change::{OwnershipChange, ownership_changes};
+use super::{OwnershipChange, ownership_changes};
 use crate::exchange::initiator::RangeRepairResult;
 use crate::exchange::initiator::{ExchangePeer, RepairError, RepairOutcome};
 use crate::exchange::repairer::{ExchangeParams, Repairer};
@@ -211,6 +211,10 @@ pub async fn sync_layout(
         // If the layouts changed during this pass, the gained and lost ranges must be recomputed.
         let unchanged = core.views.peek().fence.newest == view.fence.newest;
         if state.waiting_for.is_empty() && retries_exhausted && unchanged {
+            debug_assert_eq!(
+                state.ranges_done, state.ranges,
+                "invariant L1: every gained range needs a majority"
+            );
             core.runtime.event("transfer_done", version, state.outcome.records_received);
             return Ok(state);
         }

@@ -25,7 +25,7 @@ pub use files::{
     FileContent, LastRun, RangeFile, RangesByTable, RepairRecords, StoredRanges, VnodeRepairRecord,
 };
 pub use shared::{OnPurgeLimits, Ranges};
-pub use states::{Effects, RangeEvent, RangeStates};
+pub use states::{RangeEffects, RangeEvent, RangeStates};
 
 // `shared` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked versions.
 use {parking_lot::Mutex, parking_lot::RwLock, std::sync::atomic};

@@ -3,7 +3,7 @@
 use super::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use super::files::{FileContent, RangeFile, RangesByTable};
 use super::purge::PurgeLimits;
-use super::states::{Effects, RangeEvent, RangeStates};
+use super::states::{RangeEffects, RangeEvent, RangeStates};
 use super::trust::{IncompleteRanges, UntrustedRanges};
 use super::{Mutex, RwLock};
 use arc_swap::ArcSwap;
@@ -19,7 +19,7 @@ pub type OnPurgeLimits = Box<dyn Fn(TableId, PurgeLimits) + Send + Sync>;
 
 /// What requests read. It changes only under the lock of the machine, with which it shares no cache line.
 #[repr(align(128))]
-struct Published {
+struct PublishedRanges {
     /// Whether `untrusted` is not empty, so that a node which trusts all its data takes no lock.
     has_untrusted: AtomicBool,
     untrusted: RwLock<UntrustedRanges>,
@@ -31,7 +31,7 @@ struct Published {
 /// A node's [`RangeStates`], shared by its workers. Only [`Ranges::save`], [`Ranges::save_file`] and
 /// [`Ranges::save_at_shutdown`] wait for the disk.
 pub struct Ranges {
-    published: Published,
+    published: PublishedRanges,
     states: Mutex<RangeStates>,
     receiver: OnceLock<OnPurgeLimits>,
     /// Held while a file is written. Lock order: before `states`.
@@ -54,7 +54,7 @@ impl Ranges {
     pub fn new(states: RangeStates) -> Ranges {
         let untrusted = states.untrusted();
         Ranges {
-            published: Published {
+            published: PublishedRanges {
                 has_untrusted: AtomicBool::new(!untrusted.is_empty()),
                 untrusted: RwLock::new(untrusted),
                 incomplete: ArcSwap::from_pointee(states.incomplete().clone()),
@@ -81,11 +81,11 @@ impl Ranges {
         self.update(|states| states.apply(table, event));
     }
 
-    /// Takes a step of the machine and carries out its effects. Returns [`Effects::unverified`].
-    pub fn update(&self, step: impl FnOnce(&mut RangeStates) -> Effects) -> TokenRanges {
+    /// Takes a step of the machine and carries out its effects. Returns [`RangeEffects::unverified`].
+    pub fn update(&self, step: impl FnOnce(&mut RangeStates) -> RangeEffects) -> TokenRanges {
         let mut states = self.states.lock();
         let late_before = states.late_before();
-        let Effects { limits, has_trust_changed, has_resynced, unverified } = step(&mut states);
+        let RangeEffects { limits, has_trust_changed, has_resynced, unverified } = step(&mut states);
         let published = &self.published;
         if states.late_before() > late_before {
             published.late_before.store(states.late_before().0, Ordering::Relaxed);

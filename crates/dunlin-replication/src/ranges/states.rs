@@ -20,7 +20,7 @@ pub enum RangeEvent<'a> {
     Owned(&'a Arc<TokenRanges>, &'a dyn Fn(TokenRange) -> bool),
     /// A layout that this node never saw may have given these ranges to other nodes.
     Released(&'a TokenRanges),
-    /// The ranges of one [`Effects::unverified`] were checked, and the second ones had old data. They are lost.
+    /// The ranges of one [`RangeEffects::unverified`] were checked, and the second ones had old data. They are lost.
     Verified(&'a TokenRanges, &'a [TokenRange]),
     /// The table was dropped.
     Dropped,
@@ -63,7 +63,7 @@ pub enum RangeEvent<'a> {
 /// What must be done after a step of the machine, before anyone can see its new state.
 #[derive(Debug, Default)]
 #[must_use]
-pub struct Effects {
+pub struct RangeEffects {
     /// New purge limits, which compaction must be told (invariant S5).
     pub limits: Vec<(TableId, PurgeLimits)>,
     /// Whether [`RangeStates::untrusted`] or [`RangeStates::incomplete`] may have changed.
@@ -103,7 +103,7 @@ impl RangeStates {
 
     /// Takes note of the tables that the node has at its start. All are lost after a rollback. The Paxos tables are
     /// lost if the horizons were, because a node must not vote without its ballot floors (invariant P7).
-    pub fn open_tables(&mut self, all: &[TableId], paxos: &[TableId]) -> Effects {
+    pub fn open_tables(&mut self, all: &[TableId], paxos: &[TableId]) -> RangeEffects {
         self.are_horizons_lost &= !paxos.is_empty();
         let all = all.iter().filter(|_| self.trust.rollback.is_some());
         let lost: Vec<TableId> =
@@ -113,15 +113,15 @@ impl RangeStates {
 
     /// Takes note of all tables in the cluster's current schema. After a rollback they are lost, even those that were
     /// created since the copy.
-    pub fn catch_up(&mut self, tables: &[TableId]) -> Effects {
-        let Some(rollback) = &mut self.trust.rollback else { return Effects::default() };
+    pub fn catch_up(&mut self, tables: &[TableId]) -> RangeEffects {
+        let Some(rollback) = &mut self.trust.rollback else { return RangeEffects::default() };
         *rollback = Rollback::TablesLost;
         self.lose_tables(tables)
     }
 
     /// Applies an event of one table.
-    pub fn apply(&mut self, table: TableId, event: RangeEvent<'_>) -> Effects {
-        let mut effects = Effects::default();
+    pub fn apply(&mut self, table: TableId, event: RangeEvent<'_>) -> RangeEffects {
+        let mut effects = RangeEffects::default();
         let mut have_limits_changed = false;
         match event {
             RangeEvent::Owned(owned, may_have_data) => {
@@ -193,8 +193,8 @@ impl RangeStates {
     }
 
     /// Records that the content from the last [`RangeStates::begin_save`] is durable.
-    pub fn end_save(&mut self, file: RangeFile) -> Effects {
-        let mut effects = Effects::default();
+    pub fn end_save(&mut self, file: RangeFile) -> RangeEffects {
+        let mut effects = RangeEffects::default();
         match file {
             RangeFile::Horizons => {
                 effects.limits = self.purge.end_save().into_iter().map(|table| self.limits(table)).collect();
@@ -303,8 +303,8 @@ impl RangeStates {
         !ranges.is_empty() && self.purge.invalidate(table, &self.trust.add_lost(table, ranges))
     }
 
-    fn lose_tables(&mut self, tables: &[TableId]) -> Effects {
-        let mut effects = Effects { has_trust_changed: true, ..Effects::default() };
+    fn lose_tables(&mut self, tables: &[TableId]) -> RangeEffects {
+        let mut effects = RangeEffects { has_trust_changed: true, ..RangeEffects::default() };
         for table in tables {
             effects.limits.extend(self.lose(*table, &[TokenRange::ALL]).then(|| self.limits(*table)));
         }

@@ -9,7 +9,7 @@ mod files {
     pub use dunlin_replication::ranges::{FileContent, RangeFile, RangesByTable};
 }
 mod states {
-    pub use dunlin_replication::ranges::{Effects, RangeEvent, RangeStates};
+    pub use dunlin_replication::ranges::{RangeEffects, RangeEvent, RangeStates};
 }
 
 use crate::loom_sync::{Mutex, RwLock, model, spawn};

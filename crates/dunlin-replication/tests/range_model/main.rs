@@ -65,7 +65,7 @@ fn guarantees_hold_in_every_order_of_events() {
 }
 
 #[test]
-#[ignore = "visits millions of states"]
+#[ignore = "slow: run by `cargo xtask nightly`"]
 fn guarantees_hold_when_the_scenarios_are_combined() {
     for budget in [
         Budget { scrubs: 2, repairs: 1, tombstones: 1, purges: 1, restarts: 2, ..FAULTS },

@@ -5,7 +5,9 @@
 
 use dunlin_replication::ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::ranges::trust::LostMark;
-use dunlin_replication::ranges::{Effects, FileContent, RangeEvent, RangeFile, RangeStates, StoredRanges};
+use dunlin_replication::ranges::{
+    FileContent, RangeEffects, RangeEvent, RangeFile, RangeStates, StoredRanges,
+};
 use dunlin_replication::view::OwnedVnode;
 use dunlin_types::{HostId, Micros, TableId, Token, TokenRange, TokenRanges};
 use std::sync::Arc;
@@ -437,7 +439,7 @@ impl World {
         }
     }
 
-    fn update(&mut self, step: impl FnOnce(&mut RangeStates) -> Effects) -> TokenRanges {
+    fn update(&mut self, step: impl FnOnce(&mut RangeStates) -> RangeEffects) -> TokenRanges {
         let effects = step(&mut self.process.states);
         for (_, limits) in effects.limits {
             self.process.limit = limits.first().map_or(Micros(0), |(_, limit)| *limit);

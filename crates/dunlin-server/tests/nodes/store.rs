@@ -1,7 +1,6 @@
 //! Tests of the store on the production runtime: conformance, shutdown races and background threads.
 #![allow(clippy::disallowed_methods, reason = "the store's own threads are under test")]
 
-use dunlin_replication::ranges::lost_ranges::LostRanges;
 use dunlin_replication::replica::store::{ReplicaStore, StoreError};
 use dunlin_server::runtime::TokioRuntime;
 use dunlin_storage::{Engine, EngineOptions};
@@ -19,10 +18,6 @@ use dunlin_types::{
 use std::io::ErrorKind;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
-
-fn lost(fs: &Arc<MemFs>) -> Arc<LostRanges> {
-    Arc::new(LostRanges::open(fs.clone()).unwrap())
-}
 
 fn disk(fs: &Arc<MemFs>) -> Disk {
     Disk::open(fs.clone(), Arc::default(), 0)
@@ -60,10 +55,10 @@ fn all_stores_pass_the_conformance_suite() {
             engine
         });
         let threaded =
-            StoreHandle::start_threaded(one, lost(&fs[0]), disk(&fs[0]), &runtime, options()).unwrap();
+            StoreHandle::start_threaded(one, Arc::default(), disk(&fs[0]), &runtime, options()).unwrap();
         conformance::store::run(&*threaded, TableId(1), TableId(2)).await;
         threaded.close().await.unwrap();
-        let inline = StoreHandle::start_inline(other, lost(&fs[1]), disk(&fs[1]), &runtime);
+        let inline = StoreHandle::start_inline(other, Arc::default(), disk(&fs[1]), &runtime);
         conformance::store::run(&*inline, TableId(1), TableId(2)).await;
         inline.close().await.unwrap();
         conformance::store::run(&MemoryStore::new(runtime), TableId(1), TableId(2)).await;
@@ -87,7 +82,8 @@ fn cold_record_is_read_on_the_pool_for_updates_and_timestamp_checks() {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     tokio.block_on(async {
         let runtime: SharedRuntime = Arc::new(TokioRuntime::new());
-        let store = StoreHandle::start_threaded(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap();
+        let store =
+            StoreHandle::start_threaded(engine, Arc::default(), disk(&fs), &runtime, options()).unwrap();
         let mut seen = Vec::new();
         let mut change = |present: Option<Record>| {
             seen.push(present);
@@ -119,9 +115,9 @@ async fn write_on_other_workers(mode: StoreMode) {
     engine.create_table(TableId(1), table_options(&table())).unwrap();
     let store = match mode {
         StoreMode::Threads => {
-            StoreHandle::start_threaded(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap()
+            StoreHandle::start_threaded(engine, Arc::default(), disk(&fs), &runtime, options()).unwrap()
         }
-        StoreMode::Inline => StoreHandle::start_inline(engine, lost(&fs), disk(&fs), &runtime),
+        StoreMode::Inline => StoreHandle::start_inline(engine, Arc::default(), disk(&fs), &runtime),
     };
     // The store outlives a handle.
     drop(store.clone().for_worker(&runtime));
@@ -159,7 +155,7 @@ fn write_racing_with_close_is_durable_or_rejected() {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let _entered = tokio.enter();
     let runtime: SharedRuntime = Arc::new(TokioRuntime::new());
-    let store = StoreHandle::start_threaded(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap();
+    let store = StoreHandle::start_threaded(engine, Arc::default(), disk(&fs), &runtime, options()).unwrap();
     let (token, key) = (Token(7), Key::new("k").unwrap());
     let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
     let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
@@ -203,7 +199,7 @@ fn flush_and_compaction_run_during_a_long_job() {
     let runtime: SharedRuntime = Arc::new(TokioRuntime::new());
     let store = {
         let _entered = tokio.enter();
-        StoreHandle::start_threaded(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap()
+        StoreHandle::start_threaded(engine, Arc::default(), disk(&fs), &runtime, options()).unwrap()
     };
     // A long job must not block flushes, compactions or short jobs.
     let (end, ended) = mpsc::channel::<()>();
@@ -257,7 +253,8 @@ fn cold_reads_leave_the_calling_thread_and_only_gets_fill_the_block_cache() {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     tokio.block_on(async {
         let runtime: SharedRuntime = Arc::new(TokioRuntime::new());
-        let store = StoreHandle::start_threaded(engine, lost(&fs), disk(&fs), &runtime, options()).unwrap();
+        let store =
+            StoreHandle::start_threaded(engine, Arc::default(), disk(&fs), &runtime, options()).unwrap();
         let worker = std::thread::current().id();
         let fails =
             move || (std::thread::current().id() == worker).then_some(FsFault::Error(ErrorKind::Other));

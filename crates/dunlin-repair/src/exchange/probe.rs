@@ -1,13 +1,11 @@
-//! Confirmation that the current owners have a range, before a former owner deletes its data.
-//!
-//! A completed layout only shows that the owners once finished streaming, so they are queried again now. An
-//! owner confirms a range if it responds under the initiator's layout or a later one and the range does not
-//! need resynchronisation. No records are compared or sent, because the former owner's data is stale and may
-//! include values that have since been deleted and purged.
+//! Probes, which ask a peer for its purge horizons and its lost ranges, and transfer no records.
 
+use super::compare::RootsComparison;
 use super::initiator::RepairError;
-use super::repairer::{ExchangeParams, Repairer, RootsComparison};
+use super::repairer::{ExchangeParams, Repairer};
+use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{ROOTS_MAX, RangeRoot, RepairDigest, RepairPurpose};
+use dunlin_replication::ranges::RangeEvent;
 use dunlin_replication::view::View;
 use dunlin_types::{HostId, Micros, TableId, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 impl Repairer {
     /// Asks the current owners of `vnodes` whether they have the data, and returns the ranges that not every
     /// owner confirms, in input order.
+    ///
+    /// Invariant L5: a completed layout only shows that the owners once finished streaming, so they are queried again now. An
+    /// owner confirms a range if it responds under the initiator's layout or a later one and the range does not
+    /// need resynchronisation. No records are compared or sent, because the former owner's data is stale and may
+    /// include values that have since been deleted and purged.
     ///
     /// A vnode is unconfirmed if it has no owner, or if an owner is down or does not respond.
     pub async fn unconfirmed_ranges(
@@ -67,9 +70,39 @@ impl Repairer {
         Ok(lacking)
     }
 
+    /// Invariant P7: raises the ballot floors of `ranges`, which were just pulled from a peer, to those of that peer.
+    /// Does nothing unless the table is a Paxos table.
+    ///
+    /// The peer may have purged a register while its range was being copied, so the purge horizon that it reported at
+    /// the start of the exchange can be too low.
+    pub(crate) async fn inherit_ballot_floors(
+        &self,
+        params: ExchangeParams,
+        mut ranges: &[TokenRange],
+    ) -> Result<(), RepairError> {
+        if !self.core.views.peek().is_paxos_table(params.table) {
+            return Ok(());
+        }
+        while !ranges.is_empty() {
+            let found = self.probe(params, ranges).await?;
+            if params.purpose == RepairPurpose::Transfer && !found.needs_resync.is_empty() {
+                return Err(RepairError::Rejected(ReplicaRejection::Failed("it has lost data".to_owned())));
+            }
+            for theirs in found.differing {
+                let range = ranges
+                    .get(theirs.index as usize)
+                    .ok_or(RepairError::Protocol("invalid response to Roots"))?;
+                self.core.ranges.apply(params.table, RangeEvent::HorizonInherited(*range, theirs.purged));
+            }
+            ranges = &ranges[found.compared..];
+        }
+        // State that was equal on both sides was not copied, and may not be durable here yet.
+        Ok(self.core.local.store.sync().await?)
+    }
+
     /// Sends placeholder roots for as many leading `ranges` as fit in one request, to learn the peer's purge
     /// horizons and where it has lost data.
-    pub(crate) async fn probe(
+    async fn probe(
         &self,
         params: ExchangeParams,
         ranges: &[TokenRange],
