@@ -174,7 +174,8 @@ const NARROWING_CASTS: &[(&str, usize)] = &[
     ("gossip", 0),
     ("storage", 24),
     ("transport", 5),
-    ("replication", 15),
+    ("replication", 10),
+    ("repair", 5),
     ("cluster", 2),
     ("store", 0),
     ("query", 0),
@@ -306,7 +307,7 @@ fn no_stubs_or_ignored_tests() {
 /// skipped fields.
 #[test]
 fn internode_types_have_no_serde_attributes_that_break_bincode() {
-    let crates = ["types", "ring", "gossip", "transport", "replication", "storage", "cluster"];
+    let crates = ["types", "ring", "gossip", "transport", "replication", "repair", "storage", "cluster"];
     let mut found = Vec::new();
     for (path, text) in sources() {
         let place = path.strip_prefix(root().join("crates")).unwrap_or(&path).display().to_string();
