@@ -3,10 +3,10 @@
 
 use crate::checkpoint;
 use crate::checksum::{checksum, u32_at};
+use crate::commit_log::frame::{FRAME_HEADER_BYTES, FrameHeader, LogFrame, LogRecordReader, seal};
+use crate::commit_log::recovery::{LogFiles, read_header};
+use crate::commit_log::segment;
 use crate::fs::{Fs, read_file};
-use crate::log::frame::{FRAME_HEADER_BYTES, FrameHeader, LogFrame, LogRecordReader, seal};
-use crate::log::recovery::{LogFiles, read_header};
-use crate::log::segment;
 use crate::manifest;
 use crate::observer::TableObserver;
 use dunlin_types::TableId;

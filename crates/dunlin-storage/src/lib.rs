@@ -6,7 +6,7 @@
 //! calls are synchronous and may come from any thread; the owner of an [`Engine`] decides which thread
 //! commits and which runs background work.
 //!
-//! Read [`Engine`] first, then the modules `log` (durability), `memtable`, `sstable` and `compaction`. The
+//! Read [`Engine`] first, then the modules `commit_log` (durability), `memtable`, `sstable` and `compaction`. The
 //! on-disk formats are described in `docs/formats.md`.
 //!
 //! # Examples
@@ -52,6 +52,7 @@ extern crate self as dunlin_storage;
 pub mod archive;
 mod checkpoint;
 mod checksum;
+mod commit_log;
 mod compaction;
 mod cursor;
 mod document;
@@ -62,7 +63,6 @@ pub mod format;
 pub mod fs;
 #[doc(hidden)]
 pub mod fuzzing;
-mod log;
 mod manifest;
 mod members;
 mod memtable;
@@ -79,6 +79,8 @@ mod sstable;
 pub mod state_file;
 mod terms;
 
+pub use commit_log::scrub::{LogCorruption, LogScrub, scrub_log};
+pub use commit_log::{LogHistory, LogStatistics};
 pub use compaction::CompactionReason;
 pub use compaction::purge::PurgeRule;
 pub use engine::{
@@ -87,8 +89,6 @@ pub use engine::{
     RecordPin, RunningJob, SstScrubReport, TableContents, TableStats, WriteTimeLookup,
 };
 pub use error::{EngineError, OpenError};
-pub use log::scrub::{LogCorruption, LogScrub, scrub_log};
-pub use log::{LogHistory, LogStatistics};
 pub use observer::{ObserverState, TableObserver};
 pub use options::{CompactionOptions, EngineOptions, Stopwatch, Strategy, TableOptions};
 pub use read_mode::ReadMode;

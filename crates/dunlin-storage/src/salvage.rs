@@ -5,12 +5,12 @@
 //! consistent again using the remaining files. It deletes no SSTable, and quarantines unusable files in
 //! `quarantine/`.
 
+use crate::commit_log::scrub::{LogScrub, scrub_locked};
+use crate::commit_log::segment;
 use crate::compaction::LEVEL_MAX;
 use crate::engine::quarantine;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{DirEntry, Fs, create_dirs, replace_file};
-use crate::log::scrub::{LogScrub, scrub_locked};
-use crate::log::segment;
 use crate::manifest::{self, CATALOG, Catalog, Manifest, TABLES, TableCatalogEntry};
 use crate::options::{EngineOptions, Strategy, TableOptions};
 use crate::snapshot::{self, RESTORED};

@@ -10,7 +10,7 @@ mod cursor;
 #[allow(dead_code, reason = "only the memtable uses it")]
 #[path = "../src/error.rs"]
 mod error;
-#[path = "../src/log/group.rs"]
+#[path = "../src/commit_log/group.rs"]
 mod group;
 #[path = "../../dunlin-testkit/src/loom_sync.rs"]
 mod loom_sync;

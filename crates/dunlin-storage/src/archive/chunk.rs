@@ -2,10 +2,10 @@
 //! `docs/formats.md`.
 
 use crate::LogPosition;
+use crate::commit_log::frame::LogRecordRef;
 use crate::document;
 use crate::error::OpenError;
 use crate::fs::Fs;
-use crate::log::frame::LogRecordRef;
 use crate::manifest::malformed;
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
 use dunlin_types::{Micros, TableId, Token};

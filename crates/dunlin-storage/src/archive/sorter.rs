@@ -94,8 +94,8 @@ mod tests {
     use super::*;
     use crate::archive::chunk::put_record;
     use crate::checksum::checksum;
+    use crate::commit_log::frame::LogRecordRef;
     use crate::fs::memory::{FsOperationKind, MemFs};
-    use crate::log::frame::LogRecordRef;
     use dunlin_types::record::LwwRecord;
     use dunlin_types::{HostId, Micros, Record, RecordValue};
 

@@ -2,9 +2,9 @@
 
 use super::chunk::{self, ArchiveChunk, DIR};
 use crate::LogPosition;
+use crate::commit_log::CommitLog;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, OpenMode, create_dirs, read_file};
-use crate::log::CommitLog;
 use crate::snapshot::RESTORED;
 use dunlin_types::{Micros, TableId};
 use parking_lot::Mutex;

@@ -8,8 +8,8 @@ use super::change_page::{ChangePageBuilder, ChangeSource, lookup_with_position};
 use super::recent_changes::{ChangeWait, RecentChanges};
 use super::table::{LsmState, LsmTable};
 use crate::LogPosition;
+use crate::commit_log::LogHistory;
 use crate::error::EngineError;
-use crate::log::LogHistory;
 use crate::members::split_member;
 use crate::read_mode::ReadMode;
 use dunlin_types::watch::{

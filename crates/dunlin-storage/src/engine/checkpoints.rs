@@ -7,10 +7,10 @@
 
 use super::table::{LsmTable, LsmTableMap};
 use crate::checkpoint::{self, CheckpointStamp};
+use crate::commit_log::CommitLog;
+use crate::commit_log::frame::LogRecordRef;
 use crate::error::EngineError;
 use crate::fs::{Fs, OpenMode, read_exact_at};
-use crate::log::CommitLog;
-use crate::log::frame::LogRecordRef;
 use crate::observer::TableObserver;
 use crate::snapshot::RESTORED;
 use dunlin_types::{KeyRef, TableId, TokenRange};

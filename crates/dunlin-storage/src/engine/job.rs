@@ -6,11 +6,11 @@
 use super::counters::EngineCounters;
 use super::table::{FrozenMemtable, LsmTable, TableIo, VersionEdit};
 use crate::LogPosition;
+use crate::commit_log::CommitLog;
 use crate::compaction::CompactionReason;
 use crate::compaction::purge::PurgeRule;
 use crate::error::{EngineError, OpenError};
 use crate::fs::Fs;
-use crate::log::CommitLog;
 use crate::manifest::{self, Removals};
 use crate::observer::TableObserver;
 use crate::sstable::{SsTable, SstShared};

@@ -58,10 +58,10 @@ pub use write_time::WriteTimeLookup;
 
 use crate::LogPosition;
 use crate::archive::{ArchiveSpool, ArchiveStats};
+use crate::commit_log::frame::LogRecordRef;
+use crate::commit_log::{CommitLog, LogHistory, LogOptions, segment};
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, LockGuard, Space, create_dirs, remove_tree};
-use crate::log::frame::LogRecordRef;
-use crate::log::{CommitLog, LogHistory, LogOptions, segment};
 use crate::manifest::{self, Catalog, TABLES, TableCatalogEntry};
 use crate::memtable::ChunkPool;
 use crate::options::{EngineOptions, TableOptions};

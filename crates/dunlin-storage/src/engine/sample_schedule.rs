@@ -2,7 +2,7 @@
 //! round (a maintenance call that finds no compaction to run).
 
 use super::table::LsmTableMap;
-use crate::log::CommitLog;
+use crate::commit_log::CommitLog;
 use dunlin_types::{Micros, TableId};
 use std::collections::{BTreeMap, VecDeque};
 

@@ -6,10 +6,10 @@
 
 use super::{DIR, EngineSnapshot, RESTORED, check_name, read_index, snapshot_dir};
 use crate::LogPosition;
+use crate::commit_log::segment;
 use crate::document;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, create_dirs, parent, remove_tree, replace_file};
-use crate::log::segment;
 use crate::manifest::{self, CATALOG, LOCK, Manifest, TABLES, join_path};
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes};
 use std::collections::BTreeSet;

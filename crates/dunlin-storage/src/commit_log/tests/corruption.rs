@@ -1,11 +1,11 @@
 //! Tests of commit log corruption: error reports with file and offset, and the records that a scrub salvages.
 
 use super::{append, disk, open, tiny};
+use crate::commit_log::frame::{LogFrame, LogRecordReader};
+use crate::commit_log::segment::{self, SegmentHeader};
 use crate::error::{EngineError, OpenError};
 use crate::fs::memory::FsFault;
 use crate::fs::{Fs, MemFs, read_file};
-use crate::log::frame::{LogFrame, LogRecordReader};
-use crate::log::segment::{self, SegmentHeader};
 use crate::{EngineOptions, LogScrub, scrub_log};
 
 /// Location of a log frame and the record numbers it contains.

@@ -2,10 +2,10 @@
 
 use super::{LogModel, append, disk, open, step};
 use crate::LogPosition;
+use crate::commit_log::BUFFER_BYTES_MAX;
 use crate::error::EngineError;
 use crate::fs::MemFs;
 use crate::fs::memory::{CrashRng, FsFault, FsOperationKind};
-use crate::log::BUFFER_BYTES_MAX;
 use dunlin_types::{TableId, Token};
 
 fn used(fs: &MemFs) -> u64 {
