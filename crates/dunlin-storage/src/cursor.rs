@@ -3,7 +3,7 @@
 use crate::LogPosition;
 use crate::error::EngineError;
 use dunlin_types::partition::KeyRange;
-use dunlin_types::{Hlc, Micros, Token};
+use dunlin_types::{Hlc, Micros, Token, TokenRange};
 use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -41,6 +41,69 @@ pub(crate) trait Cursor: Send {
     }
     /// Returns the log position of the last write that changed the current entry.
     fn changed(&self) -> LogPosition;
+    /// Returns the token ranges that a cursor which skips corruption could not read so far, in order.
+    fn lost(&self) -> &[TokenRange] {
+        &[]
+    }
+}
+
+/// Concatenation of the cursors of disjoint SSTables in token order, of which only one is open at a time.
+pub(crate) struct ConcatCursor<I: Iterator, F> {
+    rest: I,
+    open: Option<I::Item>,
+    on_end: F,
+}
+
+impl<I: Iterator, F: FnMut(I::Item)> ConcatCursor<I, F> {
+    /// Creates a cursor that passes each of `cursors` to `on_end` once it is exhausted.
+    pub(crate) fn new(cursors: I, on_end: F) -> Self {
+        ConcatCursor { rest: cursors, open: None, on_end }
+    }
+
+    fn opened(&self) -> &I::Item {
+        self.open.as_ref().expect("cursor accessed before advance() returned true")
+    }
+}
+
+impl<I: Iterator<Item: Cursor> + Send, F: FnMut(I::Item) + Send> Cursor for ConcatCursor<I, F> {
+    fn advance(&mut self) -> Result<bool, EngineError> {
+        loop {
+            if let Some(open) = &mut self.open
+                && open.advance()?
+            {
+                return Ok(true);
+            }
+            if let Some(exhausted) = self.open.take() {
+                (self.on_end)(exhausted);
+            }
+            self.open = self.rest.next();
+            if self.open.is_none() {
+                return Ok(false);
+            }
+        }
+    }
+
+    fn skip(&mut self, to: &[u8], written_max: Hlc) {
+        if let Some(open) = &mut self.open {
+            open.skip(to, written_max);
+        }
+    }
+
+    fn token(&self) -> Token {
+        self.opened().token()
+    }
+
+    fn key(&self) -> &[u8] {
+        self.opened().key()
+    }
+
+    fn record(&self) -> &[u8] {
+        self.opened().record()
+    }
+
+    fn changed(&self) -> LogPosition {
+        self.opened().changed()
+    }
 }
 
 /// Start position of a cursor: just below a key of a token. The key need not be stored.

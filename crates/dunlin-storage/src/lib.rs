@@ -72,7 +72,6 @@ mod observer;
 pub mod options;
 pub mod parallel;
 mod range_filter;
-mod read_mode;
 mod salvage;
 pub mod snapshot;
 mod sstable;
@@ -90,8 +89,7 @@ pub use engine::{
 };
 pub use error::{EngineError, OpenError};
 pub use observer::{ObserverState, TableObserver};
-pub use options::{CompactionOptions, EngineOptions, Stopwatch, Strategy, TableOptions};
-pub use read_mode::ReadMode;
+pub use options::{CompactionOptions, EngineOptions, ReadMode, Stopwatch, Strategy, TableOptions};
 pub use salvage::{DirectoryScrub, FileLoss, rebuild_catalog, scrub_directory};
 pub use snapshot::{EngineSnapshot, SnapshotTable};
 pub use sstable::PartitionSize;

@@ -111,6 +111,26 @@ impl LogFrame {
         file.get(self.at + 8..self.payload.end).is_some_and(|bytes| checksum(0, bytes) == self.checksum)
     }
 
+    /// Appends the frame's records that are `needed` to a payload, and returns their number. Those that are in
+    /// an SSTable must be left out: at its new, higher position, a record would be replayed again.
+    pub(super) fn copy_records(
+        &self,
+        file: &[u8],
+        needed: impl Fn(TableId, u64) -> bool,
+        payload: &mut Vec<u8>,
+    ) -> u32 {
+        let mut records = LogRecordReader::new(file, self);
+        let mut writer = PayloadWriter::new();
+        let mut count = 0;
+        while let Some(Ok(LogRecordRef { position, table, token, key, record })) = records.next_record() {
+            if needed(table, position) {
+                writer.put(payload, table, token, key, record);
+                count += 1;
+            }
+        }
+        count
+    }
+
     /// Returns the frame's size on disk, including padding.
     pub(crate) fn bytes(&self, block_bytes: u64) -> u64 {
         frame_bytes(self.payload.len(), block_bytes)

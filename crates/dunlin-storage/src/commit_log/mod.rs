@@ -13,41 +13,34 @@
 //! segment, immediately if a spare file exists and otherwise once space is available. The log is closed until
 //! then ([`CommitLog::resume`]).
 
-mod buffers;
 mod follow;
 pub(crate) mod frame;
 mod group;
-mod history;
 mod housekeeping;
-mod lock_time;
-mod marker;
-mod options;
 pub(crate) mod recovery;
 pub(crate) mod scrub;
 pub(crate) mod segment;
-mod spares;
+mod state;
 mod statistics;
 mod writer;
 
-pub use history::LogHistory;
-pub(crate) use options::LogOptions;
+pub(crate) use segment::LogOptions;
 pub use statistics::LogStatistics;
 
 use crate::LogPosition;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{AlignedBuffer, Fs};
 use crate::parallel::Parallel;
-use buffers::{Appender, EmptyFrame, FrameDurability, LogWriter};
 use dunlin_types::striped::Padded;
 use dunlin_types::{TableId, Token};
-use frame::{FRAME_HEADER_BYTES, FrameHeader, LogRecordRef, RECORD_OVERHEAD_BYTES_MAX};
+use frame::{FRAME_HEADER_BYTES, LogRecordRef, RECORD_OVERHEAD_BYTES_MAX};
 use group::Group;
 use parking_lot::Mutex;
 use recovery::{LogReplay, LogSegment, RecoveredLog};
 use segment::SegmentHeader;
-use spares::Housekeeping;
+use state::{Appender, EmptyFrame, FrameDurability, Housekeeping, LogWriter};
 use statistics::LogCounters;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -59,6 +52,18 @@ const WRITE_OUT_BYTES: usize = 16 << 20;
 const BUFFER_BYTES_MAX: usize = 128 << 20;
 /// Maximum record size. Twice this size plus a key fits into a frame.
 const RECORD_BYTES_MAX: usize = dunlin_types::limits::RECORD_BYTES_MAX;
+
+/// The runs (starts) of the engine whose writes the data directory contains, by their random ids.
+///
+/// An older copy of a directory reuses log positions, but in another run. It either lacks the run that issued a later
+/// cursor, or has it end before the cursor's position.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct LogHistory {
+    /// Id of the current run.
+    pub current: u64,
+    /// Earlier runs, each with the [`crate::Engine::recovered_end`] of its successor. Empty after a restore.
+    pub earlier: BTreeMap<u64, LogPosition>,
+}
 
 pub(crate) struct CommitLog {
     fs: Arc<dyn Fs>,
@@ -109,17 +114,8 @@ impl CommitLog {
         }
         let header =
             SegmentHeader { id, base, previous_end: recovered.synced, low: recovered.low, block_bytes };
-        let mut blocks = AlignedBuffer::new();
-        let mut chain = header.encode(&mut blocks);
-        let mut end = base + block_bytes;
-        if recovered.tail_records > 0 {
-            chain = append_tail(&mut blocks, &mut recovered, &header, chain);
-            end = base + blocks.len() as u64;
-        } else {
-            // Zero the block after the header: a startup that crashed may have written a tail into the same
-            // spare file, after an identical header.
-            blocks.resize(2 * block_bytes as usize);
-        }
+        let (blocks, chain) = first_blocks(&header, &recovered);
+        let end = base + if recovered.tail_records > 0 { blocks.len() as u64 } else { block_bytes };
         let file = segment::create(&*fs, &header, &blocks, recovered.spares.pop())?;
         let direct = file.is_direct();
         let mut segments = VecDeque::from(recovered.segments);
@@ -298,29 +294,20 @@ impl CommitLog {
     }
 }
 
-/// Appends the recovered records that are not known to be synced as one frame of the new segment. Returns the
-/// frame's checksum.
-fn append_tail(
-    blocks: &mut AlignedBuffer,
-    recovered: &mut RecoveredLog,
-    header: &SegmentHeader,
-    chain: u64,
-) -> u64 {
-    let start = blocks.len();
-    let tail = std::mem::take(&mut recovered.tail);
-    blocks.resize(start + FRAME_HEADER_BYTES);
-    blocks.extend_from_slice(&tail);
-    blocks.resize(blocks.len().next_multiple_of(header.block_bytes as usize));
-    let position = header.base + header.block_bytes;
-    let header = FrameHeader {
-        segment: header.id,
-        position,
-        previous: chain,
-        synced: position,
-        low: recovered.low,
-        records: recovered.tail_records,
-    };
-    frame::seal(&mut blocks[start..], tail.len(), &header)
+/// Returns the first blocks of the segment that a start creates, and the checksum that its next frame continues.
+fn first_blocks(header: &SegmentHeader, recovered: &RecoveredLog) -> (AlignedBuffer, u64) {
+    let mut blocks = AlignedBuffer::new();
+    let mut chain = header.encode(&mut blocks);
+    if recovered.tail_records > 0 {
+        // The recovered records that are not known to be synced are written again.
+        let tail = (&recovered.tail[..], recovered.tail_records);
+        chain = header.append_first_frame(&mut blocks, chain, tail, header.base + header.block_bytes);
+    } else {
+        // Zero the block after the header: a startup that crashed may have written a tail into the same
+        // spare file, after an identical header.
+        blocks.resize(2 * header.block_bytes as usize);
+    }
+    (blocks, chain)
 }
 
 #[cfg(test)]

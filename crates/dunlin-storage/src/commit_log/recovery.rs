@@ -8,9 +8,8 @@
 //! One segment is in memory at a time. All workers verify its frames in parallel; then each worker scans all
 //! frames and applies the records in its own token range, which preserves the order for each key.
 
-use super::frame::{FRAME_HEADER_BYTES, LogFrame, LogRecordReader, LogRecordRef, PayloadWriter};
-use super::options::LogOptions;
-use super::segment::{self, HEADER_BYTES, LogFile, SegmentHeader};
+use super::frame::{FRAME_HEADER_BYTES, LogFrame, LogRecordReader, LogRecordRef};
+use super::segment::{self, HEADER_BYTES, LogFile, LogOptions, SegmentHeader};
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, OpenMode};
 use crate::parallel::Parallel;
@@ -84,7 +83,7 @@ pub(crate) struct LogFiles {
     pub(crate) segments: Vec<(u64, u64)>,
     pub(super) spares: Vec<(u64, u64)>,
     pub(super) temporary: Vec<String>,
-    /// Segment ids recorded by newest-segment markers; see [`super::marker`].
+    /// Segment ids recorded by newest-segment markers; see [`super::housekeeping`].
     pub(super) markers: Vec<u64>,
 }
 
@@ -310,21 +309,7 @@ impl LogReplay<'_> {
         for frame in frames {
             recovered.records += u64::from(frame.header.records);
             if valid_end.is_none() && frame.header.position >= recovered.synced {
-                // Copy only needed records: at its new, higher position a flushed record would be replayed
-                // again.
-                let (mut records, mut writer) = (LogRecordReader::new(file, frame), PayloadWriter::new());
-                while let Some(Ok(record)) = records.next_record() {
-                    if (self.needed)(record.table, record.position) {
-                        writer.put(
-                            &mut recovered.tail,
-                            record.table,
-                            record.token,
-                            record.key,
-                            record.record,
-                        );
-                        recovered.tail_records += 1;
-                    }
-                }
+                recovered.tail_records += frame.copy_records(file, self.needed, &mut recovered.tail);
             }
         }
         recovered.segments.push(LogSegment { id: header.id, base: header.base, end, length: *length });

@@ -4,12 +4,9 @@
 //! intact ones deleted. The old files are unchanged until that last step, so an interrupted scrub can be
 //! rerun. Records duplicated that way merge into one.
 
-use super::frame::{
-    FRAME_HEADER_BYTES, FrameHeader, LogFrame, LogRecordReader, LogRecordRef, PayloadWriter, seal,
-};
-use super::options::LogOptions;
+use super::frame::LogFrame;
 use super::recovery::{LogFiles, read_header, read_segment};
-use super::segment::{self, BLOCK_BYTES_MIN, SegmentHeader};
+use super::segment::{self, BLOCK_BYTES_MIN, LogOptions, SegmentHeader};
 use crate::error::{EngineError, OpenError};
 use crate::fs::{AlignedBuffer, Fs, create_dirs};
 use crate::manifest;
@@ -253,18 +250,10 @@ impl<'a> LogScrubber<'a> {
         for found in &self.examined {
             read_segment(fs, found.id, found.length, &Sequential, &mut file)?;
             for frame in &found.frames {
-                // Copy only needed records: at its new, higher position a flushed record would be replayed
-                // again.
                 let needed =
-                    |r: &LogRecordRef<'_>| self.flushed.get(&r.table).is_none_or(|f| r.position > *f);
-                let (mut payload, mut count) = (Vec::with_capacity(frame.payload.len()), 0);
-                let (mut records, mut writer) = (LogRecordReader::new(&file, frame), PayloadWriter::new());
-                while let Some(Ok(record)) = records.next_record() {
-                    if needed(&record) {
-                        writer.put(&mut payload, record.table, record.token, record.key, record.record);
-                        count += 1;
-                    }
-                }
+                    |table, position| self.flushed.get(&table).is_none_or(|flushed| position > *flushed);
+                let mut payload = Vec::with_capacity(frame.payload.len());
+                let count = frame.copy_records(&file, needed, &mut payload);
                 new.push(&payload, count)?;
             }
         }
@@ -365,14 +354,7 @@ impl ReplacementLogWriter<'_> {
         let mut blocks = AlignedBuffer::new();
         let header = SegmentHeader { id, base, previous_end: self.previous_end, low, block_bytes };
         let previous = header.encode(&mut blocks);
-        let start = blocks.len();
-        blocks.resize(start + FRAME_HEADER_BYTES);
-        blocks.extend_from_slice(&self.payload);
-        blocks.resize(blocks.len().next_multiple_of(block_bytes as usize));
-        let position = base + block_bytes;
-        let frame =
-            FrameHeader { segment: id, position, previous, synced: position, low, records: self.records };
-        seal(&mut blocks[start..], self.payload.len(), &frame);
+        header.append_first_frame(&mut blocks, previous, (&self.payload, self.records), base + block_bytes);
         segment::create(self.fs, &header, &blocks, None)?;
         self.payload.clear();
         self.records = 0;

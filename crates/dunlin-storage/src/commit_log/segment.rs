@@ -1,11 +1,13 @@
-//! Commit log segment files: naming, headers, creation and writes.
+//! Commit log segment files: naming, headers, creation, writes and sizes.
 //!
 //! A segment is created under a temporary name and renamed once its header is synced, so a bad header always
 //! means corruption and never an interrupted creation.
 
+use super::frame::{FRAME_HEADER_BYTES, FrameHeader, seal};
 use crate::checksum::{checksum, u32_at, u64_at};
 use crate::error::{EngineError, OpenError};
 use crate::fs::{AlignedBuffer, Fs, FsFile, OpenMode};
+use crate::options::{EngineOptions, Stopwatch};
 use std::io;
 use std::sync::Arc;
 
@@ -52,6 +54,24 @@ impl SegmentHeader {
         let sum = checksum(0, &bytes[8..HEADER_BYTES]);
         bytes[..8].copy_from_slice(&sum.to_le_bytes());
         sum
+    }
+
+    /// Appends the segment's first frame to `out`, which holds the header block with the checksum `previous`.
+    /// `synced` is the position up to which the log is durable. Returns the frame's checksum.
+    pub(super) fn append_first_frame(
+        &self,
+        out: &mut AlignedBuffer,
+        previous: u64,
+        (payload, records): (&[u8], u32),
+        synced: u64,
+    ) -> u64 {
+        let start = out.len();
+        out.resize(start + FRAME_HEADER_BYTES);
+        out.extend_from_slice(payload);
+        out.resize(out.len().next_multiple_of(self.block_bytes as usize));
+        let position = self.base + self.block_bytes;
+        let header = FrameHeader { segment: self.id, position, previous, synced, low: self.low, records };
+        seal(&mut out[start..], payload.len(), &header)
     }
 
     /// Verifies and decodes the header of segment `id`. Also returns its checksum.
@@ -240,4 +260,53 @@ pub(crate) fn create(
         let _ = fs.remove(&staging_path);
         EngineError::io(format!("create log segment {path}"), &e)
     })
+}
+
+/// Maximum segment size, chosen so that all records of a segment fit into one frame.
+const SEGMENT_BYTES_MAX: u64 = 1 << 30;
+
+/// Maximum step by which a segment that was not preallocated is extended, so that most synced writes go to
+/// previously written space.
+const GROWTH_BYTES_MAX: u64 = 1 << 20;
+
+/// Commit log settings.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogOptions {
+    pub(crate) segment_bytes: u64,
+    /// Frame alignment in bytes. Direct I/O is not used on a disk that needs a larger alignment.
+    pub(crate) block_bytes: u64,
+    pub(crate) spares_max: usize,
+    /// Position that all new records must follow.
+    pub(crate) start_min: u64,
+    pub(crate) stopwatch: Option<Stopwatch>,
+}
+
+impl LogOptions {
+    /// Extracts the commit log settings from the engine options.
+    pub(crate) fn from_engine(options: &EngineOptions) -> LogOptions {
+        LogOptions {
+            segment_bytes: options.log_segment_bytes,
+            block_bytes: options.log_block_bytes,
+            spares_max: options.log_spares_max,
+            start_min: 0,
+            stopwatch: options.stopwatch,
+        }
+    }
+
+    /// Clamps and rounds the sizes to valid values.
+    pub(super) fn rounded(self) -> LogOptions {
+        let block_bytes = self.block_bytes.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX).next_power_of_two();
+        let segment_bytes = self.segment_bytes.clamp(2 * block_bytes, SEGMENT_BYTES_MAX);
+        LogOptions { block_bytes, segment_bytes, ..self }
+    }
+
+    /// Returns the size to which spare files are preallocated. It exceeds `segment_bytes` because the last
+    /// frame may extend past that limit.
+    pub(super) fn file_bytes(&self) -> u64 {
+        (self.segment_bytes + self.segment_bytes / 64).next_multiple_of(self.block_bytes)
+    }
+
+    pub(super) fn growth_bytes(&self) -> u64 {
+        (self.segment_bytes / 64).clamp(self.block_bytes, GROWTH_BYTES_MAX).next_multiple_of(self.block_bytes)
+    }
 }

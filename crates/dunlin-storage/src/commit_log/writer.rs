@@ -1,9 +1,9 @@
 //! Double buffering of the commit log: appends fill one buffer while the writer writes the other to the file.
 
-use super::buffers::{EmptyFrame, FrameDurability, LogWriter, PendingLogFrame};
-use super::frame::{self, FRAME_HEADER_BYTES, PayloadWriter};
+use super::frame::{self, FRAME_HEADER_BYTES, FrameHeader, PayloadWriter};
 use super::recovery::LogSegment;
 use super::segment::{self, SegmentHeader};
+use super::state::{EmptyFrame, FrameDurability, LogWriter, PendingLogFrame};
 use super::statistics::LogCounters;
 use super::{CommitLog, WRITE_OUT_BYTES};
 use crate::error::EngineError;
@@ -80,7 +80,15 @@ impl CommitLog {
     ) -> Result<(), EngineError> {
         let Some(segment) = writer.segments.back().copied() else { return Ok(()) };
         let synced = self.durable().0;
-        let header = frame.header(segment.id, writer.chain, synced, writer.low);
+        let PendingLogFrame { start: position, records, .. } = frame;
+        let header = FrameHeader {
+            segment: segment.id,
+            position,
+            previous: writer.chain,
+            synced,
+            low: writer.low,
+            records,
+        };
         let chain = frame::seal(&mut writer.buffer, frame.payload, &header);
         let bytes = frame::frame_bytes(frame.payload, self.options.block_bytes);
         let offset = frame.start - segment.base;
@@ -139,10 +147,8 @@ impl CommitLog {
         let mut blocks = AlignedBuffer::new();
         let segment = SegmentHeader { id, base, previous_end, low, block_bytes };
         let previous = segment.encode(&mut blocks);
-        blocks.extend_from_slice(&writer.buffer[..FRAME_HEADER_BYTES + frame.payload]);
-        blocks.resize(blocks.len().next_multiple_of(block_bytes as usize));
-        let header = frame.header(id, previous, synced, low);
-        let chain = frame::seal(&mut blocks[block_bytes as usize..], frame.payload, &header);
+        let payload = &writer.buffer[FRAME_HEADER_BYTES..][..frame.payload];
+        let chain = segment.append_first_frame(&mut blocks, previous, (payload, frame.records), synced);
         let spare = writer.spares.pop();
         let file = segment::create(&*self.fs, &segment, &blocks, spare).map_err(|error| {
             writer.unwritten = error.is_resource_exhausted().then_some(frame);

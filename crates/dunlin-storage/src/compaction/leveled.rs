@@ -51,13 +51,8 @@ pub(super) fn choose(
     // A corrupt SSTable cannot be compacted, so in a deeper level it would block every compaction that
     // overlaps it.
     if let Some(corrupt) = candidates.iter().find(|c| c.corrupt && c.level > 0 && !c.busy) {
-        let inputs = vec![corrupt.sequence];
-        return Some(CompactionPlan {
-            inputs,
-            output_level: 0,
-            reason: CompactionReason::Corrupt,
-            trivial_move: true,
-        });
+        let plan = CompactionPlan::rewrite([corrupt.sequence], 0, CompactionReason::Corrupt);
+        return Some(CompactionPlan { trivial_move: true, ..plan });
     }
     let sizes = level_sizes(candidates);
     let targets = targets(&sizes, options);
@@ -165,12 +160,7 @@ fn intra_level0(
     options: &CompactionOptions,
 ) -> Option<CompactionPlan> {
     let inputs = tiered::tier(available, min_inputs, options)?;
-    Some(CompactionPlan {
-        inputs,
-        output_level: 0,
-        reason: CompactionReason::IntraLevel0,
-        trivial_move: false,
-    })
+    Some(CompactionPlan::rewrite(inputs, 0, CompactionReason::IntraLevel0))
 }
 
 fn level_sizes(candidates: &[CompactionCandidate]) -> [u64; LEVEL_MAX as usize + 1] {
@@ -223,12 +213,7 @@ pub(super) fn push_down(
             return plan(&[chosen], below, level, reason);
         }
     }
-    Some(CompactionPlan {
-        inputs: vec![chosen.sequence],
-        output_level: chosen.level,
-        reason,
-        trivial_move: false,
-    })
+    Some(CompactionPlan::rewrite([chosen.sequence], chosen.level, reason))
 }
 
 /// Returns the SSTables of a level that overlap a token range, or `None` if one of them is corrupt or already
@@ -261,7 +246,6 @@ fn plan(
     sorted.sort_by_key(|c| c.first);
     let disjoint = sorted.windows(2).all(|pair| pair[0].last < pair[1].first);
     let trivial_move = below.is_empty() && disjoint;
-    let mut inputs: Vec<u64> = from.iter().chain(&below).map(|c| c.sequence).collect();
-    inputs.sort_unstable();
-    Some(CompactionPlan { inputs, output_level, reason, trivial_move })
+    let inputs = from.iter().chain(&below).map(|c| c.sequence);
+    Some(CompactionPlan { trivial_move, ..CompactionPlan::rewrite(inputs, output_level, reason) })
 }

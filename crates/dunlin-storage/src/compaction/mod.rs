@@ -50,9 +50,8 @@ pub(crate) fn choose_overlapping(
         return leveled::choose_overlapping(candidates, reason, options);
     }
     let available = candidates.iter().filter(|c| c.is_available());
-    let mut inputs: Vec<_> = available.map(|c| c.sequence).take(options.inputs_max).collect();
-    inputs.sort_unstable();
-    (inputs.len() > 1).then_some(CompactionPlan { inputs, output_level: 0, reason, trivial_move: false })
+    let inputs: Vec<_> = available.map(|c| c.sequence).take(options.inputs_max).collect();
+    (inputs.len() > 1).then(|| CompactionPlan::rewrite(inputs, 0, reason))
 }
 
 /// Estimates the pending compaction bytes: the input size of all compactions that could be picked now, one
@@ -89,12 +88,7 @@ fn choose_purge(
     // The data that its tombstones shadow is in the SSTable itself or in deeper levels.
     ranked.into_iter().find_map(|c| match strategy {
         Strategy::Leveled if c.level > 0 => leveled::push_down(c, candidates, CompactionReason::Purge),
-        _ => Some(CompactionPlan {
-            inputs: vec![c.sequence],
-            output_level: 0,
-            reason: CompactionReason::Purge,
-            trivial_move: false,
-        }),
+        _ => Some(CompactionPlan::rewrite([c.sequence], 0, CompactionReason::Purge)),
     })
 }
 

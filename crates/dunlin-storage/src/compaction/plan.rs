@@ -75,3 +75,16 @@ pub(crate) struct CompactionPlan {
     /// nor the output level.
     pub(crate) trivial_move: bool,
 }
+
+impl CompactionPlan {
+    /// Plans to rewrite the SSTables with these sequence numbers, which may be in any order.
+    pub(crate) fn rewrite(
+        inputs: impl IntoIterator<Item = u64>,
+        output_level: u8,
+        reason: CompactionReason,
+    ) -> CompactionPlan {
+        let mut inputs = Vec::from_iter(inputs);
+        inputs.sort_unstable();
+        CompactionPlan { inputs, output_level, reason, trivial_move: false }
+    }
+}

@@ -12,7 +12,7 @@ pub(super) fn choose(
     let available: Vec<&CompactionCandidate> = candidates.iter().filter(|c| c.is_available()).collect();
     let inputs =
         tier(&available, options.inputs_min, options).or_else(|| smallest_near_stall(&available, options))?;
-    Some(CompactionPlan { inputs, output_level: 0, reason: CompactionReason::Tier, trivial_move: false })
+    Some(CompactionPlan::rewrite(inputs, 0, CompactionReason::Tier))
 }
 
 /// Fallback when no tier is full: picks the smallest SSTables if there are so many that writes would soon be
@@ -23,12 +23,10 @@ fn smallest_near_stall(available: &[&CompactionCandidate], options: &CompactionO
     }
     let mut sorted = available.to_vec();
     sorted.sort_by_key(|c| (c.bytes, c.sequence));
-    let mut inputs: Vec<u64> = sorted.iter().take(options.inputs_min.max(2)).map(|c| c.sequence).collect();
-    inputs.sort_unstable();
-    Some(inputs)
+    Some(sorted.iter().take(options.inputs_min.max(2)).map(|c| c.sequence).collect())
 }
 
-/// Returns the sequence numbers, ascending, of the smallest tier with at least `min_inputs` SSTables.
+/// Returns the sequence numbers of the smallest tier with at least `min_inputs` SSTables.
 pub(super) fn tier(
     available: &[&CompactionCandidate],
     min_inputs: usize,
@@ -43,9 +41,7 @@ pub(super) fn tier(
         let members = rest.partition_point(|c| c.bytes <= bound);
         if members >= min_inputs.max(2) {
             let members = &rest[..members.min(options.inputs_max.max(2))];
-            let mut inputs: Vec<u64> = members.iter().map(|c| c.sequence).collect();
-            inputs.sort_unstable();
-            return Some(inputs);
+            return Some(members.iter().map(|c| c.sequence).collect());
         }
         rest = &rest[members..];
     }

@@ -3,17 +3,16 @@
 //! Either way a row is returned in its current state, even if that is newer than the page's cursor. Leaving such a
 //! row for the next page would never return one that is overwritten all the time.
 
-use super::levels::SstLevels;
 use super::read::lookup;
 use super::recent_changes::{RecentChange, RecentChanges};
 use super::scan::{cursors, filter_after, stored_key};
-use super::table::LsmState;
+use super::state::{LsmState, SstLevels};
 use crate::LogPosition;
 use crate::cursor::{ANY_TIME, Cursor, Direction, KeyBuffer, SeekPosition};
 use crate::entry::MergingCursor;
 use crate::error::EngineError;
 use crate::members::member_key;
-use crate::read_mode::ReadMode;
+use crate::options::ReadMode;
 use crate::sstable::FilterHash;
 use bytes::Bytes;
 use dunlin_types::watch::{

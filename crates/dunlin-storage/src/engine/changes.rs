@@ -6,12 +6,13 @@
 use super::Engine;
 use super::change_page::{ChangePageBuilder, ChangeSource, lookup_with_position};
 use super::recent_changes::{ChangeWait, RecentChanges};
-use super::table::{LsmState, LsmTable};
+use super::state::LsmState;
+use super::table::LsmTable;
 use crate::LogPosition;
 use crate::commit_log::LogHistory;
 use crate::error::EngineError;
 use crate::members::split_member;
-use crate::read_mode::ReadMode;
+use crate::options::ReadMode;
 use dunlin_types::watch::{
     ChangeCursor, ChangeGap, ChangesPage, ChangesRequest, RecordPositions, WatchScope,
 };

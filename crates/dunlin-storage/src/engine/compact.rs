@@ -2,7 +2,7 @@
 
 use super::Engine;
 use super::background::{InterruptCount, MaintenanceStep};
-use super::job::{BackgroundJob, BackgroundJobKind};
+use super::job::BackgroundJob;
 use super::job_part::JobPart;
 use super::jobs::BackgroundJobs;
 use super::table::LsmTable;
@@ -13,7 +13,7 @@ use crate::compaction::{
 use crate::error::EngineError;
 use crate::options::{CompactionOptions, Strategy};
 use crate::sstable::{SsTable, SstStatistics};
-use dunlin_types::{Micros, TableId, TokenRange};
+use dunlin_types::{Micros, TableId};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -52,7 +52,7 @@ impl Engine {
         let interrupts = self.interrupt_count();
         for table in self.select_tables(table)? {
             self.run_exclusive(&table, interrupts, on_progress, |jobs, table| {
-                let all: Vec<_> = table.state().sstables.iter().map(|(_, s)| s.clone()).collect();
+                let all: Vec<_> = table.state().sstables.all().cloned().collect();
                 let level = if table.strategy() == Strategy::Leveled { LEVEL_MAX } else { 0 };
                 // Rewriting a single SSTable gains nothing unless it purges tombstones or changes indexes.
                 let is_current = table.purge_rule().is_none() && table.state().to_reindex().next().is_none();
@@ -60,17 +60,13 @@ impl Engine {
                     return Ok(None);
                 }
                 self.check_space(all.iter().map(|s| s.file_bytes()).sum())?;
-                let id = jobs.next_id();
-                let file_bytes = self.options.compaction.file_bytes;
-                Ok(Some(BackgroundJob::compaction(
-                    id,
-                    table.clone(),
-                    all,
+                let plan = CompactionPlan::rewrite(
+                    all.iter().map(|s| s.sequence()),
                     level,
                     CompactionReason::Manual,
-                    false,
-                    file_bytes,
-                )))
+                );
+                let file_bytes = self.options.compaction.file_bytes;
+                Ok(Some(BackgroundJob::compaction(jobs.next_id(), table.clone(), all, &plan, file_bytes)))
             })?;
         }
         Ok(())
@@ -91,15 +87,9 @@ impl Engine {
         let is_compaction = |job: &BackgroundJob| !job.is_flush() && job.table.id == table.id;
         let mut jobs = self.jobs.lock();
         // Another manual job is waited for instead of being cancelled.
-        let is_manual = |job: &BackgroundJob| {
-            is_compaction(job)
-                && matches!(
-                    job.kind,
-                    BackgroundJobKind::Compaction(
-                        CompactionReason::Manual | CompactionReason::RangeDelete | CompactionReason::Scrub
-                    )
-                )
-        };
+        let manual = [CompactionReason::Manual, CompactionReason::RangeDelete, CompactionReason::Scrub];
+        let is_manual =
+            |job: &BackgroundJob| is_compaction(job) && manual.iter().any(|reason| job.has_reason(*reason));
         loop {
             let cancelled = jobs.cancel(|job| is_compaction(job) && !is_manual(job));
             if !cancelled.is_empty() {
@@ -167,11 +157,9 @@ impl Engine {
         // The table closest to a write stall comes first. Each count is read once, because a flush can
         // change it meanwhile, and a sort panics if its keys change.
         tables.sort_by_cached_key(|t| std::cmp::Reverse(t.state().sstables.level0().len()));
-        let is_level0 =
-            |job: &BackgroundJob| matches!(job.kind, BackgroundJobKind::Compaction(CompactionReason::Level0));
         let near_stall = |t: &Arc<LsmTable>, jobs: &BackgroundJobs| {
             t.state().sstables.level0().len() * 2 >= self.options.compaction.level0_max
-                && !jobs.any(|j| is_level0(j) && j.table.id == t.id)
+                && !jobs.any(|j| j.has_reason(CompactionReason::Level0) && j.table.id == t.id)
         };
         // Continue running compactions first, unless a table is near a write stall and needs a level 0
         // compaction.
@@ -230,8 +218,8 @@ impl Engine {
         choice: &CompactionPlan,
     ) -> Result<Option<Arc<BackgroundJob>>, EngineError> {
         let state = table.state();
-        let chosen = state.sstables.iter().filter(|(_, s)| choice.inputs.contains(&s.sequence()));
-        let inputs: Vec<Arc<SsTable>> = chosen.map(|(_, s)| s.clone()).collect();
+        let inputs: Vec<_> =
+            state.sstables.all().filter(|s| choice.inputs.contains(&s.sequence())).cloned().collect();
         let bytes = inputs.iter().map(|s| s.file_bytes()).sum();
         // A trivial move writes no SSTable, so it needs no free space.
         if !choice.trivial_move
@@ -247,17 +235,9 @@ impl Engine {
             return Ok(None);
         }
         jobs.deferred.retain(|id| *id != table.id);
-        let (id, file_bytes) = (jobs.next_id(), self.options.compaction.file_bytes);
-        let CompactionPlan { output_level, reason: why, trivial_move: moves, .. } = *choice;
-        Ok(Some(jobs.add(BackgroundJob::compaction(
-            id,
-            table.clone(),
-            inputs,
-            output_level,
-            why,
-            moves,
-            file_bytes,
-        ))))
+        let file_bytes = self.options.compaction.file_bytes;
+        let job = BackgroundJob::compaction(jobs.next_id(), table.clone(), inputs, choice, file_bytes);
+        Ok(Some(jobs.add(job)))
     }
 
     /// Checks that `bytes` can be written while leaving the configured free space margin.
@@ -276,7 +256,7 @@ impl Engine {
         let rule = table.purge_rule();
         let candidate = |(level, sstable): (u8, &Arc<SsTable>)| {
             let statistics = sstable.statistics();
-            let range = TokenRange { first: statistics.first, last: statistics.last };
+            let range = sstable.tokens();
             let before = rule.as_ref().and_then(|rule| rule.latest_horizon(range));
             CompactionCandidate {
                 sequence: sstable.sequence(),

@@ -1,8 +1,7 @@
 //! Checks whether token ranges of a table contain any record, with the memory and the disk part kept apart.
 
 use super::Engine;
-use super::levels::SstLevels;
-use super::table::LsmState;
+use super::state::LsmState;
 use crate::ReadMode;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
@@ -30,8 +29,8 @@ impl Engine {
 impl TableContents {
     /// Returns whether a memtable has a record in `range`, without waiting for the disk.
     pub fn memtables_have_records(&self, range: TokenRange) -> bool {
-        let mut memtables = self.0.frozen.iter().map(|frozen| &frozen.memtable).chain([&self.0.active]);
-        memtables
+        self.0
+            .memtables()
             .any(|memtable| has_entry(MemtableCursor::new(memtable.clone(), start(range), range.last, 1)))
     }
 
@@ -58,8 +57,7 @@ impl TableContents {
     }
 
     fn overlapping(&self, range: TokenRange) -> impl Iterator<Item = &Arc<SsTable>> {
-        let all = self.0.sstables.iter().map(|(_, sstable)| sstable);
-        all.filter(move |sstable| SstLevels::overlaps(sstable, range))
+        self.0.sstables.all().filter(move |sstable| sstable.tokens().overlaps(range))
     }
 }
 

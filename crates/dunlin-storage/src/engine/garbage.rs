@@ -11,17 +11,17 @@
 //! At most one garbage collection runs per table: two could each drop an entry because the other's input has
 //! it.
 
-use super::job::{BackgroundJob, BackgroundJobKind};
+use super::job::BackgroundJob;
 use super::partition_head::PartitionHead;
-use super::table::LsmState;
+use super::state::LsmState;
 use crate::LogPosition;
 use crate::compaction::CompactionReason;
 use crate::compaction::purge::PurgeRule;
 use crate::entry::{corrupt_record, merge_into};
 use crate::error::EngineError;
 use crate::members::split_member;
+use crate::options::ReadMode;
 use crate::range_filter::RangeFilter;
-use crate::read_mode::ReadMode;
 use crate::sstable::{FilterHash, SsTable};
 use bytes::Bytes;
 use dunlin_types::record::raw::RecordView;
@@ -52,7 +52,7 @@ pub(super) struct EntryRef<'a> {
 impl BackgroundJob {
     /// Prepares `filter` for the next entry of the inputs.
     pub(super) fn prepare_filter(&self, filter: &mut RangeFilter, token: Token, key: &[u8]) {
-        if matches!(self.kind, BackgroundJobKind::Compaction(CompactionReason::GarbageCollection)) {
+        if self.has_reason(CompactionReason::GarbageCollection) {
             load_range_tombstones(&self.table.peek_state(), filter, token, key);
         }
     }
@@ -60,8 +60,8 @@ impl BackgroundJob {
     /// Decides whether this flush or compaction keeps, shortens or drops an entry of its inputs.
     pub(super) fn filter_entry(&self, entry: EntryRef<'_>) -> Result<FilterDecision, EngineError> {
         let rule = self.purge.as_deref();
-        if let (BackgroundJobKind::Compaction(CompactionReason::GarbageCollection), [input]) =
-            (&self.kind, &self.inputs[..])
+        if self.has_reason(CompactionReason::GarbageCollection)
+            && let [input] = &self.inputs[..]
         {
             return collect(&self.table.state(), input.sequence(), rule, entry);
         }

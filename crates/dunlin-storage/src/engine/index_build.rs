@@ -92,8 +92,8 @@ impl Engine {
         let entries = || {
             state
                 .sstables
-                .iter()
-                .map(|(_, s)| s.statistics().entries)
+                .all()
+                .map(|s| s.statistics().entries)
                 .fold(state.active.entries(), u64::saturating_add)
         };
         if table.stale_postings.take_trigger(entries) {
@@ -115,13 +115,11 @@ impl Engine {
         let intact = state.to_reindex().filter(|(_, s)| !s.is_corrupt());
         // An SSTable for which the disk has no room must not hold up the others.
         if let Some((output_level, sstable)) = intact.min_by_key(|(_, s)| s.file_bytes()) {
-            let inputs = vec![sstable.sequence()];
-            return Some(CompactionPlan {
-                inputs,
+            return Some(CompactionPlan::rewrite(
+                [sstable.sequence()],
                 output_level,
-                reason: CompactionReason::Reindex,
-                trivial_move: false,
-            });
+                CompactionReason::Reindex,
+            ));
         }
         let due = &table.stale_postings.compaction_due;
         if !due.load(Ordering::Acquire) {
@@ -130,7 +128,7 @@ impl Engine {
         // The compaction needs the SSTable of the memtable that was frozen for it. That flush may still be running,
         // or have ended after the candidates were listed.
         let state = table.state();
-        if !state.frozen.is_empty() || state.sstables.iter().count() != candidates.len() {
+        if !state.frozen.is_empty() || state.sstables.len() != candidates.len() {
             return None;
         }
         due.store(false, Ordering::Relaxed);

@@ -4,15 +4,14 @@
 //! of these versions, so the union of their postings misses nothing. Each key in it is then read from all sources.
 
 use super::Engine;
-use super::level_cursor::sstable_cursors;
 use super::read::lookup;
-use super::table::LsmState;
+use super::state::{LsmState, sstable_cursors};
 use crate::LogPosition;
 use crate::cursor::{Cursor, Direction, SeekPosition};
 use crate::entry::MergingCursor;
 use crate::error::EngineError;
 use crate::memtable::MemtablePostingCursor;
-use crate::read_mode::ReadMode;
+use crate::options::ReadMode;
 use crate::sstable::SstPostingCursor;
 use crate::terms::TermExtractor;
 use dunlin_types::schema::IndexId;

@@ -3,8 +3,8 @@
 //! When the last part of a job ([`super::job_part`]) has finished, all outputs replace the inputs in one
 //! manifest update.
 
-use super::counters::EngineCounters;
-use super::table::{FrozenMemtable, LsmTable, TableIo, VersionEdit};
+use super::state::FrozenMemtable;
+use super::table::{EngineCounters, LsmTable, TableIo, VersionEdit};
 use crate::LogPosition;
 use crate::commit_log::CommitLog;
 use crate::compaction::CompactionReason;
@@ -93,6 +93,11 @@ impl<'a> JobContext<'a> {
 impl BackgroundJob {
     pub(crate) fn is_flush(&self) -> bool {
         matches!(self.kind, BackgroundJobKind::Flush(_))
+    }
+
+    /// Returns whether the job is a compaction for this reason.
+    pub(crate) fn has_reason(&self, reason: CompactionReason) -> bool {
+        matches!(self.kind, BackgroundJobKind::Compaction(own) if own == reason)
     }
 
     /// Returns the lowest and highest token of the inputs, which also bound the outputs.

@@ -5,17 +5,16 @@
 
 use super::garbage::{EntryRef, FilterDecision};
 use super::job::{BackgroundJob, BackgroundJobKind, JobContext, JobOutputFile, discard};
-use super::salvage_cursor::SalvageCursor;
 use super::table::LsmTable;
-use crate::LogPosition;
+use crate::compaction::CompactionReason;
 use crate::cursor::{Cursor, Direction, SeekPosition};
 use crate::entry::MergingCursor;
 use crate::error::EngineError;
-use crate::manifest;
 use crate::memtable::MemtableCursor;
 use crate::range_filter::RangeFilter;
 use crate::sstable::writer::SstWriter;
 use crate::sstable::{BlockReadMode, SsTable, SstCursor};
+use crate::{LogPosition, manifest};
 use dunlin_types::{Token, TokenRange};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -105,10 +104,15 @@ impl JobPart {
         done: &mut u64,
     ) -> Result<bool, EngineError> {
         let start = *done;
+        let is_scrub = self.job.has_reason(CompactionReason::Scrub);
         while *done < context.step_bytes {
             if !cursor.advance()? {
                 self.count(*done - start);
+                self.job.lost.lock().extend_from_slice(cursor.lost());
                 return Ok(false);
+            }
+            if is_scrub {
+                self.job.entries.fetch_add(1, Ordering::Relaxed);
             }
             let (token, key, record) = (cursor.token(), cursor.key(), cursor.record());
             self.job.prepare_filter(filter, token, key);
@@ -162,10 +166,9 @@ impl JobPart {
         let cursor =
             |s: &Arc<SsTable>| SstCursor::new(s.clone(), from.clone(), range.last, BlockReadMode::Streamed);
         if let [single] = &self.inputs[..]
-            && self.job.salvages()
+            && self.job.has_reason(CompactionReason::Scrub)
         {
-            let cursor = SstCursor::salvage(single.clone());
-            return Ok(Box::new(SalvageCursor { cursor, job: self.job.clone(), reported: false }));
+            return Ok(Box::new(SstCursor::salvage(single.clone())));
         }
         if let [single] = &self.inputs[..] {
             return Ok(Box::new(cursor(single)));

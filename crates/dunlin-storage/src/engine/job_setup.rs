@@ -2,9 +2,9 @@
 
 use super::job::{BackgroundJob, BackgroundJobKind, LossCallback};
 use super::job_part::JobPart;
-use super::levels::SstLevels;
-use super::table::{FrozenMemtable, LsmTable};
-use crate::compaction::CompactionReason;
+use super::state::FrozenMemtable;
+use super::table::LsmTable;
+use crate::compaction::{CompactionPlan, CompactionReason};
 use crate::sstable::SsTable;
 use dunlin_types::{TokenRange, TokenRanges};
 use parking_lot::Mutex;
@@ -28,14 +28,12 @@ impl BackgroundJob {
         (job, vec![part])
     }
 
-    /// Creates a job that compacts SSTables into `output_level`, or trivially moves them there.
+    /// Creates a job that compacts or trivially moves the SSTables of a plan.
     pub(crate) fn compaction(
         id: u64,
         table: Arc<LsmTable>,
         inputs: Vec<Arc<SsTable>>,
-        output_level: u8,
-        reason: CompactionReason,
-        trivial_move: bool,
+        &CompactionPlan { output_level, reason, trivial_move, .. }: &CompactionPlan,
         file_bytes: u64,
     ) -> (Arc<BackgroundJob>, Vec<JobPart>) {
         let bytes: u64 = inputs.iter().map(|s| s.file_bytes()).sum();
@@ -54,7 +52,7 @@ impl BackgroundJob {
             .map_or_else(Vec::new, |(first, last)| TokenRange { first, last }.split(wanted));
         let job = job.with_parts(subranges.len());
         let parts = subranges.into_iter().map(|subrange| {
-            let overlaps = |s: &&Arc<SsTable>| SstLevels::overlaps(s, subrange);
+            let overlaps = |s: &&Arc<SsTable>| s.tokens().overlaps(subrange);
             let inputs = job.inputs.iter().filter(overlaps).cloned().collect();
             JobPart::new(&job, inputs, vec![subrange], output_level)
         });
@@ -72,10 +70,7 @@ impl BackgroundJob {
     ) -> (Arc<BackgroundJob>, Vec<JobPart>) {
         let rewritten: Vec<_> = inputs
             .iter()
-            .map(|(level, s)| {
-                let bounds = TokenRange { first: s.statistics().first, last: s.statistics().last };
-                (*level, s.clone(), kept.within(bounds).to_vec())
-            })
+            .map(|(level, s)| (*level, s.clone(), kept.within(s.tokens()).to_vec()))
             // An SSTable with nothing to keep needs no part. It stays an input, so it is still removed.
             .filter(|(_, _, kept)| !kept.is_empty())
             .collect();

@@ -4,7 +4,7 @@ use crate::LogPosition;
 use crate::entry::merge_into;
 use crate::error::EngineError;
 use crate::memtable::TokenEntries;
-use crate::read_mode::ReadMode;
+use crate::options::ReadMode;
 use crate::sstable::SsTable;
 use bytes::Bytes;
 use dunlin_types::record::PaxosView;

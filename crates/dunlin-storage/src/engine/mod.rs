@@ -1,15 +1,12 @@
 //! The storage engine: a set of LSM tables that share one commit log.
 
 mod background;
-mod backlog;
 mod change_page;
 mod change_waiters;
 mod changes;
-mod checkpoint_requests;
 mod checkpoints;
 mod compact;
 mod contents;
-mod counters;
 mod garbage;
 mod index_build;
 mod index_lookup;
@@ -17,21 +14,18 @@ mod job;
 mod job_part;
 mod job_setup;
 mod jobs;
-mod level_cursor;
-mod levels;
 mod merged_record;
 mod partition_head;
 mod range_delete;
 mod read;
 mod recent_changes;
-mod salvage_cursor;
 mod sample_schedule;
 mod sampler;
 mod scan;
 mod scrub;
 mod slice;
 mod snapshots;
-mod stale_postings;
+mod state;
 mod stats;
 mod table;
 mod token_locks;
@@ -41,7 +35,6 @@ mod write;
 mod write_time;
 
 pub use background::{MaintenanceLane, MaintenanceStep};
-pub use backlog::Backlog;
 pub use change_page::ChangeSource;
 pub use changes::ChangesRead;
 pub use contents::TableContents;
@@ -51,7 +44,7 @@ pub use jobs::RunningJob;
 pub use recent_changes::ChangeWait;
 pub use scrub::SstScrubReport;
 pub(crate) use scrub::quarantine;
-pub use stats::{EngineStats, TableStats};
+pub use stats::{Backlog, EngineStats, TableStats};
 pub use update::{LockedToken, RecordPin};
 pub use verify::{EngineProgress, EngineProgressCallback, FileCorruption};
 pub use write_time::WriteTimeLookup;
@@ -67,20 +60,20 @@ use crate::memtable::ChunkPool;
 use crate::options::{EngineOptions, TableOptions};
 use crate::snapshot::{self, EngineSnapshot};
 use crate::sstable::SstShared;
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use checkpoints::CheckpointRecovery;
-use counters::EngineCounters;
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::striped::Padded;
 use dunlin_types::{Micros, TableId};
 use jobs::BackgroundJobs;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use sample_schedule::Sampler;
+use state::LsmState;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use table::{LsmTable, LsmTableMap};
+use table::{EngineCounters, LsmTable, LsmTableMap};
 use token_locks::TokenLocks;
 
 /// Number of mutexes that serialise writes by token.
@@ -389,6 +382,13 @@ impl Engine {
         self.tables.load().get(&id).cloned().ok_or(EngineError::UnknownTable(id))
     }
 
+    /// Returns a table's memtables and SSTables for a short read. Updates no reference count, which all threads
+    /// would share.
+    #[inline]
+    fn peek_state(&self, id: TableId) -> Result<Guard<Arc<LsmState>>, EngineError> {
+        Ok(self.tables.load().get(&id).ok_or(EngineError::UnknownTable(id))?.peek_state())
+    }
+
     /// Replaces the catalog (the list of tables) on disk and in memory. If a failure leaves it unknown which
     /// version is on disk, closes the commit log: a table missing from that version would lose all later
     /// writes at the next startup.
@@ -469,7 +469,7 @@ impl Engine {
                             let state = table.state();
                             path == manifest::manifest_path(&dir, id)
                                 || path == manifest::checkpoint_path(&dir, id)
-                                || state.sstables.iter().any(|(_, s)| s.path() == path)
+                                || state.sstables.all().any(|s| s.path() == path)
                         });
                     if !is_live {
                         self.fs.remove(&path)?;

@@ -1,15 +1,15 @@
 //! The records that precede the rows of a partition: its range tombstones and its static row.
 
 use super::merged_record::MergedRecord;
-use super::table::LsmState;
+use super::state::LsmState;
 use crate::LogPosition;
 use crate::cursor::{Cursor, Direction, SeekPosition};
 use crate::entry::{MERGE_SOURCE, corrupt_record};
 use crate::error::EngineError;
 use crate::members::member_key;
 use crate::memtable::TokenEntries;
+use crate::options::ReadMode;
 use crate::range_filter::RangeFilter;
-use crate::read_mode::ReadMode;
 use crate::sstable::{BlockReadMode, FilterHash, SsTable, SstCursor};
 use dunlin_types::partition::{KeyRange, key};
 use dunlin_types::record::{BundleWriter, RangeTombstones};

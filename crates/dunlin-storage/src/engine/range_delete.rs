@@ -2,7 +2,6 @@
 
 use super::Engine;
 use super::job::BackgroundJob;
-use super::levels::SstLevels;
 use super::verify::EngineProgressCallback;
 use crate::error::EngineError;
 use dunlin_types::{TableId, TokenRange, TokenRanges};
@@ -64,7 +63,7 @@ impl Engine {
             known.set(true);
             let deleted = kept.complement();
             let overlapping =
-                state.sstables.iter().filter(|(_, s)| deleted.iter().any(|r| SstLevels::overlaps(s, *r)));
+                state.sstables.iter().filter(|(_, s)| deleted.iter().any(|r| s.tokens().overlaps(*r)));
             let inputs: Vec<_> = overlapping.map(|(level, s)| (level, s.clone())).collect();
             if inputs.is_empty() {
                 return Ok(None);

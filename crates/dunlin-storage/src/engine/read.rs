@@ -3,12 +3,11 @@
 use super::Engine;
 use super::merged_record::{MEMTABLE, MergedRecord};
 use super::partition_head::PartitionHead;
-use super::table::LsmState;
+use super::state::LsmState;
 use crate::entry::decode;
 use crate::error::EngineError;
 use crate::members::split_member;
-use crate::read_mode::ReadMode;
-use crate::sstable::FilterHash;
+use crate::options::ReadMode;
 use crate::{EngineRead, FoundRecord, FoundRecordBytes, LogPosition};
 use bytes::Bytes;
 use dunlin_types::{KeyRef, Token};
@@ -88,9 +87,8 @@ impl Engine {
         KeyRef { table, token, key }: KeyRef<'_>,
         mode: ReadMode,
     ) -> Result<EngineRead, EngineError> {
-        let tables = self.tables.load();
-        let table = tables.get(&table).ok_or(EngineError::UnknownTable(table))?;
-        let (record, position) = lookup(&table.peek_state(), token, key, mode)?;
+        let state = self.peek_state(table)?;
+        let (record, position) = lookup(&state, token, key, mode)?;
         Ok(EngineRead { record, visible_at: self.visible_at(position) })
     }
 
@@ -101,8 +99,7 @@ impl Engine {
     ///
     /// Fails if the table does not exist.
     pub fn estimate_row_bytes(&self, KeyRef { table, token, key }: KeyRef<'_>) -> Result<u64, EngineError> {
-        let tables = self.tables.load();
-        let state = tables.get(&table).ok_or(EngineError::UnknownTable(table))?.peek_state();
+        let state = self.peek_state(table)?;
         let in_memtables = state
             .memtables()
             .filter_map(|memtable| memtable.lock(token)?.entries(token)?.unmerged_bytes(key));
@@ -136,8 +133,7 @@ pub(crate) fn lookup(
             head.add_memtable(&entries)?;
         }
     }
-    let hash = FilterHash::new(token);
-    for sstable in state.sstables.covering(token).filter(|s| s.may_contain(token, hash, mode)) {
+    for sstable in state.sstables.to_search(token, mode) {
         found.add_sstable(sstable, token, key, mode)?;
     }
     if let Some((head, stored)) = head.as_ref().zip(found.current()) {

@@ -10,14 +10,13 @@
 
 use super::Engine;
 use super::garbage::{EntryRef, collect, load_range_tombstones, remaining_bytes};
-use super::job::BackgroundJobKind;
 use super::read::lookup;
 use super::table::LsmTable;
 use crate::compaction::{CompactionPlan, CompactionReason};
 use crate::cursor::Cursor;
 use crate::error::EngineError;
+use crate::options::ReadMode;
 use crate::range_filter::RangeFilter;
-use crate::read_mode::ReadMode;
 use crate::sstable::{BlockReadMode, SsTable, SstCursor};
 use std::sync::Arc;
 
@@ -48,11 +47,7 @@ impl Engine {
     pub(super) fn sample_garbage(&self) -> Result<bool, EngineError> {
         // Held until the job has started: there is only one garbage collection at a time.
         let Some(mut sampler) = self.sampler.try_lock() else { return Ok(false) };
-        if self
-            .jobs
-            .lock()
-            .any(|job| matches!(job.kind, BackgroundJobKind::Compaction(CompactionReason::GarbageCollection)))
-        {
+        if self.jobs.lock().any(|job| job.has_reason(CompactionReason::GarbageCollection)) {
             return Ok(false);
         }
         let Some((id, sequence)) = sampler.next(&self.tables.load(), &self.log) else { return Ok(false) };
@@ -79,12 +74,7 @@ impl Engine {
         else {
             return Ok(false);
         };
-        let choice = CompactionPlan {
-            inputs: vec![sequence],
-            output_level,
-            reason: CompactionReason::GarbageCollection,
-            trivial_move: false,
-        };
+        let choice = CompactionPlan::rewrite([sequence], output_level, CompactionReason::GarbageCollection);
         Ok(self.start_compaction(&mut jobs, &table, &choice)?.is_some())
     }
 }

@@ -1,17 +1,16 @@
 //! Scans of token ranges.
 
 use super::Engine;
-use super::level_cursor::sstable_cursors;
 use super::merged_record::MEMTABLE;
 use super::partition_head::PartitionHead;
-use super::table::LsmState;
+use super::state::{LsmState, sstable_cursors};
 use crate::cursor::{Cursor, Direction, SeekPosition};
 use crate::entry::MergingCursor;
 use crate::error::EngineError;
 use crate::members::split_member;
 use crate::memtable::MemtableCursor;
+use crate::options::ReadMode;
 use crate::range_filter::{HIDDEN_ENTRIES_MAX, RangeFilter};
-use crate::read_mode::ReadMode;
 use crate::sstable::{BlockReadMode, SstCursor};
 use crate::{EngineScanPage, LogPosition, RangeDigest};
 use bytes::Bytes;

@@ -6,15 +6,15 @@
 use super::Engine;
 use super::merged_record::MergedRecord;
 use super::partition_head::PartitionHead;
-use super::table::LsmState;
+use super::state::LsmState;
 use crate::cursor::{ANY_TIME, Cursor, Direction, SeekPosition};
 use crate::entry::MergingCursor;
 use crate::error::EngineError;
 use crate::members::{is_prefix, member_key};
 use crate::memtable::{EntryBatch, EntryPositions, TokenEntries};
+use crate::options::ReadMode;
 use crate::range_filter::{HIDDEN_ENTRIES_MAX, RangeFilter};
-use crate::read_mode::ReadMode;
-use crate::sstable::{FilterHash, SsTable, SstCursor};
+use crate::sstable::{SsTable, SstCursor};
 use crate::{EngineRead, LogPosition};
 use bytes::Bytes;
 use dunlin_types::partition::{Cut, KeyRange, Slice};
@@ -37,9 +37,8 @@ impl Engine {
         if !is_prefix(at.key) || !slice.is_valid() {
             return Err(EngineError::Malformed { what: "partition prefix or slice", offset: 0 });
         }
-        let tables = self.tables.load();
-        let table = tables.get(&at.table).ok_or(EngineError::UnknownTable(at.table))?;
-        let (record, position) = read(&table.peek_state(), at, slice, mode)?;
+        let state = self.peek_state(at.table)?;
+        let (record, position) = read(&state, at, slice, mode)?;
         Ok(EngineRead { record, visible_at: self.visible_at(position) })
     }
 }
@@ -50,9 +49,7 @@ fn read(
     slice: &Slice,
     mode: ReadMode,
 ) -> Result<(Option<Bytes>, LogPosition), EngineError> {
-    let hash = FilterHash::new(token);
-    let sstables: SmallVec<[&Arc<SsTable>; 16]> =
-        state.sstables.covering(token).filter(|s| s.may_contain(token, hash, mode)).collect();
+    let sstables: SmallVec<[&Arc<SsTable>; 16]> = state.sstables.to_search(token, mode).collect();
     let mut head = PartitionHead::for_slice(token, prefix, &slice.ranges);
     sstables.iter().try_for_each(|sstable| head.add_sstable(sstable, mode))?;
     let mut out = BundleWriter::new(slice.reversed);

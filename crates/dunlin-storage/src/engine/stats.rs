@@ -6,8 +6,8 @@ use super::table::LsmTable;
 use crate::LogPosition;
 use crate::commit_log::LogStatistics;
 use crate::error::EngineError;
-use crate::read_mode::ReadMode;
-use crate::sstable::{FilterHash, PartitionSize};
+use crate::options::ReadMode;
+use crate::sstable::PartitionSize;
 use dunlin_types::{Hlc, TableId, Token};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -96,7 +96,41 @@ pub struct TableStats {
     pub pinned_bytes: u64,
 }
 
+/// Flush and compaction backlog of one table.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Backlog {
+    /// Table id.
+    pub table: TableId,
+    /// Number of level 0 SSTables awaiting compaction.
+    pub sstables: usize,
+    /// Number of level 0 SSTables at which writes are rejected.
+    pub sstables_max: usize,
+    /// Number of immutable memtables awaiting a flush.
+    pub memtables: usize,
+    /// Whether a write would be rejected now.
+    pub is_rejecting: bool,
+    /// Writes rejected since the engine was opened.
+    pub writes_rejected: u64,
+}
+
 impl Engine {
+    /// Returns the backlog of every table. Does not wait for the disk.
+    pub fn backlog(&self) -> Vec<Backlog> {
+        let tables = self.tables.load();
+        let backlogs = tables.values().map(|table| {
+            let state = table.state();
+            Backlog {
+                table: table.id,
+                sstables: state.sstables.level0().iter().filter(|s| !s.is_corrupt()).count(),
+                sstables_max: self.options.compaction.level0_max,
+                memtables: state.frozen.len(),
+                is_rejecting: self.check_backlog(table).is_err(),
+                writes_rejected: table.writes_rejected.load(Ordering::Relaxed),
+            }
+        });
+        backlogs.collect()
+    }
+
     /// Returns the highest level 0 SSTable count of any table. Much cheaper than [`Engine::stats`].
     pub fn max_level0_sstables(&self) -> usize {
         self.tables.load().values().map(|t| t.state().sstables.level0().len()).max().unwrap_or(0)
@@ -135,9 +169,7 @@ impl Engine {
                 .collect(),
         }
     }
-}
 
-impl Engine {
     /// Returns the paths, relative to the data directory, of the SSTables whose token range contains `token`,
     /// newest first.
     ///
@@ -155,12 +187,7 @@ impl Engine {
     ///
     /// Fails if the table does not exist.
     pub fn sstables_to_read(&self, table: TableId, token: Token) -> Result<usize, EngineError> {
-        let (state, hash) = (self.table(table)?.state(), FilterHash::new(token));
-        Ok(state
-            .sstables
-            .covering(token)
-            .filter(|s| s.may_contain(token, hash, ReadMode::Background))
-            .count())
+        Ok(self.table(table)?.state().sstables.to_search(token, ReadMode::Background).count())
     }
 
     /// Returns up to `limit` of the largest partitions in a table's SSTables, largest first.
@@ -178,7 +205,7 @@ impl Engine {
         mode: ReadMode,
     ) -> Result<Vec<PartitionSize>, EngineError> {
         let (state, mut sums) = (self.table(table)?.state(), BTreeMap::new());
-        for part in state.sstables.iter().flat_map(|(_, s)| s.largest_partitions(mode).unwrap_or_default()) {
+        for part in state.sstables.all().flat_map(|s| s.largest_partitions(mode).unwrap_or_default()) {
             let add = |sum: &mut PartitionSize| {
                 sum.records = sum.records.saturating_add(part.records);
                 sum.bytes = sum.bytes.saturating_add(part.bytes);
@@ -196,8 +223,8 @@ impl Engine {
     pub fn corrupt_sstables(&self) -> Vec<(TableId, String)> {
         let of = |table: &Arc<LsmTable>| -> Vec<(TableId, String)> {
             let state = table.state();
-            let corrupt = state.sstables.iter().filter(|(_, s)| s.is_corrupt());
-            corrupt.map(|(_, s)| (table.id, s.path().to_owned())).collect()
+            let corrupt = state.sstables.all().filter(|s| s.is_corrupt());
+            corrupt.map(|s| (table.id, s.path().to_owned())).collect()
         };
         self.tables.load().values().flat_map(of).collect()
     }
@@ -205,12 +232,11 @@ impl Engine {
 
 fn table_stats(table: &LsmTable, bytes_pending: u64) -> TableStats {
     let state = table.state();
-    let memtables = || state.frozen.iter().map(|f| &f.memtable).chain([&state.active]);
-    let sstables = || state.sstables.iter().map(|(_, s)| s);
+    let sstables = || state.sstables.all();
     TableStats {
         table: table.id,
-        memtable_bytes: memtables().map(|m| m.bytes()).sum(),
-        memtable_entries: memtables().map(|m| m.entries()).sum(),
+        memtable_bytes: state.memtables().map(|m| m.bytes()).sum(),
+        memtable_entries: state.memtables().map(|m| m.entries()).sum(),
         flushes_pending: state.frozen.len() as u64,
         sstables: state.sstables.len() as u64,
         sstables_level0: state.sstables.level0().len() as u64,

@@ -1,9 +1,7 @@
 //! Per-table LSM state: memtables, SSTables, and atomic changes to that set.
 
-use super::counters::EngineCounters;
-use super::levels::SstLevels;
 use super::recent_changes::RecentChanges;
-use super::stale_postings::StalePostings;
+use super::state::{FrozenMemtable, LsmState, SstLevels};
 use crate::LogPosition;
 use crate::checkpoint::{self, CheckpointFileEnd, CheckpointStamp};
 use crate::checksum::checksum;
@@ -12,17 +10,16 @@ use crate::compaction::purge::PurgeRule;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, OpenMode};
 use crate::manifest::{self, Manifest, Removals, TableCatalogEntry};
-use crate::memtable::{ChunkPool, Memtable, TokenEntries};
+use crate::memtable::{ChunkPool, Memtable};
 use crate::observer::{ObserverState, TableObserver};
 use crate::options::{CompactionOptions, Strategy, TableOptions};
 use crate::sstable::{SsTable, SstShared};
-use crate::terms::{TermExtractor, TermExtractors};
+use crate::terms::TermExtractors;
 use arc_swap::{ArcSwap, Guard};
-use dunlin_types::schema::{Compression, IndexId, PAXOS_TABLE_SUFFIX};
+use dunlin_types::schema::{Compression, PAXOS_TABLE_SUFFIX};
 use dunlin_types::striped::Padded;
-use dunlin_types::{Micros, TableId, Token, TokenRange};
+use dunlin_types::{Micros, TableId, TokenRange};
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -33,68 +30,6 @@ const FIRST_MANIFEST: Manifest =
 /// Number of consecutive maintenance calls that find no compaction to run and no new data, after which a
 /// table counts as idle.
 const IDLE_ROUNDS: u32 = 50;
-
-/// Immutable memtable awaiting a flush.
-#[derive(Clone)]
-pub(crate) struct FrozenMemtable {
-    pub(crate) memtable: Arc<Memtable>,
-    /// Upper bound of the log positions of the memtable's writes.
-    pub(crate) end: LogPosition,
-}
-
-/// Immutable view of a table's memtables and SSTables (RocksDB's SuperVersion). Invariant: every accepted
-/// write that is not in `sstables` is in a memtable.
-#[derive(Clone)]
-pub(crate) struct LsmState {
-    pub(crate) active: Arc<Memtable>,
-    /// Immutable memtables, oldest first.
-    pub(crate) frozen: Vec<FrozenMemtable>,
-    pub(crate) sstables: SstLevels,
-    pub(crate) removals: Removals,
-    /// The table's secondary indexes; `None` until they are set after a start.
-    pub(crate) indexes: Option<TermExtractors>,
-}
-
-impl LsmState {
-    pub(crate) fn extractors(&self) -> &[Arc<dyn TermExtractor>] {
-        self.indexes.as_deref().unwrap_or_default()
-    }
-
-    pub(crate) fn extractor(&self, id: IndexId) -> Option<&dyn TermExtractor> {
-        self.extractors().iter().find(|index| index.id() == id).map(Arc::as_ref)
-    }
-
-    pub(crate) fn index_ids(&self) -> impl Iterator<Item = IndexId> {
-        self.extractors().iter().map(|index| index.id())
-    }
-
-    /// Returns the SSTables whose secondary indexes differ from the table's, with their levels.
-    pub(crate) fn to_reindex(&self) -> impl Iterator<Item = (u8, &Arc<SsTable>)> {
-        self.sstables.iter().filter(|(_, s)| self.indexes.is_some() && !s.has_exactly(self.index_ids()))
-    }
-
-    /// Returns whether any memtable holds a version of a key.
-    pub(crate) fn memtables_contain(&self, token: Token, key: &[u8]) -> bool {
-        self.memtables().any(|m| m.get(token, key, |_, _| ()).is_some())
-    }
-
-    /// Returns the memtables, newest first.
-    pub(crate) fn memtables(&self) -> impl Iterator<Item = &Arc<Memtable>> {
-        std::iter::once(&self.active).chain(self.frozen.iter().rev().map(|f| &f.memtable))
-    }
-
-    /// Calls `read` with a token's entries in each memtable that has any. Writers wait meanwhile, so `read` must
-    /// not read a file.
-    pub(crate) fn with_memtable_entries<R>(
-        &self,
-        token: Token,
-        read: impl FnOnce(&[TokenEntries<'_>]) -> R,
-    ) -> R {
-        let shards: SmallVec<[_; 4]> = self.memtables().filter_map(|memtable| memtable.lock(token)).collect();
-        let entries: SmallVec<[_; 4]> = shards.iter().filter_map(|shard| shard.entries(token)).collect();
-        read(&entries)
-    }
-}
 
 /// Atomic change to a table's set of SSTables.
 pub(crate) struct VersionEdit<'a> {
@@ -110,6 +45,17 @@ pub(crate) struct VersionEdit<'a> {
     pub(crate) removed: &'a [TokenRange],
     /// Purges and losses of this edit.
     pub(crate) removals: Removals,
+}
+
+/// Counters of background work.
+#[derive(Default)]
+pub(crate) struct EngineCounters {
+    pub(crate) flushes: AtomicU64,
+    pub(crate) bytes_flushed: AtomicU64,
+    pub(crate) compactions: AtomicU64,
+    pub(crate) bytes_compacted: AtomicU64,
+    pub(crate) compactions_deferred: AtomicU64,
+    pub(crate) checkpoints_failed: AtomicU64,
 }
 
 /// Engine resources that changes to a table's files need.
@@ -292,8 +238,8 @@ impl LsmTable {
     /// restore.
     pub(super) fn inherited_position(&self) -> Option<LogPosition> {
         let state = self.state();
-        let readable = state.sstables.iter().filter(|(_, s)| s.has_known_range());
-        let highest = readable.map(|(_, s)| s.statistics().changed_max).fold(state.removals.purged, Ord::max);
+        let readable = state.sstables.all().filter(|s| s.has_known_range());
+        let highest = readable.map(|s| s.statistics().changed_max).fold(state.removals.purged, Ord::max);
         (highest > self.flushed()).then_some(highest)
     }
 
@@ -325,8 +271,7 @@ impl LsmTable {
         if let Some(recent) = &gate.recent {
             recent.wake_all();
         }
-        let state = self.state.load();
-        state.frozen.iter().map(|f| &f.memtable).chain([&state.active]).map(|m| m.bytes()).sum()
+        self.state.load().memtables().map(|m| m.bytes()).sum()
     }
 
     pub(crate) fn compression(&self) -> Compression {
@@ -457,8 +402,7 @@ impl LsmTable {
         }
         // Records that an edit removes are still in the observer's state, so it gets no checkpoint yet.
         if edit.removed.is_empty()
-            && let Err(error) =
-                self.write_checkpoint(io, manifest.flushed, sstables.iter().map(|(_, s)| &**s))
+            && let Err(error) = self.write_checkpoint(io, manifest.flushed, sstables.iter().map(|(_, s)| s))
         {
             // The checkpoint stays due, and the caller of `Engine::checkpoint` reports a failure that lasts.
             tracing::debug!(dir = self.dir, %error, "failed to save the Merkle trees; will retry");
@@ -507,7 +451,7 @@ impl LsmTable {
     /// Returns the fingerprint of the table's current SSTables and flushed position.
     pub(crate) fn fingerprint(&self) -> u64 {
         let flushed = self.flushed.lock();
-        fingerprint(*flushed, self.state().sstables.iter().map(|(_, s)| &**s))
+        fingerprint(*flushed, self.state().sstables.all())
     }
 
     /// Saves the observer's state, durably, for the table's current SSTables.
@@ -516,7 +460,7 @@ impl LsmTable {
         if self.gate.read().dropped {
             return Err(EngineError::UnknownTable(self.id));
         }
-        self.write_checkpoint(io, *flushed, self.state().sstables.iter().map(|(_, s)| &**s))
+        self.write_checkpoint(io, *flushed, self.state().sstables.all())
     }
 
     /// Saves the observer's state for a manifest with `sstables` and the position `flushed`. The caller holds the
@@ -525,7 +469,7 @@ impl LsmTable {
         &self,
         io: &TableIo<'_>,
         flushed: LogPosition,
-        sstables: impl Iterator<Item = &'a SsTable>,
+        sstables: impl Iterator<Item = &'a Arc<SsTable>>,
     ) -> Result<(), EngineError> {
         let mut sstables = sstables.peekable();
         let has_state = |observer: &&dyn TableObserver| observer.state(self.id) != ObserverState::Empty;
@@ -568,8 +512,7 @@ impl LsmTable {
         let mut purged = self.purged.lock();
         purged.retain(|sequence, _| sstables.iter().any(|(_, s)| s.sequence() == *sequence));
         for (_, sstable) in sstables.iter().filter(|(_, s)| outputs.contains(&s.sequence())) {
-            let range = TokenRange { first: sstable.statistics().first, last: sstable.statistics().last };
-            if let Some(at) = rule.and_then(|rule| rule.latest_horizon(range)) {
+            if let Some(at) = rule.and_then(|rule| rule.latest_horizon(sstable.tokens())) {
                 purged.insert(sstable.sequence(), at);
             }
         }
@@ -577,7 +520,7 @@ impl LsmTable {
 }
 
 /// Returns a checksum that changes whenever the records in a table's SSTables may have changed.
-fn fingerprint<'a>(flushed: LogPosition, sstables: impl Iterator<Item = &'a SsTable>) -> u64 {
+fn fingerprint<'a>(flushed: LogPosition, sstables: impl Iterator<Item = &'a Arc<SsTable>>) -> u64 {
     // The sequence numbers of outputs that were never published are used again after a restart.
     let mut files: Vec<_> =
         sstables.map(|s| [s.sequence(), s.file_bytes(), s.statistics().entries]).collect();
@@ -587,3 +530,35 @@ fn fingerprint<'a>(flushed: LogPosition, sstables: impl Iterator<Item = &'a SsTa
 }
 
 pub(super) type LsmTableMap = BTreeMap<TableId, Arc<LsmTable>>;
+
+/// Number of results per lookup for which one stale posting is not counted.
+const RESULTS_PER_TOLERATED: u64 = 8;
+/// Minimum number of stale postings that triggers a compaction, which has a fixed cost in fsyncs.
+const STALE_POSTINGS_MIN: u64 = 16 << 10;
+
+/// Number of stale postings that a table's index lookups have read since they last triggered a compaction, like
+/// LevelDB's seek compaction.
+///
+/// A posting is stale if another source has overwritten or deleted its value. Only a compaction of both removes it.
+/// Once lookups have read as many stale postings as the table has entries, they have cost more than that compaction.
+#[derive(Default)]
+pub(crate) struct StalePostings {
+    read: AtomicU64,
+    /// Whether a compaction is to follow the pending flushes.
+    pub(super) compaction_due: AtomicBool,
+}
+
+impl StalePostings {
+    /// Counts a lookup that read `stale` postings in vain and had `found` results.
+    pub(super) fn count(&self, stale: u64, found: u64) {
+        if stale > found / RESULTS_PER_TOLERATED {
+            self.read.fetch_add(stale, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether the count has reached the table's number of `entries`, and resets it if so.
+    pub(super) fn take_trigger(&self, entries: impl FnOnce() -> u64) -> bool {
+        let read = self.read.load(Ordering::Relaxed);
+        read >= STALE_POSTINGS_MIN && read >= entries() && self.read.swap(0, Ordering::Relaxed) >= read
+    }
+}

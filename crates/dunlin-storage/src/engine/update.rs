@@ -1,14 +1,13 @@
 //! Read-modify-write: reads and writes under a token's mutex, which never wait for the disk.
 
 use super::Engine;
-use super::read::lookup;
 use super::token_locks::{PinnedRecords, TokenLocks};
 use crate::LogPosition;
 use crate::entry::decode;
 use crate::error::EngineError;
-use crate::read_mode::ReadMode;
 use dunlin_types::record::raw;
 use dunlin_types::{Durability, KeyAddress, KeyRef, Record, TableId, Token};
+use crate::options::ReadMode;
 use parking_lot::MutexGuard;
 use std::sync::Arc;
 
@@ -131,9 +130,7 @@ impl Engine {
     }
 
     fn current(&self, at: KeyRef<'_>, mode: ReadMode) -> Result<Option<Record>, EngineError> {
-        let tables = self.tables.load();
-        let table = tables.get(&at.table).ok_or(EngineError::UnknownTable(at.table))?;
-        let (found, _) = lookup(&table.peek_state(), at.token, at.key, mode)?;
+        let found = self.read(at, mode)?.record;
         found.map(|record| decode(&record, "the record being updated", 0)).transpose()
     }
 }

@@ -62,7 +62,7 @@ impl Engine {
     ) -> Result<Vec<(Arc<SsTable>, Vec<FileCorruption>)>, EngineError> {
         let before = self.interrupt_count();
         let state = table.state();
-        let bytes_total = state.sstables.iter().map(|(_, s)| s.file_bytes()).sum();
+        let bytes_total = state.sstables.all().map(|s| s.file_bytes()).sum();
         let (mut found, mut bytes_done) = (Vec::new(), 0);
         for (_, sstable) in state.sstables.iter() {
             let mut verifier = SstVerifier::new(sstable.clone()).with_indexes(state.extractors().into());

@@ -6,7 +6,7 @@ use crate::entry::corrupt_record;
 use crate::error::EngineError;
 use crate::members::{is_prefix, split_member};
 use crate::memtable::TokenEntries;
-use crate::read_mode::ReadMode;
+use crate::options::ReadMode;
 use crate::sstable::{FilterHash, SsTable};
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::{Hlc, KeyRef, Token};
@@ -35,8 +35,7 @@ impl Engine {
         KeyRef { table, token, key }: KeyRef<'_>,
         since: Hlc,
     ) -> Result<WriteTimeLookup, EngineError> {
-        let tables = self.tables.load();
-        let state = tables.get(&table).ok_or(EngineError::UnknownTable(table))?.peek_state();
+        let state = self.peek_state(table)?;
         let mut in_memtables = None;
         for shard in state.memtables().filter_map(|memtable| memtable.lock(token)) {
             if let Some(entries) = shard.entries(token).filter(|entries| *entries.written().end() >= since) {

@@ -7,7 +7,6 @@
 //! merged lazily instead ([`operands`]).
 
 mod arena;
-mod batch;
 mod cursor;
 mod key_index;
 mod operands;
@@ -17,8 +16,7 @@ mod shard;
 mod token_cursor;
 
 pub(crate) use arena::{ChunkPool, EntryPositions};
-pub(crate) use batch::EntryBatch;
-pub(crate) use cursor::MemtableCursor;
+pub(crate) use cursor::{EntryBatch, MemtableCursor};
 pub(crate) use posting_cursor::MemtablePostingCursor;
 pub(crate) use token_cursor::TokenEntries;
 

@@ -1,8 +1,7 @@
 //! Cursor over the entries of a memtable that a secondary index lists under a range of terms.
 
 use super::Memtable;
-use super::batch::EntryBatch;
-use super::cursor::MemtableCursor;
+use super::cursor::{EntryBatch, MemtableCursor};
 use super::postings::{MemtableIndex, next_stripe};
 use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};

@@ -1,9 +1,8 @@
 //! Access to a snapshot's SSTables as standalone files, in the snapshot directory or in a backup.
 
 use super::SnapshotTable;
-use crate::LogPosition;
 use crate::checksum::u64_at;
-use crate::cursor::{Cursor, SeekPosition};
+use crate::cursor::{ConcatCursor, Cursor, SeekPosition};
 use crate::entry::MergingCursor;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, OpenMode, read_exact_at};
@@ -113,9 +112,19 @@ pub fn visit(
             (Err(error), _) => return Err(error),
         }
     }
-    let cursor = |run: Vec<Arc<SsTable>>| -> Box<dyn Cursor> {
-        Box::new(RunCursor { rest: run.into_iter(), from, open: None, lost: lost.cloned() })
+    let open = |sstable| {
+        let cursor =
+            SstCursor::new(sstable, SeekPosition::start_of(from), Token(u64::MAX), BlockReadMode::Streamed);
+        if lost.is_some() { cursor.skip_corruption() } else { cursor }
     };
+    let report = |cursor: SstCursor| {
+        if let Some(lost) = lost {
+            lost.lock().extend(cursor.lost().iter().map(|range| (cursor.path().to_owned(), *range)));
+        }
+    };
+    // Only one SSTable of each run has its index, filter and blocks in memory at a time.
+    let cursor =
+        |run: Vec<_>| Box::new(ConcatCursor::new(run.into_iter().map(open), report)) as Box<dyn Cursor>;
     let mut merge = MergingCursor::new(runs(sstables).into_iter().map(cursor).collect())?;
     // A restore must not write a covered row and rely on its tombstone, which may be purged before the row arrives.
     let mut filter = RangeFilter::default();
@@ -141,54 +150,4 @@ fn runs(mut sstables: Vec<Arc<SsTable>>) -> Vec<Vec<Arc<SsTable>>> {
         }
     }
     runs
-}
-
-/// Cursor over a sorted run. Only one SSTable's index, filter and blocks are in memory at a time.
-struct RunCursor {
-    rest: std::vec::IntoIter<Arc<SsTable>>,
-    from: Token,
-    open: Option<SstCursor>,
-    lost: Option<UnreadableSstRanges>,
-}
-
-impl RunCursor {
-    fn opened(&self) -> &SstCursor {
-        self.open.as_ref().expect("cursor accessed before advance() returned true")
-    }
-}
-
-impl Cursor for RunCursor {
-    fn advance(&mut self) -> Result<bool, EngineError> {
-        loop {
-            if let Some(open) = &mut self.open {
-                if open.advance()? {
-                    return Ok(true);
-                }
-                if let Some(lost) = &self.lost {
-                    lost.lock().extend(open.lost().iter().map(|range| (open.path().to_owned(), *range)));
-                }
-                self.open = None;
-            }
-            let Some(sstable) = self.rest.next() else { return Ok(false) };
-            let place = SeekPosition::start_of(self.from);
-            let cursor = SstCursor::new(sstable, place, Token(u64::MAX), BlockReadMode::Streamed);
-            self.open = Some(if self.lost.is_some() { cursor.skip_corruption() } else { cursor });
-        }
-    }
-
-    fn token(&self) -> Token {
-        self.opened().token()
-    }
-
-    fn key(&self) -> &[u8] {
-        self.opened().key()
-    }
-
-    fn record(&self) -> &[u8] {
-        self.opened().record()
-    }
-
-    fn changed(&self) -> LogPosition {
-        self.opened().changed()
-    }
 }

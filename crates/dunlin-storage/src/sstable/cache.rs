@@ -5,11 +5,12 @@
 //! counting. Invariant: an evicted block is not pinned.
 
 use super::block::Block;
-use super::counter::ThreadCounter;
 use parking_lot::RwLock;
 use quick_cache::sync::Cache;
 use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
+use std::cell::Cell;
 use std::hash::{BuildHasher, Hasher};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 /// Block cache key: the SSTable's id within this engine instance, and the block number.
@@ -199,6 +200,50 @@ impl BlockCache {
 
     pub(crate) fn misses(&self) -> u64 {
         self.misses.get()
+    }
+}
+
+const STRIPES: usize = 128;
+
+#[derive(Default)]
+#[repr(align(64))]
+struct Stripe(AtomicU64);
+
+/// Counter with one stripe per thread, so that counting a read on the fast path needs no locked instruction.
+/// Threads that find no free stripe share the last one, and do use such an instruction.
+pub(crate) struct ThreadCounter([Stripe; STRIPES]);
+
+impl Default for ThreadCounter {
+    fn default() -> ThreadCounter {
+        ThreadCounter(std::array::from_fn(|_| Stripe::default()))
+    }
+}
+
+impl ThreadCounter {
+    /// Increments the counter and returns the new value of the calling thread's stripe.
+    #[inline]
+    pub(crate) fn add(&self) -> u64 {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        thread_local!(static STRIPE: Cell<usize> = const { Cell::new(usize::MAX) });
+        let stripe = STRIPE.with(|stripe| {
+            if stripe.get() == usize::MAX {
+                stripe.set(THREADS.fetch_add(1, Ordering::Relaxed));
+            }
+            stripe.get()
+        });
+        if stripe >= STRIPES - 1 {
+            return self.0[STRIPES - 1].0.fetch_add(1, Ordering::Relaxed) + 1;
+        }
+        let part = &self.0[stripe].0;
+        // A separate load and store, not `fetch_add`, to avoid a locked instruction.
+        let count = part.load(Ordering::Relaxed) + 1;
+        part.store(count, Ordering::Relaxed);
+        count
+    }
+
+    /// Returns the sum of all stripes.
+    pub(crate) fn get(&self) -> u64 {
+        self.0.iter().map(|stripe| stripe.0.load(Ordering::Relaxed)).sum()
     }
 }
 

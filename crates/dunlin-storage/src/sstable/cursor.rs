@@ -7,7 +7,7 @@ use crate::LogPosition;
 use crate::cursor::{Cursor, Direction, SeekPosition};
 use crate::error::EngineError;
 use crate::fs::Advice;
-use crate::read_mode::ReadMode;
+use crate::options::ReadMode;
 use dunlin_types::{Hlc, Token, TokenRange};
 use std::sync::Arc;
 
@@ -146,13 +146,13 @@ impl SstCursor {
     }
 
     /// Creates a cursor over all readable entries. Corrupt blocks are skipped and recorded in
-    /// [`SstCursor::lost`].
+    /// [`Cursor::lost`].
     pub(crate) fn salvage(table: Arc<SsTable>) -> SstCursor {
         let from = SeekPosition::start_of(Token(0));
         SstCursor::new(table, from, Token(u64::MAX), BlockReadMode::Streamed).skip_corruption()
     }
 
-    /// Makes a cursor that bypasses the cache skip corrupt blocks and record them in [`SstCursor::lost`].
+    /// Makes a cursor that bypasses the cache skip corrupt blocks and record them in [`Cursor::lost`].
     pub(crate) fn skip_corruption(mut self) -> SstCursor {
         // Disable read-ahead, so that an unreadable sector loses only its own block.
         self.window.ahead = 0;
@@ -163,11 +163,6 @@ impl SstCursor {
     /// Returns the path of the SSTable.
     pub(crate) fn path(&self) -> &str {
         self.table.path()
-    }
-
-    /// Returns the token ranges that could not be read so far, in order.
-    pub(crate) fn lost(&self) -> &[TokenRange] {
-        self.lost.as_deref().unwrap_or_default()
     }
 
     /// Moves forward to an entry of a block. Returns `false` if it is not between the cursor's bounds.
@@ -275,7 +270,7 @@ impl SstCursor {
             }
             Err(error) => {
                 let Some(lost) = &mut self.lost else { return Err(error) };
-                lost.push(TokenRange { first: statistics.first, last: statistics.last });
+                lost.push(table.tokens());
                 Ok(0..0)
             }
         }
@@ -416,5 +411,9 @@ impl Cursor for SstCursor {
 
     fn changed(&self) -> LogPosition {
         self.shape.with_bytes(self.bytes()).changed(self.entry)
+    }
+
+    fn lost(&self) -> &[TokenRange] {
+        self.lost.as_deref().unwrap_or_default()
     }
 }

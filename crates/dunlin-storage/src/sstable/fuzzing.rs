@@ -14,7 +14,7 @@ use crate::checksum::checksum;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
 use crate::fs::{Fs, OpenMode};
-use crate::read_mode::ReadMode;
+use crate::options::ReadMode;
 use dunlin_types::Token;
 use std::sync::Arc;
 

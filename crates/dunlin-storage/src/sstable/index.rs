@@ -7,10 +7,9 @@
 
 use super::largest::PartitionSize;
 use super::search::lower_bound;
-use super::separators::Separators;
 use crate::checksum::{u32_at, u64_at};
-use dunlin_types::codec::{ByteReader, put_varint};
-use dunlin_types::{Hlc, Token};
+use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
+use dunlin_types::{Hlc, Micros, Token};
 use std::collections::BTreeMap;
 
 /// Number of blocks per index segment if tokens are evenly distributed.
@@ -227,6 +226,76 @@ impl Index {
         let into = if self.shift == 0 { 0 } else { (delta << (64 - self.shift)) >> 32 };
         let guess = from as usize + ((into * u64::from(to - from)) >> 32) as usize;
         lower_bound(guess, self.first.len(), |i| self.first[i] <= token.0).checked_sub(1)
+    }
+}
+
+/// Returns the shortest key that is greater than `before` and not greater than `key`, which follows it.
+pub(super) fn separator<'a>(before: &[u8], key: &'a [u8]) -> &'a [u8] {
+    let shared = before.iter().zip(key).take_while(|(a, b)| a == b).count();
+    key.get(..=shared).unwrap_or(key)
+}
+
+/// For each block that continues the last token of the block before it: a separator key, and the latest write
+/// time among the block's entries of that token. Empty if no token spans blocks.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Separators {
+    keys: Vec<u8>,
+    /// End of the separator in `keys` and write time, for each block up to the last that has a separator.
+    blocks: Vec<(usize, Hlc)>,
+}
+
+impl Separators {
+    /// Sets the separator of a block, which must follow all that have one.
+    fn push(&mut self, block: usize, key: &[u8]) {
+        self.blocks.resize(block, (self.keys.len(), Hlc::default()));
+        self.keys.extend_from_slice(key);
+        self.blocks.push((self.keys.len(), Hlc::default()));
+    }
+
+    /// Raises the write time of a block.
+    fn add_write(&mut self, block: usize, written: Hlc) {
+        if let Some((_, latest)) = self.blocks.get_mut(block) {
+            *latest = written.max(*latest);
+        }
+    }
+
+    /// Returns the separator of a block; empty if the block begins with a new token.
+    #[inline]
+    fn key(&self, block: usize) -> &[u8] {
+        let Some(&(end, _)) = self.blocks.get(block) else { return &[] };
+        &self.keys[block.checked_sub(1).map_or(0, |before| self.blocks[before].0)..end]
+    }
+
+    /// Returns the write time of a block; `None` if it has no separator.
+    fn written_max(&self, block: usize) -> Option<Hlc> {
+        (!self.key(block).is_empty()).then(|| self.blocks[block].1)
+    }
+
+    fn bytes(&self) -> usize {
+        self.keys.len() + size_of_val(&self.blocks[..])
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.blocks.len() as u64);
+        for block in 0..self.blocks.len() {
+            put_bytes(out, self.key(block));
+            if let Some(written) = self.written_max(block) {
+                put_varint(out, written.0);
+            }
+        }
+    }
+
+    fn read(reader: &mut ByteReader<'_>) -> Result<Separators, DecodeError> {
+        let mut separators = Separators::default();
+        for block in 0..reader.count(1, "separators")? {
+            if let key @ [_, ..] = reader.slice("separator")? {
+                separators.push(block, key);
+                separators.add_write(block, Micros(reader.varint("write time")?));
+            }
+        }
+        separators.keys.shrink_to_fit();
+        separators.blocks.shrink_to_fit();
+        Ok(separators)
     }
 }
 

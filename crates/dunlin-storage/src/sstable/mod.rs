@@ -9,9 +9,7 @@
 
 mod block;
 mod cache;
-mod counter;
 mod cursor;
-mod direct;
 mod filter;
 mod footer;
 pub mod fuzzing;
@@ -24,9 +22,7 @@ mod read;
 mod search;
 mod segment;
 mod segment_read;
-mod segment_verify;
 mod segment_writer;
-mod separators;
 mod statistics;
 #[cfg(test)]
 mod tests;
@@ -44,10 +40,9 @@ pub(crate) use statistics::SstStatistics;
 use crate::cursor::SeekPosition;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Advice, Fs, FsFile, OpenMode};
-use crate::read_mode::ReadMode;
+use crate::options::ReadMode;
 use block::Block;
-use cache::Pins;
-use counter::ThreadCounter;
+use cache::{Pins, ThreadCounter};
 use dunlin_types::{TableId, Token, TokenRange};
 use filter::Filter;
 use footer::{BlockHandle, Footer};
@@ -216,6 +211,12 @@ impl SsTable {
     /// Returns the SSTable's statistics. If the footer is corrupt, they cover all tokens.
     pub(crate) fn statistics(&self) -> &SstStatistics {
         &self.statistics
+    }
+
+    /// Returns the range from the first to the last token; all tokens if the footer is corrupt.
+    #[inline]
+    pub(crate) fn tokens(&self) -> TokenRange {
+        TokenRange { first: self.statistics.first, last: self.statistics.last }
     }
 
     /// Returns the memory used by the index, filter and segment summaries, which stay resident once loaded.

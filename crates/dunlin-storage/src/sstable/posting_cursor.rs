@@ -7,7 +7,7 @@ use super::segment_read::SegmentSearch;
 use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
-use crate::read_mode::ReadMode;
+use crate::options::ReadMode;
 use crate::terms::TermRange;
 use dunlin_types::Token;
 use dunlin_types::schema::IndexId;

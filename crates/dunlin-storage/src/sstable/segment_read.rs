@@ -9,7 +9,7 @@ use super::segment::{
     IndexSegment, Posting, SegmentSummary, StoredIndex, decode_directory, for_each_posting, term_hash,
 };
 use crate::error::EngineError;
-use crate::read_mode::ReadMode;
+use crate::options::ReadMode;
 use crate::terms::TermRange;
 use dunlin_types::schema::IndexId;
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
 use crate::fs::memory::FsOperationKind;
 use crate::fs::{Fs, MemFs, OpenMode, read_file};
-use crate::read_mode::ReadMode;
+use crate::options::ReadMode;
 use bytes::Bytes;
 use dunlin_types::partition::{KeyRange, key};
 use dunlin_types::record::{LwwRecord, RangeTombstones};

@@ -3,12 +3,11 @@
 use super::block::BlockBuilder;
 use super::filter::{Filter, FilterHash};
 use super::footer::{BlockHandle, Footer, UNINDEXED_VERSION, VERSION};
-use super::index::IndexBuilder;
+use super::index::{IndexBuilder, separator};
 use super::largest::LargestPartitions;
 use super::part::{BlockCompressor, seal_plain};
 use super::segment::{Posting, SEGMENT_BLOCKS_MAX};
 use super::segment_writer::{SegmentOutput, SegmentWriter};
-use super::separators::separator;
 use super::statistics::SstStatistics;
 use crate::LogPosition;
 use crate::checksum::checksum;

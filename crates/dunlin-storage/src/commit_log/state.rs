@@ -1,9 +1,10 @@
-//! State of the commit log's two buffers: the one that appends fill, and the one that is being written.
+//! State behind the commit log's three locks: the buffer that appends fill, the one that is being written, and
+//! the spare file that is being preallocated.
 
-use super::frame::{FRAME_HEADER_BYTES, FrameHeader, PayloadWriter};
-use super::lock_time::LockTime;
+use super::frame::{FRAME_HEADER_BYTES, PayloadWriter};
 use super::recovery::LogSegment;
 use super::segment::SegmentFile;
+use super::statistics::LockTime;
 use crate::error::EngineError;
 use crate::fs::AlignedBuffer;
 use std::collections::VecDeque;
@@ -107,8 +108,28 @@ pub(super) struct PendingLogFrame {
     pub(super) records: u32,
 }
 
-impl PendingLogFrame {
-    pub(super) fn header(&self, segment: u64, previous: u64, synced: u64, low: u64) -> FrameHeader {
-        FrameHeader { segment, position: self.start, previous, synced, low, records: self.records }
+/// First id of preallocated spare files, chosen so that their ids never collide with segment ids.
+pub(super) const PREPARED: u64 = 1 << 63;
+
+/// State of commit log segment recycling and preallocation. It has its own lock, so appends and commits
+/// continue during that work.
+#[derive(Default)]
+pub(super) struct Housekeeping {
+    pub(super) preparing: Option<PendingSpare>,
+    /// Number of the last preallocated spare file.
+    pub(super) last: u64,
+}
+
+/// Spare file that is being zero-filled.
+pub(super) struct PendingSpare {
+    pub(super) id: u64,
+    pub(super) file: SegmentFile,
+    pub(super) zeros: AlignedBuffer,
+}
+
+impl Housekeeping {
+    pub(super) fn new(spares: &[u64]) -> Housekeeping {
+        let last = spares.iter().filter(|&&id| id >= PREPARED).max().map_or(0, |id| id - PREPARED);
+        Housekeeping { preparing: None, last }
     }
 }
