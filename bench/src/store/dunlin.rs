@@ -182,8 +182,8 @@ impl Store for Dunlin {
     }
 
     fn get(&self, key: &Key, show: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        match self.engine.get_bytes(KeyRef::new(TABLE, self.token(key), &key.text))? {
-            Some(found) => self.show(&found.record, show),
+        match self.engine.read(KeyRef::new(TABLE, self.token(key), &key.text), ReadMode::Blocking)?.record {
+            Some(record) => self.show(&record, show),
             None => Ok(false),
         }
     }
@@ -191,7 +191,7 @@ impl Store for Dunlin {
     fn scan(&self, from: &Key, limit: usize, show: &mut dyn FnMut(&[u8], &[u8])) -> Result<usize> {
         let range = TokenRange { first: self.token(from), last: Token(u64::MAX) };
         if self.mode == AccessMode::Replica {
-            let found = self.engine.scan(TABLE, range, None, limit, usize::MAX)?;
+            let found = self.engine.scan(TABLE, range, None, limit, usize::MAX, ReadMode::Blocking)?;
             let count = found.entries.len();
             for (_, key, record) in found.entries {
                 let row = only_sibling(record.as_slice())?.or(latest_value(record.as_slice())?);
@@ -203,7 +203,8 @@ impl Store for Dunlin {
             return Ok(count);
         }
         let (mut count, mut has_value) = (0, true);
-        self.engine.visit(TABLE, range, None, limit, |_, key, record| {
+        self.engine.examine(TABLE, range, None, limit, ReadMode::Blocking, |_, key, record| {
+            let Some(record) = record else { return ControlFlow::Continue(()) };
             has_value = record::value(record).inspect(|value| show(key, value)).is_some();
             count += 1;
             if count == limit || !has_value {
@@ -217,10 +218,17 @@ impl Store for Dunlin {
 
     fn count(&self) -> Result<u64> {
         let mut count = 0;
-        self.engine.visit(TABLE, TokenRange::ALL, None, usize::MAX, |_, _, _| {
-            count += 1;
-            ControlFlow::Continue(())
-        })?;
+        self.engine.examine(
+            TABLE,
+            TokenRange::ALL,
+            None,
+            usize::MAX,
+            ReadMode::Blocking,
+            |_, _, record| {
+                count += u64::from(record.is_some());
+                ControlFlow::Continue(())
+            },
+        )?;
         Ok(count)
     }
 

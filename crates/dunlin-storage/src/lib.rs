@@ -12,7 +12,7 @@
 //! # Examples
 //!
 //! ```
-//! use dunlin_storage::{Engine, EngineOptions, Strategy, TableOptions};
+//! use dunlin_storage::{Engine, EngineOptions, ReadMode, Strategy, TableOptions};
 //! use dunlin_testkit::fs::MemFs;
 //! use dunlin_types::record::LwwRecord;
 //! use dunlin_types::schema::Compression;
@@ -41,7 +41,7 @@
 //! drop(engine);
 //! fs.crash(7);
 //! let engine = Engine::open(Arc::new(fs), EngineOptions::small())?;
-//! assert_eq!(engine.get(key)?.map(|found| found.record), Some(record));
+//! assert_eq!(engine.read(key, ReadMode::Blocking)?.record, Some(record.to_bytes()));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
@@ -95,7 +95,7 @@ pub use snapshot::{EngineSnapshot, SnapshotTable};
 pub use sstable::PartitionSize;
 pub use terms::TermExtractor;
 
-use dunlin_types::{Key, Record, RecordBytes, Token};
+use dunlin_types::{Key, Position, RecordBytes, Token};
 
 // `memtable` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
 // versions.
@@ -111,45 +111,14 @@ impl LogPosition {
     const STORED_MAX: LogPosition = LogPosition(1 << 62);
 }
 
-/// Result of a point lookup with [`Engine::get`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FoundRecord {
-    /// The stored record, including tombstones.
-    pub record: Record,
-    /// Log position that [`Engine::durable`] must reach before the record is returned to a client. Until then
-    /// a crash could lose the write.
-    pub visible_at: LogPosition,
-}
-
-/// Result of a point lookup with [`Engine::get_bytes`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FoundRecordBytes {
-    /// Canonical encoding of the record, including tombstones. It may share memory with a block, so copy it
-    /// before retaining it for long.
-    pub record: bytes::Bytes,
-    /// Log position that must be durable before the record is returned; see [`FoundRecord::visible_at`].
-    pub visible_at: LogPosition,
-}
-
 /// Result of [`Engine::read`] or [`Engine::slice`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EngineRead {
-    /// Canonical encoding of the record or bundle, if there is one.
+    /// Canonical encoding of the record or bundle, if there is one, including tombstones.
     pub record: Option<bytes::Bytes>,
-    /// Log position that must be durable before the result is returned; see [`FoundRecord::visible_at`]. That
-    /// also holds without a record, which a range tombstone may hide.
+    /// Log position that [`Engine::durable`] must reach before the result is returned to a client. Until then a
+    /// crash could lose the write. That also holds without a record, which a range tombstone may hide.
     pub visible_at: LogPosition,
-}
-
-/// Digest and size of a token range, computed by [`Engine::digest`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RangeDigest {
-    /// Number of records in the range.
-    pub entries: u64,
-    /// Total size of the keys and canonically encoded records, in bytes.
-    pub bytes: u64,
-    /// BLAKE3 hash of all tokens, keys and records in the range.
-    pub digest: [u8; 32],
 }
 
 /// One page of a range scan, returned by [`Engine::scan`].
@@ -157,11 +126,11 @@ pub struct RangeDigest {
 pub struct EngineScanPage {
     /// Encoded records in (token, key) order, including tombstones. All keys and records share one buffer.
     pub entries: Vec<(Token, Key, RecordBytes)>,
-    /// Log position that must be durable before the page is returned; see [`FoundRecord::visible_at`].
+    /// Log position that must be durable before the page is returned; see [`EngineRead::visible_at`].
     pub visible_at: LogPosition,
     /// Whether a limit truncated the page. If so, continue the scan after `resume`, or else the last entry.
     pub more: bool,
     /// Last position examined, if the page ended among rows that range tombstones cover. It may then have no
     /// entries.
-    pub resume: Option<(Token, Key)>,
+    pub resume: Option<Position>,
 }

@@ -82,7 +82,7 @@ impl StoreCore {
         let (limit, bytes) = (limit.min(PAGE_ENTRIES_MAX), bytes.min(PAGE_BYTES_MAX));
         let read = move |engine: &Engine, mode: ReadMode| {
             let after = after.as_ref().map(|(token, key)| (*token, key));
-            let found = engine.scan_with(table, range, after, limit, bytes, mode)?;
+            let found = engine.scan(table, range, after, limit, bytes, mode)?;
             let entry = |(token, key, record)| ScannedRecord { token, key, record };
             let entries = found.entries.into_iter().map(entry).collect();
             Ok((RecordPage { entries, more: found.more, resume: found.resume }, found.visible_at))
@@ -157,7 +157,8 @@ fn read_tokens(
     let (mut found, mut size, mut visible_at) = (Vec::new(), 0, LogPosition::default());
     for &token in tokens.iter().take(PAGE_ENTRIES_MAX) {
         let (range, mut entries) = (TokenRange { first: token, last: token }, Vec::new());
-        let position = engine.visit_with(table, range, None, 2, mode, |_, key, record| {
+        let position = engine.examine(table, range, None, 2, mode, |_, key, record| {
+            let Some(record) = record else { return ControlFlow::Continue(()) };
             size += key.len() + record.len();
             let record = RecordBytes::new(bytes::Bytes::copy_from_slice(record));
             entries.push(Key::new(key.to_vec()).map(|key| ScannedRecord { token, key, record }));

@@ -4,7 +4,7 @@
 use crate::fs::MemFs;
 use dunlin_storage::fs::{Fs, OpenMode, create_dirs, parent, read_file};
 use dunlin_storage::fuzzing::{CATALOG_PATH, manifest_path, segment_path, with_valid_checksum};
-use dunlin_storage::{Engine, EngineOptions, Strategy, TableOptions, TermExtractor};
+use dunlin_storage::{Engine, EngineOptions, ReadMode, Strategy, TableOptions, TermExtractor};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::{Compression, IndexId};
 use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token, TokenRange};
@@ -50,7 +50,9 @@ fn open_with(path: &str, data: &[u8]) {
     file.write_at(0, data).expect("write an in-memory file");
     if let Ok(engine) = Engine::open(Arc::new(fs), EngineOptions::small()) {
         for table in engine.tables() {
-            let scanned = engine.scan(table, TokenRange::ALL, None, 100, 1 << 16).unwrap_or_default();
+            let scanned = engine
+                .scan(table, TokenRange::ALL, None, 100, 1 << 16, ReadMode::Blocking)
+                .unwrap_or_default();
             scanned.entries.iter().for_each(|(_, _, record)| drop(record.decode()));
         }
     }

@@ -12,6 +12,7 @@
 //! does not depend on loom.
 
 pub mod conformance;
+pub mod engine;
 pub mod engine_fuzzing;
 pub mod executor;
 pub mod fs;

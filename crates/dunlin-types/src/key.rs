@@ -81,6 +81,9 @@ impl fmt::Debug for Key {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Token(pub u64);
 
+/// Place of a record in a table. Replicas store, scan and compare records in the order of their positions.
+pub type Position = (Token, Key);
+
 /// Storage location of a record on a replica. Sorts in storage order (table, token, key) and is serialised as
 /// those three fields.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

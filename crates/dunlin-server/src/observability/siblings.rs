@@ -49,9 +49,9 @@ async fn measure(
 ) {
     let large_siblings = Arc::clone(&core.large_siblings);
     let job = move |engine: &Engine, mode: ReadMode| {
-        match engine.get_bytes_with(KeyRef::new(table, token, &key), mode) {
+        match engine.read(KeyRef::new(table, token, &key), mode) {
             Ok(found) => {
-                let record = found.and_then(|found| Record::decode_slice(&found.record).ok());
+                let record = found.record.and_then(|record| Record::decode_slice(&record).ok());
                 large_siblings.record(
                     table,
                     &key,

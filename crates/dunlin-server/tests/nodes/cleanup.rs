@@ -3,6 +3,7 @@
 use crate::support::{Hub, config, is_converged, ok, run, start, until};
 use dunlin_server::Node;
 use dunlin_server::config::Config;
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::{
@@ -28,7 +29,7 @@ fn keys(node: &Node, table: TableId) -> (usize, usize) {
         *(if view.owns(placed, token, node.host()) { &mut owned } else { &mut others }) += 1;
         ControlFlow::Continue(())
     };
-    node.store.engine().visit(table, TokenRange::ALL, None, KEYS, count).expect("a readable table");
+    node.store.engine().visit(table, TokenRange::ALL, count).expect("a readable table");
     (owned, others)
 }
 

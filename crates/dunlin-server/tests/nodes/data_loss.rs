@@ -8,6 +8,7 @@ use dunlin_admin::{PlanResponse, StatusResponse};
 use dunlin_replication::ranges::RangeEvent;
 use dunlin_server::config::Config;
 use dunlin_server::{AdminApi, Node};
+use dunlin_storage::ReadMode;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{ErrorCode, TokenRange, TokenRanges};
 use futures::future::join_all;
@@ -71,7 +72,12 @@ async fn wait_for_warning(node: &Arc<Node>, text: &str) {
 /// Counts the rows of `ks.t` in a node's engine.
 fn stored(node: &Node) -> usize {
     let table = node.view().schema.table("ks", "t").unwrap().id;
-    node.store.engine().scan(table, TokenRange::ALL, None, ROWS, usize::MAX).unwrap().entries.len()
+    node.store
+        .engine()
+        .scan(table, TokenRange::ALL, None, ROWS, usize::MAX, ReadMode::Blocking)
+        .unwrap()
+        .entries
+        .len()
 }
 
 /// Runs `nodetool cleanup` to completion, and returns the task list as text.
@@ -249,7 +255,11 @@ fn cleanup_keeps_a_range_until_its_owner_confirms_it() {
         hub.cut(address(4), true);
         // Put unowned data on a node that is not a replica for it.
         let table = nodes[3].view().schema.table("ks", "t").unwrap().id;
-        let scanned = nodes[3].store.engine().scan(table, TokenRange::ALL, None, ROWS, usize::MAX).unwrap();
+        let scanned = nodes[3]
+            .store
+            .engine()
+            .scan(table, TokenRange::ALL, None, ROWS, usize::MAX, ReadMode::Blocking)
+            .unwrap();
         for (token, key, _) in &scanned.entries {
             let at = dunlin_types::KeyRef::new(table, *token, key);
             let record = nodes[3].store.get(at).await.unwrap().unwrap();

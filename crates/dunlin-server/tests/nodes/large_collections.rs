@@ -3,6 +3,7 @@
 use crate::support::{Hub, config, is_converged, ok, run, start, stop, until};
 use dunlin_admin::params::Params;
 use dunlin_server::{AdminApi, Node};
+use dunlin_storage::ReadMode;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{ErrorCode, TableId, TokenRange};
 use std::sync::Arc;
@@ -33,8 +34,11 @@ async fn create(nodes: &[Arc<Node>], mode: &str, columns: &str) -> TableId {
 }
 
 fn stored_bytes(node: &Node, table: TableId) -> usize {
-    let page =
-        node.store.engine().scan(table, TokenRange::ALL, None, 10, usize::MAX).expect("a readable table");
+    let page = node
+        .store
+        .engine()
+        .scan(table, TokenRange::ALL, None, 10, usize::MAX, ReadMode::Blocking)
+        .expect("a readable table");
     page.entries.iter().map(|entry| entry.2.length()).sum()
 }
 

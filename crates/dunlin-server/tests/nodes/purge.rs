@@ -8,6 +8,7 @@ use dunlin_server::{AdminApi, Node};
 use dunlin_storage::Engine;
 use dunlin_storage::fs::{Fs, create_dirs, read_file, replace_file};
 use dunlin_storage::snapshot::RESTORED;
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{TableId, TokenRange};
 use std::sync::Arc;

@@ -6,6 +6,7 @@ use dunlin_server::config::Size;
 use dunlin_server::{AdminApi, Node};
 use dunlin_storage::fs::Fs;
 use dunlin_storage::{EngineOptions, scrub_directory};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{

@@ -5,6 +5,7 @@ use dunlin_replication::replica::store::{ReplicaStore, StoreError};
 use dunlin_server::runtime::TokioRuntime;
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_store::{Disk, LocalStore, StoreHandle, StoreMode, ThreadOptions, table_options};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_testkit::{MemoryStore, conformance};
 use dunlin_types::record::LwwRecord;

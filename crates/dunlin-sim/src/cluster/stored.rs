@@ -27,7 +27,7 @@ pub(super) async fn stored_keys(mut nodes: Vec<&Node>, table: TableId) -> Result
 pub(super) fn range_deleted_at(engine: &Engine, table: TableId, token: Token, row: &Key) -> Option<Hlc> {
     let (tokens, suffix) = (TokenRange { first: token, last: token }, key::split(row.as_bytes())?.1);
     let next = |after: Option<&Key>| {
-        let page = engine.scan_with(table, tokens, after.map(|key| (token, key)), 1, 1, ReadMode::Background);
+        let page = engine.scan(table, tokens, after.map(|key| (token, key)), 1, 1, ReadMode::Background);
         let (_, key, record) = page.ok()?.entries.pop()?;
         Some((key, RangeTombstones::decode(record.as_slice()).ok()?))
     };

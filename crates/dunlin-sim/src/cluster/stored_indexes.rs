@@ -4,6 +4,7 @@ use super::SimCluster;
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_storage::{Engine, EngineError};
 use dunlin_store::term_extractors;
+use dunlin_testkit::engine::EngineExt;
 use dunlin_types::schema::IndexId;
 use dunlin_types::time::{Nanos, SECOND};
 use dunlin_types::{TableDef, TokenRange};
@@ -52,7 +53,7 @@ impl SimCluster {
         engine.compact(Some(table.id))?;
         for index in term_extractors(table) {
             let mut postings = BTreeSet::new();
-            engine.visit(table.id, TokenRange::ALL, None, 512, |_, key, record| {
+            engine.visit(table.id, TokenRange::ALL, |_, key, record| {
                 index.terms(key, record, &mut |term| _ = postings.insert((term.to_vec(), key.to_vec())));
                 ControlFlow::Continue(())
             })?;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_ring::Fence;
 use dunlin_server::Node;
-use dunlin_storage::Engine;
+use dunlin_storage::{Engine, ReadMode};
 use dunlin_testkit::executor::SimWorld;
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::RecordBytes;
@@ -48,8 +48,8 @@ fn read_directly(engine: &Weak<Engine>, incoming: &Incoming) -> Option<(RecordBy
     if read.slice.is_some() {
         return None;
     }
-    let found = engine.get_bytes(read.at.borrowed()).ok()??;
-    Some((RecordBytes::new(found.record), found.visible_at <= engine.durable()))
+    let found = engine.read(read.at.borrowed(), ReadMode::Blocking).ok()?;
+    Some((RecordBytes::new(found.record?), found.visible_at <= engine.durable()))
 }
 
 /// Handler that responds immediately to reads that should wait for an fsync.

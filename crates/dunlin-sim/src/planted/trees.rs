@@ -3,6 +3,7 @@
 use crate::bug::Bug;
 use dunlin_repair::merkle::tree_cache::TreeCache;
 use dunlin_storage::{Engine, EngineOptions, ObserverState, OpenError, TableObserver};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::{KeyRef, TableId, Token, TokenRange};

@@ -4,11 +4,11 @@
 //! missing. An empty file, `<id>.newest`, therefore tracks the newest segment. It is only a lower bound: it
 //! is created after its segment is durable, off the write path, and a log without a marker is valid.
 
+use super::CommitLog;
 use super::recovery::{LogFiles, LogSegment};
 use super::segment::{self, LogOptions, SegmentFile};
 use super::state::{EmptyFrame, FrameDurability, Housekeeping, PREPARED, PendingSpare};
 use super::statistics::LogCounters;
-use super::CommitLog;
 use crate::LogPosition;
 use crate::error::EngineError;
 use crate::fs::{AlignedBuffer, Fs, OpenMode};

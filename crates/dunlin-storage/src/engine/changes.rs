@@ -16,7 +16,7 @@ use crate::options::ReadMode;
 use dunlin_types::watch::{
     ChangeCursor, ChangeGap, ChangesPage, ChangesRequest, RecordPositions, WatchScope,
 };
-use dunlin_types::{Key, TableId, Token};
+use dunlin_types::{Position, TableId};
 use std::sync::Arc;
 
 /// Maximum number of keys that [`Engine::positions_of`] looks up.
@@ -62,7 +62,7 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// Fails like [`Engine::scan_with`].
+    /// Fails like [`Engine::scan`].
     pub fn read_changes(
         &self,
         ChangesRead { source, request, table, recent, applied }: ChangesRead,
@@ -93,11 +93,11 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// Fails like [`Engine::get_bytes_with`].
+    /// Fails like [`Engine::read`].
     pub fn positions_of(
         &self,
         table: TableId,
-        keys: &[(Token, Key)],
+        keys: &[Position],
         bytes: usize,
         mode: ReadMode,
     ) -> Result<(RecordPositions, LogPosition), EngineError> {
@@ -166,6 +166,7 @@ impl Engine {
 mod tests {
     use super::super::recent_changes::RecentChange;
     use super::*;
+    use dunlin_types::{Key, Token};
 
     #[test]
     fn watcher_of_a_partition_skips_the_changes_after_its_last() {

@@ -46,11 +46,11 @@ impl Engine {
     ///
     /// Other keys that had to be examined are reported without a record, so that the caller can bound the work.
     /// `visitor` runs without a lock. Records are read one at a time, so it may see part of a concurrent bundle.
-    /// Returns the [`crate::FoundRecord::visible_at`] position for all visited keys.
+    /// Returns the [`crate::EngineRead::visible_at`] position for all visited keys.
     ///
     /// # Errors
     ///
-    /// Fails like [`Engine::visit_with`]. A corrupt index is not an error.
+    /// Fails like [`Engine::examine`]. A corrupt index is not an error.
     pub fn index_lookup(
         &self,
         request: &IndexLookup<'_>,

@@ -4,23 +4,14 @@ use super::Engine;
 use super::job::BackgroundJob;
 use super::verify::EngineProgressCallback;
 use crate::error::EngineError;
-use dunlin_types::{TableId, TokenRange, TokenRanges};
+use dunlin_types::{TableId, TokenRanges};
 use std::cell::Cell;
 use std::ops::ControlFlow;
 
 impl Engine {
-    /// Deletes every entry in a token range that was written before the call, including tombstones. Intended
-    /// for ranges that the node no longer owns. The deletion is atomic across crashes, and durable on return.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the table does not exist, an SSTable is corrupt, free space is insufficient, I/O fails, or
-    /// the call is interrupted.
-    pub fn delete_range(&self, table: TableId, range: TokenRange) -> Result<(), EngineError> {
-        self.cleanup(table, &|| Some(TokenRanges::from(range).complement())).map(drop)
-    }
-
-    /// Like [`Engine::delete_range`], but deletes all tokens outside the ranges returned by `keep`.
+    /// Deletes every entry outside the ranges returned by `keep` that was written before the call, including
+    /// tombstones. Intended for ranges that the node no longer owns. The deletion is atomic across crashes, and
+    /// durable on return.
     ///
     /// `keep` is called after the set of SSTables has been fixed, so its view of range ownership is at least
     /// as recent as every write they contain. If it returns `None`, ownership is unknown and nothing is
@@ -28,7 +19,8 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// Fails like [`Engine::delete_range`].
+    /// Fails if the table does not exist, an SSTable is corrupt, free space is insufficient, I/O fails, or
+    /// the call is interrupted.
     pub fn cleanup(
         &self,
         table: TableId,
@@ -45,7 +37,7 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// Fails like [`Engine::delete_range`], and with [`EngineError::Interrupted`] if the callback aborts.
+    /// Fails like [`Engine::cleanup`], and with [`EngineError::Interrupted`] if the callback aborts.
     pub fn cleanup_with_progress(
         &self,
         table: TableId,

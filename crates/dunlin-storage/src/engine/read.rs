@@ -1,29 +1,29 @@
 //! Point lookups.
 
 use super::Engine;
-use super::merged_record::{MEMTABLE, MergedRecord};
+use super::merged_record::MergedRecord;
 use super::partition_head::PartitionHead;
 use super::state::LsmState;
-use crate::entry::decode;
 use crate::error::EngineError;
 use crate::members::split_member;
 use crate::options::ReadMode;
-use crate::{EngineRead, FoundRecord, FoundRecordBytes, LogPosition};
+use crate::{EngineRead, LogPosition};
 use bytes::Bytes;
 use dunlin_types::{KeyRef, Token};
 
 impl Engine {
-    /// Returns the current record of a key, and the log position that must be durable before it is returned
-    /// to a client.
+    /// Returns the current record of a key, and the log position that must be durable before the record, or its
+    /// absence, is reported to a client.
     ///
     /// # Errors
     ///
-    /// Fails if the table does not exist, or an SSTable is corrupt or unreadable.
+    /// Fails if the table does not exist, or an SSTable is corrupt or unreadable. Fails with
+    /// [`EngineError::WouldBlock`] if the read needs a source that `mode` does not allow.
     ///
     /// # Examples
     ///
     /// ```
-    /// # use dunlin_storage::{Engine, EngineOptions, Strategy, TableOptions};
+    /// # use dunlin_storage::{Engine, EngineOptions, ReadMode, Strategy, TableOptions};
     /// # use dunlin_testkit::fs::MemFs;
     /// # use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token};
     /// # use dunlin_types::{record::LwwRecord, schema::Compression};
@@ -34,11 +34,11 @@ impl Engine {
     /// # let value = RecordValue { written: Micros(1), expires: None, data: Some("hello".into()) };
     /// # let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
     /// let key = KeyRef::new(table, Token(42), "alice");
-    /// assert_eq!(engine.get(key)?, None);
+    /// assert_eq!(engine.read(key, ReadMode::Blocking)?.record, None);
     ///
     /// engine.merge(key, &record, Durability::Synced)?;
-    /// let found = engine.get(key)?.expect("the key was just written");
-    /// assert_eq!(found.record, record);
+    /// let found = engine.read(key, ReadMode::Blocking)?;
+    /// assert_eq!(found.record, Some(record.to_bytes()));
     ///
     /// // Wait for durability before returning the record to a client.
     /// if engine.durable() < found.visible_at {
@@ -47,41 +47,6 @@ impl Engine {
     /// assert!(engine.durable() >= found.visible_at);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn get(&self, at: KeyRef<'_>) -> Result<Option<FoundRecord>, EngineError> {
-        let Some(found) = self.get_bytes(at)? else { return Ok(None) };
-        let record = decode(&found.record, MEMTABLE, 0)?;
-        Ok(Some(FoundRecord { record, visible_at: found.visible_at }))
-    }
-
-    /// Like [`Engine::get`], but returns the encoded record without decoding it.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the table does not exist, or an SSTable is corrupt or unreadable.
-    pub fn get_bytes(&self, at: KeyRef<'_>) -> Result<Option<FoundRecordBytes>, EngineError> {
-        self.get_bytes_with(at, ReadMode::Blocking)
-    }
-
-    /// Like [`Engine::get_bytes`], in the given read mode.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Engine::get_bytes`], and with [`EngineError::WouldBlock`] if the read needs a source that
-    /// the mode does not allow.
-    pub fn get_bytes_with(
-        &self,
-        at: KeyRef<'_>,
-        mode: ReadMode,
-    ) -> Result<Option<FoundRecordBytes>, EngineError> {
-        let EngineRead { record, visible_at } = self.read(at, mode)?;
-        Ok(record.map(|record| FoundRecordBytes { record, visible_at }))
-    }
-
-    /// Like [`Engine::get_bytes_with`], but also tells from when the absence of a record is durable.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Engine::get_bytes_with`].
     pub fn read(
         &self,
         KeyRef { table, token, key }: KeyRef<'_>,

@@ -12,7 +12,7 @@ use crate::memtable::MemtableCursor;
 use crate::options::ReadMode;
 use crate::range_filter::{HIDDEN_ENTRIES_MAX, RangeFilter};
 use crate::sstable::{BlockReadMode, SstCursor};
-use crate::{EngineScanPage, LogPosition, RangeDigest};
+use crate::{EngineScanPage, LogPosition};
 use bytes::Bytes;
 use dunlin_types::{Key, RecordBytes, TableId, Token, TokenRange};
 use std::ops::ControlFlow;
@@ -31,12 +31,12 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// Fails if the table does not exist, or an SSTable is corrupt or unreadable.
+    /// Fails like [`Engine::read`].
     ///
     /// # Examples
     ///
     /// ```
-    /// # use dunlin_storage::{Engine, EngineOptions, Strategy, TableOptions};
+    /// # use dunlin_storage::{Engine, EngineOptions, ReadMode, Strategy, TableOptions};
     /// # use dunlin_testkit::fs::MemFs;
     /// # use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token};
     /// # use dunlin_types::{record::LwwRecord, schema::Compression};
@@ -51,33 +51,16 @@ impl Engine {
     /// for (token, key) in [(1, "a"), (2, "b"), (3, "c")] {
     ///     engine.merge(KeyRef::new(table, Token(token), key), &record, Durability::Buffered)?;
     /// }
-    /// let first = engine.scan(table, TokenRange::ALL, None, 2, usize::MAX)?;
+    /// let first = engine.scan(table, TokenRange::ALL, None, 2, usize::MAX, ReadMode::Blocking)?;
     /// assert_eq!((first.entries.len(), first.more), (2, true));
     ///
     /// // Continue after the last entry of the first page.
     /// let (token, key, _) = &first.entries[1];
-    /// let second = engine.scan(table, TokenRange::ALL, Some((*token, key)), 2, usize::MAX)?;
+    /// let second = engine.scan(table, TokenRange::ALL, Some((*token, key)), 2, usize::MAX, ReadMode::Blocking)?;
     /// assert_eq!((second.entries.len(), second.more), (1, false));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn scan(
-        &self,
-        table: TableId,
-        range: TokenRange,
-        after: Option<(Token, &Key)>,
-        limit: usize,
-        bytes: usize,
-    ) -> Result<EngineScanPage, EngineError> {
-        self.scan_with(table, range, after, limit, bytes, ReadMode::Blocking)
-    }
-
-    /// Like [`Engine::scan`], in the given read mode.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Engine::scan`], and with [`EngineError::WouldBlock`] if the read needs a source that the
-    /// mode does not allow.
-    pub fn scan_with(
         &self,
         table: TableId,
         range: TokenRange,
@@ -136,50 +119,16 @@ impl Engine {
 
     /// Calls `visitor` with each token, key and canonical record of a token range in (token, key) order,
     /// starting strictly after `after`, until it breaks. `expected` is a hint for the number of entries.
+    /// Rows that a range tombstone covers and that could not be skipped are reported without a record, so that the
+    /// caller can bound the work.
     ///
     /// The scan reads one version of the SSTable set and is unaffected by concurrent flushes and compactions.
-    /// Returns the [`crate::FoundRecord::visible_at`] position for the visited entries, except the one at which
+    /// Returns the [`crate::EngineRead::visible_at`] position for the visited entries, except the one at which
     /// `visitor` breaks: that one must not be returned to a client.
     ///
     /// # Errors
     ///
-    /// Fails if the table does not exist, or an SSTable is corrupt or unreadable.
-    pub fn visit(
-        &self,
-        table: TableId,
-        range: TokenRange,
-        after: Option<(Token, &[u8])>,
-        expected: usize,
-        visitor: impl FnMut(Token, &[u8], &[u8]) -> ControlFlow<()>,
-    ) -> Result<LogPosition, EngineError> {
-        self.visit_with(table, range, after, expected, ReadMode::Blocking, visitor)
-    }
-
-    /// Like [`Engine::visit`], in the given read mode.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Engine::visit`], and with [`EngineError::WouldBlock`] if the read needs a source that the
-    /// mode does not allow. Some entries may have been visited by then.
-    pub fn visit_with(
-        &self,
-        table: TableId,
-        range: TokenRange,
-        after: Option<(Token, &[u8])>,
-        expected: usize,
-        mode: ReadMode,
-        mut visitor: impl FnMut(Token, &[u8], &[u8]) -> ControlFlow<()>,
-    ) -> Result<LogPosition, EngineError> {
-        self.examine(table, range, after, expected, mode, |token, key, record| {
-            record.map_or(ControlFlow::Continue(()), |record| visitor(token, key, record))
-        })
-    }
-
-    /// Like [`Engine::visit_with`], but also reports, without a record, the covered rows that were not skipped.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Engine::visit_with`].
+    /// Fails like [`Engine::read`]. Some entries may have been visited by then.
     pub fn examine(
         &self,
         table: TableId,
@@ -207,29 +156,6 @@ impl Engine {
             }
         }
         Ok(self.visible_at(position))
-    }
-
-    /// Computes a BLAKE3 digest of the tokens, keys and records in a token range, including writes that are
-    /// not durable yet.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the table does not exist, or an SSTable is corrupt or unreadable.
-    pub fn digest(&self, table: TableId, range: TokenRange) -> Result<RangeDigest, EngineError> {
-        let mut hasher = blake3::Hasher::new();
-        let (mut entries, mut bytes) = (0, 0);
-        self.visit_with(table, range, None, usize::MAX, ReadMode::Background, |token, key, record| {
-            hasher.update(&token.0.to_le_bytes());
-            // Length prefixes make the boundaries between keys and records unambiguous.
-            hasher.update(&(key.len() as u32).to_le_bytes());
-            hasher.update(key);
-            hasher.update(&(record.len() as u32).to_le_bytes());
-            hasher.update(record);
-            entries += 1;
-            bytes += (key.len() + record.len()) as u64;
-            ControlFlow::Continue(())
-        })?;
-        Ok(RangeDigest { entries, bytes, digest: hasher.finalize().into() })
     }
 }
 

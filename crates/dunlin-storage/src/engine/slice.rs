@@ -32,7 +32,7 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// Fails like [`Engine::get_bytes_with`], and if the prefix or the slice is not valid.
+    /// Fails like [`Engine::read`], and if the prefix or the slice is not valid.
     pub fn slice(&self, at: KeyRef<'_>, slice: &Slice, mode: ReadMode) -> Result<EngineRead, EngineError> {
         if !is_prefix(at.key) || !slice.is_valid() {
             return Err(EngineError::Malformed { what: "partition prefix or slice", offset: 0 });

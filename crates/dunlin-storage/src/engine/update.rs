@@ -124,7 +124,7 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// Fails like [`Engine::get_bytes_with`].
+    /// Fails like [`Engine::read`].
     pub fn load(&self, pin: &RecordPin, mode: ReadMode) -> Result<(), EngineError> {
         self.token_locks.load(pin.at(), || self.current(pin.at(), mode))
     }

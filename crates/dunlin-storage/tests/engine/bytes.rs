@@ -2,7 +2,8 @@
 
 use crate::support::{EngineDriver, TABLES, key, latest, tiny};
 use bytes::Bytes;
-use dunlin_storage::{EngineError, RangeDigest};
+use dunlin_storage::{EngineError, ReadMode};
+use dunlin_testkit::engine::{EngineExt, RangeDigest};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, Token, TokenRange,
@@ -44,19 +45,21 @@ fn encoded_and_decoded_apis_agree() {
         let (token, key) = key(n);
         for table in TABLES {
             let found = engine.get(KeyRef::new(table, token, &key)).expect("get");
-            let bytes = engine.get_bytes(KeyRef::new(table, token, key.as_bytes())).expect("get");
-            assert_eq!(bytes.as_ref().map(|b| b.visible_at), found.as_ref().map(|f| f.visible_at));
-            assert_eq!(bytes.map(|b| b.record), found.map(|f| f.record.to_bytes()), "{n}");
+            let bytes =
+                engine.read(KeyRef::new(table, token, key.as_bytes()), ReadMode::Blocking).expect("get");
+            assert_eq!(bytes.record.as_ref().map(|_| bytes.visible_at), found.as_ref().map(|f| f.visible_at));
+            assert_eq!(bytes.record, found.map(|f| f.record.to_bytes()), "{n}");
         }
     }
     for table in TABLES {
-        let scanned = engine.scan(table, TokenRange::ALL, None, 100, usize::MAX).expect("scan");
+        let scanned =
+            engine.scan(table, TokenRange::ALL, None, 100, usize::MAX, ReadMode::Blocking).expect("scan");
         let mut visited = Vec::new();
         let visitor = |token: Token, key: &[u8], record: &[u8]| {
             visited.push((token, key.to_vec(), record.to_vec()));
             if visited.len() == 15 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
-        engine.visit(table, TokenRange::ALL, None, 15, visitor).expect("visit");
+        engine.visit(table, TokenRange::ALL, visitor).expect("visit");
         let expected = scanned.entries.iter().take(15);
         let expected = expected
             .map(|(t, k, r)| (*t, k.as_bytes().to_vec(), r.decode().expect("a record").to_bytes().to_vec()));
@@ -78,16 +81,11 @@ fn malformed_key_or_record_is_rejected() {
     }
     assert!(matches!(put(b"", &good), Err(EngineError::Malformed { .. })));
     assert!(matches!(put(&[7; 70_000], &good), Err(EngineError::Malformed { .. })));
-    assert_eq!(engine.get_bytes(KeyRef::new(TABLES[1], Token(5), b"key")).expect("get"), None);
+    let stored =
+        || engine.read(KeyRef::new(TABLES[1], Token(5), b"key"), ReadMode::Blocking).expect("read").record;
+    assert_eq!(stored(), None);
     put(b"key", &good).expect("a record");
-    assert_eq!(
-        engine
-            .get_bytes(KeyRef::new(TABLES[1], Token(5), b"key"))
-            .expect("get")
-            .expect("the key exists")
-            .record,
-        good
-    );
+    assert_eq!(stored(), Some(good));
 }
 
 #[test]

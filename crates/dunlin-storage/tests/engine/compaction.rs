@@ -3,6 +3,7 @@
 use crate::support::{EngineDriver, TABLES, all, key, latest, table_options, tiny, value};
 use dunlin_storage::fs::Fs;
 use dunlin_storage::{EngineError, MaintenanceLane, Strategy, TableOptions, scrub_log};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, FsOperationKind};
 use dunlin_types::{Durability, KeyRef, Micros, RecordValue, Token, TokenRange};
 use std::io::ErrorKind;

@@ -5,6 +5,7 @@ use crate::crash::workload;
 use crate::support::{EngineDriver, ModelRows, TABLES, key, latest, tiny, try_all};
 use dunlin_storage::fs::{Fs, read_file, replace_file};
 use dunlin_storage::{Engine, EngineError, MaintenanceLane, OpenError};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{Durability, KeyRef, Micros, RecordValue};
 use std::sync::Arc;

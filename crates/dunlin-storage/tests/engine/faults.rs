@@ -3,6 +3,7 @@
 use crate::crash::workload;
 use crate::support::{EngineDriver, TABLES, all, key, latest, tiny, try_all, update, value};
 use dunlin_storage::{Engine, EngineError, MaintenanceLane};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, FsOperationKind};
 use dunlin_types::{Durability, KeyRef, Micros, RecordValue};
 use std::io::ErrorKind;

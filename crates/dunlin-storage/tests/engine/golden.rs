@@ -6,6 +6,7 @@
 use crate::support::{key, latest};
 use dunlin_storage::fs::{Fs, OpenMode, OsFs, create_dirs, parent, read_file};
 use dunlin_storage::{Engine, EngineOptions, ReadMode, Strategy, TableOptions};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::schema::Compression;
@@ -69,7 +70,8 @@ fn write() -> MemFs {
 }
 
 fn check(engine: &Engine) {
-    let scanned = engine.scan(TABLE, TokenRange::ALL, None, 100, usize::MAX).expect("scan");
+    let scanned =
+        engine.scan(TABLE, TokenRange::ALL, None, 100, usize::MAX, ReadMode::Blocking).expect("scan");
     assert_eq!(scanned.entries.len(), 5);
     for (n, record) in (0..).zip(records()).chain([(9, records()[0].clone())]) {
         let (token, key) = key(n);

@@ -2,6 +2,7 @@
 
 use crate::support::{EngineDriver, TABLES, tiny};
 use dunlin_storage::MaintenanceLane;
+use dunlin_testkit::engine::EngineExt;
 use dunlin_types::{Token, TokenRange};
 
 fn run(seed: u64) {

@@ -2,6 +2,7 @@
 
 use crate::support::{EngineDriver, TABLES, key, latest};
 use dunlin_storage::{EngineError, EngineOptions, ReadMode};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::FsOperationKind;
 use dunlin_types::{Durability, KeyRef, Micros, RecordValue, TokenRange};
 
@@ -27,13 +28,13 @@ fn cold(options: EngineOptions) -> EngineDriver {
 fn get(driver: &EngineDriver, n: u64, mode: ReadMode) -> Result<bool, EngineError> {
     let disk_reads = || driver.fs.statistics().operations.get(&FsOperationKind::Read).copied();
     let ((token, key), before) = (key(n), disk_reads());
-    let found = driver.engine().get_bytes_with(KeyRef::new(TABLES[0], token, &key), mode);
+    let found = driver.engine().read(KeyRef::new(TABLES[0], token, &key), mode);
     assert!(mode.waits() || disk_reads() == before, "{mode:?} read the disk");
-    found.map(|found| found.is_some())
+    found.map(|found| found.record.is_some())
 }
 
 fn scan(driver: &EngineDriver, mode: ReadMode) -> Result<u64, EngineError> {
-    let page = driver.engine().scan_with(TABLES[0], TokenRange::ALL, None, usize::MAX, usize::MAX, mode);
+    let page = driver.engine().scan(TABLES[0], TokenRange::ALL, None, usize::MAX, usize::MAX, mode);
     page.map(|page| page.entries.len() as u64)
 }
 

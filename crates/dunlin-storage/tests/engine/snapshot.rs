@@ -4,7 +4,7 @@ use crate::crash::workload;
 use crate::support::{EngineDriver, ModelRows, all, tiny};
 use dunlin_storage::fs::{Fs, read_file};
 use dunlin_storage::snapshot::{NAME_BYTES_MAX, RESTORED, restore};
-use dunlin_storage::{Engine, EngineError, OpenError};
+use dunlin_storage::{Engine, EngineError, OpenError, ReadMode};
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_types::{Key, Micros, Record, TableId, Token, TokenRange};
 use std::io::ErrorKind;
@@ -114,7 +114,9 @@ fn table_snapshot_keeps_definition_and_rows_after_drop() {
     let engine = driver.engine();
     for table in engine.tables() {
         let name = format!("of-{table}");
-        let scanned = engine.scan(table, TokenRange::ALL, None, usize::MAX, usize::MAX).expect("scan");
+        let scanned = engine
+            .scan(table, TokenRange::ALL, None, usize::MAX, usize::MAX, ReadMode::Blocking)
+            .expect("scan");
         let rows: Vec<_> = scanned
             .entries
             .into_iter()

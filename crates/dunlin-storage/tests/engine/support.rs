@@ -4,6 +4,7 @@ use dunlin_storage::{
     CompactionOptions, Engine, EngineError, EngineOptions, LogPosition, MaintenanceLane, OpenError,
     PurgeRule, ReadMode, Strategy, TableOptions,
 };
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::{LwwRecord, SiblingSet};
@@ -349,7 +350,7 @@ pub fn try_all(engine: &Engine) -> Result<ModelRows, EngineError> {
         let mut limit = 1;
         loop {
             let from = after.as_ref().map(|(token, key)| (*token, key));
-            let page = engine.scan(table, TokenRange::ALL, from, limit, 4096)?;
+            let page = engine.scan(table, TokenRange::ALL, from, limit, 4096, ReadMode::Blocking)?;
             assert!(page.entries.len() <= limit);
             for (token, key, record) in page.entries {
                 assert!(

@@ -5,6 +5,7 @@ use crate::support::{
 };
 use dunlin_storage::fs::{Fs, OsFs};
 use dunlin_storage::{CompactionOptions, Engine, EngineError, EngineOptions, MaintenanceLane, OpenError};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::row::Row;
 use dunlin_types::record::{LwwRecord, Origin, SiblingSet};

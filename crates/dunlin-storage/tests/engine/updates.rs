@@ -2,6 +2,7 @@
 
 use crate::support::{EngineDriver, TABLES, latest, tiny, update};
 use dunlin_storage::{Engine, EngineError, EngineOptions, ReadMode};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{
     Actor, Context, Dot, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, Token,

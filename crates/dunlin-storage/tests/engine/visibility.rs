@@ -4,7 +4,8 @@
 use crate::support::{EngineDriver, TABLES, key, latest, tiny, value};
 use dunlin_storage::fs::Fs;
 use dunlin_storage::fuzzing::reseal_log;
-use dunlin_storage::{Engine, LogPosition};
+use dunlin_storage::{Engine, LogPosition, ReadMode};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_types::{Durability, KeyRef};
 use std::sync::Arc;
 
@@ -19,7 +20,9 @@ fn reads_wait_for_synced_writes_only() {
         engine.merge(KeyRef::new(TABLES[0], token, &key), &record, durability).expect("write")
     };
     let visible = || {
-        let scanned = engine.scan(TABLES[0], dunlin_types::TokenRange::ALL, None, 9, 999).expect("scan");
+        let scanned = engine
+            .scan(TABLES[0], dunlin_types::TokenRange::ALL, None, 9, 999, ReadMode::Blocking)
+            .expect("scan");
         let found = engine.get(KeyRef::new(TABLES[0], token, &key)).expect("get").expect("found");
         assert_eq!(found.visible_at, scanned.visible_at);
         found.visible_at

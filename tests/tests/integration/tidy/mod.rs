@@ -172,7 +172,7 @@ const NARROWING_CASTS: &[(&str, usize)] = &[
     ("types", 4),
     ("ring", 0),
     ("gossip", 0),
-    ("storage", 24),
+    ("storage", 22),
     ("transport", 5),
     ("replication", 10),
     ("repair", 5),

@@ -164,13 +164,14 @@ impl RowSample {
         for first in (0..SAMPLE_SEGMENTS).map(|place| place * stretch) {
             let range = TokenRange { first: Token(first), last: Token(first + (stretch - 1)) };
             let (mut tokens, mut seen) = (Vec::with_capacity(SEGMENT_ROWS_MAX), 0);
-            engine.visit_with(
+            engine.examine(
                 table,
                 range,
                 None,
                 SEGMENT_ROWS_MAX,
                 ReadMode::Background,
                 |token, key, record| {
+                    let Some(record) = record else { return ControlFlow::Continue(()) };
                     let bytes = (key.len() + record.len()) as u64;
                     tokens.push(token);
                     rows.bytes.push(bytes);

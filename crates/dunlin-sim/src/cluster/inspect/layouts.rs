@@ -7,6 +7,7 @@ use crate::cluster::{RunningNode, SimCluster};
 use dunlin_check::oracle::Rule;
 use dunlin_replication::view::View;
 use dunlin_ring::{LayoutStamp, Member};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_types::consistency::majority;
 use dunlin_types::record::BundleMember;
 use dunlin_types::{HostId as NodeId, Key, KeyRef, Record};

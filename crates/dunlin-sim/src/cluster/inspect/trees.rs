@@ -68,7 +68,7 @@ fn read_leaf(
     let (mut read, mut last) = (LeafRead::default(), None::<(Token, Key)>);
     loop {
         let after = last.as_ref().map(|(token, key)| (*token, key));
-        let page = engine.scan_with(plan.table, tokens, after, 512, 1 << 20, ReadMode::Background).ok()?;
+        let page = engine.scan(plan.table, tokens, after, 512, 1 << 20, ReadMode::Background).ok()?;
         last = page.resume.or_else(|| page.entries.last().map(|(token, key, _)| (*token, key.clone())));
         for (token, key, record) in page.entries {
             read.add_stored(&ScannedRecord { token, key, record }, hasher, plan.horizon).ok()?;

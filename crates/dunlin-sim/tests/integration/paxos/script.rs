@@ -7,6 +7,7 @@ use dunlin_sim::cluster::SimCluster;
 use dunlin_sim::options::{Protocols, SimOptions};
 use dunlin_testkit::executor::SimWorld;
 use dunlin_testkit::network::NetworkConditions;
+use dunlin_testkit::engine::EngineExt;
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::paxos::{Ballot, PaxosScope, Proposal, register_key};
 use dunlin_types::record::{LwwRecord, Origin, PartitionChanges, PaxosRecord};

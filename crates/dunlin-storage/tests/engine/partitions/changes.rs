@@ -8,6 +8,7 @@ use dunlin_storage::fs::Fs;
 use dunlin_storage::{
     ChangeSource, Engine, LogHistory, MaintenanceLane, ReadMode, scrub_directory, snapshot,
 };
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_types::partition::KeyRange;
 use dunlin_types::record::row::Row;

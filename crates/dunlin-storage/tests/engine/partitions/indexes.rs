@@ -7,6 +7,7 @@ use dunlin_storage::{
     Engine, EngineError, IndexLookup, IndexStats, MaintenanceLane, ReadMode, Strategy, TableOptions,
     TermExtractor,
 };
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::raw::latest_value;
 use dunlin_types::record::row::{RawRow, Row};
@@ -120,7 +121,7 @@ fn count(engine: &Engine, value: u8) -> (usize, usize) {
 fn scan(engine: &Engine, request: IndexLookup<'_>) -> Listed {
     let mut found = Vec::new();
     for range in request.ranges {
-        let visited = engine.visit(TABLE, *range, None, usize::MAX, |token, key, record| {
+        let visited = engine.visit(TABLE, *range, |token, key, record| {
             let mut matches = false;
             ByteIndex(request.index.0)
                 .terms(key, record, &mut |term| matches |= request.terms.contains(&term.to_vec()));

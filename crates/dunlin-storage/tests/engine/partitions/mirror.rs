@@ -4,7 +4,7 @@ use super::changes::{ALL, page, slice};
 use super::model::PartitionModel;
 use super::{TABLE, allow_purge, open, range, suffix};
 use crate::support::EngineTestRng;
-use dunlin_storage::{Engine, MaintenanceLane};
+use dunlin_storage::{Engine, MaintenanceLane, ReadMode};
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::partition::{KeyRange, key};
 use dunlin_types::record::BundleMember;
@@ -64,7 +64,10 @@ impl EngineMirror {
             let cells = record.to_row().expect("a row").cells().to_vec();
             (!cells.is_empty()).then_some((key, cells))
         };
-        let stored = engine.scan(TABLE, self.scope.tokens(), None, 9999, usize::MAX).expect("scan").entries;
+        let stored = engine
+            .scan(TABLE, self.scope.tokens(), None, 9999, usize::MAX, ReadMode::Blocking)
+            .expect("scan")
+            .entries;
         let stored = stored.into_iter().filter(|(token, key, _)| self.scope.contains(*token, key.as_bytes()));
         let stored = stored.filter_map(|(_, key, record)| live((key, record.decode().expect("a record"))));
         let mirrored = self.rows.clone().into_iter().filter_map(live);

@@ -4,6 +4,7 @@ use super::{Member, PARTITION, TABLE, allow_purge, bundle, cell, deletion, open,
 use crate::support::EngineTestRng;
 use bytes::Bytes;
 use dunlin_storage::{Engine, MaintenanceLane, ReadMode};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::partition::read_slice;
 use dunlin_types::partition::{KeyRange, Slice};
@@ -117,8 +118,9 @@ impl PartitionModel {
         let (expected, mut found, mut last) = (expected.collect(), Vec::new(), None::<(Token, Key)>);
         loop {
             let after = last.as_ref().map(|(token, key)| (*token, key));
-            let page =
-                engine.scan(TABLE, TokenRange::ALL, after, 1 << self.rng.below(8), 9999).expect("scan");
+            let page = engine
+                .scan(TABLE, TokenRange::ALL, after, 1 << self.rng.below(8), 9999, ReadMode::Blocking)
+                .expect("scan");
             for (token, key, record) in page.entries {
                 found.push((token, key.as_bytes().to_vec(), record.decode().expect("a record")));
                 last = Some((token, key));

@@ -8,8 +8,9 @@ use dunlin_replication::replica::store::ScannedRecord;
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::{self, RESTORED};
 use dunlin_storage::{
-    Engine, EngineError, EngineOptions, OpenError, Strategy, TableOptions, scrub_directory,
+    Engine, EngineError, EngineOptions, OpenError, ReadMode, Strategy, TableOptions, scrub_directory,
 };
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::Compression;
@@ -52,8 +53,10 @@ impl Observed {
     fn read(&self, range: TokenRange, leaf: u32) -> Result<LeafRead, EngineError> {
         let hasher = RecordHasher::new(PartitionerKey([1; 16]));
         let mut read = LeafRead::default();
-        for (token, key, record) in
-            self.engine.scan(TABLE, slice(range, LEAVES_LOG2, leaf), None, 9, 9999)?.entries
+        for (token, key, record) in self
+            .engine
+            .scan(TABLE, slice(range, LEAVES_LOG2, leaf), None, 9, 9999, ReadMode::Blocking)?
+            .entries
         {
             read.add_stored(&ScannedRecord { token, key, record }, &hasher, Micros(0)).unwrap();
         }
