@@ -64,6 +64,18 @@ struct MergeHead<C: ?Sized> {
     at_current: bool,
 }
 
+impl<C: Cursor + ?Sized> MergeHead<C> {
+    #[inline]
+    fn advance(&mut self) -> Result<bool, EngineError> {
+        let has_entry = self.cursor.advance()?;
+        if has_entry {
+            debug_assert!(self.token <= self.cursor.token(), "the inputs of a merge are in token order");
+            self.token = self.cursor.token();
+        }
+        Ok(has_entry)
+    }
+}
+
 impl<'a> MergingCursor<dyn Cursor + 'a> {
     /// Reads the first entry of every cursor.
     pub(crate) fn new(cursors: Vec<Box<dyn Cursor + 'a>>) -> Result<Self, EngineError> {
@@ -101,8 +113,7 @@ impl<C: Cursor + ?Sized> MergingCursor<C> {
         while let Some(head) = self.heads.get_mut(i) {
             if !head.at_current {
                 i += 1;
-            } else if head.cursor.advance()? {
-                head.token = head.cursor.token();
+            } else if head.advance()? {
                 head.at_current = false;
                 i += 1;
             } else {
@@ -119,6 +130,7 @@ impl<C: Cursor + ?Sized> MergingCursor<C> {
         merged.extend_from_slice(self.heads[self.first].cursor.record());
         for (i, head) in self.heads.iter().enumerate() {
             if head.at_current && i != self.first {
+                debug_assert!(head.cursor.key() == self.key(), "only versions of one key are merged");
                 merge_into(&mut merged, head.cursor.record(), &mut self.scratch, MERGE_SOURCE)?;
                 self.position = self.position.max(head.cursor.position());
             }
@@ -131,8 +143,7 @@ impl<C: Cursor + ?Sized> MergingCursor<C> {
 impl<C: Cursor + ?Sized> Cursor for MergingCursor<C> {
     fn advance(&mut self) -> Result<bool, EngineError> {
         if let Some(head) = self.heads.get_mut(self.first).filter(|head| head.token < self.others_from) {
-            if head.cursor.advance()? {
-                head.token = head.cursor.token();
+            if head.advance()? {
                 head.at_current = head.token < self.others_from;
                 if head.at_current {
                     self.position = head.cursor.position();

@@ -1,7 +1,7 @@
 //! The one place where range tombstones are applied to rows, for all reads, flushes and compactions.
 //!
-//! No read shows what a range tombstone covers. Replicas with the same writes therefore return the same bytes,
-//! whichever of them has already dropped the covered rows from its files.
+//! Invariant R4: no read shows what a range tombstone covers. Replicas with the same writes therefore return the
+//! same bytes, whichever of them has already dropped the covered rows from its files.
 
 use crate::cursor::{Cursor, Direction, KeyBuffer};
 use crate::entry::corrupt_record;

@@ -53,7 +53,11 @@ impl CommitLog {
                 EngineError::io(format!("release log segment {}", segment::path(segment.id)), &e)
             })?;
             let mut writer = self.writer.lock();
-            writer.segments.pop_front();
+            let released = writer.segments.pop_front();
+            debug_assert!(
+                released.is_some_and(|oldest| oldest.id == segment.id && oldest.end <= writer.low),
+                "segments are released oldest first, and only below the low watermark"
+            );
             if recycle {
                 writer.spares.push(segment.id);
             }

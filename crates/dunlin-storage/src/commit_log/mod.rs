@@ -109,6 +109,7 @@ impl CommitLog {
         let recovered_end = LogPosition(recovered.segments.last().map_or(0, |s| s.end));
         let id = recovered.segments.last().map_or(1, |s| s.id + 1);
         let base = recovered.unused.max(options.start_min).next_multiple_of(block_bytes);
+        debug_assert!(recovered_end.0 <= base, "invariant R1: a start never reuses a recovered position");
         if recovered.segments.is_empty() {
             recovered.low = base;
         }
@@ -167,6 +168,7 @@ impl CommitLog {
         }
         let mut appender = self.appender.lock();
         appender.check()?;
+        debug_assert!(!self.is_closed(), "invariant D2: nothing is appended to a closed log");
         // Bounds the size of a frame: the buffer never exceeds its limit by more than one record.
         if appender.buffer.len() >= BUFFER_BYTES_MAX {
             return Err(EngineError::Overloaded { bytes: appender.buffer.len() as u64 });
@@ -178,6 +180,7 @@ impl CommitLog {
         });
         *records += 1;
         appender.last_record = appender.end();
+        debug_assert!(self.written().0 < appender.last_record, "a new record must follow all written ones");
         Ok(LogPosition(appender.last_record))
     }
 
@@ -235,10 +238,11 @@ impl CommitLog {
     /// Writes and fsyncs everything appended before the call. Concurrent callers share one fsync, performed
     /// by the group leader.
     pub(crate) fn commit(&self) -> Result<LogPosition, EngineError> {
-        let (wanted, batch) = {
+        let (wanted, batch, last_record) = {
             let appender = self.appender.lock();
             appender.check()?;
-            (if appender.records > 0 { appender.end() } else { appender.start }, appender.batch)
+            let wanted = if appender.records > 0 { appender.end() } else { appender.start };
+            (wanted, appender.batch, appender.last_record)
         };
         let done = || self.durable().0 >= wanted || self.is_closed();
         if let Some(lead) = self.group.lead_or_wait(batch, done) {
@@ -253,6 +257,7 @@ impl CommitLog {
             // The log was closed briefly and has resumed since, so retry.
             return self.commit();
         }
+        debug_assert!(last_record <= self.durable().0, "invariant D1: a commit covers every earlier append");
         Ok(self.durable())
     }
 

@@ -54,6 +54,7 @@ impl CommitLog {
         }
         let payload = appender.buffer.len() - FRAME_HEADER_BYTES;
         let taken = PendingLogFrame { start: appender.start, payload, records: appender.records };
+        debug_assert!(writer.unwritten.is_none(), "invariant D2: a frame that failed keeps the log closed");
         std::mem::swap(&mut appender.buffer, &mut writer.buffer);
         appender.buffer.clear();
         // Release the memory of an unusually large frame.
@@ -92,6 +93,7 @@ impl CommitLog {
         let chain = frame::seal(&mut writer.buffer, frame.payload, &header);
         let bytes = frame::frame_bytes(frame.payload, self.options.block_bytes);
         let offset = frame.start - segment.base;
+        debug_assert!(offset.is_multiple_of(self.options.block_bytes), "no block may belong to two frames");
         // Zeros follow the frame: padding and, if the file has to grow, preallocated space for the next
         // frames.
         let grown = (offset + bytes).next_multiple_of(self.options.growth_bytes());
@@ -123,7 +125,7 @@ impl CommitLog {
         writer.chain = chain;
         self.record_frame(writer, &frame, synced, written, single_write);
         if single_write {
-            self.durable.store(frame.start + bytes, Ordering::Release);
+            self.advance_durable(writer);
         }
         Ok(())
     }
@@ -139,6 +141,10 @@ impl CommitLog {
         // The new header declares the previous segment valid up to its end, so that must be durable first.
         self.sync(writer)?;
         let (id, previous_end) = writer.segments.back().map_or((1, 0), |s| (s.id + 1, s.end));
+        debug_assert!(
+            previous_end <= self.durable().0,
+            "a segment must be durable before its successor exists"
+        );
         let block_bytes = self.options.block_bytes;
         // The records already have positions, so the header goes just before them, even if that overlaps the
         // last block of the previous segment. `previous_end` records where that segment's frames end.
@@ -167,7 +173,7 @@ impl CommitLog {
             blocks.len() as u64,
             durability == FrameDurability::Durable,
         );
-        self.durable.store(end, Ordering::Release);
+        self.advance_durable(writer);
         Ok(())
     }
 
@@ -255,8 +261,15 @@ impl CommitLog {
             return Err(self.close(EngineError::LogClosed(reason)));
         }
         LogCounters::add(&self.counters.syncs, 1);
-        self.durable.store(self.written().0, Ordering::Release);
+        self.advance_durable(writer);
         Ok(())
+    }
+
+    /// Tells readers and writers that everything written so far is durable.
+    fn advance_durable(&self, writer: &LogWriter) {
+        debug_assert!(!writer.file.unsynced, "invariant D1: only fsynced writes count as durable");
+        debug_assert!(self.durable() <= self.written(), "the durable position never moves back");
+        self.durable.store(self.written().0, Ordering::Release);
     }
 
     pub(super) fn count_segments(&self, writer: &LogWriter) {
@@ -265,9 +278,9 @@ impl CommitLog {
         LogCounters::set(&self.counters.spares, writer.spares.len() as u64);
     }
 
-    /// Closes the log under the append lock, so that no append can race with it. After resource exhaustion it
-    /// stays closed until [`CommitLog::resume`], otherwise permanently. Returns the error with which appends
-    /// are rejected.
+    /// Closes the log under the append lock, so that no append can race with it (invariant D2). After resource
+    /// exhaustion it stays closed until [`CommitLog::resume`], otherwise permanently. Returns the error with which
+    /// appends are rejected.
     pub(super) fn close(&self, error: EngineError) -> EngineError {
         let reason = match error {
             EngineError::LogClosed(_) => error,

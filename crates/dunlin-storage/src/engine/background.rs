@@ -273,7 +273,8 @@ impl Engine {
             let counters = &self.counters;
             let (jobs, written) = match &job.kind {
                 BackgroundJobKind::Flush(frozen) => {
-                    self.memtable_bytes.fetch_sub(frozen.memtable.bytes(), Ordering::Relaxed);
+                    let before = self.memtable_bytes.fetch_sub(frozen.memtable.bytes(), Ordering::Relaxed);
+                    debug_assert!(before >= frozen.memtable.bytes(), "the total includes each memtable once");
                     (&counters.flushes, &counters.bytes_flushed)
                 }
                 BackgroundJobKind::Compaction(_) => (&counters.compactions, &counters.bytes_compacted),

@@ -85,7 +85,10 @@ impl Engine {
         }
         // The records also reflect the writes since the read began.
         let has_read = has_covered_rows || !page.entries.is_empty();
-        Ok((page, if has_read { self.log.last_record() } else { LogPosition(applied) }))
+        let durable_at = if has_read { self.log.last_record() } else { LogPosition(applied) };
+        debug_assert!(page.next.position <= applied, "invariant D3: a cursor passes only applied writes");
+        debug_assert!(applied <= durable_at.0, "invariant D3: a cursor passes only durable writes");
+        Ok((page, durable_at))
     }
 
     /// Looks up the first keys, at least one, until their records have `bytes` bytes. Also returns the position that

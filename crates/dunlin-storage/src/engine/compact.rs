@@ -220,6 +220,7 @@ impl Engine {
         let state = table.state();
         let inputs: Vec<_> =
             state.sstables.all().filter(|s| choice.inputs.contains(&s.sequence())).cloned().collect();
+        debug_assert_eq!(inputs.len(), choice.inputs.len(), "only running jobs remove SSTables");
         let bytes = inputs.iter().map(|s| s.file_bytes()).sum();
         // A trivial move writes no SSTable, so it needs no free space.
         if !choice.trivial_move

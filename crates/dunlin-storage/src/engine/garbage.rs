@@ -82,7 +82,7 @@ pub(super) fn load_range_tombstones(state: &LsmState, filter: &mut RangeFilter, 
 }
 
 /// Returns whether a dead record must be kept for data outside a job's inputs: another version of its key or,
-/// if it holds range tombstones, a row that is old enough to be covered.
+/// if it holds range tombstones, a row that is old enough to be covered (invariant R4).
 ///
 /// Every write is in one of the memtables or SSTables of `state`, regardless of concurrent flushes.
 fn is_needed(

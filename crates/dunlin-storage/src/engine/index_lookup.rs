@@ -61,9 +61,11 @@ impl Engine {
         let extractor = state.extractor(request.index);
         let (mut position, mut found, mut stale) = (LogPosition::default(), 0, 0);
         request.for_each_listed(&state, |token, key, listed| {
+            debug_assert!(request.after < Some((token, key)), "a lookup returns no key twice");
             if !request.matches(extractor, key, listed) {
                 return Ok(visitor(token, key, None));
             }
+            // Invariant R6: a listed key is read from all sources.
             let (merged, visible_at) = lookup(&state, token, key, request.mode)?;
             position = position.max(visible_at);
             let merged = merged

@@ -120,6 +120,7 @@ impl BackgroundJob {
     pub(crate) fn finish(&self, context: &JobContext<'_>) -> Result<u64, EngineError> {
         let (outputs, error) = {
             let mut results = self.results.lock();
+            debug_assert_eq!(results.parts_left, 0, "a job is published only after all its parts");
             (std::mem::take(&mut results.outputs), results.error.clone())
         };
         let prepared = match error {
@@ -183,11 +184,23 @@ impl BackgroundJob {
                     "entry count in the SSTable statistics does not match the entries written",
                 ));
             }
+            // The picker keeps other compactions out of these bounds only. A scrub reads whatever the file has.
+            debug_assert!(
+                self.has_reason(CompactionReason::Scrub)
+                    || self.token_bounds().is_none_or(
+                        |(first, last)| first <= sstable.tokens().first && sstable.tokens().last <= last
+                    ),
+                "the outputs of a compaction lie within the bounds of its inputs"
+            );
             opened.push((*level, Arc::new(sstable)));
         }
         if self.trivial_move {
             opened.extend(self.inputs.iter().map(|s| (self.output_level, s.clone())));
         }
+        debug_assert!(
+            self.on_loss.is_some() || self.lost.lock().is_empty(),
+            "invariant R7: unreadable ranges are marked before the outputs are published"
+        );
         if let Some(on_loss) = &self.on_loss {
             let lost: TokenRanges = self.lost.lock().iter().copied().collect();
             on_loss(&lost)?;

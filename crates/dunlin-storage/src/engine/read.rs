@@ -74,6 +74,10 @@ impl Engine {
     }
 
     pub(super) fn visible_at(&self, position: LogPosition) -> LogPosition {
+        debug_assert!(
+            position <= self.log.last_record(),
+            "invariant D1: the next commit ends a reader's wait"
+        );
         if position <= self.log.durable() { LogPosition::default() } else { position }
     }
 }

@@ -90,6 +90,10 @@ impl RecentChangesState {
     }
 
     fn insert(&mut self, change: RecentChange) {
+        debug_assert!(
+            change.position > self.applied,
+            "invariant D3: no cursor has passed a write in progress"
+        );
         if let Some(last) = self.unchanged_after.get_mut(&change.token) {
             *last = change.position.max(*last);
         }
@@ -98,6 +102,10 @@ impl RecentChangesState {
             self.changes.push_back(change);
         } else {
             let at = self.changes.partition_point(|other| other.position < change.position);
+            debug_assert!(
+                self.changes.get(at).is_none_or(|next| next.position > change.position),
+                "invariant D3: a cursor can stop between any two changes"
+            );
             self.changes.insert(at, change);
         }
         self.evict();

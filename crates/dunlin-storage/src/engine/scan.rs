@@ -146,6 +146,10 @@ impl Engine {
         let mut cursor = MergingCursor::new(cursors(&state, &from, range.last, expected, mode))?;
         while cursor.advance()? {
             let key = cursor.key();
+            debug_assert!(
+                range.contains(cursor.token()) && after < Some((cursor.token(), key)),
+                "a scan stays within its bounds"
+            );
             let record = filter.apply(key, cursor.record())?;
             if visitor(cursor.token(), key, record).is_break() {
                 break;

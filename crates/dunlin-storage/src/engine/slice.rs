@@ -1,7 +1,8 @@
 //! Slices: bounded reads of one partition's rows, in either direction.
 //!
 //! Everything that a slice takes from a memtable is read under one acquisition of the shard lock, under which
-//! bundles are applied too. So a slice sees a bundle whole or not at all. SSTables are read without that lock.
+//! bundles are applied too. So a slice sees a bundle whole or not at all (invariant R5). SSTables are read without
+//! that lock.
 
 use super::Engine;
 use super::merged_record::MergedRecord;

@@ -47,6 +47,39 @@ pub(crate) struct VersionEdit<'a> {
     pub(crate) removals: Removals,
 }
 
+impl VersionEdit<'_> {
+    /// Checks, in debug builds, that the edit may be applied to `present`.
+    fn debug_assert_valid(&self, present: &LsmState, log: &CommitLog) {
+        let is_input = |sstable: &Arc<SsTable>| self.inputs.iter().any(|input| Arc::ptr_eq(input, sstable));
+        let kept = || present.sstables.iter().filter(|(_, sstable)| !is_input(sstable));
+        debug_assert_eq!(
+            kept().count() + self.inputs.len(),
+            present.sstables.len(),
+            "compacting an SSTable that has left the table would bring back what was removed from it"
+        );
+        for (number, (level, output)) in self.outputs.iter().enumerate() {
+            let others = || kept().chain(self.outputs[..number].iter().map(|(level, other)| (*level, other)));
+            debug_assert!(
+                others().all(|(_, other)| other.sequence() != output.sequence()),
+                "a manifest lists each sequence number once"
+            );
+            debug_assert!(
+                *level == 0
+                    || !others().any(|(at, other)| at == *level && other.tokens().overlaps(output.tokens())),
+                "the SSTables of level {level} must be disjoint"
+            );
+            debug_assert!(
+                self.flushed.is_none() || output.statistics().changed_max <= log.durable(),
+                "invariant D1: reads of SSTables do not wait, so a flushed write must be durable in the log"
+            );
+        }
+        debug_assert!(
+            self.removals.losses == 0 || !self.removed.is_empty(),
+            "invariant R9: an edit that loses records evicts their Merkle trees"
+        );
+    }
+}
+
 /// Counters of background work.
 #[derive(Default)]
 pub(crate) struct EngineCounters {
@@ -361,6 +394,7 @@ impl LsmTable {
         let end = log.end();
         // The log is released up to `end` once the memtable is flushed.
         assert!(memtable.start() <= Some(end), "a memtable's end position must not precede its first write");
+        debug_assert!(state.frozen.iter().all(|older| older.end <= end), "memtables are frozen in log order");
         state.frozen.push(FrozenMemtable { memtable, end });
         self.state.store(Arc::new(state));
         true
@@ -384,6 +418,7 @@ impl LsmTable {
     /// the inputs. After an error the manifest may list either set, and readers see no change.
     pub(crate) fn publish(&self, io: &TableIo<'_>, edit: VersionEdit<'_>) -> Result<(), EngineError> {
         let mut flushed = self.flushed.lock();
+        edit.debug_assert_valid(&self.state.load(), io.log);
         let VersionEdit { outputs, inputs, .. } = edit;
         let is_input = |sequence| inputs.iter().any(|s| s.sequence() == sequence);
         let kept = outputs.iter().map(|(_, s)| s.sequence()).collect::<Vec<_>>();
@@ -430,7 +465,7 @@ impl LsmTable {
             state.frozen.retain(keep);
             self.state.store(Arc::new(state));
         }
-        // While holding the lock, so that no checkpoint combines the new SSTables with the old state.
+        // Invariant R9: while holding the lock, so that no checkpoint combines the new SSTables with the old state.
         if let Some(observer) = io.observer.filter(|_| !edit.removed.is_empty()) {
             edit.removed.iter().for_each(|range| observer.removed(self.id, *range));
             self.checkpoint_due.store(true, Ordering::Relaxed);
@@ -483,7 +518,7 @@ impl LsmTable {
             io.log.end()
         };
         let stamp = || {
-            // The state was computed from reads, which also see writes that a crash could still undo.
+            // Invariant R9: the state was computed from reads, which also see writes that a crash could undo.
             let durable = io.log.commit()?;
             let state = self.state.load();
             let has_unflushed =

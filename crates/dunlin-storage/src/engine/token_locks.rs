@@ -59,7 +59,9 @@ impl TokenLocks {
 
     pub(crate) fn unpin(&self, at: KeyRef<'_>) {
         let mut all = self.lock(at.token);
-        let Ok(found) = all.search(at) else { return };
+        let found = all.search(at);
+        debug_assert!(found.is_ok(), "invariant V10: a record stays pinned until its last pin is dropped");
+        let Ok(found) = found else { return };
         all.0[found].pins -= 1;
         if all.0[found].pins == 0 {
             all.0.remove(found);
@@ -77,6 +79,7 @@ impl TokenLocks {
         let Some(unloads) = unloads else { return Ok(()) };
         let stored = read()?;
         let mut all = self.lock(at.token);
+        debug_assert!(all.search(at).is_ok(), "invariant V10: writes during the read were collected");
         if let Some(pinned) = all.find(at).filter(|pinned| pinned.unloads == unloads) {
             if let Some(stored) = stored {
                 pinned.merge(stored);

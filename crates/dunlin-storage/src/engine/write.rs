@@ -73,7 +73,7 @@ impl Engine {
         self.lock(at.token).merge_bytes(at.table, at.key, record, durability)
     }
 
-    /// Applies a valid record. `pinned` is the content of its token's mutex, which the caller holds.
+    /// Applies a valid record. `pinned` is the content of its token's mutex, which the caller holds (invariant V9).
     pub(super) fn merge_locked(
         &self,
         pinned: &mut PinnedRecords,
@@ -94,6 +94,7 @@ impl Engine {
             check_key(key, record)
         })?;
         let position = self.put(table, at, record, durability)?;
+        // Invariant V10: a pinned record includes every write.
         for (key, decoded) in for_pins {
             if let Some(pinned) = pinned.find(KeyRef { key: &key, ..at }) {
                 pinned.merge(decoded);
@@ -128,6 +129,10 @@ impl Engine {
         // insert.
         table.write(|memtable, recent| {
             let position = self.log.append(table.id, token, key, record)?;
+            debug_assert!(
+                table.peek_state().frozen.iter().all(|frozen| frozen.end < position),
+                "replay would skip a write at a position that a frozen memtable covers"
+            );
             let visible = match durability {
                 Durability::Synced => position,
                 Durability::Buffered => LogPosition::default(),
@@ -150,7 +155,8 @@ impl Engine {
             if let Some(recent) = recent {
                 recent.add(logged.0, changes.into_iter());
             }
-            // Inside `write`, so that a checkpoint can wait until the observer knows of every logged write.
+            // Invariant R9: inside `write`, so that a checkpoint can wait until the observer knows of every
+            // logged write.
             if let Some(observer) = &self.options.observer {
                 observer.written(KeyRef { table: table.id, token, key }, record);
             }

@@ -1,7 +1,8 @@
 //! File descriptors that any thread may drop without waiting for the disk.
 //!
 //! The file system frees a deleted file's blocks when its last descriptor is closed, which takes long for a
-//! large file. That descriptor may belong to a read that outlived a compaction, so a background thread closes it.
+//! large file. That descriptor may belong to a read that outlived a compaction, so a background thread closes it
+//! (invariant E2).
 
 use std::fs::File;
 use std::ops::Deref;

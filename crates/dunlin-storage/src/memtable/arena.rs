@@ -158,6 +158,7 @@ impl Arena {
         }
         let chunk = &mut self.chunks[number];
         let start = chunk.len();
+        debug_assert!(start < CHUNK_BYTES_MAX, "the offset must fit into an address");
         let record_capacity = (length + spare - HEADER_BYTES - key.len()) as u32;
         let header = ArenaEntryHeader {
             positions,
@@ -230,6 +231,10 @@ impl Arena {
 
     /// Overwrites an entry's record with one that fits its capacity.
     pub(super) fn set_record(&mut self, at: ArenaAddress, header: &ArenaEntryHeader, record: &[u8]) {
+        debug_assert!(
+            header.capacity != HAS_OPERANDS && record.len() <= header.capacity as usize,
+            "a record must not overwrite the next entry"
+        );
         let from = at.offset() + HEADER_BYTES + header.key_bytes as usize;
         let chunk = &mut self.chunks[at.chunk()];
         // Spare capacity is uninitialised, so the chunk may have to be extended first.

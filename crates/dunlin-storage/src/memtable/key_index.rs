@@ -56,6 +56,13 @@ impl KeyLeaf {
     fn insert(&mut self, arena: &Arena, offset: usize, at: ArenaAddress) {
         let key = arena.key(at);
         self.entries.insert(offset, at);
+        debug_assert!(
+            self.entries[offset.saturating_sub(1)..]
+                .iter()
+                .take(3)
+                .is_sorted_by(|a, b| arena.key(**a) < arena.key(**b)),
+            "the keys of a leaf ascend"
+        );
         let Some(rest) = key.strip_prefix(&self.last_key[..self.shared]) else {
             *self = KeyLeaf::new(arena, std::mem::take(&mut self.entries), self.written_max);
             return;
@@ -117,6 +124,7 @@ impl KeyIndex {
         self.has_only_rows &= is_row(arena.key(at));
         if slot.offset == LEAF_ENTRIES_MAX {
             // An append leaves the full leaf as it is.
+            debug_assert_eq!(slot.leaf + 1, self.leaves.len(), "only the last leaf is appended to");
             self.leaves.push(KeyLeaf::new(arena, vec![at], record.written_max));
             return;
         }

@@ -100,7 +100,8 @@ impl Memtable {
     /// last byte; `visible` is the position that readers must wait for. `on_change` is called, under the lock, with
     /// each key and written record that may have changed an entry.
     ///
-    /// The members of a bundle are merged under one acquisition of the lock, so readers see all or none.
+    /// The members of a bundle are merged under one acquisition of the lock, so readers see all or none
+    /// (invariant R5).
     ///
     /// Fails if the encoding is not canonical or the shard is full. Part of a bundle may then have been merged.
     pub(crate) fn merge(

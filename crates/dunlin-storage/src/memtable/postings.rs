@@ -1,7 +1,7 @@
 //! A memtable's secondary indexes: ordered sets of (term, token, key).
 //!
-//! Invariant: every term of an entry has a posting. A write removes the postings of the terms that it overwrites,
-//! except in rows with large collections.
+//! Invariant R6: every term of an entry has a posting. A write removes the postings of the terms that it
+//! overwrites, except in rows with large collections.
 
 use super::RwLock;
 use super::shard::Shard;

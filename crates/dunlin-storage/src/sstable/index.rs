@@ -232,7 +232,9 @@ impl Index {
 /// Returns the shortest key that is greater than `before` and not greater than `key`, which follows it.
 pub(super) fn separator<'a>(before: &[u8], key: &'a [u8]) -> &'a [u8] {
     let shared = before.iter().zip(key).take_while(|(a, b)| a == b).count();
-    key.get(..=shared).unwrap_or(key)
+    let separator = key.get(..=shared).unwrap_or(key);
+    debug_assert!(before < separator, "a lookup of the last key must find the earlier block");
+    separator
 }
 
 /// For each block that continues the last token of the block before it: a separator key, and the latest write

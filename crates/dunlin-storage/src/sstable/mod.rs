@@ -294,7 +294,8 @@ impl SsTable {
         match self.parts.get() {
             Some(parts) => Ok(parts),
             None if mode.waits() => self.load(),
-            // Not even from the page cache: they can have megabytes, and another thread may be loading them.
+            // Invariant E3: the read fails instead of skipping the SSTable. They are not even loaded from the page
+            // cache: they can have megabytes, and another thread may be loading them.
             None => Err(EngineError::WouldBlock),
         }
     }

@@ -116,7 +116,7 @@ impl SsTable {
     }
 
     /// Returns a block that was read from the file, or `None` if the bytes are not a valid block. Inserts it
-    /// into the cache if the mode does so.
+    /// into the cache if the mode does so (invariant E3).
     pub(super) fn accept_block(&self, number: usize, block: Arc<[u8]>, mode: ReadMode) -> Option<Arc<[u8]>> {
         let valid = match mode {
             ReadMode::Background => Block::parse(&block).is_some(),

@@ -140,6 +140,7 @@ impl SstWriter {
         // Readers search by token, and `verify` checks the same order.
         assert!(self.block.last() <= Some(token), "{}: entries must be written in token order", self.path);
         let same_token = self.block.last() == Some(token);
+        debug_assert!(!same_token || self.block.last_key() < key, "{}: keys must ascend", self.path);
         if self.block.bytes() >= self.block_bytes {
             let separator = if same_token { separator(self.block.last_key(), key) } else { &[] };
             if self.block.bytes() >= separator.len() * BLOCK_TO_SEPARATOR_MIN {
@@ -172,12 +173,18 @@ impl SstWriter {
     /// Writes the last block, index, filter and footer, fsyncs the file and returns its size. The directory
     /// entry is not synced. At least one entry must have been added.
     pub(crate) fn finish(&mut self) -> Result<u64, EngineError> {
+        debug_assert!(self.entries() > 0, "an empty SSTable would be read as corrupt");
         self.finish_block()?;
         let blocks = self.stored_bytes();
         self.finish_segments();
         let index = self.index.encode(self.largest.finish());
         let index = self.append_part(&index);
-        let filter = self.append_part(&Filter::build(&self.hashes, blocks).encode());
+        let filter = Filter::build(&self.hashes, blocks);
+        debug_assert!(
+            self.hashes.iter().all(|hash| filter.may_contain(*hash)),
+            "a filter hides no stored token"
+        );
+        let filter = self.append_part(&filter.encode());
         let mut directory = Vec::new();
         self.secondary.iter().for_each(|writer| writer.index.encode(&mut directory));
         let (version, directory) = match directory.is_empty() {
