@@ -86,7 +86,7 @@ async fn recover(proposer: &Arc<Proposer>, at: RegisterAddress) {
     let view = core.views.load();
     let Some(table @ &TableView { base: Some(base), .. }) = view.table(at.table) else { return };
     let key = KeyRef { table: at.table, token: at.token, key: &at.key[..] };
-    let Ok(record) = core.local.store.get_bytes(key).await else { return };
+    let Ok(record) = core.local.store.read(key, None).await else { return };
     let changes =
         record.as_ref().and_then(paxos_state).and_then(|state| state.register().zip(state.oldest_change()));
     let Some(((partition, scope), oldest_change)) = changes else {

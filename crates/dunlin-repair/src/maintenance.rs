@@ -4,7 +4,7 @@
 use crate::exchange::repairer::Repairer;
 use dunlin_replication::core::ReplicationCore;
 use dunlin_storage::fs::Fs;
-use dunlin_store::{LocalStore, run_job};
+use dunlin_store::{StoreHandle, run_job};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{TableId, TokenRanges};
 use std::io;
@@ -37,7 +37,7 @@ pub struct Maintenance {
     /// The node's repairer.
     pub repairer: Arc<Repairer>,
     /// The local replica.
-    pub store: Arc<dyn LocalStore>,
+    pub store: Arc<StoreHandle>,
 }
 
 impl Maintenance {

@@ -11,15 +11,12 @@ use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::handler::NodeHandler;
 use crate::maintenance::archive::Archiver;
-use crate::maintenance::auto_snapshot;
-use crate::maintenance::fold;
-use crate::maintenance::tree_checkpoints;
+use crate::maintenance::{auto_snapshot, fold, tree_checkpoints};
 use crate::observability::metrics::Metrics;
 use crate::observability::siblings;
 use crate::readiness::Readiness;
-use crate::requests;
 use crate::settings::{self, VERSION};
-use crate::worker_ports;
+use crate::{requests, worker_ports};
 use dunlin_cluster::Membership;
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::Identity;
@@ -35,11 +32,11 @@ use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::hints::{HintStore, delivery};
 use dunlin_replication::load::foreground::ForegroundLoad;
 use dunlin_replication::ranges::{RangeEvent, RangeFile, RangeStates, Ranges};
-use dunlin_replication::replica::store::{ClientWrite, StoreError};
+use dunlin_replication::replica::store::{ClientWrite, ReplicaStore, StoreError};
 use dunlin_replication::view::View;
 use dunlin_storage::Engine;
 use dunlin_storage::fs::Fs;
-use dunlin_store::{LocalStore, corruption};
+use dunlin_store::{StoreHandle, corruption};
 use dunlin_transport::Transport;
 use dunlin_transport::routing::WorkerRoutes;
 use dunlin_types::runtime::{SharedRuntime, TaskHandle, blocking};
@@ -70,7 +67,7 @@ pub struct Node {
     /// Cluster membership: gossip, token ring and schema.
     pub membership: Arc<Membership>,
     /// Local replica storage.
-    pub store: Arc<dyn LocalStore>,
+    pub store: Arc<StoreHandle>,
     /// State of the local ranges: trust, repair times and purge horizons.
     pub ranges: Arc<Ranges>,
     /// Total size of all snapshots at the last periodic check.
@@ -394,7 +391,7 @@ impl Drop for Node {
 /// need an operator.
 struct StatusReporter {
     membership: Arc<Membership>,
-    store: Arc<dyn LocalStore>,
+    store: Arc<StoreHandle>,
     snapshot_bytes: Arc<AtomicU64>,
     hints: Arc<HintStore>,
     core: Arc<ReplicationCore>,

@@ -5,10 +5,10 @@
 //! the store rejects writes, and [`crate::Node::drain`] before shutdown.
 
 use crate::observability::metrics::RequestMetrics;
-use dunlin_store::LocalStore;
 use dunlin_cluster::Membership;
 use dunlin_cql::operation::SchemaChange;
 use dunlin_query::ClientBackend;
+use dunlin_store::StoreHandle;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::schema::IndexDef;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, TableId};
@@ -22,7 +22,7 @@ pub use dunlin_replication::readiness::Readiness;
 pub(crate) struct NodeBackend {
     pub readiness: Arc<Readiness>,
     pub membership: Arc<Membership>,
-    pub store: Arc<dyn LocalStore>,
+    pub store: Arc<StoreHandle>,
     pub metrics: Arc<RequestMetrics>,
 }
 

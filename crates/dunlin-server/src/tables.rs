@@ -1,13 +1,12 @@
 //! Keeps the storage engine's tables in line with the schema.
 
 use crate::maintenance::auto_snapshot;
-
 use crate::maintenance::snapshot_metadata::members_only;
-use dunlin_store::{LocalStore, table_directory, table_options, term_extractors};
 use dunlin_cluster::SchemaSink;
 use dunlin_replication::view::View;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::{Engine, EngineOptions, OpenError, TableOptions, rebuild_catalog};
+use dunlin_store::{StoreHandle, table_directory, table_options, term_extractors};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::{PAXOS_TABLE_SUFFIX, Schema};
 use dunlin_types::{TableDef, TableId};
@@ -17,7 +16,7 @@ use std::sync::Arc;
 /// Receiver of schema changes that creates and drops the storage engine's tables to match.
 pub struct EngineTables {
     /// Local store whose tables are managed.
-    pub store: Arc<dyn LocalStore>,
+    pub store: Arc<StoreHandle>,
     /// Runtime, whose clock timestamps the automatic snapshots.
     pub runtime: SharedRuntime,
     /// Whether a table is snapshotted before it is dropped.

@@ -7,6 +7,7 @@
 use crate::cluster::SimCluster;
 use crate::final_state::ConvergedTable;
 use dunlin_check::oracle::{Rule, Violation};
+use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_types::record::row::Row;
 use dunlin_types::schema::MARKER;
 use dunlin_types::{

@@ -59,7 +59,7 @@ impl CommitQueue {
     }
 
     /// Wakes the committer. A wakeup costs more than a write, so under load it is done once for all writes in
-    /// the same event-loop iteration, by the task that awaits `requested`.
+    /// the same event-loop iteration, by the task that awaits `requested` (invariant E4).
     pub(super) fn request_commit(&self) {
         match self.batch.load(Ordering::Relaxed) {
             0 | 1 => (self.wake)(),

@@ -4,7 +4,6 @@
 //! Because other programs may use the same disk, a reserve file also holds some space, which is released when
 //! no other space is left.
 
-use super::error::store_error;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::replica::store::{ClientWrite, StoreError};
 use dunlin_storage::fs::{Fs, OpenMode, Space};
@@ -59,7 +58,7 @@ impl Disk {
         if !engine.accepts_writes()
             && let Some(reason) = engine.failure()
         {
-            return Err(store_error(reason));
+            return Err(reason.into());
         }
         match write == ClientWrite::Value && self.full.load(Ordering::Relaxed) {
             true => Err(StoreError::DiskFull(format!("it is {FULL}"))),

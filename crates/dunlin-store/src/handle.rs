@@ -1,50 +1,44 @@
 //! A worker's handle on the store, which is the same in production and in the simulator. Only the
 //! [`StoreDriver`] behind it differs.
 
-use super::commit_queue::CommitQueue;
-use super::{BacklogMonitor, EngineJob, LargeRecords, LocalStore, Meters, ReadPool, StoreCore, StoreMode};
-use dunlin_replication::message::index::{IndexStepReply, IndexStepRequest};
-use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
-use dunlin_replication::replica::store::{
-    ClientWrite, DurabilityFuture, PinGuard, RecordPage, ReplicaStore, ScannedRecord, SnapshotRequest,
-    StoreError, TokenFn, UpdateFn, Updated, WriteObserver,
-};
+use crate::backlog::BacklogMonitor;
+use crate::commit::{Meters, StoreCore};
+use crate::commit_queue::CommitQueue;
+use crate::jobs::EngineJob;
+use crate::large::LargeRecords;
+use crate::read_pool::ReadPool;
+use dunlin_replication::replica::store::{ReplicaStore, StoreError, StoreFuture};
 use dunlin_storage::Engine;
-use dunlin_types::partition::Slice;
-use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime, TaskHandle, blocking};
-use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
-use dunlin_types::{Durability, Hlc, Key, KeyRef, Record, RecordBytes, TableDef, TableId, Token, TokenRange};
+use dunlin_types::runtime::{SharedRuntime, TaskHandle, blocking};
+use dunlin_types::{Durability, KeyRef, Record, RecordBytes};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// Longest time for which the simulator delays an update after its record was read, in microseconds.
-const SLOW_PIN_US: u64 = 200_000;
+use tokio::sync::oneshot;
 
 /// Runs the store's commits, maintenance and jobs, which all wait for the disk.
 pub(super) trait StoreDriver: Send + Sync {
     /// Adds the queue of a worker, whose requests wake this driver's committer.
     fn add_queue(&self) -> Arc<CommitQueue>;
 
-    /// Implements [`LocalStore::run`].
-    fn run(self: Arc<Self>, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>>;
+    /// Implements [`StoreHandle::run`].
+    fn run(self: Arc<Self>, job: EngineJob) -> StoreFuture<()>;
 
-    /// Implements [`LocalStore::run_long`].
-    fn run_long(self: Arc<Self>, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>>;
+    /// Implements [`StoreHandle::run_long`].
+    fn run_long(self: Arc<Self>, job: EngineJob) -> StoreFuture<()>;
 
     /// Tells the driver's threads to end, without waiting for them.
     fn stop(&self) {}
 
     /// Waits, after [`StoreDriver::stop`], until no work is running and none can start. Fails if a thread has
     /// panicked.
-    fn join(self: Arc<Self>) -> BoxFuture<'static, Result<(), StoreError>>;
+    fn join(self: Arc<Self>) -> StoreFuture<()>;
 
-    /// Implements [`LocalStore::compaction_rate`]. By default, compactions are not throttled.
+    /// Implements [`StoreHandle::compaction_rate`]. By default, compactions are not throttled.
     fn compaction_rate(&self) -> u64 {
         0
     }
 
-    /// Implements [`LocalStore::set_compaction_rate`].
+    /// Implements [`StoreHandle::set_compaction_rate`].
     fn set_compaction_rate(&self, _bytes_per_second: u64) {}
 }
 
@@ -68,11 +62,11 @@ impl Drop for StoreBackground {
     }
 }
 
-/// One worker's handle on the store. Dropping the last handle stops the store without a final commit.
+/// One worker's handle on the store. It is a [`ReplicaStore`], and also runs maintenance jobs, shuts the store down
+/// and reports metrics. Dropping the last handle stops the store without a final commit.
 pub struct StoreHandle {
-    core: Arc<StoreCore>,
-    queue: Arc<CommitQueue>,
-    mode: StoreMode,
+    pub(crate) core: Arc<StoreCore>,
+    pub(crate) queue: Arc<CommitQueue>,
     background: Arc<StoreBackground>,
 }
 
@@ -80,18 +74,16 @@ impl StoreHandle {
     /// Creates the main worker's handle. `tasks` are the driver's, and are aborted when the store stops.
     pub(super) fn first(
         core: &Arc<StoreCore>,
-        mode: StoreMode,
         driver: Arc<dyn StoreDriver>,
         tasks: Vec<TaskHandle>,
     ) -> Arc<StoreHandle> {
         let background = Arc::new(StoreBackground { driver, tasks: Mutex::new(tasks) });
-        StoreHandle::with_queue(core, mode, background, &core.runtime)
+        StoreHandle::with_queue(core, background, &core.runtime)
     }
 
     /// Creates a handle, with the queue and the tasks of the worker that has this runtime.
     fn with_queue(
         core: &Arc<StoreCore>,
-        mode: StoreMode,
         background: Arc<StoreBackground>,
         runtime: &SharedRuntime,
     ) -> Arc<StoreHandle> {
@@ -101,27 +93,129 @@ impl StoreHandle {
             runtime.spawn("store-commit", Box::pin(request_commits(runtime.clone(), Arc::clone(&queue)))),
         ];
         background.tasks.lock().extend(tasks);
-        Arc::new(StoreHandle { core: Arc::clone(core), queue, mode, background })
+        Arc::new(StoreHandle { core: Arc::clone(core), queue, background })
     }
 
-    fn simulate_miss(&self) -> Result<(), StoreError> {
-        // The mode saves each write in production a call of the runtime.
-        let misses = self.mode == StoreMode::Inline && self.core.runtime.buggify("store_update_misses");
-        if misses { Err(StoreError::NotInMemory) } else { Ok(()) }
+    /// Returns a handle on this store for another worker, which has this runtime. The store itself serves the
+    /// main worker. Must be called before the store is closed.
+    pub fn for_worker(&self, runtime: &SharedRuntime) -> Arc<dyn ReplicaStore> {
+        StoreHandle::with_queue(&self.core, Arc::clone(&self.background), runtime)
     }
 
-    #[inline]
-    fn read(
-        &self,
-        at: KeyRef<'_>,
-        slice: Option<&Slice>,
-    ) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        self.core.try_get(at, slice, &self.queue).unwrap_or_else(|| {
-            let (core, queue, at) = (Arc::clone(&self.core), Arc::clone(&self.queue), at.copied());
-            let slice = slice.cloned();
-            MaybeReady::Pending(Box::pin(async move { core.get_on_pool(at, slice, &queue).await }))
+    /// Returns the storage engine.
+    pub fn engine(&self) -> &Arc<Engine> {
+        &self.core.engine
+    }
+
+    /// Returns the pool that runs reads which may wait for the disk.
+    pub fn reads(&self) -> &ReadPool {
+        &self.core.reads
+    }
+
+    /// Runs a short job (a flush, a write of a system file) off the workers. Such jobs run one at a time, in the
+    /// order of the calls, even if the future is dropped. None runs after [`StoreHandle::close`] has completed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the job fails or the store is stopping.
+    pub fn run(&self, job: EngineJob) -> StoreFuture<()> {
+        Arc::clone(&self.background.driver).run(job)
+    }
+
+    /// Runs an engine job that may take hours (a major compaction, a scrub). Long jobs run one at a time,
+    /// concurrently with other work, and should stop early once [`StoreHandle::stopping`] returns `true`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the job fails or the store is stopping.
+    pub fn run_long(&self, job: EngineJob) -> StoreFuture<()> {
+        Arc::clone(&self.background.driver).run_long(job)
+    }
+
+    /// Merges a record as if it came from another replica. Callable from any thread; the record becomes
+    /// durable with the next commit.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is stopping or overloaded, or if the engine rejects the write.
+    pub fn restore_record(&self, at: KeyRef<'_>, record: &Record) -> Result<(), StoreError> {
+        self.core
+            .apply_merge(at, &RecordBytes::from_record(record), Durability::Buffered, &self.queue)
+            .map(drop)
+    }
+
+    /// Returns whether the store is shutting down.
+    pub fn stopping(&self) -> bool {
+        self.queue.is_closed()
+    }
+
+    /// Makes all writes durable and stops the workers. No write may follow.
+    ///
+    /// # Errors
+    ///
+    /// Fails if some writes could not be made durable.
+    pub fn close(&self) -> StoreFuture<()> {
+        // Writes stop before the committer does; `finish` commits those that it left behind.
+        self.core.stop_writes();
+        self.background.driver.stop();
+        let (core, background) = (Arc::clone(&self.core), Arc::clone(&self.background));
+        Box::pin(async move {
+            Arc::clone(&background.driver).join().await?;
+            let runtime = core.runtime.clone();
+            let finished = blocking(&*runtime, move || core.finish()).await;
+            background.abort_tasks();
+            finished.unwrap_or(Err(StoreError::Stopping))
         })
     }
+
+    /// Returns the number of writes waiting to become durable.
+    pub fn waiting(&self) -> usize {
+        self.core.waiting()
+    }
+
+    /// Returns the monitor of flush and compaction backlogs.
+    pub fn backlog(&self) -> &BacklogMonitor {
+        &self.core.backlog
+    }
+
+    /// Returns the keys that may have large siblings.
+    pub fn large_records(&self) -> &LargeRecords {
+        &self.core.large
+    }
+
+    /// Returns the commit log metrics.
+    pub fn meters(&self) -> &Meters {
+        &self.core.meters
+    }
+
+    /// Returns the combined compaction write limit in bytes per second. 0 means unlimited, as in a store
+    /// without throttling.
+    pub fn compaction_rate(&self) -> u64 {
+        self.background.driver.compaction_rate()
+    }
+
+    /// Sets the combined compaction write limit in bytes per second. 0 means unlimited.
+    pub fn set_compaction_rate(&self, bytes_per_second: u64) {
+        self.background.driver.set_compaction_rate(bytes_per_second);
+    }
+}
+
+/// Runs `job` through [`StoreHandle::run`] and returns its result.
+///
+/// # Errors
+///
+/// Fails if the store is stopping or has too many jobs. The job has then not run.
+pub async fn run_job<T: Send + 'static>(
+    store: &StoreHandle,
+    job: impl FnOnce(&Engine) -> T + Send + 'static,
+) -> Result<T, StoreError> {
+    let (done, result) = oneshot::channel();
+    let job = move |engine: &Engine| {
+        drop(done.send(job(engine)));
+        Ok(())
+    };
+    store.run(Box::new(job)).await?;
+    result.await.map_err(|_| StoreError::Stopping)
 }
 
 /// Completes a worker's requests after each commit, which thus wakes the worker once. Waking each request from
@@ -140,220 +234,5 @@ async fn request_commits(runtime: SharedRuntime, queue: Arc<CommitQueue>) {
         // Let the other ready tasks add their writes first, so that one wakeup covers them all.
         runtime.yield_now().await;
         (queue.wake)();
-    }
-}
-
-impl ReplicaStore for StoreHandle {
-    fn observe(&self, observer: Arc<dyn WriteObserver>) {
-        self.core.observe(observer);
-    }
-
-    fn snapshot(&self, snapshot: SnapshotRequest) -> BoxFuture<'static, Result<(), StoreError>> {
-        self.run_long(self.core.snapshot_job(snapshot))
-    }
-
-    fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        self.read(at, None)
-    }
-
-    fn slice(&self, at: KeyRef<'_>, slice: &Slice) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        self.read(at, Some(slice))
-    }
-
-    fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
-        self.core.written_since(at, since)
-    }
-
-    fn check_row_size(&self, at: KeyRef<'_>, limit: usize) -> MaybeReady<Result<(), StoreError>> {
-        self.core.row_sizes.check(&self.core.engine, &self.core.reads, at, limit)
-    }
-
-    fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
-        let (pinned, runtime) = (self.core.pin(at), &self.core.runtime);
-        if !runtime.buggify("store_slow_pin") {
-            return pinned;
-        }
-        let delay = runtime.sleep(Duration::from_micros(runtime.below(SLOW_PIN_US)));
-        MaybeReady::Pending(Box::pin(async move { futures::future::join(pinned, delay).await.0 }))
-    }
-
-    fn merge(
-        &self,
-        at: KeyRef<'_>,
-        record: &RecordBytes,
-        durability: Durability,
-    ) -> BoxFuture<'static, Result<(), StoreError>> {
-        self.core.merge(at, record, durability, &self.queue)
-    }
-
-    fn update(
-        &self,
-        at: KeyRef<'_>,
-        change: UpdateFn<'_>,
-        durability: Durability,
-    ) -> Result<Updated, StoreError> {
-        self.simulate_miss()?;
-        self.core.update(at, change, durability, &self.queue)
-    }
-
-    fn with_token(
-        &self,
-        token: Token,
-        work: TokenFn<'_>,
-        durability: Durability,
-    ) -> Result<DurabilityFuture, StoreError> {
-        self.simulate_miss()?;
-        self.core.with_token(token, work, durability, &self.queue)
-    }
-
-    fn sync(&self) -> BoxFuture<'static, Result<(), StoreError>> {
-        self.run(Box::new(|engine| engine.commit_after_writes().map(drop)))
-    }
-
-    fn check_client_write(&self, write: ClientWrite) -> Result<(), StoreError> {
-        self.core.disk.check_write(self.engine(), write)
-    }
-
-    fn check_readable(&self, table: TableId, range: TokenRange) -> Result<(), StoreError> {
-        self.core.check_trusted(table, range)
-    }
-
-    fn scan(
-        &self,
-        table: TableId,
-        range: TokenRange,
-        after: Option<(Token, Key)>,
-        limit: usize,
-        bytes: usize,
-    ) -> BoxFuture<'static, Result<RecordPage, StoreError>> {
-        let (core, queue) = (Arc::clone(&self.core), Arc::clone(&self.queue));
-        Box::pin(async move { core.scan(table, range, after, limit, bytes, &queue).await })
-    }
-
-    fn scan_step(
-        &self,
-        table: Arc<TableDef>,
-        request: ScanStepRequest,
-    ) -> BoxFuture<'static, Result<ScanStepReply, StoreError>> {
-        let (core, queue) = (Arc::clone(&self.core), Arc::clone(&self.queue));
-        Box::pin(async move { core.scan_step(table, request, &queue).await })
-    }
-
-    fn index_step(
-        &self,
-        table: Arc<TableDef>,
-        request: IndexStepRequest,
-    ) -> BoxFuture<'static, Result<IndexStepReply, StoreError>> {
-        let (core, queue) = (Arc::clone(&self.core), Arc::clone(&self.queue));
-        Box::pin(async move { core.index_step(table, request, &queue).await })
-    }
-
-    fn changes(&self, request: ChangesRequest) -> BoxFuture<'static, Result<ChangesPage, StoreError>> {
-        let (core, queue) = (Arc::clone(&self.core), Arc::clone(&self.queue));
-        Box::pin(async move { core.changes(request, &queue).await })
-    }
-
-    fn positions_of(
-        &self,
-        table: TableId,
-        keys: Vec<(Token, Key)>,
-        bytes: usize,
-    ) -> BoxFuture<'static, Result<RecordPositions, StoreError>> {
-        let (core, queue) = (Arc::clone(&self.core), Arc::clone(&self.queue));
-        Box::pin(async move { core.positions_of(table, keys, bytes, &queue).await })
-    }
-
-    fn wait_for_changes(&self, table: TableId, scope: &WatchScope, after: u64) -> BoxFuture<'static, ()> {
-        Box::pin(self.core.engine.wait_for_changes(table, scope, after))
-    }
-
-    fn scan_keys(
-        &self,
-        table: TableId,
-        keys: Vec<(Token, Key)>,
-        bytes: usize,
-    ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>> {
-        let (core, queue) = (Arc::clone(&self.core), Arc::clone(&self.queue));
-        Box::pin(async move { core.scan_keys(table, keys, bytes, &queue).await })
-    }
-
-    fn scan_tokens(
-        &self,
-        table: TableId,
-        tokens: Vec<Token>,
-        bytes: usize,
-    ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>> {
-        let (core, queue) = (Arc::clone(&self.core), Arc::clone(&self.queue));
-        Box::pin(async move { core.scan_tokens(table, tokens, bytes, &queue).await })
-    }
-}
-
-impl LocalStore for StoreHandle {
-    fn for_worker(self: Arc<Self>, runtime: &SharedRuntime) -> Arc<dyn ReplicaStore> {
-        StoreHandle::with_queue(&self.core, self.mode, Arc::clone(&self.background), runtime)
-    }
-
-    fn engine(&self) -> &Arc<Engine> {
-        &self.core.engine
-    }
-
-    fn reads(&self) -> &ReadPool {
-        &self.core.reads
-    }
-
-    fn run(&self, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>> {
-        Arc::clone(&self.background.driver).run(job)
-    }
-
-    fn run_long(&self, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>> {
-        Arc::clone(&self.background.driver).run_long(job)
-    }
-
-    fn restore_record(&self, at: KeyRef<'_>, record: &Record) -> Result<(), StoreError> {
-        self.core
-            .apply_merge(at, &RecordBytes::from_record(record), Durability::Buffered, &self.queue)
-            .map(drop)
-    }
-
-    fn stopping(&self) -> bool {
-        self.queue.is_closed()
-    }
-
-    fn close(&self) -> BoxFuture<'static, Result<(), StoreError>> {
-        // Writes stop before the committer does; `finish` commits those that it left behind.
-        self.core.stop_writes();
-        self.background.driver.stop();
-        let (core, background) = (Arc::clone(&self.core), Arc::clone(&self.background));
-        Box::pin(async move {
-            Arc::clone(&background.driver).join().await?;
-            let runtime = core.runtime.clone();
-            let finished = blocking(&*runtime, move || core.finish()).await;
-            background.abort_tasks();
-            finished.unwrap_or(Err(StoreError::Stopping))
-        })
-    }
-
-    fn waiting(&self) -> usize {
-        self.core.waiting()
-    }
-
-    fn backlog(&self) -> &BacklogMonitor {
-        &self.core.backlog
-    }
-
-    fn large_records(&self) -> &LargeRecords {
-        &self.core.large
-    }
-
-    fn meters(&self) -> &Meters {
-        &self.core.meters
-    }
-
-    fn compaction_rate(&self) -> u64 {
-        self.background.driver.compaction_rate()
-    }
-
-    fn set_compaction_rate(&self, bytes_per_second: u64) {
-        self.background.driver.set_compaction_rate(bytes_per_second);
     }
 }

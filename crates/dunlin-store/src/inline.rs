@@ -1,14 +1,15 @@
 //! The store's driver in the simulator. It has no threads: their work runs through `Runtime::run_blocking`, on
 //! virtual time.
 
+use super::commit::StoreCore;
 use super::commit_queue::CommitQueue;
+use super::disk::Disk;
 use super::handle::{StoreDriver, StoreHandle};
-use super::jobs::JobQueue;
-use super::{Disk, EngineJob, StoreCore, StoreMode};
+use super::jobs::{EngineJob, JobQueue};
 use dunlin_replication::ranges::Ranges;
-use dunlin_replication::replica::store::StoreError;
+use dunlin_replication::replica::store::StoreFuture;
 use dunlin_storage::{Engine, MaintenanceLane};
-use dunlin_types::runtime::{BoxFuture, SharedRuntime, blocking};
+use dunlin_types::runtime::{SharedRuntime, blocking};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, RwLock};
@@ -55,7 +56,7 @@ impl StoreHandle {
             runtime.spawn("store-sync", Box::pin(Arc::clone(&driver).commit_loop())),
             runtime.spawn("store-maintain", Box::pin(Arc::clone(&driver).maintenance_loop())),
         ];
-        StoreHandle::first(&driver.core, StoreMode::Inline, driver.clone(), tasks)
+        StoreHandle::first(&driver.core, driver.clone(), tasks)
     }
 }
 
@@ -118,11 +119,7 @@ impl InlineDriver {
     }
 
     /// Adds a job to a queue. Blocking calls run in any order, so each takes the oldest job and not its own.
-    fn submit(
-        self: &Arc<Self>,
-        queue: fn(&InlineDriver) -> &JobQueue,
-        job: EngineJob,
-    ) -> BoxFuture<'static, Result<(), StoreError>> {
+    fn submit(self: &Arc<Self>, queue: fn(&InlineDriver) -> &JobQueue, job: EngineJob) -> StoreFuture<()> {
         let (done, driver) = (queue(self).add(job), Arc::clone(self));
         drop(self.core.runtime.run_blocking(Box::new(move || {
             let open = driver.is_closed.try_read().ok().filter(|is_closed| !**is_closed);
@@ -141,15 +138,15 @@ impl StoreDriver for InlineDriver {
         self.core.add_queue(move || committer.notify_one())
     }
 
-    fn run(self: Arc<Self>, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>> {
+    fn run(self: Arc<Self>, job: EngineJob) -> StoreFuture<()> {
         self.submit(|driver| &driver.jobs, job)
     }
 
-    fn run_long(self: Arc<Self>, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>> {
+    fn run_long(self: Arc<Self>, job: EngineJob) -> StoreFuture<()> {
         self.submit(|driver| &driver.long_jobs, job)
     }
 
-    fn join(self: Arc<Self>) -> BoxFuture<'static, Result<(), StoreError>> {
+    fn join(self: Arc<Self>) -> StoreFuture<()> {
         Box::pin(async move {
             *self.is_closed.write().await = true;
             Ok(())

@@ -1,8 +1,7 @@
-//! Bounded queue of jobs that wait for the disk and therefore run off the workers.
+//! Bounded queue of jobs that wait for the disk and therefore run off the workers (invariant E2).
 
 use super::Mutex;
 use super::atomic::{AtomicUsize, Ordering};
-use super::error::store_error;
 use super::notifier::ThreadNotifier;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError};
@@ -47,7 +46,7 @@ impl JobQueue {
     pub(super) fn run_next(&self, engine: &Engine) -> bool {
         let Some((job, sender)) = self.queue.lock().pop_front() else { return false };
         // The caller may have stopped waiting for the result.
-        let _ = sender.send(job(engine).map_err(store_error));
+        let _ = sender.send(job(engine).map_err(StoreError::from));
         true
     }
 

@@ -5,10 +5,11 @@
 //! large writes, and large records seen by reads, scans and repair; the node's sibling monitor then
 //! looks up these keys and reports them.
 
+use dunlin_replication::replica::store::ScannedRecord;
 use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_types::limits::{REPLICATION_FACTORS_SUM_MAX, SIBLINGS_BYTES_MAX};
 use dunlin_types::record::RawBundle;
-use dunlin_types::{Key, KeyAddress, KeyRef, Record, RecordBytes};
+use dunlin_types::{Key, KeyAddress, KeyRef, Record, RecordBytes, TableId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -39,6 +40,13 @@ impl LargeRecords {
                 self.add(at, usize::MAX);
             }
         });
+    }
+
+    /// Calls [`LargeRecords::note_read`] for each of a table's records.
+    pub(super) fn note_reads(&self, table: TableId, entries: &[ScannedRecord]) {
+        for ScannedRecord { token, key, record } in entries {
+            self.note_read(KeyRef::new(table, *token, key), record);
+        }
     }
 
     fn add(&self, KeyRef { table, token, key }: KeyRef<'_>, bytes: usize) {

@@ -1,66 +1,78 @@
-//! Read path of the store. A get or slice is tried on the calling worker, and repeated as a whole on the
-//! [`ReadPool`](super::ReadPool) if it needs the disk. Scans always run on the pool, in bounded pages.
+//! Reads of the engine, and their delivery.
 //!
-//! A record is returned only once it is durable, so that a reader never sees a write that a crash could undo.
+//! Invariant D1: each read also yields a log position, and its result is returned only once that is durable. A reader
+//! therefore never sees a write that a crash could undo.
 
-use super::StoreCore;
-use super::commit_queue::CommitQueue;
-use super::error::store_error;
-use super::read_pool::ReadPriority;
-use dunlin_replication::replica::store::{RecordPage, ScannedRecord, StoreError};
+use crate::commit::StoreCore;
+use crate::commit_queue::CommitQueue;
+use crate::filter::ReplicaRowFilter;
+use crate::handle::StoreHandle;
+use crate::large::LargeRecords;
+use crate::read_pool::ReadPriority;
+use bytes::Bytes;
+use dunlin_replication::message::scan::{ScanOutput, ScanSource, ScanStepReply, ScanStepRequest};
+use dunlin_replication::replica::scan_step::{RowVerdict, StepBuilder};
+use dunlin_replication::replica::store::{ScannedRecord, StoreError, StoreFuture};
 use dunlin_storage::{Engine, EngineError, EngineRead, LogPosition, ReadMode};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::MaybeReady;
-use dunlin_types::{Durability, Key, KeyAddress, KeyRef, RecordBytes, TableId, Token, TokenRange};
+use dunlin_types::{Durability, Key, KeyAddress, KeyRef, RecordBytes, TableDef, TableId, Token, TokenRange};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 /// Maximum number of entries per page, which the caller processes in about half a millisecond.
-const PAGE_ENTRIES_MAX: usize = 512;
+pub(crate) const PAGE_ENTRIES_MAX: usize = 512;
 /// Maximum page size in bytes. A single entry may exceed it.
-const PAGE_BYTES_MAX: usize = 1 << 20;
+pub(crate) const PAGE_BYTES_MAX: usize = 1 << 20;
 
-type StoreReadResult = Result<Option<RecordBytes>, StoreError>;
-
-impl StoreCore {
-    /// Reads a record, or a slice of the partition `at`, without waiting for the disk. Returns `None` if that is
-    /// not possible; then [`StoreCore::get_on_pool`] must read it.
-    #[inline]
-    pub(super) fn try_get(
+impl StoreHandle {
+    /// Returns the result of a read once its log position is durable. Before that, `note` reports its large records.
+    pub(crate) fn when_durable<T: Send + 'static>(
         &self,
-        at: KeyRef<'_>,
-        slice: Option<&Slice>,
-        queue: &CommitQueue,
-    ) -> Option<MaybeReady<StoreReadResult>> {
-        match read_engine(&self.engine, at, slice, self.reads.worker_mode()) {
-            Ok(found) => Some(self.when_durable(at, found, queue)),
-            Err(EngineError::WouldBlock) => None,
-            Err(error) => Some(MaybeReady::ready(Err(store_error(error)))),
-        }
+        read: impl Future<Output = Result<(T, LogPosition), StoreError>> + Send + 'static,
+        note: impl FnOnce(&LargeRecords, &T) + Send + 'static,
+    ) -> StoreFuture<T> {
+        let core = Arc::clone(&self.core);
+        let queue = Arc::clone(&self.queue);
+        Box::pin(async move {
+            let (found, visible_at) = read.await?;
+            note(&core.large, &found);
+            core.wait(visible_at, Durability::Synced, &queue).await?;
+            debug_assert!(visible_at <= core.engine.durable(), "invariant D1: a read waits for the fsync");
+            Ok(found)
+        })
     }
 
     /// Reads a record or slice for a client on the read pool.
-    pub(super) async fn get_on_pool(
+    pub(crate) fn record_from_pool(
         &self,
-        at: KeyAddress<Vec<u8>>,
-        slice: Option<Slice>,
-        queue: &CommitQueue,
-    ) -> StoreReadResult {
-        let KeyAddress { table, token, key } = at;
-        let read = move |engine: &Engine, mode: ReadMode| {
-            let found = read_engine(engine, KeyRef::new(table, token, &key), slice.as_ref(), mode)?;
+        at: KeyRef<'_>,
+        slice: Option<&Slice>,
+    ) -> StoreFuture<Option<RecordBytes>> {
+        let core = Arc::clone(&self.core);
+        let queue = Arc::clone(&self.queue);
+        let KeyAddress { table, token, key } = at.copied();
+        let slice = slice.cloned();
+        let read = move |engine: &Engine, mode| {
+            let found = record(engine, KeyRef::new(table, token, &key), slice.as_ref(), mode)?;
             Ok((key, found))
         };
-        let (key, found) = self.reads.run(ReadPriority::Client, read).await?;
-        self.when_durable(KeyRef::new(table, token, &key), found, queue).await
+        Box::pin(async move {
+            let (key, found) = core.reads.run(ReadPriority::Client, read).await?;
+            core.record_when_durable(KeyRef::new(table, token, &key), found, &queue).await
+        })
     }
+}
 
+impl StoreCore {
+    /// Like [`StoreHandle::when_durable`] for one record or slice, which allocates no future unless it has to wait.
     #[inline]
-    fn when_durable(
+    pub(crate) fn record_when_durable(
         &self,
         at: KeyRef<'_>,
         EngineRead { record, visible_at }: EngineRead,
         queue: &CommitQueue,
-    ) -> MaybeReady<StoreReadResult> {
+    ) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
         let record = record.map(RecordBytes::new).inspect(|record| self.large.note_read(at, record));
         if visible_at <= self.engine.durable() {
             return MaybeReady::ready(Ok(record));
@@ -68,72 +80,11 @@ impl StoreCore {
         let wait = self.wait(visible_at, Durability::Synced, queue);
         MaybeReady::Pending(Box::pin(async move { wait.await.map(|()| record) }))
     }
-
-    /// Reads one page of a token range; see [`dunlin_replication::replica::store::ReplicaStore::scan`].
-    pub(super) async fn scan(
-        &self,
-        table: TableId,
-        range: TokenRange,
-        after: Option<(Token, Key)>,
-        limit: usize,
-        bytes: usize,
-        queue: &CommitQueue,
-    ) -> Result<RecordPage, StoreError> {
-        let (limit, bytes) = (limit.min(PAGE_ENTRIES_MAX), bytes.min(PAGE_BYTES_MAX));
-        let read = move |engine: &Engine, mode: ReadMode| {
-            let after = after.as_ref().map(|(token, key)| (*token, key));
-            let found = engine.scan(table, range, after, limit, bytes, mode)?;
-            let entry = |(token, key, record)| ScannedRecord { token, key, record };
-            let entries = found.entries.into_iter().map(entry).collect();
-            Ok((RecordPage { entries, more: found.more, resume: found.resume }, found.visible_at))
-        };
-        let (page, visible_at) = self.reads.run(ReadPriority::Background, read).await?;
-        self.note_reads(table, &page.entries);
-        self.wait(visible_at, Durability::Synced, queue).await?;
-        Ok(page)
-    }
-
-    /// Reads the records of single tokens; see [`dunlin_replication::replica::store::ReplicaStore::scan_tokens`].
-    pub(super) async fn scan_tokens(
-        &self,
-        table: TableId,
-        tokens: Vec<Token>,
-        bytes: usize,
-        queue: &CommitQueue,
-    ) -> Result<Vec<Vec<ScannedRecord>>, StoreError> {
-        let read = move |engine: &Engine, mode: ReadMode| read_tokens(engine, table, &tokens, bytes, mode);
-        let (found, visible_at) = self.reads.run(ReadPriority::Background, read).await?;
-        for entries in &found {
-            self.note_reads(table, entries);
-        }
-        self.wait(visible_at, Durability::Synced, queue).await?;
-        Ok(found)
-    }
-
-    /// Reads the records of single keys; see [`dunlin_replication::replica::store::ReplicaStore::scan_keys`].
-    pub(super) async fn scan_keys(
-        &self,
-        table: TableId,
-        keys: Vec<(Token, Key)>,
-        bytes: usize,
-        queue: &CommitQueue,
-    ) -> Result<Vec<Option<ScannedRecord>>, StoreError> {
-        let read = move |engine: &Engine, mode: ReadMode| read_keys(engine, table, &keys, bytes, mode);
-        let (found, visible_at) = self.reads.run(ReadPriority::Background, read).await?;
-        found.iter().for_each(|entry| self.note_reads(table, entry.as_slice()));
-        self.wait(visible_at, Durability::Synced, queue).await?;
-        Ok(found)
-    }
-
-    pub(super) fn note_reads(&self, table: TableId, entries: &[ScannedRecord]) {
-        for ScannedRecord { token, key, record } in entries {
-            self.large.note_read(KeyRef::new(table, *token, key), record);
-        }
-    }
 }
 
+/// Reads a record, or a slice of the partition `at`.
 #[inline]
-fn read_engine(
+pub(crate) fn record(
     engine: &Engine,
     at: KeyRef<'_>,
     slice: Option<&Slice>,
@@ -145,55 +96,97 @@ fn read_engine(
     }
 }
 
-/// Returns the records of each of the first tokens that fit into `bytes`, and the log position that must be
-/// durable before they are returned.
-fn read_tokens(
+/// Reads the records of each of the first keys or tokens that fit into `bytes`.
+pub(crate) fn many(
     engine: &Engine,
     table: TableId,
-    tokens: &[Token],
+    wanted: Vec<(Token, Option<Key>)>,
     bytes: usize,
     mode: ReadMode,
 ) -> Result<(Vec<Vec<ScannedRecord>>, LogPosition), EngineError> {
-    let (mut found, mut size, mut visible_at) = (Vec::new(), 0, LogPosition::default());
-    for &token in tokens.iter().take(PAGE_ENTRIES_MAX) {
-        let (range, mut entries) = (TokenRange { first: token, last: token }, Vec::new());
-        let position = engine.examine(table, range, None, 2, mode, |_, key, record| {
-            let Some(record) = record else { return ControlFlow::Continue(()) };
-            size += key.len() + record.len();
-            let record = RecordBytes::new(bytes::Bytes::copy_from_slice(record));
-            entries.push(Key::new(key.to_vec()).map(|key| ScannedRecord { token, key, record }));
-            ControlFlow::Continue(())
-        })?;
+    let mut found = Vec::new();
+    let mut size = 0;
+    let mut visible_at = LogPosition::default();
+    for (token, key) in wanted.into_iter().take(PAGE_ENTRIES_MAX) {
+        let (entries, position) = match key {
+            Some(key) => {
+                let stored = engine.read(KeyRef::new(table, token, &key), mode)?;
+                let entry = stored.record.map(|record| ScannedRecord {
+                    token,
+                    key,
+                    record: RecordBytes::new(record),
+                });
+                (Vec::from_iter(entry), stored.visible_at)
+            }
+            None => of_token(engine, table, token, mode)?,
+        };
+        size += entries.iter().map(|entry| entry.key.as_bytes().len() + entry.record.length()).sum::<usize>();
         if size > bytes && !found.is_empty() {
             break;
         }
-        let entries: Result<Vec<ScannedRecord>, _> = entries.into_iter().collect();
-        found.push(entries.map_err(|_| EngineError::Malformed { what: "key length", offset: 0 })?);
+        found.push(entries);
         visible_at = visible_at.max(position);
     }
     Ok((found, visible_at))
 }
 
-/// Like [`read_tokens`], but returns the record of each of the first keys.
-fn read_keys(
+fn of_token(
     engine: &Engine,
     table: TableId,
-    keys: &[(Token, Key)],
-    bytes: usize,
+    token: Token,
     mode: ReadMode,
-) -> Result<(Vec<Option<ScannedRecord>>, LogPosition), EngineError> {
-    let (mut found, mut size, mut visible_at) = (Vec::new(), 0, LogPosition::default());
-    for (token, key) in keys.iter().take(PAGE_ENTRIES_MAX).cloned() {
-        let stored = engine.read(KeyRef::new(table, token, &key), mode)?;
-        visible_at = visible_at.max(stored.visible_at);
-        let entry = stored.record.map(|record| {
-            size += key.as_bytes().len() + record.len();
-            ScannedRecord { token, key, record: RecordBytes::new(record) }
-        });
-        if size > bytes && !found.is_empty() {
-            break;
+) -> Result<(Vec<ScannedRecord>, LogPosition), EngineError> {
+    let mut entries = Vec::new();
+    let position = engine.examine(
+        table,
+        TokenRange { first: token, last: token },
+        None,
+        2,
+        mode,
+        |_, key, record| {
+            if let Some(record) = record.map(Bytes::copy_from_slice).map(RecordBytes::new) {
+                entries.push(Key::new(key.to_vec()).map(|key| ScannedRecord { token, key, record }));
+            }
+            ControlFlow::Continue(())
+        },
+    )?;
+    let entries: Result<_, _> = entries.into_iter().collect();
+    Ok((entries.map_err(|_| EngineError::Malformed { what: "key length", offset: 0 })?, position))
+}
+
+/// Executes one step of a client's scan. `pace` is called with the size of each examined record.
+pub(crate) fn scan_step(
+    engine: &Engine,
+    table: &TableDef,
+    request: &ScanStepRequest,
+    mode: ReadMode,
+    mut pace: impl FnMut(usize),
+) -> Result<(ScanStepReply, LogPosition), StoreError> {
+    let mut filter = match &request.output {
+        ScanOutput::Filtered(filter) => ReplicaRowFilter::new(table, filter),
+        ScanOutput::Digest | ScanOutput::All => None,
+    };
+    let mut step = StepBuilder::new(request, |key, record| {
+        pace(key.len() + record.len());
+        filter.as_mut().map_or(RowVerdict::Return, |filter| filter.verdict(key, record))
+    });
+    let mut visible_at = LogPosition::default();
+    match &request.source {
+        ScanSource::Tokens { range, after } => {
+            let after = after.as_ref().map(|(token, key)| (*token, key.as_bytes()));
+            let expected = request.records as usize + 1;
+            visible_at =
+                engine.examine(request.table, *range, after, expected, mode, |token, key, record| {
+                    step.add(token, key, record)
+                })?;
         }
-        found.push(entry);
+        ScanSource::Partition { token, prefix, ranges, reversed } => {
+            step.add_partition((*token, prefix), ranges, *reversed, |slice| {
+                let found = engine.slice(KeyRef::new(request.table, *token, prefix), slice, mode)?;
+                visible_at = visible_at.max(found.visible_at);
+                Ok(found.record)
+            })?;
+        }
     }
-    Ok((found, visible_at))
+    Ok((step.finish()?, visible_at))
 }

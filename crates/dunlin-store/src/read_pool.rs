@@ -1,9 +1,8 @@
-//! The read pool, which runs the engine reads that may wait for the disk, so that no worker does.
+//! The read pool, which runs the engine reads that may wait for the disk, so that no worker does (invariant E2).
 //!
 //! The pool decides which reads run and in which order. A [`ThreadSource`] provides the threads, so the
 //! simulator runs the same code as production.
 
-use super::error::store_error;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::runtime::SharedRuntime;
@@ -11,6 +10,7 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Maximum number of queued reads of each priority.
@@ -18,6 +18,11 @@ const QUEUED_MAX: usize = 4096;
 /// Number of clients' reads in the pool from which workers no longer try the page cache. Most reads miss it
 /// then, and a miss costs the worker several times as much as handing the read over.
 const PROBE_BELOW: usize = 8;
+/// Number of bytes after which a long read offers its core to other threads: some tens of microseconds of work. The
+/// pool's low priority is not enough, because the kernel may let a running thread finish its time slice.
+const YIELD_BYTES: usize = 32 << 10;
+/// Time after which a long read no longer offers its core, so that it finishes although all cores are busy.
+const YIELDS_FOR: Duration = Duration::from_millis(20);
 
 /// Priority of a read on the [`ReadPool`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -78,7 +83,6 @@ struct Pool {
     client_reads: AtomicUsize,
 }
 
-/// Invariant: a read is queued only while all threads that its priority may use are busy.
 #[derive(Default)]
 struct ReadQueues {
     client: Queue,
@@ -147,7 +151,11 @@ impl ReadPool {
             let pool = pool.filter(|_| !sender.is_closed());
             let result = match pool {
                 Some(pool) => {
-                    let result = read(&pool.engine, mode).map_err(store_error);
+                    let result = read(&pool.engine, mode).map_err(StoreError::from);
+                    debug_assert!(
+                        !matches!(result, Err(StoreError::NotInMemory)),
+                        "invariant E3: a read on the pool waits"
+                    );
                     // The data may change before the caller sees the result.
                     pool.runtime.preemption_point("read_pool_done");
                     result
@@ -162,13 +170,22 @@ impl ReadPool {
         async move { receiver.await.unwrap_or(Err(StoreError::Stopping)) }
     }
 
-    /// Returns a function with which a long read lets a worker that waits for its core run first.
-    pub(super) fn yielder(&self) -> impl Fn() + Send + use<> {
+    /// Returns a function that a long read calls with the size of each record. Now and then it lets a worker that
+    /// waits for the core run first.
+    pub(super) fn pacer(&self) -> impl FnMut(usize) + Send + use<> {
         // A queued read must not keep its own pool alive.
         let pool = Arc::downgrade(&self.0);
-        move || {
-            if let Some(pool) = pool.upgrade() {
-                pool.thread_source.yield_now();
+        let started = self.0.runtime.mono();
+        let mut total = 0;
+        move |bytes| {
+            total += bytes;
+            if total >= YIELD_BYTES {
+                total = 0;
+                if let Some(pool) =
+                    pool.upgrade().filter(|pool| pool.runtime.mono().since(started) < YIELDS_FOR)
+                {
+                    pool.thread_source.yield_now();
+                }
             }
         }
     }
@@ -220,6 +237,15 @@ impl Pool {
 
     /// Publishes the number of clients' reads and releases the lock.
     fn unlock(&self, queues: parking_lot::MutexGuard<'_, ReadQueues>) {
+        for (priority, queue) in
+            [(ReadPriority::Client, &queues.client), (ReadPriority::Background, &queues.background)]
+        {
+            debug_assert!(
+                queue.waiting.is_empty() || !queues.may_start(priority, self.threads_max),
+                "a read is queued only while all threads that it may use are busy"
+            );
+        }
+        debug_assert!(queues.client.stats.active + queues.background.stats.active <= self.threads_max);
         self.client_reads.store(queues.client.stats.active + queues.client.waiting.len(), Ordering::Relaxed);
     }
 }

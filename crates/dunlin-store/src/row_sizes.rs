@@ -1,4 +1,5 @@
-//! Enforcement of the limits on row size in `last_write_wins` tables, whose writes do not read the row.
+//! Enforcement of the limits on row size in `last_write_wins` tables, whose writes do not read the row
+//! (invariant V12).
 //!
 //! The engine's estimate clears almost every row. Any other row is read, and its size is remembered until enough
 //! has been written to its partition to change the outcome.

@@ -1,12 +1,18 @@
 //! Tests of the store's internals. Those that need real threads and tasks are in `dunlin-server`.
 
-use super::*;
-use dunlin_storage::EngineOptions;
+use crate::commit::StoreCore;
+use crate::{Disk, table_options};
+use dunlin_replication::ranges::Ranges;
+use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::{InstantRuntime, run};
 use dunlin_types::record::LwwRecord;
+use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{HostId, Micros, RecordValue};
+use dunlin_types::{
+    Durability, HostId, KeyRef, Micros, Record, RecordBytes, RecordValue, TableDef, TableId, Token,
+};
+use std::sync::Arc;
 
 #[test]
 fn write_that_starts_to_wait_after_the_last_commit_completes() {

@@ -1,19 +1,20 @@
 //! The store's driver in production, which has threads: one for group commit, one for flushes and commit log
-//! trimming, several for compaction and for reads, and one for long operator jobs.
+//! trimming, several for compaction and for reads, and one for long operator jobs (invariant E1).
 // This file implements the interface that hides threads from the rest of the node.
 #![allow(clippy::disallowed_methods)]
 
+use super::commit::StoreCore;
 use super::commit_queue::CommitQueue;
+use super::disk::Disk;
 use super::handle::{StoreDriver, StoreHandle};
-use super::jobs::JobQueue;
+use super::jobs::{EngineJob, JobQueue};
 use super::notifier::ThreadNotifier;
 use super::rate_limiter::{CompactionRateLimiter, StoreLoad};
 use super::read_threads::ReadThreads;
-use super::{Disk, EngineJob, StoreCore, StoreMode, ready};
 use dunlin_replication::ranges::Ranges;
-use dunlin_replication::replica::store::StoreError;
+use dunlin_replication::replica::store::{StoreError, StoreFuture};
 use dunlin_storage::{Engine, EngineError, MaintenanceLane};
-use dunlin_types::runtime::{BoxFuture, SharedRuntime, blocking};
+use dunlin_types::runtime::{SharedRuntime, blocking};
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
@@ -84,7 +85,7 @@ impl StoreHandle {
             threads: Mutex::default(),
         });
         // Created first, so that the threads end if one of them cannot be started.
-        let store = StoreHandle::first(&driver.core, StoreMode::Threads, driver.clone(), Vec::new());
+        let store = StoreHandle::first(&driver.core, driver.clone(), Vec::new());
         driver.spawn("dunlin-commit".into(), ThreadedDriver::commit_loop)?;
         driver.spawn("dunlin-flush".into(), ThreadedDriver::flush_loop)?;
         driver.spawn("dunlin-operate".into(), ThreadedDriver::long_loop)?;
@@ -175,10 +176,11 @@ impl ThreadedDriver {
     }
 
     fn load(&self) -> StoreLoad {
+        let level0 = self.core.engine.max_level0_sstables();
         StoreLoad {
             waiting: self.core.waiting(),
             sync: self.core.sync_time.get(),
-            level0_percent: super::level0_percent(&self.core.engine, self.options.level0_max),
+            level0_percent: (level0 * 100 / self.options.level0_max.max(1)) as u64,
         }
     }
 
@@ -201,9 +203,9 @@ impl ThreadedDriver {
         notifier.wait_for(RETRY_AFTER);
     }
 
-    fn submit(&self, queue: &JobQueue, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>> {
+    fn submit(&self, queue: &JobQueue, job: EngineJob) -> StoreFuture<()> {
         if self.stopping() {
-            return ready(Err(StoreError::Stopping));
+            return Box::pin(std::future::ready(Err(StoreError::Stopping)));
         }
         let result = queue.add(job);
         // The queue's thread may have exited since the check above.
@@ -220,11 +222,11 @@ impl StoreDriver for ThreadedDriver {
         self.core.add_queue(move || committer.notify())
     }
 
-    fn run(self: Arc<Self>, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>> {
+    fn run(self: Arc<Self>, job: EngineJob) -> StoreFuture<()> {
         self.submit(&self.flush, job)
     }
 
-    fn run_long(self: Arc<Self>, job: EngineJob) -> BoxFuture<'static, Result<(), StoreError>> {
+    fn run_long(self: Arc<Self>, job: EngineJob) -> StoreFuture<()> {
         self.submit(&self.long, job)
     }
 
@@ -238,7 +240,7 @@ impl StoreDriver for ThreadedDriver {
         self.compact.iter().for_each(ThreadNotifier::notify);
     }
 
-    fn join(self: Arc<Self>) -> BoxFuture<'static, Result<(), StoreError>> {
+    fn join(self: Arc<Self>) -> StoreFuture<()> {
         let threads = std::mem::take(&mut *self.threads.lock());
         let join = move || {
             let joined = threads.into_iter().try_for_each(JoinHandle::join);

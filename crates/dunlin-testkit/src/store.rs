@@ -354,13 +354,16 @@ impl ReplicaStore for MemoryStore {
         let _ = self.observer.set(observer);
     }
 
-    fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        let found = self.records.lock().get(&owned(at)).map(RecordBytes::from_record);
+    fn read(
+        &self,
+        at: KeyRef<'_>,
+        slice: Option<&Slice>,
+    ) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
+        let found = match slice {
+            Some(slice) => self.sliced(at, slice),
+            None => self.records.lock().get(&owned(at)).map(RecordBytes::from_record),
+        };
         self.finish_read(at, found)
-    }
-
-    fn slice(&self, at: KeyRef<'_>, slice: &Slice) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        self.finish_read(at, self.sliced(at, slice))
     }
 
     fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
@@ -540,36 +543,23 @@ impl ReplicaStore for MemoryStore {
         Box::pin(async move { drop(changes.wait_for(|changes| changes.has_any(table, &scope, after)).await) })
     }
 
-    fn scan_keys(
+    fn read_many(
         &self,
         table: TableId,
-        keys: Vec<(Token, Key)>,
-        bytes: usize,
-    ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>> {
-        let (mut found, mut size) = (Vec::new(), 0);
-        for (token, key) in keys {
-            let at = KeyAddress { table, token, key };
-            let record = self.records.lock().get(&at).map(RecordBytes::from_record);
-            size += record.as_ref().map_or(0, RecordBytes::length);
-            if size > bytes && !found.is_empty() {
-                break;
-            }
-            self.scanned.fetch_add(record.is_some().into(), Ordering::Relaxed);
-            found.push(record.map(|record| ScannedRecord { token, key: at.key, record }));
-        }
-        self.after(&self.scan_ms, self.readable().map(|()| found))
-    }
-
-    fn scan_tokens(
-        &self,
-        table: TableId,
-        tokens: Vec<Token>,
+        wanted: Vec<(Token, Option<Key>)>,
         bytes: usize,
     ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>> {
         let (mut found, mut size) = (Vec::new(), 0);
-        for token in tokens {
+        for (token, key) in wanted {
             let range = TokenRange { first: token, last: token };
-            let entries = self.page(table, range, None, usize::MAX, usize::MAX).entries;
+            let entries = match key {
+                Some(key) => {
+                    let at = KeyAddress { table, token, key };
+                    let record = self.records.lock().get(&at).map(RecordBytes::from_record);
+                    Vec::from_iter(record.map(|record| ScannedRecord { token, key: at.key, record }))
+                }
+                None => self.page(table, range, None, usize::MAX, usize::MAX).entries,
+            };
             size += entries.iter().map(|entry| entry.record.length()).sum::<usize>();
             if size > bytes && !found.is_empty() {
                 break;

@@ -36,7 +36,7 @@ pub mod watch;
 pub use consistency::{Consistency, Durability, SerialConsistency};
 pub use error::{ClusterError, ErrorCode, NotReadyReason, ReplicaOutcome};
 pub use ids::{Actor, ClusterId, Generation, HostId, TableId};
-pub use key::{Key, KeyAddress, KeyRef, PartitionerKey, Token, TokenRange, Position};
+pub use key::{Key, KeyAddress, KeyRef, PartitionerKey, Position, Token, TokenRange};
 pub use ranges::TokenRanges;
 pub use rate::{Backoff, LogLimiter, TokenBucket};
 pub use record::{Record, RecordBytes, RecordValue};

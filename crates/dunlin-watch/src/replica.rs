@@ -102,7 +102,7 @@ impl WatchReplica {
                 store.positions_of(table, keys, bytes.min(PAGE_BYTES) as usize).await.map(WatchReply::Lookup)
             }
             WatchAction::Rows(at, slice) => {
-                let rows = store.slice(at.borrowed(), &slice).await?;
+                let rows = store.read(at.borrowed(), Some(&slice)).await?;
                 // A read shows buffered writes. If a power failure undid them, no change would tell the watcher.
                 // This lookup waits for the next group commit, which is much cheaper than `sync`.
                 match Key::new([at.key.as_bytes(), &[STATICS]].concat()) {

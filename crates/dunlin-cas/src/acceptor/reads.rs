@@ -54,7 +54,7 @@ impl AcceptorReader<'_> {
     }
 
     async fn state(&self) -> Result<PaxosRecord, StoreError> {
-        let read = self.core.local.store.get_bytes(self.in_paxos_table(&self.request.register.state()));
+        let read = self.core.local.store.read(self.in_paxos_table(&self.request.register.state()), None);
         let found = before_deadline(self.core, self.deadline, read).await?;
         state_of(found.map(|record| record.decode()).transpose()?)
     }
@@ -68,7 +68,7 @@ impl AcceptorReader<'_> {
         {
             return Ok(None);
         }
-        let found = before_deadline(self.core, self.deadline, store.get_bytes(at)).await?;
+        let found = before_deadline(self.core, self.deadline, store.read(at, None)).await?;
         Ok(found.map_or(Ok(None), |record| Receipt::decode(id, record.as_slice()))?)
     }
 }

@@ -125,7 +125,7 @@ impl RepairReader {
         tokens: impl Iterator<Item = Token>,
     ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>> {
         let (records, bytes) = self.batch_size();
-        self.store.scan_tokens(table, tokens.take(records).collect(), bytes)
+        self.store.read_many(table, tokens.take(records).map(|token| (token, None)).collect(), bytes)
     }
 
     /// Like [`RepairReader::find_tokens`], but returns the record of each of the first keys, if it exists.
@@ -135,7 +135,9 @@ impl RepairReader {
         keys: impl Iterator<Item = TokenKeyPosition>,
     ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>> {
         let (records, bytes) = self.batch_size();
-        self.store.scan_keys(table, keys.take(records).collect(), bytes)
+        let wanted = keys.take(records).map(|(token, key)| (token, Some(key)));
+        let found = self.store.read_many(table, wanted.collect(), bytes);
+        Box::pin(async move { Ok(found.await?.into_iter().map(|mut records| records.pop()).collect()) })
     }
 
     /// Returns the number of records from which a partition is hashed and compared in chunks.

@@ -51,7 +51,7 @@ impl LocalReplica {
             return MaybeReady::ready(Err(error));
         }
         self.runtime.preemption_point("local_read");
-        let read = || slice.map_or_else(|| self.store.get_bytes(at), |slice| self.store.slice(at, slice));
+        let read = || self.store.read(at, slice);
         // Checked again after the read: a range is marked as lost before any of its data is dropped.
         match local_span("storage read", read) {
             MaybeReady::Ready(found) => {

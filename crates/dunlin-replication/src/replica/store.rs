@@ -9,6 +9,7 @@ pub use crate::replica::record_page::{RecordPage, ScannedRecord};
 use crate::message::index::{IndexStepReply, IndexStepRequest};
 use crate::message::scan::{ScanStepReply, ScanStepRequest};
 use bytes::Bytes;
+use dunlin_storage::EngineError;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::error::{ErrorCode, WriteApplied};
 use dunlin_types::limits::MUTATION_BYTES_MAX;
@@ -17,8 +18,8 @@ use dunlin_types::record::Bundle;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
-    ClusterError, Durability, Hlc, Key, KeyRef, Micros, Record, RecordBytes, TableDef, TableId, Token,
-    TokenRange,
+    ClusterError, Durability, Hlc, Key, KeyRef, Micros, Position, Record, RecordBytes, TableDef, TableId,
+    Token, TokenRange,
 };
 use std::sync::Arc;
 
@@ -77,6 +78,23 @@ impl From<DecodeError> for StoreError {
         StoreError::Corrupt(error.to_string())
     }
 }
+
+impl From<EngineError> for StoreError {
+    fn from(error: EngineError) -> StoreError {
+        match error {
+            EngineError::UnknownTable(table) => StoreError::UnknownTable(table),
+            EngineError::LogClosed(reason) => StoreError::ReadOnly(reason),
+            EngineError::Unconfirmed(reason) => StoreError::Unconfirmed(reason),
+            EngineError::Overloaded { .. } | EngineError::OutOfFileDescriptors(_) => StoreError::Overloaded,
+            EngineError::DiskFull(what) => StoreError::DiskFull(what),
+            EngineError::WouldBlock => StoreError::NotInMemory,
+            other => StoreError::Corrupt(other.to_string()),
+        }
+    }
+}
+
+/// Result of an operation of the store that may wait for the disk.
+pub type StoreFuture<T> = BoxFuture<'static, Result<T, StoreError>>;
 
 /// Request to take a snapshot of all tables.
 #[derive(Clone, PartialEq, Debug, serde::Serialize, serde::Deserialize)]
@@ -179,7 +197,7 @@ pub trait TokenRecords {
 pub type TokenFn<'a> = &'a mut dyn FnMut(&mut dyn TokenRecords) -> Result<(), StoreError>;
 
 /// Future that completes when writes have reached the requested durability.
-pub type DurabilityFuture = BoxFuture<'static, Result<(), StoreError>>;
+pub type DurabilityFuture = StoreFuture<()>;
 
 /// Result of [`ReplicaStore::pin`]. The record stays in memory until it is dropped.
 pub type PinGuard = Box<dyn Send + Sync>;
@@ -206,40 +224,39 @@ pub trait ReplicaStore: Send + Sync {
     ///
     /// Fails if the snapshot cannot be written, or if the store has no files and so does not support
     /// snapshots.
-    fn snapshot(&self, _snapshot: SnapshotRequest) -> BoxFuture<'static, Result<(), StoreError>> {
+    fn snapshot(&self, _snapshot: SnapshotRequest) -> StoreFuture<()> {
         Box::pin(std::future::ready(Err(StoreError::ReadOnly(
             "snapshots are not supported by this store".to_owned(),
         ))))
     }
 
     /// Returns the current record in encoded form, so that it can be forwarded without decoding. Waits for
-    /// the shared fsync, so that it never returns data that a crash could lose.
+    /// the shared fsync, so that it never returns data that a crash could lose (invariant D1).
+    ///
+    /// With a `slice`, reads rows of the partition with the prefix `at`, and returns a bundle, or `None` if that
+    /// would be empty and complete. A bundle that was merged is seen whole or not at all, and nothing that a range
+    /// tombstone covers is returned.
     ///
     /// The record may be read at any time until the future completes. What the caller has checked before, such
     /// as ownership, must be checked again afterwards.
     ///
     /// # Errors
     ///
-    /// Fails if the table is unknown, or if too many reads are queued, or if the record cannot be read or
-    /// confirmed as durable.
-    fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>>;
+    /// Fails if the table is unknown, too many reads are queued, the prefix or the slice is malformed, or the
+    /// record cannot be read or confirmed as durable.
+    fn read(
+        &self,
+        at: KeyRef<'_>,
+        slice: Option<&Slice>,
+    ) -> MaybeReady<Result<Option<RecordBytes>, StoreError>>;
 
-    /// Reads rows of the partition with the prefix `at`, with the guarantees of [`ReplicaStore::get_bytes`].
-    /// Returns a bundle, or `None` if that would be empty and complete. A bundle that was merged is seen
-    /// whole or not at all, and nothing that a range tombstone covers is returned.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`ReplicaStore::get_bytes`], or if the prefix or the slice is malformed.
-    fn slice(&self, at: KeyRef<'_>, slice: &Slice) -> MaybeReady<Result<Option<RecordBytes>, StoreError>>;
-
-    /// Like [`ReplicaStore::get_bytes`], but decodes the record.
+    /// Like [`ReplicaStore::read`], but decodes the record.
     ///
     /// # Errors
     ///
     /// Fails if the record cannot be read or decoded.
-    fn get(&self, at: KeyRef<'_>) -> BoxFuture<'static, Result<Option<Record>, StoreError>> {
-        let found = self.get_bytes(at);
+    fn get(&self, at: KeyRef<'_>) -> StoreFuture<Option<Record>> {
+        let found = self.read(at, None);
         Box::pin(async move { Ok(found.await?.map(|found| found.decode()).transpose()?) })
     }
 
@@ -271,12 +288,7 @@ pub trait ReplicaStore: Send + Sync {
     ///
     /// Fails if the bytes are not a valid record, the table is unknown, the store accepts no writes or is
     /// overloaded, or durability cannot be confirmed.
-    fn merge(
-        &self,
-        at: KeyRef<'_>,
-        record: &RecordBytes,
-        durability: Durability,
-    ) -> BoxFuture<'static, Result<(), StoreError>>;
+    fn merge(&self, at: KeyRef<'_>, record: &RecordBytes, durability: Durability) -> StoreFuture<()>;
 
     /// Reads, modifies and writes a record atomically. Returns immediately with the result of `change` and a
     /// future that completes when it is durable, so that the coordinator can replicate in the meantime.
@@ -314,7 +326,7 @@ pub trait ReplicaStore: Send + Sync {
     /// # Errors
     ///
     /// Fails if the commit log cannot be fsynced.
-    fn sync(&self) -> BoxFuture<'static, Result<(), StoreError>> {
+    fn sync(&self) -> StoreFuture<()> {
         Box::pin(std::future::ready(Ok(())))
     }
 
@@ -357,10 +369,10 @@ pub trait ReplicaStore: Send + Sync {
         &self,
         table: TableId,
         range: TokenRange,
-        after: Option<(Token, Key)>,
+        after: Option<Position>,
         limit: usize,
         bytes: usize,
-    ) -> BoxFuture<'static, Result<RecordPage, StoreError>>;
+    ) -> StoreFuture<RecordPage>;
 
     /// Executes one step of a client's scan with a [`StepBuilder`](crate::replica::scan_step::StepBuilder), as a
     /// background read like [`ReplicaStore::scan`]. `table` is this node's definition of the table. A store
@@ -369,11 +381,7 @@ pub trait ReplicaStore: Send + Sync {
     /// # Errors
     ///
     /// Fails if the table is unknown or the records cannot be read.
-    fn scan_step(
-        &self,
-        table: Arc<TableDef>,
-        request: ScanStepRequest,
-    ) -> BoxFuture<'static, Result<ScanStepReply, StoreError>>;
+    fn scan_step(&self, table: Arc<TableDef>, request: ScanStepRequest) -> StoreFuture<ScanStepReply>;
 
     /// Executes one step of an index query with a [`CandidateList`](crate::replica::index_step::CandidateList). `table` is
     /// this node's definition, which may lack the index. The records that the response depends on are durable. A
@@ -381,38 +389,22 @@ pub trait ReplicaStore: Send + Sync {
     ///
     /// # Errors
     ///
-    /// Fails like [`ReplicaStore::get_bytes`].
-    fn index_step(
-        &self,
-        table: Arc<TableDef>,
-        request: IndexStepRequest,
-    ) -> BoxFuture<'static, Result<IndexStepReply, StoreError>>;
+    /// Fails like [`ReplicaStore::read`].
+    fn index_step(&self, table: Arc<TableDef>, request: IndexStepRequest) -> StoreFuture<IndexStepReply>;
 
-    /// Returns the records of each of the given tokens, in one background read like [`ReplicaStore::scan`].
-    /// It may stop after any token but the first, and stops before the keys and records exceed about `bytes`
-    /// bytes.
+    /// Returns the record of each of the given keys, if it exists, and all records of each token that has no key.
+    /// It is one background read like [`ReplicaStore::scan`], which may stop after any item but the first, and
+    /// stops before the keys and records exceed about `bytes` bytes.
     ///
     /// # Errors
     ///
     /// Fails if the table is unknown or a record cannot be read.
-    fn scan_tokens(
+    fn read_many(
         &self,
         table: TableId,
-        tokens: Vec<Token>,
+        wanted: Vec<(Token, Option<Key>)>,
         bytes: usize,
-    ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>>;
-
-    /// Like [`ReplicaStore::scan_tokens`], but returns the record of each of the given keys, if it exists.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the table is unknown or a record cannot be read.
-    fn scan_keys(
-        &self,
-        table: TableId,
-        keys: Vec<(Token, Key)>,
-        bytes: usize,
-    ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>>;
+    ) -> StoreFuture<Vec<Vec<ScannedRecord>>>;
 
     /// Returns one page of the records that have changed after a cursor, whatever wrote them. The records and
     /// the cursors are durable, also for buffered writes. The store limits each read, so a page may be short or
@@ -420,21 +412,17 @@ pub trait ReplicaStore: Send + Sync {
     ///
     /// # Errors
     ///
-    /// Fails like [`ReplicaStore::get_bytes`].
-    fn changes(&self, request: ChangesRequest) -> BoxFuture<'static, Result<ChangesPage, StoreError>>;
+    /// Fails like [`ReplicaStore::read`].
+    fn changes(&self, request: ChangesRequest) -> StoreFuture<ChangesPage>;
 
     /// Looks up the first keys, at least one, until their records have `bytes` bytes. The records are durable,
     /// also if they were buffered writes. For a key in a partition, so are all earlier writes to that partition.
     ///
     /// # Errors
     ///
-    /// Fails like [`ReplicaStore::get_bytes`].
-    fn positions_of(
-        &self,
-        table: TableId,
-        keys: Vec<(Token, Key)>,
-        bytes: usize,
-    ) -> BoxFuture<'static, Result<RecordPositions, StoreError>>;
+    /// Fails like [`ReplicaStore::read`].
+    fn positions_of(&self, table: TableId, keys: Vec<Position>, bytes: usize)
+    -> StoreFuture<RecordPositions>;
 
     /// Waits until `scope` may have changed after the position of a cursor that [`ReplicaStore::changes`] has
     /// just returned, or the table is unknown. Later writes outside the scope do not end the wait.

@@ -1,8 +1,8 @@
 //! Checkpoints of the Merkle trees while repair computes leaves, and at a clean stop. Flushes and compactions
 //! write their own.
 
-use dunlin_store::{LocalStore, run_job};
 use dunlin_storage::EngineError;
+use dunlin_store::{StoreHandle, run_job};
 use dunlin_types::LogLimiter;
 use dunlin_types::runtime::SharedRuntime;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Saves changed trees periodically, until the future is dropped.
-pub(crate) async fn run(store: Arc<dyn LocalStore>, runtime: SharedRuntime) {
+pub(crate) async fn run(store: Arc<StoreHandle>, runtime: SharedRuntime) {
     let mut log_limiter = LogLimiter::every(LOG_INTERVAL);
     loop {
         save_changed(&*store, || log_limiter.record(runtime.mono()).is_some()).await;
@@ -23,12 +23,12 @@ pub(crate) async fn run(store: Arc<dyn LocalStore>, runtime: SharedRuntime) {
 }
 
 /// Saves the trees that have changed. A failure only means that a restart may have to read their data again.
-pub(crate) async fn save(store: &dyn LocalStore) {
+pub(crate) async fn save(store: &StoreHandle) {
     save_changed(store, || true).await;
 }
 
 /// Saves the trees that have changed, and logs each failure for which `should_log` returns `true`.
-async fn save_changed(store: &dyn LocalStore, mut should_log: impl FnMut() -> bool) {
+async fn save_changed(store: &StoreHandle, mut should_log: impl FnMut() -> bool) {
     // One job per table, so that flushes can run in between. If the store rejects the job, the table stays due.
     for table in store.engine().tables_to_checkpoint() {
         if let Ok(Err(error)) = run_job(store, move |engine| engine.checkpoint(table)).await

@@ -3,9 +3,8 @@
 use super::parts::{NodeParts, StartError, WorkerParts};
 use crate::config::Config;
 use crate::readiness::Readiness;
-use crate::requests;
-use crate::settings;
 use crate::tables::{self, EngineTables};
+use crate::{requests, settings};
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};
 use dunlin_cluster::{Membership, MembershipParts, RunLog};
@@ -17,7 +16,7 @@ use dunlin_replication::hints::HintStore;
 use dunlin_replication::ranges::{LastRun, RangeStates, Ranges, StoredRanges};
 use dunlin_storage::Engine;
 use dunlin_storage::fs::create_dirs;
-use dunlin_store::{Disk, LocalStore, StoreHandle, StoreMode};
+use dunlin_store::{Disk, StoreHandle, StoreMode};
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{HlcClock, MonoTime};
 use std::io;
@@ -31,7 +30,7 @@ pub(super) struct LocalData {
     /// Monotonic time just before the commit log was replayed.
     pub(super) started: MonoTime,
     pub(super) ranges: Arc<Ranges>,
-    pub(super) store: Arc<dyn LocalStore>,
+    pub(super) store: Arc<StoreHandle>,
     pub(super) hints: Arc<HintStore>,
     /// Merkle trees, which the engine has restored and keeps current.
     trees: Arc<TreeCache>,
@@ -191,7 +190,7 @@ fn start_store(
     ranges: Arc<Ranges>,
     disk: Disk,
     runtime: &SharedRuntime,
-) -> Result<Arc<dyn LocalStore>, StartError> {
+) -> Result<Arc<StoreHandle>, StartError> {
     Ok(match mode {
         StoreMode::Threads => {
             StoreHandle::start_threaded(engine, ranges, disk, runtime, settings::threads(config))

@@ -5,7 +5,7 @@ use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::view::View;
 use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_storage::{Engine, EngineError, ReadMode};
-use dunlin_store::{LocalStore, ReadPriority};
+use dunlin_store::{ReadPriority, StoreHandle};
 use dunlin_types::{Key, KeyAddress, KeyRef, Record, TableId};
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ const KEY_CHARS_MAX: usize = 100;
 
 /// Logs the keys with many or large siblings found since the last call. Then reads and measures one key
 /// reported earlier, to see if it is resolved, and the keys that the store flagged as large.
-pub(crate) async fn check(core: &ReplicationCore, store: &dyn LocalStore) {
+pub(crate) async fn check(core: &ReplicationCore, store: &StoreHandle) {
     let view = core.views.load();
     for (table, key, SiblingSetSize { siblings, bytes }) in core.large_siblings.take_unreported() {
         let key = name(&view, table, &key);
@@ -42,11 +42,7 @@ pub(crate) async fn check(core: &ReplicationCore, store: &dyn LocalStore) {
 }
 
 /// Reads a key on the read pool and records the size of its siblings.
-async fn measure(
-    core: &ReplicationCore,
-    store: &dyn LocalStore,
-    KeyAddress { table, token, key }: KeyAddress,
-) {
+async fn measure(core: &ReplicationCore, store: &StoreHandle, KeyAddress { table, token, key }: KeyAddress) {
     let large_siblings = Arc::clone(&core.large_siblings);
     let job = move |engine: &Engine, mode: ReadMode| {
         match engine.read(KeyRef::new(table, token, &key), mode) {

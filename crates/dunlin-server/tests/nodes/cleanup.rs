@@ -1,6 +1,7 @@
 //! Integration test that a node automatically removes data it no longer owns.
 
 use crate::support::{Hub, config, is_converged, ok, run, start, until};
+use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_server::Node;
 use dunlin_server::config::Config;
 use dunlin_testkit::engine::EngineExt;

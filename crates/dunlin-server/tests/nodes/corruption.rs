@@ -2,6 +2,7 @@
 
 use crate::support::{Hub, address, config, is_converged, ok, run, start, stop, until};
 use dunlin_admin::params::Params;
+use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_server::{AdminApi, Node};
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::RESTORED;

@@ -6,6 +6,7 @@ use crate::support::{Hub, address, config, is_converged, ok, run, start, start_t
 use dunlin_admin::params::Params;
 use dunlin_admin::{PlanResponse, StatusResponse};
 use dunlin_replication::ranges::RangeEvent;
+use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_server::config::Config;
 use dunlin_server::{AdminApi, Node};
 use dunlin_storage::ReadMode;

@@ -3,7 +3,7 @@
 
 use crate::support::{Hub, config, is_converged, ok, run, start, start_on, until};
 use dunlin_admin::params::Params;
-use dunlin_replication::replica::store::ClientWrite;
+use dunlin_replication::replica::store::{ClientWrite, ReplicaStore};
 use dunlin_server::{AdminApi, Node};
 use dunlin_storage::fs::{Fs, OsFs};
 use dunlin_testkit::fs::{FsFault, FsOperation, FsOperationKind, MemFs};

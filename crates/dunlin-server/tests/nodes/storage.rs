@@ -2,6 +2,7 @@
 
 use crate::support::{Hub, config, is_converged, ok, run, start, stop, try_start, until};
 use dunlin_admin::params::Params;
+use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_server::config::Size;
 use dunlin_server::{AdminApi, Node};
 use dunlin_storage::fs::Fs;

@@ -4,7 +4,7 @@
 use dunlin_replication::replica::store::{ReplicaStore, StoreError};
 use dunlin_server::runtime::TokioRuntime;
 use dunlin_storage::{Engine, EngineOptions};
-use dunlin_store::{Disk, LocalStore, StoreHandle, StoreMode, ThreadOptions, table_options};
+use dunlin_store::{Disk, StoreHandle, StoreMode, ThreadOptions, table_options};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_testkit::{MemoryStore, conformance};
@@ -264,13 +264,13 @@ fn cold_reads_leave_the_calling_thread_and_only_gets_fill_the_block_cache() {
 
         let page = store.scan(TableId(1), TokenRange::ALL, None, 10, usize::MAX).await.unwrap();
         assert_eq!(page.entries.len(), 1);
-        let found = store.scan_tokens(TableId(1), vec![Token(7)], usize::MAX).await.unwrap();
+        let found = store.read_many(TableId(1), vec![(Token(7), None)], usize::MAX).await.unwrap();
         assert_eq!(found, [page.entries]);
         assert_eq!(store.engine().stats().cache_bytes, 0);
 
-        assert!(matches!(store.get_bytes(at), MaybeReady::Pending(_)));
+        assert!(matches!(store.read(at, None), MaybeReady::Pending(_)));
         assert_eq!(store.get(at).await, Ok(Some(record)));
-        assert!(matches!(store.get_bytes(at), MaybeReady::Ready(_)), "a cached record is returned at once");
+        assert!(matches!(store.read(at, None), MaybeReady::Ready(_)), "a cached record is returned at once");
         assert_eq!(fs.statistics().faults, 0);
         fs.set_hook(None);
         store.close().await.unwrap();

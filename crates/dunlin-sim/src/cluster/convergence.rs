@@ -5,6 +5,7 @@ use super::{RunningNode, SimCluster, inspect};
 use crate::workload::unpadded;
 use bytes::Bytes;
 use dunlin_check::oracle::{Rule, Violation};
+use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_ring::StagedChange;
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::trim::trim_expired;

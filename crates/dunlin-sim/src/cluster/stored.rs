@@ -1,6 +1,6 @@
 //! Direct reads of what nodes store.
 
-use dunlin_replication::replica::store::StoreError;
+use dunlin_replication::replica::store::{ReplicaStore, StoreError};
 use dunlin_server::Node;
 use dunlin_storage::{Engine, ReadMode};
 use dunlin_types::partition::key;

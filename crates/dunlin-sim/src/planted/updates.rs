@@ -8,15 +8,17 @@ use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
 use dunlin_replication::message::{Envelope, ReplicaRequest};
 use dunlin_replication::replica::Replica;
 use dunlin_replication::replica::store::{
-    DurabilityFuture, PinGuard, RecordPage, RecordUpdate, ReplicaStore, ScannedRecord, StoreError, TokenFn,
-    UpdateFn, Updated,
+    DurabilityFuture, PinGuard, RecordPage, RecordUpdate, ReplicaStore, ScannedRecord, StoreError,
+    StoreFuture, TokenFn, UpdateFn, Updated,
 };
 use dunlin_server::Node;
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
-use dunlin_types::{Durability, Key, KeyRef, Record, RecordBytes, TableDef, TableId, Token, TokenRange};
+use dunlin_types::{
+    Durability, Key, KeyRef, Position, Record, RecordBytes, TableDef, TableId, Token, TokenRange,
+};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -111,10 +113,6 @@ impl ReplicaStore for ColdStore {
         }))
     }
 
-    fn slice(&self, at: KeyRef<'_>, slice: &Slice) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        self.inner.slice(at, slice)
-    }
-
     fn update(
         &self,
         at: KeyRef<'_>,
@@ -142,16 +140,15 @@ impl ReplicaStore for ColdStore {
         self.inner.with_token(token, work, durability)
     }
 
-    fn get_bytes(&self, at: KeyRef<'_>) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        self.inner.get_bytes(at)
-    }
-
-    fn merge(
+    fn read(
         &self,
         at: KeyRef<'_>,
-        record: &RecordBytes,
-        durability: Durability,
-    ) -> BoxFuture<'static, Result<(), StoreError>> {
+        slice: Option<&Slice>,
+    ) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
+        self.inner.read(at, slice)
+    }
+
+    fn merge(&self, at: KeyRef<'_>, record: &RecordBytes, durability: Durability) -> StoreFuture<()> {
         self.inner.merge(at, record, durability)
     }
 
@@ -159,39 +156,31 @@ impl ReplicaStore for ColdStore {
         &self,
         table: TableId,
         range: TokenRange,
-        after: Option<(Token, Key)>,
+        after: Option<Position>,
         limit: usize,
         bytes: usize,
-    ) -> BoxFuture<'static, Result<RecordPage, StoreError>> {
+    ) -> StoreFuture<RecordPage> {
         self.inner.scan(table, range, after, limit, bytes)
     }
 
-    fn index_step(
-        &self,
-        table: Arc<TableDef>,
-        request: IndexStepRequest,
-    ) -> BoxFuture<'static, Result<IndexStepReply, StoreError>> {
+    fn index_step(&self, table: Arc<TableDef>, request: IndexStepRequest) -> StoreFuture<IndexStepReply> {
         self.inner.index_step(table, request)
     }
 
-    fn scan_step(
-        &self,
-        table: Arc<TableDef>,
-        request: ScanStepRequest,
-    ) -> BoxFuture<'static, Result<ScanStepReply, StoreError>> {
+    fn scan_step(&self, table: Arc<TableDef>, request: ScanStepRequest) -> StoreFuture<ScanStepReply> {
         self.inner.scan_step(table, request)
     }
 
-    fn changes(&self, request: ChangesRequest) -> BoxFuture<'static, Result<ChangesPage, StoreError>> {
+    fn changes(&self, request: ChangesRequest) -> StoreFuture<ChangesPage> {
         self.inner.changes(request)
     }
 
     fn positions_of(
         &self,
         table: TableId,
-        keys: Vec<(Token, Key)>,
+        keys: Vec<Position>,
         bytes: usize,
-    ) -> BoxFuture<'static, Result<RecordPositions, StoreError>> {
+    ) -> StoreFuture<RecordPositions> {
         self.inner.positions_of(table, keys, bytes)
     }
 
@@ -199,21 +188,12 @@ impl ReplicaStore for ColdStore {
         self.inner.wait_for_changes(table, scope, after)
     }
 
-    fn scan_keys(
+    fn read_many(
         &self,
         table: TableId,
-        keys: Vec<(Token, Key)>,
+        wanted: Vec<(Token, Option<Key>)>,
         bytes: usize,
-    ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>> {
-        self.inner.scan_keys(table, keys, bytes)
-    }
-
-    fn scan_tokens(
-        &self,
-        table: TableId,
-        tokens: Vec<Token>,
-        bytes: usize,
-    ) -> BoxFuture<'static, Result<Vec<Vec<ScannedRecord>>, StoreError>> {
-        self.inner.scan_tokens(table, tokens, bytes)
+    ) -> StoreFuture<Vec<Vec<ScannedRecord>>> {
+        self.inner.read_many(table, wanted, bytes)
     }
 }

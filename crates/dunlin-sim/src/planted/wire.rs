@@ -11,6 +11,7 @@ use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse,
 };
 use dunlin_replication::replica::Replica;
+use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_server::Node;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::record::fold::FoldRule;

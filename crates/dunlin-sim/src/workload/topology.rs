@@ -9,8 +9,8 @@ use super::client::SimClient;
 use crate::bug::Bug;
 use crate::cluster::{RunningNode, Site};
 use dunlin_check::oracle::{Rule, Violation};
-use dunlin_types::time::SECOND;
 use dunlin_testkit::engine::EngineExt;
+use dunlin_types::time::SECOND;
 use dunlin_types::{ErrorCode, Key, KeyRef};
 
 const KEYSPACES: [&str; 3] = ["one", "two", "local"];

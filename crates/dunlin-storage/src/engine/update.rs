@@ -5,9 +5,9 @@ use super::token_locks::{PinnedRecords, TokenLocks};
 use crate::LogPosition;
 use crate::entry::decode;
 use crate::error::EngineError;
+use crate::options::ReadMode;
 use dunlin_types::record::raw;
 use dunlin_types::{Durability, KeyAddress, KeyRef, Record, TableId, Token};
-use crate::options::ReadMode;
 use parking_lot::MutexGuard;
 use std::sync::Arc;
 

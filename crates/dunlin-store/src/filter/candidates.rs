@@ -1,6 +1,7 @@
 //! Finding a replica's candidates: the live rows that may meet the leading predicate, with their static rows.
 //!
-//! The index only proposes rows. Each is tested here, so a node that lacks the index scans, and misses none.
+//! Invariant F2: the index only proposes rows. Each is tested here, so a node that lacks the index scans, and misses
+//! none.
 
 use super::row_filter::ReplicaRowFilter;
 use dunlin_cql::index_term::TermEncoder;

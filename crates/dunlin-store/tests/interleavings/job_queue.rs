@@ -1,7 +1,5 @@
 //! Every queued job runs, one at a time and in order.
 
-#[path = "../../src/error.rs"]
-mod error;
 #[path = "../../src/jobs.rs"]
 mod jobs;
 

@@ -82,9 +82,7 @@ impl LegacyTable {
         let (value, row) = match values.len() {
             1 => (values.pop()?, None),
             _ if values.len() > LEGACY_VALUE_COLUMNS_MAX => return None,
-            _ => {
-                (ValueColumn { name: String::new(), value_type: ValueType::Blob }, Some(values))
-            }
+            _ => (ValueColumn { name: String::new(), value_type: ValueType::Blob }, Some(values)),
         };
         let legacy = LegacyTable {
             id: def.id,

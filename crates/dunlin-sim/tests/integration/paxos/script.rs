@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaResponse};
+use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_server::Node;
 use dunlin_sim::cluster::SimCluster;
 use dunlin_sim::options::{Protocols, SimOptions};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::executor::SimWorld;
 use dunlin_testkit::network::NetworkConditions;
-use dunlin_testkit::engine::EngineExt;
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::paxos::{Ballot, PaxosScope, Proposal, register_key};
 use dunlin_types::record::{LwwRecord, Origin, PartitionChanges, PaxosRecord};

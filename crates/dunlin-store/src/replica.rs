@@ -1,0 +1,329 @@
+//! The reads and writes of a replica. None waits for the disk on the caller's thread: a read that misses the caches
+//! is repeated as a whole on the read pool, and scans always run there, in bounded pages.
+
+use crate::commit::StoreCore;
+use crate::filter::find_candidates;
+use crate::handle::StoreHandle;
+use crate::large::LargeRecords;
+use crate::read::{self, PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
+use crate::read_pool::ReadPriority;
+use dunlin_admin::SnapshotMetadata;
+use dunlin_replication::message::index::{CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest};
+use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
+use dunlin_replication::replica::index_step::CandidateList;
+use dunlin_replication::replica::store::{
+    ClientWrite, DurabilityFuture, PinGuard, RecordPage, ReplicaStore, ScannedRecord, SnapshotRequest,
+    StoreError, StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
+};
+use dunlin_storage::{ChangeSource, Engine, EngineError, LockedToken, LogPosition, ReadMode};
+use dunlin_types::partition::Slice;
+use dunlin_types::runtime::{BoxFuture, MaybeReady};
+use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
+use dunlin_types::{
+    Durability, Hlc, Key, KeyRef, Position, Record, RecordBytes, TableDef, TableId, Token, TokenRange,
+};
+use futures::FutureExt;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Longest time for which the simulator delays an update after its record was read, in microseconds.
+const SLOW_PIN_US: u64 = 200_000;
+
+impl ReplicaStore for StoreHandle {
+    fn read(
+        &self,
+        at: KeyRef<'_>,
+        slice: Option<&Slice>,
+    ) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
+        match read::record(&self.core.engine, at, slice, self.core.reads.worker_mode()) {
+            Ok(found) => self.core.record_when_durable(at, found, &self.queue),
+            Err(EngineError::WouldBlock) => MaybeReady::Pending(self.record_from_pool(at, slice)),
+            Err(error) => MaybeReady::ready(Err(error.into())),
+        }
+    }
+
+    fn read_many(
+        &self,
+        table: TableId,
+        wanted: Vec<(Token, Option<Key>)>,
+        bytes: usize,
+    ) -> StoreFuture<Vec<Vec<ScannedRecord>>> {
+        let read = move |engine: &Engine, mode| read::many(engine, table, wanted, bytes, mode);
+        self.when_durable(self.core.reads.run(ReadPriority::Background, read), move |large, found| {
+            found.iter().for_each(|entries| large.note_reads(table, entries));
+        })
+    }
+
+    fn scan(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<Position>,
+        limit: usize,
+        bytes: usize,
+    ) -> StoreFuture<RecordPage> {
+        let read = move |engine: &Engine, mode| {
+            let after = after.as_ref().map(|(token, key)| (*token, key));
+            let found = engine.scan(
+                table,
+                range,
+                after,
+                limit.min(PAGE_ENTRIES_MAX),
+                bytes.min(PAGE_BYTES_MAX),
+                mode,
+                ReadMode::Blocking,
+            )?;
+            let entry = |(token, key, record)| ScannedRecord { token, key, record };
+            let entries = found.entries.into_iter().map(entry).collect();
+            Ok((RecordPage { entries, more: found.more, resume: found.resume }, found.visible_at))
+        };
+        self.when_durable(self.core.reads.run(ReadPriority::Background, read), move |large, page| {
+            large.note_reads(table, &page.entries);
+        })
+    }
+
+    // The step is also hashed and filtered on the read pool, so a worker handles only the rows that are returned.
+    fn scan_step(&self, table: Arc<TableDef>, request: ScanStepRequest) -> StoreFuture<ScanStepReply> {
+        let id = table.id;
+        let pace = self.core.reads.pacer();
+        let read = move |engine: &Engine, mode| Ok(read::scan_step(engine, &table, &request, mode, pace));
+        let found = self.core.reads.run(ReadPriority::Background, read).map(Result::flatten);
+        self.when_durable(found, move |large, reply| {
+            reply.batch.iter().for_each(|batch| large.note_reads(id, &batch.entries));
+        })
+    }
+
+    // A short step in a built index is served like a read of one key: on the worker, unless it needs the disk.
+    fn index_step(&self, table: Arc<TableDef>, request: IndexStepRequest) -> StoreFuture<IndexStepReply> {
+        let StoreCore { engine, reads, .. } = &*self.core;
+        let id = table.id;
+        let is_built = engine.index_stats(id, request.predicate.index).is_some_and(|stats| stats.is_built());
+        let is_short = is_built && request.candidates <= IndexStepRequest::SHORT_CANDIDATES;
+        let read = move |engine: &Engine, mode, pace: &mut dyn FnMut(usize)| {
+            let mut list = CandidateList::new(&table, &request, is_short);
+            let visible_at = find_candidates(engine, &table, &request, mode, &mut list, pace)?;
+            Ok((list.finish(is_built)?, visible_at))
+        };
+        let note = move |large: &LargeRecords, reply: &IndexStepReply| {
+            for IndexCandidate { token, key, output, .. } in &reply.candidates {
+                if let CandidateOutput::Record(record) = output {
+                    large.note_read(KeyRef::new(id, *token, key), record);
+                }
+            }
+        };
+        match is_short.then(|| read(engine, reads.worker_mode(), &mut drop)) {
+            None | Some(Err(StoreError::NotInMemory)) => {
+                let priority = if is_short { ReadPriority::Client } else { ReadPriority::Background };
+                let mut pace = reads.pacer();
+                let found = reads.run(priority, move |engine, mode| Ok(read(engine, mode, &mut pace)));
+                self.when_durable(found.map(Result::flatten), note)
+            }
+            Some(found) => self.when_durable(ready(found), note),
+        }
+    }
+
+    // Unlike other reads, this and `positions_of` also wait for buffered writes to be fsynced: a watcher would never
+    // learn that a crash has undone one (invariant D3).
+    fn changes(&self, request: ChangesRequest) -> StoreFuture<ChangesPage> {
+        let mut begun = match self.core.engine.begin_changes(request) {
+            Ok(begun) => begun,
+            Err(error) => return Box::pin(ready(Err(error.into()))),
+        };
+        if begun.source == ChangeSource::Index && self.core.runtime.buggify("store_scans_changes") {
+            begun.source = ChangeSource::Scan;
+        }
+        let priority = match begun.source {
+            ChangeSource::Nothing => {
+                let found = self.core.engine.read_changes(begun, ReadMode::Memory);
+                return self.when_durable(ready(found.map_err(StoreError::from)), |_, _| ());
+            }
+            ChangeSource::Index => ReadPriority::Client,
+            ChangeSource::Scan => ReadPriority::Background,
+        };
+        let found = self.core.reads.run(priority, move |engine, mode| engine.read_changes(begun, mode));
+        self.when_durable(found, |_, _| ())
+    }
+
+    fn positions_of(
+        &self,
+        table: TableId,
+        keys: Vec<Position>,
+        bytes: usize,
+    ) -> StoreFuture<RecordPositions> {
+        let read = move |engine: &Engine, mode| engine.positions_of(table, &keys, bytes, mode);
+        self.when_durable(self.core.reads.run(ReadPriority::Client, read), |_, _| ())
+    }
+
+    fn wait_for_changes(&self, table: TableId, scope: &WatchScope, after: u64) -> BoxFuture<'static, ()> {
+        Box::pin(self.core.engine.wait_for_changes(table, scope, after))
+    }
+
+    fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
+        let lookup = match self.core.engine.written_since(at, since) {
+            Ok(lookup) => lookup,
+            Err(error) => return MaybeReady::ready(Err(error.into())),
+        };
+        match lookup.finish(at.key, self.core.reads.worker_mode()) {
+            // Invariant V12: the timestamp is compared on disk if necessary.
+            Err(EngineError::WouldBlock) => {
+                let key = at.key.to_vec();
+                let read =
+                    self.core.reads.run(ReadPriority::Client, move |_, mode| lookup.finish(&key, mode));
+                MaybeReady::Pending(Box::pin(read))
+            }
+            found => MaybeReady::ready(found.map_err(StoreError::from)),
+        }
+    }
+
+    fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
+        let StoreCore { engine, reads, runtime, .. } = &*self.core;
+        let pin = Box::new(engine.pin(at));
+        // The caller has just missed the block cache, so only the page cache is worth a try.
+        let loaded = match reads.worker_mode() {
+            ReadMode::Memory => Err(EngineError::WouldBlock),
+            mode => engine.load(&pin, mode),
+        };
+        let pinned = match loaded {
+            Ok(()) => MaybeReady::ready(Ok(pin as PinGuard)),
+            Err(EngineError::WouldBlock) => {
+                let load = move |engine: &Engine, mode| engine.load(&pin, mode).map(|()| pin as PinGuard);
+                MaybeReady::Pending(Box::pin(reads.run(ReadPriority::Client, load)))
+            }
+            Err(error) => MaybeReady::ready(Err(error.into())),
+        };
+        if !runtime.buggify("store_slow_pin") {
+            return pinned;
+        }
+        let delay = runtime.sleep(Duration::from_micros(runtime.below(SLOW_PIN_US)));
+        MaybeReady::Pending(Box::pin(async move { futures::future::join(pinned, delay).await.0 }))
+    }
+
+    fn merge(&self, at: KeyRef<'_>, record: &RecordBytes, durability: Durability) -> StoreFuture<()> {
+        match self.core.apply_merge(at, record, durability, &self.queue) {
+            Ok(position) => self.core.wait(position, durability, &self.queue),
+            Err(error) => Box::pin(ready(Err(error))),
+        }
+    }
+
+    fn update(
+        &self,
+        at: KeyRef<'_>,
+        update: UpdateFn<'_>,
+        durability: Durability,
+    ) -> Result<Updated, StoreError> {
+        let core = &*self.core;
+        simulate_miss(core)?;
+        let admitted = self.queue.admit_write()?;
+        // Invariant V9: the record is read, changed and written under one acquisition of the token's mutex.
+        let mut locked = core.engine.lock(at.token);
+        let present = read_for_update(at.key, update, |key| Ok(locked.get(at.table, key)?));
+        // A write without a context supersedes the local record, so the local replica must be complete. Checked
+        // after the read, because a scrub marks a range as lost before it removes data (invariant S3).
+        core.check_trusted(at.table, TokenRange { first: at.token, last: at.token })?;
+        let record = update.change(present?)?;
+        let oldest_deletion = record.oldest_deletion();
+        core.before_write(at.table, at.token, oldest_deletion);
+        let position = locked.merge(at.table, at.key, &record, durability)?;
+        update.applied();
+        core.after_write(at.table, at.token, oldest_deletion);
+        drop((locked, admitted));
+        Ok(Updated { record, durable: core.wait(position, durability, &self.queue) })
+    }
+
+    fn with_token(
+        &self,
+        token: Token,
+        work: TokenFn<'_>,
+        durability: Durability,
+    ) -> Result<DurabilityFuture, StoreError> {
+        let core = &*self.core;
+        simulate_miss(core)?;
+        let admitted = self.queue.admit_write()?;
+        let locked = core.engine.lock(token);
+        let mut records = LockedRecords { core, locked, token, durability, position: LogPosition::default() };
+        work(&mut records)?;
+        drop((records.locked, admitted));
+        Ok(core.wait(records.position, durability, &self.queue))
+    }
+
+    fn sync(&self) -> StoreFuture<()> {
+        self.run(Box::new(|engine| engine.commit_after_writes().map(drop)))
+    }
+
+    fn observe(&self, observer: Arc<dyn WriteObserver>) {
+        let _ = self.core.observer.set(observer);
+    }
+
+    fn check_client_write(&self, write: ClientWrite) -> Result<(), StoreError> {
+        self.core.disk.check_write(self.engine(), write)
+    }
+
+    fn check_row_size(&self, at: KeyRef<'_>, limit: usize) -> MaybeReady<Result<(), StoreError>> {
+        self.core.row_sizes.check(&self.core.engine, &self.core.reads, at, limit)
+    }
+
+    fn check_readable(&self, table: TableId, range: TokenRange) -> Result<(), StoreError> {
+        self.core.check_trusted(table, range)
+    }
+
+    // The request may come from another node, so this node's state is added to the metadata here.
+    fn snapshot(
+        &self,
+        SnapshotRequest { name, created, metadata: about }: SnapshotRequest,
+    ) -> StoreFuture<()> {
+        let ranges = self.core.ranges.clone();
+        let runtime = self.core.runtime.clone();
+        self.run_long(Box::new(move |engine| {
+            let lost_before = ranges.untrusted();
+            let archived_us = engine.archive_stats().and_then(|stats| stats.newest).map(|newest| newest.0);
+            let build_metadata = || {
+                let Ok(mut metadata) = serde_json::from_slice::<SnapshotMetadata>(&about) else {
+                    return about.to_vec();
+                };
+                // Include ranges that were lost at either the start or the end of the snapshot.
+                let mut stale = ranges.untrusted();
+                stale.extend(lost_before.clone());
+                metadata.tables_stale = stale.keys().map(ToString::to_string).collect();
+                metadata.archived_us = archived_us;
+                metadata.completed_us = runtime.wall().0;
+                serde_json::to_vec_pretty(&metadata).expect("snapshot metadata always serialises to JSON")
+            };
+            engine.snapshot_with(&name, created, &build_metadata).map(drop)
+        }))
+    }
+}
+
+/// Lets the simulator pretend that the record of an update is not in memory.
+fn simulate_miss(core: &StoreCore) -> Result<(), StoreError> {
+    if core.runtime.buggify("store_update_misses") { Err(StoreError::NotInMemory) } else { Ok(()) }
+}
+
+struct LockedRecords<'a> {
+    core: &'a StoreCore,
+    locked: LockedToken<'a>,
+    token: Token,
+    durability: Durability,
+    /// Commit log position of the last write.
+    position: LogPosition,
+}
+
+impl TokenRecords for LockedRecords<'_> {
+    fn get(&self, table: TableId, key: &[u8]) -> Result<Option<Record>, StoreError> {
+        let found = self.locked.get(table, key).map_err(StoreError::from);
+        // Checked after the read, because a range is marked as lost before its data is removed.
+        self.core.check_trusted(table, TokenRange { first: self.token, last: self.token }).and(found)
+    }
+
+    fn merge(&mut self, table: TableId, key: &[u8], record: &[u8]) -> Result<(), StoreError> {
+        let at = KeyRef { table, token: self.token, key };
+        let position = self.core.merge_locked(&mut self.locked, at, record, self.durability)?;
+        debug_assert!(
+            position > self.position,
+            "invariant P2: a crash keeps a write only with all before it"
+        );
+        self.position = position;
+        self.core.row_sizes.note_write(at, record.len());
+        Ok(())
+    }
+}
