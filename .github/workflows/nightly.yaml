@@ -27,9 +27,6 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
-        with:
-          # The upgrade test builds an earlier commit.
-          fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2
         with:

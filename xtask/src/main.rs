@@ -14,7 +14,6 @@ mod load;
 mod native_load;
 mod nightly;
 mod package;
-mod previous;
 mod process;
 mod steps;
 
@@ -44,8 +43,6 @@ enum XtaskCommand {
     /// Builds twice, with a training run on a local cluster in between. The result is an archive, a Debian package,
     /// their checksums, and static binaries for the container image.
     Dist(package::dist::DistArgs),
-    /// Build the commit in tests/golden/previous-commit for the upgrade test, and print the directory of its binaries
-    Previous,
     /// Run fuzz targets under libFuzzer; failing inputs are saved in fuzz/artifacts
     Fuzz(fuzz::FuzzArgs),
     /// Send random statements to Dunlin and to a running Cassandra, and compare the responses
@@ -70,7 +67,6 @@ fn run(command: XtaskCommand) -> anyhow::Result<()> {
         XtaskCommand::Book => book::build(),
         XtaskCommand::Package(kind) => package::build(&kind).map(|path| println!("{}", path.display())),
         XtaskCommand::Dist(args) => package::dist::build(&args).map(|path| println!("{}", path.display())),
-        XtaskCommand::Previous => previous::build().map(|path| println!("{}", path.display())),
         XtaskCommand::Differential(args) => differential::run(&args),
         XtaskCommand::Fuzz(args) => fuzz::run(&args),
     }

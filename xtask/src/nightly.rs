@@ -1,9 +1,9 @@
 //! The tests that are too slow for every commit. A step fails, and says why, if a tool that it needs is missing.
 
+use crate::build;
 use crate::cassandra::CassandraCluster;
 use crate::process::{RunCommand, absolute, command, require};
 use crate::steps::StepFilter;
-use crate::{build, previous};
 use anyhow::{Result, ensure};
 use std::fs::{self, File};
 use std::io::Write;
@@ -140,7 +140,7 @@ fn migration(args: &NightlyArgs) -> Result<()> {
 
 fn upgrade() -> Result<()> {
     require_namespaces()?;
-    script("python3", "tests/chaos/upgrade.py --workers 8")?.arg(previous::build()?).run()
+    script("python3", "tests/chaos/upgrade.py --workers 8")?.run()
 }
 
 fn chaos() -> Result<()> {

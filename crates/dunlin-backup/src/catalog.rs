@@ -7,6 +7,7 @@
 use crate::part::BackupPart;
 use crate::store::{BACKUPS, BackupStore, COMMITLOG, SSTABLES, new_tag};
 use anyhow::{Context, bail, ensure};
+use dunlin_storage::format::FORMAT;
 use dunlin_storage::snapshot;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -85,6 +86,7 @@ fn checksum(record: &Value) -> Value {
 
 fn write(store: &BackupStore, path: &str, part: &BackupPart) -> anyhow::Result<()> {
     let mut record = serde_json::to_value(part)?;
+    record["format"] = FORMAT.into();
     // Sort the keys so that the checksum does not depend on field order.
     record.sort_all_objects();
     record[CHECKSUM] = checksum(&record);
@@ -93,11 +95,13 @@ fn write(store: &BackupStore, path: &str, part: &BackupPart) -> anyhow::Result<(
 
 fn decode(bytes: &[u8]) -> anyhow::Result<BackupPart> {
     let mut record: Value = serde_json::from_slice(bytes)?;
-    // Records written by earlier versions have no checksum.
-    if let Some(expected) = record.as_object_mut().and_then(|fields| fields.remove(CHECKSUM)) {
-        record.sort_all_objects();
-        ensure!(checksum(&record) == expected, "checksum mismatch");
-    }
+    let expected = record.as_object_mut().and_then(|fields| fields.remove(CHECKSUM));
+    record.sort_all_objects();
+    ensure!(expected == Some(checksum(&record)), "checksum mismatch");
+    ensure!(
+        record["format"] == FORMAT,
+        "it is not in format {FORMAT}: use the build of dunlin that wrote it"
+    );
     Ok(serde_json::from_value(record)?)
 }
 

@@ -45,7 +45,6 @@ pub struct RestoreCheckpoint {
     /// Whether all records of the table have been loaded.
     pub done: bool,
     /// The snapshots from which the table is being restored.
-    #[serde(default)]
     pub parts: SnapshotTimes,
 }
 

@@ -49,7 +49,7 @@ pub struct RestoreOptions {
     /// Also restore the stale replicas that --partial skips: those of nodes that were resynchronising or
     /// whose snapshots are too old. Use when no other replica exists; rows deleted long before the backup may
     /// reappear
-    #[arg(long, alias = "with-doubtful", requires = "partial")]
+    #[arg(long, requires = "partial")]
     pub include_stale: bool,
     #[allow(missing_docs, reason = "clap takes the help from the fields of the flattened type")]
     #[command(flatten)]

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct BackupPart {
     /// Whether the part's SSTables are still being uploaded, or the upload was interrupted.
-    #[serde(default)]
     pub unfinished: bool,
     /// Time at which the snapshot was taken, in microseconds since the Unix epoch.
     pub created_us: u64,
@@ -18,7 +17,6 @@ pub struct BackupPart {
     pub of: SnapshotMetadata,
     /// Ids of tables that are defined in the metadata but absent from the snapshot, because the schema
     /// changed while it was taken.
-    #[serde(default)]
     pub absent_tables: Vec<String>,
     /// All SSTables of the snapshot.
     pub files: Vec<StoredSstable>,

@@ -60,7 +60,7 @@ pub struct ConfigArgs {
     pub until_stdin_closes: bool,
     /// Bootstrap a new cluster on this node even if some seeds are unreachable. Use once, when the cluster
     /// does not exist yet; ignored if an existing cluster is known
-    #[arg(long, alias = "found")]
+    #[arg(long)]
     pub bootstrap: bool,
     /// Replace a permanently dead member, given by name or host id. For a node without data; ignored once
     /// this node is a member

@@ -53,18 +53,9 @@ impl TableSchema {
     pub fn all(reply: &StatementReply) -> impl Iterator<Item = TableSchema> {
         reply.rows.iter().filter_map(|row| {
             let cell = |name| row.get(reply.column(name)?)?.as_deref();
-            let columns = match cell("columns") {
-                Some(list) => column_list::parse(list)?
-                    .into_iter()
-                    .map(|(name, ty, kind)| ColumnSchema { name: name.into(), ty, kind })
-                    .collect(),
-                // Nodes before protocol revision 5 have only these lists, and one key column.
-                None => [
-                    pair_lists(cell("key_column")?, cell("key_type")?, ColumnKind::PartitionKey)?,
-                    pair_lists(cell("value_column")?, cell("value_type")?, ColumnKind::Regular)?,
-                ]
-                .concat(),
-            };
+            let columns = column_list::parse(cell("columns")?)?.into_iter();
+            let columns =
+                columns.map(|(name, ty, kind)| ColumnSchema { name: name.into(), ty, kind }).collect();
             let (keyspace, table) = (cell("keyspace_name")?.to_owned(), cell("table_name")?.to_owned());
             let lww = ConflictMode::LastWriteWins;
             Some(TableSchema {
@@ -124,36 +115,9 @@ impl TableSchema {
     }
 }
 
-/// Pairs comma-separated lists of unquoted names and of types. Returns `None` if a type is unknown, or if there
-/// are several columns and a name contains the separator.
-fn pair_lists(names: &str, types: &str, kind: ColumnKind) -> Option<Vec<ColumnSchema>> {
-    let types: Vec<&str> = types.split_terminator(", ").collect();
-    let names = if types.len() == 1 { vec![names] } else { names.split_terminator(", ").collect() };
-    if names.len() != types.len() {
-        return None;
-    }
-    let column = |(name, ty): (&str, &str)| {
-        Some(ColumnSchema { name: name.into(), ty: ColumnType::from_name(ty)?, kind })
-    };
-    names.into_iter().zip(types).map(column).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn lists_of_older_nodes_are_split_only_if_unambiguous() {
-        let names = |names, types| {
-            let columns = pair_lists(names, types, ColumnKind::Regular)?;
-            Some(columns.iter().map(|column| &*column.name).collect::<Vec<_>>().join("|"))
-        };
-        assert_eq!(names("", "").as_deref(), Some(""));
-        assert_eq!(names("a, b", "text, int").as_deref(), Some("a|b"));
-        assert_eq!(names("a, b", "text").as_deref(), Some("a, b"));
-        assert_eq!(names("a, b, c", "text, int"), None);
-        assert_eq!(names("a, b", "text, soundex"), None);
-    }
 
     #[test]
     fn table_lookup_respects_keyspace_and_quoting() {

@@ -62,7 +62,7 @@ impl Gossiper {
         self.core.update_state(|state| state.gossip.set(key::WORKER_PORTS, ports.join(" ")));
     }
 
-    /// Returns the worker ports of every live peer that announces them; builds without workers do not.
+    /// Returns the worker ports of every live peer that announces them.
     pub fn worker_ports(&self) -> Vec<PeerPorts> {
         let state = self.core.state.lock();
         let announced = |(host, address)| {

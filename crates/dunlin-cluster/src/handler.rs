@@ -7,7 +7,6 @@ use crate::fetcher::MetadataFetcher;
 use crate::layout::exchange::LayoutExchange;
 use crate::message::{ChainMessage, MembershipMessage, MembershipRejection, gossiped_value};
 use crate::peers::PeerClient;
-use crate::revision::BUILD_TOO_OLD;
 use crate::rollback::detector::RollbackDetector;
 use crate::shared::MembershipCore;
 use dunlin_gossip::{GossipRejection, key};
@@ -58,10 +57,7 @@ impl MessageHandler {
             Err(error) => Err(error.to_string()),
         };
         let response = response.unwrap_or_else(|reason| {
-            // Every joining node gets this rejection once, before it states its revision.
-            if reason != BUILD_TOO_OLD {
-                self.peers.log_rejection(incoming.peer_addr, &reason);
-            }
+            self.peers.log_rejection(incoming.peer_addr, &reason);
             let cluster_name = self.core.settings.cluster_name.clone();
             MembershipMessage::Rejected(MembershipRejection {
                 reason,
@@ -112,16 +108,12 @@ impl MessageHandler {
                 self.core.update_state(|state| {
                     let at = gossiped_value(&ack.delta, from, key::INTERNODE).and_then(|at| at.parse().ok());
                     state.admit(from, name, at)?;
-                    state.admit_gossip(from, &ack.delta)?;
                     state.gossip.handle_ack(ack, now).map_err(|e| e.to_string())
                 })?;
                 self.fetcher.reconcile_with(from);
                 Ok(MembershipMessage::Done)
             }
-            MembershipMessage::Chain(message) => self.exchange_chain(message, 1, name).await,
-            MembershipMessage::Discover(revision, message) => {
-                self.exchange_chain(message, revision, name).await
-            }
+            MembershipMessage::Chain(message) => self.exchange_chain(message, name).await,
             MembershipMessage::Schema(message) => {
                 self.core.state.lock().admit(message.from, name, None)?;
                 self.distributor.handle_schema(message).await.map(MembershipMessage::Schema)
@@ -135,26 +127,16 @@ impl MessageHandler {
             MembershipMessage::SynAck(..)
             | MembershipMessage::Voted(_)
             | MembershipMessage::Done
-            | MembershipMessage::Json(_)
             | MembershipMessage::Rejected(_) => Err("received a response message as a request".to_owned()),
         }
     }
 
-    /// Serves a request for ring layouts from the node `name`, which has at least protocol `revision`.
-    async fn exchange_chain(
-        &self,
-        message: ChainMessage,
-        revision: u32,
-        name: &str,
-    ) -> Result<MembershipMessage, String> {
-        let is_discovering = message.chain.is_none();
+    /// Serves a request for ring layouts from the node `name`.
+    async fn exchange_chain(&self, message: ChainMessage, name: &str) -> Result<MembershipMessage, String> {
         let (from, address, replaces) = (message.from, message.address, message.replaces.clone());
         self.core.state.lock().check_name(from, name)?;
         // Merge the peer's layouts first: a newer layout may have freed the name.
         self.layout_exchange.merge_chain(message, false).await?;
-        if is_discovering {
-            self.core.state.lock().admit_revision(revision)?;
-        }
         self.core.state.lock().admit_joining_node(replaces.as_deref(), from, name, address)?;
         Ok(MembershipMessage::Chain(self.layout_exchange.chain_message()))
     }

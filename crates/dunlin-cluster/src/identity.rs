@@ -1,9 +1,9 @@
 //! Node identity: the data directory lock and `node.toml`.
 //!
-//! The file records the host id, generation, incarnation, and whether the last run shut down cleanly. See
+//! The file records the host id, generation, and whether the last run shut down cleanly. See
 //! `docs/semantics.md`, "Node identity, generations". Every change is durable before the call returns.
 
-use dunlin_storage::format::{self, FORMAT, NewerFormat};
+use dunlin_storage::format::{self, FORMAT, UnsupportedFormat};
 use dunlin_storage::fs::{Fs, LockGuard, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::RESTORED;
 use dunlin_types::runtime::Runtime;
@@ -44,9 +44,9 @@ pub enum IdentityError {
         /// Cluster name in the configuration.
         wanted: String,
     },
-    /// The data directory was written in a newer format than this build supports.
+    /// The data directory was written in a format that this build cannot read.
     #[error(transparent)]
-    Newer(#[from] NewerFormat),
+    Format(#[from] UnsupportedFormat),
     /// `node.toml` cannot be parsed, or is missing from a directory that contains data.
     #[error(
         "{file} is corrupt ({reason}): restore it from a backup, or move the directory away and let the \
@@ -80,9 +80,8 @@ pub enum IdentityError {
 /// Contents of `node.toml`, the node's identity file in the data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct NodeFile {
-    format: u32,
+    data_format: u32,
     /// Version of the software that last used the directory.
-    #[serde(default)]
     written_by: String,
     host_id: String,
     cluster_name: String,
@@ -90,12 +89,6 @@ struct NodeFile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster_id: Option<String>,
     generation: u64,
-    /// Generation (start counter) that the node uses with its host id in version vectors. Set to `generation`
-    /// at every start.
-    incarnation: u64,
-    /// Last write counter that the node used in version vectors before shutting down; valid only if `clean`
-    /// is set.
-    dots: u64,
     /// Whether the node shut down cleanly. `false` while it runs, and so after a crash.
     clean: bool,
 }
@@ -119,7 +112,7 @@ impl Identity {
     ///
     /// # Errors
     ///
-    /// Fails if the directory is locked, belongs to another cluster, has a newer format or a corrupt
+    /// Fails if the directory is locked, belongs to another cluster, has another format or a corrupt
     /// `node.toml`, or cannot be read or written.
     pub fn open(
         fs: Arc<dyn Fs>,
@@ -145,21 +138,18 @@ impl Identity {
             ..NodeFile::default()
         });
         // The format number must be durable before any other file is written in this build's formats.
-        file.format = FORMAT;
+        file.data_format = FORMAT;
         file.written_by = env!("CARGO_PKG_VERSION").to_owned();
         file.generation = generation;
         if rolled_back {
             file.clean = false;
         }
-        // Start a new incarnation even after a clean shutdown: the directory may be an older copy whose next
-        // dots were already used.
-        (file.incarnation, file.dots) = (generation, 0);
         let host = parse(dir, &file.host_id)?;
         let clean_predecessor = file.clean.then_some(Generation(previous));
         // Persisted as unclean, so that only an orderly shutdown leaves the flag set.
         file.clean = false;
         write(&*fs, dir, &file)?;
-        runtime.event("identity_opened", generation, file.incarnation);
+        runtime.event("identity_opened", generation, 0);
         Ok(Identity {
             fs,
             dir: dir.to_owned(),
@@ -189,7 +179,8 @@ impl Identity {
         self.clean_predecessor
     }
 
-    /// Returns the id under which this node's writes appear in version vectors. It changes at every start.
+    /// Returns the id under which this node's writes appear in version vectors. Invariant V1: it changes at every
+    /// start, even after a clean shutdown, because a rolled-back directory may have used its next dots already.
     pub fn actor(&self) -> Actor {
         Actor { host: self.host, generation: self.generation }
     }
@@ -242,17 +233,15 @@ impl Identity {
         self.lock.lock().take();
     }
 
-    /// Records a clean shutdown. `dots`, the node's write
-    /// counter for version vectors, is stored for older builds, which continue counting from it. Call this
+    /// Records a clean shutdown. Call this
     /// once all writes are durable and no more can arrive, then call [`Identity::release`].
     ///
     /// # Errors
     ///
     /// Fails if `node.toml` cannot be written.
-    pub fn record_clean_shutdown(&self, dots: u64) -> Result<(), IdentityError> {
+    pub fn record_clean_shutdown(&self) -> Result<(), IdentityError> {
         let mut file = self.file.lock();
         file.clean = true;
-        file.dots = dots;
         write(&*self.fs, &self.dir, &file)
     }
 }
@@ -277,9 +266,11 @@ fn read(fs: &dyn Fs, dir: &Path, cluster_name: &str) -> Result<Option<NodeFile>,
     };
     let text = String::from_utf8(bytes).map_err(|_| corrupt("not UTF-8".into()))?;
     let table: toml::Table = text.parse().map_err(|e: toml::de::Error| corrupt(e.message().to_owned()))?;
-    // Check the format before decoding the fields, so that a newer file is not reported as corrupt.
-    let found =
-        table.get("format").and_then(toml::Value::as_integer).ok_or_else(|| corrupt("no format".into()))?;
+    // Check the format before decoding the fields, so that another build's file is not reported as corrupt.
+    if !table.contains_key("data_format") && !table.contains_key("format") {
+        return Err(corrupt("no format".into()));
+    }
+    let found = table.get("data_format").and_then(toml::Value::as_integer);
     format::check(&path, found, table.get("written_by").and_then(toml::Value::as_str))?;
     let file: NodeFile = table.try_into().map_err(|e: toml::de::Error| corrupt(e.message().to_owned()))?;
     // A node that has not joined a cluster yet may still change its cluster name.
@@ -315,7 +306,7 @@ fn write(fs: &dyn Fs, dir: &Path, file: &NodeFile) -> Result<(), IdentityError> 
 ///
 /// # Errors
 ///
-/// Fails if the directory belongs to another cluster, has a newer format or a corrupt `node.toml`, or cannot
+/// Fails if the directory belongs to another cluster, has another format or a corrupt `node.toml`, or cannot
 /// be read.
 pub fn check_data_dir(fs: &dyn Fs, dir: &Path, cluster_name: &str) -> Result<bool, IdentityError> {
     read(fs, dir, cluster_name)?;

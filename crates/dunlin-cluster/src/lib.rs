@@ -34,7 +34,6 @@ mod membership;
 pub mod message;
 mod parts;
 mod peers;
-pub mod revision;
 mod rollback;
 mod runs;
 pub mod schema;

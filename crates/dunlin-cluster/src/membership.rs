@@ -127,7 +127,6 @@ impl Membership {
         spawn("layouts", Box::pin(self.layout_exchange.clone().broadcast_loop()));
         spawn("layouts-disk", Box::pin(self.layout_store.clone().save_loop()));
         spawn("runs-disk", Box::pin(self.rollback.clone().save_runs_loop()));
-        spawn("revision-disk", Box::pin(self.core.clone().record_upgrade()));
         spawn("seeds", Box::pin(self.gossiper.clone().resolve_seeds_loop()));
         spawn("votes", Box::pin(self.proposer.clone().resolve_undecided_votes()));
         spawn("replicas", Box::pin(self.schema.clone().update_definitions_loop()));

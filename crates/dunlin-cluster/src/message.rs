@@ -2,7 +2,7 @@
 //! transport's `Gossip` lane.
 
 use crate::runs::{ProcessHistory, RunProgress};
-use crate::schema::acceptor::{Vote, VoteRequest};
+use crate::schema::acceptor::{Vote, VoteRequest, schema_json};
 use dunlin_gossip::{Ack, Delta, Syn, SynAck};
 use dunlin_paxos::Ballot;
 use dunlin_ring::LayoutChain;
@@ -37,19 +37,10 @@ pub enum MembershipMessage {
     /// The request was rejected.
     Rejected(MembershipRejection),
     /// Handshake that detects a data directory replaced by an older copy. The response is another `History`.
-    /// Since protocol revision 3.
     History(HistoryMessage),
     /// The sender's host id and durable commit log position, which the receiver stores to detect a later
-    /// rollback of the sender's data directory. The response is another `Progress`. Since protocol revision
-    /// 3.
+    /// rollback of the sender's data directory. The response is another `Progress`.
     Progress(HostId, RunProgress),
-    /// A `Schema`, `Vote` or `Voted` message as JSON, because it holds a table that the binary form cannot
-    /// express. Only [`MembershipMessage::encode`] and [`MembershipMessage::decode`] use it. Since protocol
-    /// revision 5.
-    Json(String),
-    /// A `Chain` request of a node without a cluster, repeated with the node's protocol revision because the
-    /// receiver admits no older builds. Since protocol revision 5.
-    Discover(u32, ChainMessage),
 }
 
 /// Payload of [`MembershipMessage::History`], the handshake that detects a data directory replaced by an
@@ -113,6 +104,7 @@ pub struct SchemaMessage {
     /// Schema version that the sender believes the receiver has.
     pub base: SchemaStamp,
     /// Changes in the sender's schema since `base`.
+    #[serde(with = "schema_json")]
     pub delta: Schema,
     /// In a response: whether the sender has accepted a newer schema proposal whose outcome it does not know
     /// yet.
@@ -134,22 +126,7 @@ impl MembershipMessage {
 
     /// Encodes the message for the transport.
     pub fn encode(&self) -> bytes::Bytes {
-        if self.delta().is_none_or(Schema::has_legacy_form) {
-            return codec::encode(self);
-        }
-        let json =
-            serde_json::to_string(self).expect("a schema serialises to JSON: all its map keys are strings");
-        codec::encode(&MembershipMessage::Json(json))
-    }
-
-    /// Returns the schema delta that the message carries, if any.
-    fn delta(&self) -> Option<&Schema> {
-        match self {
-            MembershipMessage::Schema(SchemaMessage { delta, .. })
-            | MembershipMessage::Voted(Vote::Promised { delta, .. }) => Some(delta),
-            MembershipMessage::Vote(request) => request.proposal.as_ref().map(|proposal| &proposal.delta),
-            _ => None,
-        }
+        codec::encode(self)
     }
 
     /// Decodes a message received from the transport.
@@ -158,14 +135,7 @@ impl MembershipMessage {
     ///
     /// Fails if the bytes are not a valid membership message.
     pub fn decode(bytes: &bytes::Bytes) -> Result<MembershipMessage, codec::CodecError> {
-        match codec::decode(bytes)? {
-            MembershipMessage::Json(json) => match serde_json::from_str::<MembershipMessage>(&json) {
-                Ok(message) if message.delta().is_some() => Ok(message),
-                Ok(_) => Err(codec::CodecError::Malformed("a JSON message holds no schema".to_owned())),
-                Err(error) => Err(codec::CodecError::Malformed(error.to_string())),
-            },
-            message => Ok(message),
-        }
+        codec::decode(bytes)
     }
 }
 
@@ -174,4 +144,29 @@ pub(crate) fn gossiped_value(delta: &Delta, from: HostId, name: &str) -> Option<
     let own = delta.nodes.iter().find(|node| node.host == from)?;
     let (_, _, value) = own.values.iter().find(|(other, ..)| other == name)?;
     String::from_utf8(value.to_vec()).ok()
+}
+
+/// Parses the protocol revision that a node gossips. Defaults to 1, because a node that was not seen since
+/// startup may run any build.
+pub fn announced_revision(value: Option<&str>) -> u32 {
+    value.and_then(|value| value.parse().ok()).unwrap_or(1)
+}
+
+/// Returns the lowest protocol revision announced by any member, up or down. Messages of a later revision must not
+/// be sent (docs/upgrade.md).
+pub(crate) fn common_revision(members: impl Iterator<Item = Option<String>>) -> u32 {
+    members.map(|value| announced_revision(value.as_deref())).min().unwrap_or(1)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn old_or_unknown_member_lowers_the_common_revision() {
+        let common = |values: &[Option<&str>]| {
+            super::common_revision(values.iter().map(|value| value.map(str::to_owned)))
+        };
+        assert_eq!(common(&[Some("3"), Some("3")]), 3);
+        assert_eq!(common(&[Some("10"), Some("2"), Some("10")]), 2);
+        assert_eq!(common(&[Some("3"), None]), 1);
+    }
 }

@@ -34,7 +34,7 @@ pub struct MembershipParts {
     /// Measured wall clocks of all nodes, from which `runtime` derives its wall time.
     pub clocks: Arc<ClusterClock>,
     /// This node's configured name, location, weight and addresses, which it requests to have recorded in the
-    /// ring. An empty data centre selects the cluster's default.
+    /// ring. An empty data centre selects the one that the ring records, or else the default.
     pub member: Member,
     /// Seeds to contact for cluster discovery: host names or addresses, with ports.
     pub seeds: Vec<String>,

@@ -2,12 +2,9 @@
 
 use crate::contacts::ContactFailure;
 use crate::message::{MembershipMessage, MembershipRejection, gossiped_value};
-use crate::revision::BUILD_TOO_OLD;
 use crate::shared::MembershipCore;
 use dunlin_gossip::{GossipRejection, key};
-use dunlin_replication::message::REVISION;
-use dunlin_transport::codec::CodecError;
-use dunlin_transport::{Lane, TransportError};
+use dunlin_transport::Lane;
 use dunlin_types::{ClusterId, HostId, MonoTime};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,9 +53,10 @@ impl PeerClient {
         address: SocketAddr,
         message: &MembershipMessage,
     ) -> Option<MembershipMessage> {
-        let failure = match self.call(address, message).await {
+        let response = self.core.transport.call(address, Lane::Gossip, message.encode(), CALL_TIMEOUT).await;
+        let failure = match response {
             Err(error) => ContactFailure::Unreachable(error.to_string()),
-            Ok(response) => match response {
+            Ok(response) => match MembershipMessage::decode(&response) {
                 Ok(MembershipMessage::Rejected(MembershipRejection { reason, cluster, cluster_name })) => {
                     if let (Some(theirs), Some(ours)) = (cluster, self.core.cluster())
                         && theirs != ours
@@ -83,25 +81,6 @@ impl PeerClient {
         None
     }
 
-    /// Sends a request and decodes the response. Repeats a search for the cluster with this node's protocol
-    /// revision if the peer requires that; older peers would not understand that form.
-    async fn call(
-        &self,
-        address: SocketAddr,
-        message: &MembershipMessage,
-    ) -> Result<Result<MembershipMessage, CodecError>, TransportError> {
-        let send = |body| self.core.transport.call(address, Lane::Gossip, body, CALL_TIMEOUT);
-        let response = MembershipMessage::decode(&send(message.encode()).await?);
-        if let (MembershipMessage::Chain(request), Ok(MembershipMessage::Rejected(rejection))) =
-            (message, &response)
-            && rejection.reason == BUILD_TOO_OLD
-        {
-            let request = MembershipMessage::Discover(REVISION, request.clone()).encode();
-            return Ok(MembershipMessage::decode(&send(request).await?));
-        }
-        Ok(response)
-    }
-
     /// Performs one gossip exchange, and returns the peer's host id if it succeeded.
     pub(crate) async fn exchange(&self, address: SocketAddr) -> Option<HostId> {
         let syn = MembershipMessage::Syn(self.core.state.lock().gossip.syn());
@@ -115,7 +94,6 @@ impl PeerClient {
             let name = gossiped_value(&response.delta, peer, key::NAME).unwrap_or_else(|| state.name(peer));
             let at = gossiped_value(&response.delta, peer, key::INTERNODE).and_then(|at| at.parse().ok());
             state.admit(peer, &name, at)?;
-            state.admit_gossip(peer, &response.delta)?;
             Ok::<_, String>(state.gossip.handle_syn_ack(response, now))
         });
         let rejection = match ack {

@@ -9,7 +9,6 @@ use crate::contacts::Contacts;
 use crate::data_directory::LAYOUTS;
 use crate::identity::Identity;
 use crate::parts::{MembershipParts, MembershipSettings};
-use crate::revision;
 use crate::schema::acceptor::SchemaAcceptor;
 use crate::schema::sink::SchemaSink;
 use crate::seeds::Seeds;
@@ -36,6 +35,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::{Notify, oneshot};
+
+/// Data centre of a node whose configuration names none. It is Cassandra's default, because applications name it
+/// in their driver's settings.
+const DEFAULT_DATA_CENTER: &str = "datacenter1";
 
 /// A committed schema and the Paxos ballot under which it is known to be committed.
 #[derive(Clone, Debug)]
@@ -94,8 +97,6 @@ pub(crate) struct MembershipCore {
     pub(crate) broadcast_now: Notify,
     /// Signalled when the ring layouts or staged topology changes were modified and must be saved.
     pub(crate) save_now: Notify,
-    /// Signalled when the required revision has risen.
-    upgraded: Notify,
     /// Held while this node stores the cluster that it has created or discovered; see
     /// [`MembershipCore::enter_cluster`].
     entering: Arc<tokio::sync::Mutex<()>>,
@@ -112,7 +113,15 @@ impl MembershipCore {
         chain: Option<LayoutChain>,
         acceptor: &SchemaAcceptor,
     ) -> Arc<MembershipCore> {
-        let MembershipParts { runtime, transport, identity, member, settings, readiness, .. } = parts;
+        let MembershipParts { runtime, transport, identity, mut member, settings, readiness, .. } = parts;
+        if member.data_center.is_empty() {
+            // A member keeps its data centre when the setting is removed.
+            let own = chain
+                .iter()
+                .flat_map(LayoutChain::write_layouts)
+                .find_map(|layout| layout.member(member.host));
+            member.data_center = own.map_or(DEFAULT_DATA_CENTER, |own| &own.data_center).to_owned();
+        }
         let schema = acceptor.schema().clone();
         parts.clock.observe(schema.stamp_max(), runtime.wall());
         let mut config = settings.gossip(transport.local_addr(), &*runtime);
@@ -129,17 +138,12 @@ impl MembershipCore {
             schema_digest: schema_digest(schema.version()),
             schema,
             schema_ballot: acceptor.ballot(),
-            is_data_center_configured: !member.data_center.is_empty(),
             member,
             join_request: JoinRequest::new(settings.join_mode.clone()),
             loss_check: LossCheck::default(),
             syncing: None,
             down_peers: BTreeMap::new(),
             stopping: false,
-            required_revision: chain
-                .as_ref()
-                .and_then(|chain| revision::load_required(&*parts.fs, chain.cluster()))
-                .unwrap_or(1),
             readiness: readiness.clone(),
             not_ready: None,
             startup_sync: StartupSync::new(acceptor.undecided_vote().is_some()),
@@ -149,7 +153,6 @@ impl MembershipCore {
             contacts: contacts.clone(),
             discovery_status: "it is searching for its cluster".to_owned(),
         };
-        state.choose_data_center(chain.as_ref());
         state.update_readiness(&*runtime);
         let first = state.view(&empty);
         Arc::new(MembershipCore {
@@ -170,7 +173,6 @@ impl MembershipCore {
             gossip_now: Notify::new(),
             broadcast_now: Notify::new(),
             save_now: Notify::new(),
-            upgraded: Notify::new(),
             entering: Arc::default(),
             streamer: OnceLock::new(),
             view_observer: OnceLock::new(),
@@ -219,9 +221,6 @@ impl MembershipCore {
         if let Some(known) = effects.superseded {
             self.exit_rolled_back(known, "peers have seen a newer state of this node");
         }
-        if effects.upgraded {
-            self.upgraded.notify_one();
-        }
         if effects.save_chain {
             self.save_now.notify_one();
         }
@@ -232,19 +231,6 @@ impl MembershipCore {
             self.gossip_now.notify_one();
         }
         result
-    }
-
-    /// Saves the required revision whenever it rises. Never returns.
-    pub(crate) async fn record_upgrade(self: Arc<Self>) {
-        loop {
-            self.upgraded.notified().await;
-            let (fs, Some(cluster)) = (self.fs.clone(), self.cluster()) else { continue };
-            let required = self.state.lock().required_revision;
-            let save = move || revision::save_required(&*fs, cluster, required).map_err(|e| e.to_string());
-            if let Err(error) = self.run_blocking(save).await {
-                tracing::debug!(error, "cannot write system/revision; the next start tries again");
-            }
-        }
     }
 
     /// Returns this node's host id.

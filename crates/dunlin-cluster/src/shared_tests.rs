@@ -3,7 +3,6 @@
 
 use crate::clocks::ClusterClock;
 use crate::identity::Identity;
-use crate::revision::{COLLECTIONS_REVISION, INDEX_REVISION, PARTITIONS_REVISION, PAXOS_REVISION};
 use crate::schema::acceptor::SchemaAcceptor;
 use crate::shared::MembershipCore;
 use crate::{JoinMode, MembershipParts, MembershipSettings, NoNameResolver, RunLog, SchemaSink};
@@ -174,53 +173,4 @@ fn sole_member_is_not_ready_while_it_would_reject_reads() {
     assert_eq!(reasons(&core), [NotReadyReason::Starting]);
     core.update_state(|state| state.ranges = Arc::default());
     assert_eq!(reasons(&core), []);
-}
-
-fn schema_with_dropped_column() -> Schema {
-    let mut table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::Siblings);
-    table.columns = table.columns.with_dropped(["value"]).unwrap();
-    let mut schema = Schema::default();
-    schema.set_table("ks", "t", (Micros(1), HostId([1; 16])), Some(table));
-    schema
-}
-
-#[test]
-fn new_definitions_wait_for_members_of_unknown_revision() {
-    let core = new_node();
-    observe_join(&core, &[member(HostId([0xff; 16]), 2)], |_| ());
-    let error = core.state.lock().check_representable(&schema_with_dropped_column()).unwrap_err();
-    assert!(error.ends_with("upgrade or start n2 first"), "{error}");
-    assert_eq!(core.state.lock().admit_revision(4), Ok(()));
-    assert_eq!(core.views.load().revision, 1);
-
-    core.update_state(|state| state.set_schema(Arc::new(schema_with_dropped_column()), state.schema_ballot));
-    assert_eq!(core.views.load().revision, PARTITIONS_REVISION);
-
-    let mut with_type = schema_with_dropped_column();
-    with_type.set_user_type("ks", "dropped", (Micros(2), HostId([1; 16])), None);
-    assert!(core.state.lock().check_representable(&with_type).unwrap_err().contains("revision 6"));
-    assert_eq!(core.state.lock().admit_revision(PARTITIONS_REVISION), Ok(()));
-    core.update_state(|state| state.set_schema(Arc::new(with_type), state.schema_ballot));
-    assert_eq!(core.views.load().revision, COLLECTIONS_REVISION);
-
-    let mut with_paxos = schema_with_dropped_column();
-    let def = TableDef::key_value(TableId(2), "ks", "u", ConflictMode::Siblings);
-    with_paxos.set_table(
-        "ks",
-        "u",
-        (Micros(9), HostId([1; 16])),
-        Some(TableDef { has_paxos_table: true, ..def }),
-    );
-    assert!(core.state.lock().check_representable(&with_paxos).unwrap_err().contains("revision 7"));
-}
-
-#[test]
-fn upgraded_cluster_rejects_older_builds() {
-    let core = new_node();
-    observe_join(&core, &[], |_| ());
-    let state = core.state.lock();
-    assert_eq!(state.check_representable(&schema_with_dropped_column()), Ok(()));
-    assert!(state.admit_revision(PARTITIONS_REVISION - 1).is_err());
-    assert!(state.admit_revision(PAXOS_REVISION).unwrap_err().contains("revision 9"));
-    assert_eq!(state.admit_revision(INDEX_REVISION), Ok(()));
 }

@@ -73,14 +73,13 @@ pub fn parse_term(text: &str) -> Result<Term, SyntaxError> {
     if parser.current.kind == TokenKind::End { Ok(term) } else { parser.fail(ExpectedSyntax::End) }
 }
 
-/// Parses the `CREATE` statements that were stored with a snapshot or backup. Earlier builds reserved fewer
-/// keywords and did not quote the others, so these are accepted as names.
+/// Parses the `CREATE` statements that were stored with a snapshot or backup.
 ///
 /// # Errors
 ///
 /// Fails unless the text is one or more valid statements, separated by `;`.
 pub fn parse_definition(text: &str) -> Result<Vec<Statement>, SyntaxError> {
-    let mut parser = StatementParser { allows_reserved_names: true, ..StatementParser::new(text)? };
+    let mut parser = StatementParser::new(text)?;
     let mut statements = vec![parser.statement()?];
     while parser.accept_symbol(";")? && parser.current.kind != TokenKind::End {
         statements.push(parser.statement()?);
@@ -125,8 +124,6 @@ pub(crate) struct StatementParser<'a> {
     recording: bool,
     /// Whether shell-only commands are parsed too, for tab completion.
     completing: bool,
-    /// Whether reserved keywords are accepted as names without quotes.
-    allows_reserved_names: bool,
     /// Number of bind markers so far; `None` if bind markers are not allowed.
     markers: Option<usize>,
     /// Weighted number of function calls and binary operators so far.
@@ -144,7 +141,6 @@ impl<'a> StatementParser<'a> {
             tried: Vec::new(),
             recording: true,
             completing: false,
-            allows_reserved_names: false,
             markers: None,
             calculations: 0,
         })
@@ -286,7 +282,7 @@ impl<'a> StatementParser<'a> {
             TokenKind::Word(word) => {
                 let word: &'a str = word;
                 let lower = word.to_ascii_lowercase();
-                if is_reserved(&lower) && !self.allows_reserved_names {
+                if is_reserved(&lower) {
                     self.record_expected(expected);
                     let message = format!(
                         "expected {}, found reserved keyword {word}: double-quote it to use it as a name",

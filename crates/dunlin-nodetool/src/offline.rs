@@ -177,7 +177,7 @@ fn open(dir: &Path) -> anyhow::Result<(OsFs, Box<dyn LockGuard>)> {
         _ => anyhow::Error::new(error).context(format!("cannot lock {}", dir.join(LOCK).display())),
     })?;
     let node = node_file(&fs)?;
-    let found = node.get("format").and_then(toml::Value::as_integer).unwrap_or_default();
+    let found = node.get("data_format").and_then(toml::Value::as_integer);
     format::check(&dir.join(NODE), found, node.get("written_by").and_then(toml::Value::as_str))?;
     Ok((fs, lock))
 }
@@ -205,7 +205,7 @@ mod tests {
             || format!("{:#} {:#}", restore(dir.path(), "s").unwrap_err(), scrub(dir.path()).unwrap_err());
         assert_eq!(error().matches("contains no node.toml").count(), 2, "{}", error());
         let fs = OsFs::new(dir.path()).unwrap();
-        replace_file(&fs, NODE, b"format = 1\n").unwrap();
+        replace_file(&fs, NODE, b"data_format = 1\n").unwrap();
         let _lock = fs.lock(LOCK).unwrap();
         assert_eq!(error().matches("a node is running on").count(), 2, "{}", error());
     }
@@ -214,7 +214,7 @@ mod tests {
     fn restore_sets_the_restored_marker_and_a_clean_scrub_does_not() {
         let dir = tempfile::tempdir().unwrap();
         let fs = OsFs::new(dir.path()).unwrap();
-        replace_file(&fs, NODE, b"format = 1\n").unwrap();
+        replace_file(&fs, NODE, b"data_format = 1\n").unwrap();
         let open = || Engine::open(Arc::new(OsFs::new(dir.path()).unwrap()), EngineOptions::default());
         open().unwrap().snapshot("s", Micros(1), &[]).unwrap();
         let found = scrub(dir.path()).unwrap();
@@ -254,7 +254,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let fs = OsFs::new(dir.path()).unwrap();
         let host_id = HostId([1; 16]).to_string();
-        replace_file(&fs, NODE, format!("format = 1\nhost_id = '{host_id}'\n").as_bytes()).unwrap();
+        replace_file(&fs, NODE, format!("data_format = 1\nhost_id = '{host_id}'\n").as_bytes()).unwrap();
         let of = SnapshotMetadata {
             host_id,
             ownership: Some(first.ownership_digest()),
@@ -280,7 +280,7 @@ mod tests {
     fn snapshot_of_another_node_or_cluster_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let fs = OsFs::new(dir.path()).unwrap();
-        replace_file(&fs, NODE, b"format = 1\nhost_id = \"h1\"\ncluster_id = \"c1\"\n").unwrap();
+        replace_file(&fs, NODE, b"data_format = 1\nhost_id = \"h1\"\ncluster_id = \"c1\"\n").unwrap();
         let engine =
             Engine::open(Arc::new(OsFs::new(dir.path()).unwrap()), EngineOptions::default()).unwrap();
         for (name, host, cluster) in [("own", "h1", "c1"), ("other", "h2", "c1"), ("lost", "h1", "c0")] {

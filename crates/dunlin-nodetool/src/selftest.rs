@@ -47,7 +47,6 @@ pub async fn run(session: &mut NodeSession, args: &SelftestArgs) -> anyhow::Resu
         mode: TableMode::Siblings,
         replicas: nodes.len().min(REPLICAS),
         disks_lost: 0,
-        older_builds: false,
         serial: None,
         clients: CLIENTS,
         duration: args.seconds * SECOND,

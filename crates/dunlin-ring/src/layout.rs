@@ -292,10 +292,10 @@ impl Layout {
 
     /// Appends the canonical encoding, which is both hashed for the digest and stored on disk.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let format = if self.altered.is_empty() { FORMAT } else { FORMAT_ALTERED };
+        out.push(FORMAT);
         out.push(match self.partitioner {
-            Partitioner::SipHash => format,
-            Partitioner::Murmur3 => format | MURMUR3,
+            Partitioner::SipHash => 0,
+            Partitioner::Murmur3 => 1,
         });
         put_varint(out, self.version);
         out.extend_from_slice(&self.parent);
@@ -314,9 +314,7 @@ impl Layout {
         for &owner in &self.owners {
             put_varint(out, u64::from(owner));
         }
-        if !self.altered.is_empty() {
-            altered::encode(&self.altered, out);
-        }
+        altered::encode(&self.altered, out);
     }
 
     /// Decodes a layout and checks its invariants. Never panics.
@@ -325,12 +323,14 @@ impl Layout {
     ///
     /// Fails if the input is truncated or malformed, has an unknown format, or violates a layout invariant.
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<Layout, LayoutError> {
-        let format = reader.u8("layout: format")?;
-        let partitioner = if format & MURMUR3 == 0 { Partitioner::SipHash } else { Partitioner::Murmur3 };
-        let format = format & !MURMUR3;
-        if format != FORMAT && format != FORMAT_ALTERED {
+        if reader.u8("layout: format")? != FORMAT {
             return Err(LayoutError::Inconsistent("unknown format"));
         }
+        let partitioner = match reader.u8("layout: partitioner")? {
+            0 => Partitioner::SipHash,
+            1 => Partitioner::Murmur3,
+            _ => return Err(LayoutError::Inconsistent("unknown partitioner")),
+        };
         let version = reader.varint("layout: version")?;
         let parent = reader.array("layout: parent")?;
         let cluster = ClusterId(reader.array("layout: cluster")?);
@@ -354,13 +354,7 @@ impl Layout {
             }
             owners.push(owner);
         }
-        let altered = match format {
-            FORMAT => AlteredKeyspaces::new(),
-            _ => altered::decode(reader)?,
-        };
-        if altered.is_empty() && format == FORMAT_ALTERED {
-            return Err(LayoutError::Inconsistent("format requires altered keyspaces, but none are listed"));
-        }
+        let altered = altered::decode(reader)?;
         let layout = Layout {
             version,
             parent,
@@ -397,11 +391,8 @@ impl Layout {
     }
 }
 
+/// Format version, stored in the first byte.
 const FORMAT: u8 = 1;
-/// Format byte of an encoded ring layout that ends with the replication settings of altered keyspaces.
-const FORMAT_ALTERED: u8 = 2;
-/// Flag in the format byte for the Murmur3 partitioner, so that builds without it reject the layout.
-const MURMUR3: u8 = 0x80;
 
 impl From<Layout> for Bytes {
     fn from(layout: Layout) -> Bytes {

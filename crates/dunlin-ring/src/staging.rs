@@ -1,7 +1,6 @@
 //! Staged changes: membership and replication changes that have been requested and take effect in a later
 //! ring layout.
 
-mod acceptance_name;
 mod accepted;
 mod changes;
 
@@ -9,7 +8,8 @@ use crate::altered::{AlteredKeyspaces, ReplicationOverride};
 use crate::data_loss::{DataLoss, describe_losses};
 use crate::layout::{Layout, LayoutSpec};
 use crate::member::{Member, MemberConflict, read_text};
-use changes::{Changes, Ranked, read_stamp};
+use accepted::AcceptedLoss;
+use changes::{Changes, Ranked};
 use dunlin_types::HostId;
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes};
 use std::collections::{BTreeMap, BTreeSet};
@@ -149,11 +149,7 @@ impl Ranked for StagedChange {
     }
 }
 
-impl Ranked for ReplicationOverride {
-    fn rank(&self) -> u8 {
-        0
-    }
-}
+impl Ranked for ReplicationOverride {}
 
 /// The latest requested (*staged*) membership change of each host and replication change of each keyspace.
 /// Entries remain after the change has completed.
@@ -164,6 +160,8 @@ impl Ranked for ReplicationOverride {
 pub struct Staging {
     hosts: Changes<HostId, StagedChange>,
     keyspaces: Changes<String, ReplicationOverride>,
+    /// Losses that an operator has accepted, each with the id of its keyspace.
+    accepted: Changes<AcceptedLoss, u64>,
 }
 
 impl Staging {
@@ -210,9 +208,7 @@ impl Staging {
         layout: &'a Layout,
     ) -> impl Iterator<Item = (&'a str, &'a ReplicationOverride)> {
         let staged = self.keyspaces.iter().map(|(name, wanted)| (name.as_str(), wanted));
-        staged.filter(|(name, wanted)| {
-            !acceptance_name::is_acceptance(name) && layout.altered.get(*name) != Some(wanted)
-        })
+        staged.filter(|(name, wanted)| layout.altered.get(*name) != Some(wanted))
     }
 
     /// Returns the hosts and keyspaces with a staged change that `layout` does not reflect yet.
@@ -261,7 +257,8 @@ impl Staging {
     pub fn merge(&mut self, other: &Staging) -> bool {
         let hosts = self.hosts.merge(&other.hosts);
         let keyspaces = self.keyspaces.merge(&other.keyspaces);
-        hosts || keyspaces
+        let accepted = self.accepted.merge(&other.accepted);
+        hosts || keyspaces || accepted
     }
 
     /// Applies to `layout` all staged changes that can take effect now, except those in `excluded`:
@@ -375,48 +372,24 @@ impl Staging {
             put_bytes(out, name.as_bytes());
             wanted.encode(out);
         });
+        self.accepted.encode(out, AcceptedLoss::encode);
     }
 
     pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<Staging, DecodeError> {
         let hosts = Changes::decode(reader, |reader| {
             let host = HostId(reader.array("staging: host")?);
-            let error = reader.error("staging: change");
-            Ok((host, read_change(reader, host)?.ok_or(error)?))
+            Ok((host, read_change(reader, host)?))
         })?;
         let keyspaces = Changes::decode(reader, |reader| {
             Ok((read_text(reader, "staged keyspace: name")?, ReplicationOverride::decode(reader)?))
         })?;
-        Ok(Staging { hosts, keyspaces })
-    }
-
-    /// Decodes staged membership changes in the legacy format, which stored a single change per host.
-    pub(crate) fn decode_legacy(reader: &mut ByteReader<'_>) -> Result<Staging, DecodeError> {
-        let mut staging = Staging::default();
-        for _ in 0..reader.count(34, "staging")? {
-            let host = HostId(reader.array("staging: host")?);
-            let stamp = read_stamp(reader)?;
-            staging.hosts.observe(stamp, host, read_change(reader, host)?);
-        }
-        Ok(staging)
-    }
-
-    /// Decodes staged keyspace changes in the legacy format.
-    pub(crate) fn decode_legacy_keyspaces(&mut self, reader: &mut ByteReader<'_>) -> Result<(), DecodeError> {
-        for _ in 0..reader.count(20, "staged keyspaces")? {
-            let name = read_text(reader, "staged keyspace: name")?;
-            let stamp = read_stamp(reader)?;
-            self.keyspaces.observe(stamp, name, Some(ReplicationOverride::decode(reader)?));
-        }
-        Ok(())
+        Ok(Staging { hosts, keyspaces, accepted: Changes::decode(reader, AcceptedLoss::decode)? })
     }
 }
 
-/// Decodes a host's staged change. Returns `None` for a cancellation marker, which only legacy formats
-/// contain.
-fn read_change(reader: &mut ByteReader<'_>, host: HostId) -> Result<Option<StagedChange>, DecodeError> {
+fn read_change(reader: &mut ByteReader<'_>, host: HostId) -> Result<StagedChange, DecodeError> {
     let error = reader.error("staging: change");
     let change = match reader.u8("staging: change")? {
-        0 => return Ok(None),
         1 => StagedChange::Join(Member::decode(reader)?),
         2 => StagedChange::Leave,
         3 => StagedChange::Remove,
@@ -429,7 +402,7 @@ fn read_change(reader: &mut ByteReader<'_>, host: HostId) -> Result<Option<Stage
         StagedChange::Replace(by) => by.host == host,
         _ => false,
     };
-    if is_misnamed { Err(error) } else { Ok(Some(change)) }
+    if is_misnamed { Err(error) } else { Ok(change) }
 }
 
 /// Returns whether a majority of the members remains after the removals: more than half, or exactly half

@@ -51,9 +51,6 @@ use std::time::Duration;
 
 /// Interval of the periodic status report, which includes gossiping the node's data size.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// Margin added to the write counter (as used in version vectors) that is saved at a clean shutdown; more
-/// than any last in-flight writes can use.
-const DOTS_SKIPPED: u64 = 1 << 20;
 
 /// A running node.
 pub struct Node {
@@ -88,7 +85,6 @@ pub struct Node {
     pub started: MonoTime,
     /// Whether the node is serving and, if not, the reason.
     pub readiness: Arc<Readiness>,
-    dots: Arc<AtomicU64>,
     pub(crate) purge: Arc<TombstonePurger>,
     fs: Arc<dyn Fs>,
     tasks: Mutex<Vec<TaskHandle>>,
@@ -113,7 +109,7 @@ impl Node {
         let (local, runs) = LocalData::open(&parts)?;
         let clock = Arc::new(HlcClock::default());
         let membership = local.open_membership(&parts, clock.clone(), clocks, runs)?;
-        let ReplicationServices { core, coordinator, repairer, responder, dots } =
+        let ReplicationServices { core, coordinator, repairer, responder } =
             ReplicationServices::new(&parts, &local, &membership, clock)?;
         let workers = Worker::build_all(&parts, &local, &membership, &coordinator, &responder);
         let NodeParts { config, fs, certificates, .. } = parts;
@@ -138,7 +134,6 @@ impl Node {
             certificates,
             started,
             readiness,
-            dots,
             purge,
             fs,
             tasks: Mutex::new(Vec::new()),
@@ -310,7 +305,7 @@ impl Node {
     fn final_save(&self) -> impl FnOnce() + Send + use<> {
         let (archiver, ranges, coordinator) =
             (self.archiver(), self.ranges.clone(), self.coordinator().clone());
-        let (fs, identity, dots) = (self.fs.clone(), self.identity.clone(), self.dots.clone());
+        let (fs, identity) = (self.fs.clone(), self.identity.clone());
         move || {
             if let Some(Err(error)) = archiver.map(|archiver| archiver.write_chunk(None)) {
                 tracing::warn!(%error, "failed to archive the last writes; they will be archived at the next start");
@@ -327,7 +322,7 @@ impl Node {
             }
             // The clean flag is written last.
             match if ranges.read(RangeStates::is_intact) {
-                identity.record_clean_shutdown(dots.load(Ordering::Acquire) + DOTS_SKIPPED)
+                identity.record_clean_shutdown()
             } else {
                 Ok(())
             } {

@@ -22,7 +22,7 @@ pub const BUGGIFY_POINTS: [&str; 28] = [
     "paxos_last_proposer",
     // Sends a Paxos request to a quorum only, as a busy node does.
     "paxos_thrifty_round",
-    // Proposes a new ring layout although a member is down or has not received the change, as earlier builds do.
+    // Proposes a new ring layout although a member is down or has not received the change.
     "propose_early",
     // Delays proposing a new ring layout.
     "propose_late",

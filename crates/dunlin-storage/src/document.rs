@@ -20,18 +20,6 @@ pub(crate) fn encode(magic: [u8; 4], version: u32, body: &[u8]) -> Vec<u8> {
 
 /// Verifies the checksum, magic and version of a file, and returns its body.
 pub(crate) fn decode(file: &str, bytes: Vec<u8>, magic: [u8; 4], known: u32) -> Result<Bytes, OpenError> {
-    decode_since(file, bytes, magic, known, known).map(|(_, body)| body)
-}
-
-/// Verifies the checksum and magic of a file, and returns its version and body. Accepts versions `oldest` to
-/// `known`.
-pub(crate) fn decode_since(
-    file: &str,
-    bytes: Vec<u8>,
-    magic: [u8; 4],
-    oldest: u32,
-    known: u32,
-) -> Result<(u32, Bytes), OpenError> {
     let corrupt = || OpenError::Engine(EngineError::corrupt(file, 0, "bad file checksum or magic number"));
     let sum = checksum(0, bytes.get(8..).ok_or_else(corrupt)?);
     if u64_at(&bytes, 0) != Some(sum) || bytes.get(8..12) != Some(&magic[..]) {
@@ -39,8 +27,8 @@ pub(crate) fn decode_since(
     }
     // The version is checked after the checksum, so that a flipped bit is reported as corruption.
     let version = u32_at(&bytes, 12).ok_or_else(corrupt)?;
-    if !(oldest..=known).contains(&version) {
+    if version != known {
         return Err(OpenError::Version { file: file.to_owned(), version, known });
     }
-    Ok((version, Bytes::from(bytes).slice(HEADER_BYTES..)))
+    Ok(Bytes::from(bytes).slice(HEADER_BYTES..))
 }

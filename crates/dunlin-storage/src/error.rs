@@ -117,7 +117,7 @@ pub enum OpenError {
         file: String,
         /// Format version found in the file.
         version: u32,
-        /// Format version that this build writes, the newest it supports.
+        /// Format version that this build reads and writes.
         known: u32,
     },
     /// Synced data is corrupt or missing, or a file cannot be read or written.

@@ -1,32 +1,48 @@
-//! Single version number for all file formats in a data directory, so that an older build stops before it
-//! modifies any file.
+//! One version number for all file formats in a data directory, so that a build that cannot read them stops
+//! before it modifies any file.
 
-/// Data directory format that this build writes; it also reads all earlier ones. Incremented whenever any
-/// file format changes in a way the previous build cannot read. Stored in `node.toml`.
-pub const FORMAT: u32 = 6;
+use std::path::Path;
 
-/// Error for a data directory that was written by a newer build.
+/// Format of the data directories that this build reads and writes. Incremented whenever any file format
+/// changes. Stored as `data_format` in `node.toml`.
+pub const FORMAT: u32 = 1;
+
+/// Error for a data directory in a format that this build cannot read.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "{file} has format {found}, this build knows formats up to {FORMAT}; nothing was changed. Use {}, which wrote it; to \
-     downgrade, restore a backup from before the upgrade",
-    written_by.as_ref().map_or("the version of dunlin".to_owned(), |version| format!("dunlin {version}"))
-)]
-pub struct NewerFormat {
+#[error("{file} {problem}; nothing was changed. Use {writer}, which wrote it, or {remedy}")]
+pub struct UnsupportedFormat {
     file: String,
-    found: i64,
-    written_by: Option<String>,
+    problem: String,
+    writer: String,
+    remedy: &'static str,
 }
 
-/// Checks that this build supports the data directory format `found`, which `file` records along with the
-/// software version `written_by`.
+/// Checks the `data_format` that `file` records along with the software version `written_by`.
+///
+/// Development builds before format 1 numbered their formats from 1 too, under the key `format`. Their
+/// directories are recognised by having no `data_format`.
 ///
 /// # Errors
 ///
-/// Fails if the format is newer than [`FORMAT`].
-pub fn check(file: &std::path::Path, found: i64, written_by: Option<&str>) -> Result<(), NewerFormat> {
-    if found <= i64::from(FORMAT) {
-        return Ok(());
-    }
-    Err(NewerFormat { file: file.display().to_string(), found, written_by: written_by.map(str::to_owned) })
+/// Fails unless the format is [`FORMAT`].
+pub fn check(
+    file: &Path,
+    data_format: Option<i64>,
+    written_by: Option<&str>,
+) -> Result<(), UnsupportedFormat> {
+    let problem = match data_format {
+        Some(found) if found == i64::from(FORMAT) => return Ok(()),
+        Some(found) => format!("has format {found}, but this build reads format {FORMAT}"),
+        None => "is from an earlier development build, whose files this build cannot read".to_owned(),
+    };
+    let remedy = match data_format > Some(FORMAT.into()) {
+        true => "restore a backup from before the upgrade",
+        false => {
+            "start a new cluster on empty directories. To keep the data, export it with `COPY ... TO` on that \
+             build, and import it with `COPY ... FROM`"
+        }
+    };
+    let writer =
+        written_by.map_or("the build".to_owned(), |version| format!("the build of dunlin {version}"));
+    Err(UnsupportedFormat { file: file.display().to_string(), problem, writer, remedy })
 }

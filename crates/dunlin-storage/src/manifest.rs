@@ -22,13 +22,9 @@ pub(crate) const LOCK: &str = "engine.lock";
 /// Path of the catalog, the file that lists the tables.
 pub(crate) const CATALOG: &str = "catalog";
 const CATALOG_MAGIC: [u8; 4] = *b"DCAT";
-const CATALOG_VERSION: u32 = 3;
-/// Oldest readable catalog version. It has no table definitions, and all of its tables have files.
-const CATALOG_OLDEST: u32 = 2;
+const CATALOG_VERSION: u32 = 1;
 const MANIFEST_MAGIC: [u8; 4] = *b"DMAN";
-const MANIFEST_VERSION: u32 = 3;
-/// Oldest readable manifest version. It has no [`Removals`].
-const MANIFEST_OLDEST: u32 = 2;
+const MANIFEST_VERSION: u32 = 1;
 
 /// Content of the catalog file: the entry of every table, by id.
 pub(crate) type Catalog = BTreeMap<TableId, TableCatalogEntry>;
@@ -157,14 +153,12 @@ pub(crate) fn join_path(root: &str, path: &str) -> String {
 pub(crate) fn read_catalog(fs: &dyn Fs, root: &str) -> Result<Option<Catalog>, OpenError> {
     let path = join_path(root, CATALOG);
     let Some(bytes) = read(fs, &path)? else { return Ok(None) };
-    let (version, body) =
-        document::decode_since(&path, bytes, CATALOG_MAGIC, CATALOG_OLDEST, CATALOG_VERSION)?;
-    let old = version == CATALOG_OLDEST;
+    let body = document::decode(&path, bytes, CATALOG_MAGIC, CATALOG_VERSION)?;
     let parse = || -> Result<Catalog, DecodeError> {
         let mut reader = ByteReader::new(&body);
         let mut catalog = Catalog::new();
-        // Minimum entry size: an 8-byte id and three one-byte fields, or five in the current version.
-        for _ in 0..reader.count(if old { 11 } else { 13 }, "tables")? {
+        // Minimum entry size: an 8-byte id and five one-byte fields.
+        for _ in 0..reader.count(13, "tables")? {
             let table = TableId(u64::from_le_bytes(reader.array("table id")?));
             let bad = reader.error("compression");
             let compression = match reader.u8("compression")? {
@@ -179,12 +173,11 @@ pub(crate) fn read_catalog(fs: &dyn Fs, root: &str) -> Result<Option<Catalog>, O
                 1 => Strategy::Tiered,
                 _ => return Err(bad),
             };
-            let has_files = old || reader.u8("has-files flag")? != 0;
+            let has_files = reader.u8("has-files flag")? != 0;
             let bad = reader.error("directory");
             let dir = String::from_utf8(reader.bytes("directory")?.into()).map_err(|_| bad)?;
             let bad = reader.error("definition");
-            let definition = if old { Vec::new() } else { reader.bytes("definition")?.into() };
-            let definition = String::from_utf8(definition).map_err(|_| bad)?;
+            let definition = String::from_utf8(reader.bytes("definition")?.into()).map_err(|_| bad)?;
             let options = TableOptions { dir, compression, compaction, definition };
             catalog.insert(table, TableCatalogEntry { options, has_files });
         }
@@ -259,8 +252,7 @@ pub(crate) fn write_manifest(
 pub(crate) fn read_manifest(fs: &dyn Fs, dir: &str, table: TableId) -> Result<Manifest, OpenError> {
     let path = manifest_path(dir, table);
     let bytes = read(fs, &path)?.ok_or_else(|| EngineError::corrupt(&path, 0, "manifest is missing"))?;
-    let (version, body) =
-        document::decode_since(&path, bytes, MANIFEST_MAGIC, MANIFEST_OLDEST, MANIFEST_VERSION)?;
+    let body = document::decode(&path, bytes, MANIFEST_MAGIC, MANIFEST_VERSION)?;
     let parse = || -> Result<Manifest, DecodeError> {
         let mut reader = ByteReader::new(&body);
         let bad = reader.error("table id");
@@ -284,15 +276,12 @@ pub(crate) fn read_manifest(fs: &dyn Fs, dir: &str, table: TableId) -> Result<Ma
             }
             sstables.push((sequence, level));
         }
-        let mut removals = Removals::NONE;
-        if version > MANIFEST_OLDEST {
-            let bad = reader.error("purged position");
-            removals.purged = LogPosition(reader.varint("purged position")?);
-            if removals.purged > LogPosition::STORED_MAX {
-                return Err(bad);
-            }
-            removals.losses = reader.varint("losses")?;
+        let bad = reader.error("purged position");
+        let purged = LogPosition(reader.varint("purged position")?);
+        if purged > LogPosition::STORED_MAX {
+            return Err(bad);
         }
+        let removals = Removals { purged, losses: reader.varint("losses")? };
         reader.finish("end of manifest")?;
         Ok(Manifest { next_sequence, flushed, sstables, removals })
     };

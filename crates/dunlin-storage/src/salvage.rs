@@ -56,7 +56,7 @@ impl DirectoryScrub {
 ///
 /// # Errors
 ///
-/// Fails if the directory is in use, a file has a newer format, or I/O fails. After an error or a crash, call
+/// Fails if the directory is in use, a file has another format version, or I/O fails. After an error or a crash, call
 /// it again.
 pub fn scrub_directory(fs: &dyn Fs, options: &EngineOptions) -> Result<DirectoryScrub, OpenError> {
     let _lock = manifest::lock(fs)?;

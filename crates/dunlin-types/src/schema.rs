@@ -7,7 +7,6 @@
 
 mod column;
 mod column_type;
-mod encoding;
 mod index;
 mod nesting;
 mod options;
@@ -18,7 +17,7 @@ use crate::ids::{HostId, TableId};
 use crate::time::Hlc;
 use options::merge_option;
 use role::{Resource, RoleDef};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -50,9 +49,7 @@ pub struct KeyspaceDef {
     pub sloppy_quorum: bool,
     /// Accepted for Cassandra compatibility; `false` makes writes default to `DURABILITY buffered`.
     pub durable_writes: bool,
-    /// Id that distinguishes this keyspace from earlier ones with the same name. 0 in schemas saved before
-    /// keyspaces had ids.
-    #[serde(default)]
+    /// Id that distinguishes this keyspace from earlier ones with the same name.
     pub id: u64,
 }
 
@@ -83,14 +80,13 @@ pub struct Register<T> {
 }
 
 /// The cluster schema: every keyspace, table, user type and role ever defined, including markers for dropped
-/// ones. Binary formats hold only a schema that [has a legacy form](Schema::has_legacy_form).
+/// ones.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Registers")]
 pub struct Schema {
     keyspaces: RegisterMap<KeyspaceDef>,
     tables: KeyspaceRegisters<TableDef>,
     roles: RegisterMap<RoleDef>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     types: KeyspaceRegisters<UserType>,
     /// Cached schema version: the timestamp and host of the latest change.
     #[serde(skip)]
@@ -100,35 +96,13 @@ pub struct Schema {
 /// Definitions with the stamps of their last changes, indexed by keyspace name and then by their own name.
 type KeyspaceRegisters<T> = BTreeMap<String, RegisterMap<Arc<T>>>;
 
-/// Serialised form of a [`Schema`]. The derived code reads JSON.
+/// Serialised form of a [`Schema`].
 #[derive(Deserialize)]
-#[serde(remote = "Self")]
 struct Registers {
     keyspaces: RegisterMap<KeyspaceDef>,
     tables: KeyspaceRegisters<TableDef>,
-    /// Role definitions by name. Empty in schemas saved before roles existed.
-    #[serde(default)]
     roles: RegisterMap<RoleDef>,
-    #[serde(default)]
     types: KeyspaceRegisters<UserType>,
-}
-
-/// Binary form of a [`Schema`]. It is part of internode messages, so it can never change.
-#[derive(Deserialize)]
-struct LegacyRegisters {
-    keyspaces: RegisterMap<KeyspaceDef>,
-    tables: KeyspaceRegisters<TableDef>,
-    roles: RegisterMap<RoleDef>,
-}
-
-impl<'de> Deserialize<'de> for Registers {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Registers, D::Error> {
-        if deserializer.is_human_readable() {
-            return Registers::deserialize(deserializer);
-        }
-        let LegacyRegisters { keyspaces, tables, roles } = LegacyRegisters::deserialize(deserializer)?;
-        Ok(Registers { keyspaces, tables, roles, types: BTreeMap::new() })
-    }
 }
 
 impl From<Registers> for Schema {
@@ -293,34 +267,9 @@ impl Schema {
             .flat_map(|(keyspace, tables)| tables.keys().map(move |name| (keyspace.as_str(), name.as_str())))
     }
 
-    /// Returns whether this schema or delta has no user types, and [`TableDef::has_legacy_form`] holds for all
-    /// its tables.
-    pub fn has_legacy_form(&self) -> bool {
-        self.types.is_empty() && self.table_definitions().all(TableDef::has_legacy_form)
-    }
-
-    /// Returns whether this schema or delta mentions a collection, tuple, vector or user type, even a dropped
-    /// one. Nodes before protocol revision 6 cannot represent these.
-    pub fn has_nested_types(&self) -> bool {
-        let mut columns = self
-            .table_definitions()
-            .flat_map(|def| def.columns().iter().chain(def.dropped_columns.iter().map(|(column, _)| column)));
-        !self.types.is_empty() || columns.any(|column| !column.ty.is_scalar())
-    }
-
-    /// Returns whether a table of this schema or delta has a Paxos table, which needs protocol revision 7.
+    /// Returns whether a table of this schema has a Paxos table.
     pub fn has_paxos_tables(&self) -> bool {
-        self.table_definitions().any(|def| def.has_paxos_table)
-    }
-
-    /// Returns whether a table of this schema or delta has an index, which needs protocol revision 9.
-    pub fn has_indexes(&self) -> bool {
-        self.table_definitions().any(|def| !def.indexes.is_empty())
-    }
-
-    /// Like [`Schema::tables`], but also for a delta, which may lack their keyspaces.
-    fn table_definitions(&self) -> impl Iterator<Item = &TableDef> {
-        self.tables.values().flat_map(BTreeMap::values).filter_map(|register| register.value.as_deref())
+        self.tables().any(|def| def.has_paxos_table)
     }
 
     /// Returns a schema delta with only the definitions that were set or dropped after `version`.

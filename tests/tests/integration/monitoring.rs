@@ -70,8 +70,6 @@ fn metrics(text: &str) -> BTreeMap<String, Metric> {
             found.entry(name.to_owned()).or_default().labels.extend(names.map(str::to_owned));
         }
     }
-    // Former names are not documented, so that new alerts and dashboards cannot use them.
-    found.retain(|_, metric| !metric.help.starts_with("Deprecated alias of "));
     found
 }
 

@@ -142,17 +142,13 @@ fn corrupt_record_is_reported_and_blocks_sweep() {
 }
 
 #[test]
-fn legacy_backup_is_readable_and_shares_sstables() {
+fn backup_of_an_earlier_build_is_rejected() {
     let store = store_on(MemFs::new());
-    let path = format!("sstables/n1/{TABLE_ID}-{:016x}-{:016x}.sst", 1, 0);
-    let record = serde_json::json!({
-        "created_us": 1,
-        "of": { "cluster_id": "c", "node": "n1", "host_id": "n1", "tables": { TABLE: { "id": TABLE_ID } } },
-        "files": [{ "path": path, "table": TABLE_ID, "sequence": 1, "bytes": 16 }],
-    });
-    store.write("backups/old/n1.json", &record).unwrap();
-    store.put(&path, &[0; 16]).unwrap();
-    assert_eq!(crate::sstables::sweep(&store, &Silent).unwrap(), (0, 0));
-    assert!(assess(&store, "old").is_complete());
-    assert_eq!(add(&store, "new", &part("n1", &["n1"], 2, &[1])).unwrap(), 0);
+    let mut record = serde_json::to_value(part("n1", &["n1"], 2, &[1])).unwrap();
+    record.sort_all_objects();
+    record["checksum"] = blake3::hash(record.to_string().as_bytes()).to_hex().as_str().into();
+    store.write("backups/old/n1.0123456789.end.json", &record).unwrap();
+    let backup = crate::catalog::read(&store, "old").unwrap();
+    assert!(backup.parts.is_empty());
+    assert!(backup.corrupt[0].contains("use the build of dunlin that wrote it"), "{:?}", backup.corrupt);
 }

@@ -121,7 +121,7 @@ impl CheckRun {
             disks_lost: self.options.disks_lost,
             sloppy: false,
             clocks_apart: 0,
-            in_real_time: self.options.disks_lost == 0 && !self.options.older_builds,
+            in_real_time: self.options.disks_lost == 0,
             fixed_replicas: false,
         };
         let (history, serial) = (self.history.lock().clone(), self.serial.lock().clone());

@@ -27,9 +27,6 @@ pub struct CheckOptions {
     pub replicas: usize,
     /// Number of nodes that lose their disks during the check.
     pub disks_lost: usize,
-    /// Whether some nodes predate internode protocol revision 3. Such nodes do not read before a write
-    /// without a causal context, so the write need not supersede earlier ones.
-    pub older_builds: bool,
     /// Number of concurrent clients.
     pub clients: u32,
     /// Duration of the workload.

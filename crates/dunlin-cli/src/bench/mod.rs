@@ -127,7 +127,6 @@ async fn check(args: &BenchArgs) -> anyhow::Result<ExitCode> {
         },
         replicas: members.clamp(1, REPLICAS),
         disks_lost: 0,
-        older_builds: false,
         serial: None,
         clients: args.clients,
         duration: args.seconds.as_nanos().try_into()?,

@@ -51,7 +51,9 @@ fn unreachable_node_or_missing_file_is_status_1() {
 fn get_put_delete_and_shell_report_results() {
     let host = node(|statement| {
         Some(match statement {
-            s if s.contains("system.tables") => table("dunlin\tkv\tkey\ttext\tvalue\ttext\tsiblings"),
+            s if s.contains("system.tables") => {
+                table("dunlin\tkv\tkey text partition_key, value text regular\tsiblings")
+            }
             s if s.starts_with("SELECT") && s.contains("'alice'") => {
                 "COLUMNS\tvalue\tcontext\nROW\t3 apples\tAQEB\nEND\trows=1\n".to_owned()
             }
@@ -106,7 +108,7 @@ fn unclosed_string_is_reported_and_not_sent() {
 fn put_uses_the_column_names_and_types_of_the_table() {
     let host = node(|line| {
         Some(if line.contains("system.tables") {
-            table("shop\tt\tId\tbigint\tv\tdouble\tsiblings")
+            table("shop\tt\t\"Id\" bigint partition_key, v double regular\tsiblings")
         } else if line.starts_with("INSERT INTO shop.t (\"Id\", v) VALUES (5, 1.5) USING ")
             || line == "CONSISTENCY QUORUM;"
         {

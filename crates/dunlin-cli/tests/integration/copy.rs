@@ -5,10 +5,10 @@
 use crate::scripted;
 use crate::served;
 
+use crate::scripted::{dunlin, dunlin_reading, internal_query_response, node, outcome, table};
 use dunlin_cql::statement::{Bindable, WriteAction, WriteStatement};
 use dunlin_cql::term::Term;
 use dunlin_cql::{Literal, Statement};
-use crate::scripted::{dunlin, dunlin_reading, internal_query_response, node, outcome, table};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -94,7 +94,7 @@ fn metadata_response(text: &str) -> Option<String> {
         return Some(format!("COLUMNS\tstatement\nROW\t{described}\nEND\trows=1\n"));
     }
     if text.starts_with("SELECT * FROM system.tables") {
-        return Some(table("shop\tT\tkey\ttext\tvalue\ttext\tsiblings"));
+        return Some(table("shop\tT\tkey text partition_key, value text regular\tsiblings"));
     }
     internal_query_response(text)
 }

@@ -93,7 +93,7 @@ pub fn node(respond: impl Fn(&str) -> Option<String> + Send + Sync + 'static) ->
 /// Builds the response to a `system.tables` query from one row's seven tab-separated cells.
 pub fn table(cells: &str) -> String {
     format!(
-        "COLUMNS\tkeyspace_name\ttable_name\tkey_column\tkey_type\tvalue_column\tvalue_type\tconflicts\n\
+        "COLUMNS\tkeyspace_name\ttable_name\tcolumns\tconflicts\n\
          ROW\t{cells}\nEND\trows=1\n"
     )
 }

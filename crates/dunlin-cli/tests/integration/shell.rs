@@ -252,7 +252,7 @@ fn canned_node() -> String {
                 s if s.starts_with("BEGIN BATCH") => "OK\tapplied=3\n",
                 s if s.starts_with("INSERT") => "WARNING\tmany siblings\nTRACE\t12\tn1\tread all\nOK\tcontext=AQEB\n",
                 "DESCRIBE TABLE t;" => "COLUMNS\tstatement\nROW\tCREATE TABLE ks.t (\"Id\" bigint PRIMARY KEY, v boolean) WITH comment = 'C:\\\\temp';\nEND\trows=1\n",
-                s if s.contains("system.tables") => return Some(scripted::table("ks\tt\tId\tbigint\tv\tboolean\tsiblings")),
+                s if s.contains("system.tables") => return Some(scripted::table("ks\tt\t\"Id\" bigint partition_key, v boolean regular\tsiblings")),
                 "HELP;" => "COLUMNS\thelp\nROW\tStatements end with ;\nROW\t  a\\\\tb\nEND\trows=2\n",
                 "SELECT * FROM t;" => {
                     "COLUMNS\tId\tv\nROW\t5\ttrue\nROW\t9007199254740993\t\\N\nROW\t6\tmaybe\nEND\trows=3\n"

@@ -2,12 +2,12 @@
 
 // These tests use real processes, sockets, threads and files.
 
+use crate::scripted::{DUNLIN, check, internal_query_response, node, table, without_environment};
+use crate::served::configuration;
 use dunlin_storage::fs::OsFs;
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testkit::conformance::terminal::{Invocation, check_every_subcommand};
 use dunlin_types::Micros;
-use crate::scripted::{DUNLIN, check, internal_query_response, node, table, without_environment};
-use crate::served::configuration;
 use std::cell::Cell;
 use std::net::TcpListener;
 use std::path::Path;
@@ -25,7 +25,7 @@ fn large() -> String {
         }
         Some(match statement {
             s if s.contains("system.tables") => {
-                table(&format!("{}\tkv\tkey\ttext\tvalue\ttext\tsiblings", keyspace.lock().unwrap()))
+                table(&format!("{}\tkv\tkey text partition_key, value text regular\tsiblings", keyspace.lock().unwrap()))
             }
             s if s.starts_with("CREATE KEYSPACE ") => {
                 *keyspace.lock().unwrap() = s.split(' ').nth(2).unwrap().to_owned();

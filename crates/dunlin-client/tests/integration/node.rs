@@ -119,10 +119,10 @@ pub fn metadata_reply(statement: &str) -> Option<&'static str> {
     }
     if statement.contains("system.tables") {
         return Some(
-            "COLUMNS\tkeyspace_name\ttable_name\tkey_column\tkey_type\tvalue_column\tvalue_type\tconflicts\n\
-             ROW\tdunlin\tt\tkey\ttext\tvalue\ttext\tsiblings\n\
-             ROW\tdunlin\tlww\tId\tbigint\tselect\tdouble\tlast_write_wins\n\
-             ROW\tdunlin\tusers\tid\tbigint\tCity, age\ttext, int\tsiblings\nEND\trows=3\n",
+            "COLUMNS\tkeyspace_name\ttable_name\tcolumns\tconflicts\n\
+             ROW\tdunlin\tt\tkey text partition_key, value text regular\tsiblings\n\
+             ROW\tdunlin\tlww\t\"Id\" bigint partition_key, \"select\" double regular\tlast_write_wins\n\
+             ROW\tdunlin\tusers\tid bigint partition_key, \"City\" text regular, age int regular\tsiblings\nEND\trows=3\n",
         );
     }
     if statement.contains("system.peers") {

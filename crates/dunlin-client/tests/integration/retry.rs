@@ -2,8 +2,8 @@
 
 // The client is outside the deterministic core: its tests need real sockets and tasks.
 
-use dunlin_client::{Client, ClientBuilder, ClientError, Consistency};
 use crate::node::{always, closed_address, node, t};
+use dunlin_client::{Client, ClientBuilder, ClientError, Consistency};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
@@ -151,9 +151,8 @@ async fn connection_closed_while_idle_is_replaced() {
     let (closed, was_closed) = tokio::sync::oneshot::channel();
     let server = tokio::spawn(async move {
         let peers: &[u8] = b"COLUMNS\tclient_address\nEND\trows=0\n";
-        let tables: &[u8] =
-            b"COLUMNS\tkeyspace_name\ttable_name\tkey_column\tkey_type\tvalue_column\tvalue_type\n\
-            ROW\tdunlin\tt\tkey\ttext\tvalue\ttext\nEND\trows=1\n";
+        let tables: &[u8] = b"COLUMNS\tkeyspace_name\ttable_name\tcolumns\n\
+            ROW\tdunlin\tt\tkey text partition_key, value text regular\nEND\trows=1\n";
         let mut closed = Some(closed);
         for replies in [vec![peers, tables, b"OK\n"], vec![peers, b"OK\n"]] {
             let mut stream = BufReader::new(listener.accept().await.unwrap().0);

@@ -246,12 +246,7 @@ impl SchemaProposer {
                 let id;
                 (id, recovered) = self.new_table_id(&latest, change);
                 match schema::apply(&latest, change.clone(), if_needed, stamp, id) {
-                    Ok(SchemaOutcome::Changed(next)) => {
-                        match self.core.state.lock().check_representable(&next) {
-                            Ok(()) => (Arc::new(next), Ok(None)),
-                            Err(message) => (latest, Err(schema_error(ErrorCode::Invalid, message))),
-                        }
-                    }
+                    Ok(SchemaOutcome::Changed(next)) => (Arc::new(next), Ok(None)),
                     Ok(SchemaOutcome::Unchanged(warning)) => (latest, Ok(warning)),
                     Err((code, message)) => (latest, Err(schema_error(code, message))),
                 }

@@ -20,7 +20,7 @@ fn every_start_opens_a_new_incarnation() {
     assert_eq!((second.host(), second.clean_predecessor()), (host, None));
     assert!(second.generation() > generation);
     let actor = second.actor();
-    second.record_clean_shutdown(41).unwrap();
+    second.record_clean_shutdown().unwrap();
     drop(second);
 
     let third = open(&fs).unwrap();
@@ -31,7 +31,7 @@ fn every_start_opens_a_new_incarnation() {
 #[test]
 fn a_restored_directory_does_not_count_as_cleanly_stopped() {
     let fs = MemFs::new();
-    open(&fs).unwrap().record_clean_shutdown(41).unwrap();
+    open(&fs).unwrap().record_clean_shutdown().unwrap();
     replace_file(&fs, RESTORED, b"").unwrap();
     // Holds for as long as the marker exists: a crash before the lost ranges are recorded must not hide the
     // restore.
@@ -39,7 +39,7 @@ fn a_restored_directory_does_not_count_as_cleanly_stopped() {
         let next = open(&fs).unwrap();
         assert!(next.was_rolled_back());
         assert_eq!(next.clean_predecessor(), None);
-        next.record_clean_shutdown(7).unwrap();
+        next.record_clean_shutdown().unwrap();
     }
     fs.remove(RESTORED).unwrap();
     assert!(!open(&fs).unwrap().was_rolled_back());
@@ -93,13 +93,22 @@ fn check_rejected(content: &str, expected: &str) {
 
 #[test]
 fn foreign_and_corrupt_directories_are_rejected_with_the_path() {
-    check_rejected("format = 999\n", "/data/node.toml has format 999");
+    check_rejected("data_format = 999\n", "/data/node.toml has format 999");
     check_rejected("", "/data/node.toml is corrupt (no format)");
-    check_rejected("format = [", "is corrupt");
-    check_rejected("format = 1\nhost_id = 'x'\n", "is corrupt");
-    let other = "format = 1\nhost_id = '00000000-0000-0000-0000-000000000001'\ncluster_name = 'other'\n\
-                 cluster_id = '00000000-0000-0000-0000-000000000001'\ngeneration = 1\nincarnation = 1\ndots = 0\nclean = true\n";
+    check_rejected("data_format = [", "is corrupt");
+    check_rejected("data_format = 1\nhost_id = 'x'\n", "is corrupt");
+    let other = "data_format = 1\nhost_id = '00000000-0000-0000-0000-000000000001'\ncluster_name = 'other'\n\
+                 cluster_id = '00000000-0000-0000-0000-000000000001'\ngeneration = 1\nwritten_by = ''\nclean = true\n";
     check_rejected(other, "belongs to cluster \"other\", this node is configured for \"c\"");
+}
+
+#[test]
+fn directories_of_earlier_builds_are_rejected_whatever_their_number() {
+    for number in 1..=6 {
+        let content = format!("format = {number}\nhost_id = '00000000-0000-0000-0000-000000000001'\n");
+        check_rejected(&content, "/data/node.toml is from an earlier development build");
+        check_rejected(&content, "start a new cluster on empty directories");
+    }
 }
 
 #[test]

@@ -135,7 +135,6 @@ impl LayoutExchange {
 
 /// Makes the cluster of a peer's `chain` this node's, on disk and then in memory.
 async fn adopt_cluster(core: Arc<MembershipCore>, mut chain: LayoutChain) -> Result<(), String> {
-    core.state.lock().choose_data_center(Some(&chain));
     // Stage a requested replacement in the first saved chain, so that it survives a restart.
     core.state.lock().stage_replacement(&mut chain).map_err(|e| e.to_string())?;
     check_ring_settings(core.settings.vnodes, core.settings.partitioner, &chain)

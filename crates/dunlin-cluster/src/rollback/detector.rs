@@ -46,7 +46,7 @@ impl RollbackDetector {
             if state.is_verified(host) {
                 return Some(host);
             }
-            state.detects_rollbacks(host).filter(|detects| *detects)?;
+            state.gossip.state(host)?;
             MembershipMessage::History(state.history_message(host))
         };
         let MembershipMessage::History(response) = self.peers.send_request(address, &request).await? else {
@@ -132,12 +132,11 @@ impl RollbackDetector {
             .map_or(MembershipMessage::Done, |current| MembershipMessage::Progress(state.me(), current)))
     }
 
-    /// Returns this node's durable commit log position to report to `peer`, or `None` if the peer lacks
-    /// rollback detection or has not completed its handshake.
+    /// Returns this node's durable commit log position to report to `peer`, or `None` if the peer has not
+    /// completed its handshake.
     fn progress_for(&self, peer: HostId) -> Option<RunProgress> {
         let mut state = self.core.state.lock();
-        let accepts =
-            state.detects_rollbacks(peer) == Some(true) && state.detector.histories.contains_key(&peer);
+        let accepts = state.detector.histories.contains_key(&peer);
         accepts.then(|| state.detector.history().current())?
     }
 

@@ -130,12 +130,12 @@ impl TrafficGate {
     }
 
     /// Performs the check for rolled-back data directories with the node at `address`, after a gossip
-    /// exchange if its host id or protocol revision is unknown. Returns its host id if it passed.
+    /// exchange if its host id is unknown. Returns its host id if it passed.
     async fn identify_and_handshake(&self, address: SocketAddr) -> Option<HostId> {
         let known = {
             let state = self.core.state.lock();
             let peer = state.find_peer(|peer| peer.up && peer.address == Some(address));
-            peer.map(|peer| peer.host).filter(|host| state.detects_rollbacks(*host).is_some())
+            peer.map(|peer| peer.host)
         };
         let host = match known {
             Some(host) => host,
@@ -144,7 +144,7 @@ impl TrafficGate {
         // A node that has left still delivers its hints. Once gossip has removed it, there is nothing to check.
         let is_removed = {
             let state = self.core.state.lock();
-            state.status(host) == "left" && state.detects_rollbacks(host).is_none()
+            state.status(host) == "left" && state.gossip.state(host).is_none()
         };
         if is_removed {
             return Some(host);

@@ -22,7 +22,7 @@ use std::io;
 use std::sync::Arc;
 
 const FILE: &str = "system/schema";
-const HEAD: &str = "dunlin schema 2\n";
+const HEAD: &str = "dunlin schema 1\n";
 /// Rewrite threshold: the file is rewritten once the appended entries exceed both this size and the size of
 /// its initial schema.
 const REWRITE_THRESHOLD_BYTES: u64 = 256 << 10;
@@ -51,6 +51,7 @@ pub struct VoteRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SchemaProposal {
     /// Schema changes since the request's base version.
+    #[serde(with = "schema_json")]
     pub delta: Schema,
     /// Ballot that is promised along with the accept, so that the same proposer's next change can skip the
     /// prepare phase.
@@ -67,6 +68,7 @@ pub enum Vote {
         /// Version of the acceptor's latest schema.
         version: SchemaStamp,
         /// Changes in the acceptor's latest schema since the request's base version.
+        #[serde(with = "schema_json")]
         delta: Schema,
     },
     /// The acceptor has accepted the proposal.
@@ -78,6 +80,21 @@ pub enum Vote {
     Behind(SchemaStamp),
     /// Rejected: the proposer's list of voters is outdated; contains the acceptor's newer ring layout.
     StaleLayout(LayoutStamp),
+}
+
+/// Serialises a schema within a message as JSON text. Column types nest, and unlike the binary decoder, the JSON
+/// parser limits its recursion.
+pub(crate) mod schema_json {
+    use dunlin_types::schema::Schema;
+    use serde::{Deserialize, Deserializer, Serializer, de, ser};
+
+    pub(crate) fn serialize<S: Serializer>(schema: &Schema, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&serde_json::to_string(schema).map_err(ser::Error::custom)?)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Schema, D::Error> {
+        serde_json::from_str(&String::deserialize(deserializer)?).map_err(de::Error::custom)
+    }
 }
 
 /// One line of the Paxos log `system/schema`: a promise, an accepted proposal or a committed change.

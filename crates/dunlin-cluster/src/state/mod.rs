@@ -6,7 +6,6 @@
 
 mod admission;
 mod change_start;
-mod data_center;
 mod debounce;
 pub(crate) mod down_log;
 mod join;
@@ -17,11 +16,10 @@ mod reconcile;
 mod resync;
 pub(crate) mod rollback;
 pub(crate) mod startup_sync;
-mod upgrade;
 mod verification;
 
 use crate::contacts::Contacts;
-use crate::revision;
+use crate::message::common_revision;
 use crate::seeds::Seeds;
 use bytes::Bytes;
 use down_log::DownPeer;
@@ -58,8 +56,6 @@ pub(crate) struct MembershipState {
     /// This node's configured name, location, weight and addresses, which it requests to have recorded in the
     /// ring.
     pub(crate) member: Member,
-    /// Whether the data centre in `member` comes from the configuration.
-    pub(crate) is_data_center_configured: bool,
     /// State of this node's request to join.
     pub(crate) join_request: JoinRequest,
     /// Cached results of checking whether the requested topology changes would lose data.
@@ -69,8 +65,6 @@ pub(crate) struct MembershipState {
     /// Peers that went down since startup.
     pub(crate) down_peers: BTreeMap<HostId, DownPeer>,
     pub(crate) stopping: bool,
-    /// Highest of the [`revision::DATA_REVISIONS`] that all members have announced at some time, or 1.
-    pub(crate) required_revision: u32,
     /// Readiness state of this node.
     pub(crate) readiness: Arc<Readiness>,
     /// Whether this node is not ready because it is starting, is joining or has left.
@@ -199,7 +193,7 @@ impl MembershipState {
         };
         let mut view = View::build(parts, Some(previous));
         let announced = view.peers.keys().chain([&me]).map(|host| self.gossip.text(*host, key::REVISION));
-        view.revision = revision::common(announced).max(self.required_revision);
+        view.revision = common_revision(announced);
         view.excused = self.chain.as_ref().map(LayoutChain::excused_members).unwrap_or_default();
         view
     }

@@ -27,8 +27,6 @@ pub(crate) struct Effects {
     /// Change to the task that streams data for a topology change: `Some(Some(layout))` starts it for that
     /// ring layout, and `Some(None)` stops it.
     pub(crate) sync: Option<Option<Arc<Layout>>>,
-    /// Whether the required revision has just risen, which must be saved.
-    pub(crate) upgraded: bool,
     /// Peers that went down or came up, to be logged.
     pub(crate) liveness_changes: Vec<LivenessChange>,
     /// Set if peers have seen a newer state of this node than it has itself, to that state's generation. The
@@ -82,7 +80,6 @@ impl MembershipState {
                 let status = self.status(self.me());
                 effects.gossip_now |= self.gossip.set(key::STATUS, status);
             }
-            effects.upgraded = self.notice_upgrade();
             effects.view = Some(self.view(previous));
         }
         effects.gossip_now |= self.announce_resync(effects.view.as_ref().unwrap_or(previous));
@@ -200,7 +197,7 @@ impl MembershipState {
                 // Rebuild the view so that requests use the new address.
                 GossipEvent::Changed(_, name) if name == key::INTERNODE => changed = true,
                 GossipEvent::Restarted(host) => {
-                    // The node may now run an older build that announces no revision.
+                    // The node may now run another build, and must pass the rollback check again.
                     changed = true;
                     tracing::info!(node = self.name(host), %host, "node restarted");
                 }

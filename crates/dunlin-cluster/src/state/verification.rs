@@ -3,26 +3,14 @@
 
 use super::MembershipState;
 use crate::message::HistoryMessage;
-use crate::revision;
-use dunlin_gossip::key;
 use dunlin_types::HostId;
 
-/// Internode protocol revision that added the detection of data directories replaced by an older copy.
-const SINCE_REVISION: u32 = 3;
-
 impl MembershipState {
-    /// Returns whether a peer's build supports rollback detection, or `None` until its version is known from
-    /// gossip.
-    pub(crate) fn detects_rollbacks(&self, host: HostId) -> Option<bool> {
-        self.gossip.value(host, key::VERSION)?;
-        Some(revision::announced(self.gossip.text(host, key::REVISION).as_deref()) >= SINCE_REVISION)
-    }
-
     /// Returns whether a peer's data directory counts as not rolled back: the handshake that checks this is
-    /// done (or the peer's build lacks it), and no third node has since shown otherwise.
+    /// done, and no third node has since shown otherwise.
     pub(crate) fn is_verified(&self, host: HostId) -> bool {
         let Some(history) = self.detector.histories.get(&host) else {
-            return self.detects_rollbacks(host) == Some(false);
+            return false;
         };
         let current = history.current().map_or(0, |run| run.generation);
         let reports = self.detector.log.reports_of(host);

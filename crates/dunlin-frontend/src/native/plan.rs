@@ -185,11 +185,7 @@ fn stamp_write(write: &mut WriteOperation, micros: i64, index: u32) {
         ConflictMode::Siblings if write.request.is_none() => {
             let mut hasher = blake3::Hasher::new();
             hasher.update(&micros.to_le_bytes());
-            // The first write keeps the id that earlier builds compute, so that they still deduplicate it
-            // during a rolling upgrade.
-            if index > 0 {
-                hasher.update(&index.to_le_bytes());
-            }
+            hasher.update(&index.to_le_bytes());
             hasher.update(&write.table.id.0.to_le_bytes());
             hasher.update(&(write.mutation.partition.as_bytes().len() as u64).to_le_bytes());
             hasher.update(write.mutation.partition.as_bytes());

@@ -42,11 +42,6 @@ const PREPARED_BYTES_MAX: usize = 1 << 20;
 /// Maximum request size in bytes before the client has logged in.
 const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
 
-/// Internode protocol revision of the older Dunlin builds whose prepared statement ids hash only the text,
-/// not the column types. A lower revision means that a member has not reported one yet, so it does not count
-/// as such a build.
-const TEXT_ONLY_IDS_REVISION: u32 = 2;
-
 /// Event types that clients can register for.
 const EVENTS: [&str; 3] = ["TOPOLOGY_CHANGE", "STATUS_CHANGE", "SCHEMA_CHANGE"];
 
@@ -370,9 +365,8 @@ impl NativeSession {
                 let id = id_of(&statement, &markers);
                 let (result, keyspace) = (statement.compiled.columns.clone(), statement.keyspace.clone());
                 self.native.statements.add(self.services.worker, id.clone(), statement);
-                let revision = self.services.coordinator.core().views.peek().revision;
                 let accepts = |earlier: &[u8]| accepts_values_of(earlier, &keyspace, &markers);
-                let id = self.aliases.on_prepared(&id, revision == TEXT_ONLY_IDS_REVISION, accepts);
+                let id = self.aliases.on_prepared(&id, accepts);
                 NativeResponse::Prepared(Ready { id, markers, keys, result }).into()
             }
             Err(error) => self.rejection_response(error),

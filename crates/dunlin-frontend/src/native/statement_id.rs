@@ -16,15 +16,13 @@
 
 use super::prepared::CachedStatement;
 use bytes::Bytes;
-use dunlin_cluster::schema::DEFAULT_KEYSPACE;
 use dunlin_cql::describe;
 use dunlin_native::ColumnSpecs;
 use dunlin_types::schema::ColumnType;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Length of the part of a prepared statement id that hashes the statement text. Before internode protocol
-/// revision 3, it was the whole id.
+/// Length of the part of a prepared statement id that hashes the statement text.
 const TEXT_BYTES: usize = 16;
 /// Length of each of the other two parts of a prepared statement id: the hash of the bind marker types and
 /// that of the result columns.
@@ -39,8 +37,7 @@ const ALIASES_MAX: usize = 1024;
 /// Computes a statement's id, which is the same on every node that has the same schema.
 pub(super) fn id_of(statement: &CachedStatement, markers: &ColumnSpecs) -> Bytes {
     let keyspace = statement.keyspace.as_str();
-    // Until revision 3 every session began in the default keyspace.
-    let text = [if keyspace.is_empty() { DEFAULT_KEYSPACE } else { keyspace }, &statement.text];
+    let text = [keyspace, &statement.text];
     let markers = MarkerSignature::new(keyspace, markers, &[]);
     let result = statement.compiled.columns.iter().flat_map(|result| &result.columns).flat_map(|column| {
         let fields = column.column_type.user_types().map(|def| describe::user_type(def));
@@ -156,18 +153,14 @@ impl StatementAliases {
 
     /// Returns the id to give the driver for the statement that was just prepared as `id`.
     ///
-    /// `has_older_nodes` means that the driver may send the id to a node that identifies statements by their
-    /// text alone. `accepts` is [`accepts_values_of`] for the statement.
-    pub fn on_prepared(&self, id: &Bytes, has_older_nodes: bool, accepts: impl Fn(&[u8]) -> bool) -> Bytes {
+    /// `accepts` is [`accepts_values_of`] for the statement.
+    pub fn on_prepared(&self, id: &Bytes, accepts: impl Fn(&[u8]) -> bool) -> Bytes {
         let Some(text) = id.first_chunk::<TEXT_BYTES>() else { return id.clone() };
-        if has_older_nodes && !self.0.lock().contains_key(text) {
-            self.note_unknown(text);
-        }
         let mut aliases = self.0.lock();
         let Some(alias) = aliases.get_mut(text) else { return id.clone() };
-        // An id of an older build is a prefix of every id of its text, until it has been given a target.
-        let markers = &alias.target[..alias.target.len().min(TEXT_BYTES + TYPES_BYTES)];
-        alias.is_obsolete = !id.starts_with(markers) && !accepts(&alias.target);
+        let has_same_markers =
+            alias.target.get(..TEXT_BYTES + TYPES_BYTES).is_some_and(|held| id.starts_with(held));
+        alias.is_obsolete = !has_same_markers && !accepts(&alias.target);
         if alias.is_obsolete {
             return id.clone();
         }
@@ -183,34 +176,21 @@ impl StatementAliases {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::native::compiled::CompiledStatement;
 
     fn id(markers: u8) -> Bytes {
         [&[7; TEXT_BYTES][..], &[markers; 2 * TYPES_BYTES]].concat().into()
     }
 
     #[test]
-    fn legacy_ids_work_across_upgrade_until_types_change() {
-        let short = id(1).slice(..TEXT_BYTES);
-        let (during, after) = (StatementAliases::default(), StatementAliases::default());
-        assert_eq!(during.on_prepared(&id(1), true, |_| false), short);
-        assert!(after.note_unknown(&short));
-        assert_eq!(after.on_prepared(&id(1), false, |_| false), short);
-        for aliases in [during, after] {
-            assert_eq!(aliases.resolve(&short), id(1));
-            assert!(aliases.note_unknown(&short));
-            assert_eq!(aliases.on_prepared(&id(2), false, |_| false), id(2));
-            assert_eq!(aliases.resolve(&short), id(1));
-        }
-    }
-
-    #[test]
-    fn id_starts_with_legacy_id() {
-        let (keyspace, text) = (String::new(), "USE a".to_owned());
-        let compiled = CompiledStatement::new(&text, &Default::default(), &Default::default()).unwrap();
-        let statement = CachedStatement { text, keyspace, compiled };
-        let older = blake3::hash(b"dunlin\0USE a");
-        assert!(id_of(&statement, &ColumnSpecs::default()).starts_with(&older.as_bytes()[..TEXT_BYTES]));
+    fn driver_keeps_its_id_until_the_marker_types_change() {
+        let held = Bytes::from([&id(1)[..TEXT_BYTES + TYPES_BYTES], &[0; TYPES_BYTES]].concat());
+        let aliases = StatementAliases::default();
+        assert!(aliases.note_unknown(&held));
+        assert_eq!(aliases.on_prepared(&id(1), |_| false), held);
+        assert_eq!(aliases.resolve(&held), id(1));
+        assert!(aliases.note_unknown(&held));
+        assert_eq!(aliases.on_prepared(&id(2), |_| false), id(2));
+        assert_eq!(aliases.resolve(&held), id(1));
     }
 
     #[test]

@@ -35,7 +35,7 @@ use std::sync::{Arc, LazyLock};
 
 /// Revision of the internode protocol, including membership messages. Existing messages never change. A new
 /// variant increments the revision, and is sent only once [`crate::view::View::revision`] has reached it.
-pub const REVISION: u32 = 9;
+pub const REVISION: u32 = 1;
 
 /// An internode request with its sender and the ring layouts under which it was sent.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

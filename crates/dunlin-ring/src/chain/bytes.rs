@@ -12,12 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-/// Current format version, stored in the first byte. Older formats (1 to 4) are still readable; their number
-/// is one plus the sum of the `HAD_*` flags.
-const FORMAT: u8 = 5;
-const HAD_KEYSPACES: u8 = 1;
-/// Flag in the older formats 1 to 4: the encoding includes the list of abandoned ring layout proposals.
-const HAD_ABANDONED: u8 = 2;
+/// Format version, stored in the first byte.
+const FORMAT: u8 = 1;
 
 /// Error for bytes that are not a valid encoding of a [`LayoutChain`], a node's ring and topology state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -68,11 +64,9 @@ impl LayoutChain {
     /// inconsistent parts.
     pub fn decode(bytes: &Bytes) -> Result<LayoutChain, ChainError> {
         let mut reader = ByteReader::new(bytes);
-        let format = reader.u8("chain: format")?;
-        if !(1..=FORMAT).contains(&format) {
+        if reader.u8("chain: format")? != FORMAT {
             return Err(ChainError::Inconsistent("unknown format"));
         }
-        let had = |what: u8| format < FORMAT && (format - 1) & what != 0;
         let base = Arc::new(Layout::decode(&mut reader)?);
         let mut candidates: Vec<Arc<Layout>> = Vec::new();
         // Not limited to `CANDIDATES_MAX`: merging can exceed it, and a node must be able to read back what
@@ -97,18 +91,9 @@ impl LayoutChain {
             }
             candidates.push(Arc::new(candidate));
         }
-        let mut staging = match format {
-            FORMAT => Staging::decode(&mut reader)?,
-            _ => Staging::decode_legacy(&mut reader)?,
-        };
+        let staging = Staging::decode(&mut reader)?;
         let watermarks = decode_watermarks(&mut reader, base.digest())?;
-        let abandoned = match format == FORMAT || had(HAD_ABANDONED) {
-            true => decode_abandoned(&mut reader)?,
-            false => BTreeSet::new(),
-        };
-        if had(HAD_KEYSPACES) {
-            staging.decode_legacy_keyspaces(&mut reader)?;
-        }
+        let abandoned = decode_abandoned(&mut reader)?;
         if candidates.iter().any(|candidate| abandoned.contains(&candidate.digest())) {
             return Err(ChainError::Inconsistent("an abandoned ring proposal is still listed"));
         }

@@ -17,7 +17,9 @@ type ChangeStamp = (u64, HostId);
 pub(super) trait Ranked {
     /// Returns the change's priority. Among concurrent changes the highest rank wins, and ties go to the
     /// highest Lamport timestamp, then host id.
-    fn rank(&self) -> u8;
+    fn rank(&self) -> u8 {
+        0
+    }
 }
 
 /// Observed-remove map from a host or keyspace `K` to its staged changes `C` that have not been overridden or
@@ -67,13 +69,9 @@ impl<K: Ord + Clone, C: Ranked + Ord + Clone> Changes<K, C> {
         self.staged.remove(subject);
     }
 
-    /// Records a change staged with `stamp`, or its cancellation if `change` is `None`.
-    pub(super) fn observe(&mut self, stamp: ChangeStamp, subject: K, change: Option<C>) {
-        let observed = self.observed.entry(stamp.1).or_default();
-        *observed = (*observed).max(stamp.0);
-        if let Some(change) = change {
-            self.staged.insert(subject, BTreeMap::from([(stamp, change)]));
-        }
+    /// Like [`Changes::cancel`], for every subject that matches.
+    pub(super) fn cancel_where(&mut self, matches: impl Fn(&K) -> bool) {
+        self.staged.retain(|subject, _| !matches(subject));
     }
 
     fn has(&self, subject: &K, stamp: &ChangeStamp) -> bool {
@@ -162,7 +160,7 @@ impl<K: Ord + Clone, C: Ranked + Ord + Clone> Changes<K, C> {
     }
 }
 
-pub(super) fn read_stamp(reader: &mut ByteReader<'_>) -> Result<ChangeStamp, DecodeError> {
+fn read_stamp(reader: &mut ByteReader<'_>) -> Result<ChangeStamp, DecodeError> {
     let error = reader.error("staging: stamp");
     let stamp = reader.varint("staging: stamp")?;
     if stamp == 0 || stamp == u64::MAX {

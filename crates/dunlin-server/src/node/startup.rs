@@ -21,7 +21,6 @@ use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{HlcClock, MonoTime};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 /// The node's open data directory.
 pub(super) struct LocalData {
@@ -139,9 +138,6 @@ pub(super) struct ReplicationServices {
     pub(super) coordinator: Coordinator,
     pub(super) repairer: Arc<Repairer>,
     pub(super) responder: Arc<Responder>,
-    /// Counter from which this node numbers its writes in version vectors, starting at 0 with each process
-    /// start.
-    pub(super) dots: Arc<AtomicU64>,
 }
 
 impl ReplicationServices {
@@ -156,7 +152,6 @@ impl ReplicationServices {
         let NodeParts { config, fs, .. } = parts;
         let WorkerParts { runtime, transport } = &parts.workers[0];
         let LocalData { identity, ranges, store, hints, .. } = local;
-        let dots = Arc::new(AtomicU64::new(0));
         let core = ReplicationCore::new(CoreParts {
             runtime: runtime.clone(),
             views: membership.views().clone(),
@@ -165,7 +160,7 @@ impl ReplicationServices {
             ranges: ranges.clone(),
             clock,
             actor: identity.actor(),
-            dots: dots.clone(),
+            dots: Arc::default(),
             config: settings::replication(config, parts.store_mode),
         });
         let repairer = Repairer::new(core.clone(), local.trees.clone());
@@ -174,7 +169,7 @@ impl ReplicationServices {
             requests::load(&**fs, &coordinator);
         }
         let responder = Arc::new(Responder::of(&repairer));
-        Ok(ReplicationServices { core, coordinator, repairer, responder, dots })
+        Ok(ReplicationServices { core, coordinator, repairer, responder })
     }
 }
 

@@ -91,7 +91,7 @@ async fn cleanup(node: &Arc<Node>) -> String {
 }
 
 #[test]
-fn unconfigured_nodes_stay_in_the_former_default_data_center() {
+fn member_keeps_its_data_center_when_the_setting_is_removed() {
     run(async {
         let (hub, disk) = (Arc::new(Hub::default()), MemFs::new());
         let mut former = config(1, 1);
@@ -100,14 +100,12 @@ fn unconfigured_nodes_stay_in_the_former_default_data_center() {
         until("the node is ready", || first.readiness.not_ready_reason().is_none()).await;
         stop(first).await;
 
-        let nodes = [start(&hub, &disk, config(1, 1), 1), start(&hub, &MemFs::new(), config(2, 1), 2)];
-        until("two nodes in one layout", || is_converged(&nodes, 2)).await;
-        for node in nodes {
-            let view = node.view();
-            assert_eq!(view.data_center, "dc1");
-            assert!(view.newest_layout().unwrap().members.iter().all(|member| member.data_center == "dc1"));
-            node.stop().await;
-        }
+        let node = start(&hub, &disk, config(1, 1), 1);
+        until("the node is ready", || node.readiness.not_ready_reason().is_none()).await;
+        let view = node.view();
+        assert_eq!(view.data_center, "dc1");
+        assert!(view.newest_layout().unwrap().members.iter().all(|member| member.data_center == "dc1"));
+        node.stop().await;
     });
 }
 

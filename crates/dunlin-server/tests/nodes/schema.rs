@@ -232,7 +232,6 @@ fn concurrently_added_columns_keep_their_own_cells() {
     });
 }
 
-/// After the restart no running node has heard the third one's protocol revision.
 #[test]
 fn columns_change_while_a_node_stays_down_after_a_full_restart() {
     run(async {

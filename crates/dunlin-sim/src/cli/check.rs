@@ -54,12 +54,8 @@ pub struct SimCheckArgs {
     /// be lost.
     #[arg(long, default_value_t = 0)]
     disks_lost: usize,
-    /// Some nodes run a build older than protocol revision 3, so writes without a context need not supersede
-    /// earlier ones.
-    #[arg(long)]
-    older_builds: bool,
     /// Time limit, in seconds, for every key to become readable at ALL after the workload ends.
-    #[arg(long, alias = "patience", default_value_t = 120)]
+    #[arg(long, default_value_t = 120)]
     recovery_timeout: u64,
     /// Record each line of standard input in the history with its time, to annotate the faults being
     /// injected.
@@ -127,7 +123,6 @@ fn options(args: &SimCheckArgs) -> CheckOptions {
         },
         replicas: args.replicas,
         disks_lost: args.disks_lost,
-        older_builds: args.older_builds,
         clients: args.clients,
         serial: (args.serial_clients > 0)
             .then_some(SerialLoad { clients: args.serial_clients, checker: check_serial }),

@@ -42,8 +42,6 @@ pub(crate) struct LogFrame {
     pub(crate) at: usize,
     /// Byte range of the payload in the file.
     pub(crate) payload: Range<usize>,
-    /// Encoding of the frame's records.
-    encoding: u32,
 }
 
 /// Returns the on-disk size of a frame with `payload` bytes of payload, including padding.
@@ -70,7 +68,7 @@ pub(crate) fn seal(frame: &mut [u8], payload: usize, header: &FrameHeader) -> u6
     frame[40..48].copy_from_slice(&header.synced.to_le_bytes());
     frame[48..56].copy_from_slice(&header.low.to_le_bytes());
     frame[56..60].copy_from_slice(&header.records.to_le_bytes());
-    frame[60..64].copy_from_slice(&PREFIX_COMPRESSED.to_le_bytes());
+    frame[60..64].copy_from_slice(&[0; 4]);
     let sum = checksum(0, &frame[8..FRAME_HEADER_BYTES + payload]);
     frame[..8].copy_from_slice(&sum.to_le_bytes());
     sum
@@ -86,8 +84,7 @@ impl LogFrame {
         }
         let payload = at + FRAME_HEADER_BYTES;
         let payload = payload..payload.checked_add(u32_at(bytes, 12)? as usize)?;
-        let encoding = u32_at(bytes, 60)?;
-        if payload.end > file.len() || encoding > PREFIX_COMPRESSED || position > POSITION_MAX {
+        if payload.end > file.len() || position > POSITION_MAX {
             return None;
         }
         let header = FrameHeader {
@@ -98,7 +95,7 @@ impl LogFrame {
             low: u64_at(bytes, 48)?,
             records: u32_at(bytes, 56)?,
         };
-        Some(LogFrame { header, checksum: u64_at(bytes, 0)?, at, payload, encoding })
+        Some(LogFrame { header, checksum: u64_at(bytes, 0)?, at, payload })
     }
 
     /// Like [`LogFrame::parse`], but accepts any position in the frame header.
@@ -155,9 +152,6 @@ pub(crate) const RECORD_OVERHEAD_BYTES_MAX: usize = 1 + 8 + 8 + 10 + 10;
 const PREFIX_BYTES_MAX: usize = 64;
 /// Maximum record size for prefix compression. Reassembling a larger record would cost more than it saves.
 const SHARING_BYTES_MAX: usize = 4096;
-/// Id of the current, prefix-compressed record encoding. In encoding 0 (log version 2), each record has its
-/// table id and all its bytes.
-const PREFIX_COMPRESSED: u32 = 1;
 
 /// Table id and prefix of the previous record, which the next record may share.
 struct PreviousLogRecord {
@@ -214,7 +208,6 @@ pub(crate) struct LogRecordReader<'a> {
     left: u32,
     /// Log position of the payload's first byte.
     position: u64,
-    encoding: u32,
     previous: PreviousLogRecord,
     /// Buffer for a record reassembled from a shared prefix and its suffix.
     reassembled: Vec<u8>,
@@ -224,13 +217,11 @@ impl<'a> LogRecordReader<'a> {
     pub(crate) fn new(file: &'a [u8], frame: &LogFrame) -> LogRecordReader<'a> {
         let payload = file.get(frame.payload.clone()).unwrap_or_default();
         let position = frame.header.position + FRAME_HEADER_BYTES as u64;
-        let (left, encoding) = (frame.header.records, frame.encoding);
         LogRecordReader {
             payload,
             at: 0,
-            left,
+            left: frame.header.records,
             position,
-            encoding,
             previous: PreviousLogRecord::NONE,
             reassembled: Vec::new(),
         }
@@ -260,7 +251,7 @@ impl<'a> LogRecordReader<'a> {
     /// Decodes the next entry as (table, token, key, record suffix, length of the prefix shared with the
     /// previous record).
     fn read(&mut self) -> Result<(TableId, Token, &'a [u8], &'a [u8], usize), DecodeError> {
-        let same = if self.encoding == PREFIX_COMPRESSED { self.byte("record tag")? } else { 0 };
+        let same = self.byte("record tag")?;
         let (table, shared) = match (same, self.previous.table) {
             (0, _) => (TableId(self.read_u64("table id")?), 0),
             (same, Some(table)) if usize::from(same) <= self.previous.bytes + 1 => {

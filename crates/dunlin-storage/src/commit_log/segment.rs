@@ -13,9 +13,7 @@ use std::sync::Arc;
 
 /// Directory of the commit log.
 pub(crate) const DIR: &str = "commitlog";
-const VERSION: u32 = 3;
-/// Oldest readable version. Version 2 differs only in the record encoding, which each frame declares.
-const VERSION_MIN: u32 = 2;
+const VERSION: u32 = 1;
 const MAGIC: u32 = u32::from_le_bytes(*b"DLOG");
 /// Size of the segment header, excluding the padding to a full block.
 pub(crate) const HEADER_BYTES: usize = 56;
@@ -89,7 +87,7 @@ impl SegmentHeader {
             return Err(corrupt("log segment header"));
         }
         let version = u32_at(file, 12).unwrap_or_default();
-        if !(VERSION_MIN..=VERSION).contains(&version) {
+        if version != VERSION {
             return Err(OpenError::Version { file: path, version, known: VERSION });
         }
         let header = SegmentHeader {

@@ -2,8 +2,8 @@
 //!
 //! Invariant R9: a checkpoint is restored only if the table has exactly the SSTables and the flushed position that
 //! it names, and the commit log still has every later write that influenced it. Flushes and compactions write one
-//! for their result before they publish it. Anything else that changes a table's files, such as an offline scrub
-//! or an earlier build, therefore invalidates the checkpoints without having to know of them.
+//! for their result before they publish it. Anything else that changes a table's files, such as an offline scrub,
+//! therefore invalidates the checkpoints without having to know of them.
 
 use super::table::{LsmTable, LsmTableMap};
 use crate::checkpoint::{self, CheckpointStamp};

@@ -176,7 +176,7 @@ pub(crate) struct BlockHeader {
     /// Number of bits that hold the entry offset in each 8-byte slot (token delta and offset); 0 means that
     /// the block uses 12-byte slots.
     offset_bits: u32,
-    /// Size of each log position; 0 before version 5.
+    /// Size of each log position, in bytes.
     position_bytes: u8,
     prefix: usize,
     data: usize,

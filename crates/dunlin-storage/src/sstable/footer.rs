@@ -9,16 +9,8 @@ use dunlin_types::TableId;
 /// Length of the footer, always the last bytes of the file.
 pub(crate) const FOOTER_BYTES: usize = 256;
 const MAGIC: u32 = u32::from_le_bytes(*b"DSST");
-pub(super) const VERSION: u32 = 6;
-/// Version of files without secondary indexes, which are all that version 6 has added.
-pub(super) const UNINDEXED_VERSION: u32 = 5;
-/// First version with separator keys and statistics of partitions.
-pub(super) const PARTITIONS_VERSION: u32 = 4;
-/// Oldest readable version. Version 2 has no packed blocks.
-const VERSION_MIN: u32 = 2;
+const VERSION: u32 = 1;
 const STATISTICS_AT: usize = 80;
-/// Offset of the version 1 footer from the end of the file.
-const FIRST_VERSION_BYTES: usize = 128;
 
 /// Offset and stored length of a part of an SSTable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -35,7 +27,6 @@ impl BlockHandle {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Footer {
-    pub(crate) version: u32,
     pub(crate) table: TableId,
     pub(crate) sequence: u64,
     pub(crate) salt: u64,
@@ -52,8 +43,8 @@ impl Footer {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![0; 8];
         out.extend_from_slice(&MAGIC.to_le_bytes());
-        out.extend_from_slice(&self.version.to_le_bytes());
-        let Footer { table, sequence, salt, index, filter, directory, statistics, .. } = self;
+        out.extend_from_slice(&VERSION.to_le_bytes());
+        let Footer { table, sequence, salt, index, filter, directory, statistics } = self;
         let offset = directory.offset + directory.bytes;
         let fields =
             [table.0, *sequence, *salt, index.offset, index.bytes, filter.offset, filter.bytes, offset];
@@ -69,14 +60,11 @@ impl Footer {
     pub(crate) fn decode(bytes: &[u8], file: &str, offset: u64) -> Result<Footer, OpenError> {
         let corrupt = || OpenError::Engine(EngineError::corrupt(file, offset, "SSTable footer"));
         let bytes: &[u8; FOOTER_BYTES] = bytes.try_into().map_err(|_| corrupt())?;
-        if is_first_version(&bytes[FOOTER_BYTES - FIRST_VERSION_BYTES..]) {
-            return Err(OpenError::Version { file: file.to_owned(), version: 1, known: VERSION });
-        }
         if u64_at(bytes, 0) != Some(checksum(0, &bytes[8..])) || u32_at(bytes, 8) != Some(MAGIC) {
             return Err(corrupt());
         }
         let version = u32_at(bytes, 12).unwrap_or_default();
-        if !(VERSION_MIN..=VERSION).contains(&version) {
+        if version != VERSION {
             return Err(OpenError::Version { file: file.to_owned(), version, known: VERSION });
         }
         Footer::fields(bytes, offset).ok_or_else(corrupt)
@@ -89,11 +77,7 @@ impl Footer {
         let handle = |i: usize| Some(BlockHandle { offset: field(i)?, bytes: field(i + 1)? });
         let (index, filter) = (handle(3)?, handle(5)?);
         let directory = BlockHandle { offset: filter.end()?, bytes: offset.checked_sub(filter.end()?)? };
-        let version = u32_at(bytes, 12)?;
-        if index.end()? != filter.offset
-            || (directory.bytes > 0) != (version > UNINDEXED_VERSION)
-            || field(7)? != offset
-        {
+        if index.end()? != filter.offset || field(7)? != offset {
             return None;
         }
         let statistics = SstStatistics::decode(&bytes[STATISTICS_AT..])?;
@@ -106,7 +90,6 @@ impl Footer {
             return None;
         }
         Some(Footer {
-            version,
             table: TableId(field(0)?),
             sequence: field(1)?,
             salt: field(2)?,
@@ -116,10 +99,6 @@ impl Footer {
             statistics,
         })
     }
-}
-
-fn is_first_version(bytes: &[u8]) -> bool {
-    u64_at(bytes, 0) == Some(checksum(0, &bytes[8..96])) && bytes[8..16] == *b"DSST\x01\0\0\0"
 }
 
 #[cfg(test)]
@@ -132,7 +111,6 @@ mod tests {
         let record = [&[2][..], &[7; 16], &[0, 5]].concat();
         statistics.add(dunlin_types::Token(9), b"key", &record, LogPosition(8)).unwrap();
         let footer = Footer {
-            version: VERSION,
             table: TableId(1),
             sequence: 2,
             salt: 3,
@@ -154,12 +132,12 @@ mod tests {
     }
 
     #[test]
-    fn version_1_footer_is_rejected_with_version_error() {
+    fn footer_of_another_version_is_rejected_with_version_error() {
         let mut bytes = vec![0; FOOTER_BYTES];
-        bytes[136..144].copy_from_slice(b"DSST\x01\0\0\0");
-        let sum = checksum(0, &bytes[136..224]);
-        bytes[128..136].copy_from_slice(&sum.to_le_bytes());
+        bytes[8..16].copy_from_slice(b"DSST\x05\0\0\0");
+        let sum = checksum(0, &bytes[8..]);
+        bytes[..8].copy_from_slice(&sum.to_le_bytes());
         let rejected = Footer::decode(&bytes, "f", 1100);
-        assert_eq!(rejected, Err(OpenError::Version { file: "f".to_owned(), version: 1, known: VERSION }));
+        assert_eq!(rejected, Err(OpenError::Version { file: "f".to_owned(), version: 5, known: VERSION }));
     }
 }

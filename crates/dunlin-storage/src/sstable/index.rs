@@ -92,13 +92,10 @@ impl Index {
     pub(crate) fn decode(bytes: &[u8], blocks_end: u64) -> Option<Index> {
         let count = u32_at(bytes, 0)? as usize;
         let mut rest = ByteReader::from_slice(bytes.get(count.checked_mul(ENTRY_BYTES)?.checked_add(4)?..)?);
-        let (mut separators, mut largest) = (Separators::default(), Vec::new());
-        // Before version 4, the index ended here.
-        if rest.remaining() > 0 {
-            separators = Separators::read(&mut rest).ok()?;
-            for _ in 0..rest.count(1, "largest partitions").ok()? {
-                largest.push(PartitionSize::read(&mut rest).ok()?);
-            }
+        let separators = Separators::read(&mut rest).ok()?;
+        let mut largest = Vec::new();
+        for _ in 0..rest.count(1, "largest partitions").ok()? {
+            largest.push(PartitionSize::read(&mut rest).ok()?);
         }
         let mut gaps = BTreeMap::new();
         while rest.remaining() > 0 {

@@ -14,12 +14,9 @@ use zstd::bulk::{Compressor, Decompressor};
 /// Size of the trailer: codec (1 byte), uncompressed length (4) and checksum (8).
 pub(crate) const TRAILER_BYTES: usize = 13;
 const CODEC_NONE: u8 = 0;
-/// Codec id for LZ4 applied directly to a block, as written by format version 2.
+/// Codec id for LZ4 applied after the bytes that all entries share were removed from the block (`pack.rs`).
 const CODEC_LZ4: u8 = 1;
 const CODEC_ZSTD: u8 = 2;
-/// Codec id for LZ4 applied after the bytes that all entries share were removed from the block (`pack.rs`).
-const CODEC_PACKED_LZ4: u8 = 3;
-const CODEC_PACKED_ZSTD: u8 = 4;
 /// Maximum uncompressed size of a compressed part: far above the largest record, but too small to exhaust
 /// memory.
 const RAW_BYTES_MAX: usize = 1 << 30;
@@ -33,7 +30,7 @@ fn raw_bytes_max(codec: u8, stored: usize) -> usize {
     const PACKING_SAVINGS_MAX: usize = 1 << 20;
     // One LZ4 byte extends a match by 255 bytes; four Zstandard bytes repeat one byte for 128 KiB (RFC 8878,
     // 3.1.1.2).
-    let ratio = if matches!(codec, CODEC_LZ4 | CODEC_PACKED_LZ4) { 255 } else { 32 << 10 };
+    let ratio = if codec == CODEC_LZ4 { 255 } else { 32 << 10 };
     RAW_BYTES_MAX.min(stored.saturating_mul(ratio).saturating_add(PACKING_SAVINGS_MAX))
 }
 
@@ -111,13 +108,13 @@ impl BlockCompressor {
             None if self.compression == Compression::Lz4 => {
                 out.resize(start + lz4_flex::block::get_maximum_output_size(self.packed.len()), 0);
                 let length = lz4_flex::block::compress_into(&self.packed, &mut out[start..]).ok()?;
-                Some((CODEC_PACKED_LZ4, length))
+                Some((CODEC_LZ4, length))
             }
             None => None,
             Some(zstd) => {
                 out.resize(start + zstd::zstd_safe::compress_bound(self.packed.len()), 0);
                 let length = zstd.compress_to_buffer(&self.packed, &mut out[start..]).ok()?;
-                Some((CODEC_PACKED_ZSTD, length))
+                Some((CODEC_ZSTD, length))
             }
         }
     }
@@ -147,7 +144,7 @@ impl<'a> SstPart<'a> {
         let (codec, raw_bytes) = (trailer[0], u32_at(trailer, 1)? as usize);
         let fits = match codec {
             CODEC_NONE => raw_bytes == stored.len(),
-            CODEC_LZ4..=CODEC_PACKED_ZSTD => raw_bytes <= raw_bytes_max(codec, stored.len()),
+            CODEC_LZ4 | CODEC_ZSTD => raw_bytes <= raw_bytes_max(codec, stored.len()),
             _ => false,
         };
         fits.then_some(SstPart { codec, raw_bytes, stored })
@@ -165,26 +162,16 @@ impl<'a> SstPart<'a> {
     /// Decompresses the part into `out`, which must be [`SstPart::raw_bytes`] long. Returns `None` if the
     /// data is malformed or has a different length.
     pub(crate) fn unpack(&self, out: &mut [u8]) -> Option<()> {
-        if matches!(self.codec, CODEC_PACKED_LZ4 | CODEC_PACKED_ZSTD) {
-            return with_scratch(out.len(), |packed| {
-                let length = self.decompress(packed)?;
-                unpack(packed.get(..length)?, out)
-            });
+        if let Some(raw) = self.plain() {
+            return (raw.len() == out.len()).then(|| out.copy_from_slice(raw));
         }
-        (self.decompress(out)? == out.len()).then_some(())
-    }
-
-    /// Decompresses the stored bytes into `out` and returns the decompressed length.
-    fn decompress(&self, out: &mut [u8]) -> Option<usize> {
-        match self.codec {
-            CODEC_NONE => {
-                out.get_mut(..self.stored.len())?.copy_from_slice(self.stored);
-                Some(self.stored.len())
-            }
-            CODEC_LZ4 | CODEC_PACKED_LZ4 => lz4_flex::block::decompress_into(self.stored, out).ok(),
-            CODEC_ZSTD | CODEC_PACKED_ZSTD => decompress_zstd(self.stored, out),
-            _ => None,
-        }
+        with_scratch(out.len(), |packed| {
+            let length = match self.codec {
+                CODEC_LZ4 => lz4_flex::block::decompress_into(self.stored, packed).ok()?,
+                _ => decompress_zstd(self.stored, packed)?,
+            };
+            unpack(packed.get(..length)?, out)
+        })
     }
 }
 

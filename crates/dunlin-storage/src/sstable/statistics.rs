@@ -43,13 +43,11 @@ pub(crate) struct SstStatistics {
     pub(crate) lww_rows: u64,
     /// Size of the largest last-write-wins row with elements, in bytes.
     pub(crate) collection_bytes_max: u64,
-    /// Highest log position at which an entry has changed. Zero before version 5.
+    /// Highest log position at which an entry has changed.
     pub(crate) changed_max: LogPosition,
 }
 
 const FIELDS: usize = 18;
-/// Number of fields before version 4.
-const FIELDS_MIN: usize = 13;
 /// Size of the encoded statistics in the footer.
 pub(crate) const STATISTICS_BYTES: usize = 4 + FIELDS * 8;
 
@@ -143,7 +141,7 @@ impl SstStatistics {
         self.first <= token && token <= self.last
     }
 
-    /// Encodes the field count followed by the fields, so that later versions can append more.
+    /// Encodes the field count followed by the fields.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let fields: [u64; FIELDS] = [
             self.entries,
@@ -171,11 +169,10 @@ impl SstStatistics {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<SstStatistics> {
-        let count = u32_at(bytes, 0)? as usize;
-        if count < FIELDS_MIN || bytes.len() < count.checked_mul(8)?.checked_add(4)? {
+        if u32_at(bytes, 0)? as usize != FIELDS {
             return None;
         }
-        let field = |i: usize| if i < count { u64_at(bytes, 4 + i * 8) } else { Some(0) };
+        let field = |i: usize| u64_at(bytes, 4 + i * 8);
         let time = |i: usize| field(i).map(Micros);
         Some(SstStatistics {
             entries: field(0)?,

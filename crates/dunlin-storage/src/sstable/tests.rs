@@ -285,8 +285,7 @@ fn long_scans_do_not_fill_the_cache() {
 }
 
 /// Checks the exact file format of `docs/formats.md`. Compressed files are only read, not compared, so that a
-/// new compressor version may produce different output. To regenerate: `DUNLIN_GOLDEN=write cargo test -p
-/// dunlin-storage golden`.
+/// new compressor version may produce different output.
 #[test]
 fn golden_sstables() {
     let mut rows = SstTestRows::new();
@@ -301,23 +300,18 @@ fn golden_sstables() {
     for (compression, name) in CODECS.into_iter().zip(["none", "lz4", "zstd"]) {
         let written = read_file(&write(&rows, compression, 300), PATH).unwrap();
         let path = format!("{name}.sst");
-        let expected = golden(&path, Some(&written));
+        let expected = golden(&path, &written);
         assert!(
             compression != Compression::None || written == expected,
-            "{path} differs from the version 5 golden file"
+            "{path} differs from the golden file"
         );
         assert!(compression == Compression::None || expected.len() < written.len() + 300);
-        let before = golden(&format!("before/{name}.sst"), None);
-        let third = golden(&format!("version3/{name}.sst"), None);
-        let fourth = golden(&format!("version4/{name}.sst"), None);
-        for file in [expected, fourth, third, before] {
-            let fs = MemFs::new();
-            fs.open(PATH, OpenMode::CreateNew).unwrap().write_at(0, &file).unwrap();
-            let table = open(&fs);
-            assert_eq!(verified(&table), []);
-            let start = SeekPosition::start_of(Token(0));
-            assert!(scan(&table, start, Token(u64::MAX), true).unwrap().into_iter().eq(rows.clone()));
-        }
+        let fs = MemFs::new();
+        fs.open(PATH, OpenMode::CreateNew).unwrap().write_at(0, &expected).unwrap();
+        let table = open(&fs);
+        assert_eq!(verified(&table), []);
+        let start = SeekPosition::start_of(Token(0));
+        assert!(scan(&table, start, Token(u64::MAX), true).unwrap().into_iter().eq(rows.clone()));
     }
 }
 
@@ -333,7 +327,7 @@ fn golden_sstable_of_a_partition() {
     rows.extend((5..25).map(|n| (at(&[key::ROW, n, n]), record(n.into(), None, Some(b"v")))));
     let fs = write(&rows, Compression::None, 200);
     let written = read_file(&fs, PATH).unwrap();
-    assert!(written == golden("partition.sst", Some(&written)), "differs from the version 5 golden file");
+    assert!(written == golden("partition.sst", &written), "differs from the golden file");
     let table = open(&fs);
     assert_eq!(verified(&table), []);
     assert_eq!((table.statistics().range_tombstones, table.statistics().static_rows), (1, 1));
@@ -341,11 +335,10 @@ fn golden_sstable_of_a_partition() {
 }
 
 /// Returns a golden file, after replacing it with `written` if regeneration was requested.
-fn golden(path: &str, written: Option<&[u8]>) -> Vec<u8> {
+fn golden(path: &str, written: &[u8]) -> Vec<u8> {
     let fs =
         crate::fs::OsFs::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/engine/golden/sstable")).unwrap();
-    if let Some(written) = written.filter(|_| std::env::var_os("DUNLIN_GOLDEN").is_some_and(|v| v == "write"))
-    {
+    if std::env::var_os("DUNLIN_WRITE_GOLDEN").is_some() {
         fs.open(path, OpenMode::Truncate).unwrap().write_at(0, written).unwrap();
     }
     read_file(&fs, path).unwrap()

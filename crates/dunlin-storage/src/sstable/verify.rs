@@ -2,7 +2,7 @@
 
 use super::block::Block;
 use super::filter::{Filter, FilterHash};
-use super::footer::{FOOTER_BYTES, Footer, PARTITIONS_VERSION};
+use super::footer::{FOOTER_BYTES, Footer};
 use super::index::Index;
 use super::part::SstPart;
 use super::segment::{IndexSegment, StoredIndex, for_each_posting, term_hash};
@@ -76,7 +76,8 @@ impl SstVerifier {
         while done < bytes.max(1) && self.next < blocks {
             done += self.check_block(self.next);
             self.next += 1;
-            if self.next == blocks && self.corruptions.is_empty() && !self.statistics_match() {
+            if self.next == blocks && self.corruptions.is_empty() && self.statistics != self.table.statistics
+            {
                 self.add(self.footer_at(), "SSTable statistics", None);
             }
         }
@@ -108,13 +109,6 @@ impl SstVerifier {
     /// Returns the corruptions found so far, in the order they were read.
     pub(crate) fn corruptions(&self) -> &[SstCorruption] {
         &self.corruptions
-    }
-
-    fn statistics_match(&self) -> bool {
-        let is_counted = self.table.footer.is_some_and(|footer| footer.version >= PARTITIONS_VERSION);
-        let uncounted = SstStatistics { static_rows: 0, lww_rows: 0, ..self.statistics };
-        let expected = if is_counted { self.statistics } else { uncounted };
-        expected == self.table.statistics
     }
 
     fn footer_at(&self) -> u64 {

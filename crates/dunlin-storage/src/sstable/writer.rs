@@ -2,7 +2,7 @@
 
 use super::block::BlockBuilder;
 use super::filter::{Filter, FilterHash};
-use super::footer::{BlockHandle, Footer, UNINDEXED_VERSION, VERSION};
+use super::footer::{BlockHandle, Footer};
 use super::index::{IndexBuilder, separator};
 use super::largest::LargestPartitions;
 use super::part::{BlockCompressor, seal_plain};
@@ -187,12 +187,12 @@ impl SstWriter {
         let filter = self.append_part(&filter.encode());
         let mut directory = Vec::new();
         self.secondary.iter().for_each(|writer| writer.index.encode(&mut directory));
-        let (version, directory) = match directory.is_empty() {
-            true => (UNINDEXED_VERSION, BlockHandle { offset: self.stored_bytes(), bytes: 0 }),
-            false => (VERSION, self.append_part(&directory)),
+        let directory = match directory.is_empty() {
+            true => BlockHandle { offset: self.stored_bytes(), bytes: 0 },
+            false => self.append_part(&directory),
         };
         let SstWriter { table, sequence, salt, statistics, .. } = *self;
-        let footer = Footer { version, table, sequence, salt, index, filter, directory, statistics };
+        let footer = Footer { table, sequence, salt, index, filter, directory, statistics };
         self.buffer.extend_from_slice(&footer.encode());
         self.write_out()?;
         self.sync()?;

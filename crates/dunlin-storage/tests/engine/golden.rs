@@ -1,16 +1,15 @@
 //! Golden file tests: this version writes exactly these bytes and can read them.
 //!
-//! Any difference is a format change and requires a new version number. To regenerate the files:
-//! `DUNLIN_GOLDEN=write cargo test -p dunlin-storage golden`.
+//! Any difference is a format change and requires a new version number. `docs/upgrade.md` says how to
+//! regenerate the files.
 
 use crate::support::{key, latest};
 use dunlin_storage::fs::{Fs, OpenMode, OsFs, create_dirs, parent, read_file};
-use dunlin_storage::{Engine, EngineOptions, ReadMode, Strategy, TableOptions};
+use dunlin_storage::{Engine, EngineOptions, Strategy, TableOptions};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::schema::Compression;
-use dunlin_types::watch::{ChangeCursor, ChangesRequest, WatchScope};
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, TableId, TokenRange,
 };
@@ -86,7 +85,7 @@ fn golden_files_are_written_and_read() {
     let written = write();
     let files: Vec<String> =
         written.files().into_iter().map(|(path, _)| path).filter(|path| !path.ends_with(".lock")).collect();
-    if std::env::var_os("DUNLIN_GOLDEN").is_some_and(|v| v == "write") {
+    if std::env::var_os("DUNLIN_WRITE_GOLDEN").is_some() {
         for path in &files {
             create_dirs(&golden, parent(path)).expect("create");
             let file = golden.open(path, OpenMode::Truncate).expect("create");
@@ -99,24 +98,14 @@ fn golden_files_are_written_and_read() {
         let found = read_file(&written, path).expect("read");
         assert!(found == expected, "{path} differs from the golden file");
     }
-    check(&Engine::open(Arc::new(copy(&golden, "", &files)), options()).expect("open the golden files"));
-    // Version 2 of the catalog (all tables have files and no definition), the log, the manifest and the SSTable.
-    let before = copy(&golden, "before/", &files);
-    let engine = Engine::open(Arc::new(before), options()).expect("open the previous version's files");
-    check(&engine);
-    let (scope, after) = (WatchScope::Tokens(TokenRange::ALL), Some(ChangeCursor::default()));
-    let begun = engine.begin_changes(ChangesRequest { table: TABLE, scope, after, rows: 9, bytes: 999 });
-    let (page, _) = begun.and_then(|begun| engine.read_changes(begun, ReadMode::Blocking)).expect("changes");
-    assert_eq!(page.entries.len(), 5, "entries without a log position are read from the beginning");
-    assert_eq!(engine.table_options(TABLE).expect("the table exists").definition, "");
+    check(&Engine::open(Arc::new(copy(&golden, &files)), options()).expect("open the golden files"));
 }
 
-/// Returns a disk with the golden files from a subdirectory, falling back to the current version's for any it
-/// lacks.
-fn copy(golden: &OsFs, directory: &str, files: &[String]) -> MemFs {
+/// Returns a disk with the golden files.
+fn copy(golden: &OsFs, files: &[String]) -> MemFs {
     let fs = MemFs::new();
     for path in files {
-        let bytes = read_file(golden, &format!("{directory}{path}")).or_else(|_| read_file(golden, path));
+        let bytes = read_file(golden, path);
         create_dirs(&fs, parent(path)).expect("create");
         let file = fs.open(path, OpenMode::CreateNew).expect("create");
         file.write_at(0, &bytes.expect("read")).expect("write");

@@ -82,7 +82,6 @@ pub struct ColumnDef {
     /// Role of the column.
     pub kind: ColumnKind,
     /// Whether the column has a cell for each element: it is a counter, or a collection or user type that is not frozen.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_multi_cell: bool,
 }
 

@@ -9,6 +9,7 @@ use crate::key::{Key, KeyLengthError};
 use crate::limits::TYPE_SIZE_MAX;
 use crate::partition::key;
 use crate::time::Micros;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ const DROPPED_COLUMNS_MAX: usize = 256;
 pub const PAXOS_TABLE_SUFFIX: &str = "$paxos";
 
 /// Definition of a table: its columns and options.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TableDef {
     /// Unique id of the table.
     pub id: TableId,

@@ -316,12 +316,7 @@ fn internode_types_have_no_serde_attributes_that_break_bincode() {
         if is_toml || !crates.iter().any(|name| place.starts_with(&format!("dunlin-{name}/"))) {
             continue;
         }
-        let is_only_json = |item: &str| {
-            ["enum JsonTable {", "struct CurrentTable {", "struct ColumnDef {"]
-                .iter()
-                .any(|name| item.contains(name))
-        };
-        for item in text.split("\n\n").filter(|item| !is_only_json(item)) {
+        for item in text.split("\n\n") {
             let attributes = item.lines().filter(|line| line.trim_start().starts_with("#[serde("));
             let is_read_through_another =
                 item.contains("#[serde(from = ") || item.contains("#[serde(try_from = ");

@@ -32,9 +32,6 @@ const RETIRED: &[(&str, &str)] = &[
     ("wish wished wishes", "request"),
 ];
 
-/// Former external names that remain as aliases, exempt from [`RETIRED`].
-const ALIASES: &[&str] = &["\"damaged_blocks\"", "\"sstables_damaged\"", "\"with-doubtful\"", "\"patience\""];
-
 /// Openings of doc comments that paraphrase their subject instead of naming it.
 const QUESTIONS: &[&str] = &["What", "Whatever", "Where", "Which", "Who", "Whom", "Whose", "Why"];
 /// Maximum number of doc comments that open with one of [`QUESTIONS`], per 1,000 doc comments.
@@ -72,9 +69,6 @@ fn retired_words_are_not_used() {
     for (path, text) in all_sources() {
         // Line 0 is the file name.
         for (number, line) in [path.as_str()].into_iter().chain(text.lines()).enumerate() {
-            if ALIASES.iter().any(|alias| line.contains(alias)) {
-                continue;
-            }
             for part in parts(line) {
                 if let Some(terms) = retired.get(part.as_str()) {
                     found.push(format!("{path}:{number}: {part} (use: {terms})"));

@@ -1,7 +1,6 @@
-//! On-disk compatibility tests. `golden/data-FORMAT.tar.gz` contains the data directories of three killed
-//! nodes, written by the first build with that format.
+//! Data directories: this build serves from those of its own killed nodes, and rejects those of other formats.
 
-use crate::upgrade::{golden, is_to_be_written};
+use crate::upgrade::golden;
 use dunlin_storage::format::FORMAT;
 use dunlin_tests::binaries::binaries;
 use dunlin_tests::cluster::{LocalCluster, RawTextConnection, wait_until};
@@ -10,8 +9,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const SUPERUSER: &str = "the-password-of-the-superuser";
-/// A grace period of twenty years, so that neither the hints nor the tombstones in the golden data expire.
-const GRACE: &str = "gc_grace_seconds = 630720000";
 /// The conflict modes, which are also the names of the tables with collections.
 const MODES: [&str; 2] = ["last_write_wins", "siblings"];
 const NESTED_KEY: &str = "k = 1 AND c = ({a: -1}, {'c'})";
@@ -39,14 +36,13 @@ fn session(cluster: &LocalCluster, user: &str, password: &str) -> impl FnMut(&st
 }
 
 /// Creates a schema with a role, rows in SSTables and in the commit log, siblings, a tombstone, a snapshot
-/// and hints. Since format 2, also an altered table with a partition, range tombstones and a batch. Since format
-/// 3, also collections and a user type. Since format 4, also a counter and Paxos state. Since format 6, also an index.
+/// and hints. Also an altered table with range tombstones, a batch, collections, a user type, a counter and an index.
 fn populate(dir: &Path) {
     // Some files are written only by a clean shutdown.
     drop(start(dir));
     let mut cluster = start(dir);
     let mut ask = session(&cluster, "admin", SUPERUSER);
-    ask(&format!("CREATE TABLE carts (k text PRIMARY KEY, v text) WITH {GRACE}"));
+    ask("CREATE TABLE carts (k text PRIMARY KEY, v text)");
     ask("CREATE TABLE wide (k int PRIMARY KEY, a text, b decimal) WITH conflicts = 'last_write_wins'");
     ask("CREATE INDEX ON wide (b)");
     ask("CREATE ROLE reader WITH PASSWORD = 'of the reader' AND LOGIN = true");
@@ -56,10 +52,8 @@ fn populate(dir: &Path) {
     ask("INSERT INTO carts (k, v) VALUES ('deleted', 'x')");
     let written = ask("INSERT INTO carts (k, v) VALUES ('siblings', 'x')");
     let context = written.split_whitespace().find_map(|field| field.strip_prefix("context=")).unwrap();
-    ask(&format!(
-        "CREATE TABLE events (a int, b text, c int, s text STATIC, v text, PRIMARY KEY ((a, b), c)) \
-         WITH CLUSTERING ORDER BY (c DESC) AND {GRACE}"
-    ));
+    ask("CREATE TABLE events (a int, b text, c int, s text STATIC, v text, PRIMARY KEY ((a, b), c)) \
+         WITH CLUSTERING ORDER BY (c DESC)");
     ask("UPDATE events SET s = 'static', v = 'dropped' WHERE a = 1 AND b = 'b' AND c IN (1, 2, 3, 4, 5)");
     ask("ALTER TABLE events DROP v");
     ask("ALTER TABLE events ADD v text");
@@ -70,14 +64,14 @@ fn populate(dir: &Path) {
         ask(&format!(
             "CREATE TABLE {mode} (k int, c tuple<item, set<text>>, l list<int>, m map<decimal, text>, \
              s set<frozen<item>>, u item, v vector<int, 2>, PRIMARY KEY (k, c)) \
-             WITH conflicts = '{mode}' AND {GRACE}"
+             WITH conflicts = '{mode}'"
         ));
         let values = "l = [2], m = {1.50: 'x'}, s = {{a: 1}, {a: 2}}, u = {a: 3}, v = [4, 5]";
         ask(&format!("UPDATE {mode} SET {values} WHERE {NESTED_KEY}"));
     }
     ask("CREATE TABLE hits (k int PRIMARY KEY, n counter)");
     ask("UPDATE hits SET n = n + 1 WHERE k = 1");
-    cluster.nodetool_json(1, &["snapshot", "--cluster", "--name", "golden"]);
+    cluster.nodetool_json(1, &["snapshot", "--cluster", "--name", "saved"]);
     ask("UPDATE hits SET n = n + 20 WHERE k = 1");
     ask("ALTER TYPE item ADD b int");
     for mode in MODES {
@@ -124,75 +118,32 @@ fn formats(dir: &Path) -> BTreeSet<String> {
     files(&dir.join("n1/data")).into_iter().filter_map(format).collect()
 }
 
-fn archive(format: u32) -> PathBuf {
-    golden(&format!("data-{format}.tar.gz"))
-}
-
-fn tar(dir: &Path, how: &str, format: u32, what: &[&str]) {
-    assert!(
-        Command::new("tar")
-            .current_dir(dir)
-            .arg(how)
-            .arg(archive(format))
-            .args(what)
-            .status()
-            .unwrap()
-            .success()
-    );
-}
-
-fn unpack(format: u32) -> tempfile::TempDir {
-    let dir = tempfile::tempdir().unwrap();
-    tar(dir.path(), "-xmzf", format, &[]);
-    dir
-}
-
 #[test]
-fn file_versions_change_only_with_the_directory_format() {
+fn killed_nodes_serve_from_their_files() {
     let dir = tempfile::tempdir().unwrap();
     populate(dir.path());
-    if is_to_be_written(&archive(FORMAT)) {
-        tar(
-            dir.path(),
-            "-czf",
-            FORMAT,
-            &["--exclude=reserve", "--exclude=*.spare", "n1/data", "n2/data", "n3/data"],
-        );
-    }
-    assert_eq!(formats(dir.path()), formats(unpack(FORMAT).path()), "raise FORMAT (docs/upgrade.md)");
-}
+    let binary = ["DCAT", "DLOG", "DMAN", "DSNP", "DSST"].map(|magic| format!(r"{magic}\x01\x00\x00\x00"));
+    let text = ["DNLHNT01", "dunlin layouts 1", "dunlin requests 1", "dunlin schema 1"].map(String::from);
+    let expected: BTreeSet<_> = binary.into_iter().chain(text).collect();
+    assert_eq!(formats(dir.path()), expected, "a file's version has changed: raise FORMAT (docs/upgrade.md)");
 
-#[test]
-fn directories_of_every_format_are_readable() {
-    for format in 1..=FORMAT {
-        let dir = unpack(format);
-        let cluster = start(dir.path());
-        let mut ask = session(&cluster, "reader", "of the reader");
-        let rows = ["carts", "wide"]
-            .map(|table| ask(&format!("SELECT * FROM {table} USING CONSISTENCY ALL")))
-            .concat();
-        let rows: BTreeSet<&str> = rows.lines().filter_map(|line| line.strip_prefix("ROW\t")).collect();
-        assert_eq!(rows, ["7\tlogged\t1.50", "hinted\tx", "siblings\tbread", "siblings\teggs"].into());
-        if format >= 6 {
-            let reply = ask("SELECT a FROM wide WHERE b = 1.5 USING CONSISTENCY ALL");
-            assert!(reply.contains("ROW\tlogged"), "{reply}");
-        }
-        cluster.nodetool_json(1, &["verify"]);
-        cluster.nodetool_json(1, &["restore", "golden", "--table", "dunlin.wide"]);
-        if format >= 2 {
-            check_partition(&cluster);
-        }
-        if format >= 3 {
-            check_collections(&cluster);
-        }
-        if format >= 4 {
-            session(&cluster, "admin", SUPERUSER)("UPDATE hits SET n = n + 300 WHERE k = 1");
-            let reply = ask("SELECT n FROM hits WHERE k = 1");
-            assert!(reply.contains("ROW\t321"), "{reply}");
-        }
-        let node = std::fs::read_to_string(dir.path().join("n1/data/node.toml")).unwrap();
-        assert!(node.starts_with(&format!("format = {FORMAT}\nwritten_by = ")), "{node}");
-    }
+    let cluster = start(dir.path());
+    let mut ask = session(&cluster, "reader", "of the reader");
+    let rows =
+        ["carts", "wide"].map(|table| ask(&format!("SELECT * FROM {table} USING CONSISTENCY ALL"))).concat();
+    let rows: BTreeSet<&str> = rows.lines().filter_map(|line| line.strip_prefix("ROW\t")).collect();
+    assert_eq!(rows, ["7\tlogged\t1.50", "hinted\tx", "siblings\tbread", "siblings\teggs"].into());
+    let reply = ask("SELECT a FROM wide WHERE b = 1.5 USING CONSISTENCY ALL");
+    assert!(reply.contains("ROW\tlogged"), "{reply}");
+    cluster.nodetool_json(1, &["verify"]);
+    cluster.nodetool_json(1, &["restore", "saved", "--table", "dunlin.wide"]);
+    check_partition(&cluster);
+    check_collections(&cluster);
+    session(&cluster, "admin", SUPERUSER)("UPDATE hits SET n = n + 300 WHERE k = 1");
+    let reply = ask("SELECT n FROM hits WHERE k = 1");
+    assert!(reply.contains("ROW\t321"), "{reply}");
+    let node = std::fs::read_to_string(dir.path().join("n1/data/node.toml")).unwrap();
+    assert!(node.starts_with(&format!("data_format = {FORMAT}\nwritten_by = ")), "{node}");
 }
 
 /// Reads the table `events`, then recreates it from the snapshot, whose definition must give the same column
@@ -205,7 +156,7 @@ fn check_partition(cluster: &LocalCluster) {
     };
     assert_eq!(rows(ask(select)), "4\tstatic\tlogged, 3\tstatic\tflushed");
     ask("DROP TABLE events");
-    cluster.nodetool_json(1, &["restore", "golden", "--table", "dunlin.events"]);
+    cluster.nodetool_json(1, &["restore", "saved", "--table", "dunlin.events"]);
     assert_eq!(rows(ask(select)), "4\tstatic\tflushed, 3\tstatic\tflushed, 2\tstatic\tflushed");
 }
 
@@ -222,19 +173,33 @@ fn check_collections(cluster: &LocalCluster) {
         ask(&format!("DROP TABLE {table}"));
     }
     ask("DROP TYPE item");
-    cluster.nodetool_json(1, &["restore", "golden", "--table", "dunlin.siblings"]);
+    cluster.nodetool_json(1, &["restore", "saved", "--table", "dunlin.siblings"]);
     let reply = ask(&select("siblings"));
     assert!(reply.contains("ROW\t[2]\t{1.50: 'x'}\t{{a: 1}, {a: 2}}\t{a: 3}\t[4, 5]"), "{reply}");
 }
 
 #[test]
-fn newer_format_directory_is_rejected_and_left_unchanged() {
-    let dir = unpack(FORMAT);
+fn directories_of_other_formats_are_rejected_and_left_unchanged() {
+    let dir = tempfile::tempdir().unwrap();
     drop(start(dir.path()));
     let data = dir.path().join("n1/data");
     let node = std::fs::read_to_string(data.join("node.toml")).unwrap();
     let newer = node.replace(&format!("format = {FORMAT}"), "format = 999");
     std::fs::write(data.join("node.toml"), newer.replace(env!("CARGO_PKG_VERSION"), "99.0.0")).unwrap();
+    check_rejected(dir.path(), ["has format 999", "dunlin 99.0.0"]);
+
+    // The directory of a development build that also called its format 1.
+    std::fs::remove_dir_all(&data).unwrap();
+    let mut tar = Command::new("tar");
+    tar.current_dir(dir.path()).arg("-xmzf").arg(golden("earlier-build.tar.gz")).arg("n1/data");
+    assert!(tar.status().unwrap().success());
+    assert!(std::fs::read_to_string(data.join("node.toml")).unwrap().starts_with("format = 1\n"));
+    check_rejected(dir.path(), ["is from an earlier development build", "start a new cluster"]);
+}
+
+/// Checks that every command that opens the first node's directory fails with the expected words.
+fn check_rejected(dir: &Path, expected: [&str; 2]) {
+    let data = dir.join("n1/data");
     let before = files(&data);
     for (program, args) in [
         (&binaries().nodetool, "restore golden --data-dir n1/data"),
@@ -242,9 +207,9 @@ fn newer_format_directory_is_rejected_and_left_unchanged() {
         (&binaries().dunlin, "check-config n1/dunlin.toml"),
         (&binaries().dunlin, "server --config n1/dunlin.toml"),
     ] {
-        let output = Command::new(program).current_dir(dir.path()).args(args.split(' ')).output().unwrap();
+        let output = Command::new(program).current_dir(dir).args(args.split(' ')).output().unwrap();
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(printed.contains("has format 999") && printed.contains("dunlin 99.0.0"), "{args}: {printed}");
+        assert!(expected.iter().all(|words| printed.contains(words)), "{args}: {printed}");
         assert_eq!(output.status.code(), Some(1), "{args}");
         assert!(files(&data) == before, "{args} modified the data directory");
     }

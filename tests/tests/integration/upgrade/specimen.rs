@@ -5,6 +5,7 @@
 //! variant. Options are `Some`, collections have one element, and numbers and strings are derived from their
 //! path, so swapped fields are detected.
 
+use crate::upgrade::golden;
 use serde::de::value::Error;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, Visitor};
 use std::any::type_name;
@@ -29,12 +30,12 @@ pub fn specimen<T: DeserializeOwned>(wanted: &str) -> (T, Vec<Variant>) {
 }
 
 /// Returns sample bytes for types that are serialised in a format of their own.
-fn opaque(of_type: &str) -> &'static [u8] {
+fn opaque(of_type: &str) -> Vec<u8> {
     match of_type.trim_end_matches('>').rsplit("::").next() {
-        Some("LayoutChain") => include_bytes!("../../../../crates/dunlin-ring/tests/golden/chain-4"),
-        Some("Record" | "RecordBytes") => b"\x02sixteen byte id.\x01\x07\x01v",
-        Some("PaxosRecord") => b"\x06\0\0\0\0\0\0\0\x07sixteen byte id.",
-        _ => b"bytes",
+        Some("LayoutChain") => std::fs::read(golden("../../crates/dunlin-ring/tests/golden/chain")).unwrap(),
+        Some("Record" | "RecordBytes") => b"\x02sixteen byte id.\x01\x07\x01v".to_vec(),
+        Some("PaxosRecord") => b"\x06\0\0\0\0\0\0\0\x07sixteen byte id.".to_vec(),
+        _ => b"bytes".to_vec(),
     }
 }
 
@@ -52,8 +53,8 @@ impl<'a> SpecimenDeserializer<'a> {
     }
 
     fn text(&self) -> String {
-        match self.path.starts_with("Membership:Json") {
-            true => include_str!("../../../golden/schema-message.json").split_whitespace().collect(),
+        match self.path.ends_with(".delta") {
+            true => include_str!("../../../golden/schema.json").split_whitespace().collect(),
             false => format!("{:x}", self.number() as u16),
         }
     }
@@ -61,15 +62,6 @@ impl<'a> SpecimenDeserializer<'a> {
     fn parts(&self, names: impl IntoIterator<Item = impl std::fmt::Display>) -> SpecimenParts<'a> {
         let part = |name| SpecimenDeserializer { path: format!("{}.{name}", self.path), ..self.clone() };
         SpecimenParts(names.into_iter().map(part).collect::<Vec<_>>().into_iter())
-    }
-
-    /// Drops the path segment of a `KeyAddress`: its fields belonged directly to the message when the golden
-    /// bytes were generated, and are encoded the same way.
-    fn of_struct(mut self, name: &str) -> SpecimenDeserializer<'a> {
-        if name == "KeyAddress" {
-            self.path.truncate(self.path.rfind('.').unwrap());
-        }
-        self
     }
 
     fn fill<'de, S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
@@ -100,7 +92,7 @@ impl<'de> Deserializer<'de> for SpecimenDeserializer<'_> {
         deserialize_u64() => visitor.visit_u64(u64::from(self.number()) << 16),
         deserialize_i64() => visitor.visit_i64(-i64::from(self.number())),
         deserialize_string() => visitor.visit_string(self.text()),
-        deserialize_bytes() => visitor.visit_bytes(opaque(self.of_type)),
+        deserialize_bytes() => visitor.visit_bytes(&opaque(self.of_type)),
         deserialize_byte_buf() => self.deserialize_bytes(visitor),
         deserialize_option() => visitor.visit_some(self),
         deserialize_seq() => visitor.visit_seq(self.parts([0])),
@@ -108,7 +100,7 @@ impl<'de> Deserializer<'de> for SpecimenDeserializer<'_> {
         deserialize_tuple(length: usize) => visitor.visit_seq(self.parts(0..length)),
         deserialize_newtype_struct(_: &str) => visitor.visit_newtype_struct(self),
         deserialize_tuple_struct(_: &str, length: usize) => visitor.visit_seq(self.parts(0..length)),
-        deserialize_struct(name: &str, fields: FieldNames) => visitor.visit_seq(self.of_struct(name).parts(fields)),
+        deserialize_struct(_: &str, fields: FieldNames) => visitor.visit_seq(self.parts(fields)),
     }
 
     // No message uses these types yet; the first one that does fails here.

@@ -1,8 +1,8 @@
-//! Wire compatibility tests. `golden/wire-VERSION.REVISION.txt` lists a path and the encoded message for each
-//! variant added in that revision.
+//! The encoding of internode messages. `golden/wire-VERSION.REVISION.txt` lists a path and the encoded message for
+//! each variant.
 
+use crate::upgrade::golden;
 use crate::upgrade::specimen::{Variant, specimen};
-use crate::upgrade::{golden, is_to_be_written};
 use bytes::Bytes;
 use dunlin_cluster::message::MembershipMessage;
 use dunlin_query::CasStatement;
@@ -34,77 +34,37 @@ fn message(path: &str) -> (String, Vec<Variant>) {
     }
 }
 
-/// Variant coverage: those used by the golden messages, and all encountered as their alternatives.
-#[derive(Default)]
-struct Coverage {
-    covered: BTreeSet<String>,
-    met: VecDeque<Variant>,
-}
-
-impl Coverage {
-    fn add(&mut self, path: &str) -> String {
-        let (bytes, met) = message(path);
-        self.covered
-            .extend(met.iter().filter(|variant| variant.is_chosen).map(|variant| variant.name.clone()));
-        self.met.extend(met);
-        bytes
-    }
-
-    /// Returns golden lines for all variants not yet covered.
-    fn complete(&mut self) -> String {
-        self.met.extend(ROOTS.into_iter().flat_map(|root| message(root).1));
-        let mut lines = String::new();
-        while let Some(Variant { name, path, .. }) = self.met.pop_front() {
-            if !self.covered.contains(&name) {
-                writeln!(lines, "{path} {}", self.add(&path)).unwrap();
-            }
+/// Returns a line with a path and its message for each variant of each enum in a message.
+fn all_variants() -> String {
+    let mut waiting: VecDeque<Variant> = ROOTS.into_iter().flat_map(|root| message(root).1).collect();
+    let mut covered = BTreeSet::new();
+    let mut lines = String::new();
+    while let Some(Variant { name, path, .. }) = waiting.pop_front() {
+        if !covered.contains(&name) {
+            let (bytes, met) = message(&path);
+            writeln!(lines, "{path} {bytes}").unwrap();
+            covered
+                .extend(met.iter().filter(|variant| variant.is_chosen).map(|variant| variant.name.clone()));
+            waiting.extend(met);
         }
-        lines
     }
-}
-
-/// Returns a golden message as this build would send it. A sample table has both a single value column and a
-/// list of them; nodes ignore the former in that case, and send a placeholder.
-fn without_unused_fields(path: &str, hex: &str) -> String {
-    if !message(path).1.iter().any(|variant| variant.name.starts_with("ValueType::")) {
-        return hex.to_owned();
-    }
-    let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap());
-    format!("{:x}", MembershipMessage::decode(&bytes.collect()).unwrap().encode())
-}
-
-/// The golden messages vary the value type only in the field that [`without_unused_fields`] replaces.
-#[test]
-fn value_types_keep_their_indexes() {
-    let met = message("Membership:Schema").1;
-    let names: Vec<_> = met.iter().filter_map(|variant| variant.name.strip_prefix("ValueType::")).collect();
-    assert_eq!(
-        names[..18].join(" "),
-        "Text Blob Bigint Double Boolean Uuid Int Smallint Tinyint Float Timestamp Date Time Inet Timeuuid \
-         Varint Decimal Ascii"
-    );
+    lines
 }
 
 #[test]
-fn messages_change_only_with_a_new_revision() {
-    let mut coverage = Coverage::default();
-    for revision in 1..=REVISION {
-        let file = golden(&format!("wire-{VERSION}.{revision}.txt"));
-        if is_to_be_written(&file) {
-            std::fs::write(&file, coverage.complete()).unwrap();
-        }
-        for line in std::fs::read_to_string(file).unwrap().lines() {
-            let (path, bytes) = line.split_once(' ').unwrap();
-            assert_eq!(
-                coverage.add(path),
-                without_unused_fields(path, bytes),
-                "{path} has changed: older nodes would misread it (docs/upgrade.md)"
-            );
-        }
+fn messages_equal_the_golden_file() {
+    let file = golden(&format!("wire-{VERSION}.{REVISION}.txt"));
+    let found = all_variants();
+    if std::env::var_os("DUNLIN_WRITE_GOLDEN").is_some() {
+        std::fs::write(&file, &found).unwrap();
+    }
+    let expected = std::fs::read_to_string(file).unwrap();
+    for (found, expected) in found.lines().zip(expected.lines()) {
+        assert_eq!(found, expected, "a message has changed: see docs/upgrade.md");
     }
     assert_eq!(
-        coverage.complete(),
-        "",
-        "older nodes do not understand these messages: raise REVISION (docs/upgrade.md)"
+        found.lines().count(),
+        expected.lines().count(),
+        "the variants have changed: see docs/upgrade.md"
     );
 }

@@ -8,7 +8,7 @@ use crate::scripted::{ReceivedStatements, check, dunlin, dunlin_reading, node, o
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-const TEXT_TABLE: &str = "dunlin\tkv\tkey\ttext\tvalue\ttext\tsiblings";
+const TEXT_TABLE: &str = "dunlin\tkv\tkey text partition_key, value text regular\tsiblings";
 
 /// Starts a node with the table described by `cells` that replies to other statements with `respond` and
 /// records them.
@@ -92,7 +92,8 @@ fn keys_may_begin_with_a_dash() {
 
 #[test]
 fn blob_values_are_stored_verbatim() {
-    let (host, received) = ok_node_with_table("shop\tphotos\tname\ttext\tbytes\tblob\tsiblings");
+    let (host, received) =
+        ok_node_with_table("shop\tphotos\tname text partition_key, bytes blob regular\tsiblings");
     let put = |value: &str, input: &[u8]| {
         let done = dunlin_reading(&["put", "k", value, "--table", "shop.photos", "--host", &host], input);
         assert_eq!(outcome(&done).0, 0, "{done:?}");
@@ -100,7 +101,8 @@ fn blob_values_are_stored_verbatim() {
     };
     assert!(put("-", &[0, 0xff, b'\n']).ends_with("VALUES ('k', 0x00ff0a)"));
     assert!(put("0xCAFE", &[]).ends_with("VALUES ('k', 0xcafe)"));
-    let (host, received) = ok_node_with_table("shop\tprices\tname\ttext\tcents\tbigint\tlast_write_wins");
+    let (host, received) =
+        ok_node_with_table("shop\tprices\tname text partition_key, cents bigint regular\tlast_write_wins");
     let done = dunlin_reading(&["put", "k", "-", "--table", "shop.prices", "--host", &host], b" 42\n");
     assert_eq!(outcome(&done).0, 0, "{done:?}");
     assert!(written(&received).ends_with("VALUES ('k', 42)"));

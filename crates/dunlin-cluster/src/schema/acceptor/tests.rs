@@ -216,6 +216,8 @@ fn acknowledged_entries_survive_a_crash_and_corruption_is_reported() {
     assert!(error.contains("system/schema is corrupt: line 2"), "{error}");
 }
 
+/// Regression test from the simulator: after a failed fsync, even the next process reads data that is not on
+/// disk.
 #[test]
 fn file_is_rewritten_after_failed_fsync_in_previous_process() {
     let step = |number: u64| {

@@ -1,8 +1,6 @@
 //! Tests of changes to indexes, also when they were planned concurrently. The statements that Cassandra accepts
 //! and rejects are in `tests/differential/recorded/index-definitions.jsonl`.
 
-use crate::revision::INDEX_REVISION;
-use crate::revision::required_by;
 use crate::schema::is_applied;
 use crate::schema::test_support::{commit, planned, run, schema_of};
 use dunlin_cql::authorization::{AuthRequirement, requirements};
@@ -88,14 +86,13 @@ fn changes_need_the_alter_permission_and_are_recognised_by_a_retry() {
     let mut schema = schema_of("");
     let alter =
         [AuthRequirement::Permission(Permission::Alter, Resource::Table("dunlin".into(), "kv".into()))];
-    for (text, revision) in [("CREATE INDEX ON kv (value)", INDEX_REVISION), ("DROP INDEX kv_value_idx", 1)] {
+    for text in ["CREATE INDEX ON kv (value)", "DROP INDEX kv_value_idx"] {
         let operation = planned(&schema, text).unwrap();
         assert_eq!(requirements(&operation), alter);
         let Operation::Schema(change) = operation else { panic!("{text}") };
         assert!(!is_applied(&schema, &change), "{text}");
         schema = run(&schema, &format!("{text}; ALTER TABLE kv WITH comment = 'later'")).unwrap();
         assert!(is_applied(&schema, &change), "{text}");
-        assert_eq!(required_by(&schema), revision);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::schema;
 use crate::operation::{Operation, SchemaChange};
-use crate::{SessionState, describe, parse, parse_definition, plan};
+use crate::{SessionState, describe, parse, plan};
 use dunlin_types::ErrorCode::{self, Config, Invalid, Syntax};
 use dunlin_types::schema::{Compaction, Compression, ConflictMode, TableDef};
 use dunlin_types::{HostId, Micros};
@@ -120,22 +120,6 @@ fn column_ids_are_never_reused_and_survive_the_stored_definition() {
 }
 
 #[test]
-fn only_what_earlier_builds_can_represent_has_a_legacy_form() {
-    let is_legacy = |statements: &[&str]| table_after(statements).unwrap().has_legacy_form();
-    let wide = |count: usize| {
-        let columns: Vec<_> = (0..count).map(|n| format!("c{n} int")).collect();
-        is_legacy(&[&format!("CREATE TABLE t (k int PRIMARY KEY, {})", columns.join(", "))])
-    };
-    assert_eq!([0, 1, 2, 63, 64, 4095].map(wide), [true, true, true, true, false, false]);
-    assert!(is_legacy(&[&describe::cassandra_table(&table_after(&[PLAIN]).unwrap())]));
-    assert!(!is_legacy(&[CLUSTERED]));
-    assert!(!is_legacy(&["CREATE TABLE t (k int PRIMARY KEY, v duration)"]));
-    for rest in ["ADD x int", "DROP v", "WITH crc_check_chance = 0.5"] {
-        assert!(!is_legacy(&[PLAIN, &format!("ALTER TABLE t {rest}")]), "{rest}");
-    }
-}
-
-#[test]
 fn cassandras_options_take_effect_or_are_kept() {
     let alter = "ALTER TABLE t WITH gc_grace_seconds = '60' AND bloom_filter_fp_chance = 0.1 AND comment = 5 \
          AND compaction = {'class': 'TimeWindowCompactionStrategy', 'compaction_window_size': 1} \
@@ -172,15 +156,6 @@ fn invalid_options_have_cassandras_error_classes() {
 }
 
 #[test]
-fn stored_definitions_may_use_keywords_that_were_not_reserved_then() {
-    let stored = parse_definition("CREATE TABLE ks.order (token text PRIMARY KEY, desc text)").unwrap();
-    assert_eq!(
-        Ok(stored),
-        parse(r#"CREATE TABLE ks."order" ("token" text PRIMARY KEY, "desc" text)"#).map(|one| vec![one])
-    );
-}
-
-#[test]
 fn only_multi_cell_columns_need_rows_and_default_to_last_write_wins() {
     for (written, described, is_multi_cell) in [
         ("SET<varchar>", "set<text>", true),
@@ -192,6 +167,5 @@ fn only_multi_cell_columns_need_rows_and_default_to_last_write_wins() {
         assert!(describe::table(&def).contains(&format!("v {described})")), "{written}");
         assert_eq!(def.has_multi_cell_columns(), is_multi_cell);
         assert_eq!(def.conflicts == ConflictMode::LastWriteWins, is_multi_cell);
-        assert!(!def.has_legacy_form());
     }
 }

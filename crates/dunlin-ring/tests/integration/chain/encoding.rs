@@ -1,9 +1,10 @@
-//! Encoding of large chains, and decoding of earlier formats.
+//! Encoding of large chains, and the golden file.
 
 use crate::ring::{bootstrap_with, member};
 use bytes::Bytes;
-use dunlin_ring::{LayoutChain, StagedChange};
-use std::collections::BTreeMap;
+use dunlin_ring::{ChangeSubject, LayoutChain, StagedChange};
+use dunlin_types::schema::{KeyspaceDef, Replication};
+use std::collections::BTreeSet;
 
 /// Each side of a partitioned cluster may have proposed a different candidate.
 #[test]
@@ -22,18 +23,34 @@ fn merged_chain_with_many_candidates_round_trips() {
     assert_eq!(LayoutChain::decode(&merged.encode()), Ok(merged));
 }
 
-/// Both files contain a join, a removal and a cancelled removal; the second also has a replication change and
-/// a candidate.
+/// The chain has a candidate, a staged join, and a staged removal with an accepted loss.
 #[test]
-fn legacy_chain_formats_are_decoded() {
-    let hosts = [1, 2, 3, 4].map(|number| member(number).host);
-    let files: [&[u8]; 2] = [include_bytes!("../../golden/chain-1"), include_bytes!("../../golden/chain-4")];
-    for (file, keyspaces) in files.into_iter().zip([0, 1]) {
-        let chain = LayoutChain::decode(&Bytes::from_static(file)).unwrap();
-        let pending: BTreeMap<_, _> =
-            chain.pending_changes().map(|(host, change)| (host, change.name())).collect();
-        assert_eq!(pending, BTreeMap::from([(hosts[2], "remove"), (hosts[3], "join")]));
-        assert_eq!((chain.pending_keyspaces().count(), chain.in_transition()), (keyspaces, keyspaces > 0));
-        assert_eq!(LayoutChain::decode(&chain.encode()), Ok(chain));
+fn chain_equals_the_golden_file() {
+    let [me, dead, newcomer] = [1, 2, 3].map(|number| member(number).host);
+    let mut chain = LayoutChain::bootstrap(bootstrap_with(8, member(1)));
+    chain.stage(dead, dead, StagedChange::Join(member(2))).unwrap();
+    assert!(chain.propose(me, &BTreeSet::from([me, dead]), &[]));
+    for host in [me, dead].repeat(4) {
+        chain.acknowledge(host);
+        if let Some(digest) = chain.candidate_to_sync(host).map(|layout| layout.digest()) {
+            chain.set_synced(host, &digest);
+        }
+        chain.advance(host);
     }
+    let name = "ks".to_owned();
+    let replication = Replication::Simple(1);
+    let keyspaces =
+        [KeyspaceDef { name: name.clone(), replication, sloppy_quorum: false, durable_writes: true, id: 7 }];
+    let remove = |chain: &mut LayoutChain| chain.stage(me, dead, StagedChange::ForceRemove);
+    chain.stage_checked(me, &ChangeSubject::Host(dead), &keyspaces, &[name], remove).unwrap();
+    chain.stage(newcomer, newcomer, StagedChange::Join(member(3))).unwrap();
+    assert!(chain.propose(me, &BTreeSet::from([me]), &keyspaces));
+
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/chain");
+    if std::env::var_os("DUNLIN_WRITE_GOLDEN").is_some() {
+        std::fs::write(file, chain.encode()).unwrap();
+    }
+    let golden = Bytes::from(std::fs::read(file).unwrap());
+    assert_eq!(chain.encode(), golden, "the format has changed: see docs/upgrade.md");
+    assert_eq!(LayoutChain::decode(&golden), Ok(chain));
 }

@@ -3,7 +3,7 @@
 use crate::node::Node;
 use crate::settings::VERSION;
 use dunlin_admin::{NodeVersion, VersionResponse};
-use dunlin_cluster::revision::announced;
+use dunlin_cluster::message::announced_revision;
 use dunlin_gossip::key;
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ pub(super) fn versions(node: &Node) -> VersionResponse {
     let nodes =
         node.membership.status().nodes().into_iter().filter(|n| n.state != "left").map(|n| NodeVersion {
             version: n.value(key::VERSION).map(str::to_owned),
-            revision: announced(n.value(key::REVISION)),
+            revision: announced_revision(n.value(key::REVISION)),
             up: n.up,
             name: n.name,
         });

@@ -7,17 +7,6 @@ use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Renamed metrics, as the current and the former prefix of their names. They are exported under both names.
-const RENAMED: [(&str, &str); 7] = [
-    ("compactions_deferred", "compactions_put_off"),
-    ("corrupt_blocks", "damaged_blocks"),
-    ("not_ready", "obstacle"),
-    ("sstables_corrupt", "sstables_damaged"),
-    ("streaming_", "copying_"),
-    ("task_long_polls", "task_long_steps"),
-    ("unrepaired_vnodes", "repair_unproved_vnodes"),
-];
-
 /// Current value of one counter or gauge series.
 #[derive(Clone, PartialEq, Debug)]
 pub struct MetricSample {
@@ -109,23 +98,9 @@ impl Collector for SampleCollector {
         }
         for (name, samples) in by_name {
             encode_metric(&mut encoder, name, samples[0].help, &samples)?;
-            if let Some(former) = former_name(name) {
-                encode_metric(
-                    &mut encoder,
-                    &former,
-                    &format!("Deprecated alias of dunlin_{name}"),
-                    &samples,
-                )?;
-            }
         }
         Ok(())
     }
-}
-
-fn former_name(name: &str) -> Option<String> {
-    RENAMED
-        .iter()
-        .find_map(|(current, former)| name.strip_prefix(current).map(|rest| format!("{former}{rest}")))
 }
 
 /// Encodes the descriptor and the samples of one metric.
@@ -147,24 +122,4 @@ fn encode_metric(
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use prometheus_client::encoding::text::encode_registry;
-
-    #[test]
-    fn renamed_metric_is_also_exported_under_its_former_name() {
-        let samples = vec![MetricSample::gauge("streaming_ranges", "Ranges", 3_u64).with("peer", "n2")];
-        let mut text = String::new();
-        encode_registry(&mut text, &registry(Some("dunlin"), samples)).unwrap();
-        for line in [
-            "dunlin_streaming_ranges{peer=\"n2\"} 3",
-            "dunlin_copying_ranges{peer=\"n2\"} 3",
-            "# HELP dunlin_copying_ranges Deprecated alias of dunlin_streaming_ranges",
-        ] {
-            assert!(text.contains(line), "{line} in {text}");
-        }
-    }
 }

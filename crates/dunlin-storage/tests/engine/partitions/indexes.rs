@@ -306,7 +306,7 @@ fn indexed_sstable_equals_the_golden_file() {
     let (path, _) = fs.files().into_iter().find(|(path, _)| path.ends_with(".sst")).unwrap();
     let written = read_file(&fs, &path).unwrap();
     let golden = OsFs::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/engine/golden")).unwrap();
-    if std::env::var_os("DUNLIN_GOLDEN").is_some_and(|value| value == "write") {
+    if std::env::var_os("DUNLIN_WRITE_GOLDEN").is_some() {
         golden.open("indexed.sst", OpenMode::Truncate).unwrap().write_at(0, &written).unwrap();
     }
     assert!(written == read_file(&golden, "indexed.sst").unwrap());
