@@ -8,7 +8,7 @@ mod values;
 use bytes::{Bytes, BytesMut};
 use dunlin_cluster::message::MembershipMessage;
 use dunlin_cql::operation::SchemaChange;
-use dunlin_cql::reply::{CqlReply, ReplyReader};
+use dunlin_cql::text::reply::{CqlReply, ReplyReader};
 use dunlin_cql::value::{value_bytes, value_literal_from_text, value_text};
 use dunlin_cql::{Operation, SessionState, Splitter};
 use dunlin_native::FrameCompression;
@@ -197,7 +197,11 @@ fn replica_message(data: &[u8]) {
             let list = ColumnType::List(ColumnType::Varint.into());
             for ty in [ColumnType::Int, ColumnType::Double, ColumnType::Decimal, ColumnType::Uuid, list] {
                 for condition in &filter.conditions {
-                    dunlin_cql::filter::matches(&ty, &condition.test, Some(&[0, 0, 0, 1, 0, 0, 0, 1, 7]));
+                    dunlin_cql::expression::filter::matches(
+                        &ty,
+                        &condition.test,
+                        Some(&[0, 0, 0, 1, 0, 0, 0, 1, 7]),
+                    );
                 }
             }
         }

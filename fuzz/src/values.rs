@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 use dunlin_cql::Literal;
-use dunlin_cql::binds::BoundValue;
-use dunlin_cql::cell_text::parse_cell;
 use dunlin_cql::expression::{Environment, Typer};
-use dunlin_cql::key::{clustering_intervals, decode_ordered, encode_ordered, is_lossy};
-use dunlin_cql::term::Term;
+use dunlin_cql::syntax::term::Term;
+use dunlin_cql::text::cell_text::parse_cell;
+use dunlin_cql::value::BoundValue;
+use dunlin_cql::value::key::{clustering_intervals, decode_ordered, encode_ordered, is_lossy};
 use dunlin_cql::value::{validate, value_text};
 use dunlin_types::partition::{KeyRange, key::ROW};
 use dunlin_types::schema::{ColumnKind, ColumnType as Type, Columns, FieldDef, SortOrder, UserType};
@@ -127,7 +127,7 @@ pub(super) fn json_value_seeds() -> Vec<Vec<u8>> {
 pub(super) fn cell_text(data: &[u8]) {
     let Some((ty, text)) = typed(data) else { return };
     let text = String::from_utf8_lossy(text);
-    let _ = dunlin_cql::column_list::parse(&text);
+    let _ = dunlin_cql::text::column_list::parse(&text);
     if let Ok(value) = parse_cell(ty, &text) {
         check_bytes(ty, &value);
     }
@@ -136,7 +136,7 @@ pub(super) fn cell_text(data: &[u8]) {
 pub(super) fn cell_text_seeds() -> Vec<Vec<u8>> {
     let columns = seeds(|ty, _| {
         let column = ("k", ty.clone(), ColumnKind::PartitionKey).into();
-        Some(dunlin_cql::column_list::format(&[column]).into())
+        Some(dunlin_cql::text::column_list::format(&[column]).into())
     });
     [columns, seeds(|ty, json| Some(value_text(ty, &from_json(ty, json)?).as_bytes().to_vec()))].concat()
 }

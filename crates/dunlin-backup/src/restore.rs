@@ -18,7 +18,7 @@ use dunlin_admin::client::AdminReply;
 use dunlin_admin::{
     DefineParams, DefineResponse, SnapshotGrant, SnapshotMetadata, SnapshotTableDef, endpoint as api,
 };
-use dunlin_cql::name::TableName;
+use dunlin_cql::syntax::name::TableName;
 use dunlin_storage::archive::ArchiveSorter;
 use dunlin_storage::fs::remove_tree;
 use dunlin_storage::snapshot::SstFile;

@@ -4,7 +4,7 @@ use crate::settings::{ConnectArgs, Settings};
 use anyhow::anyhow;
 use clap::Args;
 use dunlin_client::{Client, ClientError, CqlKey, CqlValue, TableName, TableSchema};
-use dunlin_cql::key_text;
+use dunlin_cql::text::cell_text;
 use dunlin_types::Consistency;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +43,7 @@ impl TableClient {
     /// Parses a key argument: the values of the primary key or of its first columns, separated by colons.
     pub(crate) fn parse_key(&self, text: &str) -> anyhow::Result<CqlKey> {
         let columns = self.schema.primary_key();
-        let values = columns.iter().zip(key_text::split(text, columns.len()));
+        let values = columns.iter().zip(cell_text::split_key(text, columns.len()));
         values.map(|(column, value)| Ok(CqlValue::from_text(&column.ty, &value)?)).collect()
     }
 }

@@ -9,8 +9,8 @@ use crate::error::ClientError;
 use crate::row::{CqlKey, CqlRow};
 use crate::schema::TableSchema;
 use crate::value::CqlValue;
-use dunlin_cql::name::TableName;
-use dunlin_cql::term::Operator;
+use dunlin_cql::syntax::name::TableName;
+use dunlin_cql::syntax::term::Operator;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 

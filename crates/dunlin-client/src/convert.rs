@@ -4,9 +4,9 @@
 
 use crate::value::CqlValue;
 use bytes::Bytes;
-use dunlin_cql::duration::CqlDuration;
-use dunlin_cql::reply::SharedText;
+use dunlin_cql::text::reply::SharedText;
 use dunlin_cql::value::TypeError;
+use dunlin_cql::value::duration::CqlDuration;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, Hash};
 use std::net::IpAddr;

@@ -16,7 +16,7 @@ use crate::reply::StatementReply;
 use crate::retry::{DualStopwatch, Idempotence, RETRY_WINDOW, retry_delay};
 use crate::schema::TableSchema;
 use bytes::Bytes;
-use dunlin_cql::name::TableName;
+use dunlin_cql::syntax::name::TableName;
 use dunlin_types::Consistency;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};

@@ -2,8 +2,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: request ids use real time and randomness")]
 
-use dunlin_cql::statement::{Bindable, ColumnUpdate, UsingOptions, WriteAction, WriteStatement};
-use dunlin_cql::term::Term;
+use dunlin_cql::syntax::statement::{Bindable, ColumnUpdate, UsingOptions, WriteAction, WriteStatement};
+use dunlin_cql::syntax::term::Term;
 use dunlin_cql::{Literal, Statement};
 use dunlin_types::mutation::BatchKind;
 use dunlin_types::{Consistency, SerialConsistency};

@@ -11,7 +11,7 @@ use crate::error::ClientError;
 use crate::retry::DualStopwatch;
 use crate::row::{CqlKey, CqlRow};
 use dunlin_cql::limits::TTL_S_MAX;
-use dunlin_cql::name::TableName;
+use dunlin_cql::syntax::name::TableName;
 use dunlin_types::Consistency;
 use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};

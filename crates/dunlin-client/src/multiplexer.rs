@@ -16,7 +16,7 @@ use crate::connection::Connection;
 use crate::reply::{ErrorReply, StatementReply, outcome};
 use crate::stream::MaybeTlsStream;
 use bytes::Bytes;
-use dunlin_cql::reply::ReplyReader;
+use dunlin_cql::text::reply::ReplyReader;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,8 +1,8 @@
 //! Statement replies with cells as text. The typed calls of [`crate::Client`] build their results from them.
 
 use dunlin_cql::Body;
-use dunlin_cql::reply::{ReplyField, SharedText, TraceLine};
-use dunlin_cql::statement::{Bindable, SelectStatement};
+use dunlin_cql::syntax::statement::{Bindable, SelectStatement};
+use dunlin_cql::text::reply::{ReplyField, SharedText, TraceLine};
 use dunlin_types::ErrorCode;
 use std::fmt;
 
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Result<StatementReply, ErrorReply> {
-        let mut reader = dunlin_cql::reply::ReplyReader::new(1 << 20);
+        let mut reader = dunlin_cql::text::reply::ReplyReader::new(1 << 20);
         reader.push(text.as_bytes());
         outcome(reader.take_reply().unwrap().expect("the reply is complete"))
     }

@@ -108,7 +108,7 @@ impl Deref for CqlKey {
 
 impl fmt::Display for CqlKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&dunlin_cql::key_text::join(self.iter().map(CqlValue::to_string), self.len()))
+        f.pad(&dunlin_cql::text::cell_text::join_key(self.iter().map(CqlValue::to_string), self.len()))
     }
 }
 

@@ -3,8 +3,8 @@
 use crate::error::ClientError;
 use crate::reply::StatementReply;
 use dunlin_cql::Literal;
-use dunlin_cql::column_list;
-use dunlin_cql::name::{Quoted, TableName};
+use dunlin_cql::syntax::name::{Quoted, TableName};
+use dunlin_cql::text::column_list;
 use dunlin_types::ConflictMode;
 use dunlin_types::schema::{ColumnKind, ColumnType};
 use std::fmt;

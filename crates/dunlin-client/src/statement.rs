@@ -4,10 +4,10 @@
 //! user. An unterminated statement would absorb the text of the next call. Both cases are detected before
 //! sending, with the server's own splitter.
 
-use dunlin_cql::lexer::{Lexer, TokenKind};
 use dunlin_cql::limits::WATCH_WAIT_DEFAULT;
-use dunlin_cql::splitter::{statements, without_comments};
-use dunlin_cql::statement::Bindable;
+use dunlin_cql::syntax::lexer::{Lexer, TokenKind};
+use dunlin_cql::syntax::splitter::{statements, without_comments};
+use dunlin_cql::syntax::statement::Bindable;
 use dunlin_cql::{Splitter, Statement};
 use std::fmt;
 use std::time::Duration;

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use dunlin_cql::Literal;
-use dunlin_cql::cell_text::parse_cell;
-use dunlin_cql::duration::CqlDuration;
-use dunlin_cql::name::Quoted;
-use dunlin_cql::reply::SharedText;
-use dunlin_cql::term::Term;
+use dunlin_cql::syntax::name::Quoted;
+use dunlin_cql::syntax::term::Term;
+use dunlin_cql::text::cell_text::parse_cell;
+use dunlin_cql::text::reply::SharedText;
+use dunlin_cql::value::duration::CqlDuration;
 use dunlin_cql::value::{
     TypeError, element_type, elements, value_bytes, value_literal_from_text, value_text,
 };
@@ -287,7 +287,7 @@ impl CqlValue {
     /// Creates the error for a value that is not what was `expected`.
     pub(crate) fn mismatch(&self, expected: impl fmt::Display) -> TypeError {
         let found = ElementText(self).to_string();
-        TypeError(format!("expected {expected}, found {}", dunlin_cql::lexer::shorten(&found)))
+        TypeError(format!("expected {expected}, found {}", dunlin_cql::syntax::lexer::shorten(&found)))
     }
 
     fn into_literal(self, value_type: &ColumnType) -> Result<Literal, TypeError> {

@@ -3,7 +3,7 @@
 //! saved by [`SchemaAcceptor`].
 
 use crate::identity::{Identity, IdentityError};
-use crate::parts::MembershipParts;
+use crate::membership::parts::MembershipParts;
 use crate::schema::acceptor::SchemaAcceptor;
 use dunlin_ring::{LayoutChain, Partitioner};
 use dunlin_storage::fs::{Fs, create_dirs};

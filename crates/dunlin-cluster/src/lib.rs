@@ -2,64 +2,43 @@
 //!
 //! [`Membership`] keeps this node's gossip state, ring layouts (numbered versions of the token ring) and
 //! schema in sync with the cluster, and publishes the snapshot of them (the *view*) that requests use. All of
-//! that is one `state` behind one lock, in a small core (`shared`). Components around the core own the
-//! background tasks and the operator commands:
+//! that is one state behind one lock, in a small core (`membership/shared`). Components around the core own
+//! the background tasks and the operator commands:
 //!
-//! | module | purpose |
+//! | directory | purpose |
 //! |---|---|
-//! | `bootstrap` | finds the cluster, or creates it |
-//! | `gossip`, `fetcher` | run gossip rounds, and fetch layouts and schema from peers that have different ones |
-//! | `layout` | saves the layout chain and sends it to peers |
-//! | `topology`, `streaming` | stage topology changes, and stream the ranges of a new layout |
-//! | `consensus` | agrees on schema changes and applies them |
-//! | `rollback` | detects a data directory that was replaced by an older copy |
-//! | `peers`, `handler` | send and receive membership requests |
-//! | `status` | reports on the cluster |
+//! | `discovery` | finds the cluster, or creates it |
+//! | `membership` | the core and its state; runs gossip, sends and receives membership requests, reports on the cluster |
+//! | `layout` | stages topology changes, saves the chain, sends it to peers, and streams the ranges of a new layout |
+//! | `schema` | agrees on schema changes and distributes them |
+//! | `rollback` | detects a rollback: a data directory that was replaced by an older copy |
 //!
 //! All of this code also runs in the simulator.
 
-mod bootstrap;
-mod callbacks;
 pub mod clocks;
-mod consensus;
-mod contacts;
 mod data_directory;
 mod discovery;
-mod fetcher;
-mod gossip;
-mod handler;
 pub mod identity;
 mod layout;
 mod membership;
 pub mod message;
-mod parts;
-mod peers;
 mod rollback;
-mod runs;
 pub mod schema;
-mod seeds;
-mod shared;
-#[cfg(test)]
-mod shared_tests;
-mod state;
-mod status;
-mod streaming;
-mod topology;
 
-pub use consensus::changes::SchemaChanges;
 pub use data_directory::{MembershipError, check_data_directory, load_schema};
-pub use gossip::Gossiper;
+pub use discovery::seeds::{NameResolver, NoNameResolver};
 pub use layout::store::OperateError;
+pub use layout::streaming::{RangeStreamer, StreamProgress, SyncProgress};
+pub use layout::topology::Topology;
 pub use membership::Membership;
-pub use parts::{MembershipParts, MembershipSettings};
-pub use peers::PeerClient;
+pub use membership::gossip::Gossiper;
+pub use membership::parts::SchemaSink;
+pub use membership::parts::{MembershipParts, MembershipSettings};
+pub use membership::peers::PeerClient;
+pub use membership::state::join_request::JoinMode;
+pub use membership::state::loss_check::{BlockedChangeReport, accept_flag};
+pub use membership::status::{ClusterStatus, ObservedNode, TopologySnapshot};
 pub use rollback::detector::RollbackDetector;
 pub use rollback::gate::TrafficGate;
-pub use runs::RunLog;
-pub use schema::sink::SchemaSink;
-pub use seeds::{NameResolver, NoNameResolver};
-pub use state::join_request::JoinMode;
-pub use state::loss_check::{BlockedChangeReport, accept_flag};
-pub use status::{ClusterStatus, ObservedNode, TopologySnapshot};
-pub use streaming::{RangeStreamer, StreamProgress, SyncProgress};
-pub use topology::Topology;
+pub use rollback::runs::RunLog;
+pub use schema::changes::SchemaChanges;

@@ -1,7 +1,7 @@
 //! Messages between nodes for gossip, ring and schema propagation, and rollback detection. They use the
 //! transport's `Gossip` lane.
 
-use crate::runs::{ProcessHistory, RunProgress};
+use crate::rollback::runs::{ProcessHistory, RunProgress};
 use crate::schema::acceptor::{Vote, VoteRequest, schema_json};
 use dunlin_gossip::{Ack, Delta, Syn, SynAck};
 use dunlin_paxos::Ballot;

@@ -1,7 +1,7 @@
 //! Errors of planning and of evaluating expressions.
 
-use crate::lexer::shorten;
-use crate::name::Quoted;
+use crate::syntax::lexer::shorten;
+use crate::syntax::name::Quoted;
 use dunlin_types::schema::{ColumnDef, UserType};
 use dunlin_types::{ErrorCode, TableDef};
 

@@ -1,19 +1,22 @@
 //! Typed expressions.
 //!
-//! A [`Typer`] resolves the names and types of a [`Term`](crate::term::Term) once, when its statement is
+//! A [`Typer`] resolves the names and types of a [`Term`](crate::syntax::term::Term) once, when its statement is
 //! prepared. The resulting [`Expression`] is evaluated at each execution, in an [`Environment`] that holds the
 //! bound values. All values are in the native protocol's encoding; see [`crate::value`].
 
 mod access;
 mod calls;
 mod collection_calls;
+pub mod condition;
 mod environment;
+pub mod filter;
 mod format;
 pub(crate) mod function;
 mod heading;
 pub(crate) mod json;
 mod literals;
 mod metadata;
+pub mod projection;
 pub(crate) mod row;
 mod selection;
 #[cfg(test)]

@@ -1,16 +1,14 @@
 //! Planned operations: statements validated against the schema and the session, typed, with all defaults
 //! filled in.
 
+pub mod authorization;
 mod cas;
 mod in_memory;
 mod read;
 mod schema;
 mod write;
 
-use crate::error::PlanError;
-use crate::reply::ReplyCell;
-use crate::system::SystemTable;
-use bytes::Bytes;
+use crate::syntax::statement::SelectStatement;
 use dunlin_types::schema::role::{Permission, Resource, Secret};
 use dunlin_types::schema::{IndexDef, UserType};
 use dunlin_types::{Consistency, Key, KeyspaceDef, SerialConsistency, TableDef};
@@ -38,7 +36,7 @@ pub enum Operation {
     /// Poll a user table for changes.
     Watch(Box<WatchOperation>),
     /// Read rows of a system table.
-    System(SystemSelect),
+    System(Box<SelectStatement>),
     /// Change the schema.
     Schema(SchemaChange),
     /// Change the schema, and succeed if there is nothing to do (`IF EXISTS`, `IF NOT EXISTS`).
@@ -135,16 +133,6 @@ pub enum Footprint<'a> {
     Key(&'a TableDef, &'a Key),
 }
 
-/// Planned read of a system table. The server supplies the rows, and [`SystemSelect::apply`] filters and
-/// projects them.
-#[derive(Debug, Clone, PartialEq)]
-pub struct SystemSelect {
-    /// System table to read.
-    pub table: SystemTable,
-    /// The statement's clauses. All columns are `text`.
-    pub query: InMemoryQuery,
-}
-
 /// Resolved target of a `DESCRIBE` statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Describe {
@@ -170,17 +158,4 @@ pub enum Describe {
     Table(Arc<TableDef>),
     /// An index of this table, as a statement.
     Index(Arc<TableDef>, IndexDef),
-}
-
-impl SystemSelect {
-    /// Applies the statement to all rows of the system table. Returns the column headings and the rows.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a selected function fails.
-    pub fn apply(&self, rows: &[Vec<ReplyCell>]) -> Result<(Vec<String>, Vec<Vec<ReplyCell>>), PlanError> {
-        let value = |cell: &ReplyCell| cell.to_text().map(|text| Bytes::copy_from_slice(text.as_bytes()));
-        let rows = self.query.apply(rows.iter().map(|row| row.iter().map(value).collect()))?;
-        Ok((self.query.projection.columns().iter().map(|column| column.name.clone()).collect(), rows))
-    }
 }

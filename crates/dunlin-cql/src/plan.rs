@@ -4,7 +4,6 @@ mod assignment;
 mod batch;
 mod changes;
 mod conditions;
-mod counters;
 mod filters;
 mod grouping;
 mod in_memory;
@@ -19,7 +18,6 @@ mod role;
 mod schema;
 mod select;
 mod session;
-mod system;
 mod token;
 mod using;
 mod vector_search;
@@ -31,8 +29,9 @@ mod tests;
 
 use crate::error;
 use crate::operation::{Describe, Operation};
-use crate::statement::{DescribeStatement, SelectStatement, Statement};
-use crate::{help, system as system_tables};
+use crate::syntax::statement::{DescribeStatement, SelectStatement, Statement};
+use crate::system;
+use crate::text::help;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::Secret;
 use error::{PlanResult, invalid};
@@ -54,8 +53,8 @@ pub use session::{ClientProtocol, SessionState};
 pub fn plan(statement: Statement, schema: &Schema, session: &SessionState) -> Result<Operation, PlanError> {
     let lookup = Planner { schema, session };
     match statement {
-        Statement::Select(select) if lookup.keyspace_of(&select.table) == system_tables::KEYSPACE => {
-            system::select(select, session).map(Operation::System)
+        Statement::Select(select) if lookup.keyspace_of(&select.table) == system::KEYSPACE => {
+            in_memory::system_select(select)
         }
         Statement::Select(_) | Statement::Watch(_) | Statement::Write(_) | Statement::Batch { .. } => {
             PreparedStatement::new(statement, schema, session)?.bind(&[], schema, session)
@@ -63,7 +62,7 @@ pub fn plan(statement: Statement, schema: &Schema, session: &SessionState) -> Re
         Statement::Explain(statement) => lookup.explain(statement),
         Statement::Schema(statement) => lookup.schema_statement(statement),
         Statement::Use { keyspace } => {
-            if keyspace != system_tables::KEYSPACE {
+            if keyspace != system::KEYSPACE {
                 lookup.keyspace(&keyspace)?;
             }
             Ok(Operation::Use(keyspace))

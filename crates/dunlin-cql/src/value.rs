@@ -22,23 +22,35 @@
 pub(crate) mod build;
 pub(crate) mod calendar;
 pub(crate) mod decimal;
+pub mod duration;
 pub(crate) mod error;
+#[cfg(feature = "planner")]
+pub mod index_term;
+#[cfg(feature = "planner")]
+pub mod key;
+#[cfg(feature = "planner")]
+pub mod multi_cell;
 pub(crate) mod nested;
 pub(crate) mod number;
 pub mod ordered;
+#[cfg(feature = "planner")]
+pub mod similarity;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "planner")]
+pub(crate) mod text_options;
 pub(crate) mod time;
 pub(crate) mod validate;
+pub(crate) mod vint;
 
-use crate::duration::CqlDuration;
 use crate::limits::VALUE_TEXT_BYTES_MAX;
-use crate::literal::Literal;
-use crate::name::Quoted;
-use crate::reply::SharedText;
+use crate::syntax::literal::Literal;
+use crate::syntax::name::Quoted;
+use crate::text::reply::SharedText;
 use bytes::Bytes;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use dunlin_types::schema::ColumnType;
+use duration::CqlDuration;
 use error::{invalid_text, mismatch};
 use std::fmt::Write;
 use std::net::IpAddr;
@@ -217,4 +229,15 @@ pub fn value_literal_from_text(value_type: &ColumnType, text: &str) -> Result<Li
     };
     let bytes = value_bytes(value_type, literal)?;
     value_literal(value_type, &bytes).ok_or_else(wrong)
+}
+
+/// Value supplied for one bind marker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BoundValue {
+    /// Null.
+    Null,
+    /// Unset value: a column bound to it stays unchanged, and an option counts as not given.
+    Unset,
+    /// Value in the native protocol's encoding of the marker's type.
+    Value(Bytes),
 }

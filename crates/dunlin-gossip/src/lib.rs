@@ -15,9 +15,6 @@
 //! measures the resulting behaviour.
 
 pub mod config;
-pub mod delta;
-pub mod digest;
-mod event;
 pub mod key;
 pub mod membership;
 pub mod message;
@@ -28,10 +25,10 @@ mod reachability;
 pub mod state;
 
 pub use config::GossipConfig;
-pub use delta::Delta;
-pub use digest::GossipDigest;
-pub use event::GossipEvent;
 pub use membership::{Gossip, PeerView};
+pub use message::Delta;
+pub use message::GossipDigest;
 pub use message::{Ack, GossipHeader, GossipRejection, Syn, SynAck};
+pub use peer::GossipEvent;
 pub use reachability::{REACHABILITY_PEERS_MAX, UnreachablePeer};
 pub use state::{NodeDelta, NodeDigest};

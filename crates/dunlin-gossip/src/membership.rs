@@ -5,10 +5,10 @@ mod digests;
 mod merge;
 
 use crate::config::GossipConfig;
-use crate::delta::Delta;
-use crate::event::GossipEvent;
 use crate::key;
+use crate::message::Delta;
 use crate::message::{Ack, GossipHeader, GossipRejection, Syn, SynAck};
+use crate::peer::GossipEvent;
 use crate::peer::GossipPeer;
 use crate::peers;
 use crate::reachability::{self, ReachabilityTracker, UnreachablePeer};

@@ -3,11 +3,11 @@
 //! A sends [`Syn`] (its digest); B responds with [`SynAck`] (its digest and the updates A lacks); A finishes
 //! with [`Ack`] (the updates B lacks). Losing any of them is harmless.
 
-use crate::delta::Delta;
-use crate::digest::GossipDigest;
 use crate::key;
+use crate::state::{NODE_OVERHEAD_BYTES, NodeDelta, NodeDigest, NodeState};
 use dunlin_types::{ClusterId, Generation, HostId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// Sender information included in every gossip message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -157,4 +157,84 @@ impl Ack {
 
 fn ensure(holds: bool, otherwise: &'static str) -> Result<(), GossipRejection> {
     if holds { Ok(()) } else { Err(GossipRejection::Malformed(otherwise)) }
+}
+
+/// Updates to the gossip state of several nodes.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Delta {
+    /// Per-node updates, at most one entry per node.
+    pub nodes: Vec<NodeDelta>,
+}
+
+impl Delta {
+    /// Builds the delta that the sender of `digest` lacks, limited to about `bytes_max`. Updates about
+    /// `first` (the local node) come first, then the nodes for which the peer is furthest behind. This is the
+    /// "scuttle-depth" order of the Scuttlebutt paper, which spreads updates evenly when not all of them fit.
+    /// The remainder is sent in a later exchange.
+    pub fn for_digest<'a>(
+        digest: &GossipDigest,
+        states: impl Iterator<Item = (HostId, &'a NodeState)>,
+        first: HostId,
+        bytes_max: usize,
+    ) -> Delta {
+        let mut stale: Vec<(bool, u64, HostId, u64, &NodeState)> = Vec::new();
+        for (host, state) in states {
+            let after = match digest.get(host) {
+                Some(known) if known.generation > state.generation() => continue,
+                Some(known) if known.generation == state.generation() => {
+                    if known.version >= state.version() {
+                        continue;
+                    }
+                    known.version
+                }
+                // Versions restart in each generation, so a peer without this one needs all its values.
+                _ => 0,
+            };
+            stale.push((host != first, state.version() - after, host, after, state));
+        }
+        stale.sort_by_key(|&(other, depth, host, ..)| (other, std::cmp::Reverse(depth), host));
+        let mut delta = Delta::default();
+        let mut left = bytes_max;
+        for (_, _, host, after, state) in stale {
+            let update = state.since(host, after, left.saturating_sub(NODE_OVERHEAD_BYTES));
+            let bytes = update.bytes();
+            // Always include at least one node, so that an oversized update still makes progress.
+            if bytes > left && !delta.nodes.is_empty() {
+                break;
+            }
+            left = left.saturating_sub(bytes);
+            delta.nodes.push(update);
+        }
+        delta
+    }
+}
+
+/// Summary of the known state of several nodes, exchanged to determine which updates to send.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct GossipDigest {
+    /// Whether the digest lists every node that its sender knows.
+    pub complete: bool,
+    /// One entry per node, sorted by host id.
+    pub nodes: Vec<NodeDigest>,
+}
+
+impl GossipDigest {
+    /// Builds a digest that lists all known node states. Each node in `removed` gets an entry with the
+    /// maximum version, so that peers send no updates about its old generation.
+    pub fn of<'a>(
+        states: impl Iterator<Item = (HostId, &'a NodeState)>,
+        removed: &BTreeMap<HostId, Generation>,
+    ) -> GossipDigest {
+        let mut nodes: Vec<NodeDigest> = states.map(|(host, state)| state.digest(host)).collect();
+        for (&host, &generation) in removed {
+            nodes.push(NodeDigest { host, generation, heartbeat: 0, version: u64::MAX });
+        }
+        nodes.sort_by_key(|n| n.host);
+        GossipDigest { complete: true, nodes }
+    }
+
+    /// Returns the digest's entry for `host`, if it lists that node.
+    pub fn get(&self, host: HostId) -> Option<&NodeDigest> {
+        self.nodes.binary_search_by_key(&host, |n| n.host).ok().map(|i| &self.nodes[i])
+    }
 }

@@ -1,9 +1,8 @@
 //! Per-peer liveness tracking, kept alongside the peer's gossiped state.
 
-use crate::event::GossipEvent;
 use crate::phi::PhiDetector;
 use crate::state::NodeState;
-use dunlin_types::{ClusterId, HostId, MonoTime};
+use dunlin_types::{ClusterId, Generation, HostId, MonoTime};
 
 /// Number of consecutive heartbeats, relayed by other nodes, after which a down node is marked up. A single
 /// one could be a delayed heartbeat of a dead node. A direct message from the node marks it up immediately.
@@ -57,4 +56,21 @@ impl GossipPeer {
         self.advances = 0;
         events.push(GossipEvent::Down(host));
     }
+}
+
+/// Membership change observed by gossip. Events are delivered in the order in which they occurred.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
+pub enum GossipEvent {
+    /// The node is up: its heartbeats are arriving.
+    Up(HostId),
+    /// The node was marked down by the failure detector, or announced its shutdown.
+    Down(HostId),
+    /// The node changed one of its gossip values; contains its host id and the value's key.
+    Changed(HostId, String),
+    /// The node restarted. Its previous values are discarded, and its new values follow as `Changed` events.
+    Restarted(HostId),
+    /// Peers know a later generation or a later heartbeat of this host, so its data directory was copied or
+    /// its machine was rolled back. The node must stop.
+    Superseded(Generation),
 }

@@ -3,8 +3,8 @@
 use crate::args::MigrationScope;
 use crate::connection::DriverSession;
 use anyhow::{Context, Result, ensure};
-use dunlin_cluster::schema::{self, SchemaOutcome};
-use dunlin_cql::statement::{CreateTable, SchemaStatement};
+use dunlin_cql::schema::{self, SchemaOutcome};
+use dunlin_cql::syntax::statement::{CreateTable, SchemaStatement};
 use dunlin_cql::{ClientProtocol, Operation, SessionState, Statement};
 use dunlin_types::schema::{ColumnType, KeptOption, Schema};
 use dunlin_types::{ConflictMode, HostId, Micros, TableDef};

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use dunlin_cql::name::Quoted;
+use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::value::{elements, join_elements, value_literal, value_text};
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType};

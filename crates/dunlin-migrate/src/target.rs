@@ -5,7 +5,7 @@ use crate::catalog::SchemaCatalog;
 use crate::connection::DriverSession;
 use crate::part::TablePart;
 use anyhow::{Context, Result, bail, ensure};
-use dunlin_cql::describe;
+use dunlin_cql::schema::describe;
 use dunlin_terminal::{errln, printable};
 use dunlin_types::schema::{ColumnDef, Replication};
 use dunlin_types::{ConflictMode, KeyspaceDef, TableDef};

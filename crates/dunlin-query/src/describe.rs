@@ -2,8 +2,9 @@
 
 use crate::result::QueryRows;
 use crate::services::ClientServices;
+use dunlin_cql::ReplyCell;
 use dunlin_cql::operation::Describe;
-use dunlin_cql::{ReplyCell, describe};
+use dunlin_cql::schema::describe;
 
 /// Returns the result of `DESCRIBE`.
 pub(crate) fn describe(services: &ClientServices, what: Describe) -> QueryRows {

@@ -1,20 +1,22 @@
 //! Statement execution: turns planned operations into coordinator calls, and their outcomes into typed results.
 
-use crate::admission::AdmissionRejection;
-use crate::diagnostics::StatementDiagnostics;
+use crate::admission::{AdmissionPermit, AdmissionRejection};
+use crate::connected::ConnectedClient;
 use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
+use crate::result::StatementDiagnostics;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
-use crate::{cas, ddl, describe, explain, long_read, roles, select, spans, system, watch, write};
-use dunlin_cql::authorization::requirements;
+use crate::{cas, ddl, describe, explain, roles, select, spans, system, watch, write};
 use dunlin_cql::operation::Partitions;
+use dunlin_cql::operation::authorization::requirements;
 use dunlin_cql::{Operation, ReplyCell};
 use dunlin_replication::trace::within;
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::runtime::boxed;
 use dunlin_types::{Consistency, ErrorCode};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,9 +105,7 @@ async fn dispatch(
         Operation::Write(write) => write::put(services, write, diagnostics).await,
         Operation::Select(request) if request.is_unbounded() => {
             let read = boxed(select::select(services, request, started, diagnostics));
-            return boxed(long_read::supervise(services, &prepared.client, permit, read))
-                .await
-                .map(QueryResult::Rows);
+            return boxed(supervise(services, &prepared.client, permit, read)).await.map(QueryResult::Rows);
         }
         Operation::Select(request) => {
             let outcome =
@@ -196,10 +196,7 @@ async fn execute_other(
             return ddl::change_schema(services, login, change, if_needed, diagnostics).await;
         }
         Operation::Nothing => return Ok(QueryResult::Done),
-        Operation::System(select) => {
-            let (columns, rows) = select.apply(&system::rows(services, select.table))?;
-            QueryRows::new(columns, rows)
-        }
+        Operation::System(statement) => system::select(services, &statement)?,
         Operation::ListRoles { of } => roles::roles(services, login, of),
         Operation::ListPermissions { permissions, on, of } => {
             roles::permissions(services, login, &permissions, on, of)
@@ -215,4 +212,47 @@ async fn execute_other(
         }
     };
     Ok(QueryResult::Rows(rows))
+}
+
+/// Time after which a read counts as long, and the interval at which it then checks whether to stop.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs a read that filters or aggregates, and so may take any length of time, until it ends,
+/// its client disconnects or the node stops serving.
+///
+/// A long read exchanges its admission permit for one of a separate pool. The adaptive limit may be low, and long
+/// reads would otherwise take all of it from short statements.
+pub(crate) async fn supervise<T>(
+    services: &ClientServices,
+    client: &ConnectedClient,
+    permit: AdmissionPermit,
+    read: impl Future<Output = Result<T, QueryError>> + Send,
+) -> Result<T, QueryError> {
+    tokio::select! {
+        biased;
+        Err(error) = hold_permit(services, client, permit) => Err(error),
+        outcome = read => outcome,
+    }
+}
+
+/// Holds the read's permit, and fails when the read must stop.
+async fn hold_permit(
+    services: &ClientServices,
+    client: &ConnectedClient,
+    permit: AdmissionPermit,
+) -> Result<Infallible, QueryError> {
+    let runtime = services.runtime();
+    runtime.sleep(CHECK_INTERVAL).await;
+    let _permit = services.long_reads.try_acquire().map_err(|_| {
+        let message = "too many long-running filters and aggregates on this node; retry later";
+        QueryError::overloaded(message, Duration::from_secs(1))
+    })?;
+    drop(permit);
+    while !client.is_gone(runtime.mono()) {
+        runtime.sleep(CHECK_INTERVAL).await;
+        services.check_serving()?;
+    }
+    let message = "the read was cancelled, because the client closed its side of the connection: keep it open until the \
+                   reply arrives";
+    Err(QueryError::not_applied(ErrorCode::ReadTimeout, message))
 }

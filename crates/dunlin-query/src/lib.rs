@@ -1,4 +1,4 @@
-//! Statement execution for both client protocols: admission control, authentication, paging and the `system`
+//! Statement execution for both client protocols: admission control, authentication, paging and the system
 //! tables.
 //!
 //! A front end passes a [`PlannedStatement`] to [`execute::run`], and encodes the [`QueryResult`] or
@@ -11,14 +11,11 @@ pub mod concurrency_limit;
 pub mod connected;
 mod ddl;
 mod describe;
-mod diagnostics;
 pub mod error;
 pub mod execute;
 mod explain;
 mod list_editor;
-mod lists;
 pub mod logins;
-mod long_read;
 mod passwords;
 pub mod quota;
 #[cfg(test)]
@@ -31,7 +28,7 @@ mod select;
 pub mod services;
 mod spans;
 pub mod statement;
-mod system;
+pub mod system;
 pub mod trace_export;
 mod watch;
 mod write;

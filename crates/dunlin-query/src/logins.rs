@@ -7,7 +7,7 @@
 
 use crate::error::QueryError;
 use crate::services::ClientServices;
-use dunlin_cql::authorization::AuthRequirement;
+use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_types::ErrorCode;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::{RoleDef, SUPERUSER, Secret};

@@ -5,7 +5,7 @@ use crate::result::QueryRows;
 use crate::services::ClientServices;
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
-use dunlin_cql::authorization::AuthRequirement;
+use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef, SUPERUSER};
 use dunlin_types::schema::{ColumnType, Schema};
 

@@ -3,7 +3,7 @@
 use crate::services::ClientServices;
 use crate::trace_export::TracedStatement;
 use dunlin_cql::Operation;
-use dunlin_cql::reply::TraceLine;
+use dunlin_cql::text::reply::TraceLine;
 use dunlin_replication::trace::{RequestTrace, SPANS_MAX, Span, SpanKind};
 use dunlin_replication::view::View;
 use dunlin_types::{Consistency, ErrorCode, Micros, MonoTime};

@@ -35,7 +35,6 @@
 
 mod bytes;
 mod guard;
-mod preview;
 mod stage;
 
 use crate::altered::ReplicationOverride;
@@ -51,7 +50,7 @@ use std::sync::{Arc, OnceLock};
 
 pub use bytes::ChainError;
 pub use guard::BlockedChange;
-pub use preview::LayoutPreview;
+pub use guard::LayoutPreview;
 
 /// Maximum number of competing proposals for the next ring layout; a node that knows this many proposes no
 /// more.

@@ -321,11 +321,8 @@ impl Node {
                 tracing::warn!(%error, "failed to save request ids: a write retried after the restart may be applied twice");
             }
             // The clean flag is written last.
-            match if ranges.read(RangeStates::is_intact) {
-                identity.record_clean_shutdown()
-            } else {
-                Ok(())
-            } {
+            match if ranges.read(RangeStates::is_intact) { identity.record_clean_shutdown() } else { Ok(()) }
+            {
                 Ok(()) => tracing::info!("node stopped"),
                 Err(error) => tracing::warn!(
                     %error,

@@ -85,6 +85,6 @@ pub fn table_options(def: &TableDef) -> TableOptions {
             Compaction::Leveled => Strategy::Leveled,
             Compaction::Tiered => Strategy::Tiered,
         },
-        definition: dunlin_cql::describe::stored_table(def),
+        definition: dunlin_cql::schema::describe::stored_table(def),
     }
 }

@@ -9,7 +9,6 @@
 
 mod certificates;
 mod error;
-mod provider;
 mod validity;
 mod verifier;
 
@@ -20,7 +19,6 @@ pub(crate) use verifier::{CertRejection, PeerRole};
 
 use certificates::read_certificates;
 use error::unreadable;
-use provider::provider;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::Resumption;
 use rustls::server::NoServerSessionStorage;
@@ -29,6 +27,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use verifier::provider;
 use verifier::{NodeTrustStore, PeerCertVerifier};
 
 /// ALPN protocol name. Its number changes whenever the framing does.

@@ -84,6 +84,13 @@ pub struct Token(pub u64);
 /// Place of a record in a table. Replicas store, scan and compare records in the order of their positions.
 pub type Position = (Token, Key);
 
+impl Token {
+    /// Returns the token in Cassandra's signed form, which starts at -2^63 and preserves order.
+    pub fn signed(self) -> i64 {
+        (self.0 ^ 1 << 63).cast_signed()
+    }
+}
+
 /// Storage location of a record on a replica. Sorts in storage order (table, token, key) and is serialised as
 /// those three fields.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 use crate::settings::{ConnectArgs, Settings};
 use clap::{Args, ValueEnum};
 use dunlin_client::NodeAddress;
-use dunlin_cql::name::TableName;
+use dunlin_cql::syntax::name::TableName;
 use dunlin_terminal::Format;
 use dunlin_types::Consistency;
 use std::path::PathBuf;

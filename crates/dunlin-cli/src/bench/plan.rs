@@ -4,7 +4,7 @@ use super::args::BenchArgs;
 use crate::settings::Settings;
 use dunlin_client::Connection;
 use dunlin_cql::Literal;
-use dunlin_cql::name::TableName;
+use dunlin_cql::syntax::name::TableName;
 use dunlin_terminal::{Format, ProgressReporter};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -9,7 +9,7 @@ use super::plan::{BenchPlan, with_progress};
 use anyhow::{Context, ensure};
 use dunlin_client::Connection;
 use dunlin_cql::Literal;
-use dunlin_cql::name::{Quoted, TableName};
+use dunlin_cql::syntax::name::{Quoted, TableName};
 use dunlin_terminal::errln;
 use dunlin_types::schema::ColumnType;
 use std::cell::{Cell, OnceCell};

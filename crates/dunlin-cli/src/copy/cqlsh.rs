@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use dunlin_client::{ColumnType, SharedText};
 use dunlin_cql::Literal;
-use dunlin_cql::cell_text::{brackets, parse_cell};
-use dunlin_cql::name::Quoted;
+use dunlin_cql::syntax::name::Quoted;
+use dunlin_cql::text::cell_text::{brackets, parse_cell};
 use dunlin_cql::value::{element_type, elements, value_literal};
 use std::borrow::Cow;
 

@@ -138,7 +138,7 @@ mod tests {
     fn mapping(header: &str, named: &[CopyColumn], conflicts: ConflictMode) -> Result<Mapping, String> {
         let list =
             "\"Sku\" text partition_key, day int asc, name text static, cents int regular, n int regular";
-        let columns = dunlin_cql::column_list::parse(list).unwrap().into_iter();
+        let columns = dunlin_cql::text::column_list::parse(list).unwrap().into_iter();
         let columns = columns.map(|(name, ty, kind)| ColumnSchema { name: name.into(), ty, kind }).collect();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let mut records = CsvReader::new(header.as_bytes(), CsvDialect::default());

@@ -306,7 +306,7 @@ mod tests {
     #[test]
     fn every_row_is_added_to_counters_and_a_repeated_static_value_once() {
         let list = "k int partition_key, c int asc, s counter static, n counter regular";
-        let columns = dunlin_cql::column_list::parse(list).unwrap().into_iter();
+        let columns = dunlin_cql::text::column_list::parse(list).unwrap().into_iter();
         let columns = columns.map(|(name, ty, kind)| ColumnSchema { name: name.into(), ty, kind }).collect();
         let schema =
             TableSchema { name: "t".parse().unwrap(), columns, conflicts: ConflictMode::LastWriteWins };

@@ -2,9 +2,9 @@
 
 use super::dialect::CsvDialect;
 use dunlin_cql::SyntaxError;
-use dunlin_cql::lexer::{LexToken, Lexer, TokenKind};
-use dunlin_cql::name::Quoted;
-use dunlin_cql::name::TableName;
+use dunlin_cql::syntax::lexer::{LexToken, Lexer, TokenKind};
+use dunlin_cql::syntax::name::Quoted;
+use dunlin_cql::syntax::name::TableName;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -303,7 +303,10 @@ impl<'t> CopyParser<'t> {
             Some("") | None => "the end",
             Some(found) => found,
         };
-        self.error_at(token, format!("expected {expected}, found {}", dunlin_cql::lexer::shorten(found)))
+        self.error_at(
+            token,
+            format!("expected {expected}, found {}", dunlin_cql::syntax::lexer::shorten(found)),
+        )
     }
 
     fn error_at(&self, token: &LexToken<'_>, message: String) -> SyntaxError {

@@ -4,7 +4,7 @@ use super::mapping::{MappedColumns, Mapping};
 use super::records::CsvCells;
 use dunlin_client::{ColumnSchema, ColumnType, SharedText};
 use dunlin_cql::Literal;
-use dunlin_cql::cell_text::{brackets, parse_cell};
+use dunlin_cql::text::cell_text::{brackets, parse_cell};
 use dunlin_cql::value::{value_literal_from_text, value_text};
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use std::fmt;

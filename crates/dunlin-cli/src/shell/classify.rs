@@ -2,7 +2,7 @@
 
 use dunlin_client::{ExactlyOnceStatement, TableName};
 use dunlin_cql::Statement;
-use dunlin_cql::statement::{DescribeStatement, RoleStatement, SelectStatement};
+use dunlin_cql::syntax::statement::{DescribeStatement, RoleStatement, SelectStatement};
 
 /// The properties of a statement that determine how the shell sends it and prints its result.
 #[derive(Debug, Default, PartialEq)]

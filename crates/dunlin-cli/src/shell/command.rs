@@ -1,7 +1,7 @@
 //! Built-in commands, which the shell runs itself instead of sending them to a node.
 
 use super::help;
-use dunlin_cql::splitter::without_comments;
+use dunlin_cql::syntax::splitter::without_comments;
 
 /// A built-in command of the shell.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use crate::output::RowFormat;
 use anyhow::{Context as _, bail};
 use dunlin_client::{ErrorReply, TableName, TableSchema};
 use dunlin_cql::Statement;
-use dunlin_cql::statement::{CreateTable, SchemaStatement};
+use dunlin_cql::syntax::statement::{CreateTable, SchemaStatement};
 use dunlin_terminal::{ProgressReporter, StdoutError, errln, explain, outln_or_stop, printable};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::json;

@@ -1,7 +1,7 @@
 //! Infers the types of a result's columns for JSON output, because replies of the text protocol do not have them.
 
 use dunlin_client::{ColumnType, StatementReply, TableSchema};
-use dunlin_cql::term::{Selector, Term};
+use dunlin_cql::syntax::term::{Selector, Term};
 
 /// Returns the type of each selected item, or `text` where it is unknown. No items means `*`.
 pub fn result_types(schema: &TableSchema, items: &[Selector]) -> Vec<ColumnType> {

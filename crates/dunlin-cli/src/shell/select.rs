@@ -11,7 +11,7 @@ use super::state::{PausedSelect, ShellState};
 use crate::output::RowFormat;
 use dunlin_client::{ColumnType, StatementReply, TableName, TableSchema};
 use dunlin_cql::Statement;
-use dunlin_cql::statement::{Bindable, CreateTable, SchemaStatement, SelectStatement};
+use dunlin_cql::syntax::statement::{Bindable, CreateTable, SchemaStatement, SelectStatement};
 use dunlin_terminal::errln;
 use std::time::Instant;
 

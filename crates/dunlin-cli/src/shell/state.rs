@@ -2,7 +2,7 @@
 
 use super::response::Style;
 use super::session::ShellSession;
-use dunlin_cql::statement::SelectStatement;
+use dunlin_cql::syntax::statement::SelectStatement;
 use futures::FutureExt as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 

@@ -5,7 +5,7 @@
 use crate::output::{members, object};
 use anyhow::Context as _;
 use dunlin_client::{ChangeBatch, CqlKey, CqlRow, TableChange, TableSchema};
-use dunlin_cql::watch::WatchChange;
+use dunlin_cql::text::watch::WatchChange;
 use dunlin_terminal::{BufferedStdout, StdoutError};
 use dunlin_types::schema::ColumnKind;
 use rustix::event::{PollFd, PollFlags, poll};

@@ -6,8 +6,8 @@ use crate::scripted;
 use crate::served;
 
 use crate::scripted::{dunlin, dunlin_reading, internal_query_response, node, outcome, table};
-use dunlin_cql::statement::{Bindable, WriteAction, WriteStatement};
-use dunlin_cql::term::Term;
+use dunlin_cql::syntax::statement::{Bindable, WriteAction, WriteStatement};
+use dunlin_cql::syntax::term::Term;
 use dunlin_cql::{Literal, Statement};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -54,7 +54,7 @@ fn statements_run_regardless_of_surrounding_comments() {
 }
 
 fn body(text: &str) -> String {
-    dunlin_cql::splitter::statements(text).next().unwrap().body.to_owned()
+    dunlin_cql::syntax::splitter::statements(text).next().unwrap().body.to_owned()
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::retry::{Idempotence, server_timeout};
 use crate::row::CqlRow;
 use crate::schema::TableSchema;
 use crate::value::CqlValue;
-use dunlin_cql::statement::Comparison;
+use dunlin_cql::syntax::statement::Comparison;
 use dunlin_types::SerialConsistency;
 use futures::future::BoxFuture;
 use std::future::IntoFuture;

@@ -10,7 +10,7 @@ use crate::row::{CqlKey, CqlRow};
 use crate::schema::TableSchema;
 use crate::tokens::Context;
 use crate::value::CqlValue;
-use dunlin_cql::name::TableName;
+use dunlin_cql::syntax::name::TableName;
 use dunlin_types::Consistency;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};

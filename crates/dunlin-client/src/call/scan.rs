@@ -11,7 +11,7 @@ use crate::row::{CqlKey, CqlRow};
 use crate::schema::{ColumnSchema, TableSchema};
 use crate::tokens::{Context, PageToken};
 use crate::value::CqlValue;
-use dunlin_cql::name::TableName;
+use dunlin_cql::syntax::name::TableName;
 use dunlin_types::schema::{ColumnKind, SortOrder};
 use dunlin_types::{Consistency, Token};
 use std::ops::{RangeBounds, RangeInclusive};

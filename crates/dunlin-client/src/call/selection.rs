@@ -5,7 +5,7 @@ use crate::error::ClientError;
 use crate::row::CqlRow;
 use crate::schema::{ColumnSchema, TableSchema};
 use crate::value::CqlValue;
-use dunlin_cql::reply::SharedText;
+use dunlin_cql::text::reply::SharedText;
 use dunlin_cql::value::TypeError;
 use std::borrow::Cow;
 

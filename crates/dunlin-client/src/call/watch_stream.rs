@@ -9,7 +9,7 @@ use crate::error::ClientError;
 use crate::node::PooledNode;
 use crate::retry::BACKOFF;
 use crate::schema::TableSchema;
-use dunlin_cql::statement::Since;
+use dunlin_cql::syntax::statement::Since;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _};
 use std::fmt;

@@ -2,9 +2,9 @@
 
 use crate::data_directory::check_ring_settings;
 use crate::discovery::{ADDRESSES_MAX, Discovery};
+use crate::membership::peers::PeerClient;
+use crate::membership::shared::MembershipCore;
 use crate::message::{ChainMessage, MembershipMessage};
-use crate::peers::PeerClient;
-use crate::shared::MembershipCore;
 use dunlin_ring::LayoutChain;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::Runtime;

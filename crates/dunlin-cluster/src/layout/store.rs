@@ -2,8 +2,8 @@
 //! private draft until a background task has saved it, off the node's main thread.
 
 use crate::data_directory::LAYOUTS;
+use crate::membership::shared::MembershipCore;
 use crate::schema::keyspaces_with_tables;
-use crate::shared::MembershipCore;
 use dunlin_ring::{ChangeSubject, LayoutChain, StageError};
 use dunlin_types::HostId;
 use std::pin::pin;

@@ -1,15 +1,15 @@
 //! Rollback detection: detects that this node's data directory was replaced by an older copy.
 //!
 //! Nodes report their durable commit log position to the peers they gossip with, and the peers store the
-//! reports ([`crate::runs`]). After startup a node performs a handshake with each peer, in which both check
+//! reports ([`crate::rollback::runs`]). After startup a node performs a handshake with each peer, in which both check
 //! their own history against the reports that the other has stored. No replica traffic passes between two
 //! nodes before the handshake ([`super::gate`]). A node that was rolled back marks its directory as restored
 //! and exits; its next start resynchronises all data.
 
+use crate::membership::peers::PeerClient;
+use crate::membership::shared::MembershipCore;
 use crate::message::{HistoryMessage, MembershipMessage};
-use crate::peers::PeerClient;
-use crate::runs::RunProgress;
-use crate::shared::MembershipCore;
+use crate::rollback::runs::{self, RunProgress};
 use dunlin_gossip::key;
 use dunlin_types::{Generation, HostId, runtime};
 use std::net::SocketAddr;

@@ -6,10 +6,10 @@
 //! third node is involved.
 
 use super::detector::RollbackDetector;
-use crate::peers::PeerClient;
-use crate::shared::{MembershipCore, VerifiedPeers};
-use crate::state::MembershipState;
-use crate::state::rollback::RollbackState;
+use crate::membership::peers::PeerClient;
+use crate::membership::shared::{MembershipCore, VerifiedPeers};
+use crate::membership::state::MembershipState;
+use crate::membership::state::rollback::RollbackState;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use dunlin_gossip::{PeerView, key};

@@ -2,3 +2,4 @@
 
 pub(crate) mod detector;
 pub(crate) mod gate;
+pub(crate) mod runs;

@@ -4,8 +4,8 @@ use super::function::NativeFunction::Access;
 use super::function::collection::Accessor;
 use super::typer::{Typed, Typer, apply};
 use crate::error::{PlanResult, field_position, invalid};
-use crate::lexer::shorten;
-use crate::term::Term;
+use crate::syntax::lexer::shorten;
+use crate::syntax::term::Term;
 use dunlin_types::schema::ColumnType as Type;
 
 impl Typer<'_> {

@@ -7,8 +7,8 @@ use super::tree::ExpressionNode;
 use super::typer::{Typed, Typer, apply, argument_name, assign, unknown_type};
 use super::types::{NUMBERS, accepts_literal, default_type, is_assignable, is_number};
 use crate::error::{PlanError, PlanResult, invalid, nearest};
-use crate::lexer::shorten;
-use crate::term::Term;
+use crate::syntax::lexer::shorten;
+use crate::syntax::term::Term;
 use dunlin_types::schema::ColumnType as Type;
 
 /// Types that a parameter accepts.

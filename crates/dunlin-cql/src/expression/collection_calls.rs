@@ -6,7 +6,7 @@ use super::function::collection::CollectionFunction::{self, Aggregate, Count, Ke
 use super::typer::{Typed, Typer, apply, argument_name};
 use super::types::{has_own_type, is_number};
 use crate::error::{PlanResult, invalid};
-use crate::term::Term;
+use crate::syntax::term::Term;
 use dunlin_types::schema::{ColumnType as Type, Similarity};
 use std::sync::Arc;
 

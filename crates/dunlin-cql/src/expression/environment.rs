@@ -1,7 +1,7 @@
 //! Inputs of an expression that change from one execution to the next.
 
-use crate::binds::BoundValue;
 use crate::error::{PlanResult, invalid};
+use crate::value::BoundValue;
 use crate::value::build::OmittedFields;
 use dunlin_types::Micros;
 use dunlin_types::runtime::{Clock, Rng, SharedRuntime};

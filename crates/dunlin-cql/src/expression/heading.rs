@@ -1,10 +1,10 @@
 //! The names of result columns.
 
 use super::typer::Typer;
-use crate::literal::Literal;
-use crate::name::TableName;
-use crate::term::Term;
-use crate::type_name::TypeName;
+use crate::syntax::literal::Literal;
+use crate::syntax::name::TableName;
+use crate::syntax::term::Term;
+use crate::syntax::type_name::TypeName;
 use dunlin_types::schema::ColumnType;
 
 impl Typer<'_> {

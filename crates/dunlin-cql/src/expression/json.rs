@@ -3,10 +3,10 @@
 use super::format::cassandra_text;
 use super::types::{is_meaningless, is_number};
 use crate::error::{PlanError, PlanResult, field_position, invalid, too_large, unknown_column};
-use crate::lexer::shorten;
 use crate::limits::COMPUTED_ROW_BYTES_MAX;
-use crate::literal::Literal;
-use crate::name::Quoted;
+use crate::syntax::lexer::shorten;
+use crate::syntax::literal::Literal;
+use crate::syntax::name::Quoted;
 use crate::value::build::{OmittedFields, check_count, check_elements, check_size};
 use crate::value::nested::{element_type, join_elements, separator, with_all_fields};
 use crate::value::{TypeError, elements, validate, value_bytes, value_literal_from_text};

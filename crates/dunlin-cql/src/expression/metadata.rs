@@ -10,8 +10,8 @@ use super::row::{CellTime, RowInput};
 use super::tree::ExpressionNode;
 use super::typer::{Typed, Typer, apply};
 use crate::error::{PlanError, PlanResult, invalid};
-use crate::name::Quoted;
-use crate::term::Term;
+use crate::syntax::name::Quoted;
+use crate::syntax::term::Term;
 use dunlin_types::ConflictMode;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType as Type};
 

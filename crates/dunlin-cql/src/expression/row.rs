@@ -1,6 +1,6 @@
 //! Access to the row from which an expression is selected.
 
-use crate::key::needs_cell;
+use crate::value::key::needs_cell;
 use crate::value::nested::entry_width;
 use crate::value::{elements, join_elements};
 use bytes::Bytes;

@@ -7,9 +7,9 @@ use super::typer::{Typed, Typer, argument_name};
 use super::types::is_number;
 use crate::error::{PlanError, PlanResult, invalid, too_large, unknown_column};
 use crate::limits::NESTED_REFERENCES_MAX;
-use crate::literal::Literal;
-use crate::name::Quoted;
-use crate::term::Term;
+use crate::syntax::literal::Literal;
+use crate::syntax::name::Quoted;
+use crate::syntax::term::Term;
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType};
 

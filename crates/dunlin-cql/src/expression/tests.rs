@@ -4,8 +4,8 @@
 mod nested;
 
 use super::{Environment, FunctionSources, Typer};
-use crate::binds::BoundValue;
-use crate::term::Term;
+use crate::syntax::term::Term;
+use crate::value::BoundValue;
 use crate::value::{validate, value_text};
 use crate::{PlanError, Statement, SyntaxError, parse_with_markers};
 use bytes::Bytes;

@@ -10,10 +10,10 @@ use super::types::{
     accepts_literal, arithmetic_type, default_type, has_own_type, is_assignable, is_castable, is_number,
 };
 use crate::error::{PlanError, PlanResult, invalid};
-use crate::lexer::shorten;
-use crate::literal::Literal;
-use crate::term::{BindMarker, Operator, Term};
-use crate::type_name::TypeName;
+use crate::syntax::lexer::shorten;
+use crate::syntax::literal::Literal;
+use crate::syntax::term::{BindMarker, Operator, Term};
+use crate::syntax::type_name::TypeName;
 use crate::value::value_bytes;
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType, Schema};

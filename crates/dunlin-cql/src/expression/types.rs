@@ -1,7 +1,7 @@
 //! Cassandra's rules for the types of literals, assignments, arithmetic and casts.
 
-use crate::literal::Literal;
-use crate::term::{Operator, Term};
+use crate::syntax::literal::Literal;
+use crate::syntax::term::{Operator, Term};
 use crate::value::number::{is_integer, parse_decimal};
 use dunlin_types::schema::ColumnType as Type;
 

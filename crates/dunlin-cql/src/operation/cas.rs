@@ -1,9 +1,9 @@
 //! The part of a planned write that depends on the stored rows, and therefore needs Paxos.
 
-use crate::condition::RowCondition;
 use crate::error::{PlanError, PlanResult, invalid, too_large};
+use crate::expression::condition::RowCondition;
 use crate::expression::function::checked_add;
-use crate::name::Quoted;
+use crate::syntax::name::Quoted;
 use bytes::Bytes;
 use dunlin_types::schema::{ColumnDef, ColumnId};
 use dunlin_types::{SerialConsistency, TableDef};

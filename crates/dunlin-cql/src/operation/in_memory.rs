@@ -1,10 +1,10 @@
 //! Planned `SELECT` from a table whose rows are in memory, and its execution.
 
 use crate::error::PlanError;
-use crate::filter::{matches, tested_value};
-use crate::key::{KeyValues, compare};
-use crate::projection::{Projection, RowSource};
-use crate::reply::ReplyCell;
+use crate::expression::filter::{matches, tested_value};
+use crate::expression::projection::{Projection, RowSource};
+use crate::text::reply::ReplyCell;
+use crate::value::key::{KeyValues, compare};
 use bytes::Bytes;
 use dunlin_types::filter::{Comparison, ValueTest};
 use dunlin_types::schema::{ColumnDef, ColumnType, SortOrder};

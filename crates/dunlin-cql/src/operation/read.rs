@@ -1,10 +1,10 @@
 //! Planned `SELECT` or `WATCH` on a user table.
 
+use crate::expression::filter::locate;
+use crate::expression::projection::Projection;
 use crate::expression::row::{RowSource, column_value};
-use crate::filter::locate;
-use crate::projection::Projection;
-use crate::similarity::score;
-use crate::statement::{Comparison, Since};
+use crate::syntax::statement::{Comparison, Since};
+use crate::value::similarity::score;
 use dunlin_types::filter::{ColumnFilter, IndexPredicate, ValueTest};
 use dunlin_types::partition::KeyRanges;
 use dunlin_types::{Consistency, Key, SerialConsistency, TableDef, Token, TokenRange};

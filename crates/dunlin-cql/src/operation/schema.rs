@@ -1,6 +1,6 @@
 //! Planned changes to keyspaces, tables, indexes, user types and roles.
 
-use crate::type_name::TypeName;
+use crate::syntax::type_name::TypeName;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef, Secret};
 use dunlin_types::schema::{
     ColumnDef, ColumnError, ColumnType, Columns, FieldDef, IndexDef, KeyspaceDef, TableDef, UserType,

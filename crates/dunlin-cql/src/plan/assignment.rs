@@ -1,16 +1,16 @@
 //! The change that a write makes to one column: typed once, and turned into cells at each execution.
 
-use crate::binds::BoundValue;
 use crate::error::{PlanError, PlanResult, field_position, invalid, too_large};
 use crate::expression::function::is_addable;
 use crate::expression::{Environment, Expression, Typer};
-use crate::literal::Literal;
-use crate::multi_cell::{set_entry, set_field};
-use crate::name::Quoted;
 use crate::operation::{Addition, ListChange, ListOperation};
-use crate::statement::{ColumnPart, ColumnUpdate};
-use crate::term::Term;
+use crate::syntax::literal::Literal;
+use crate::syntax::name::Quoted;
+use crate::syntax::statement::{ColumnPart, ColumnUpdate};
+use crate::syntax::term::Term;
+use crate::value::BoundValue;
 use crate::value::elements;
+use crate::value::multi_cell::{set_entry, set_field};
 use bytes::Bytes;
 use dunlin_types::mutation::{Cells, ElementChange, ElementOperation};
 use dunlin_types::schema::{ColumnDef, ColumnType};

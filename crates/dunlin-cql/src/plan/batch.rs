@@ -1,14 +1,14 @@
 //! Planning of batches: validates their statements and groups the writes by partition.
 
-use super::counters;
 use super::keys::check_expansion;
 use super::lookup::Planner;
 use super::session::ClientProtocol;
+use super::using;
 use super::write::PreparedWrite;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::{ColumnSpec, Environment, Typer};
 use crate::operation::{BatchOperation, CasOperation, ListChange, Operation, WriteOperation, WriteOrigin};
-use crate::statement::{UsingOptions, WriteStatement};
+use crate::syntax::statement::{UsingOptions, WriteStatement};
 use dunlin_types::mutation::{BatchKind, Change, ChangeKind, ElementChange};
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::schema::ColumnId;
@@ -53,14 +53,14 @@ impl Planner<'_> {
         }
         let has_counters = writes.first().is_some_and(|first| first.table.has_counters());
         for (at, write) in (1..).zip(&writes) {
-            counters::check_in_batch(&write.table, kind, has_counters)
+            using::check_counters_in_batch(&write.table, kind, has_counters)
                 .map_err(|error| in_batch(error, at))?;
             if using.request.is_some() {
                 write.check_deterministic_keys().map_err(|error| in_batch(error, at))?;
             }
         }
         if has_counters || kind == BatchKind::Counter {
-            counters::check_options(using)?;
+            using::check_counter_options(using)?;
         }
         Ok(writes)
     }
@@ -121,7 +121,7 @@ impl BatchBuilder {
         environment: &Environment<'_>,
     ) -> PlanResult<()> {
         let first = self.writes.first().map_or(&statement.table, |first| &first.table);
-        counters::check_in_batch(&statement.table, self.kind, first.has_counters())?;
+        using::check_counters_in_batch(&statement.table, self.kind, first.has_counters())?;
         if statement.condition.is_some() {
             statement.check_consistency(planner)?;
         }

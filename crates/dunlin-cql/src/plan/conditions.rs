@@ -2,16 +2,18 @@
 
 use super::lookup::column;
 use super::operand::{missing_value, required};
-use crate::binds::BoundValue;
-use crate::condition::{ColumnCondition, RowCondition, TestedPart};
 use crate::error::{PlanError, PlanResult, field_position, invalid};
+use crate::expression::condition::{ColumnCondition, RowCondition, TestedPart};
+use crate::expression::filter::items;
 use crate::expression::{Environment, Expression, Typer};
-use crate::filter::items;
-use crate::key::compare;
-use crate::name::Quoted;
 use crate::operation::CasOperation;
-use crate::statement::{Bindable, ColumnPart, Comparison, IfClause, IfCondition, IfPredicate, Predicate};
-use crate::term::Term;
+use crate::syntax::name::Quoted;
+use crate::syntax::statement::{
+    Bindable, ColumnPart, Comparison, IfClause, IfCondition, IfPredicate, Predicate,
+};
+use crate::syntax::term::Term;
+use crate::value::BoundValue;
+use crate::value::key::compare;
 use bytes::Bytes;
 use dunlin_types::TableDef;
 use dunlin_types::filter::ValueTest;

@@ -1,13 +1,13 @@
 //! Relations that the primary key cannot serve, so that every row must be tested.
 
 use super::operand::{Constraint, Operand, missing_value, required, tuple_type};
-use crate::binds::BoundValue;
 use crate::error::{PlanResult, invalid};
+use crate::expression::filter::tested_value;
 use crate::expression::{Environment, Expression, Typer};
-use crate::filter::tested_value;
-use crate::key::compare;
-use crate::name::Quoted;
-use crate::statement::{Comparison, ElementPredicate};
+use crate::syntax::name::Quoted;
+use crate::syntax::statement::{Comparison, ElementPredicate};
+use crate::value::BoundValue;
+use crate::value::key::compare;
 use bytes::Bytes;
 use dunlin_types::filter::{ColumnFilter, ValueTest};
 use dunlin_types::schema::{ColumnDef, ColumnType, IndexTarget};

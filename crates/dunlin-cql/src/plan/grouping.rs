@@ -4,10 +4,10 @@ use super::lookup::{column, column_names};
 use super::restrictions::Restrictions;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::Typer;
-use crate::lexer::shorten;
-use crate::name::Quoted;
 use crate::operation::Grouping;
-use crate::term::{Selector, Term};
+use crate::syntax::lexer::shorten;
+use crate::syntax::name::Quoted;
+use crate::syntax::term::{Selector, Term};
 use dunlin_types::TableDef;
 
 /// Functions that never decrease when their first argument increases, without the optional underscores.

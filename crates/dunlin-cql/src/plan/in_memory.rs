@@ -6,14 +6,16 @@ use super::operand::Constraint;
 use super::prepared::in_order;
 use super::session::SessionState;
 use super::using::{declare, limit};
-use crate::binds::BoundValue;
-use crate::error::{PlanError, PlanResult, invalid};
+use crate::error::{PlanError, PlanResult, hint, invalid};
+use crate::expression::projection::Projection;
 use crate::expression::{ColumnSpec, Environment, Typer};
-use crate::name::Quoted;
-use crate::operation::{InMemoryFilter, InMemoryQuery};
-use crate::projection::Projection;
-use crate::statement::{Bindable, Relation, SelectStatement};
-use crate::term::Term;
+use crate::operation::{InMemoryFilter, InMemoryQuery, Operation};
+use crate::syntax::literal::Literal;
+use crate::syntax::name::Quoted;
+use crate::syntax::statement::{Bindable, Comparison, Predicate, Relation, SelectStatement};
+use crate::syntax::term::Term;
+use crate::system;
+use crate::value::BoundValue;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, SortOrder};
 
 /// A validated `SELECT` from an in-memory table. The id of a column is its position in the table.
@@ -148,4 +150,31 @@ fn check_system_options(select: &SelectStatement) -> PlanResult<()> {
         return Err(invalid("AFTER and PAGE are not supported on system tables"));
     }
     Ok(())
+}
+
+/// Prepares a `SELECT` from the `system` keyspace of the text protocol. The server checks its columns.
+pub(super) fn system_select(mut statement: SelectStatement) -> PlanResult<Operation> {
+    let name = &statement.table.table;
+    if !system::TABLES.contains(&name.as_str()) {
+        let hint = hint(name, system::TABLES.into_iter());
+        return Err(invalid(format!("table {} does not exist in keyspace system{hint}", Quoted(name))));
+    }
+    statement.relations.iter_mut().for_each(quote_constants);
+    Ok(Operation::System(Box::new(statement)))
+}
+
+/// Turns `is_up = true` into `is_up = 'true'`, since all columns are text.
+fn quote_constants(relation: &mut Relation) {
+    let terms = match relation {
+        Relation::Column(_, Predicate::Compare(Comparison::Equal, term)) => std::slice::from_mut(term),
+        Relation::Column(_, Predicate::In(Bindable::Given(terms))) => terms,
+        _ => return,
+    };
+    for term in terms {
+        if let Term::Literal(literal) = term
+            && !matches!(literal, Literal::Text(_) | Literal::Null)
+        {
+            *literal = Literal::Text(literal.to_string());
+        }
+    }
 }

@@ -6,8 +6,8 @@
 use super::operand::{Constraint, Operand};
 use super::restrictions::{Restrictions, has_in};
 use crate::error::{PlanResult, invalid};
-use crate::name::Quoted;
-use crate::statement::Comparison;
+use crate::syntax::name::Quoted;
+use crate::syntax::statement::Comparison;
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, IndexDef, IndexKind, IndexTarget, SortOrder};
 use std::collections::BTreeSet;

@@ -3,9 +3,9 @@
 use super::restrictions::{Restriction, Restrictions, has_in};
 use crate::error::{PlanResult, invalid, too_large};
 use crate::expression::Environment;
-use crate::key::{KeyValues, compare, encode_clustering, partition_key};
 use crate::operation::PartitionKeys;
-use crate::statement::Comparison;
+use crate::syntax::statement::Comparison;
+use crate::value::key::{KeyValues, compare, encode_clustering, partition_key};
 use bytes::Bytes;
 use dunlin_types::TableDef;
 use dunlin_types::limits::{KEY_BYTES_MAX, KEYS_PER_STATEMENT_MAX, STATEMENT_BYTES_MAX};

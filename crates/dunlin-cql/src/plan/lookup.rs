@@ -2,8 +2,8 @@
 
 use super::session::SessionState;
 use crate::error::{PlanResult, hint, invalid, unknown_column};
-use crate::lexer::shorten;
-use crate::name::{Quoted, TableName};
+use crate::syntax::lexer::shorten;
+use crate::syntax::name::{Quoted, TableName};
 use crate::system;
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, IndexDef, KeyspaceDef, Schema, UserType};

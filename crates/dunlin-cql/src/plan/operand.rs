@@ -1,13 +1,13 @@
 //! The right-hand side of a relation: typed once, and evaluated to key values at each execution.
 
-use crate::binds::BoundValue;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::{Environment, Expression, Typer};
-use crate::key::KeyValues;
-use crate::name::Quoted;
-use crate::statement::{Bindable, Comparison, Predicate};
-use crate::term::Term;
+use crate::syntax::name::Quoted;
+use crate::syntax::statement::{Bindable, Comparison, Predicate};
+use crate::syntax::term::Term;
+use crate::value::BoundValue;
 use crate::value::elements;
+use crate::value::key::KeyValues;
 use bytes::Bytes;
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::schema::{ColumnDef, ColumnType};

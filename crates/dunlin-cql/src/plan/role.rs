@@ -6,10 +6,10 @@ use super::schema::with::check_options;
 use super::schema::{already_exists, change};
 use crate::error::hint;
 use crate::limits::{NAME_BYTES_MAX, PASSWORD_BYTES_MAX};
-use crate::literal::Literal;
-use crate::name::Quoted;
 use crate::operation::{Operation, RoleChange, SchemaChange, SetRole};
-use crate::statement::{OptionValue, RoleStatement, Scope, WithOption};
+use crate::syntax::literal::Literal;
+use crate::syntax::name::Quoted;
+use crate::syntax::statement::{OptionValue, RoleStatement, Scope, WithOption};
 use dunlin_types::schema::role::{Resource, SUPERUSER, Secret};
 
 const ROLE_OPTIONS: [&str; 3] = ["password", "login", "superuser"];

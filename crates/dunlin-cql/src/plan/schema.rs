@@ -3,24 +3,30 @@
 mod columns;
 mod index;
 mod index_options;
-mod keyspace_options;
 mod table_options;
-mod user_type;
 pub(super) mod with;
 
 use super::lookup::Planner;
 use super::session::ClientProtocol;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::limits::NAME_BYTES_MAX;
-use crate::name::{Quoted, TableName};
-use crate::operation::{ColumnChange, Operation, SchemaChange, TypeChange};
-use crate::statement::{CreateIndex, CreateTable, OptionValue, SchemaStatement, TableAlteration, WithOption};
+use crate::operation::{ColumnChange, FieldChange, Operation, SchemaChange, TypeChange};
+use crate::syntax::name::{Quoted, TableName};
+use crate::syntax::statement::{
+    CreateIndex, CreateTable, CreateType, FieldDeclaration, OptionValue, SchemaStatement, TableAlteration,
+    TypeAlteration, WithOption,
+};
+use crate::syntax::type_name::TypeName;
 use crate::system;
-use dunlin_types::schema::{ConflictMode, KeyspaceDef, Replication, Schema, TableDef};
+use dunlin_types::limits::{REPLICATION_FACTOR_MAX, REPLICATION_FACTORS_SUM_MAX};
+use dunlin_types::schema::{
+    ColumnType, ConflictMode, FieldDef, KeyspaceDef, Replication, Schema, TableDef, UserType,
+};
 use dunlin_types::{ErrorCode, TableId};
-use keyspace_options::set_keyspace_options;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use table_options::set_table_options;
+use with::{SubOptions, boolean, check_options, config};
 
 impl Planner<'_> {
     pub fn schema_statement(&self, statement: SchemaStatement) -> PlanResult<Operation> {
@@ -156,7 +162,7 @@ impl Planner<'_> {
 
     fn create_table(&self, create: CreateTable) -> PlanResult<Operation> {
         let keyspace = &self.keyspace(self.keyspace_of(&create.table))?.name;
-        check_name(&create.table.table, "table").map_err(|error| with::config(error.message))?;
+        check_name(&create.table.table, "table").map_err(|error| config(error.message))?;
         let columns = columns::of_new_table(&create, self.schema, keyspace)?;
         let mut def =
             TableDef::new(TableId(0), keyspace, &create.table.table, columns, ConflictMode::Siblings);
@@ -226,4 +232,90 @@ fn check_name(name: &str, what: &str) -> PlanResult<()> {
         "invalid {what} name {}: use 1 to {NAME_BYTES_MAX} letters, digits or underscores",
         Quoted(name)
     )))
+}
+
+impl Planner<'_> {
+    fn create_type(&self, create: &CreateType) -> PlanResult<Operation> {
+        let keyspace = self.keyspace(self.keyspace_of(&create.name))?.name.clone();
+        let name = create.name.table.clone();
+        columns::check_name(&name, "type")?;
+        let fields =
+            create.fields.iter().map(|field| self.field_def(field, &keyspace)).collect::<PlanResult<_>>()?;
+        let change = SchemaChange::Type(TypeChange::Create(Arc::new(UserType { keyspace, name, fields })));
+        Ok(if create.if_not_exists { Operation::SchemaIfNeeded(change) } else { Operation::Schema(change) })
+    }
+
+    fn alter_type(&self, name: &TableName, alteration: TypeAlteration) -> PlanResult<TypeChange> {
+        let def = self.user_type(name)?.clone();
+        let (change, if_needed) = match alteration {
+            TypeAlteration::Add { if_not_exists, field } => {
+                (FieldChange::Add(self.field_def(&field, &def.keyspace)?), if_not_exists)
+            }
+            TypeAlteration::Rename { if_exists, fields } => {
+                fields.iter().try_for_each(|(_, to)| columns::check_name(to, "field"))?;
+                (FieldChange::Rename(fields), if_exists)
+            }
+        };
+        Ok(TypeChange::Alter { def, change, if_needed })
+    }
+
+    fn field_def(&self, field: &FieldDeclaration, keyspace: &str) -> PlanResult<FieldDef> {
+        let FieldDeclaration { name, type_name } = field;
+        columns::check_name(name, "field")?;
+        let ty = type_name.resolve(self.schema, keyspace)?;
+        if ty == ColumnType::Counter {
+            return Err(invalid(format!("field {} cannot be a counter: use bigint", Quoted(name))));
+        }
+        if let TypeName::User(_) = type_name {
+            return Err(invalid(format!("field {} must be frozen: use frozen<{type_name}>", Quoted(name))));
+        }
+        Ok(FieldDef { name: name.clone(), ty, is_multi_cell: type_name.is_multi_cell() })
+    }
+}
+
+const KEYSPACE_OPTIONS: [&str; 3] = ["replication", "sloppy_quorum", "durable_writes"];
+const REPLICATION: &str = "replication must be {'class': 'SimpleStrategy', 'replication_factor': n} \
+     or {'class': 'NetworkTopologyStrategy', 'data center': n, ...}";
+
+fn set_keyspace_options(def: &mut KeyspaceDef, options: Vec<WithOption>) -> PlanResult<()> {
+    check_options(&options, &KEYSPACE_OPTIONS)?;
+    for WithOption { name, value } in options {
+        match (name.as_str(), value) {
+            ("replication", value) => def.replication = replication(with::map(&name, value)?)?,
+            ("sloppy_quorum", value) => def.sloppy_quorum = boolean(&name, value)?,
+            (_, value) => def.durable_writes = boolean(&name, value)?,
+        }
+    }
+    Ok(())
+}
+
+/// Parses the `replication` option. For `NetworkTopologyStrategy`, a `replication_factor` stays among the data
+/// centers, together with any zeros that override it, because only the cluster knows what it expands to.
+fn replication(mut options: SubOptions) -> PlanResult<Replication> {
+    let class = with::class(&options).to_owned();
+    options.remove("class");
+    match (class.as_str(), options.get("replication_factor")) {
+        ("SimpleStrategy", Some(count)) if options.len() == 1 => {
+            factor("replication_factor", count, 1).map(Replication::Simple)
+        }
+        ("NetworkTopologyStrategy", default) => {
+            let factors = options.iter().map(|(name, count)| Ok((name.clone(), factor(name, count, 0)?)));
+            let mut factors: BTreeMap<String, u32> = factors.collect::<PlanResult<_>>()?;
+            factors.retain(|_, count| *count > 0 || default.is_some());
+            match factors.values().sum() {
+                0 => Err(config(REPLICATION)),
+                1..=REPLICATION_FACTORS_SUM_MAX => Ok(Replication::NetworkTopology(factors)),
+                _ => Err(config(format!(
+                    "a key can have at most {REPLICATION_FACTORS_SUM_MAX} replicas across all data centers"
+                ))),
+            }
+        }
+        _ => Err(config(REPLICATION)),
+    }
+}
+
+fn factor(key: &str, count: &str, min: u32) -> PlanResult<u32> {
+    count.parse().ok().filter(|n| (min..=REPLICATION_FACTOR_MAX).contains(n)).ok_or_else(|| {
+        config(format!("the replica count for {key:?} must be between {min} and {REPLICATION_FACTOR_MAX}"))
+    })
 }

@@ -8,7 +8,8 @@ mod watch;
 
 use super::*;
 use crate::operation::{Partitions, SchemaChange, SelectOperation, WriteOperation};
-use crate::{describe, parse};
+use crate::parse;
+use crate::schema::describe;
 use bytes::Bytes;
 use dunlin_types::mutation::{Change, ChangeKind, Mutation};
 use dunlin_types::schema::{Compaction, TableDef};
@@ -436,14 +437,20 @@ fn batch_options_are_defaults_for_its_statements() {
 #[test]
 fn system_table_reads_filter_and_project_rows() {
     let row = |(name, rack)| {
-        [name, "id", "dc", rack, "normal", "true", "a", "b", "c"].map(crate::ReplyCell::text).to_vec()
+        [name, rack, "true"].map(|text: &str| Some(Bytes::copy_from_slice(text.as_bytes()))).to_vec()
     };
     let check = |items: &str, clauses: &str, expected: &str| {
         let Ok(Operation::System(select)) = planned(&format!("SELECT {items} FROM system.peers {clauses}"))
         else {
             panic!("{clauses}")
         };
-        let (_, rows) = select.apply(&[("n1", "r2"), ("n2", "r1"), ("n3", "r2")].map(row)).unwrap();
+        let column = |name: &str| crate::expression::ColumnSpec {
+            name: name.to_owned(),
+            ty: dunlin_types::schema::ColumnType::Text,
+        };
+        let select = InMemorySelect::new(["name", "rack", "is_up"].map(column), &select).unwrap();
+        let query = select.bind(&[], &SessionState::default()).unwrap();
+        let rows = query.apply([("n1", "r2"), ("n2", "r1"), ("n3", "r2")].map(row).into_iter()).unwrap();
         let cells: Vec<_> = rows.concat().iter().map(|cell| cell.to_text().unwrap().to_string()).collect();
         assert_eq!(cells.join(" "), expected);
     };

@@ -3,14 +3,14 @@
 use super::lookup::{column, column_names};
 use super::operand::Operand;
 use super::session::ClientProtocol;
-use crate::binds::BoundValue;
 use crate::error::{PlanResult, invalid};
 use crate::expression::{Environment, Expression, Typer};
-use crate::key::partition_key;
-use crate::literal::Literal;
 use crate::operation::{TokenBounds, narrow};
-use crate::statement::Comparison;
-use crate::term::Term;
+use crate::syntax::literal::Literal;
+use crate::syntax::statement::Comparison;
+use crate::syntax::term::Term;
+use crate::value::BoundValue;
+use crate::value::key::partition_key;
 use dunlin_types::schema::ColumnType;
 use dunlin_types::{TableDef, TokenRange};
 

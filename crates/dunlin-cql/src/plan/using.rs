@@ -1,13 +1,14 @@
-//! Validation and binding of `USING` options and limits.
+//! Validation and binding of `USING` options and limits, and the rules for writes to counter tables.
 
-use crate::binds::BoundValue;
-use crate::duration::CqlDuration;
 use crate::error::{PlanResult, invalid};
 use crate::expression::Typer;
 use crate::limits::{TIMEOUT_MAX, TOKEN_TEXT_BYTES_MAX, TTL_S_MAX, WATCH_WAIT_MAX};
-use crate::name::Quoted;
-use crate::statement::{Bindable, Since, UsingOptions};
-use crate::term::Term;
+use crate::syntax::name::Quoted;
+use crate::syntax::statement::{Bindable, Since, UsingOptions, WriteAction, WriteStatement};
+use crate::syntax::term::Term;
+use crate::value::BoundValue;
+use crate::value::duration::CqlDuration;
+use dunlin_types::mutation::BatchKind;
 use dunlin_types::schema::ColumnType;
 use dunlin_types::{ConflictMode, Durability, Micros, TableDef};
 use std::time::Duration;
@@ -245,4 +246,46 @@ impl UsingOptions {
         UsingValue::of(self.request.as_ref(), "REQUEST", values, |bytes| Uuid::from_slice(bytes).ok())
             .map(UsingValue::value)
     }
+}
+
+/// Checks a write to a counter table.
+pub(super) fn check_counter_write(statement: &WriteStatement) -> PlanResult<()> {
+    if matches!(statement.action, WriteAction::Insert { .. } | WriteAction::InsertJson { .. }) {
+        return Err(invalid("INSERT cannot be used with counters: use UPDATE with c = c + n"));
+    }
+    if statement.condition.is_some() {
+        return Err(invalid("IF cannot be used with counters: use a bigint column, to which IF can add"));
+    }
+    check_counter_options(&statement.using)
+}
+
+/// Checks the options of a write to a counter table, or of a batch of them.
+pub(super) fn check_counter_options(using: &UsingOptions) -> PlanResult<()> {
+    let (wrong, reason) = if using.ttl_s.is_some() {
+        ("TTL", "they do not expire")
+    } else if using.timestamp_us.is_some() {
+        ("TIMESTAMP", "a write gets its timestamp when it is decided")
+    } else if using.durability == Some(Durability::Buffered) {
+        ("DURABILITY buffered", "they are always synced")
+    } else {
+        return Ok(());
+    };
+    Err(invalid(format!("{wrong} cannot be used with counters: {reason}")))
+}
+
+/// Checks that a batch can write to `table`. `has_counters` tells whether its first statement writes counters.
+pub(super) fn check_counters_in_batch(
+    table: &TableDef,
+    kind: BatchKind,
+    has_counters: bool,
+) -> PlanResult<()> {
+    let problem = match (kind, table.has_counters()) {
+        (BatchKind::Logged, true) => "has counters, which need a COUNTER or UNLOGGED batch",
+        (BatchKind::Counter, false) => "has no counters, so it cannot be in a COUNTER batch",
+        (_, is_counter) if is_counter != has_counters => {
+            "needs another batch: counters cannot be mixed with other writes"
+        }
+        _ => return Ok(()),
+    };
+    Err(invalid(format!("table {} {problem}", Quoted(&table.name))))
 }

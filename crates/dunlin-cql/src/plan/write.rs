@@ -2,17 +2,17 @@
 
 use super::assignment::Assignment;
 use super::conditions::PreparedIf;
-use super::counters;
 use super::lookup::{Planner, column};
 use super::restrictions::Restrictions;
+use super::using;
 use super::using::declare;
 use crate::error::{PlanResult, invalid};
 use crate::expression::{ColumnSpec, Typer};
-use crate::name::Quoted;
-use crate::statement::{
+use crate::syntax::name::Quoted;
+use crate::syntax::statement::{
     Bindable, ColumnPart, ColumnUpdate, Comparison, Predicate, UsingOptions, WriteAction, WriteStatement,
 };
-use crate::term::Term;
+use crate::syntax::term::Term;
 use dunlin_types::schema::{ColumnId, ColumnKind, ColumnType};
 use dunlin_types::{Consistency, TableDef};
 use std::sync::Arc;
@@ -54,7 +54,7 @@ impl Planner<'_> {
     ) -> PlanResult<PreparedWrite> {
         let (table, protocol) = (self.table(&statement.table)?, self.session.protocol);
         if table.has_counters() {
-            counters::check_write(&statement)?;
+            using::check_counter_write(&statement)?;
         }
         let WriteStatement { action, condition, using, .. } = statement;
         let mut typer = Typer::new(self.schema, table);

@@ -1,8 +1,8 @@
 //! Errors for literals and texts that do not fit a column type.
 
-use crate::lexer::shorten;
-use crate::literal::Literal;
-use crate::name::Quoted;
+use crate::syntax::lexer::shorten;
+use crate::syntax::literal::Literal;
+use crate::syntax::name::Quoted;
 use dunlin_types::schema::ColumnType;
 
 /// Error for a literal or text that is not a valid value of the requested type; holds the message.

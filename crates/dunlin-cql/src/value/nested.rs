@@ -7,7 +7,7 @@
 //!
 //! The functions here call all of these parts elements. A map's keys and values alternate.
 
-use crate::vint;
+use crate::value::vint;
 use bytes::{Buf, Bytes};
 use dunlin_types::schema::ColumnType as Type;
 

@@ -3,8 +3,8 @@
 use super::decimal::{BYTES_MAX, DIGITS_MAX, Decimal};
 use super::error::{TypeError, mismatch};
 use super::validate::{double_bytes, float_bytes};
-use crate::lexer::shorten;
-use crate::literal::Literal;
+use crate::syntax::lexer::shorten;
+use crate::syntax::literal::Literal;
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;
 use num_bigint::BigInt;

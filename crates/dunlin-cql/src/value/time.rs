@@ -5,7 +5,7 @@
 
 use super::calendar::{CivilDate, DAY_MS, DAY_NS};
 use super::error::{TypeError, invalid_text};
-use crate::lexer::shorten;
+use crate::syntax::lexer::shorten;
 use bytes::Bytes;
 use dunlin_types::schema::{ColumnType, DATE_EPOCH_DAYS};
 use jiff::SignedDuration;

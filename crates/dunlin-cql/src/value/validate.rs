@@ -5,7 +5,7 @@ use super::calendar::DAY_NS;
 use super::decimal::{BYTES_MAX, Decimal};
 use super::error::TypeError;
 use super::nested::{element_type, elements, field_count, read_count};
-use crate::duration::CqlDuration;
+use crate::value::duration::CqlDuration;
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;
 use num_bigint::BigInt;

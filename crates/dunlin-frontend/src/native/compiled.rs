@@ -1,11 +1,14 @@
 //! Statements that are parsed and validated, but not yet bound to values.
 
 use super::reply::context_column;
-use super::tables::{VirtualTable, table_of};
 use dunlin_cql::expression::ColumnSpec;
-use dunlin_cql::{InMemorySelect, PreparedStatement, SessionState, Statement, parse_with_markers};
+use dunlin_cql::syntax::name::TableName;
+use dunlin_cql::{
+    ClientProtocol, InMemorySelect, PreparedStatement, SessionState, Statement, parse_with_markers,
+};
 use dunlin_native::column::{Column, ColumnSpecs, ColumnType};
 use dunlin_query::QueryError;
+use dunlin_query::system::{self, SystemTable, is_system_keyspace};
 use dunlin_types::schema::Schema;
 use dunlin_types::{ErrorCode, TableDef};
 use std::sync::Arc;
@@ -24,8 +27,8 @@ pub(super) struct CompiledStatement {
 pub(super) enum CompiledKind {
     /// A read or write of user tables.
     Data(PreparedStatement),
-    /// A `SELECT` from a virtual table.
-    Virtual(&'static VirtualTable, InMemorySelect),
+    /// A `SELECT` from a system table.
+    System(&'static SystemTable, InMemorySelect),
     /// A statement without bind markers, which is planned at each execution, with the keyspace for its
     /// unqualified names.
     Other(Statement, String),
@@ -35,17 +38,20 @@ impl CompiledStatement {
     /// Parses a statement, and validates it if it reads or writes rows.
     pub fn new(text: &str, state: &SessionState, schema: &Schema) -> Result<CompiledStatement, QueryError> {
         let statement = parse_with_markers(text)?;
+        let system_keyspace = |name: &TableName| {
+            let keyspace = name.keyspace.as_ref().unwrap_or(&state.keyspace);
+            is_system_keyspace(keyspace).then(|| keyspace.clone())
+        };
         if let Statement::Select(select) = &statement
-            && let Some(table) = table_of(&select.table, &state.keyspace)
+            && let Some(keyspace) = system_keyspace(&select.table)
         {
-            let table = table.map_err(|message| QueryError::new(ErrorCode::Invalid, message))?;
+            let table = system::table(ClientProtocol::Native, &keyspace, &select.table.table)?;
             let select = table.select(select)?;
             check_metadata_size(select.markers(), select.columns())?;
             let columns = Some(Arc::new(specs(table.keyspace, table.name, select.columns())));
-            return Ok(CompiledStatement { kind: CompiledKind::Virtual(table, select), columns });
+            return Ok(CompiledStatement { kind: CompiledKind::System(table, select), columns });
         }
-        if matches!(&statement, Statement::Watch(watch) if table_of(&watch.table, &state.keyspace).is_some())
-        {
+        if matches!(&statement, Statement::Watch(watch) if system_keyspace(&watch.table).is_some()) {
             return Err(QueryError::new(
                 ErrorCode::Invalid,
                 "WATCH does not support system tables: use SELECT",
@@ -73,7 +79,7 @@ impl CompiledStatement {
     pub fn data(&self) -> Option<&PreparedStatement> {
         match &self.kind {
             CompiledKind::Data(prepared) => Some(prepared),
-            CompiledKind::Virtual(..) | CompiledKind::Other(..) => None,
+            CompiledKind::System(..) | CompiledKind::Other(..) => None,
         }
     }
 
@@ -85,7 +91,7 @@ impl CompiledStatement {
     pub fn markers(&self) -> &[ColumnSpec] {
         match &self.kind {
             CompiledKind::Data(prepared) => prepared.markers(),
-            CompiledKind::Virtual(_, select) => select.markers(),
+            CompiledKind::System(_, select) => select.markers(),
             CompiledKind::Other(..) => &[],
         }
     }
@@ -93,7 +99,7 @@ impl CompiledStatement {
     /// Returns the metadata of the bind markers. Those of a batch are all attributed to its first table.
     pub fn marker_specs(&self) -> ColumnSpecs {
         match (&self.kind, self.tables().next()) {
-            (CompiledKind::Virtual(table, _), _) => specs(table.keyspace, table.name, self.markers()),
+            (CompiledKind::System(table, _), _) => specs(table.keyspace, table.name, self.markers()),
             (_, Some(table)) => specs(&table.keyspace, &table.name, self.markers()),
             (_, None) => specs("", "", self.markers()),
         }

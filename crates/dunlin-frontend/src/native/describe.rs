@@ -1,8 +1,8 @@
 //! Server-side `DESCRIBE` for `cqlsh`, with the result columns of Cassandra 4.
 
-use dunlin_cql::describe;
-use dunlin_cql::name::Quoted;
 use dunlin_cql::operation::Describe;
+use dunlin_cql::schema::describe;
+use dunlin_cql::syntax::name::Quoted;
 use dunlin_native::column::{Column, ColumnSpecs, ColumnType};
 use dunlin_native::response::RowsResult;
 use dunlin_replication::view::View;

@@ -1,7 +1,7 @@
 //! The options and credentials that are exchanged when a connection starts.
 
-use super::versions::CQL_VERSION;
 use dunlin_native::{FrameCompression, NativeResponse, ProtocolVersion};
+use dunlin_query::system::CQL_VERSION;
 use dunlin_types::schema::role::Secret;
 
 /// Authenticator class name that tells drivers to send a user name and password.

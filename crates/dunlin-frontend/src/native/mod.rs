@@ -21,12 +21,8 @@ mod prepared;
 mod reply;
 pub mod session;
 mod statement_id;
-mod tables;
 #[cfg(test)]
 mod tests;
-mod token;
-mod traces;
-mod versions;
 
 use dunlin_native::FrameFormat;
 use dunlin_native::response::NativeErrorKind;

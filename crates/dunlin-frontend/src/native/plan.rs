@@ -3,11 +3,10 @@
 use super::compiled::{CompiledKind, CompiledStatement};
 use super::prepared::CachedStatement;
 use super::reply::ResponseFormat;
-use super::tables::{VirtualSelect, is_virtual};
-use dunlin_cql::binds::BoundValue;
 use dunlin_cql::operation::{Describe, SchemaChange, TypeChange, WriteOperation};
-use dunlin_cql::statement::Statement as Parsed;
-use dunlin_cql::statement::{CreateTable, SchemaStatement, Since};
+use dunlin_cql::syntax::statement::Statement as Parsed;
+use dunlin_cql::syntax::statement::{CreateTable, SchemaStatement, Since};
+use dunlin_cql::value::BoundValue;
 use dunlin_cql::{Operation, PreparedStatement, SessionState, plan};
 use dunlin_native::column::{Column, ColumnSpecs};
 use dunlin_native::request::Parameters;
@@ -15,6 +14,7 @@ use dunlin_native::response::{self, SchemaChangeTarget, SchemaChangeType, WriteT
 use dunlin_query::QueryError;
 use dunlin_query::error::ErrorDetail;
 use dunlin_query::roles;
+use dunlin_query::system::{SystemRead, is_system_keyspace};
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::schema::{Schema, UserType};
 use dunlin_types::{ConflictMode, ErrorCode, Micros, TableDef};
@@ -24,8 +24,8 @@ use std::sync::Arc;
 pub(super) enum NativePlan {
     /// `USE` of a keyspace that exists.
     Use(String),
-    /// A `SELECT` from a virtual system table.
-    Virtual(VirtualSelect),
+    /// A `SELECT` from a system table, and its result columns.
+    System(SystemRead, Arc<ColumnSpecs>),
     /// A `DESCRIBE` statement.
     Describe(Describe),
     /// A cluster operation, and the format of its response.
@@ -47,11 +47,11 @@ pub(super) fn bind(
     let columns = compiled.columns.clone();
     match &compiled.kind {
         CompiledKind::Data(prepared) => Ok(run(prepared.bind(values, schema, state)?, parameters, columns)),
-        CompiledKind::Virtual(table, select) => {
-            let (query, columns) = (select.bind(values, state)?, columns.unwrap_or_default());
-            Ok(NativePlan::Virtual(VirtualSelect { table, query, columns }))
+        CompiledKind::System(table, select) => {
+            let read = SystemRead { table, query: select.bind(values, state)? };
+            Ok(NativePlan::System(read, columns.unwrap_or_default()))
         }
-        CompiledKind::Other(Parsed::Use { keyspace }, _) if is_virtual(keyspace) => {
+        CompiledKind::Other(Parsed::Use { keyspace }, _) if is_system_keyspace(keyspace) => {
             Ok(NativePlan::Use(keyspace.clone()))
         }
         CompiledKind::Other(statement, keyspace) => {

@@ -4,7 +4,6 @@
 //! `IS_BOOTSTRAPPING` or a broken connection. A write that may have been applied therefore fails with
 //! `WRITE_TIMEOUT` or `WRITE_FAILURE`, which no driver retries.
 
-use super::token::signed_token;
 use dunlin_cql::ReplyCell;
 use dunlin_native::NativeResponse;
 use dunlin_native::column::{Column, ColumnSpecs, ColumnType};
@@ -74,6 +73,12 @@ pub(super) fn failure(kind: NativeErrorKind, message: impl Into<String>) -> Resp
 /// Creates the response to a statement that was rejected before it had a plan.
 pub(super) fn error_response(error: QueryError) -> ResponseEnvelope {
     NativeResponse::Error(ResponseFormat::default().failure(error)).into()
+}
+
+/// Returns the response with the rows of a system table.
+pub(super) fn rows_response(columns: Arc<ColumnSpecs>, rows: Vec<Vec<ReplyCell>>) -> ResponseEnvelope {
+    let format = ResponseFormat { columns: Some(columns), ..ResponseFormat::default() };
+    format.to_response(Ok(QueryResult::Rows(QueryRows::new(Vec::new(), rows))).into())
 }
 
 impl ResponseFormat {
@@ -267,7 +272,7 @@ fn put(rows: &mut RowsResult, cell: &ReplyCell) {
         ReplyCell::Text(text) => rows.put_cell(Some(text.as_bytes())),
         // Values are stored in the native protocol's encoding.
         ReplyCell::Value(_, bytes) => rows.put_cell(Some(bytes)),
-        ReplyCell::Token(token) => rows.put_cell(Some(&signed_token(*token).to_be_bytes())),
+        ReplyCell::Token(token) => rows.put_cell(Some(&token.signed().to_be_bytes())),
         ReplyCell::WriteTime(at) => rows.put_cell(Some(&at.0.to_be_bytes())),
         ReplyCell::Seconds(seconds) => {
             let seconds = i32::try_from(*seconds).unwrap_or(i32::MAX);

@@ -5,13 +5,12 @@ use super::job::{JobStatement, JobStatements, PlanningJob, StatementSource};
 use super::order::Access;
 use super::plan::{self, NativePlan};
 use super::prepared::{CachedStatement, TABLE_REPLACED};
-use super::reply::{ResponseEnvelope, ResponseFormat, error_response, failure};
+use super::reply::{ResponseEnvelope, ResponseFormat, error_response, failure, rows_response};
 use super::statement_id::{StatementAliases, accepts_values_of, id_of};
-use super::tables::VirtualTableSource;
-use super::{NativeServices, describe, traces};
+use super::{NativeServices, describe};
 use bytes::Bytes;
-use dunlin_cql::authorization::AuthRequirement;
 use dunlin_cql::limits::PAGE_ROWS_MAX;
+use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_cql::{ClientProtocol, FunctionSources, Operation, SessionState};
 use dunlin_native::request::{BatchQuery, BatchStatement, DecodedRequest, Parameters};
 use dunlin_native::response::{NativeErrorKind, NativeEvent, PreparedResult as Ready};
@@ -23,6 +22,7 @@ use dunlin_query::QueryError;
 use dunlin_query::budget::BudgetReservation;
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
+use dunlin_query::system::{fetch_traces, store_trace};
 use dunlin_query::{ClientServices, execute};
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, blocking};
@@ -457,25 +457,19 @@ impl NativeSession {
                 format!("USE statement too large: it must be shorter than {LONG_BYTES} bytes"),
             )
             .into(),
-            NativePlan::Virtual(selected) if selected.reads_traces() => {
+            NativePlan::System(read, columns) if read.reads_traces() => {
                 let services = Arc::clone(&self.services);
                 RequestOutcome::Running(Box::pin(async move {
                     let NativeExecution { user, held: _held, .. } = run;
-                    let traces = &traces::fetch(&services, selected.query.partition_keys().as_deref()).await;
-                    let source = VirtualTableSource {
-                        services: &services,
-                        traces,
-                        view: services.view(),
-                        user: user.as_deref(),
-                    };
-                    selected.rows(&source).unwrap_or_else(error_response)
+                    let traces = fetch_traces(&services, read.query.partition_keys().as_deref()).await;
+                    let rows = read.rows(&services, user.as_deref(), &traces);
+                    rows.map_or_else(error_response, |rows| rows_response(columns, rows))
                 }))
             }
-            NativePlan::Virtual(selected) => {
-                let (services, user) = (&self.services, run.user.as_deref());
-                let source = VirtualTableSource { services, traces: &[], view: view(), user };
-                selected.rows(&source).unwrap_or_else(|error| self.rejection_response(error)).into()
-            }
+            NativePlan::System(read, columns) => match read.rows(&self.services, run.user.as_deref(), &[]) {
+                Ok(rows) => rows_response(columns, rows).into(),
+                Err(error) => self.rejection_response(error).into(),
+            },
             NativePlan::Describe(what) => NativeResponse::Rows(describe::rows(&view(), &what)).into(),
             NativePlan::Run(operation, shape) => {
                 let text = match &operation {
@@ -552,7 +546,7 @@ impl NativeExecution {
             let mut executed = execute::run(&services, &mut prepared, tracing).await;
             let lines = std::mem::take(&mut executed.trace);
             let mut response = shape.to_response(executed);
-            response.extras.trace = tracing.then(|| traces::store(&services, started, name, &text, lines));
+            response.extras.trace = tracing.then(|| store_trace(&services, started, name, &text, lines));
             response
         }
     }

@@ -16,7 +16,7 @@
 
 use super::prepared::CachedStatement;
 use bytes::Bytes;
-use dunlin_cql::describe;
+use dunlin_cql::schema::describe;
 use dunlin_native::ColumnSpecs;
 use dunlin_types::schema::ColumnType;
 use parking_lot::Mutex;

@@ -3,7 +3,7 @@
 use crate::protocol_sniff::{ForeignProtocol, SniffResult, sniff};
 use crate::receive_budget::{ReceiveBudget, ReceiveShare};
 use bytes::{Buf, BytesMut};
-use dunlin_cql::splitter::leading_whitespace;
+use dunlin_cql::syntax::splitter::leading_whitespace;
 use dunlin_cql::{Splitter, SyntaxError};
 use std::sync::Arc;
 use std::task::Context;

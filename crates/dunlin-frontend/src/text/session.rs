@@ -1,7 +1,7 @@
 //! A text protocol session: its settings and the execution of its statements.
 
 use super::reply::{error_reply, reply};
-use dunlin_cql::authorization::{AuthRequirement, requirements};
+use dunlin_cql::operation::authorization::{AuthRequirement, requirements};
 use dunlin_cql::{CqlReply, FunctionSources, Operation, SessionState, parse, plan};
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;

@@ -1,8 +1,8 @@
 //! Builds the digests and deltas that [`Gossip`] sends in an exchange.
 
 use super::Gossip;
-use crate::delta::Delta;
-use crate::digest::GossipDigest;
+use crate::message::Delta;
+use crate::message::GossipDigest;
 use crate::state::NodeDigest;
 use dunlin_types::{Generation, HostId};
 

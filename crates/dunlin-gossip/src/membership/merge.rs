@@ -1,11 +1,11 @@
 //! Merging of received gossip messages into the local state.
 
 use super::Gossip;
-use crate::delta::Delta;
-use crate::digest::GossipDigest;
-use crate::event::GossipEvent;
 use crate::key;
+use crate::message::Delta;
+use crate::message::GossipDigest;
 use crate::message::GossipHeader;
+use crate::peer::GossipEvent;
 use crate::peer::GossipPeer;
 use crate::phi::PhiDetector;
 use crate::state::{NodeDelta, NodeState};

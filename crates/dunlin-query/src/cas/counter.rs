@@ -6,8 +6,8 @@
 use super::stored::StoredRows;
 use crate::error::QueryError;
 use bytes::Bytes;
-use dunlin_cql::name::Quoted;
 use dunlin_cql::operation::Addition;
+use dunlin_cql::syntax::name::Quoted;
 use dunlin_types::ErrorCode;
 use dunlin_types::mutation::{Change, ChangeKind, ElementChange, ElementOperation};
 use dunlin_types::paxos::PaxosScope;

@@ -8,7 +8,7 @@ use crate::list_editor::{ListEditor, by_list};
 use crate::select::row::LiveCells;
 use bytes::Bytes;
 use dunlin_cas::{CasDecision, CasEvaluator, CasInput};
-use dunlin_cql::condition::RowCondition;
+use dunlin_cql::expression::condition::RowCondition;
 use dunlin_cql::operation::{Addition, ListChange};
 use dunlin_types::ClusterError;
 use dunlin_types::mutation::{Change, ChangeKind};

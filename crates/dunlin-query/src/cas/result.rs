@@ -10,7 +10,7 @@ use crate::result::ConditionResult;
 use crate::select::row::{LiveCells, corrupt_record};
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
-use dunlin_cql::key::{clustering_values, partition_values};
+use dunlin_cql::value::key::{clustering_values, partition_values};
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::partition::KeyRange;

@@ -3,7 +3,7 @@
 use crate::error::QueryError;
 use bytes::Bytes;
 use dunlin_cas::CasReads;
-use dunlin_cql::condition::RowCondition;
+use dunlin_cql::expression::condition::RowCondition;
 use dunlin_cql::operation::{Addition, CasOperation, ListChange, WriteOperation};
 use dunlin_transport::codec;
 use dunlin_types::mutation::ChangeKind;

@@ -1,8 +1,8 @@
 //! The result rows of a page: kept in read order, or sorted by clustering columns or by similarity.
 
 use bytes::Bytes;
-use dunlin_cql::key::encode_clustering;
 use dunlin_cql::operation::SelectOperation;
+use dunlin_cql::value::key::encode_clustering;
 use dunlin_cql::{PlanError, ReplyCell};
 
 type ResultRow = Vec<ReplyCell>;

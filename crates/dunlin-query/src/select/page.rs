@@ -2,18 +2,19 @@
 
 use super::buffer::ResultBuffer;
 use super::cursor::{PageCursor, ReadPosition};
-use super::group::RowGroup;
 use super::index::IndexChoice;
 use super::row::{DecodedRow, RowDecoder};
 use super::source::{PartitionSource, VersionSource};
-use crate::diagnostics::StatementDiagnostics;
 use crate::error::QueryError;
 use crate::result::QueryRows;
+use crate::result::StatementDiagnostics;
 use crate::services::ClientServices;
 use bytes::Bytes;
-use dunlin_cql::PlanError;
-use dunlin_cql::filter::ResolvedFilters;
-use dunlin_cql::operation::{Partitions, SelectOperation, SiblingRows};
+use dunlin_cql::expression::filter::ResolvedFilters;
+use dunlin_cql::expression::projection::Aggregation;
+use dunlin_cql::operation::{Grouping, Partitions, SelectOperation, SiblingRows};
+use dunlin_cql::value::key::KeyValues;
+use dunlin_cql::{PlanError, ReplyCell};
 use dunlin_types::{ErrorCode, MonoTime};
 use std::time::Duration;
 
@@ -365,4 +366,41 @@ impl<'a> ResultPage<'a> {
 
 pub(crate) fn selector_failed(error: PlanError) -> QueryError {
     QueryError::not_applied(error.code, error.message)
+}
+
+/// Rows that become one result row: those of a group of `GROUP BY`, or else all rows.
+pub(super) struct RowGroup<'a> {
+    pub aggregation: Aggregation<'a>,
+    /// Clustering values of the first row.
+    pub clustering: KeyValues,
+    /// Value of the function in `GROUP BY`, if there is one.
+    bucket: Option<Vec<ReplyCell>>,
+}
+
+impl<'a> RowGroup<'a> {
+    /// Creates the only group of a statement without `GROUP BY`.
+    pub fn of_all_rows(request: &'a SelectOperation) -> RowGroup<'a> {
+        RowGroup { aggregation: request.projection.aggregation(), clustering: KeyValues::new(), bucket: None }
+    }
+
+    /// Creates the group whose first row is `row`.
+    pub fn starting_with(
+        request: &'a SelectOperation,
+        by: &Grouping,
+        row: &VersionSource<'_>,
+    ) -> Result<RowGroup<'a>, PlanError> {
+        let mut aggregation = request.projection.aggregation();
+        aggregation.add(row)?;
+        Ok(RowGroup { aggregation, clustering: row.clustering.into(), bucket: bucket(by, row)? })
+    }
+
+    /// Returns whether a later row of the same partition belongs to the group.
+    pub fn includes(&self, by: &Grouping, row: &VersionSource<'_>) -> Result<bool, PlanError> {
+        Ok(self.clustering.get(..by.columns) == row.clustering.get(..by.columns)
+            && self.bucket == bucket(by, row)?)
+    }
+}
+
+fn bucket(by: &Grouping, row: &VersionSource<'_>) -> Result<Option<Vec<ReplyCell>>, PlanError> {
+    by.function.as_ref().map(|function| function.row(row)).transpose()
 }

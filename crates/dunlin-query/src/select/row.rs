@@ -2,7 +2,7 @@
 
 use crate::error::QueryError;
 use bytes::Bytes;
-use dunlin_cql::multi_cell::{assemble_block, has_live_element};
+use dunlin_cql::value::multi_cell::{assemble_block, has_live_element};
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::raw::{latest_value, only_sibling};
 use dunlin_types::record::row::{RawColumn, RawRow, Row, RowCell, sibling_rows};

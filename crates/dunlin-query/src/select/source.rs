@@ -3,8 +3,8 @@
 use super::row::{DecodedRow, LiveCells, cell_value};
 use crate::services::ClientServices;
 use bytes::Bytes;
-use dunlin_cql::multi_cell::ordered_cells;
-use dunlin_cql::projection::RowSource;
+use dunlin_cql::expression::projection::RowSource;
+use dunlin_cql::value::multi_cell::ordered_cells;
 use dunlin_types::partition::key::{self, STATICS};
 use dunlin_types::record::{Origin, RawValue};
 use dunlin_types::schema::{ColumnDef, ColumnKind};

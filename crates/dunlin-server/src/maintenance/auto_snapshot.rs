@@ -4,9 +4,9 @@
 //! table, including a node that was down and drops the table when it returns. Hard links make this cheap;
 //! [`expire`] limits the number and age of the snapshots.
 
-use dunlin_store::table_of_directory;
 pub use dunlin_storage::snapshot::AUTO_SNAPSHOT_PREFIX as PREFIX;
 use dunlin_storage::{Engine, EngineError, EngineSnapshot};
+use dunlin_store::table_of_directory;
 use dunlin_types::{Micros, TableId};
 use std::time::Duration;
 
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn dropped_table_is_snapshotted_until_expiry() {
         let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::small()).unwrap();
-        let schema = dunlin_cluster::schema::default_schema((Micros(1), HostId::from_words(1, 1)), 1, 3);
+        let schema = dunlin_cql::schema::default_schema((Micros(1), HostId::from_words(1, 1)), 1, 3);
         let def = schema.table("dunlin", "kv").unwrap();
         let value = RecordValue { written: Micros(1), expires: None, data: Some("x".into()) };
         let record = Record::Latest(LwwRecord::new(HostId::from_words(1, 1), value));

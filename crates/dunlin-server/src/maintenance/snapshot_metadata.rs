@@ -3,7 +3,7 @@
 
 use crate::config::Config;
 use dunlin_admin::{SnapshotGrant, SnapshotMember, SnapshotMetadata, SnapshotRole, SnapshotTableDef};
-use dunlin_cql::describe;
+use dunlin_cql::schema::describe;
 use dunlin_replication::view::View;
 use dunlin_ring::Member;
 use dunlin_types::schema::Replication;

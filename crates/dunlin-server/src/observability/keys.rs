@@ -1,9 +1,9 @@
 //! Keys as operators type and read them.
 
 use bytes::Bytes;
-use dunlin_cql::cell_text::parse_cell;
-use dunlin_cql::key::{clustering_values, encode_clustering, partition_key, partition_values};
-use dunlin_cql::key_text;
+use dunlin_cql::text::cell_text;
+use dunlin_cql::text::cell_text::parse_cell;
+use dunlin_cql::value::key::{clustering_values, encode_clustering, partition_key, partition_values};
 use dunlin_cql::value::{value_literal, value_text};
 use dunlin_types::partition::key::{ROW, prefix, split};
 use dunlin_types::partition::{KeyRange, Slice};
@@ -27,7 +27,7 @@ impl KeyArgument {
         let value = |(column, text): (&ColumnDef, String)| {
             parse_cell(&column.ty, &text).map_err(|error| format!("{}: {error}", column.name))
         };
-        let values = columns.iter().zip(key_text::split(text, columns.len())).map(value);
+        let values = columns.iter().zip(cell_text::split_key(text, columns.len())).map(value);
         let values = values.collect::<Result<Vec<_>, _>>()?;
         let Some((partition, clustering)) = values.split_at_checked(table.partition_key().len()) else {
             let names: Vec<_> = table.partition_key().iter().map(|column| column.name.as_str()).collect();
@@ -52,7 +52,7 @@ pub(crate) fn partition_text(table: &TableDef, partition: &[u8]) -> Option<Strin
     let values = partition_values(table, &Bytes::copy_from_slice(partition)).ok()?;
     let texts =
         table.columns().iter().zip(&values).map(|(column, value)| value_text(&column.ty, value).into());
-    Some(key_text::join(texts, values.len()))
+    Some(cell_text::join_key(texts, values.len()))
 }
 
 /// Formats the values in a storage key as CQL literals. Returns `None` if it is malformed.

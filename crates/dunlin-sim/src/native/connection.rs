@@ -3,7 +3,7 @@
 
 use super::response::DriverResponse;
 use dunlin_cql::CqlReply;
-use dunlin_cql::reply::ReplyReader;
+use dunlin_cql::text::reply::ReplyReader;
 use dunlin_frontend::native::NativeServices;
 use dunlin_frontend::receive_budget::ReceiveBudget;
 use dunlin_frontend::{native, text};

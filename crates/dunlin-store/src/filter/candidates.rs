@@ -4,7 +4,7 @@
 //! none.
 
 use super::row_filter::ReplicaRowFilter;
-use dunlin_cql::index_term::TermEncoder;
+use dunlin_cql::value::index_term::TermEncoder;
 use dunlin_replication::message::index::IndexStepRequest;
 use dunlin_replication::message::scan::{ScanFilter, ScanSource};
 use dunlin_replication::replica::index_step::CandidateList;

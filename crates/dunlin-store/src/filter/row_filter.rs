@@ -3,9 +3,9 @@
 
 use bytes::{Bytes, BytesMut};
 use dunlin_cql::PlanError;
-use dunlin_cql::filter::matches;
-use dunlin_cql::key::{KeyValues, clustering_values, partition_values};
-use dunlin_cql::multi_cell::assemble_block;
+use dunlin_cql::expression::filter::matches;
+use dunlin_cql::value::key::{KeyValues, clustering_values, partition_values};
+use dunlin_cql::value::multi_cell::assemble_block;
 use dunlin_replication::message::scan::ScanFilter;
 use dunlin_replication::replica::scan_step::RowVerdict;
 use dunlin_types::TableDef;

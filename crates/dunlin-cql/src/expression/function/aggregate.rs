@@ -3,9 +3,9 @@
 use super::decimal;
 use super::numeric::{Number, overflow};
 use crate::error::PlanResult;
-use crate::key::compare;
-use crate::term::Operator;
+use crate::syntax::term::Operator;
 use crate::value::decimal::{BYTES_MAX, Decimal};
+use crate::value::key::compare;
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;
 use std::cmp::Ordering;

@@ -2,7 +2,7 @@
 
 use super::aggregate::{Accumulator, AggregateFunction};
 use crate::error::{PlanResult, function_failure, invalid};
-use crate::key::compare;
+use crate::value::key::compare;
 use crate::value::nested::{element_type, entry_width, join, split};
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;

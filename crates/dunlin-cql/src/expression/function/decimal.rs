@@ -1,7 +1,7 @@
 //! Arithmetic on `decimal`. Clients see the scale of a result, so it follows Cassandra's rules, which no
 //! decimal library has. Every function returns `None` if the result is out of range, in bounded time.
 
-use crate::term::Operator;
+use crate::syntax::term::Operator;
 use crate::value::decimal::{Decimal, power_of_ten};
 use num_bigint::{BigInt, Sign};
 

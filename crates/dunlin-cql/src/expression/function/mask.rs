@@ -3,7 +3,7 @@
 use super::numeric::low_bits;
 use super::time::timeuuid_bound;
 use crate::error::{PlanResult, invalid, too_large};
-use crate::lexer::shorten;
+use crate::syntax::lexer::shorten;
 use crate::value::nested::join_elements;
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;

@@ -1,10 +1,10 @@
 //! Functions of `timestamp`, `date`, `time`, `timeuuid` and `duration` values. The calendar is that of UTC.
 
 use super::numeric::low_bits;
-use crate::duration::CqlDuration;
 use crate::error::{PlanError, PlanResult, function_failure, invalid};
 use crate::expression::environment::Environment;
 use crate::value::calendar::{CivilDate, DAY_MS, DAY_NS};
+use crate::value::duration::CqlDuration;
 use bytes::Bytes;
 use dunlin_types::schema::{ColumnType, DATE_EPOCH_DAYS};
 use uuid::timestamp::UUID_TICKS_BETWEEN_EPOCHS;

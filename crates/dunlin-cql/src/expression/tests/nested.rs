@@ -1,14 +1,14 @@
 //! Literals, selections, functions and limits of values with elements.
 
 use super::{Environment, Type, Typer, check, evaluate, term};
-use crate::binds::BoundValue;
 use crate::error::PlanResult;
 use crate::expression::json::to_json;
+use crate::expression::projection::Projection;
 use crate::expression::row::RowSource;
 use crate::expression::tree::ExpressionNode;
-use crate::projection::Projection;
-use crate::reply::ReplyCell;
-use crate::term::Selector;
+use crate::syntax::term::Selector;
+use crate::text::reply::ReplyCell;
+use crate::value::BoundValue;
 use crate::value::{join_elements, validate, value_text};
 use bytes::Bytes;
 use dunlin_types::limits::{COLLECTION_ELEMENTS_MAX, VALUE_BYTES_MAX};

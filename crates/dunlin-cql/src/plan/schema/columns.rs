@@ -2,8 +2,8 @@
 
 use crate::error::{PlanResult, invalid};
 use crate::limits::COLUMN_NAME_BYTES_MAX;
-use crate::name::Quoted;
-use crate::statement::{ColumnDeclaration, CreateTable, PrimaryKey};
+use crate::syntax::name::Quoted;
+use crate::syntax::statement::{ColumnDeclaration, CreateTable, PrimaryKey};
 use dunlin_types::schema::{
     ColumnDef, ColumnError, ColumnKind, ColumnType, Columns, Schema, SortOrder, TableDef,
 };

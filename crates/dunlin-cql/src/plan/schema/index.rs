@@ -4,11 +4,11 @@
 use super::index_options;
 use super::with::{SubOptions, config};
 use crate::error::{PlanResult, invalid};
-use crate::lexer::shorten;
 use crate::limits::INDEX_NAME_BYTES_MAX;
-use crate::name::Quoted;
 use crate::plan::lookup;
-use crate::statement::CreateIndex;
+use crate::syntax::lexer::shorten;
+use crate::syntax::name::Quoted;
+use crate::syntax::statement::CreateIndex;
 use dunlin_types::schema::{ColumnDef, ColumnType, IndexDef, IndexId, IndexKind, IndexTarget, TableDef};
 
 /// Returns the index that a statement defines, with id 0. `options` are from [`index_options::of_statement`].

@@ -2,8 +2,8 @@
 
 use super::with::{self, SubOptions, config};
 use crate::error::{PlanResult, hint, invalid};
-use crate::lexer::shorten;
-use crate::statement::CreateIndex;
+use crate::syntax::lexer::shorten;
+use crate::syntax::statement::CreateIndex;
 use dunlin_types::schema::{ColumnKind, ColumnType, IndexDef, Similarity, TextOptions};
 
 const LEGACY_CLASS: &str = "legacy_local_table";

@@ -4,10 +4,10 @@
 //! more than those fields, so that it can be shown again.
 
 use super::with::{self, SubOptions, boolean, check_options, config, number, scalar};
-use crate::describe::options::{COMPACTION_PACKAGE, COMPRESSION_PACKAGE, cassandra_options, implied_options};
 use crate::error::{PlanResult, invalid};
 use crate::limits::TTL_S_MAX;
-use crate::statement::{OptionValue, WithOption};
+use crate::schema::describe::{COMPACTION_PACKAGE, COMPRESSION_PACKAGE, cassandra_options, implied_options};
+use crate::syntax::statement::{OptionValue, WithOption};
 use dunlin_types::schema::{Compaction, Compression, ConflictMode, KeptOption, TableDef};
 
 /// Options that are accepted although [`implied_options`] does not list them.
@@ -322,7 +322,7 @@ fn retry_policy(name: &str, text: &str) -> PlanResult<(String, String)> {
     }
 }
 
-/// Applies the option that [`crate::describe::stored_table`] writes.
+/// Applies the option that [`crate::schema::describe::stored_table`] writes.
 fn set_storage_layout(def: &mut TableDef, options: &SubOptions) -> PlanResult<()> {
     let parse = || {
         let ids =

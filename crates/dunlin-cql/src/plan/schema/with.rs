@@ -4,9 +4,9 @@
 use crate::error::nearest;
 use crate::error::{PlanError, PlanResult};
 use crate::limits::COMMENT_BYTES_MAX;
-use crate::literal::Literal;
-use crate::name::Quoted;
-use crate::statement::{OptionValue, WithOption};
+use crate::syntax::literal::Literal;
+use crate::syntax::name::Quoted;
+use crate::syntax::statement::{OptionValue, WithOption};
 use dunlin_types::ErrorCode;
 use std::collections::BTreeMap;
 use std::fmt::Display;

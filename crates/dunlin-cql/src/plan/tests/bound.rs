@@ -2,8 +2,8 @@
 
 use super::partitions::{MIXED, clustered};
 use super::*;
-use crate::binds::BoundValue::{self, Null, Unset};
 use crate::parse_with_markers;
+use crate::value::BoundValue::{self, Null, Unset};
 
 fn session() -> SessionState {
     SessionState { protocol: ClientProtocol::Native, ..SessionState::default() }

@@ -2,7 +2,8 @@
 
 use super::schema;
 use crate::operation::{Operation, SchemaChange};
-use crate::{SessionState, describe, parse, plan};
+use crate::schema::describe;
+use crate::{SessionState, parse, plan};
 use dunlin_types::ErrorCode::{self, Config, Invalid, Syntax};
 use dunlin_types::schema::{Compaction, Compression, ConflictMode, TableDef};
 use dunlin_types::{HostId, Micros};

@@ -194,7 +194,7 @@ proptest! {
         let statements = describe::schema(&described);
         let text = statements.join("\n");
         // Split the text into statements as the tools do for a file.
-        let cut: Vec<_> = crate::splitter::statements(&text).map(|piece| piece.text).collect();
+        let cut: Vec<_> = crate::syntax::splitter::statements(&text).map(|piece| piece.text).collect();
         prop_assert_eq!(&cut, &statements);
         for mut schema in [Schema::default(), bootstrap_schema()] {
             cut.iter().for_each(|statement| define(&mut schema, statement));

@@ -2,7 +2,7 @@
 //! `tests/differential`.
 
 use super::*;
-use crate::index_term::TermEncoder;
+use crate::value::index_term::TermEncoder;
 use dunlin_types::schema::{IndexDef, IndexId, IndexKind, IndexTarget, Similarity};
 
 fn planned_with_indexes(statement: &str) -> Result<Operation, PlanError> {

@@ -1,7 +1,7 @@
 //! Tests for statements on tables with composite partition keys, clustering columns and static columns.
 
 use super::*;
-use crate::key::encode_clustering;
+use crate::value::key::encode_clustering;
 use dunlin_types::ConflictMode;
 use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::{ROW, STATICS};

@@ -1,7 +1,7 @@
 //! Tests for role statements and for the authorization requirements of all statements.
 
 use super::*;
-use crate::authorization::{AuthRequirement, requirements};
+use crate::operation::authorization::{AuthRequirement, requirements};
 use dunlin_types::schema::role::{RoleDef, Secret};
 use std::collections::BTreeSet;
 

@@ -2,11 +2,11 @@
 
 use super::partitions::{MIXED, clustered};
 use super::*;
-use crate::binds::BoundValue;
-use crate::duration::CqlDuration;
 use crate::expression::ColumnSpec;
 use crate::parse_with_markers;
-use crate::statement::Since;
+use crate::syntax::statement::Since;
+use crate::value::BoundValue;
+use crate::value::duration::CqlDuration;
 
 fn prepared(text: &str) -> PreparedStatement {
     PreparedStatement::new(parse_with_markers(text).unwrap(), &clustered(MIXED), &SessionState::default())

@@ -19,8 +19,8 @@ mod watch;
 mod wire;
 
 use bytes::Bytes;
-use dunlin_cluster::schema::SchemaOutcome;
 use dunlin_cql::operation::SchemaChange;
+use dunlin_cql::schema::SchemaOutcome;
 use dunlin_query::{ClientBackend, ClientServices, ClientSettings, FileSecret};
 use dunlin_replication::config::ReplicationConfig;
 use dunlin_replication::coordinator::Coordinator;
@@ -188,7 +188,7 @@ impl ClientBackend for Backend {
     ) -> BoxFuture<'static, Result<Vec<String>, Box<ClusterError>>> {
         let schema = Schema::clone(&self.views.load().schema);
         let clock = schema.stamp_max().0 + 1;
-        let changed = dunlin_cluster::schema::apply(&schema, change, if_needed, (Micros(clock), ME), clock);
+        let changed = dunlin_cql::schema::apply(&schema, change, if_needed, (Micros(clock), ME), clock);
         let warning = match changed {
             Ok(SchemaOutcome::Changed(next)) => {
                 self.set_schema(next);

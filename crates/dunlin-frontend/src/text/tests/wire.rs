@@ -7,7 +7,7 @@ use crate::protocol_sniff::ForeignProtocol;
 use crate::receive_budget::ReceiveBudget;
 use crate::text::connection::TextConnection;
 use dunlin_cql::CqlReply;
-use dunlin_cql::reply::ReplyReader;
+use dunlin_cql::text::reply::ReplyReader;
 use dunlin_query::ClientSettings;
 use dunlin_types::{ErrorCode, NotReadyReason};
 use std::sync::Arc;

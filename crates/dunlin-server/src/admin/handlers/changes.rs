@@ -6,7 +6,7 @@ use crate::observability::metrics::MetricSample;
 use bytesize::ByteSize;
 use dunlin_admin::{StreamingStatus, TopologyChange, Transition};
 use dunlin_cluster::{BlockedChangeReport, StreamProgress, TopologySnapshot};
-use dunlin_cql::describe;
+use dunlin_cql::schema::describe;
 use dunlin_gossip::key;
 use dunlin_replication::view::View;
 use dunlin_ring::{ChangeSubject, Layout, LayoutChain, ReplicationOverride, StagedChange};

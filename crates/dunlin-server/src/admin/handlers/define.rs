@@ -6,11 +6,12 @@ use crate::node::Node;
 use dunlin_admin::params::required;
 use dunlin_admin::{DefineParams, DefineResponse};
 use dunlin_cluster::schema::{check_data_centers, too_few_nodes};
-use dunlin_cql::name::TableName;
 use dunlin_cql::operation::{RoleChange, SchemaChange, TypeChange};
-use dunlin_cql::statement::{CreateIndex, CreateTable, CreateType, SchemaStatement};
-use dunlin_cql::type_name::TypeName;
-use dunlin_cql::{Operation, SessionState, Statement, describe};
+use dunlin_cql::schema::describe;
+use dunlin_cql::syntax::name::TableName;
+use dunlin_cql::syntax::statement::{CreateIndex, CreateTable, CreateType, SchemaStatement};
+use dunlin_cql::syntax::type_name::TypeName;
+use dunlin_cql::{Operation, SessionState, Statement};
 use dunlin_replication::coordinator::ScanRequest;
 use dunlin_types::schema::{FieldDef, INDEXES_MAX, Schema, SchemaStamp, UserType};
 use dunlin_types::{Consistency, KeyspaceDef, Micros, TableDef, TokenRange};
@@ -290,7 +291,7 @@ mod tests {
 
     #[test]
     fn an_existing_type_may_have_more_fields_or_other_names() {
-        let mut schema = dunlin_cluster::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
+        let mut schema = dunlin_cql::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
         let present = plan_definition(&schema, "CREATE TYPE item (a int, b int)");
         let Ok(SchemaChange::Type(TypeChange::Create(present))) = present else { panic!("not a type") };
         schema.set_user_type("dunlin", "item", (Micros(2), HostId([1; 16])), Some(present));

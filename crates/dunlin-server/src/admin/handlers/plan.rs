@@ -10,8 +10,8 @@ use dunlin_admin::{
 };
 use dunlin_cluster::BlockedChangeReport;
 use dunlin_cluster::schema::{check_data_centers, keyspaces_with_tables, too_few_nodes};
-use dunlin_cql::describe;
 use dunlin_cql::operation::SchemaChange;
+use dunlin_cql::schema::describe;
 use dunlin_replication::view::View;
 use dunlin_ring::{
     Layout, LayoutChain, LayoutPreview, Member, Placement, StageError, StagedChange, data_loss,

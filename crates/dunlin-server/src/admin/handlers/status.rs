@@ -11,7 +11,7 @@ use dunlin_admin::{
     StatusResponse, VnodeGain,
 };
 use dunlin_cluster::ObservedNode;
-use dunlin_cql::describe;
+use dunlin_cql::schema::describe;
 use dunlin_gossip::key;
 use dunlin_ring::{Layout, Placement, Watermarks, moves_between};
 use dunlin_types::schema::{ColumnDef, Replication};

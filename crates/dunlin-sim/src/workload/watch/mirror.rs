@@ -2,7 +2,7 @@
 
 use crate::workload::statement::unpadded;
 use dunlin_cql::ReplyCell;
-use dunlin_cql::watch::WatchChange;
+use dunlin_cql::text::watch::WatchChange;
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 

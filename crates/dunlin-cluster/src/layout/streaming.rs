@@ -1,0 +1,242 @@
+//! Streaming of the token ranges that this node gains in a topology change.
+
+use crate::layout::store::LayoutStore;
+use crate::membership::shared::{MembershipCore, SyncControl};
+use crate::membership::state::MembershipState;
+use crate::membership::status::ClusterStatus;
+use crate::schema::keyspaces_with_tables;
+use crate::schema::proposer::SchemaProposer;
+use dunlin_gossip::key;
+use dunlin_repair::Repairer;
+use dunlin_repair::streaming::transfer::{TransferError, TransferProgress, sync_layout};
+use dunlin_ring::{Layout, LayoutDigest, LayoutStamp};
+use dunlin_types::MonoTime;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// Poll interval while waiting for schema agreement before streaming.
+const SCHEMA_PAUSE: Duration = Duration::from_millis(20);
+/// Delay before restarting a failed range transfer.
+const RETRY: Duration = Duration::from_millis(500);
+/// Interval at which streaming progress is announced through gossip.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A node's streaming progress for the current topology change, as announced through gossip
+/// ([`key::COPYING`]).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct StreamProgress {
+    /// Total number of ranges to stream, counted once per table.
+    pub ranges: u64,
+    /// Number of ranges received from at least one owner.
+    pub copied: u64,
+    /// Number of ranges received from enough previous owners that no acknowledged write can be missing.
+    pub done: u64,
+    /// Number of bytes received.
+    pub bytes: u64,
+    /// Milliseconds since streaming started.
+    pub took_ms: u64,
+}
+
+impl StreamProgress {
+    fn new(progress: &TransferProgress, took: Duration) -> StreamProgress {
+        let TransferProgress { ranges, ranges_copied: copied, ranges_done: done, .. } = *progress;
+        let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+        StreamProgress { ranges, copied, done, bytes: progress.outcome.bytes, took_ms }
+    }
+}
+
+impl fmt::Display for StreamProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let StreamProgress { ranges, copied, done, bytes, took_ms } = self;
+        write!(f, "{ranges} {copied} {done} {bytes} {took_ms}")
+    }
+}
+
+impl FromStr for StreamProgress {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<StreamProgress, ()> {
+        let numbers: Vec<u64> = text.split(' ').map_while(|number| number.parse().ok()).collect();
+        let [ranges, copied, done, bytes, took_ms] = numbers[..] else { return Err(()) };
+        Ok(StreamProgress { ranges, copied, done, bytes, took_ms })
+    }
+}
+
+/// Progress of the streaming of the ranges that this node gains in a topology change.
+#[derive(Clone, Debug)]
+pub struct SyncProgress {
+    /// Version of the new ring layout for which data is being streamed.
+    pub version: u64,
+    /// Time at which streaming started.
+    pub started: MonoTime,
+    /// Detailed transfer progress, or `None` before the first range.
+    pub transfer: Option<TransferProgress>,
+}
+
+/// Streams the token ranges that this node gains in a topology change, then records that it has finished so
+/// that the change can complete.
+pub struct RangeStreamer {
+    core: Arc<MembershipCore>,
+    layout_store: Arc<LayoutStore>,
+    proposer: Arc<SchemaProposer>,
+    status: Arc<ClusterStatus>,
+    /// Performs the range transfers. Set after construction, because the repairer itself depends on the
+    /// membership service.
+    repairer: OnceLock<Arc<Repairer>>,
+    progress: Mutex<Option<SyncProgress>>,
+}
+
+impl RangeStreamer {
+    pub(crate) fn new(
+        core: &Arc<MembershipCore>,
+        layout_store: &Arc<LayoutStore>,
+        proposer: &Arc<SchemaProposer>,
+        status: &Arc<ClusterStatus>,
+    ) -> Arc<RangeStreamer> {
+        Arc::new(RangeStreamer {
+            core: core.clone(),
+            layout_store: layout_store.clone(),
+            proposer: proposer.clone(),
+            status: status.clone(),
+            repairer: OnceLock::default(),
+            progress: Mutex::default(),
+        })
+    }
+
+    /// Returns this node's streaming progress, or `None` if it is not streaming.
+    pub fn sync_progress(&self) -> Option<SyncProgress> {
+        self.progress.lock().clone()
+    }
+
+    async fn sync(self: Arc<Self>, layout: Arc<Layout>) {
+        let version = layout.version;
+        tracing::info!(version, "streaming data for the new ring layout");
+        let lost: BTreeSet<_> = layout.removed.iter().copied().collect();
+        // Wait for a running schema proposal: a change agreed under the old layouts alone must be applied
+        // before they are retired.
+        self.proposer.wait_for_proposal().await;
+        // Wait for schema agreement: a node that lacks a table's definition would not stream its data.
+        while !self.has_schema_agreement() {
+            self.core.runtime.sleep(SCHEMA_PAUSE).await;
+        }
+        loop {
+            let Some(repairer) = self.repairer.get() else { return };
+            let started = self.core.runtime.mono();
+            let last_announced = Mutex::new(started);
+            let progress = |p: &TransferProgress| {
+                *self.progress.lock() = Some(SyncProgress { version, started, transfer: Some(p.clone()) });
+                let now = self.core.runtime.mono();
+                if now.since(*last_announced.lock()) >= PROGRESS_INTERVAL {
+                    *last_announced.lock() = now;
+                    self.announce_progress(StreamProgress::new(p, now.since(started)));
+                }
+            };
+            match sync_layout(repairer, LayoutStamp::of(&layout), &lost, &progress).await {
+                Ok(done) => {
+                    let took = self.core.runtime.mono().since(started);
+                    self.announce_progress(StreamProgress::new(&done, took));
+                    // Invariant P7: the ballot floors that came with the Paxos state must be durable.
+                    if self.core.committed().schema.has_paxos_tables() {
+                        repairer.core().ranges.saved().await;
+                    }
+                    tracing::info!(
+                        version,
+                        ranges = done.ranges,
+                        records = done.outcome.records_received,
+                        "finished streaming data for the new ring layout"
+                    );
+                    break;
+                }
+                // The next layout starts its own task.
+                Err(TransferError::Superseded(_)) => {}
+                Err(error) => tracing::warn!(version, %error, "streaming failed; retrying"),
+            }
+            self.core.runtime.sleep(RETRY).await;
+        }
+        // The proposer may not have known about a keyspace. Once it does, it replaces the layout, which
+        // cancels this task.
+        while self.loses_data(&layout) {
+            self.core.runtime.sleep(RETRY).await;
+        }
+        if self.core.runtime.buggify("synced_late") {
+            self.core.runtime.sleep(Duration::from_millis(700)).await;
+        }
+        self.core.runtime.event("layout_synced", version, self.core.me().short());
+        self.mark_synced(&layout.digest()).await;
+    }
+
+    async fn mark_synced(&self, digest: &LayoutDigest) {
+        // If the chain cannot be saved, the draft and its sync mark are discarded, so repeat until the mark
+        // is durable.
+        loop {
+            self.core.update_state(|state| {
+                let me = state.me();
+                if let Some(chain) = state.draft() {
+                    chain.set_synced(me, digest);
+                }
+            });
+            self.layout_store.wait_until_saved().await;
+            if !self.is_sync_pending(digest) {
+                return;
+            }
+            self.core.runtime.sleep(RETRY).await;
+        }
+    }
+
+    /// Announces streaming progress through gossip. The value stays until the topology change completes, so
+    /// that every node can compute the overall progress.
+    fn announce_progress(&self, progress: StreamProgress) {
+        self.core.update_state(|state| state.gossip.set(key::COPYING, progress.to_string()));
+    }
+
+    /// Returns whether all live nodes have the same schema as this node.
+    fn has_schema_agreement(&self) -> bool {
+        let me = self.core.me();
+        let digests = self.status.schema_digests();
+        let mine = digests.iter().find(|(host, _)| *host == me).and_then(|(_, digest)| digest.clone());
+        mine.is_some() && digests.iter().all(|(_, digest)| *digest == mine)
+    }
+
+    /// Returns whether this node has yet to record on disk that it finished streaming for the ring layout
+    /// with this digest.
+    fn is_sync_pending(&self, digest: &LayoutDigest) -> bool {
+        let state = self.core.state.lock();
+        let me = state.me();
+        state
+            .chain
+            .as_ref()
+            .and_then(|chain| chain.candidate_to_sync(me))
+            .is_some_and(|layout| layout.digest() == *digest)
+    }
+
+    /// Returns whether the proposed ring layout would lose data without an operator having accepted the loss.
+    fn loses_data(&self, candidate: &Layout) -> bool {
+        let state = self.core.state.lock();
+        let keyspaces = keyspaces_with_tables(&state.schema);
+        state.chain.as_ref().is_some_and(|chain| !chain.unaccepted_loss(candidate, &keyspaces).is_empty())
+    }
+
+    /// Sets the repairer that transfers the ranges.
+    pub(crate) fn set_repairer(&self, repairer: Arc<Repairer>) {
+        let _ = self.repairer.set(repairer);
+    }
+}
+
+impl SyncControl for RangeStreamer {
+    fn change_sync(self: Arc<Self>, state: &mut MembershipState, wanted: Option<Arc<Layout>>) {
+        if let Some((_, task)) = state.syncing.take() {
+            task.abort();
+        }
+        *self.progress.lock() = None;
+        let Some(layout) = wanted else { return };
+        let started = self.core.runtime.mono();
+        *self.progress.lock() = Some(SyncProgress { version: layout.version, started, transfer: None });
+        let digest = layout.digest();
+        let task = self.core.runtime.spawn("transfer", Box::pin(Arc::clone(&self).sync(layout)));
+        state.syncing = Some((digest, task));
+    }
+}

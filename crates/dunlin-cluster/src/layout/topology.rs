@@ -1,0 +1,163 @@
+//! Operator commands that change the topology: join, replace, decommission, remove and abort.
+
+use crate::layout::store::{LayoutStore, OperateError};
+use crate::membership::shared::MembershipCore;
+use crate::membership::state::join_request::{JoinMode, LEFT};
+use crate::membership::status::ClusterStatus;
+use dunlin_replication::view::View;
+use dunlin_ring::{ChangeSubject, StageError, StagedChange};
+use dunlin_types::HostId;
+use dunlin_types::runtime::timeout;
+use dunlin_types::schema::Schema;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum time for which `--accept-data-loss` on a new node waits for the cluster's ring and schema, which
+/// are needed to compute the loss.
+const CLUSTER_STATE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Stages and cancels topology changes.
+pub struct Topology {
+    core: Arc<MembershipCore>,
+    layout_store: Arc<LayoutStore>,
+    status: Arc<ClusterStatus>,
+}
+
+impl Topology {
+    pub(crate) fn new(
+        core: &Arc<MembershipCore>,
+        layout_store: &Arc<LayoutStore>,
+        status: &Arc<ClusterStatus>,
+    ) -> Arc<Topology> {
+        Arc::new(Topology { core: core.clone(), layout_store: layout_store.clone(), status: status.clone() })
+    }
+
+    /// Makes this node stage its join request again after the request was aborted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node has permanently left the cluster.
+    pub fn retry_join(&self) -> Result<(), &'static str> {
+        self.core.update_state(|state| {
+            state.join_request.staged_for = None;
+            if state.join_request.has_left { Err(LEFT) } else { Ok(()) }
+        })
+    }
+
+    /// Requests that this new node replace the member `dead`, after the cluster rejected it for having the
+    /// same name. The names must be equal: under another name the node could be admitted at any moment,
+    /// before the members have checked that the old node is dead.
+    ///
+    /// # Errors
+    ///
+    /// Fails, with a message for the operator, if this node already has a cluster or is not named `dead`.
+    pub fn replace_same_name(&self, dead: &str) -> Result<(), String> {
+        self.core.update_state(|state| {
+            let me = state.me();
+            let replaced = state.chain.as_ref().and_then(|chain| chain.replacement_target(me));
+            if replaced.is_some_and(|host| state.name(host) == dead) {
+                return Ok(());
+            }
+            if state.chain.is_some() || state.member.name != dead {
+                return Err(format!(
+                    "this command is for a new node named {dead} that is waiting to be admitted: start such \
+                     a node with an empty data directory, or start a node of any name with `dunlin server \
+                     --replace {dead}`"
+                ));
+            }
+            state.join_request.mode = JoinMode::Replace(dead.to_owned());
+            Ok(())
+        })
+    }
+
+    /// Accepts data loss in `keyspaces` for the change that this node requested at startup (a join, a
+    /// replacement, or a new weight, rack or data center). Returns once the acceptance is durable.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`StageError::DataLoss`], accepting nothing, if the change also loses data in other
+    /// keyspaces. Also fails if the cluster's layouts and schema do not arrive in time or the change cannot
+    /// be saved.
+    pub async fn accept_data_loss(&self, keyspaces: &[String]) -> Result<(), OperateError> {
+        let knows_cluster = |view: &View| !view.layouts.is_empty() && *view.schema != Schema::default();
+        let known =
+            timeout(&*self.core.runtime, CLUSTER_STATE_TIMEOUT, self.core.views.wait_until(knows_cluster));
+        known.await.ok_or(OperateError::NoCluster)?;
+        self.layout_store.wait_until_saved().await;
+        let host = self.core.state.lock().own_change();
+        self.layout_store.stage_checked(ChangeSubject::Host(host), keyspaces, |_, _| Ok(())).await
+    }
+
+    /// Stages the decommissioning of this node, whose data is then streamed to the other nodes. Does not wait
+    /// for the streaming.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the change would drop the last replica of a range in a keyspace not listed in `accepted`, is
+    /// invalid (for example, for the last member) or cannot be saved, or if this node has no cluster.
+    pub async fn decommission(&self, accepted: &[String]) -> Result<(), OperateError> {
+        let me = self.core.me();
+        self.stage(me, StagedChange::Leave, accepted).await
+    }
+
+    /// Stages the removal of a node that is permanently dead or never became a member.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is unknown or up, or if the change cannot be staged or saved. Also fails, regardless
+    /// of `force`, if it would drop the last replica of a range in a keyspace not listed in `accepted`.
+    pub async fn remove(&self, host: HostId, force: bool, accepted: &[String]) -> Result<(), OperateError> {
+        let node = self.status.nodes().into_iter().find(|node| node.host == host);
+        match node {
+            None => return Err(StageError::NotMember(host).into()),
+            Some(node) if node.up => return Err(OperateError::IsUp(host)),
+            Some(_) => {}
+        }
+        self.stage(host, if force { StagedChange::ForceRemove } else { StagedChange::Remove }, accepted).await
+    }
+
+    /// Cancels the staged change for a node, as far as this node has seen it. A replacement can be cancelled
+    /// by the host id of either the old or the new node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this node has no cluster, no change is pending for `host`, or the cancellation cannot be
+    /// saved.
+    pub async fn abort_change(&self, host: HostId) -> Result<(), OperateError> {
+        let replaced = self.core.state.lock().chain.as_ref().and_then(|chain| chain.replacement_target(host));
+        self.layout_store.modify_staging(|_, chain| chain.abort(replaced.unwrap_or(host))).await?;
+        self.log_staged(host, "abort");
+        Ok(())
+    }
+
+    /// Cancels a keyspace's pending replication change, as far as this node has seen it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no such change is pending, this node has no cluster, or the cancellation cannot be saved.
+    pub async fn abort_replication(&self, keyspace: &str) -> Result<(), OperateError> {
+        match self.layout_store.modify_staging(|_, chain| Ok(chain.abort_keyspace(keyspace))).await? {
+            true => Ok(()),
+            false => Err(OperateError::NotAltered(keyspace.to_owned())),
+        }
+    }
+
+    async fn stage(
+        &self,
+        host: HostId,
+        change: StagedChange,
+        accepted: &[String],
+    ) -> Result<(), OperateError> {
+        let what = change.name();
+        self.layout_store
+            .stage_checked(ChangeSubject::Host(host), accepted, |me, chain| chain.stage(me, host, change))
+            .await?;
+        self.log_staged(host, what);
+        Ok(())
+    }
+
+    fn log_staged(&self, host: HostId, what: &str) {
+        let node = self.core.state.lock().name(host);
+        tracing::info!(node, %host, what, "membership change staged");
+    }
+}

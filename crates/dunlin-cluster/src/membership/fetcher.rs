@@ -1,0 +1,93 @@
+//! Fetches the ring layouts and the schema from peers that have different ones.
+
+use crate::layout::exchange::LayoutExchange;
+use crate::membership::peers::PeerClient;
+use crate::membership::shared::MembershipCore;
+use crate::rollback::gate::TrafficGate;
+use crate::schema::distributor::SchemaDistributor;
+use dunlin_gossip::key;
+use dunlin_types::HostId;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// Fetches ring layouts and schema from peers in background tasks, one at a time per peer.
+pub(crate) struct MetadataFetcher {
+    core: Arc<MembershipCore>,
+    peers: Arc<PeerClient>,
+    layout_exchange: Arc<LayoutExchange>,
+    distributor: Arc<SchemaDistributor>,
+    gate: Arc<TrafficGate>,
+}
+
+impl MetadataFetcher {
+    pub(crate) fn new(
+        core: &Arc<MembershipCore>,
+        peers: &Arc<PeerClient>,
+        layout_exchange: &Arc<LayoutExchange>,
+        distributor: &Arc<SchemaDistributor>,
+        gate: &Arc<TrafficGate>,
+    ) -> Arc<MetadataFetcher> {
+        Arc::new(MetadataFetcher {
+            core: core.clone(),
+            peers: peers.clone(),
+            layout_exchange: layout_exchange.clone(),
+            distributor: distributor.clone(),
+            gate: gate.clone(),
+        })
+    }
+
+    /// Fetches a peer's ring layouts and schema if its gossiped digests differ from this node's, or if this
+    /// node is starting and has not compared them with that peer yet.
+    pub(crate) fn reconcile_with(self: &Arc<Self>, peer: HostId) {
+        self.gate.report_progress(peer);
+        let (chain, schema, address) = {
+            let state = self.core.state.lock();
+            let differs = |name: &str| {
+                if state.needs_startup_sync(peer) {
+                    return true;
+                }
+                let theirs = state.gossip.value(peer, name);
+                theirs.is_some() && theirs != state.gossip.value(state.me(), name)
+            };
+            if state.stopping || state.gossip.cluster().is_none() {
+                return;
+            }
+            (
+                differs(key::CHAIN_DIGEST),
+                differs(key::SCHEMA_DIGEST),
+                state.gossip.state(peer).and_then(|s| s.address()),
+            )
+        };
+        if let Some(address) = address
+            && (chain || schema)
+        {
+            self.fetch(address, chain, schema);
+        }
+    }
+
+    /// Fetches a peer's ring layouts and schema, after a request revealed that the peer has a newer ring.
+    pub(crate) fn fetch_from(self: &Arc<Self>, peer: HostId) {
+        let address = self.core.state.lock().gossip.state(peer).and_then(|s| s.address());
+        if let Some(address) = address {
+            self.fetch(address, true, true);
+        }
+    }
+
+    pub(crate) fn fetch(self: &Arc<Self>, address: SocketAddr, chain: bool, schema: bool) {
+        if !self.peers.exchanging.lock().insert(address) {
+            return;
+        }
+        let this = Arc::clone(self);
+        let task = async move {
+            // Fetch the schema first: a node may follow a layout only once it has the tables.
+            if schema {
+                this.distributor.exchange_schema(address).await;
+            }
+            if chain {
+                this.layout_exchange.fetch_chain(address).await;
+            }
+            this.peers.exchanging.lock().remove(&address);
+        };
+        drop(self.core.runtime.spawn("cluster-fetch", Box::pin(task)));
+    }
+}

@@ -1,0 +1,160 @@
+//! Gossip rounds, the seeds that they contact, and the values that this node announces.
+
+use crate::membership::fetcher::MetadataFetcher;
+use crate::membership::peers::PeerClient;
+use crate::membership::shared::MembershipCore;
+use crate::membership::status::ClusterStatus;
+use dunlin_gossip::key;
+use dunlin_transport::routing::PeerPorts;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Minimum interval between two gossip rounds, however often the state changes.
+const ROUND_PAUSE: Duration = Duration::from_millis(10);
+/// Lateness of a gossip round from which this node logs that its process was paused. Peers mark an
+/// unresponsive node down after about this long.
+const PAUSE_WARNING_MIN: Duration = Duration::from_secs(2);
+/// Interval between seed name resolutions while a name is unresolved or a member is down.
+const RESOLVE_INTERVAL_DEGRADED: Duration = Duration::from_secs(1);
+/// Interval between seed name resolutions while all names resolve and all members are up.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Runs this node's gossip rounds.
+pub struct Gossiper {
+    core: Arc<MembershipCore>,
+    peers: Arc<PeerClient>,
+    fetcher: Arc<MetadataFetcher>,
+    status: Arc<ClusterStatus>,
+}
+
+impl Gossiper {
+    pub(crate) fn new(
+        core: &Arc<MembershipCore>,
+        peers: &Arc<PeerClient>,
+        fetcher: &Arc<MetadataFetcher>,
+        status: &Arc<ClusterStatus>,
+    ) -> Arc<Gossiper> {
+        Arc::new(Gossiper {
+            core: core.clone(),
+            peers: peers.clone(),
+            fetcher: fetcher.clone(),
+            status: status.clone(),
+        })
+    }
+
+    /// Announces through gossip that this node serves the CQL native protocol on `port` of its client
+    /// address.
+    pub fn announce_cql_port(&self, port: u16) {
+        self.core.update_state(|state| {
+            let me = state.me();
+            let client = state.gossip.text(me, key::CLIENT).and_then(|at| at.parse::<SocketAddr>().ok());
+            if let Some(client) = client {
+                state.gossip.set(key::CQL, SocketAddr::new(client.ip(), port).to_string());
+            }
+        });
+    }
+
+    /// Announces the internode port of each of this node's workers through gossip, starting with worker 0.
+    pub fn announce_worker_ports(&self, ports: &[u16]) {
+        let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
+        self.core.update_state(|state| state.gossip.set(key::WORKER_PORTS, ports.join(" ")));
+    }
+
+    /// Returns the worker ports of every live peer that announces them.
+    pub fn worker_ports(&self) -> Vec<PeerPorts> {
+        let state = self.core.state.lock();
+        let announced = |(host, address)| {
+            let node = state.gossip.state(host)?;
+            let ports = node.text(key::WORKER_PORTS)?.split(' ').map(|port| port.parse().ok());
+            let ports = ports.collect::<Option<Vec<u16>>>()?;
+            Some(PeerPorts { name: node.text(key::NAME)?.to_owned(), address, ports })
+        };
+        state.live_members().into_iter().filter_map(announced).collect()
+    }
+
+    /// Announces this node's data size, pending hint count and number of tables with a compaction backlog
+    /// through gossip.
+    pub fn announce_load(&self, load_bytes: u64, hints: u64, tables_behind: usize) {
+        self.core.update_state(|state| {
+            state.gossip.set(key::LOAD, load_bytes.to_string());
+            state.gossip.set(key::HINTS, hints.to_string());
+            state.gossip.set(key::BACKLOG, tables_behind.to_string());
+        });
+    }
+
+    /// Runs gossip rounds at the configured interval, and immediately when this node's gossip state changes.
+    pub(crate) async fn gossip_loop(self: Arc<Self>) {
+        let interval = self.core.settings.gossip_interval;
+        let mut next_tick = self.core.runtime.mono();
+        loop {
+            let now = self.core.runtime.mono();
+            let due = now >= next_tick;
+            let late = now.since(next_tick);
+            if late >= PAUSE_WARNING_MIN {
+                let still_s = late.as_secs();
+                tracing::warn!(
+                    still_s,
+                    "this node was paused (process suspended or starved of CPU): peers may have marked it down"
+                );
+            }
+            let seeds = self.core.seeds.addresses();
+            let targets = self.core.update_state(|state| {
+                let unseen = state.members().filter(|member| state.gossip.state(member.host).is_none());
+                let seeds: BTreeSet<SocketAddr> =
+                    unseen.map(|member| member.internode).chain(seeds).collect();
+                state.gossip.set_seeds(seeds.into_iter().collect());
+                let mut chosen = match due {
+                    true => state.gossip.tick(now, &*self.core.runtime),
+                    false => state.gossip.choose_peers(&*self.core.runtime),
+                };
+                chosen.extend(state.startup_sync_targets());
+                // A node without a cluster does not gossip; the `bootstrap` module handles discovery.
+                if state.chain.is_some() { chosen } else { Vec::new() }
+            });
+            if due {
+                next_tick = next_tick.after(interval).max(now);
+                self.status.log_clock_skew(false);
+            }
+            for address in targets {
+                self.spawn_exchange(address);
+            }
+            let wait = next_tick.since(self.core.runtime.mono());
+            tokio::select! {
+                biased;
+                () = self.core.runtime.sleep(wait) => {}
+                () = self.core.gossip_now.notified() => self.core.runtime.sleep(ROUND_PAUSE.min(wait)).await,
+                () = self.core.readiness.changed() => {}
+            }
+        }
+    }
+
+    /// Starts a gossip exchange in its own task, unless one with that address is in progress.
+    fn spawn_exchange(self: &Arc<Self>, address: SocketAddr) {
+        if !self.peers.exchanging.lock().insert(address) {
+            return;
+        }
+        let this = Arc::clone(self);
+        let task = async move {
+            let peer = this.peers.exchange(address).await;
+            this.peers.exchanging.lock().remove(&address);
+            if let Some(peer) = peer {
+                this.fetcher.reconcile_with(peer);
+            }
+        };
+        drop(self.core.runtime.spawn("gossip-exchange", Box::pin(task)));
+    }
+
+    /// Periodically re-resolves the seed host names.
+    pub(crate) async fn resolve_seeds_loop(self: Arc<Self>) {
+        while !self.core.seeds.names().is_empty() {
+            self.core.seeds.resolve().await;
+            let complete = self.core.seeds.unresolved().is_empty() && self.core.state.lock().all_members_up();
+            self.core
+                .runtime
+                .sleep(if complete { RESOLVE_INTERVAL } else { RESOLVE_INTERVAL_DEGRADED })
+                .await;
+        }
+    }
+}

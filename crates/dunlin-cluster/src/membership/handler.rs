@@ -1,0 +1,143 @@
+//! Dispatch of incoming membership messages.
+
+use crate::discovery::bootstrap::Bootstrap;
+use crate::layout::exchange::LayoutExchange;
+use crate::membership::fetcher::MetadataFetcher;
+use crate::membership::peers::PeerClient;
+use crate::membership::shared::MembershipCore;
+use crate::message::{ChainMessage, MembershipMessage, MembershipRejection, gossiped_value};
+use crate::rollback::detector::RollbackDetector;
+use crate::schema::distributor::SchemaDistributor;
+use crate::schema::proposer::SchemaProposer;
+use dunlin_gossip::{GossipRejection, key};
+use dunlin_transport::Incoming;
+use std::sync::Arc;
+
+/// Checks the sender of each incoming gossip, ring, schema or rollback detection request, and passes the
+/// request to the component for its type.
+pub(crate) struct MessageHandler {
+    core: Arc<MembershipCore>,
+    peers: Arc<PeerClient>,
+    bootstrap: Arc<Bootstrap>,
+    fetcher: Arc<MetadataFetcher>,
+    layout_exchange: Arc<LayoutExchange>,
+    distributor: Arc<SchemaDistributor>,
+    proposer: Arc<SchemaProposer>,
+    rollback: Arc<RollbackDetector>,
+}
+
+impl MessageHandler {
+    pub(crate) fn new(
+        core: &Arc<MembershipCore>,
+        peers: &Arc<PeerClient>,
+        bootstrap: &Arc<Bootstrap>,
+        fetcher: &Arc<MetadataFetcher>,
+        layout_exchange: &Arc<LayoutExchange>,
+        distributor: &Arc<SchemaDistributor>,
+        proposer: &Arc<SchemaProposer>,
+        rollback: &Arc<RollbackDetector>,
+    ) -> Arc<MessageHandler> {
+        Arc::new(MessageHandler {
+            core: core.clone(),
+            peers: peers.clone(),
+            bootstrap: bootstrap.clone(),
+            fetcher: fetcher.clone(),
+            layout_exchange: layout_exchange.clone(),
+            distributor: distributor.clone(),
+            proposer: proposer.clone(),
+            rollback: rollback.clone(),
+        })
+    }
+
+    /// Serves a peer's membership request (gossip, ring, schema or rollback detection) and returns the
+    /// encoded response. Malformed input is rejected and never panics.
+    pub(crate) async fn handle(&self, incoming: &Incoming) -> bytes::Bytes {
+        let response = match MembershipMessage::decode(&incoming.body) {
+            Ok(message) => self.dispatch(message, incoming).await,
+            Err(error) => Err(error.to_string()),
+        };
+        let response = response.unwrap_or_else(|reason| {
+            self.peers.log_rejection(incoming.peer_addr, &reason);
+            let cluster_name = self.core.settings.cluster_name.clone();
+            MembershipMessage::Rejected(MembershipRejection {
+                reason,
+                cluster: self.core.cluster(),
+                cluster_name,
+            })
+        });
+        response.encode()
+    }
+
+    async fn dispatch(
+        &self,
+        message: MembershipMessage,
+        incoming: &Incoming,
+    ) -> Result<MembershipMessage, String> {
+        let name = &incoming.peer_name;
+        let now = self.core.runtime.mono();
+        // A node without a cluster adopts one only from a response, which proves that the responder has
+        // admitted it.
+        if !self.core.has_cluster() && message.is_from_cluster(&self.core.settings.cluster_name) {
+            self.bootstrap.record_caller(incoming.peer_addr);
+            return Ok(MembershipMessage::Done);
+        }
+        match message {
+            MembershipMessage::Syn(syn) => {
+                let (from, theirs) = (syn.header.from, syn.header.cluster);
+                self.core.state.lock().check_name(from, name)?;
+                let admitted = self.core.state.lock().admit(from, name, None);
+                if let Err(reason) = admitted {
+                    // The peer may have a newer layout that no longer contains the conflicting node.
+                    if theirs.is_some() && theirs == self.core.cluster() {
+                        self.fetcher.fetch(incoming.peer_addr, true, false);
+                    }
+                    return Err(reason);
+                }
+                let response = self.core.update_state(|state| state.gossip.handle_syn(syn, now));
+                response
+                    .map(|response| MembershipMessage::SynAck(response, self.core.clocks.local_wall()))
+                    .map_err(|rejection| {
+                        if let GossipRejection::OtherCluster { theirs, .. } = &rejection {
+                            self.peers.record_foreign_cluster(*theirs, incoming.peer_addr);
+                        }
+                        rejection.to_string()
+                    })
+            }
+            MembershipMessage::Ack(ack) => {
+                let from = ack.header.from;
+                self.core.update_state(|state| {
+                    let at = gossiped_value(&ack.delta, from, key::INTERNODE).and_then(|at| at.parse().ok());
+                    state.admit(from, name, at)?;
+                    state.gossip.handle_ack(ack, now).map_err(|e| e.to_string())
+                })?;
+                self.fetcher.reconcile_with(from);
+                Ok(MembershipMessage::Done)
+            }
+            MembershipMessage::Chain(message) => self.exchange_chain(message, name).await,
+            MembershipMessage::Schema(message) => {
+                self.core.state.lock().admit(message.from, name, None)?;
+                self.distributor.handle_schema(message).await.map(MembershipMessage::Schema)
+            }
+            MembershipMessage::Vote(request) => {
+                self.core.state.lock().admit(request.from, name, None)?;
+                self.proposer.vote(request).await.map(MembershipMessage::Voted)
+            }
+            MembershipMessage::History(request) => self.rollback.handle_history(name, &request),
+            MembershipMessage::Progress(from, report) => self.rollback.handle_progress(name, from, report),
+            MembershipMessage::SynAck(..)
+            | MembershipMessage::Voted(_)
+            | MembershipMessage::Done
+            | MembershipMessage::Rejected(_) => Err("received a response message as a request".to_owned()),
+        }
+    }
+
+    /// Serves a request for ring layouts from the node `name`.
+    async fn exchange_chain(&self, message: ChainMessage, name: &str) -> Result<MembershipMessage, String> {
+        let (from, address, replaces) = (message.from, message.address, message.replaces.clone());
+        self.core.state.lock().check_name(from, name)?;
+        // Merge the peer's layouts first: a newer layout may have freed the name.
+        self.layout_exchange.merge_chain(message, false).await?;
+        self.core.state.lock().admit_joining_node(replaces.as_deref(), from, name, address)?;
+        Ok(MembershipMessage::Chain(self.layout_exchange.chain_message()))
+    }
+}

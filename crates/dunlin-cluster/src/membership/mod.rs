@@ -1,0 +1,282 @@
+//! The membership service: composes the components that keep this node's gossip state, ring layouts and
+//! schema in sync with the cluster, and starts and stops their tasks.
+
+pub(crate) mod callbacks;
+pub(crate) mod fetcher;
+pub(crate) mod gossip;
+pub(crate) mod handler;
+pub(crate) mod parts;
+pub(crate) mod peers;
+pub(crate) mod shared;
+#[cfg(test)]
+mod shared_tests;
+pub(crate) mod state;
+pub(crate) mod status;
+
+use crate::data_directory::{MembershipError, StoredState};
+use crate::discovery::Discovery;
+use crate::discovery::bootstrap::Bootstrap;
+use crate::layout::exchange::LayoutExchange;
+use crate::layout::store::LayoutStore;
+use crate::layout::streaming::RangeStreamer;
+use crate::layout::topology::Topology;
+use crate::message::MembershipMessage;
+use crate::rollback::detector::RollbackDetector;
+use crate::rollback::gate::TrafficGate;
+use crate::schema::changes::SchemaChanges;
+use crate::schema::distributor::SchemaDistributor;
+use crate::schema::proposer::SchemaProposer;
+use callbacks::MembershipCallbacks;
+use dunlin_repair::Repairer;
+use dunlin_repair::maintenance::ClusterState;
+use dunlin_replication::view::View;
+use dunlin_replication::view::current::Views;
+use dunlin_ring::LayoutChain;
+use dunlin_transport::{Incoming, Lane};
+use dunlin_types::HostId;
+use dunlin_types::runtime::{BoxFuture, TaskHandle};
+use dunlin_types::{TableId, TokenRanges};
+use fetcher::MetadataFetcher;
+use gossip::Gossiper;
+use handler::MessageHandler;
+use parking_lot::Mutex;
+use parts::MembershipParts;
+use peers::PeerClient;
+use shared::MembershipCore;
+use state::join_request::JoinMode;
+use status::ClusterStatus;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Membership service of a node: maintains gossip, the token ring and the schema, and publishes snapshots of
+/// them (views) for requests to use.
+pub struct Membership {
+    core: Arc<MembershipCore>,
+    status: Arc<ClusterStatus>,
+    topology: Arc<Topology>,
+    schema: Arc<SchemaChanges>,
+    gossiper: Arc<Gossiper>,
+    peers: Arc<PeerClient>,
+    streamer: Arc<RangeStreamer>,
+    rollback: Arc<RollbackDetector>,
+    gate: Arc<TrafficGate>,
+    layout_store: Arc<LayoutStore>,
+    layout_exchange: Arc<LayoutExchange>,
+    distributor: Arc<SchemaDistributor>,
+    proposer: Arc<SchemaProposer>,
+    fetcher: Arc<MetadataFetcher>,
+    bootstrap: Arc<Bootstrap>,
+    handler: Arc<MessageHandler>,
+    tasks: Mutex<Vec<TaskHandle>>,
+}
+
+impl Membership {
+    /// Loads the saved ring layouts and schema, and makes them available to requests. Sends no messages until
+    /// [`Membership::start`] is called.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the files in `system/` are unreadable or contradict `node.toml` or the configuration, or if
+    /// `node.toml` or the schema's tables cannot be written.
+    pub fn new(parts: MembershipParts) -> Result<Arc<Membership>, MembershipError> {
+        let StoredState { chain, acceptor, dropped } = StoredState::open(&parts)?;
+        let core = MembershipCore::new(parts, chain, &acceptor);
+        let (status, peers) = (ClusterStatus::new(&core), PeerClient::new(&core));
+        let discovery = Discovery::new(&core.seeds);
+        let layout_store = LayoutStore::new(&core);
+        let layout_exchange = LayoutExchange::new(&core, &peers, &discovery);
+        let highest_round = acceptor.promised().round;
+        let distributor = SchemaDistributor::new(&core, &peers, acceptor, dropped);
+        let proposer = SchemaProposer::new(&core, &peers, &distributor, highest_round);
+        let rollback = RollbackDetector::new(&core, &peers);
+        let gate = TrafficGate::new(&core, &peers, &rollback);
+        let fetcher = MetadataFetcher::new(&core, &peers, &layout_exchange, &distributor, &gate);
+        let bootstrap = Bootstrap::new(&core, &peers, &discovery, &layout_exchange, &distributor, &fetcher);
+        let streamer = RangeStreamer::new(&core, &layout_store, &proposer, &status);
+        core.set_streamer(Arc::<RangeStreamer>::downgrade(&streamer));
+        Ok(Arc::new(Membership {
+            topology: Topology::new(&core, &layout_store, &status),
+            schema: SchemaChanges::new(&core, &proposer, &layout_store),
+            gossiper: Gossiper::new(&core, &peers, &fetcher, &status),
+            handler: MessageHandler::new(
+                &core,
+                &peers,
+                &bootstrap,
+                &fetcher,
+                &layout_exchange,
+                &distributor,
+                &proposer,
+                &rollback,
+            ),
+            core,
+            status,
+            peers,
+            streamer,
+            rollback,
+            gate,
+            layout_store,
+            layout_exchange,
+            distributor,
+            proposer,
+            fetcher,
+            bootstrap,
+            tasks: Mutex::default(),
+        }))
+    }
+
+    /// Starts gossip and the other background tasks. `repairer` streams data during topology changes.
+    pub fn start(&self, repairer: Arc<Repairer>) {
+        self.streamer.set_repairer(repairer);
+        self.core.views.set_peer_sync(Arc::new(MembershipCallbacks {
+            fetcher: Arc::downgrade(&self.fetcher),
+            distributor: Arc::downgrade(&self.distributor),
+            rollback: Arc::downgrade(&self.rollback),
+            schema: Arc::downgrade(&self.schema),
+        }));
+        let mut tasks = self.tasks.lock();
+        let mut spawn = |name, task: BoxFuture<'static, ()>| tasks.push(self.core.runtime.spawn(name, task));
+        spawn("gossip", Box::pin(self.gossiper.clone().gossip_loop()));
+        spawn("layouts", Box::pin(self.layout_exchange.clone().broadcast_loop()));
+        spawn("layouts-disk", Box::pin(self.layout_store.clone().save_loop()));
+        spawn("runs-disk", Box::pin(self.rollback.clone().save_runs_loop()));
+        spawn("seeds", Box::pin(self.gossiper.clone().resolve_seeds_loop()));
+        spawn("votes", Box::pin(self.proposer.clone().resolve_undecided_votes()));
+        spawn("replicas", Box::pin(self.schema.clone().update_definitions_loop()));
+        spawn("isolation", Box::pin(self.status.clone().log_isolation_loop()));
+        if !self.core.has_cluster() {
+            spawn("bootstrap", Box::pin(self.bootstrap.clone().find_cluster()));
+        } else if self.core.settings.join_mode == JoinMode::Bootstrap {
+            tracing::warn!("--bootstrap is ignored: this node is already part of a cluster");
+        }
+        drop(tasks);
+        self.distributor.resume_drops();
+        self.core.update_state(|_| ());
+    }
+
+    /// Stops gracefully and announces the shutdown to all live peers. Later messages are rejected.
+    pub async fn stop(&self) {
+        let (shutdown_ack, peers) = {
+            let mut state = self.core.state.lock();
+            state.stopping = true;
+            state.discard_draft();
+            if let Some((_, task)) = state.syncing.take() {
+                task.abort();
+            }
+            (state.gossip.announce_shutdown(), state.live_members())
+        };
+        for task in self.tasks.lock().drain(..) {
+            task.abort();
+        }
+        self.layout_store.wake_waiters();
+        let body = MembershipMessage::Ack(shutdown_ack).encode();
+        let lane = Lane::Gossip;
+        let timeout = Duration::from_millis(500);
+        let calls =
+            peers.iter().map(|(_, address)| self.core.transport.call(*address, lane, body.clone(), timeout));
+        futures::future::join(
+            futures::future::join_all(calls),
+            self.rollback.report_last_progress(&peers, timeout),
+        )
+        .await;
+    }
+
+    /// Stops immediately without notifying peers, as a crash would.
+    pub fn abort(&self) {
+        let mut state = self.core.state.lock();
+        state.stopping = true;
+        state.discard_draft();
+        drop(state);
+        for task in self.tasks.lock().drain(..) {
+            task.abort();
+        }
+        self.layout_store.wake_waiters();
+    }
+
+    /// Serves a peer's membership request (gossip, ring, schema or rollback detection) and returns the
+    /// encoded response. Malformed input is rejected and never panics.
+    pub async fn handle(&self, incoming: &Incoming) -> bytes::Bytes {
+        self.handler.handle(incoming).await
+    }
+
+    /// Returns the handle from which requests load the current snapshot of the ring, schema and peer
+    /// liveness.
+    pub fn views(&self) -> &Arc<Views> {
+        &self.core.views
+    }
+
+    /// Calls `observer` with the current view, and with each later one before any request can see it. It runs
+    /// under the membership state lock, so it must neither wait for the disk nor call membership. A node has
+    /// one observer; later ones are ignored.
+    pub fn observe_views(&self, observer: impl Fn(&Arc<View>) + Send + Sync + 'static) {
+        self.core.set_view_observer(Box::new(observer));
+    }
+
+    /// Returns this node's host id.
+    pub fn me(&self) -> HostId {
+        self.core.me()
+    }
+
+    /// Returns a copy of the saved ring layouts and staged topology changes, or `None` if this node has no
+    /// cluster yet.
+    pub fn chain(&self) -> Option<LayoutChain> {
+        self.core.chain()
+    }
+
+    /// Returns the interface for read-only queries about the cluster's nodes, such as liveness and clock
+    /// skew.
+    pub fn status(&self) -> &ClusterStatus {
+        &self.status
+    }
+
+    /// Returns the interface for topology changes: join, replace, decommission, remove and abort.
+    pub fn topology(&self) -> &Topology {
+        &self.topology
+    }
+
+    /// Returns the entry point for schema changes.
+    pub fn schema(&self) -> &SchemaChanges {
+        &self.schema
+    }
+
+    /// Returns the gossip component, through which this node announces its load and CQL port.
+    pub fn gossiper(&self) -> &Gossiper {
+        &self.gossiper
+    }
+
+    /// Returns the client for membership requests, which records why requests to peers failed and which other
+    /// clusters use this cluster's name.
+    pub fn peers(&self) -> &PeerClient {
+        &self.peers
+    }
+
+    /// Returns the component that streams the token ranges that this node gains in a topology change.
+    pub fn streamer(&self) -> &RangeStreamer {
+        &self.streamer
+    }
+
+    /// Returns the component that detects a data directory replaced by an older copy, from the commit log
+    /// positions that nodes report to each other.
+    pub fn rollback(&self) -> &RollbackDetector {
+        &self.rollback
+    }
+
+    /// Returns the gate that holds back replica requests to and from a peer until both nodes have checked
+    /// that neither data directory was replaced by an older copy.
+    pub fn gate(&self) -> &Arc<TrafficGate> {
+        &self.gate
+    }
+}
+
+impl ClusterState for Membership {
+    fn has_caught_up(&self) -> bool {
+        self.status().has_caught_up()
+    }
+
+    fn lacks_resync_source(&self, table: TableId, lost: &TokenRanges) -> bool {
+        self.status().lacks_resync_source(table, lost)
+    }
+
+    fn save_runs(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(self.rollback().save_runs())
+    }
+}

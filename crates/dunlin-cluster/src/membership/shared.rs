@@ -1,0 +1,354 @@
+//! The core that all membership components share: the state, its lock and the step that follows every change.
+//!
+//! Every event (a message, a timer tick, an operator command) modifies the state through
+//! [`MembershipCore::update_state`], which then advances the layout chain, rebuilds the view and wakes the
+//! components that have work.
+
+use crate::clocks::ClusterClock;
+use crate::data_directory::LAYOUTS;
+use crate::discovery::contacts::Contacts;
+use crate::discovery::seeds::Seeds;
+use crate::identity::Identity;
+use crate::membership::parts::SchemaSink;
+use crate::membership::parts::{MembershipParts, MembershipSettings};
+use crate::membership::state::StartupSync;
+use crate::membership::state::join_request::JoinRequest;
+use crate::membership::state::loss_check::LossCheck;
+use crate::membership::state::rollback::RollbackState;
+use crate::membership::state::{MembershipState, schema_digest};
+use crate::schema::acceptor::SchemaAcceptor;
+use arc_swap::ArcSwap;
+use dunlin_gossip::{Gossip, key};
+use dunlin_paxos::Ballot;
+use dunlin_replication::readiness::Readiness;
+use dunlin_replication::view::current::Views;
+use dunlin_replication::view::{View, ViewParts};
+use dunlin_ring::{Layout, LayoutChain, Member};
+use dunlin_storage::fs::{Fs, replace_file};
+use dunlin_storage::snapshot::RESTORED;
+use dunlin_transport::Transport;
+use dunlin_types::runtime::SharedRuntime;
+use dunlin_types::schema::Schema;
+use dunlin_types::{ClusterId, Generation, HlcClock, HostId, NotReadyReason};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock, Weak};
+use tokio::sync::{Notify, oneshot};
+
+/// Data centre of a node whose configuration names none. It is Cassandra's default, because applications name it
+/// in their driver's settings.
+const DEFAULT_DATA_CENTER: &str = "datacenter1";
+
+/// A committed schema and the Paxos ballot under which it is known to be committed.
+#[derive(Clone, Debug)]
+pub(crate) struct CommittedSchema {
+    pub(crate) ballot: Ballot,
+    pub(crate) schema: Arc<Schema>,
+}
+
+/// Cache of the peers whose data directory is known not to have been replaced by an older copy, so that
+/// requests need not take the membership state lock. It changes only under that lock.
+#[derive(Default)]
+pub(crate) struct VerifiedPeers {
+    pub(crate) addresses: ArcSwap<BTreeSet<SocketAddr>>,
+    pub(crate) names: ArcSwap<BTreeSet<Arc<str>>>,
+}
+
+impl VerifiedPeers {
+    /// Clears the cache of verified peers. Called when their addresses, names or reported commit log
+    /// positions change.
+    pub(crate) fn clear(&self) {
+        self.addresses.store(Arc::default());
+        self.names.store(Arc::default());
+    }
+}
+
+/// Starts and stops the task that streams data during a topology change. It is called directly rather than
+/// notified, because the task must change atomically with the membership state.
+pub(crate) trait SyncControl: Send + Sync {
+    /// Stops any running streaming task, and starts one for the ring layout `wanted`, if given. Called under
+    /// the membership state lock.
+    fn change_sync(self: Arc<Self>, state: &mut MembershipState, wanted: Option<Arc<Layout>>);
+}
+
+/// Callback that is given each view before it is published. It runs under the membership state lock.
+type ViewObserver = Box<dyn Fn(&Arc<View>) + Send + Sync>;
+
+/// The node's dependencies and its membership state.
+pub(crate) struct MembershipCore {
+    pub(crate) runtime: SharedRuntime,
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) fs: Arc<dyn Fs>,
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) clock: Arc<HlcClock>,
+    pub(crate) clocks: Arc<ClusterClock>,
+    pub(crate) settings: MembershipSettings,
+    pub(crate) tables: Arc<dyn SchemaSink>,
+    pub(crate) readiness: Arc<Readiness>,
+    pub(crate) seeds: Arc<Seeds>,
+    pub(crate) contacts: Arc<Contacts>,
+    pub(crate) views: Arc<Views>,
+    pub(crate) state: Mutex<MembershipState>,
+    pub(crate) verified: Arc<VerifiedPeers>,
+    /// Signalled when this node's gossip values have changed.
+    pub(crate) gossip_now: Notify,
+    /// Signalled when changed ring layouts have been saved and must be pushed to peers.
+    pub(crate) broadcast_now: Notify,
+    /// Signalled when the ring layouts or staged topology changes were modified and must be saved.
+    pub(crate) save_now: Notify,
+    /// Held while this node stores the cluster that it has created or discovered; see
+    /// [`MembershipCore::enter_cluster`].
+    entering: Arc<tokio::sync::Mutex<()>>,
+    /// Component that streams data during a topology change. Weak, because it holds this struct.
+    streamer: OnceLock<Weak<dyn SyncControl>>,
+    view_observer: OnceLock<ViewObserver>,
+}
+
+impl MembershipCore {
+    /// Builds the membership state from the saved ring layouts and schema, and publishes its first snapshot
+    /// (view) for requests.
+    pub(crate) fn new(
+        parts: MembershipParts,
+        chain: Option<LayoutChain>,
+        acceptor: &SchemaAcceptor,
+    ) -> Arc<MembershipCore> {
+        let MembershipParts { runtime, transport, identity, mut member, settings, readiness, .. } = parts;
+        if member.data_center.is_empty() {
+            // A member keeps its data centre when the setting is removed.
+            let own = chain
+                .iter()
+                .flat_map(LayoutChain::write_layouts)
+                .find_map(|layout| layout.member(member.host));
+            member.data_center = own.map_or(DEFAULT_DATA_CENTER, |own| &own.data_center).to_owned();
+        }
+        let schema = acceptor.schema().clone();
+        parts.clock.observe(schema.stamp_max(), runtime.wall());
+        let mut config = settings.gossip(transport.local_addr(), &*runtime);
+        config.cluster = chain.as_ref().map(LayoutChain::cluster);
+        let mut gossip = Gossip::new(config, member.host, identity.generation(), runtime.mono());
+        announce(&mut gossip, &member, &settings);
+        let empty = empty_view(&member);
+        let seeds = Arc::new(Seeds::new(parts.resolver, parts.seeds));
+        let contacts = Arc::new(Contacts::default());
+        let mut state = MembershipState {
+            gossip,
+            chain: chain.clone(),
+            draft: None,
+            schema_digest: schema_digest(schema.version()),
+            schema,
+            schema_ballot: acceptor.ballot(),
+            member,
+            join_request: JoinRequest::new(settings.join_mode.clone()),
+            loss_check: LossCheck::default(),
+            syncing: None,
+            down_peers: BTreeMap::new(),
+            stopping: false,
+            readiness: readiness.clone(),
+            not_ready: None,
+            startup_sync: StartupSync::new(acceptor.undecided_vote().is_some()),
+            detector: RollbackState::new(parts.runs, parts.engine),
+            ranges: parts.ranges,
+            seeds: seeds.clone(),
+            contacts: contacts.clone(),
+            discovery_status: "it is searching for its cluster".to_owned(),
+        };
+        state.update_readiness(&*runtime);
+        let first = state.view(&empty);
+        Arc::new(MembershipCore {
+            runtime,
+            transport,
+            fs: parts.fs,
+            identity,
+            clock: parts.clock,
+            clocks: parts.clocks,
+            settings,
+            tables: parts.tables,
+            readiness,
+            seeds,
+            contacts,
+            views: Arc::new(Views::new(first)),
+            state: Mutex::new(state),
+            verified: Arc::default(),
+            gossip_now: Notify::new(),
+            broadcast_now: Notify::new(),
+            save_now: Notify::new(),
+            entering: Arc::default(),
+            streamer: OnceLock::new(),
+            view_observer: OnceLock::new(),
+        })
+    }
+
+    /// Registers the component that streams data during a topology change. Must precede the first
+    /// [`MembershipCore::update_state`].
+    pub(crate) fn set_streamer(&self, streamer: Weak<dyn SyncControl>) {
+        let _ = self.streamer.set(streamer);
+    }
+
+    /// Registers the observer of views, and passes it the current one. Only the first call has an effect.
+    pub(crate) fn set_view_observer(&self, observer: ViewObserver) {
+        let _state = self.state.lock();
+        self.view_observer.get_or_init(|| observer)(&self.views.load());
+    }
+
+    /// Applies `change` to the membership state under its lock, takes any topology change steps that are now
+    /// due, publishes a new snapshot (view) for requests if needed, and wakes the background tasks that have
+    /// work.
+    pub(crate) fn update_state<T>(&self, change: impl FnOnce(&mut MembershipState) -> T) -> T {
+        let (result, effects) = {
+            let mut state = self.state.lock();
+            let result = change(&mut state);
+            let previous = self.views.load();
+            let mut effects = state.reconcile(&previous, &*self.runtime);
+            // Publish under the lock, so that views appear in order.
+            if let Some(view) = effects.view.take() {
+                let view = Arc::new(view);
+                self.view_observer.get().inspect(|observer| observer(&view));
+                self.verified.clear();
+                self.views.set(view);
+            }
+            state.clear_outdated_reasons();
+            if let Some(sync) = effects.sync.take()
+                && let Some(streamer) = self.streamer.get().and_then(Weak::upgrade)
+            {
+                streamer.change_sync(&mut state, sync);
+            }
+            (result, effects)
+        };
+        for change in effects.liveness_changes {
+            change.log(&self.views.load());
+        }
+        if let Some(known) = effects.superseded {
+            self.exit_rolled_back(known, "peers have seen a newer state of this node");
+        }
+        if effects.save_chain {
+            self.save_now.notify_one();
+        }
+        if effects.broadcast_chain {
+            self.broadcast_now.notify_one();
+        }
+        if effects.gossip_now {
+            self.gossip_now.notify_one();
+        }
+        result
+    }
+
+    /// Returns this node's host id.
+    pub(crate) fn me(&self) -> HostId {
+        self.identity.host()
+    }
+
+    /// Returns the cluster id, or `None` until the node has discovered or bootstrapped a cluster.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.state.lock().gossip.cluster()
+    }
+
+    pub(crate) fn has_cluster(&self) -> bool {
+        self.state.lock().chain.is_some()
+    }
+
+    /// Returns a copy of the saved ring layouts and staged topology changes, or `None` if this node has no
+    /// cluster yet.
+    pub(crate) fn chain(&self) -> Option<LayoutChain> {
+        self.state.lock().chain.clone()
+    }
+
+    /// Returns the committed schema that this node has applied.
+    pub(crate) fn committed(&self) -> CommittedSchema {
+        let state = self.state.lock();
+        CommittedSchema { ballot: state.schema_ballot, schema: state.schema.clone() }
+    }
+
+    /// Runs blocking disk work off the node's main thread, one job at a time.
+    pub(crate) async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        let (response, result) = oneshot::channel();
+        self.tables.run(Box::new(move || drop(response.send(work())))).await?;
+        result.await.unwrap_or_else(|_| Err("this node is stopping".to_owned()))
+    }
+
+    /// Makes this node part of its first cluster by running `enter`, which stores the cluster's files and then
+    /// sets its ring layouts in the membership state. Until then the node behaves as if it had no cluster. Calls
+    /// run one at a time, and do nothing if the node has a cluster by then.
+    pub(crate) async fn enter_cluster(
+        &self,
+        enter: impl Future<Output = Result<(), String>> + Send + 'static,
+    ) -> Result<(), String> {
+        let entering = Arc::clone(&self.entering).lock_owned().await;
+        if self.has_cluster() {
+            return Ok(());
+        }
+        let (done, result) = oneshot::channel();
+        let task = async move {
+            drop(done.send(enter.await));
+            drop(entering);
+        };
+        // Cancellation between the disk write and the state update would let the node enter a second cluster,
+        // so the work runs in its own task.
+        drop(self.runtime.spawn("bootstrap", Box::pin(task)));
+        result.await.unwrap_or_else(|_| Err("this node is stopping".to_owned()))
+    }
+
+    /// Durably records the cluster of `chain`, and `chain` as its ring layouts. Blocks on disk I/O.
+    pub(crate) fn save_first_chain(&self, chain: &LayoutChain) -> Result<(), String> {
+        LAYOUTS.save(&*self.fs, chain).map_err(|e| e.to_string())?;
+        self.identity.set_cluster(chain.cluster()).map_err(|e| e.to_string())
+    }
+
+    /// Marks the data directory as replaced by an older copy and exits the process. The next start refetches
+    /// the data from other replicas, and uses a generation above `known`.
+    pub(crate) fn exit_rolled_back(&self, known: Generation, reason: &str) {
+        // The other workers run until the process exits.
+        self.readiness.set_not_ready(NotReadyReason::Draining, "the node is shutting down; use another node");
+        self.runtime.event("rollback_detected", known.0, self.me().short());
+        self.runtime.abort_process_after(reason, &|| self.mark_rolled_back(known));
+    }
+
+    fn mark_rolled_back(&self, known: Generation) {
+        // If either write fails, the peers still have their reports, and the next start detects the rollback
+        // again.
+        let raised = self.identity.skip_generations(known).map_err(|e| e.to_string());
+        let marked = raised.and_then(|()| replace_file(&*self.fs, RESTORED, b"").map_err(|e| e.to_string()));
+        if let Err(error) = marked {
+            tracing::error!(
+                error,
+                "cannot write the file `{RESTORED}` that marks the data directory as an older copy"
+            );
+        }
+    }
+}
+
+/// Publishes this node's name, addresses, placement and version through gossip.
+fn announce(gossip: &mut Gossip, member: &Member, settings: &MembershipSettings) {
+    for (name, value) in [
+        (key::NAME, member.name.clone()),
+        (key::CLIENT, member.client.to_string()),
+        (key::ADMIN, member.admin.to_string()),
+        (key::DATA_CENTER, member.data_center.clone()),
+        (key::RACK, member.rack.clone()),
+        (key::WEIGHT, member.weight.to_string()),
+        (key::REVISION, dunlin_replication::message::REVISION.to_string()),
+        (key::VERSION, settings.version.to_owned()),
+    ] {
+        gossip.set(name, value);
+    }
+}
+
+/// Builds the cluster snapshot (view) of a node that has no ring or schema yet.
+fn empty_view(member: &Member) -> View {
+    View::build(
+        ViewParts {
+            me: member.host,
+            data_center: member.data_center.clone(),
+            layouts: Vec::new(),
+            read_version: 0,
+            schema: Arc::default(),
+            alive: BTreeSet::new(),
+            not_serving: BTreeMap::new(),
+            addresses: BTreeMap::new(),
+        },
+        None,
+    )
+}

@@ -1,0 +1,176 @@
+//! Tests of the order in which a change of the membership state becomes visible to other workers, and
+//! of the end of an upgrade.
+
+use crate::clocks::ClusterClock;
+use crate::identity::Identity;
+use crate::membership::shared::MembershipCore;
+use crate::schema::acceptor::SchemaAcceptor;
+use crate::{JoinMode, MembershipParts, MembershipSettings, NoNameResolver, RunLog, SchemaSink};
+use bytes::Bytes;
+use dunlin_replication::ranges::{RangeStates, Ranges, StoredRanges};
+use dunlin_replication::view::View;
+use dunlin_ring::{Layout, LayoutChain, Member, Partitioner, VnodeCount};
+use dunlin_storage::fs::{Fs, create_dirs};
+use dunlin_storage::{Engine, EngineOptions};
+use dunlin_testkit::InstantRuntime;
+use dunlin_testkit::fs::MemFs;
+use dunlin_transport::{Handler, Lane, Transport, TransportError};
+use dunlin_types::runtime::{BoxFuture, SharedRuntime};
+use dunlin_types::schema::Schema;
+use dunlin_types::{ClusterId, HostId, NotReadyReason, PartitionerKey, TableDef, TableId};
+use parking_lot::Mutex;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The transport and tables of a node that uses neither.
+struct UnusedParts;
+
+impl Transport for UnusedParts {
+    fn call(
+        &self,
+        _: SocketAddr,
+        _: Lane,
+        _: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        unreachable!()
+    }
+
+    fn listen(&self, _: Arc<dyn Handler>) {}
+
+    fn local_addr(&self) -> SocketAddr {
+        address(1)
+    }
+
+    fn close(&self) {}
+}
+
+impl SchemaSink for UnusedParts {
+    fn open(&self, _: &Schema) -> Result<Vec<TableId>, String> {
+        unreachable!()
+    }
+
+    fn create_tables(&self, _: &[Arc<TableDef>]) -> Result<(), String> {
+        unreachable!()
+    }
+
+    fn drop_tables(&self, _: Vec<TableId>, _: &View) -> BoxFuture<'static, Result<(), String>> {
+        unreachable!()
+    }
+
+    fn run(&self, _: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, Result<(), String>> {
+        unreachable!()
+    }
+
+    fn orphaned_table(&self, _: &Schema, _: &str, _: &str) -> Option<TableId> {
+        unreachable!()
+    }
+}
+
+fn address(n: u8) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, n], 7000))
+}
+
+fn member(host: HostId, n: u8) -> Member {
+    let (name, rack, data_center) = (format!("n{n}"), "rack1".into(), "dc1".into());
+    let [internode, client, admin] = [address(n); 3];
+    Member { host, name, rack, data_center, weight: 1, internode, client, admin }
+}
+
+/// Returns the core of a node that has no cluster yet.
+fn new_node() -> Arc<MembershipCore> {
+    let (fs, runtime): (Arc<dyn Fs>, SharedRuntime) =
+        (Arc::new(MemFs::new()), Arc::new(InstantRuntime::default()));
+    let identity = Arc::new(Identity::open(fs.clone(), Path::new("data"), "test", &*runtime).unwrap());
+    let engine = Arc::new(Engine::open(fs.clone(), EngineOptions::small()).unwrap());
+    create_dirs(&*fs, dunlin_storage::state_file::DIR).unwrap();
+    let settings = MembershipSettings {
+        cluster_name: "test".into(),
+        vnodes: 16,
+        partitioner: Partitioner::default(),
+        join_mode: JoinMode::Discover,
+        is_new: true,
+        default_replication_factor: 1,
+        gossip_interval: Duration::from_secs(1),
+        phi_threshold: 8.0,
+        version: "0",
+    };
+    let parts = MembershipParts {
+        transport: Arc::new(UnusedParts),
+        fs: fs.clone(),
+        clock: Arc::default(),
+        clocks: ClusterClock::new(runtime.clone()),
+        member: member(identity.host(), 1),
+        seeds: Vec::new(),
+        resolver: Arc::new(NoNameResolver),
+        settings,
+        tables: Arc::new(UnusedParts),
+        readiness: Arc::default(),
+        runs: RunLog::open(&*fs, (identity.generation(), 1), engine.recovered_end(), false).unwrap(),
+        ranges: Arc::default(),
+        runtime,
+        identity,
+        engine,
+    };
+    MembershipCore::new(parts, None, &SchemaAcceptor::open(fs).unwrap())
+}
+
+/// Gives the node a ring of itself and `others`. Returns the result of `look` at the moment at which the view
+/// observer was given the view with that ring.
+fn observe_join<T: Send + 'static>(
+    core: &Arc<MembershipCore>,
+    others: &[Member],
+    look: fn(&MembershipCore) -> T,
+) -> T {
+    let found = Arc::new(Mutex::new(None));
+    let (observed, result) = (Arc::downgrade(core), found.clone());
+    core.set_view_observer(Box::new(move |view| {
+        if view.newest_layout().is_some() {
+            *result.lock() = Some(look(&observed.upgrade().unwrap()));
+        }
+    }));
+    let (me, vnodes) = (member(core.me(), 1), VnodeCount::try_from(16).unwrap());
+    let first = Layout::bootstrap(ClusterId([1; 16]), "test", PartitionerKey([2; 16]), vnodes, me.clone());
+    let layout = first.next(2, [&[me], others].concat(), Vec::new());
+    core.update_state(|state| state.chain = Some(LayoutChain::bootstrap(layout)));
+    found.lock().take().expect("the observer is given the view")
+}
+
+fn reasons(core: &MembershipCore) -> Vec<NotReadyReason> {
+    core.readiness.reasons().into_keys().collect()
+}
+
+/// Cleanup relies on this to mark gained ranges as lost before any worker serves them.
+#[test]
+fn view_is_observed_before_it_is_published() {
+    let (core, has_ring) = (new_node(), |core: &MembershipCore| core.views.load().newest_layout().is_some());
+    assert!(!observe_join(&core, &[], has_ring));
+    assert!(has_ring(&core));
+}
+
+#[test]
+fn node_is_not_ready_before_its_view_is_published() {
+    let core = new_node();
+    assert_eq!(observe_join(&core, &[], reasons), [NotReadyReason::Joining]);
+    assert_eq!(reasons(&core), []);
+}
+
+#[test]
+fn node_is_not_ready_between_joining_and_starting() {
+    let (core, other) = (new_node(), member(HostId([0xff; 16]), 2));
+    assert_eq!(observe_join(&core, &[other], reasons), [NotReadyReason::Joining, NotReadyReason::Starting]);
+    assert_eq!(reasons(&core), [NotReadyReason::Starting]);
+}
+
+#[test]
+fn sole_member_is_not_ready_while_it_would_reject_reads() {
+    let core = new_node();
+    let rolled_back = StoredRanges { is_rolled_back: true, ..StoredRanges::default() };
+    core.update_state(|state| state.ranges = Arc::new(Ranges::new(RangeStates::new(rolled_back))));
+    observe_join(&core, &[], |_| ());
+    assert_eq!(reasons(&core), [NotReadyReason::Starting]);
+    core.update_state(|state| state.ranges = Arc::default());
+    assert_eq!(reasons(&core), []);
+}

@@ -1,0 +1,165 @@
+//! Peer identity checks: each node name and each address may belong to only one node.
+
+use super::MembershipState;
+use crate::message::HistoryMessage;
+use dunlin_types::HostId;
+use std::net::SocketAddr;
+
+/// A known node whose name or address may conflict with a peer's.
+struct IdentityHolder {
+    host: HostId,
+    name: String,
+    address: Option<SocketAddr>,
+    up: bool,
+}
+
+impl MembershipState {
+    /// Checks that `host` is not already known under a different node name.
+    pub(crate) fn check_name(&self, host: HostId, name: &str) -> Result<(), String> {
+        match self.name(host) {
+            known if known.is_empty() || known == name => Ok(()),
+            known => Err(format!("host id {host} belongs to node {known:?}, the certificate names {name:?}")),
+        }
+    }
+
+    /// Checks whether a peer may communicate with this cluster. Fails, with a remedy in the message, if the
+    /// name in its certificate or its advertised address belongs to another node.
+    pub(crate) fn admit(&self, from: HostId, name: &str, address: Option<SocketAddr>) -> Result<(), String> {
+        self.admit_replacing(None, from, name, address)
+    }
+
+    /// Checks, like `admit`, that a new node's name and address belong to no other node, except the dead
+    /// member that `replaces` names.
+    pub(crate) fn admit_joining_node(
+        &self,
+        replaces: Option<&str>,
+        from: HostId,
+        name: &str,
+        address: SocketAddr,
+    ) -> Result<(), String> {
+        let replaced = match replaces {
+            Some(dead) => self.check_replacement(dead, from, address)?,
+            None => None,
+        };
+        self.admit_replacing(replaced, from, name, Some(address))
+    }
+
+    /// Checks that a peer's name and address belong to no other node, except the dead member `replaced`.
+    fn admit_replacing(
+        &self,
+        replaced: Option<HostId>,
+        from: HostId,
+        name: &str,
+        address: Option<SocketAddr>,
+    ) -> Result<(), String> {
+        self.check_name(from, name)?;
+        let is_member = self.members().any(|member| member.host == from);
+        // A member already owns its name, so without an address (most messages) there is nothing more to
+        // check.
+        if from == self.me() || (is_member && address.is_none()) {
+            return Ok(());
+        }
+        let replaced = replaced.or_else(|| self.chain.as_ref()?.replacement_target(from));
+        let is_replacement = replaced.is_some();
+        let own = self.member.internode.ip().is_loopback();
+        if let Some(address) = address.filter(|address| address.ip().is_loopback() != own) {
+            let (loopback, other) =
+                if own { (self.member.internode, address) } else { (address, self.member.internode) };
+            return Err(format!(
+                "{loopback} is a loopback address and is unreachable from {other}: configure {} with an \
+                 address that other nodes can reach (internode.address or internode.advertise)",
+                if own { &self.member.name } else { name }
+            ));
+        }
+        let others = |holder: &IdentityHolder| holder.host != from && Some(holder.host) != replaced;
+        for holder in self.holders().into_iter().filter(others) {
+            let IdentityHolder { host, name: held, address: at, up } = holder;
+            let location = at.map(|at| format!(" at {at}")).unwrap_or_default();
+            if held == name && !is_member {
+                // If the new node has the old node's address, the old node cannot still be running there.
+                let up = up && (address.is_none() || address != at);
+                return Err(match up {
+                    true => format!(
+                        "node name {name:?} is already used by a live node{location} ({host}): node names \
+                         must be unique; give this node its own name and certificate"
+                    ),
+                    false => format!(
+                        "the cluster already has a member {name:?}{location} ({host}), which is down: if \
+                         this is that node with its data lost, start it with --replace {name} or run \
+                         `nodetool replace {name}` on it to replace the member"
+                    ),
+                });
+            }
+            // A member or replacement may take the address of a down node, which will announce its new
+            // address.
+            if address.is_some() && address == at && (up || !(is_member || is_replacement)) {
+                let address = at.map(|at| at.to_string()).unwrap_or_default();
+                return Err(match up {
+                    true => format!(
+                        "address {address} is already used by live node {held}: set internode.advertise (or \
+                         internode.address) of {name} to its own address"
+                    ),
+                    false => format!(
+                        "address {address} belongs to member {held}, which is down: start {name} with \
+                         --replace {held} to replace that member, or give it another address \
+                         (internode.advertise)"
+                    ),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the names and addresses in use: those of this node, all members and all other live peers.
+    fn holders(&self) -> Vec<IdentityHolder> {
+        let me = &self.member;
+        let own =
+            IdentityHolder { host: me.host, name: me.name.clone(), address: Some(me.internode), up: true };
+        let members = self.members().filter(|member| member.host != me.host).map(|member| IdentityHolder {
+            host: member.host,
+            name: member.name.clone(),
+            address: self.address(member.host).or(Some(member.internode)),
+            up: self.gossip.is_up(member.host),
+        });
+        let others = self.gossip.peers().into_iter().filter(|peer| peer.up).map(|peer| IdentityHolder {
+            host: peer.host,
+            name: self.name(peer.host),
+            address: peer.address,
+            up: true,
+        });
+        [own].into_iter().chain(members).chain(others).collect()
+    }
+}
+
+impl MembershipState {
+    /// Returns whether a peer's data directory counts as not rolled back: the handshake that checks this is
+    /// done, and no third node has since shown otherwise.
+    pub(crate) fn is_verified(&self, host: HostId) -> bool {
+        let Some(history) = self.detector.histories.get(&host) else {
+            return false;
+        };
+        let current = history.current().map_or(0, |run| run.generation);
+        let reports = self.detector.log.reports_of(host);
+        reports.iter().all(|report| report.generation >= current || history.covers(report))
+    }
+
+    /// Returns whether this node may let a topology change advance to the point where previous owners drop
+    /// their data. It may not while it needs them to refetch lost data, or while a live member has not yet
+    /// confirmed that this node's data directory was not rolled back.
+    pub(crate) fn may_advance(&self) -> bool {
+        let me = self.me();
+        let is_checked = |host| host == me || !self.gossip.is_up(host) || self.is_verified(host);
+        let has_committed = self.chain.as_ref().is_some_and(|c| c.watermarks(me).commitment().is_some());
+        has_committed
+            || (self.ranges.is_all_trusted() && self.members().all(|member| is_checked(member.host)))
+    }
+
+    pub(crate) fn history_message(&mut self, peer: HostId) -> HistoryMessage {
+        HistoryMessage {
+            from: self.me(),
+            cluster: self.gossip.cluster(),
+            history: self.detector.history().clone(),
+            reports: self.detector.log.reports_for(peer),
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! A node's membership state and its transitions. Accessed only under the lock of the membership core;
+//! performs no I/O.
+//!
+//! This file has the state and its queries. The transitions are in `reconcile` (run after every change),
+//! `join`, `readiness`, `admission` and `resync`.
+
+mod admission;
+pub(crate) mod down_log;
+mod join;
+pub(crate) mod join_request;
+pub(crate) mod loss_check;
+mod readiness;
+mod reconcile;
+mod resync;
+pub(crate) mod rollback;
+
+use crate::discovery::contacts::Contacts;
+use crate::discovery::seeds::Seeds;
+use crate::message::common_revision;
+use bytes::Bytes;
+use down_log::DownPeer;
+use dunlin_gossip::{Gossip, PeerView, key};
+use dunlin_paxos::Ballot;
+use dunlin_replication::ranges::Ranges;
+use dunlin_replication::readiness::Readiness;
+use dunlin_replication::view::{View, ViewParts};
+use dunlin_ring::{LayoutChain, LayoutDigest, Member};
+use dunlin_types::runtime::TaskHandle;
+use dunlin_types::schema::{Schema, SchemaStamp};
+use dunlin_types::{HostId, MonoTime, NotReadyReason};
+use join_request::JoinRequest;
+use loss_check::LossCheck;
+use rollback::RollbackState;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// Mutable membership state: gossip, ring layouts and schema, guarded by a single lock.
+pub(crate) struct MembershipState {
+    pub(crate) gossip: Gossip,
+    /// Ring layouts (versions of the token ring) and staged topology changes as saved on disk. Only this copy
+    /// is visible to peers and used for requests.
+    pub(crate) chain: Option<LayoutChain>,
+    /// Modified copy of `chain` (the ring layouts and staged topology changes) that has not been saved yet.
+    pub(crate) draft: Option<LayoutChain>,
+    pub(crate) schema: Arc<Schema>,
+    /// Paxos ballot under which `schema` is known to be committed.
+    pub(crate) schema_ballot: Ballot,
+    /// Digest of `schema`, as announced through gossip.
+    pub(crate) schema_digest: Bytes,
+    /// This node's configured name, location, weight and addresses, which it requests to have recorded in the
+    /// ring.
+    pub(crate) member: Member,
+    /// State of this node's request to join.
+    pub(crate) join_request: JoinRequest,
+    /// Cached results of checking whether the requested topology changes would lose data.
+    pub(crate) loss_check: LossCheck,
+    /// Task that streams data for a topology change, with the digest of the target ring layout.
+    pub(crate) syncing: Option<(LayoutDigest, TaskHandle)>,
+    /// Peers that went down since startup.
+    pub(crate) down_peers: BTreeMap<HostId, DownPeer>,
+    pub(crate) stopping: bool,
+    /// Readiness state of this node.
+    pub(crate) readiness: Arc<Readiness>,
+    /// Whether this node is not ready because it is starting, is joining or has left.
+    pub(crate) not_ready: Option<NotReadyReason>,
+    pub(crate) startup_sync: StartupSync,
+    pub(crate) detector: RollbackState,
+    /// Token ranges in which this node lost data that it must still refetch from other replicas.
+    pub(crate) ranges: Arc<Ranges>,
+    pub(crate) seeds: Arc<Seeds>,
+    pub(crate) contacts: Arc<Contacts>,
+    /// Human-readable status of cluster discovery.
+    pub(crate) discovery_status: String,
+}
+
+impl MembershipState {
+    /// Returns this node's host id.
+    pub(crate) fn me(&self) -> HostId {
+        self.member.host
+    }
+
+    /// Installs a committed schema.
+    pub(crate) fn set_schema(&mut self, schema: Arc<Schema>, ballot: Ballot) {
+        self.schema_digest = schema_digest(schema.version());
+        self.schema_ballot = self.schema_ballot.max(ballot);
+        self.schema = schema;
+    }
+
+    /// Returns a modifiable copy of the ring layouts and staged topology changes, or `None` if this node has
+    /// no cluster. Modifications take effect only once they are saved.
+    pub(crate) fn draft(&mut self) -> Option<&mut LayoutChain> {
+        if self.draft.is_none() {
+            self.draft = self.chain.clone();
+        }
+        self.draft.as_mut()
+    }
+
+    /// Discards the unsaved modifications of the ring layouts and staged topology changes. Peers will resend
+    /// theirs, and this node will recompute its own.
+    pub(crate) fn discard_draft(&mut self) {
+        self.draft = None;
+        self.join_request.staged_for = None;
+        self.startup_sync.layouts_unsaved.clear();
+    }
+
+    /// Iterates over the members of all ring layouts in effect (old and new during a topology change). A
+    /// member of several layouts appears once per layout.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Member> {
+        self.chain.iter().flat_map(LayoutChain::write_layouts).flat_map(|layout| &layout.members)
+    }
+
+    /// Returns a node's name, or an empty string if it is unknown.
+    pub(crate) fn name(&self, host: HostId) -> String {
+        let member = self.members().find(|member| member.host == host);
+        member.map(|m| m.name.clone()).or_else(|| self.gossip.text(host, key::NAME)).unwrap_or_default()
+    }
+
+    /// Returns a node's membership state: `waiting`, `joining`, `normal`, `leaving` or `left`.
+    pub(crate) fn status(&self, host: HostId) -> &'static str {
+        let Some(chain) = &self.chain else { return "waiting" };
+        let change = chain.pending_changes().find(|(h, _)| *h == host).map(|(_, change)| change);
+        let member = chain.completed().contains(host);
+        match (member, change) {
+            (true, Some(change)) if change.ends_membership() => "leaving",
+            (true, _) => "normal",
+            (false, _) => match chain.staging().change(host) {
+                Some(change) if change.ends_membership() => "left",
+                _ => "joining",
+            },
+        }
+    }
+
+    /// Returns the internode address that a node last announced through gossip.
+    pub(crate) fn address(&self, host: HostId) -> Option<SocketAddr> {
+        self.gossip.state(host).and_then(|state| state.address())
+    }
+
+    /// Finds a peer in gossip. If a dead node and its replacement both match, returns the live or newer one.
+    pub(crate) fn find_peer(&self, matches: impl Fn(&PeerView) -> bool) -> Option<PeerView> {
+        self.gossip.peers().into_iter().filter(matches).max_by_key(|peer| (peer.up, peer.generation))
+    }
+
+    /// Returns the reason why a node is not ready to serve, as it last gossiped.
+    pub(crate) fn not_ready_reason_of(&self, host: HostId) -> Option<NotReadyReason> {
+        self.gossip.text(host, key::NOT_READY_REASONS)?.split(' ').find_map(NotReadyReason::from_name)
+    }
+
+    /// Returns whether every member is up.
+    pub(crate) fn all_members_up(&self) -> bool {
+        self.chain.as_ref().is_some_and(|chain| {
+            chain.completed().members.iter().all(|member| self.gossip.is_up(member.host))
+        })
+    }
+
+    /// Returns the host id under which this node's join is staged: that of the dead member it replaces, or
+    /// its own.
+    pub(crate) fn own_change(&self) -> HostId {
+        self.chain.as_ref().and_then(|chain| chain.replacement_target(self.me())).unwrap_or(self.me())
+    }
+
+    /// Builds the snapshot of the ring, schema and peer liveness that requests use.
+    pub(crate) fn view(&self, previous: &View) -> View {
+        let me = self.me();
+        let (mut layouts, mut read_version) = (Vec::new(), 0);
+        let mut alive = self.gossip.live();
+        if let Some(chain) = &self.chain {
+            read_version = chain.read_layout(me).version;
+            layouts = chain.layouts_of(me);
+            // Never send requests to a node removed as dead, even if gossip still shows it up: another node
+            // may have its address.
+            alive.retain(|host| !chain.newest().removed.contains(host));
+        }
+        let parts = ViewParts {
+            me,
+            data_center: self.member.data_center.clone(),
+            layouts,
+            read_version,
+            schema: Arc::clone(&self.schema),
+            alive,
+            not_serving: self
+                .gossip
+                .live()
+                .into_iter()
+                .filter_map(|h| Some((h, self.not_ready_reason_of(h)?)))
+                .collect(),
+            addresses: self.gossip.peers().iter().filter_map(|p| Some((p.host, p.address?))).collect(),
+        };
+        let mut view = View::build(parts, Some(previous));
+        let announced = view.peers.keys().chain([&me]).map(|host| self.gossip.text(*host, key::REVISION));
+        view.revision = common_revision(announced);
+        view.excused = self.chain.as_ref().map(LayoutChain::excused_members).unwrap_or_default();
+        view
+    }
+
+    /// Returns the live peers whose ring layouts or topology change progress differ from this node's,
+    /// according to their gossiped digests.
+    pub(crate) fn peers_with_different_chain(&self) -> Vec<(HostId, SocketAddr)> {
+        let mine = self.gossip.value(self.me(), key::CHAIN_DIGEST);
+        let peers = self.gossip.peers().into_iter().filter(|p| p.up);
+        let others = peers.filter(|p| self.gossip.value(p.host, key::CHAIN_DIGEST) != mine);
+        others.filter_map(|p| Some((p.host, p.address?))).collect()
+    }
+
+    /// Returns the live peers and their addresses, excluding this node.
+    pub(crate) fn live_members(&self) -> Vec<(HostId, SocketAddr)> {
+        let peers = self.gossip.peers().into_iter().filter(|p| p.up);
+        peers.filter_map(|p| Some((p.host, p.address?))).collect()
+    }
+}
+
+/// Returns the schema digest used in gossip: the encoded schema version, which is unique.
+pub(crate) fn schema_digest((clock, host): SchemaStamp) -> Bytes {
+    Bytes::from([clock.0.to_be_bytes().as_slice(), &host.0].concat())
+}
+
+/// Progress of the startup sync: the peers with which this node has exchanged ring layouts and schema since
+/// it started.
+#[derive(Debug, Default)]
+pub(crate) struct StartupSync {
+    pub(crate) layouts: BTreeSet<HostId>,
+    /// Peers whose ring layouts this node has merged in memory but not yet saved to disk.
+    pub(crate) layouts_unsaved: BTreeSet<HostId>,
+    pub(crate) schema: BTreeSet<HostId>,
+    /// Members whose committed schema this node has. Unlike `schema`, it includes those that accepted a newer
+    /// Paxos proposal and do not know yet whether it was committed.
+    pub(crate) committed_schema: BTreeSet<HostId>,
+    /// Time since which this node has had the schema of a serving member.
+    pub(crate) serving_member_since: Option<MonoTime>,
+    /// Time since which this node has had the schema of a majority of its data center.
+    pub(crate) local_majority_since: Option<MonoTime>,
+    /// Whether a schema proposal accepted before startup may be committed but is not applied locally.
+    pub(crate) undecided_vote: bool,
+    /// Time since which this node has had the ring and schema of a majority of the members, itself included.
+    pub(crate) majority_since: Option<MonoTime>,
+    /// Whether this node has exchanged ring and schema with enough members to serve. Stays set until the
+    /// process exits.
+    pub(crate) is_complete: bool,
+}
+
+impl StartupSync {
+    pub(crate) fn new(undecided_vote: bool) -> StartupSync {
+        StartupSync { undecided_vote, ..StartupSync::default() }
+    }
+}

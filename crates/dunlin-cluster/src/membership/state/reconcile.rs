@@ -1,0 +1,275 @@
+//! The step that follows every change of the membership state: processes gossip events, takes the topology
+//! change steps that are due, and returns the side effects to carry out.
+
+use super::MembershipState;
+use super::down_log::{DownPeer, LivenessChange, LivenessChangeKind};
+use super::loss_check::BlockedChangeReport;
+use crate::schema::keyspaces_with_tables;
+use bytes::Bytes;
+use dunlin_gossip::{GossipEvent, key};
+use dunlin_replication::view::View;
+use dunlin_ring::{Layout, LayoutChain};
+use dunlin_types::runtime::Runtime;
+use dunlin_types::{Generation, HostId};
+use std::sync::Arc;
+
+/// Side effects of a state update, for the caller to carry out.
+#[derive(Default)]
+pub(crate) struct Effects {
+    /// New snapshot of the ring, schema and peer liveness to publish to requests, if any of them changed.
+    pub(crate) view: Option<View>,
+    /// Whether the ring layouts or staged topology changes were modified and must be saved to disk.
+    pub(crate) save_chain: bool,
+    /// Whether newly saved ring layouts or topology change progress must be pushed to peers.
+    pub(crate) broadcast_chain: bool,
+    /// Whether this node's gossip values changed, so that a round should start immediately.
+    pub(crate) gossip_now: bool,
+    /// Change to the task that streams data for a topology change: `Some(Some(layout))` starts it for that
+    /// ring layout, and `Some(None)` stops it.
+    pub(crate) sync: Option<Option<Arc<Layout>>>,
+    /// Peers that went down or came up, to be logged.
+    pub(crate) liveness_changes: Vec<LivenessChange>,
+    /// Set if peers have seen a newer state of this node than it has itself, to that state's generation. The
+    /// data directory was then rolled back or copied, and the node must exit.
+    pub(crate) superseded: Option<Generation>,
+}
+
+impl MembershipState {
+    /// Processes gossip events, takes the topology change steps that are due on this node, and returns the
+    /// resulting side effects.
+    pub(crate) fn reconcile(&mut self, previous: &View, runtime: &dyn Runtime) -> Effects {
+        let mut effects = Effects::default();
+        let mut changed = self.process_gossip_events(runtime, &mut effects);
+        if self.stopping {
+            self.discard_draft();
+        } else {
+            self.advance_chain(runtime);
+            self.remove_departed_nodes();
+        }
+        let digest = self.chain.as_ref().map(LayoutChain::digest);
+        if self.draft.as_ref().map(LayoutChain::digest).is_none_or(|draft| Some(draft) == digest) {
+            self.draft = None;
+            // The merged peer layouts are durable now, so they count toward the startup sync.
+            self.startup_sync.layouts.append(&mut self.startup_sync.layouts_unsaved);
+        } else {
+            effects.save_chain = true;
+        }
+        // Announce the saved chain, never the draft: peers rely on this node's progress surviving a crash.
+        if let Some(digest) = digest
+            && self.gossip.set(key::CHAIN_DIGEST, Bytes::copy_from_slice(&digest))
+        {
+            effects.broadcast_chain = true;
+            effects.gossip_now = true;
+            changed = true;
+        }
+        if !self.chain.as_ref().is_some_and(LayoutChain::in_transition) && self.gossip.set(key::COPYING, "") {
+            effects.gossip_now = true;
+        }
+        if self.gossip.set(key::SCHEMA_DIGEST, self.schema_digest.clone()) {
+            effects.gossip_now = true;
+            changed = true;
+        }
+        self.find_blocked_changes();
+        if self.update_readiness(runtime) {
+            effects.gossip_now = true;
+            changed = true;
+        }
+        if changed {
+            // While stopping, the status must remain the shutdown announcement.
+            if !self.stopping {
+                let status = self.status(self.me());
+                effects.gossip_now |= self.gossip.set(key::STATUS, status);
+            }
+            effects.view = Some(self.view(previous));
+        }
+        effects.gossip_now |= self.announce_resync(effects.view.as_ref().unwrap_or(previous));
+        effects.sync = self.sync_change();
+        effects
+    }
+
+    /// Takes this node's due steps in a topology change: requests its own join, then proposes, acknowledges
+    /// or completes the next ring layout.
+    fn advance_chain(&mut self, runtime: &dyn Runtime) {
+        let me = self.me();
+        // Fast path for nearly every message: avoid cloning the chain when there is nothing to do.
+        if self.draft.is_none() && self.chain.as_ref().is_some_and(|chain| self.is_idle(chain)) {
+            (self.join_request.error, self.join_request.debouncer) = Default::default();
+            return;
+        }
+        let (live, may_advance) = (self.gossip.live(), self.may_advance());
+        self.draft();
+        self.stage_join_request();
+        let waits_for_members = self.draft.as_ref().is_some_and(|chain| self.waits_for_members(chain));
+        let Some(chain) = &mut self.draft else { return };
+        let waiting = if chain.in_transition() { 0 } else { chain.pending_changes().count() };
+        let load = self.gossip.state(me).and_then(|own| own.text(key::LOAD)?.parse().ok()).unwrap_or(0);
+        let debouncing = self.join_request.debouncer.should_wait(waiting, load, runtime.mono());
+        if !debouncing
+            && (!waits_for_members || runtime.buggify("propose_early"))
+            && !runtime.buggify("propose_late")
+            && self.loss_check.propose(chain, me, live, &self.schema)
+        {
+            let newest = chain.newest();
+            tracing::info!(
+                version = newest.version,
+                members = newest.members.len(),
+                "topology change started: proposed a new ring layout"
+            );
+            runtime.event("layout_proposed", newest.version, me.short());
+        }
+        if !runtime.buggify("acknowledge_late") && chain.acknowledge(me) {
+            let ack = chain.watermarks(me).ack;
+            tracing::info!(
+                version = ack,
+                "acknowledged a new ring layout: writes now also go to its replicas"
+            );
+            runtime.event("layout_acknowledged", ack, me.short());
+        }
+        let completed = chain.completed().version;
+        while may_advance && chain.advance(me) {
+            runtime.event("layout_advanced", chain.completed().version, me.short());
+        }
+        let layout = chain.completed();
+        if layout.version != completed {
+            tracing::info!(
+                version = layout.version,
+                members = layout.members.len(),
+                "topology change is complete: the new ring layout has replaced the old one"
+            );
+        }
+    }
+
+    /// Returns whether no topology change is pending or in progress, and the ring has this node's current
+    /// addresses, location and weight.
+    fn is_idle(&self, chain: &LayoutChain) -> bool {
+        !chain.in_transition()
+            && chain.completed().member(self.me()) == Some(&self.member)
+            && chain.pending_changes().next().is_none()
+            && chain.pending_keyspaces().next().is_none()
+    }
+
+    /// Removes nodes from gossip that have left the cluster and are down.
+    fn remove_departed_nodes(&mut self) {
+        // A node that was removed under outdated layouts may be a member after all.
+        if let Some(chain) = &self.chain {
+            self.gossip.readmit(|host| chain.newest().contains(host));
+        }
+        let departed = self.gossip.peers().into_iter().filter(|p| !p.up && self.status(p.host) == "left");
+        let departed: Vec<HostId> = departed.map(|p| p.host).collect();
+        for host in departed {
+            self.gossip.remove_peer(host);
+            self.down_peers.remove(&host);
+        }
+    }
+
+    fn process_gossip_events(&mut self, runtime: &dyn Runtime, effects: &mut Effects) -> bool {
+        let mut changed = false;
+        for event in self.gossip.take_events() {
+            match event {
+                GossipEvent::Up(host) => {
+                    changed = true;
+                    let kind = match self.down_peers.remove(&host) {
+                        Some(DownPeer { since, unannounced: true }) => {
+                            LivenessChangeKind::Recovered(runtime.mono().since(since))
+                        }
+                        _ => LivenessChangeKind::Up,
+                    };
+                    runtime.event("peer_up", host.short(), 0);
+                    effects.liveness_changes.push(self.liveness_change(host, kind));
+                }
+                GossipEvent::Down(host) => {
+                    changed = true;
+                    runtime.event("peer_down", host.short(), 0);
+                    let peer = self.gossip.peers().into_iter().find(|peer| peer.host == host);
+                    let kind = match peer {
+                        Some(peer) if !peer.shut_down => {
+                            LivenessChangeKind::Unreachable(runtime.mono().since(peer.last_heartbeat_at))
+                        }
+                        _ => LivenessChangeKind::Stopped,
+                    };
+                    let down = DownPeer {
+                        since: runtime.mono(),
+                        unannounced: !matches!(kind, LivenessChangeKind::Stopped),
+                    };
+                    self.down_peers.insert(host, down);
+                    effects.liveness_changes.push(self.liveness_change(host, kind));
+                }
+                // Rebuild the view so that requests use the new address.
+                GossipEvent::Changed(_, name) if name == key::INTERNODE => changed = true,
+                GossipEvent::Restarted(host) => {
+                    // The node may now run another build, and must pass the rollback check again.
+                    changed = true;
+                    tracing::info!(node = self.name(host), %host, "node restarted");
+                }
+                GossipEvent::Superseded(generation) => {
+                    tracing::error!(
+                        generation = generation.0,
+                        "peers have seen a newer state of this node: its data directory was replaced by an \
+                         older copy, or another process is running on a copy of it. Exiting; restart this \
+                         node to resynchronise it"
+                    );
+                    effects.superseded = Some(generation);
+                }
+                GossipEvent::Changed(_, name) => {
+                    changed |= name == key::NOT_READY_REASONS || name == key::REVISION
+                }
+                _ => {}
+            }
+        }
+        changed
+    }
+
+    fn liveness_change(&self, host: HostId, kind: LivenessChangeKind) -> LivenessChange {
+        let peer = self.gossip.peers().into_iter().find(|peer| peer.host == host);
+        LivenessChange { host, name: self.name(host), address: peer.and_then(|peer| peer.address), kind }
+    }
+
+    /// Returns the required change to the streaming task (start, switch ring layout or stop), if any.
+    fn sync_change(&mut self) -> Option<Option<Arc<Layout>>> {
+        let me = self.me();
+        let wanted =
+            self.chain.as_ref().and_then(|chain| chain.candidate_to_sync(me)).filter(|_| !self.stopping);
+        let running = self.syncing.as_ref().map(|(digest, _)| *digest);
+        if wanted.map(|layout| layout.digest()) == running { None } else { Some(wanted.cloned()) }
+    }
+
+    /// Recomputes which requested topology changes are held back because they would lose data, and logs the
+    /// new ones.
+    pub(crate) fn find_blocked_changes(&mut self) {
+        let (Some(chain), check) = (&self.chain, &mut self.loss_check) else { return };
+        let (newest, version) = (chain.newest().digest(), self.schema.version());
+        let known = check.blocked_for.as_ref().map(|(layout, staging, schema)| (*layout, staging, *schema));
+        if known == Some((newest, chain.staging(), version)) {
+            return;
+        }
+        check.blocked_for = Some((newest, chain.staging().clone(), version));
+        let blocked = chain.forecast(&keyspaces_with_tables(&self.schema)).blocked;
+        let blocked: Vec<_> =
+            blocked.iter().map(|blocked| BlockedChangeReport::new(chain, blocked)).collect();
+        for BlockedChangeReport { reason, .. } in blocked.iter().filter(|new| !check.blocked.contains(new)) {
+            tracing::warn!(reason, "topology change is blocked because it would lose data");
+        }
+        check.blocked = blocked;
+    }
+}
+
+impl MembershipState {
+    /// Returns whether the staged changes of `chain` wait for a member that is down or has not received them.
+    ///
+    /// A ring layout cannot complete while a member is down, but requests need a quorum of its owners as soon as it
+    /// is proposed. The failure detector takes seconds, so the proposer waits until every member has announced the
+    /// change.
+    ///
+    /// Removals and replacements never wait, because the dead node may hold up requests and resynchronisation.
+    /// Neither does the successor of a change in progress, so that an abort takes effect while a member is down.
+    pub(super) fn waits_for_members(&self, chain: &LayoutChain) -> bool {
+        if chain.in_transition() || chain.pending_changes().any(|(_, change)| change.declares_dead()) {
+            return false;
+        }
+        let has_chain = |host: HostId| {
+            self.gossip.is_up(host)
+                && self.gossip.value(host, key::CHAIN_DIGEST).is_some_and(|theirs| *theirs == chain.digest())
+        };
+        !chain.completed().members.iter().all(|member| member.host == self.me() || has_chain(member.host))
+    }
+}

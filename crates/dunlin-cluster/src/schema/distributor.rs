@@ -1,0 +1,275 @@
+//! Application of committed schemas on this node, and their propagation to peers that have an older schema.
+
+use crate::membership::peers::PeerClient;
+use crate::membership::shared::{CommittedSchema, MembershipCore};
+use crate::membership::state::schema_digest;
+use crate::message::{MembershipMessage, SchemaMessage};
+use crate::schema::acceptor::SchemaAcceptor;
+use dunlin_gossip::key;
+use dunlin_paxos::Ballot;
+use dunlin_types::runtime::timeout as within;
+use dunlin_types::schema::{Schema, SchemaStamp};
+use dunlin_types::{HostId, TableDef, TableId};
+use parking_lot::Mutex;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Delay before retrying the removal of dropped tables.
+const RETRY: Duration = Duration::from_secs(5);
+/// Delay before retrying to send the schema to a peer.
+const SEND_RETRY: Duration = Duration::from_millis(50);
+
+/// Applies committed schemas on this node and exchanges them with peers.
+pub(crate) struct SchemaDistributor {
+    core: Arc<MembershipCore>,
+    peers: Arc<PeerClient>,
+    pub(crate) acceptor: Arc<Mutex<SchemaAcceptor>>,
+    /// Lock held while a committed schema is applied locally.
+    applying_schema: tokio::sync::Mutex<()>,
+    /// Dropped tables whose files were still on disk when this process started.
+    dropped: Mutex<Vec<TableId>>,
+}
+
+impl SchemaDistributor {
+    pub(crate) fn new(
+        core: &Arc<MembershipCore>,
+        peers: &Arc<PeerClient>,
+        acceptor: SchemaAcceptor,
+        dropped: Vec<TableId>,
+    ) -> Arc<SchemaDistributor> {
+        Arc::new(SchemaDistributor {
+            core: core.clone(),
+            peers: peers.clone(),
+            acceptor: Arc::new(Mutex::new(acceptor)),
+            applying_schema: tokio::sync::Mutex::default(),
+            dropped: Mutex::new(dropped),
+        })
+    }
+
+    /// Runs `work` on the schema acceptor, off the node's main thread.
+    pub(crate) async fn with_acceptor<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut SchemaAcceptor) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        let acceptor = self.acceptor.clone();
+        self.core.run_blocking(move || work(&mut acceptor.lock())).await
+    }
+
+    /// Applies a committed schema delta: persists it, creates its tables, then makes it visible to requests.
+    /// Runs to completion even if the caller is cancelled.
+    pub(crate) async fn apply_schema(self: &Arc<Self>, ballot: Ballot, delta: Schema) -> Result<(), String> {
+        let (done, result) = oneshot::channel();
+        let this = Arc::clone(self);
+        let task = async move { drop(done.send(this.apply_schema_inner(ballot, delta).await)) };
+        // Cancellation between the disk write and the state update would leave the two with different
+        // schemas, so the work runs in its own task.
+        drop(self.core.runtime.spawn("schema", Box::pin(task)));
+        result.await.unwrap_or_else(|_| Err("this node is stopping".to_owned()))
+    }
+
+    async fn apply_schema_inner(self: &Arc<Self>, ballot: Ballot, delta: Schema) -> Result<(), String> {
+        let _guard = self.applying_schema.lock().await;
+        let before = self.core.committed().schema;
+        let mut schema = Schema::clone(&before);
+        schema.merge(&delta);
+        // The same change can arrive from both the proposer and a peer.
+        if schema.version() == before.version() {
+            return Ok(());
+        }
+        // Keeps this node's later timestamps ahead of the change, even if its clock is a little behind.
+        self.core.clock.observe(schema.stamp_max(), self.core.runtime.wall());
+        let (created, dropped) = diff_tables(&before, &schema, &delta);
+        let tables = self.core.tables.clone();
+        let save = move |acceptor: &mut SchemaAcceptor| {
+            acceptor.commit(ballot, &delta).map_err(|e| format!("cannot write the schema to disk: {e}"))?;
+            tables.create_tables(&created)
+        };
+        self.with_acceptor(save).await?;
+        let schema = Arc::new(schema);
+        self.core.update_state(|state| state.set_schema(schema, ballot));
+        self.core.runtime.event("schema_changed", self.core.committed().schema.stamp_max().0, 0);
+        // Remove tables only after the new view is published, so that new requests no longer refer to them.
+        self.spawn_drop_tables(dropped);
+        Ok(())
+    }
+
+    /// Removes dropped tables from storage in a background task.
+    fn spawn_drop_tables(self: &Arc<Self>, tables: Vec<TableId>) {
+        if !tables.is_empty() {
+            let this = Arc::clone(self);
+            drop(
+                self.core
+                    .runtime
+                    .spawn("schema-drop", Box::pin(async move { this.drop_tables(tables).await })),
+            );
+        }
+    }
+
+    /// Removes dropped tables, retrying on failure. Tables that remain at shutdown are removed at the next
+    /// startup.
+    async fn drop_tables(&self, tables: Vec<TableId>) {
+        while let Err(reason) = self.core.tables.drop_tables(tables.clone(), &self.core.views.load()).await {
+            if self.core.state.lock().stopping {
+                return;
+            }
+            tracing::warn!(reason, "cannot remove a dropped table from disk; retrying");
+            self.core.runtime.sleep(RETRY).await;
+        }
+    }
+
+    /// Exchanges committed schemas with a peer. Returns whether the peer then has this node's schema or a
+    /// newer one.
+    pub(crate) async fn exchange_schema(self: &Arc<Self>, address: SocketAddr) -> bool {
+        let chosen = self.core.committed();
+        let version = chosen.schema.version();
+        self.send_schema(address, &chosen, version).await
+    }
+
+    /// Exchanges committed schemas with `peer`. Returns whether it then has this node's schema or a newer
+    /// one; `false` if its address is unknown.
+    pub(crate) async fn exchange_schema_with(self: &Arc<Self>, peer: HostId) -> bool {
+        let address = self.core.state.lock().address(peer);
+        match address {
+            Some(address) => self.exchange_schema(address).await,
+            None => false,
+        }
+    }
+
+    /// Sends a committed schema, which this node may not have applied yet, to a peer as a delta from `base`,
+    /// the version that the peer probably has. Returns whether the peer then has that schema or a newer one.
+    async fn send_schema(
+        self: &Arc<Self>,
+        address: SocketAddr,
+        committed: &CommittedSchema,
+        mut base: SchemaStamp,
+    ) -> bool {
+        let version = committed.schema.version();
+        // Retry with the peer's actual version as the base. A few attempts suffice because that version only
+        // grows.
+        for _ in 0..3 {
+            let message = MembershipMessage::Schema(self.schema_message(committed, base));
+            let Some(MembershipMessage::Schema(response)) = self.peers.send_request(address, &message).await
+            else {
+                return false;
+            };
+            let (from, theirs) = (response.from, response.version);
+            if theirs > version
+                && let Err(reason) = self.receive_schema(&response).await
+            {
+                self.peers.log_rejection(address, &reason);
+                return false;
+            }
+            if theirs >= version {
+                self.core.update_state(|state| {
+                    state.startup_sync.committed_schema.insert(from);
+                    // A peer with an undecided vote may lack a committed change, so it does not count toward
+                    // the startup majority.
+                    if !response.undecided_vote {
+                        state.startup_sync.schema.insert(from);
+                    }
+                });
+                return true;
+            }
+            base = theirs;
+        }
+        false
+    }
+
+    fn schema_message(&self, committed: &CommittedSchema, base: SchemaStamp) -> SchemaMessage {
+        let CommittedSchema { ballot, schema } = committed;
+        let cluster = self.core.state.lock().gossip.cluster();
+        SchemaMessage {
+            from: self.core.me(),
+            cluster,
+            ballot: *ballot,
+            version: schema.version(),
+            base,
+            delta: schema.since(base),
+            undecided_vote: false,
+        }
+    }
+
+    /// Applies a peer's schema delta and responds with the changes that the peer lacks.
+    pub(crate) async fn handle_schema(
+        self: &Arc<Self>,
+        message: SchemaMessage,
+    ) -> Result<SchemaMessage, String> {
+        let theirs = message.version;
+        self.receive_schema(&message).await?;
+        let open_vote = self.with_acceptor(|acceptor| Ok(acceptor.undecided_vote().is_some())).await?;
+        Ok(SchemaMessage { undecided_vote: open_vote, ..self.schema_message(&self.core.committed(), theirs) })
+    }
+
+    /// Applies a peer's schema delta, unless it is not newer or is based on a version that this node lacks.
+    async fn receive_schema(self: &Arc<Self>, message: &SchemaMessage) -> Result<(), String> {
+        let version = {
+            let state = self.core.state.lock();
+            if message.cluster.is_none() || message.cluster != state.gossip.cluster() {
+                return Err("received the schema of a different cluster".to_owned());
+            }
+            state.schema.version()
+        };
+        // If the base is missing, the sender sees this node's version in the response and resends from it.
+        if version < message.base || version >= message.version {
+            return Ok(());
+        }
+        self.apply_schema(message.ballot, message.delta.clone()).await
+    }
+
+    /// Sends a committed schema to every live node, and returns the names of those that did not confirm it
+    /// within `timeout`.
+    pub(crate) async fn broadcast_schema(
+        self: &Arc<Self>,
+        chosen: &CommittedSchema,
+        base: SchemaStamp,
+        timeout: Duration,
+    ) -> Vec<String> {
+        let nodes = {
+            let state = self.core.state.lock();
+            let known = schema_digest(chosen.schema.version());
+            let mut nodes = state.live_members();
+            nodes.retain(|(host, _)| state.gossip.value(*host, key::SCHEMA_DIGEST).as_ref() != Some(&known));
+            nodes
+        };
+        let send = |(host, address)| async move {
+            let delivered = within(&*self.core.runtime, timeout, async {
+                while !self.send_schema(address, chosen, base).await {
+                    self.core.runtime.sleep(SEND_RETRY).await;
+                    // A node that has gone down must not hold up the statement until the timeout.
+                    if !self.core.state.lock().gossip.is_up(host) {
+                        return;
+                    }
+                }
+            });
+            (host, delivered.await.is_some())
+        };
+        let delivered = futures::future::join_all(nodes.into_iter().map(send)).await;
+        delivered
+            .into_iter()
+            .filter(|(_, delivered)| !delivered)
+            .map(|(host, _)| self.core.state.lock().name(host))
+            .collect()
+    }
+
+    /// Starts removing the dropped tables whose files were still on disk when this process started.
+    pub(crate) fn resume_drops(self: &Arc<Self>) {
+        self.spawn_drop_tables(std::mem::take(&mut *self.dropped.lock()));
+    }
+}
+
+/// Returns the tables that a schema change created or altered, and the ids of those it replaced or dropped.
+/// `delta` must name every table that differs.
+fn diff_tables(before: &Schema, after: &Schema, delta: &Schema) -> (Vec<Arc<TableDef>>, Vec<TableId>) {
+    let (mut created, mut dropped) = (Vec::new(), Vec::new());
+    for (keyspace, name) in delta.table_names() {
+        let old = before.shared_table(keyspace, name);
+        let new = after.shared_table(keyspace, name);
+        created.extend(new.filter(|new| old != Some(*new)).cloned());
+        let removed = old.filter(|old| new.is_none_or(|new| new.id != old.id));
+        dropped.extend(removed.map(|old| old.id));
+        dropped.extend(removed.filter(|old| old.has_paxos_table).map(|old| old.id.paxos()));
+    }
+    (created, dropped)
+}

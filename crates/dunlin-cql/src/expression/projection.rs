@@ -1,0 +1,287 @@
+//! The `SELECT` clause: turns the rows of a table into the rows of a result.
+
+use crate::error::{PlanError, PlanResult};
+use crate::expression::function::aggregate::Accumulator;
+use crate::expression::json::{object_key, to_json};
+use crate::expression::row::RowInput;
+use crate::expression::tree::{AggregateCall, Evaluation, ExpressionNode, check_computed_size};
+use crate::expression::{ColumnSpec, Environment, FunctionSources, Typer};
+use crate::syntax::term::Selector;
+use crate::text::reply::ReplyCell;
+use crate::value::BoundValue;
+use dunlin_types::schema::{ColumnDef, ColumnType};
+use std::sync::Arc;
+
+pub use crate::expression::row::RowSource;
+
+/// Type-checked `SELECT` clause. Cloning is cheap.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Projection {
+    clause: Arc<SelectClause>,
+    /// Inputs of the current execution, if the clause needs any.
+    bound: Option<Arc<(Vec<BoundValue>, Option<FunctionSources>)>>,
+}
+
+#[derive(Debug, PartialEq)]
+struct SelectClause {
+    items: Vec<ExpressionNode>,
+    /// Name and type of each item.
+    specs: Vec<ColumnSpec>,
+    /// The only result column of `SELECT JSON`.
+    json: Option<ColumnSpec>,
+    selected: Vec<ColumnDef>,
+    aggregates: Vec<AggregateCall>,
+    is_wildcard: bool,
+    shows_context: bool,
+    needs_environment: bool,
+}
+
+impl Typer<'_> {
+    /// Checks a `SELECT` clause. No selectors mean `*`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a selector names an unknown column or function, or has a type error.
+    pub fn projection(&mut self, selectors: &[Selector], json: bool) -> Result<Projection, PlanError> {
+        self.selection = Some(Default::default());
+        let items = self.select_items(selectors);
+        let inputs = self.selection.take().unwrap_or_default();
+        let (items, specs) = items?;
+        let any = |test: fn(&ExpressionNode) -> bool| {
+            let arguments = inputs.aggregates.iter().flat_map(|call| &call.argument);
+            items.iter().chain(arguments).any(|item| item.contains(&test))
+        };
+        let clause = SelectClause {
+            shows_context: any(
+                |node| matches!(node, ExpressionNode::Row(input) if matches!(**input, RowInput::Context(_))),
+            ),
+            needs_environment: any(|node| node.is_generator() || matches!(node, ExpressionNode::Marker(..))),
+            is_wildcard: selectors.is_empty(),
+            json: json.then(|| ColumnSpec { name: "[json]".to_owned(), ty: ColumnType::Text }),
+            selected: if selectors.is_empty() { self.columns.to_vec() } else { inputs.columns },
+            aggregates: inputs.aggregates,
+            items,
+            specs,
+        };
+        Ok(Projection { clause: Arc::new(clause), bound: None })
+    }
+
+    fn select_items(&mut self, selectors: &[Selector]) -> PlanResult<(Vec<ExpressionNode>, Vec<ColumnSpec>)> {
+        let named = |(node, ty), name| (node, ColumnSpec { name, ty });
+        if selectors.is_empty() {
+            return Ok(self
+                .columns
+                .iter()
+                .enumerate()
+                .map(|(at, column)| named(self.column_at(at), column.name.clone()))
+                .unzip());
+        }
+        let item = |Selector { term, alias }: &Selector| {
+            Ok(named(self.infer_selected(term)?, alias.clone().unwrap_or_else(|| self.heading(term))))
+        };
+        selectors.iter().map(item).collect()
+    }
+}
+
+impl Projection {
+    /// Returns the projection for one execution, with its bound values and its clock.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a value that is bound in the clause is invalid or unset.
+    pub fn bind(&self, environment: &Environment<'_>) -> Result<Projection, PlanError> {
+        if !self.clause.needs_environment {
+            return Ok(self.clone());
+        }
+        // Evaluating without a row reports a wrong value even if the result is empty.
+        let evaluation = Evaluation { environment, row: None, aggregates: &[] };
+        self.clause.items.iter().try_for_each(|item| item.evaluate(&evaluation).map(drop))?;
+        let bound = (environment.values.to_vec(), environment.sources.cloned());
+        Ok(Projection { clause: Arc::clone(&self.clause), bound: Some(Arc::new(bound)) })
+    }
+
+    /// Returns the names and types of the result columns.
+    pub fn columns(&self) -> &[ColumnSpec] {
+        self.clause.json.as_ref().map_or(&self.clause.specs, std::slice::from_ref)
+    }
+
+    /// Returns the table's columns that the clause reads, each once.
+    pub fn selected(&self) -> &[ColumnDef] {
+        &self.clause.selected
+    }
+
+    /// Returns whether the clause is `*`.
+    pub fn is_wildcard(&self) -> bool {
+        self.clause.is_wildcard
+    }
+
+    /// Returns whether the clause reads a causal context.
+    pub fn shows_context(&self) -> bool {
+        self.clause.shows_context
+    }
+
+    /// Returns whether the clause is `CONTEXT(column)` and nothing else.
+    pub fn is_only_context(&self) -> bool {
+        self.shows_context()
+            && self.clause.json.is_none()
+            && matches!(self.clause.items[..], [ExpressionNode::Row(_)])
+    }
+
+    /// Returns whether the clause has an aggregate function. Its result then comes from [`Projection::aggregation`].
+    pub fn is_aggregate(&self) -> bool {
+        !self.clause.aggregates.is_empty()
+    }
+
+    /// Returns whether every item is `COUNT(*)`, so that the result depends only on the number of rows.
+    pub fn counts_only(&self) -> bool {
+        self.clause.items.iter().all(|item| matches!(item, ExpressionNode::Aggregate(_)))
+            && self.clause.aggregates.iter().all(|call| call.argument.is_none())
+    }
+
+    /// Starts an aggregation over no rows.
+    pub fn aggregation(&self) -> Aggregation<'_> {
+        let accumulators =
+            self.clause.aggregates.iter().map(|call| Accumulator::new(call.function, &call.result));
+        Aggregation {
+            projection: self,
+            accumulators: accumulators.collect(),
+            cells: Vec::new(),
+            items: Vec::new(),
+        }
+    }
+
+    /// Returns the result row for a row of the table.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a function fails, or if the computed values are too large.
+    pub fn row(&self, row: &impl RowSource) -> Result<Vec<ReplyCell>, PlanError> {
+        let SelectClause { items, specs, json, .. } = &*self.clause;
+        let evaluation = Evaluation { environment: &self.environment(), row: Some(row), aggregates: &[] };
+        if json.is_some() {
+            return self.json_row(items, &evaluation);
+        }
+        let (mut cells, mut computed_bytes) = (Vec::with_capacity(items.len()), 0);
+        for (item, spec) in items.iter().zip(specs) {
+            // The protocols show write times and tokens differently, so these keep cell kinds of their own.
+            let cell = match item {
+                ExpressionNode::Row(input) => match &**input {
+                    RowInput::Value(column, _) if !column.is_multi_cell => {
+                        input.read(row).map(|value| ReplyCell::Value(spec.ty.clone(), value))
+                    }
+                    RowInput::WriteTime(column) => row.write_time(column).map(ReplyCell::WriteTime),
+                    RowInput::Ttl(column) => row.ttl_s(column).map(ReplyCell::Seconds),
+                    RowInput::Context(column) => row.context(column).map(ReplyCell::text),
+                    RowInput::Value(..) | RowInput::ElementTimes(..) => {
+                        Some(computed_cell(item, spec, &evaluation, &mut computed_bytes)?)
+                    }
+                },
+                ExpressionNode::Token(call) => call.evaluate(&evaluation)?.map(ReplyCell::Token),
+                _ => Some(computed_cell(item, spec, &evaluation, &mut computed_bytes)?),
+            };
+            cells.push(cell.unwrap_or_default());
+        }
+        Ok(cells)
+    }
+
+    fn environment(&self) -> Environment<'_> {
+        match self.bound.as_deref() {
+            Some((values, sources)) => Environment::new(values, sources.as_ref()),
+            None => Environment::new(&[], None),
+        }
+    }
+
+    fn json_row(&self, items: &[ExpressionNode], evaluation: &Evaluation<'_>) -> PlanResult<Vec<ReplyCell>> {
+        let mut object = "{".to_owned();
+        for (at, (item, spec)) in items.iter().zip(&self.clause.specs).enumerate() {
+            let value = to_json(&spec.ty, item.evaluate(evaluation)?.as_ref())?;
+            object.extend([if at == 0 { "" } else { ", " }, &object_key(&spec.name), ": ", &value]);
+            check_computed_size(object.len())?;
+        }
+        Ok(vec![ReplyCell::Value(ColumnType::Text, (object + "}").into())])
+    }
+}
+
+/// Evaluates an item, and adds the size of its value to `row_bytes`.
+fn computed_cell(
+    item: &ExpressionNode,
+    spec: &ColumnSpec,
+    evaluation: &Evaluation<'_>,
+    row_bytes: &mut usize,
+) -> PlanResult<ReplyCell> {
+    let Some(value) = item.evaluate(evaluation)? else { return Ok(ReplyCell::Null) };
+    *row_bytes += value.len();
+    check_computed_size(*row_bytes)?;
+    Ok(ReplyCell::Value(spec.ty.clone(), value))
+}
+
+/// State of one result row that is computed from a group of rows. Columns outside the aggregate functions show the
+/// first row, or null if there is none.
+#[derive(Debug)]
+pub struct Aggregation<'a> {
+    projection: &'a Projection,
+    accumulators: Vec<Accumulator>,
+    /// The result of the first row, with null for every aggregate.
+    cells: Vec<ReplyCell>,
+    /// The items with the values of the first row filled in; empty before that row.
+    items: Vec<ExpressionNode>,
+}
+
+impl Aggregation<'_> {
+    /// Adds a row.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a function fails, or if the computed values are too large.
+    pub fn add(&mut self, row: &impl RowSource) -> Result<(), PlanError> {
+        let clause = &self.projection.clause;
+        let evaluation =
+            Evaluation { environment: &self.projection.environment(), row: Some(row), aggregates: &[] };
+        if self.items.is_empty() {
+            self.cells = self.projection.row(row)?;
+            let mut held_bytes = 0;
+            self.items = clause
+                .items
+                .iter()
+                .map(|item| item.evaluate_partially(&evaluation, &mut held_bytes))
+                .collect::<PlanResult<_>>()?;
+        }
+        let mut bytes = 0;
+        for (accumulator, call) in self.accumulators.iter_mut().zip(&clause.aggregates) {
+            match &call.argument {
+                Some(argument) => accumulator.add(argument.evaluate(&evaluation)?.as_ref())?,
+                None => accumulator.add_count(1),
+            }
+            bytes += accumulator.held_bytes();
+            check_computed_size(bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Adds rows without their values. Requires [`Projection::counts_only`].
+    pub fn add_count(&mut self, rows: u64) {
+        self.accumulators.iter_mut().for_each(|accumulator| accumulator.add_count(rows));
+    }
+
+    /// Returns the result row.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a function fails, or if the computed values are too large.
+    pub fn finish(self) -> Result<Vec<ReplyCell>, PlanError> {
+        let clause = &self.projection.clause;
+        let items = if self.items.is_empty() { &clause.items } else { &self.items };
+        let aggregates =
+            &self.accumulators.into_iter().map(Accumulator::finish).collect::<PlanResult<Vec<_>>>()?;
+        let evaluation = Evaluation { environment: &self.projection.environment(), row: None, aggregates };
+        if clause.json.is_some() {
+            return self.projection.json_row(items, &evaluation);
+        }
+        let (mut first, mut bytes) = (self.cells.into_iter(), 0);
+        let cell = |(item, spec): (&ExpressionNode, _)| match first.next() {
+            Some(cell) if !item.is_aggregate() => Ok(cell),
+            _ => computed_cell(item, spec, &evaluation, &mut bytes),
+        };
+        items.iter().zip(&clause.specs).map(cell).collect()
+    }
+}

@@ -1,0 +1,381 @@
+//! Formats schema definitions as the statements that recreate them, for `DESCRIBE`.
+
+mod user_types;
+
+use crate::syntax::literal::write_string;
+use crate::syntax::name::{Quoted, TableName};
+use crate::syntax::statement::{ColumnDeclaration, IndexColumnDeclaration, PrimaryKey};
+use crate::syntax::type_name::TypeName;
+use dunlin_types::schema::{
+    ColumnDef, ColumnKind, ColumnType, Columns, Compaction, Compression, ConflictMode, IndexDef, KeptOption,
+    KeyspaceDef, Replication, Schema, TableDef,
+};
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+pub use user_types::{cassandra_type, type_difference, types_of_keyspace, types_of_table, user_type};
+
+/// Keyspace and table created at cluster bootstrap. They already exist when `DESCRIBE` output is replayed.
+const DEFAULT_TABLE: (&str, &str) = ("dunlin", "kv");
+
+/// Returns the `CREATE KEYSPACE` statement for a keyspace.
+pub fn keyspace(def: &KeyspaceDef) -> String {
+    format!("CREATE KEYSPACE {} WITH {};", Quoted(&def.name), keyspace_options(def))
+}
+
+/// Returns a keyspace's definition as Cassandra prints it, with `sloppy_quorum` only if that is enabled.
+pub fn cassandra_keyspace(def: &KeyspaceDef) -> String {
+    format!(
+        "CREATE KEYSPACE {} WITH replication = {}  AND durable_writes = {}{};",
+        Quoted(&def.name),
+        replication_map(&def.replication, "'"),
+        def.durable_writes,
+        if def.sloppy_quorum { " AND sloppy_quorum = true" } else { "" }
+    )
+}
+
+fn keyspace_options(def: &KeyspaceDef) -> String {
+    format!(
+        "replication = {} AND sloppy_quorum = {} AND durable_writes = {}",
+        replication(&def.replication),
+        def.sloppy_quorum,
+        def.durable_writes
+    )
+}
+
+/// Formats the map literal of the `replication` option.
+pub fn replication(replication: &Replication) -> String {
+    replication_map(replication, "")
+}
+
+/// Formats that map with `quote` around each replication factor.
+fn replication_map(replication: &Replication, quote: &str) -> String {
+    let mut out = String::new();
+    match replication {
+        Replication::Simple(factor) => {
+            let _ =
+                write!(out, "{{'class': 'SimpleStrategy', 'replication_factor': {quote}{factor}{quote}}}");
+        }
+        Replication::NetworkTopology(factors) => {
+            out.push_str("{'class': 'NetworkTopologyStrategy'");
+            for (data_center, factor) in factors {
+                let _ = write!(out, ", {}: {quote}{factor}{quote}", quote_string(data_center));
+            }
+            out.push('}');
+        }
+    }
+    out
+}
+
+/// Returns the `CREATE TABLE` statement for a table, on one line and with a keyspace-qualified name.
+pub fn table(def: &TableDef) -> String {
+    create_table("CREATE TABLE", def, None)
+}
+
+/// Returns the `CREATE INDEX` statement for an index of `table`, as Cassandra prints it.
+pub fn index(table: &TableDef, def: &IndexDef) -> String {
+    let common = format!("INDEX {} ON {} ({})", Quoted(&def.name), name_of(table), index_target(table, def));
+    let mut options = def.options.clone();
+    match options.remove(IndexDef::CLASS_OPTION).map(|class| quote_string(&class)) {
+        None => format!("CREATE {common};"),
+        Some(class) if options.is_empty() => format!("CREATE CUSTOM {common} USING {class};"),
+        Some(class) => {
+            let options = option("OPTIONS", &KeptOption::Map(options));
+            format!("CREATE CUSTOM {common} USING {class} WITH {options};")
+        }
+    }
+}
+
+/// Returns the `CREATE INDEX` statements for a table, in the order in which the indexes were created.
+pub fn indexes(table: &TableDef) -> impl Iterator<Item = String> {
+    table.indexes.iter().map(|def| index(table, def))
+}
+
+/// Formats what an index of `table` covers, such as `v` or `keys(m)`.
+pub fn index_target(table: &TableDef, def: &IndexDef) -> String {
+    let Some(column) = table.column_by_id(def.column) else { return String::new() };
+    let is_collection = matches!(column.ty, ColumnType::List(_) | ColumnType::Set(_) | ColumnType::Map(_));
+    IndexColumnDeclaration { name: column.name.clone(), target: is_collection.then_some(def.target) }
+        .to_string()
+}
+
+/// Returns the `CREATE TABLE` statement to store with a table's data. Cells are stored under column ids, so
+/// if `ALTER TABLE` has left other ids than a new table would get, the option `storage_layout` lists them.
+///
+/// The statements for its user types and indexes follow. A restore applies them to the keyspace and table of
+/// the first statement, so only that has to change to restore the table elsewhere.
+pub fn stored_table(def: &TableDef) -> String {
+    let fresh = Columns::new(declared(def).cloned());
+    let layout = (fresh.as_ref() != Ok(&def.columns)).then(|| {
+        let ids: Vec<_> = def.columns().iter().map(|column| column.id.to_string()).collect();
+        format!(
+            "storage_layout = {{'column_ids': '{}', 'last_column_id': {}}}",
+            ids.join(" "),
+            def.columns.last_id()
+        )
+    });
+    let types = types_of_table(def).into_iter().map(user_types::unqualified);
+    let statements = [create_table("CREATE TABLE", def, layout)].into_iter().chain(types).chain(indexes(def));
+    statements.collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the `CREATE TABLE` statement for a table in Cassandra's layout, with all of Cassandra's options.
+pub fn cassandra_table(def: &TableDef) -> String {
+    let mut values: Vec<_> = def.statics().iter().chain(def.regulars()).collect();
+    values.sort_by_key(|column| (column.kind == ColumnKind::Regular, column.is_multi_cell));
+    let options = cassandra_options(def).into_iter().map(|(name, value)| option(name, &value));
+    format!(
+        "CREATE TABLE {} (\n    {}\n) WITH {};",
+        name_of(def),
+        column_list(def, def.primary_key().iter().chain(values)).join(",\n    "),
+        fixed_options(def).chain(options).collect::<Vec<_>>().join("\n    AND ")
+    )
+}
+
+fn create_table(create: &str, def: &TableDef, layout: Option<String>) -> String {
+    let options: Vec<_> = fixed_options(def).chain([table_options(def)]).chain(layout).collect();
+    format!(
+        "{create} {} ({}) WITH {};",
+        name_of(def),
+        column_list(def, declared(def)).join(", "),
+        options.join(" AND ")
+    )
+}
+
+/// Returns the primary key columns, and then the others in the order in which they were declared.
+fn declared(def: &TableDef) -> impl Iterator<Item = &ColumnDef> {
+    def.primary_key().iter().chain(def.value_columns())
+}
+
+fn column(column: &ColumnDef) -> String {
+    let is_static = column.kind == ColumnKind::Static;
+    let type_name = TypeName::of(&column.ty, column.is_multi_cell);
+    ColumnDeclaration { name: column.name.clone(), type_name, is_static }.to_string()
+}
+
+/// Formats the definitions of `columns`, which start with the primary key, and the `PRIMARY KEY` itself.
+fn column_list<'a>(def: &TableDef, columns: impl Iterator<Item = &'a ColumnDef>) -> Vec<String> {
+    let mut items: Vec<String> = columns.map(column).collect();
+    let names = |columns: &[ColumnDef]| columns.iter().map(|column| column.name.clone()).collect();
+    match def.primary_key() {
+        [_] => items[0].push_str(" PRIMARY KEY"),
+        _ => items.push(
+            PrimaryKey { partition: names(def.partition_key()), clustering: names(def.clustering()) }
+                .to_string(),
+        ),
+    }
+    items
+}
+
+fn name_of(def: &TableDef) -> TableName {
+    TableName { keyspace: Some(def.keyspace.clone()), table: def.name.clone() }
+}
+
+fn clustering_order(def: &TableDef) -> String {
+    let columns = def.clustering().iter().filter_map(|column| match column.kind {
+        ColumnKind::Clustering(order) => Some(format!("{} {}", Quoted(&column.name), order.name())),
+        _ => None,
+    });
+    format!("({})", columns.collect::<Vec<_>>().join(", "))
+}
+
+/// Formats the table options that `ALTER TABLE` cannot change.
+fn fixed_options(def: &TableDef) -> impl Iterator<Item = String> {
+    let order = def.is_clustered().then(|| format!("CLUSTERING ORDER BY {}", clustering_order(def)));
+    order.into_iter().chain([format!("conflicts = '{}'", def.conflicts.name())])
+}
+
+/// Formats the table options that `ALTER TABLE` can change.
+fn table_options(def: &TableDef) -> String {
+    let own = [
+        ("default_time_to_live", def.default_time_to_live_s.to_string()),
+        ("gc_grace_seconds", def.gc_grace_s.to_string()),
+        ("compaction", def.compaction.name().to_owned()),
+        ("compression", def.compression.name().to_owned()),
+        ("speculative_retry", def.speculative_retry.clone()),
+        ("comment", def.comment.clone()),
+    ];
+    let own = own.into_iter().filter(|(name, _)| !def.kept_options.contains_key(*name));
+    let own = own.map(|(name, text)| option(name, &KeptOption::Scalar(text)));
+    let kept = def.kept_options.iter().map(|(name, value)| option(name, value));
+    own.chain(kept).collect::<Vec<_>>().join(" AND ")
+}
+
+/// Formats `name = value`.
+fn option(name: &str, value: &KeptOption) -> String {
+    let is_free_text = matches!(name, "comment" | "memtable");
+    match value {
+        KeptOption::Scalar(text)
+            if !is_free_text && (text.parse::<f64>().is_ok() || text.parse::<bool>().is_ok()) =>
+        {
+            format!("{name} = {text}")
+        }
+        KeptOption::Scalar(text) => format!("{name} = {}", quote_string(text)),
+        KeptOption::Map(entries) => {
+            let entries =
+                entries.iter().map(|(key, text)| format!("{}: {}", quote_string(key), quote_string(text)));
+            format!("{name} = {{{}}}", entries.collect::<Vec<_>>().join(", "))
+        }
+    }
+}
+
+/// Lists the differences between an existing table and a requested one, each as `OPTION is EXISTING, not
+/// REQUESTED`, and the requested indexes that it lacks.
+pub fn table_differences(existing: &TableDef, requested: &TableDef) -> Vec<String> {
+    let list =
+        |columns: &[ColumnDef]| format!("({})", columns.iter().map(column).collect::<Vec<_>>().join(", "));
+    let of = |def: &TableDef| {
+        [
+            ("its primary key", list(def.primary_key())),
+            ("its clustering order", clustering_order(def)),
+            ("its value column list", list(&def.columns()[def.primary_key().len()..])),
+            ("conflicts", def.conflicts.name().to_owned()),
+            ("default_time_to_live", def.default_time_to_live_s.to_string()),
+            ("gc_grace_seconds", def.gc_grace_s.to_string()),
+            ("compaction", def.compaction.name().to_owned()),
+            ("compression", def.compression.name().to_owned()),
+            ("speculative_retry", def.speculative_retry.clone()),
+        ]
+    };
+    let is_missing = |def: &&IndexDef| !existing.indexes.iter().any(|other| other.is_duplicate_of(def));
+    let missing = requested.indexes.iter().filter(is_missing);
+    let missing =
+        missing.map(|def| format!("it lacks the index {} on {}", def.name, index_target(requested, def)));
+    differences(of(existing), of(requested)).into_iter().chain(missing).collect()
+}
+
+/// Lists the differences between an existing keyspace and a requested one, each as `OPTION is EXISTING, not
+/// REQUESTED`.
+pub fn keyspace_differences(existing: &KeyspaceDef, requested: &KeyspaceDef) -> Vec<String> {
+    let of = |def: &KeyspaceDef| {
+        [
+            ("replication", replication(&def.replication)),
+            ("sloppy_quorum", def.sloppy_quorum.to_string()),
+            ("durable_writes", def.durable_writes.to_string()),
+        ]
+    };
+    differences(of(existing), of(requested))
+}
+
+fn differences<const N: usize>(existing: [(&str, String); N], requested: [(&str, String); N]) -> Vec<String> {
+    let both =
+        existing.into_iter().zip(requested).filter(|((_, existing), (_, requested))| existing != requested);
+    both.map(|((what, existing), (_, requested))| format!("{what} is {existing}, not {requested}")).collect()
+}
+
+/// Returns the statements that recreate a keyspace with its user types, tables and indexes.
+///
+/// They give the same result on an empty cluster and on a newly bootstrapped one: the default keyspace and
+/// table are created with `IF NOT EXISTS` and then altered.
+pub fn keyspace_and_tables(schema: &Schema, name: &str) -> Vec<String> {
+    let mut statements = Vec::new();
+    if let Some(def) = schema.keyspace(name) {
+        if def.name == DEFAULT_TABLE.0 {
+            let (name, options) = (Quoted(name), keyspace_options(def));
+            statements.push(format!("CREATE KEYSPACE IF NOT EXISTS {name} WITH {options};"));
+            statements.push(format!("ALTER KEYSPACE {name} WITH {options};"));
+        } else {
+            statements.push(keyspace(def));
+        }
+    }
+    statements.extend(types_of_keyspace(schema, name).into_iter().map(user_type));
+    for def in schema.tables().filter(|def| def.keyspace == name) {
+        if is_default_table(def) {
+            statements.push(create_table("CREATE TABLE IF NOT EXISTS", def, None));
+            statements.push(format!("ALTER TABLE {} WITH {};", name_of(def), table_options(def)));
+        } else {
+            statements.push(table(def));
+        }
+        statements.extend(indexes(def));
+    }
+    statements
+}
+
+/// Returns whether this is the default table created at cluster bootstrap, ignoring options that `ALTER
+/// TABLE` can change.
+///
+/// A different table with the same name is described like any other table: replaying it on a cluster that
+/// still has the default table must fail instead of being skipped silently.
+fn is_default_table(def: &TableDef) -> bool {
+    (def.keyspace.as_str(), def.name.as_str()) == DEFAULT_TABLE
+        && def.columns == TableDef::key_value(def.id, "", "", def.conflicts).columns
+        && def.conflicts == ConflictMode::default()
+}
+
+/// Returns the statements that recreate all keyspaces and tables.
+pub fn schema(schema: &Schema) -> Vec<String> {
+    schema.keyspaces().flat_map(|def| keyspace_and_tables(schema, &def.name)).collect()
+}
+
+fn quote_string(text: &str) -> String {
+    let mut out = String::new();
+    let _ = write_string(&mut out, text);
+    out
+}
+
+/// Java package of Cassandra's compaction strategies.
+pub(crate) const COMPACTION_PACKAGE: &str = "org.apache.cassandra.db.compaction";
+/// Java package of Cassandra's compressors.
+pub(crate) const COMPRESSION_PACKAGE: &str = "org.apache.cassandra.io.compress";
+
+/// Returns all of Cassandra's table options, by name, with their values for this table.
+pub fn cassandra_options(def: &TableDef) -> BTreeMap<&str, KeptOption> {
+    let kept = def.kept_options.iter().map(|(name, value)| (name.as_str(), value.clone()));
+    let mut options: BTreeMap<&str, _> = implied_options(def);
+    options.extend(kept);
+    options
+}
+
+/// Returns the values that Cassandra's options have unless [`TableDef::kept_options`] overrides them.
+pub(crate) fn implied_options(def: &TableDef) -> BTreeMap<&'static str, KeptOption> {
+    let scalar = |text: &str| KeptOption::Scalar(text.to_owned());
+    BTreeMap::from([
+        ("additional_write_policy", scalar("99p")),
+        ("allow_auto_snapshot", scalar("true")),
+        ("bloom_filter_fp_chance", scalar("0.01")),
+        ("caching", map(&[("keys", "ALL"), ("rows_per_partition", "NONE")])),
+        ("cdc", scalar("false")),
+        ("comment", scalar(&def.comment)),
+        ("compaction", compaction(def.compaction)),
+        ("compression", compression(def.compression)),
+        ("crc_check_chance", scalar("1.0")),
+        ("default_time_to_live", scalar(&def.default_time_to_live_s.to_string())),
+        ("extensions", map(&[])),
+        ("gc_grace_seconds", scalar(&def.gc_grace_s.to_string())),
+        ("incremental_backups", scalar("true")),
+        ("max_index_interval", scalar("2048")),
+        ("memtable", scalar("default")),
+        ("memtable_flush_period_in_ms", scalar("0")),
+        ("min_index_interval", scalar("128")),
+        ("read_repair", scalar("BLOCKING")),
+        (
+            "speculative_retry",
+            scalar(if def.speculative_retry == "none" { "NEVER" } else { &def.speculative_retry }),
+        ),
+    ])
+}
+
+fn map(entries: &[(&str, &str)]) -> KeptOption {
+    KeptOption::Map(entries.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+}
+
+fn compaction(strategy: Compaction) -> KeptOption {
+    let class = match strategy {
+        Compaction::Leveled => "LeveledCompactionStrategy",
+        Compaction::Tiered => "SizeTieredCompactionStrategy",
+    };
+    map(&[
+        ("class", &format!("{COMPACTION_PACKAGE}.{class}")),
+        ("max_threshold", "32"),
+        ("min_threshold", "4"),
+    ])
+}
+
+fn compression(algorithm: Compression) -> KeptOption {
+    let class = match algorithm {
+        Compression::Lz4 => "LZ4Compressor",
+        Compression::Zstd => "ZstdCompressor",
+        Compression::None => return map(&[("enabled", "false")]),
+    };
+    map(&[("chunk_length_in_kb", "16"), ("class", &format!("{COMPRESSION_PACKAGE}.{class}"))])
+}

@@ -1,0 +1,162 @@
+//! Role changes as pure functions.
+
+use super::outcome::SchemaOutcome;
+use crate::operation::{RoleChange, SchemaChange, SetRole};
+use dunlin_types::ErrorCode;
+use dunlin_types::schema::role::{Permission, Resource, RoleDef};
+use dunlin_types::schema::{Schema, SchemaStamp};
+use std::collections::BTreeSet;
+
+/// Maximum number of grants per role. Limited because the grants are searched for every statement.
+const GRANTS_MAX: usize = 1000;
+
+/// Applies a role change to the schema; see [`super::apply`].
+pub(crate) fn apply(
+    mut schema: Schema,
+    change: RoleChange,
+    if_needed: bool,
+    stamp: SchemaStamp,
+    id: u64,
+) -> Result<SchemaOutcome, (ErrorCode, String)> {
+    let (RoleChange::Set(SetRole { name, .. })
+    | RoleChange::Drop(name)
+    | RoleChange::Restore(RoleDef { name, .. })
+    | RoleChange::Grant { role: name, .. }) = &change;
+    let name = name.clone();
+    check_login(&schema, &change)?;
+    let present = schema.role(&name).cloned();
+    let next = match (change, present) {
+        (RoleChange::Set(SetRole { is_new: true, .. }), Some(_)) => {
+            return match if_needed {
+                true => Ok(SchemaOutcome::Unchanged(None)),
+                false => Err((ErrorCode::AlreadyExists, format!("role {name} already exists"))),
+            };
+        }
+        (RoleChange::Set(set), present) if set.is_new || present.is_some() => {
+            Some(updated_role(set, present, id))
+        }
+        (RoleChange::Restore(role), None) => Some(restored(&schema, RoleDef { id, ..role })?),
+        // A restore must not undo a password change or a revocation made since the backup.
+        (RoleChange::Restore(role), Some(present)) => {
+            let differs = RoleDef { id: present.id, ..role } != present;
+            let warning = format!(
+                "role {name} exists and was left unchanged, but differs from the backup in its password, options or \
+                 grants: to restore it, DROP ROLE first"
+            );
+            return Ok(SchemaOutcome::Unchanged(differs.then_some(warning)));
+        }
+        (RoleChange::Drop(_), Some(_)) => None,
+        (RoleChange::Grant { is_grant: gives, permissions, on, .. }, Some(mut role)) => {
+            // The resource existed when the change was planned; the grant must not apply to a later one with
+            // the same name.
+            if gives && !resource_exists(&schema, &on) {
+                return Err((ErrorCode::Invalid, format!("{on} no longer exists")));
+            }
+            let before = role.grants.len();
+            update_grants(&mut role, gives, permissions, &on);
+            if !gives && role.grants.len() == before {
+                let message = format!(
+                    "role {name} was not granted any of these permissions directly on {on}: LIST ALL \
+                     PERMISSIONS OF {name} shows its permissions"
+                );
+                return Ok(SchemaOutcome::Unchanged(Some(message)));
+            }
+            if gives && role.grants.len() > GRANTS_MAX {
+                let message = format!(
+                    "a role can have at most {GRANTS_MAX} permissions: grant on the keyspace instead"
+                );
+                return Err((ErrorCode::Invalid, message));
+            }
+            Some(role)
+        }
+        _ if if_needed => return Ok(SchemaOutcome::Unchanged(None)),
+        _ => return Err((ErrorCode::Invalid, format!("role {name} no longer exists"))),
+    };
+    schema.set_role(&name, stamp, next);
+    Ok(SchemaOutcome::Changed(schema))
+}
+
+/// Checks that the role that requested `change`, if any, can still log in with the same password.
+fn check_login(schema: &Schema, change: &RoleChange) -> Result<(), (ErrorCode, String)> {
+    if let RoleChange::Set(SetRole { requested_by: Some((by, password)), .. }) = change
+        && !schema.role(by).is_some_and(|role| role.login && role.password.as_ref() == Some(password))
+    {
+        return Err((
+            ErrorCode::Unauthenticated,
+            format!("the login of {by} is no longer valid: log in again"),
+        ));
+    }
+    Ok(())
+}
+
+/// Grants `permissions` on a resource to `role` if `gives` is set, and revokes them otherwise.
+fn update_grants(role: &mut RoleDef, gives: bool, permissions: Vec<Permission>, on: &Resource) {
+    for permission in permissions {
+        let grant = (on.clone(), permission);
+        if gives {
+            role.grants.insert(grant)
+        } else {
+            role.grants.remove(&grant)
+        };
+    }
+}
+
+/// Checks a role from a backup against the rules that `GRANT` enforces.
+fn restored(schema: &Schema, role: RoleDef) -> Result<RoleDef, (ErrorCode, String)> {
+    let name = &role.name;
+    if let Some((on, _)) = role.grants.iter().find(|(on, _)| !resource_exists(schema, on)) {
+        return Err((ErrorCode::Invalid, format!("role {name} has a grant on {on}, which does not exist")));
+    }
+    if role.grants.len() > GRANTS_MAX {
+        return Err((ErrorCode::Invalid, format!("role {name} has more than {GRANTS_MAX} permissions")));
+    }
+    Ok(role)
+}
+
+fn resource_exists(schema: &Schema, on: &Resource) -> bool {
+    match on {
+        Resource::AllKeyspaces => true,
+        Resource::Keyspace(name) => schema.keyspace(name).is_some(),
+        Resource::Table(keyspace, name) => schema.table(keyspace, name).is_some(),
+    }
+}
+
+/// Returns the keyspace or table that a change creates, if any.
+pub(crate) fn created_resource(change: &SchemaChange) -> Option<Resource> {
+    match change {
+        SchemaChange::CreateKeyspace(def) => Some(Resource::Keyspace(def.name.clone())),
+        SchemaChange::CreateTable(def) => Some(Resource::Table(def.keyspace.clone(), def.name.clone())),
+        _ => None,
+    }
+}
+
+/// Adds to the result of a `CREATE` (`applied`) a grant to `role`, its author, of every permission on the
+/// `created` keyspace or table.
+pub(crate) fn grant_to_creator(
+    applied: SchemaOutcome,
+    created: Option<Resource>,
+    role: &str,
+    if_needed: bool,
+    stamp: SchemaStamp,
+    id: u64,
+) -> Result<SchemaOutcome, (ErrorCode, String)> {
+    let (Some(on), SchemaOutcome::Changed(next)) = (created, &applied) else { return Ok(applied) };
+    let Some(present) = next.role(role) else { return Ok(applied) };
+    let permissions =
+        Permission::ALL.into_iter().filter(|permission| !present.has_permission(*permission, &on)).collect();
+    let grant = RoleChange::Grant { is_grant: true, permissions, on, role: role.to_owned() };
+    apply(next.clone(), grant, if_needed, stamp, id)
+}
+
+/// Returns the role with the options in `set` applied; unspecified options keep their values.
+fn updated_role(set: SetRole, present: Option<RoleDef>, id: u64) -> RoleDef {
+    let SetRole { name, is_new: _, password, login, superuser, requested_by: _ } = set;
+    let new = RoleDef { name, id, password: None, login: false, superuser: false, grants: BTreeSet::new() };
+    let present = present.unwrap_or(new);
+    RoleDef {
+        password: password.or(present.password),
+        login: login.unwrap_or(present.login),
+        superuser: superuser.unwrap_or(present.superuser),
+        ..present
+    }
+}

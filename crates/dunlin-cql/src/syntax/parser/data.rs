@@ -1,0 +1,253 @@
+//! Parsing of `INSERT`, `UPDATE`, `DELETE` and `BEGIN BATCH`.
+
+use super::term::{TermPosition, is_name};
+use super::{ParseResult, StatementParser};
+use crate::limits::COLUMNS_MAX;
+use crate::syntax::error::{ExpectedSyntax, SyntaxError};
+use crate::syntax::lexer::TokenKind;
+use crate::syntax::name::Quoted;
+use crate::syntax::statement::{
+    ColumnPart, ColumnUpdate, IfClause, IfCondition, IfPredicate, Predicate, Statement, WriteAction,
+    WriteStatement,
+};
+use crate::syntax::term::{Operator, Term};
+use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
+use dunlin_types::mutation::BatchKind;
+
+/// Returns whether one statement cannot make both changes to a column.
+fn conflict(a: &ColumnUpdate, b: &ColumnUpdate) -> bool {
+    use ColumnUpdate::{Set, SetPart};
+    match (a, b) {
+        (SetPart(ColumnPart::Field(a), _), SetPart(ColumnPart::Field(b), _)) => a == b,
+        both => matches!(both, (Set(_), _) | (_, Set(_))),
+    }
+}
+
+impl StatementParser<'_> {
+    /// Parses an `INSERT`, `UPDATE` or `DELETE`, starting at its keyword.
+    pub(super) fn write(&mut self) -> ParseResult<WriteStatement> {
+        if self.accept_keyword("INSERT")? {
+            self.insert()
+        } else if self.accept_keyword("UPDATE")? {
+            self.update()
+        } else if self.accept_keyword("DELETE")? {
+            self.delete()
+        } else {
+            self.fail_only(ExpectedSyntax::BatchStatement)
+        }
+    }
+
+    fn insert(&mut self) -> ParseResult<WriteStatement> {
+        self.expect_keyword("INTO")?;
+        let table = self.table()?;
+        let action = if self.accept_unlisted_keyword("JSON")? {
+            let document = self.bindable(Self::text)?;
+            let default_unset = self.accept_keyword("DEFAULT")? && !self.accept_keyword("NULL")?;
+            if default_unset {
+                self.expect_keyword("UNSET")?;
+            }
+            WriteAction::InsertJson { document, default_unset }
+        } else {
+            self.expect_symbol("(")?;
+            let columns = self.column_list()?;
+            self.expect_keyword("VALUES")?;
+            self.expect_symbol("(")?;
+            WriteAction::Insert { columns, values: self.list(COLUMNS_MAX, "values", Self::term)? }
+        };
+        let condition = self.if_not_exists()?.then_some(IfClause::NotExists);
+        let using = self.using()?;
+        if condition.is_none() && self.is_unlisted_keyword("IF") {
+            return Err(self.error("IF NOT EXISTS must come before USING"));
+        }
+        Ok(WriteStatement { table, action, condition, using })
+    }
+
+    fn update(&mut self) -> ParseResult<WriteStatement> {
+        let (table, using) = (self.table()?, self.using()?);
+        self.expect_keyword("SET")?;
+        let start = self.current.start;
+        let assignments = self.separated(COLUMNS_MAX, "columns", Self::assignment)?;
+        for (at, (column, update)) in assignments.iter().enumerate() {
+            if assignments[..at].iter().any(|earlier| earlier.0 == *column && conflict(&earlier.1, update)) {
+                let message = format!("column {} is specified more than once", Quoted(column));
+                return Err(SyntaxError::at(self.text, start, message));
+            }
+        }
+        self.expect_keyword("WHERE")?;
+        let action = WriteAction::Update { assignments, relations: self.relations()? };
+        Ok(WriteStatement { table, action, condition: self.if_clause()?, using })
+    }
+
+    fn assignment(&mut self) -> ParseResult<(String, ColumnUpdate)> {
+        let (column, part) = self.column_with_part()?;
+        let update = if let (None, &TokenKind::Symbol(symbol @ ("+=" | "-="))) = (&part, &self.current.kind) {
+            self.advance()?;
+            if symbol == "+=" {
+                ColumnUpdate::Add(self.term()?)
+            } else {
+                ColumnUpdate::Subtract(self.term()?)
+            }
+        } else {
+            self.expect_symbol("=")?;
+            match part {
+                Some(part) => ColumnUpdate::SetPart(part, self.term()?),
+                None => self.assigned_value(&column)?,
+            }
+        };
+        Ok((column, update))
+    }
+
+    /// Parses what follows `column =`: a sum whose first or last operand may be the column itself.
+    fn assigned_value(&mut self, column: &str) -> ParseResult<ColumnUpdate> {
+        let (operators, position) =
+            ([Operator::Add, Operator::Subtract], TermPosition { allows_columns: false, depth: 0 });
+        if self.is_column(column) {
+            self.advance()?;
+            // As in Cassandra, `n = n -1` adds a negative number.
+            if matches!(self.current.kind, TokenKind::Integer(_))
+                && self.text[self.current.start..].starts_with('-')
+            {
+                return self.term().map(ColumnUpdate::Add);
+            }
+            return match self.arithmetic_operator(&operators)? {
+                Some(Operator::Add) => self.term().map(ColumnUpdate::Add),
+                Some(_) => self.term().map(ColumnUpdate::Subtract),
+                None => self.fail(ExpectedSyntax::Symbol("+")),
+            };
+        }
+        let mut sum = self.arithmetic(1, position)?;
+        while let Some(operator) = self.arithmetic_operator(&operators)? {
+            if operator == Operator::Add && self.is_column(column) {
+                self.advance()?;
+                return Ok(ColumnUpdate::Prepend(sum));
+            }
+            sum = Term::Arithmetic(Box::new(sum), operator, Box::new(self.arithmetic(1, position)?));
+            self.check_nesting(sum.height())?;
+        }
+        Ok(ColumnUpdate::Set(sum))
+    }
+
+    /// Returns whether the current token refers to this column, and not to a function or constant.
+    fn is_column(&self, name: &str) -> bool {
+        let has_name = match &self.current.kind {
+            TokenKind::Word(word) => word.to_ascii_lowercase() == name,
+            token => *token == TokenKind::QuotedName(name.into()),
+        };
+        has_name && is_name(&self.current.kind) && !matches!(self.peek(), TokenKind::Symbol("(" | "."))
+    }
+
+    /// Parses `column`, `column[key]` or `column.field`.
+    pub(super) fn column_with_part(&mut self) -> ParseResult<(String, Option<ColumnPart>)> {
+        let column = self.name(ExpectedSyntax::Column)?;
+        let TokenKind::Symbol(symbol @ ("[" | ".")) = self.current.kind else { return Ok((column, None)) };
+        self.advance()?;
+        if symbol == "." {
+            return Ok((column, Some(ColumnPart::Field(self.name(ExpectedSyntax::Column)?))));
+        }
+        let key = self.term()?;
+        self.expect_symbol("]")?;
+        Ok((column, Some(ColumnPart::Element(key))))
+    }
+
+    fn delete(&mut self) -> ParseResult<WriteStatement> {
+        let columns = match self.is_column_to_delete() {
+            true => self.separated(COLUMNS_MAX, "columns", Self::column_with_part)?,
+            false => Vec::new(),
+        };
+        self.expect_keyword("FROM")?;
+        let table = self.table()?;
+        let start = self.current.start;
+        let using = self.using()?;
+        if using.ttl_s.is_some() {
+            return Err(SyntaxError::at(
+                self.text,
+                start,
+                "TTL applies only to INSERT and UPDATE, not to DELETE",
+            ));
+        }
+        self.expect_keyword("WHERE")?;
+        let action = WriteAction::Delete { columns, relations: self.relations()? };
+        Ok(WriteStatement { table, action, condition: self.if_clause()?, using })
+    }
+
+    /// Looks ahead, so that `DELETE t WHERE` is reported as a missing `FROM` at the right place.
+    fn is_column_to_delete(&self) -> bool {
+        matches!(self.current.kind, TokenKind::Word(_) | TokenKind::QuotedName(_))
+            && match self.peek() {
+                TokenKind::Symbol(symbol) => matches!(symbol, "," | "[" | "."),
+                TokenKind::Word(word) => word.eq_ignore_ascii_case("FROM"),
+                _ => false,
+            }
+    }
+
+    pub(super) fn batch(&mut self) -> ParseResult<Statement> {
+        self.advance()?;
+        let kind = if self.accept_keyword("UNLOGGED")? {
+            BatchKind::Unlogged
+        } else if self.accept_keyword("COUNTER")? {
+            BatchKind::Counter
+        } else {
+            BatchKind::Logged
+        };
+        self.expect_keyword("BATCH")?;
+        let using = self.using()?;
+        // Tolerate one `;` after the batch header, for users who type line by line.
+        self.accept_symbol(";")?;
+        let mut writes = Vec::new();
+        while !self.accept_keyword("APPLY")? {
+            if writes.len() == KEYS_PER_STATEMENT_MAX {
+                return Err(self.error(format!("more than {KEYS_PER_STATEMENT_MAX} statements in a batch")));
+            }
+            writes.push(self.write()?);
+            // In the native protocol the `;` between statements is optional, as in Cassandra.
+            if !self.accept_symbol(";")? && !self.is_keyword("APPLY") && self.markers.is_none() {
+                return self.fail(ExpectedSyntax::Symbol(";"));
+            }
+        }
+        self.expect_keyword("BATCH")?;
+        Ok(Statement::Batch { kind, using, writes })
+    }
+}
+
+impl StatementParser<'_> {
+    /// Parses an optional `IF EXISTS` or `IF conditions`.
+    pub(super) fn if_clause(&mut self) -> ParseResult<Option<IfClause>> {
+        if !self.accept_keyword("IF")? {
+            return Ok(None);
+        }
+        if self.is_unlisted_keyword("NOT") {
+            return Err(self.error("IF NOT EXISTS applies only to INSERT: use IF column = null"));
+        }
+        // `exists` is not reserved, so it can also name a column.
+        if self.is_keyword("EXISTS") && !follows_column(&self.peek()) {
+            self.advance()?;
+            return Ok(Some(IfClause::Exists));
+        }
+        self.conjunction(Self::if_condition).map(|conditions| Some(IfClause::Columns(conditions)))
+    }
+
+    fn if_condition(&mut self) -> ParseResult<IfCondition> {
+        let (column, part) = self.column_with_part()?;
+        let predicate = if self.accept_symbol("!=")? {
+            IfPredicate::NotEqual(self.term()?)
+        } else if let Some(comparison) = self.comparison()? {
+            IfPredicate::Value(Predicate::Compare(comparison, self.term()?))
+        } else if part.is_some() || !self.accept_keyword("CONTAINS")? {
+            IfPredicate::Value(self.in_predicate(Self::term)?)
+        } else if self.accept_keyword("KEY")? {
+            IfPredicate::ContainsKey(self.term()?)
+        } else {
+            IfPredicate::Contains(self.term()?)
+        };
+        Ok(IfCondition { column, part, predicate })
+    }
+}
+
+/// Returns whether a token can follow the column of a condition.
+fn follows_column(token: &TokenKind<'_>) -> bool {
+    match token {
+        TokenKind::Symbol(symbol) => *symbol != ";",
+        TokenKind::Word(word) => word.eq_ignore_ascii_case("IN") || word.eq_ignore_ascii_case("CONTAINS"),
+        _ => false,
+    }
+}

@@ -1,0 +1,373 @@
+//! Parsing of `CREATE`, `ALTER`, `DROP` and `TRUNCATE`.
+
+use super::{ParseResult, StatementParser};
+use crate::limits::{self, COLUMNS_MAX, OPTIONS_MAX};
+use crate::syntax::error::ExpectedSyntax;
+use crate::syntax::lexer::TokenKind;
+use crate::syntax::name::TableName;
+use crate::syntax::statement::{
+    ColumnDeclaration, CreateIndex, CreateTable, CreateType, FieldDeclaration, IndexColumnDeclaration,
+    PrimaryKey, SchemaStatement, Statement, TableAlteration, TypeAlteration, WithOption,
+};
+use dunlin_types::schema::{IndexTarget, SortOrder};
+
+/// Keywords after `CREATE`, `ALTER` or `DROP` that start an unsupported statement, with the missing feature.
+const UNSUPPORTED_OBJECTS: [(&str, &str); 6] = [
+    ("MATERIALIZED", "materialized views"),
+    ("FUNCTION", "user-defined functions"),
+    ("AGGREGATE", "user-defined aggregates"),
+    ("OR", "user-defined functions and aggregates"),
+    ("TRIGGER", "triggers"),
+    ("USER", "USER statements (use ROLE)"),
+];
+
+/// The unsupported kinds of object that `DROP ... IF EXISTS` accepts.
+const DROPPABLE_OBJECTS: [&str; 3] = ["MATERIALIZED VIEW", "FUNCTION", "AGGREGATE"];
+
+/// Kind of object that can be created, altered and dropped.
+enum ObjectKind {
+    Keyspace,
+    Role,
+    Table,
+    Type,
+}
+
+impl StatementParser<'_> {
+    pub(super) fn create(&mut self) -> ParseResult<Statement> {
+        self.advance()?;
+        if self.is_keyword("INDEX") || self.is_unlisted_keyword("CUSTOM") {
+            return Ok(Statement::Schema(SchemaStatement::CreateIndex(self.create_index()?)));
+        }
+        Ok(Statement::Schema(match self.object_kind()? {
+            ObjectKind::Role => return self.create_role(),
+            ObjectKind::Type => SchemaStatement::CreateType(self.create_type()?),
+            ObjectKind::Table => SchemaStatement::CreateTable(self.create_table()?),
+            ObjectKind::Keyspace => {
+                let (if_not_exists, name) = (self.if_not_exists()?, self.name(ExpectedSyntax::Keyspace)?);
+                self.expect_keyword("WITH")?;
+                SchemaStatement::CreateKeyspace { if_not_exists, name, options: self.with_options()? }
+            }
+        }))
+    }
+
+    pub(super) fn alter(&mut self) -> ParseResult<Statement> {
+        self.advance()?;
+        Ok(Statement::Schema(match self.object_kind()? {
+            ObjectKind::Role => return self.alter_role(),
+            ObjectKind::Type => {
+                let (if_exists, name) = (self.if_exists()?, self.user_type_name()?);
+                SchemaStatement::AlterType { if_exists, name, alteration: self.type_alteration()? }
+            }
+            ObjectKind::Table => {
+                let (if_exists, table) = (self.if_exists()?, self.table()?);
+                SchemaStatement::AlterTable { if_exists, table, alteration: self.alteration()? }
+            }
+            ObjectKind::Keyspace => {
+                let (if_exists, name) = (self.if_exists()?, self.name(ExpectedSyntax::Keyspace)?);
+                self.expect_keyword("WITH")?;
+                SchemaStatement::AlterKeyspace { if_exists, name, options: self.with_options()? }
+            }
+        }))
+    }
+
+    pub(super) fn drop(&mut self) -> ParseResult<Statement> {
+        self.advance()?;
+        if self.accept_keyword("INDEX")? {
+            let (if_exists, name) = (self.if_exists()?, self.index_name()?);
+            return Ok(Statement::Schema(SchemaStatement::DropIndex { if_exists, name }));
+        }
+        if let TokenKind::Word(word) = self.current.kind
+            && let Some(kind) = DROPPABLE_OBJECTS
+                .iter()
+                .find(|kind| kind.split(' ').take(1).any(|first| first.eq_ignore_ascii_case(word)))
+        {
+            return self.drop_unsupported(kind).map(Statement::Schema);
+        }
+        Ok(Statement::Schema(match self.object_kind()? {
+            ObjectKind::Role => return self.drop_role(),
+            ObjectKind::Type => {
+                SchemaStatement::DropType { if_exists: self.if_exists()?, name: self.user_type_name()? }
+            }
+            ObjectKind::Table => {
+                SchemaStatement::DropTable { if_exists: self.if_exists()?, table: self.table()? }
+            }
+            ObjectKind::Keyspace => SchemaStatement::DropKeyspace {
+                if_exists: self.if_exists()?,
+                name: self.name(ExpectedSyntax::Keyspace)?,
+            },
+        }))
+    }
+
+    fn drop_unsupported(&mut self, kind: &'static str) -> ParseResult<SchemaStatement> {
+        let rejection = self.reject_unsupported_object();
+        kind.split(' ').try_for_each(|keyword| self.expect_keyword(keyword))?;
+        if !self.if_exists()? {
+            rejection?;
+        }
+        let name = self.table()?;
+        if matches!(kind, "FUNCTION" | "AGGREGATE") && self.accept_symbol("(")? && !self.accept_symbol(")")? {
+            self.list(limits::ARGUMENTS_MAX, "arguments", Self::type_name)?;
+        }
+        Ok(SchemaStatement::DropUnsupported { kind, name })
+    }
+
+    pub(super) fn truncate(&mut self) -> ParseResult<Statement> {
+        self.advance()?;
+        self.accept_either("TABLE", "COLUMNFAMILY")?;
+        Ok(Statement::Schema(SchemaStatement::Truncate { table: self.table()? }))
+    }
+
+    fn object_kind(&mut self) -> ParseResult<ObjectKind> {
+        if self.accept_either("KEYSPACE", "SCHEMA")? {
+            return Ok(ObjectKind::Keyspace);
+        }
+        if self.accept_keyword("ROLE")? {
+            return Ok(ObjectKind::Role);
+        }
+        if self.accept_either("TABLE", "COLUMNFAMILY")? {
+            return Ok(ObjectKind::Table);
+        }
+        if self.accept_keyword("TYPE")? {
+            return Ok(ObjectKind::Type);
+        }
+        self.reject_unsupported_object()?;
+        self.fail(ExpectedSyntax::Keyword("TABLE"))
+    }
+
+    /// Fails if the current token names a kind of schema object that Dunlin does not have.
+    pub(super) fn reject_unsupported_object(&self) -> ParseResult<()> {
+        UNSUPPORTED_OBJECTS.iter().try_for_each(|(keyword, features)| self.reject_keyword(keyword, features))
+    }
+
+    /// Accepts `keyword` or its old `synonym`, which errors and completions do not list.
+    pub(super) fn accept_either(
+        &mut self,
+        keyword: &'static str,
+        synonym: &'static str,
+    ) -> ParseResult<bool> {
+        self.accept_keyword(if self.is_unlisted_keyword(synonym) { synonym } else { keyword })
+    }
+
+    fn create_table(&mut self) -> ParseResult<CreateTable> {
+        let mut create = CreateTable {
+            if_not_exists: self.if_not_exists()?,
+            table: self.table()?,
+            columns: Vec::new(),
+            primary_keys: Vec::new(),
+            clustering_order: Vec::new(),
+            options: Vec::new(),
+        };
+        self.expect_symbol("(")?;
+        // One more item than columns, for the PRIMARY KEY clause.
+        self.list(COLUMNS_MAX + 1, "column and key definitions", |parser| parser.table_item(&mut create))?;
+        let mut keyword = "WITH";
+        while self.accept_keyword(keyword)? {
+            self.table_option(&mut create)?;
+            keyword = "AND";
+        }
+        Ok(create)
+    }
+
+    /// Parses a column definition, a `PRIMARY KEY` clause, or the empty item after a stray comma.
+    fn table_item(&mut self, create: &mut CreateTable) -> ParseResult<()> {
+        if self.accept_keyword("PRIMARY")? {
+            self.expect_keyword("KEY")?;
+            create.primary_keys.push(self.primary_key()?);
+        } else if create.columns.is_empty() || !matches!(self.current.kind, TokenKind::Symbol("," | ")")) {
+            let column = self.column_definition()?;
+            if self.accept_keyword("PRIMARY")? {
+                self.expect_keyword("KEY")?;
+                create
+                    .primary_keys
+                    .push(PrimaryKey { partition: vec![column.name.clone()], clustering: Vec::new() });
+            }
+            create.columns.push(column);
+        }
+        Ok(())
+    }
+
+    fn table_option(&mut self, create: &mut CreateTable) -> ParseResult<()> {
+        if create.options.len() == OPTIONS_MAX {
+            return Err(self.error(format!("more than {OPTIONS_MAX} options")));
+        }
+        if self.is_unlisted_keyword("COMPACT") {
+            return Err(self.unsupported("COMPACT STORAGE tables"));
+        }
+        if create.clustering_order.len() < COLUMNS_MAX && self.accept_keyword("CLUSTERING")? {
+            self.expect_keyword("ORDER")?;
+            self.expect_keyword("BY")?;
+            self.expect_symbol("(")?;
+            create.clustering_order.extend(self.list(COLUMNS_MAX, "columns", Self::clustering_order)?);
+            return Ok(());
+        }
+        let name = self.name(ExpectedSyntax::Option)?;
+        self.expect_symbol("=")?;
+        create.options.push(WithOption { name, value: self.option_value()? });
+        Ok(())
+    }
+
+    fn clustering_order(&mut self) -> ParseResult<(String, SortOrder)> {
+        let name = self.name(ExpectedSyntax::Column)?;
+        if self.accept_keyword("ASC")? {
+            return Ok((name, SortOrder::Ascending));
+        }
+        self.expect_keyword("DESC")?;
+        Ok((name, SortOrder::Descending))
+    }
+
+    fn column_definition(&mut self) -> ParseResult<ColumnDeclaration> {
+        let name = self.name(ExpectedSyntax::Column)?;
+        let type_name = self.type_name()?;
+        let is_static = self.accept_keyword("STATIC")?;
+        if self.is_unlisted_keyword("MASKED") {
+            return Err(self.unsupported("masked columns"));
+        }
+        Ok(ColumnDeclaration { name, type_name, is_static })
+    }
+
+    fn create_type(&mut self) -> ParseResult<CreateType> {
+        let (if_not_exists, name) = (self.if_not_exists()?, self.user_type_name()?);
+        let mut fields = Vec::new();
+        self.expect_symbol("(")?;
+        self.list(COLUMNS_MAX, "fields", |parser| {
+            // As in a table, stray commas are allowed.
+            if fields.is_empty() || !matches!(parser.current.kind, TokenKind::Symbol("," | ")")) {
+                fields.push(parser.field_definition()?);
+            }
+            Ok(())
+        })?;
+        Ok(CreateType { if_not_exists, name, fields })
+    }
+
+    fn field_definition(&mut self) -> ParseResult<FieldDeclaration> {
+        Ok(FieldDeclaration { name: self.name(ExpectedSyntax::Column)?, type_name: self.type_name()? })
+    }
+
+    fn type_alteration(&mut self) -> ParseResult<TypeAlteration> {
+        if self.accept_keyword("ADD")? {
+            return Ok(TypeAlteration::Add {
+                if_not_exists: self.if_not_exists()?,
+                field: self.field_definition()?,
+            });
+        }
+        self.reject_keyword("ALTER", "changes to the type of a field")?;
+        self.expect_keyword("RENAME")?;
+        Ok(TypeAlteration::Rename { if_exists: self.if_exists()?, fields: self.renames()? })
+    }
+
+    /// Parses `(a, b)` or `((a, b), c)`.
+    fn primary_key(&mut self) -> ParseResult<PrimaryKey> {
+        let name = |parser: &mut Self| parser.name(ExpectedSyntax::Column);
+        self.expect_symbol("(")?;
+        let partition = self.one_or_list(name)?;
+        if self.accept_symbol(",")? {
+            return Ok(PrimaryKey { partition, clustering: self.list(COLUMNS_MAX, "columns", name)? });
+        }
+        self.expect_symbol(")")?;
+        Ok(PrimaryKey { partition, clustering: Vec::new() })
+    }
+
+    /// Parses `column` or `(column, ...)`.
+    fn one_or_list<T>(&mut self, column: fn(&mut Self) -> ParseResult<T>) -> ParseResult<Vec<T>> {
+        if self.accept_symbol("(")? {
+            self.list(COLUMNS_MAX, "columns", column)
+        } else {
+            Ok(vec![column(self)?])
+        }
+    }
+
+    fn alteration(&mut self) -> ParseResult<TableAlteration> {
+        if self.accept_keyword("ADD")? {
+            let if_not_exists = self.if_not_exists()?;
+            return Ok(TableAlteration::Add {
+                if_not_exists,
+                columns: self.one_or_list(Self::column_definition)?,
+            });
+        }
+        if self.accept_keyword("DROP")? {
+            if self.is_unlisted_keyword("COMPACT")
+                && matches!(self.peek(), TokenKind::Word(word) if word.eq_ignore_ascii_case("STORAGE"))
+            {
+                return Err(self.unsupported("COMPACT STORAGE tables"));
+            }
+            let if_exists = self.if_exists()?;
+            let columns = self.one_or_list(|parser| parser.name(ExpectedSyntax::Column))?;
+            if self.is_unlisted_keyword("USING") {
+                return Err(self.unsupported("column drops with USING TIMESTAMP"));
+            }
+            return Ok(TableAlteration::Drop { if_exists, columns });
+        }
+        if self.accept_keyword("RENAME")? {
+            return Ok(TableAlteration::Rename { if_exists: self.if_exists()?, columns: self.renames()? });
+        }
+        if self.is_unlisted_keyword("ALTER") {
+            return Err(self.unsupported("changes to the type or mask of a column"));
+        }
+        self.expect_keyword("WITH")?;
+        self.with_options().map(TableAlteration::Options)
+    }
+
+    fn renames(&mut self) -> ParseResult<Vec<(String, String)>> {
+        let mut renames = Vec::new();
+        while renames.len() < OPTIONS_MAX {
+            let from = self.name(ExpectedSyntax::Column)?;
+            self.expect_keyword("TO")?;
+            renames.push((from, self.name(ExpectedSyntax::Column)?));
+            if !self.accept_keyword("AND")? {
+                return Ok(renames);
+            }
+        }
+        Err(self.error(format!("more than {OPTIONS_MAX} columns to rename")))
+    }
+}
+
+const TARGETS: [(&str, IndexTarget); 4] = [
+    ("KEYS", IndexTarget::Keys),
+    ("VALUES", IndexTarget::Values),
+    ("ENTRIES", IndexTarget::Entries),
+    ("FULL", IndexTarget::Full),
+];
+
+impl StatementParser<'_> {
+    /// Parses the statement after its `CREATE`.
+    pub(super) fn create_index(&mut self) -> ParseResult<CreateIndex> {
+        let is_custom = self.accept_keyword("CUSTOM")?;
+        self.expect_keyword("INDEX")?;
+        let if_not_exists = self.if_not_exists()?;
+        let name = if self.is_keyword("ON") { None } else { Some(self.name(ExpectedSyntax::Index)?) };
+        self.expect_keyword("ON")?;
+        let table = self.table()?;
+        self.expect_symbol("(")?;
+        let columns = match self.accept_symbol(")")? {
+            true => Vec::new(),
+            false => self.list(COLUMNS_MAX, "columns", Self::index_column)?,
+        };
+        let class = if self.accept_keyword("USING")? { Some(self.text()?) } else { None };
+        let mut options = Vec::new();
+        if self.accept_keyword("WITH")? {
+            // Fail here, so that errors and completions do not suggest the options of tables.
+            if !self.is_keyword("OPTIONS") && !matches!(self.current.kind, TokenKind::QuotedName(_)) {
+                return self.fail(ExpectedSyntax::Keyword("OPTIONS"));
+            }
+            options = self.with_options()?;
+        }
+        Ok(CreateIndex { is_custom, if_not_exists, name, table, columns, class, options })
+    }
+
+    fn index_column(&mut self) -> ParseResult<IndexColumnDeclaration> {
+        // Without a parenthesis, `keys` and `values` are column names.
+        let keyword = TARGETS.into_iter().find(|(keyword, _)| self.is_keyword(keyword));
+        let Some((_, target)) = keyword.filter(|_| self.peek() == TokenKind::Symbol("(")) else {
+            return Ok(IndexColumnDeclaration { name: self.name(ExpectedSyntax::Column)?, target: None });
+        };
+        self.advance()?;
+        self.expect_symbol("(")?;
+        let name = self.name(ExpectedSyntax::Column)?;
+        self.expect_symbol(")")?;
+        Ok(IndexColumnDeclaration { name, target: Some(target) })
+    }
+
+    pub(super) fn index_name(&mut self) -> ParseResult<TableName> {
+        self.qualified_name(ExpectedSyntax::Index)
+    }
+}

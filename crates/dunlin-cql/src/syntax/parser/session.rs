@@ -1,0 +1,149 @@
+//! Parsing of session and informational statements: `USE`, `CONSISTENCY`, `DESCRIBE`, `EXPLAIN` and others.
+
+use super::{ParseResult, StatementParser};
+use crate::limits::PAGE_ROWS_MAX;
+use crate::syntax::error::ExpectedSyntax;
+use crate::syntax::lexer::TokenKind;
+use crate::syntax::statement::{DescribeStatement, Statement};
+
+/// Maximum number of keywords in a help topic.
+const TOPIC_KEYWORDS_MAX: usize = 3;
+
+impl StatementParser<'_> {
+    /// Parses a session or informational statement, starting at its keyword.
+    pub(super) fn session_statement(&mut self) -> ParseResult<Statement> {
+        let TokenKind::Word(word) = self.advance()?.kind else {
+            return self.fail_only(ExpectedSyntax::Statement);
+        };
+        match word.to_ascii_uppercase().as_str() {
+            "USE" => Ok(Statement::Use { keyspace: self.name(ExpectedSyntax::Keyspace)? }),
+            "CONSISTENCY" => {
+                let shown = self.is_end();
+                self.record_expected(ExpectedSyntax::Consistency);
+                Ok(Statement::Consistency(if shown { None } else { Some(self.consistency()?) }))
+            }
+            "SERIAL" => {
+                self.expect_keyword("CONSISTENCY")?;
+                self.record_expected(ExpectedSyntax::Keyword("SERIAL"));
+                self.record_expected(ExpectedSyntax::Keyword("LOCAL_SERIAL"));
+                let level = if self.is_end() { None } else { Some(self.serial_consistency()?) };
+                Ok(Statement::SerialConsistency(level))
+            }
+            "TRACING" => {
+                let shown = self.is_end();
+                let on = self.accept_keyword("ON")?;
+                if !on && !self.accept_keyword("OFF")? {
+                    return if shown {
+                        Ok(Statement::ShowTracing)
+                    } else {
+                        self.fail(ExpectedSyntax::Keyword("OFF"))
+                    };
+                }
+                Ok(Statement::Tracing(on))
+            }
+            "PAGING" => self.paging(),
+            "LOGIN" => Ok(Statement::Login { user: self.text()?, password: self.text()? }),
+            "SHOW" => {
+                if self.accept_keyword("VERSION")? {
+                    return Ok(Statement::ShowVersion);
+                }
+                self.expect_keyword("SESSION")?;
+                Ok(Statement::ShowSession)
+            }
+            "EXPLAIN" => {
+                self.expect_keyword("SELECT")?;
+                self.select().map(Statement::Explain)
+            }
+            "HELP" => self.help(),
+            "QUIT" | "EXIT" => Ok(Statement::Quit),
+            _ => self.describe(),
+        }
+    }
+
+    fn is_end(&self) -> bool {
+        matches!(self.current.kind, TokenKind::End | TokenKind::Symbol(";"))
+    }
+
+    fn paging(&mut self) -> ParseResult<Statement> {
+        if self.accept_keyword("OFF")? {
+            return Ok(Statement::Paging(None));
+        }
+        match self.current.kind {
+            TokenKind::Integer(n) if (1..=i128::from(PAGE_ROWS_MAX)).contains(&n) => {
+                self.advance()?;
+                Ok(Statement::Paging(Some(n as u32)))
+            }
+            TokenKind::Integer(_) => {
+                Err(self.error(format!("the page size must be between 1 and {PAGE_ROWS_MAX} rows")))
+            }
+            _ if self.is_end() => {
+                self.record_expected(ExpectedSyntax::Integer);
+                Ok(Statement::ShowPaging)
+            }
+            _ => self.fail(ExpectedSyntax::Integer),
+        }
+    }
+
+    fn help(&mut self) -> ParseResult<Statement> {
+        let mut keywords: Vec<String> = Vec::new();
+        while !self.is_end() {
+            if keywords.len() == TOPIC_KEYWORDS_MAX {
+                return self.fail(ExpectedSyntax::End);
+            }
+            match &self.current.kind {
+                TokenKind::Word(word) => keywords.push(word.to_ascii_lowercase()),
+                _ => return self.fail(ExpectedSyntax::Topic),
+            }
+            self.advance()?;
+        }
+        self.record_expected(ExpectedSyntax::Topic);
+        Ok(Statement::Help(if keywords.is_empty() { None } else { Some(keywords.join(" ")) }))
+    }
+
+    fn describe(&mut self) -> ParseResult<Statement> {
+        let what = if self.accept_keyword("KEYSPACES")? {
+            DescribeStatement::Keyspaces
+        } else if self.accept_either("TABLES", "COLUMNFAMILIES")? {
+            DescribeStatement::Tables
+        } else if self.accept_keyword("CLUSTER")? {
+            DescribeStatement::Cluster
+        } else if self.accept_keyword("SCHEMA")? {
+            DescribeStatement::Schema
+        } else if self.accept_keyword("FULL")? {
+            self.expect_keyword("SCHEMA")?;
+            DescribeStatement::Schema
+        } else if self.is_keyword("KEYSPACE")
+            || self.is_unlisted_keyword("ONLY") && matches!(self.peek(), TokenKind::Word(_))
+        {
+            let only = self.accept_unlisted_keyword("ONLY")?;
+            self.expect_keyword("KEYSPACE")?;
+            self.record_expected(ExpectedSyntax::Keyspace);
+            let name = if self.is_end() { None } else { Some(self.name(ExpectedSyntax::Keyspace)?) };
+            DescribeStatement::Keyspace { name, only }
+        } else if self.accept_keyword("TYPES")? {
+            DescribeStatement::Types
+        } else if self.is_keyword("TYPE")
+            && matches!(self.peek(), TokenKind::Word(_) | TokenKind::QuotedName(_))
+        {
+            self.advance()?;
+            DescribeStatement::Type(self.user_type_name()?)
+        } else if let Some(kind) =
+            ["FUNCTIONS", "AGGREGATES"].into_iter().find(|kind| self.is_unlisted_keyword(kind))
+        {
+            self.advance()?;
+            DescribeStatement::Unsupported(kind)
+        } else if self.accept_keyword("INDEX")? {
+            DescribeStatement::Index(self.index_name()?)
+        } else if self.accept_either("TABLE", "COLUMNFAMILY")? {
+            DescribeStatement::Table(self.table()?)
+        } else {
+            if matches!(self.lexer.clone().next_token()?.kind, TokenKind::Word(_) | TokenKind::QuotedName(_))
+            {
+                self.reject_unsupported_object()?;
+            }
+            DescribeStatement::Named(self.table()?)
+        };
+        self.reject_keyword("WITH", "descriptions WITH INTERNALS")?;
+        Ok(Statement::Describe(what))
+    }
+}

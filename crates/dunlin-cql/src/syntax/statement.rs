@@ -1,0 +1,125 @@
+//! Syntax tree: one type per statement, holding exactly what was written, with no names resolved.
+//!
+//! The [`std::fmt::Display`] output of a [`Statement`] parses back to the same statement.
+
+mod data;
+mod role;
+mod schema;
+
+use crate::syntax::name::TableName;
+use dunlin_types::mutation::BatchKind;
+use dunlin_types::{Consistency, SerialConsistency};
+
+pub use data::{
+    Bindable, ColumnPart, ColumnUpdate, Comparison, ElementPredicate, IfClause, IfCondition, IfPredicate,
+    OrderItem, Predicate, Relation, SelectStatement, Since, UsingOptions, WriteAction, WriteStatement,
+};
+pub use role::{RoleStatement, Scope};
+pub use schema::{
+    ColumnDeclaration, CreateIndex, CreateTable, CreateType, FieldDeclaration, IndexColumnDeclaration,
+    PrimaryKey, SchemaStatement, TableAlteration, TypeAlteration,
+};
+pub use schema::{OptionValue, WithOption};
+
+/// Parsed CQL statement, not yet validated against the schema.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Statement {
+    /// Statement that changes a keyspace, table, index or user type.
+    Schema(SchemaStatement),
+    /// Role or permission statement.
+    Role(RoleStatement),
+    /// `USE`.
+    Use {
+        /// Keyspace to make current.
+        keyspace: String,
+    },
+    /// `INSERT`, `UPDATE` or `DELETE`.
+    Write(WriteStatement),
+    /// `SELECT`.
+    Select(SelectStatement),
+    /// `WATCH`, which has the clauses of a `SELECT`.
+    Watch(SelectStatement),
+    /// `BEGIN BATCH ... APPLY BATCH`.
+    Batch {
+        /// `UNLOGGED`, `COUNTER`, or neither.
+        kind: BatchKind,
+        /// Default options for the statements of the batch.
+        using: UsingOptions,
+        /// Statements of the batch.
+        writes: Vec<WriteStatement>,
+    },
+    /// `CONSISTENCY`: shows or sets the session's consistency level.
+    Consistency(Option<Consistency>),
+    /// `SERIAL CONSISTENCY`: shows (`None`) or sets the session's serial consistency level.
+    SerialConsistency(Option<SerialConsistency>),
+    /// `TRACING ON|OFF`.
+    Tracing(bool),
+    /// `TRACING`: shows whether tracing is on.
+    ShowTracing,
+    /// `PAGING n|OFF`: sets the page size in rows; `None` is `OFF`.
+    Paging(Option<u32>),
+    /// `PAGING`: shows the page size.
+    ShowPaging,
+    /// `LOGIN`.
+    Login {
+        /// Role name to log in as.
+        user: String,
+        /// Plaintext password.
+        password: String,
+    },
+    /// `DESCRIBE`.
+    Describe(DescribeStatement),
+    /// `SHOW VERSION`.
+    ShowVersion,
+    /// `SHOW SESSION`.
+    ShowSession,
+    /// `EXPLAIN SELECT`.
+    Explain(SelectStatement),
+    /// `HELP`, with its topic if one was given.
+    Help(Option<String>),
+    /// `QUIT` or `EXIT`.
+    Quit,
+}
+
+/// Parsed `DESCRIBE` statement.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DescribeStatement {
+    /// Names of all keyspaces.
+    Keyspaces,
+    /// Names of tables.
+    Tables,
+    /// Cluster name, id, ring and members.
+    Cluster,
+    /// Whole schema, as statements that recreate it.
+    Schema,
+    /// A keyspace and its tables, as statements.
+    Keyspace {
+        /// Keyspace name; `None` for the session's keyspace.
+        name: Option<String>,
+        /// `ONLY`: without the tables.
+        only: bool,
+    },
+    /// Names of user types.
+    Types,
+    /// A user type, as a statement.
+    Type(TableName),
+    /// Names of the `FUNCTIONS` or `AGGREGATES`, of which there are none.
+    Unsupported(&'static str),
+    /// A table and its indexes, as statements.
+    Table(TableName),
+    /// An index, as a statement.
+    Index(TableName),
+    /// The first of the keyspace, table and index with this name that exists.
+    Named(TableName),
+}
+
+impl Statement {
+    /// Returns this statement if it is a write, or the statements of a batch.
+    pub fn writes(&self) -> &[WriteStatement] {
+        match self {
+            Statement::Write(write) => std::slice::from_ref(write),
+            Statement::Batch { writes, .. } => writes,
+            _ => &[],
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The system tables: read-only tables whose rows are generated from the node's state on each read.
+//!
+//! Each protocol has its own. Those of the native protocol are what Cassandra's drivers read when they connect. A
+//! missing column or row makes some drivers ignore a node or fail to connect, so names, types and nulls match
+//! Cassandra 4.0.
+
+mod cells;
+mod cluster;
+mod definition;
+mod indexes;
+mod schema;
+mod text;
+mod traces;
+
+pub use cluster::CQL_VERSION;
+pub use definition::SystemTable;
+pub use traces::{fetch_traces, store_trace};
+
+use crate::error::QueryError;
+use crate::logins::AuthenticatedUser;
+use crate::result::QueryRows;
+use crate::services::ClientServices;
+use bytes::Bytes;
+use definition::NodeState;
+use dunlin_cql::syntax::statement::SelectStatement;
+use dunlin_cql::{ClientProtocol, FunctionSources, InMemoryQuery, ReplyCell, SessionState};
+use dunlin_replication::message::trace::TraceSession;
+use dunlin_types::ErrorCode;
+use std::sync::{Arc, LazyLock};
+
+/// Returns whether a keyspace contains only system tables in the native protocol.
+pub fn is_system_keyspace(keyspace: &str) -> bool {
+    ["system", "system_schema", "system_virtual_schema", "system_traces"].contains(&keyspace)
+}
+
+/// Returns the registry of the system tables that clients of a protocol see.
+fn tables(protocol: ClientProtocol) -> &'static [SystemTable] {
+    static TEXT: LazyLock<Vec<SystemTable>> = LazyLock::new(text::definitions);
+    static NATIVE: LazyLock<Vec<SystemTable>> = LazyLock::new(|| {
+        let all =
+            [cluster::definitions(), schema::definitions(), indexes::definitions(), traces::definitions()];
+        all.into_iter().flatten().collect()
+    });
+    match protocol {
+        ClientProtocol::Text => &TEXT,
+        ClientProtocol::Native => &NATIVE,
+    }
+}
+
+/// Looks up a system table.
+///
+/// # Errors
+///
+/// Fails with INVALID if clients of the protocol have no such table.
+pub fn table(
+    protocol: ClientProtocol,
+    keyspace: &str,
+    name: &str,
+) -> Result<&'static SystemTable, QueryError> {
+    let found = tables(protocol).iter().find(|table| table.keyspace == keyspace && table.name == name);
+    found.ok_or_else(|| {
+        QueryError::new(ErrorCode::Invalid, format!("table {name} does not exist in keyspace {keyspace}"))
+    })
+}
+
+/// A `SELECT` from a system table, with its values bound.
+pub struct SystemRead {
+    /// Table to read.
+    pub table: &'static SystemTable,
+    /// The statement's clauses.
+    pub query: InMemoryQuery,
+}
+
+impl SystemRead {
+    /// Returns whether the table is in `system_traces`. Its first column is then the id of a trace.
+    pub fn reads_traces(&self) -> bool {
+        self.table.keyspace == "system_traces"
+    }
+
+    /// Executes the read against the node's current state. The rows of `system_traces` are those of `traces`, from
+    /// [`fetch_traces`], that `user` may see.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a selected function fails.
+    pub fn rows(
+        &self,
+        services: &ClientServices,
+        user: Option<&AuthenticatedUser>,
+        traces: &[Arc<TraceSession>],
+    ) -> Result<Vec<Vec<ReplyCell>>, QueryError> {
+        let tables = tables(ClientProtocol::Native);
+        let rows = (self.table.rows)(&NodeState { services, traces, view: services.view(), tables, user });
+        debug_assert!(
+            rows.iter().all(|row| row.len() == self.table.columns.len()),
+            "a row of {} does not have one cell for each column",
+            self.table.name
+        );
+        let rows = rows.into_iter().map(|row| row.into_iter().map(|cell| cell.map(Bytes::from)).collect());
+        Ok(self.query.apply(rows)?)
+    }
+}
+
+/// Executes a `SELECT` from the `system` keyspace for a client of the text protocol.
+pub(crate) fn select(
+    services: &ClientServices,
+    statement: &SelectStatement,
+) -> Result<QueryRows, QueryError> {
+    let table = table(ClientProtocol::Text, dunlin_cql::system::KEYSPACE, &statement.table.table)?;
+    let select = table.select(statement)?;
+    let sources = Some(FunctionSources::new(services.runtime().clone()));
+    let query = select.bind(&[], &SessionState { sources, ..SessionState::default() })?;
+    let headings = select.columns().iter().map(|column| column.name.clone()).collect();
+    Ok(QueryRows::new(headings, SystemRead { table, query }.rows(services, None, &[])?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn planner_and_shell_know_the_tables_of_the_text_protocol() {
+        let names: Vec<_> = tables(ClientProtocol::Text).iter().map(|table| table.name).collect();
+        assert_eq!(names, dunlin_cql::system::TABLES);
+    }
+}

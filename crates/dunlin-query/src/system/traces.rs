@@ -1,0 +1,168 @@
+//! `system_traces`: sessions and events of the statements that native protocol clients trace.
+
+use super::cells::{INET, INT, SystemCell, TEXT, UUID, inet, int, text, text_map, text_map_type};
+use super::definition::{NodeState, SystemTable};
+use crate::services::ClientServices;
+use bytes::Bytes;
+use dunlin_cql::operation::authorization::AuthRequirement;
+use dunlin_cql::text::reply::TraceLine;
+use dunlin_replication::message::trace::{TraceId, TraceSession, TraceSessionEvent};
+use dunlin_types::schema::ColumnType;
+use dunlin_types::{HostId, Micros, MonoTime};
+use std::sync::Arc;
+use uuid::timestamp::UUID_TICKS_BETWEEN_EPOCHS;
+
+/// Maximum stored length of a traced statement's text in bytes.
+const TEXT_BYTES_MAX: usize = 1000;
+/// Maximum number of stored events of one trace.
+const EVENTS_MAX: usize = 1024;
+
+/// Stores the trace of a statement that has just finished, and returns its id.
+pub fn store_trace(
+    services: &ClientServices,
+    started: MonoTime,
+    user: Option<String>,
+    text: &str,
+    lines: Vec<TraceLine>,
+) -> TraceId {
+    let (core, runtime) = (services.coordinator.core(), services.runtime());
+    let duration_us = u64::try_from(runtime.mono().since(started).as_micros()).unwrap_or(0);
+    let started = Micros(runtime.wall().0.saturating_sub(duration_us));
+    let [low, high, ..] = runtime.random().to_le_bytes();
+    let id = time_uuid(started, u16::from_le_bytes([low, high]), core.me());
+    let event = |TraceLine { micros, node, text }| TraceSessionEvent { micros, node, text };
+    core.traces.insert(TraceSession {
+        id,
+        coordinator: core.me(),
+        user,
+        started,
+        duration_us,
+        text: text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned(),
+        events: lines.into_iter().take(EVENTS_MAX).map(event).collect(),
+    });
+    id
+}
+
+/// Fetches the traces with these ids, one at a time and within the read timeout. Those that are unavailable are
+/// left out. Without ids, returns this node's traces.
+pub async fn fetch_traces(services: &ClientServices, ids: Option<&[Bytes]>) -> Vec<Arc<TraceSession>> {
+    let core = services.coordinator.core();
+    let Some(ids) = ids else { return core.traces.all() };
+    let deadline = core.runtime.mono().after(services.settings.read_timeout.get());
+    let mut found = Vec::new();
+    for id in ids.iter().filter_map(|id| TraceId::try_from(&id[..]).ok()) {
+        let timeout = core.remaining(deadline);
+        if timeout.is_zero() {
+            break;
+        }
+        found.extend(services.coordinator.read_trace(id, timeout).await);
+    }
+    found
+}
+
+/// Builds a version 1 UUID, by whose time clients sort traces and events.
+fn time_uuid(at: Micros, sequence: u16, host: HostId) -> [u8; 16] {
+    let ticks = at.0.wrapping_mul(10).wrapping_add(UUID_TICKS_BETWEEN_EPOCHS);
+    let [a, b, c, d, e, f, ..] = host.0;
+    uuid::Builder::from_gregorian_timestamp(ticks, sequence, &[a, b, c, d, e, f]).into_uuid().into_bytes()
+}
+
+pub(super) fn definitions() -> Vec<SystemTable> {
+    vec![
+        SystemTable {
+            keyspace: "system_traces",
+            name: "sessions",
+            key_columns: 1,
+            columns: vec![
+                ("session_id", UUID),
+                ("client", INET),
+                ("command", TEXT),
+                ("coordinator", INET),
+                ("coordinator_port", INT),
+                ("duration", INT),
+                ("parameters", text_map_type()),
+                ("request", TEXT),
+                ("started_at", ColumnType::Timestamp),
+            ],
+            rows: sessions,
+        },
+        SystemTable {
+            keyspace: "system_traces",
+            name: "events",
+            key_columns: 2,
+            columns: vec![
+                ("session_id", UUID),
+                ("event_id", ColumnType::Timeuuid),
+                ("activity", TEXT),
+                ("source", INET),
+                ("source_port", INT),
+                ("source_elapsed", INT),
+                ("thread", TEXT),
+            ],
+            rows: events,
+        },
+    ]
+}
+
+fn micros(n: u64) -> SystemCell {
+    int(i32::try_from(n).unwrap_or(i32::MAX))
+}
+
+/// Returns a node's native protocol address and port as cells.
+fn address_and_port(source: &NodeState<'_>, host: HostId) -> (SystemCell, SystemCell) {
+    let at = source.services.backend.native_address(host);
+    (at.and_then(|at| inet(at.ip())), at.and_then(|at| int(at.port().into())))
+}
+
+/// Maps each trace that the requesting user may see. Statements contain data values, so superusers see all
+/// traces and other users only their own.
+fn traces<T>(source: &NodeState<'_>, of: impl FnMut(&TraceSession) -> T) -> Vec<T> {
+    let sees_all = source.services.authorize(source.user, || vec![AuthRequirement::Superuser]).is_ok();
+    let name = source.user.map(|user| user.name.as_str());
+    source
+        .traces
+        .iter()
+        .map(AsRef::as_ref)
+        .filter(|traced| sees_all || traced.user.as_deref() == name)
+        .map(of)
+        .collect()
+}
+
+fn sessions(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+    let row = |traced: &TraceSession| {
+        let (address, port) = address_and_port(source, traced.coordinator);
+        vec![
+            Some(traced.id.to_vec()),
+            None,
+            text("QUERY"),
+            address,
+            port,
+            micros(traced.duration_us),
+            text_map(&[("query", &traced.text)]),
+            text("Execute CQL3 query"),
+            Some((traced.started.0 / 1000).to_be_bytes().to_vec()),
+        ]
+    };
+    traces(source, row)
+}
+
+fn events(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+    let rows = |traced: &TraceSession| -> Vec<Vec<SystemCell>> {
+        let row = |(sequence, line): (u16, &TraceSessionEvent)| {
+            let at = Micros(traced.started.0.saturating_add(line.micros));
+            let node = source.view.peers.values().find(|peer| peer.name == line.node);
+            let (address, port) = address_and_port(source, node.map_or(source.view.me, |peer| peer.host));
+            vec![
+                Some(traced.id.to_vec()),
+                Some(time_uuid(at, sequence, traced.coordinator).to_vec()),
+                text(&line.text),
+                address,
+                port,
+                micros(line.micros),
+                text(&line.node),
+            ]
+        };
+        (0..=u16::MAX).zip(&traced.events).map(row).collect()
+    };
+    traces(source, rows).into_iter().flatten().collect()
+}
