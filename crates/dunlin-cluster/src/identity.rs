@@ -131,6 +131,7 @@ impl Identity {
         // Seconds since 1970 as a lower bound keep generations increasing even if the directory is an older
         // copy.
         let generation = (previous + 1).max(runtime.wall().0 / 1_000_000) + skipped;
+        debug_assert!(generation > previous, "invariant V1: every start opens a new incarnation");
         let first_start = old.is_none();
         let mut file = old.unwrap_or_else(|| NodeFile {
             host_id: HostId::from_words(runtime.random(), runtime.random()).to_string(),

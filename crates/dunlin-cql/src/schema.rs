@@ -127,6 +127,10 @@ pub fn apply(
             return change_table(next, &def, if_needed, stamp, emptied);
         }
     }
+    debug_assert!(
+        user_types::has_current_copies(&next) || !user_types::has_current_copies(schema),
+        "invariant L7: a table gets the latest definitions of its user types"
+    );
     Ok(SchemaOutcome::Changed(next))
 }
 

@@ -52,6 +52,7 @@ impl GossipPeer {
     }
 
     pub(crate) fn mark_down(&mut self, host: HostId, events: &mut Vec<GossipEvent>) {
+        debug_assert!(self.up, "up and down events of a peer alternate");
         self.up = false;
         self.advances = 0;
         events.push(GossipEvent::Down(host));

@@ -119,6 +119,10 @@ impl NodeState {
 
     /// Stores a value and returns whether it is new or different.
     fn insert(&mut self, name: String, version: u64, value: Bytes) -> bool {
+        debug_assert!(
+            version > self.version,
+            "a digest promises all values up to its version, so versions only rise"
+        );
         self.version = version;
         let is_address = name == key::INTERNODE;
         if name == key::STATUS {

@@ -60,6 +60,10 @@ impl Quota {
             false if self.borrowed > needed + 2 * BORROW => needed + BORROW,
             false => self.borrowed,
         };
+        debug_assert!(
+            kept >= needed.min(self.borrowed),
+            "a place that is in use is not returned to the pool"
+        );
         if kept < self.borrowed {
             self.pool.fetch_add(self.borrowed - kept, Ordering::Relaxed);
             self.borrowed = kept;

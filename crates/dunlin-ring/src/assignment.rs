@@ -34,6 +34,13 @@ pub fn assign(previous: &[HostId], members: &[Member], vnodes: VnodeCount) -> Ve
     } else {
         arrange::arrange(&before, &held, members, &targets)
     };
+    debug_assert!(
+        targets
+            .iter()
+            .enumerate()
+            .all(|(at, target)| owners.iter().filter(|owner| **owner == at).count() == *target),
+        "each member owns the share of the vnodes that its weight gives it"
+    );
     owners
         .into_iter()
         .map(|owner| u16::try_from(owner).expect("a layout has at most 65535 members"))
@@ -58,6 +65,7 @@ fn targets(members: &[Member], held: &[usize], q: usize) -> Vec<usize> {
     for &(_, _, from_last) in order.iter().take(left) {
         targets[members.len() - from_last] += 1;
     }
+    debug_assert_eq!(targets.iter().sum::<usize>(), q, "invariant L4: every vnode has an owner");
     targets
 }
 

@@ -279,6 +279,14 @@ impl LayoutChain {
 
     /// Recomputes the cached list of ring layouts that receive writes, and clears the cached digest.
     fn refresh(&mut self) {
+        debug_assert!(
+            self.candidates.iter().all(|c| c.parent == self.base.digest() && c.version > self.base.version),
+            "invariant L1: every candidate follows the completed layout"
+        );
+        debug_assert!(
+            self.candidates.is_sorted_by(|a, b| (a.version, a.digest()) < (b.version, b.digest())),
+            "all nodes must rank the candidates alike"
+        );
         let open = self.candidates.iter().filter(|c| !self.is_blocked(c));
         self.active = std::iter::once(&self.base).chain(open).cloned().collect();
         self.digest = OnceLock::new();
@@ -288,7 +296,12 @@ impl LayoutChain {
     /// so that peers adopt it.
     fn update_watermarks(&mut self, me: HostId, change: impl FnOnce(&mut Watermarks)) {
         let mut marks = self.watermarks(me);
+        let commitment = marks.commitment().copied();
         change(&mut marks);
+        debug_assert!(
+            commitment.is_none_or(|digest| marks.commitment() == Some(&digest)),
+            "invariant L1: a commitment is final"
+        );
         marks.revision += 1;
         self.watermarks.insert(me, marks);
         self.refresh();
@@ -341,6 +354,10 @@ impl LayoutChain {
                 }
             }
         }
+        debug_assert!(
+            self.base.version >= other.base.version,
+            "invariant L1: a retired layout never returns"
+        );
         if changed {
             self.refresh();
         }
@@ -376,6 +393,10 @@ impl LayoutChain {
         if self.is_blocked(&candidate) {
             return false;
         }
+        debug_assert!(
+            self.unaccepted_loss(&candidate, keyspaces).is_empty(),
+            "invariant L4: a proposed layout loses no data that an operator has not accepted"
+        );
         self.candidates.push(candidate);
         self.refresh();
         true
@@ -491,10 +512,15 @@ impl LayoutChain {
                 self.update_watermarks(me, |marks| marks.commit = marks.ack);
                 changed = true;
             }
+            debug_assert!(
+                !self.watermarks(me).committed(&digest) || self.read_layout(me).digest() == digest,
+                "invariant L1: a member reads from the layout that it has committed to"
+            );
         }
         // Not limited to the acknowledged candidate: a node that the change does not require has acknowledged
         // none.
         let complete = self.candidates.iter().find(|candidate| self.is_complete(candidate));
+        // Invariant L1: the old layout is retired only when every required member has committed to the next one.
         if let Some(complete) = complete.cloned() {
             self.base = complete;
             self.candidates.clear();

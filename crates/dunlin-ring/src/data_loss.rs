@@ -1,7 +1,7 @@
 //! Detection of the data that a change from one ring layout to another would lose.
 //!
-//! This is the one check behind every change of ownership. It compares placements, not commands, so it covers
-//! any change and any combination of changes that a layout can carry.
+//! This is the one check behind every change of ownership (invariant L4). It compares placements, not commands, so
+//! it covers any change and any combination of changes that a layout can carry.
 
 use crate::layout::Layout;
 use crate::placement::Placement;

@@ -70,6 +70,7 @@ impl Fence {
     /// Returns [`FenceMismatch::SenderStale`] if the sender did not know the replica's newest layout, whose
     /// owners would then miss the write.
     pub fn check_write(self, sender: Fence) -> Result<(), FenceMismatch> {
+        // Invariant L2: the sender must have written to the replicas that this node may read from.
         // Layouts with equal versions but different digests compete, and may have different owners.
         match sender.newest.version > self.newest.version || sender.newest == self.newest {
             true => Ok(()),

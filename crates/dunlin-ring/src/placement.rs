@@ -49,7 +49,12 @@ impl Placement {
         let mut hosts = Vec::new();
         let mut starts = vec![0];
         for vnode in layout.vnodes.iter() {
-            hosts.extend(layout.hosts(&walker.replicas(vnode)));
+            let replicas = walker.replicas(vnode);
+            debug_assert!(
+                (1..replicas.len()).all(|at| !replicas[..at].contains(&replicas[at])),
+                "a node counts only once toward a quorum"
+            );
+            hosts.extend(layout.hosts(&replicas));
             starts.push(
                 u32::try_from(hosts.len())
                     .expect("65536 vnodes with at most 65535 replicas each fit in a u32"),

@@ -142,6 +142,7 @@ async fn adopt_cluster(core: Arc<MembershipCore>, mut chain: LayoutChain) -> Res
     let (cluster, saver) = (chain.cluster(), core.clone());
     let chain = core.run_blocking(move || saver.save_first_chain(&chain).map(|()| chain)).await?;
     core.update_state(|state| {
+        debug_assert!(state.chain.is_none(), "a node enters only one cluster");
         state.gossip.set_cluster(cluster);
         state.chain = Some(chain);
     });

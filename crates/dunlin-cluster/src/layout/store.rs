@@ -58,7 +58,16 @@ impl LayoutStore {
             match self.core.run_blocking(move || LAYOUTS.save(&*fs, &chain).map_err(|e| e.to_string())).await
             {
                 // Changes made to the draft during the write are saved in the next iteration.
-                Ok(()) => self.core.update_state(|state| state.chain = Some(draft)),
+                Ok(()) => self.core.update_state(|state| {
+                    debug_assert!(
+                        state
+                            .chain
+                            .as_ref()
+                            .is_some_and(|saved| saved.completed().version <= draft.completed().version),
+                        "invariant D4: a layout that was acknowledged as completed stays so"
+                    );
+                    state.chain = Some(draft);
+                }),
                 Err(error) => {
                     tracing::error!(
                         error,

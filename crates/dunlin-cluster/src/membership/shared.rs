@@ -200,13 +200,17 @@ impl MembershipCore {
             let result = change(&mut state);
             let previous = self.views.load();
             let mut effects = state.reconcile(&previous, &*self.runtime);
-            // Publish under the lock, so that views appear in order.
+            // Invariant S2: publish under the lock, so that views appear in order.
             if let Some(view) = effects.view.take() {
                 let view = Arc::new(view);
                 self.view_observer.get().inspect(|observer| observer(&view));
                 self.verified.clear();
                 self.views.set(view);
             }
+            debug_assert!(
+                state.not_ready.is_some() || self.views.load().newest_layout().is_some(),
+                "invariant S4: a node becomes ready only after its view is published"
+            );
             state.clear_outdated_reasons();
             if let Some(sync) = effects.sync.take()
                 && let Some(streamer) = self.streamer.get().and_then(Weak::upgrade)

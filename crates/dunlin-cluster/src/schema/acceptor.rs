@@ -269,6 +269,10 @@ impl SchemaAcceptor {
                 return Ok(Vote::Preempted(promised));
             }
             self.write(AcceptorEntry::Promise(ballot))?;
+            debug_assert!(
+                self.promised() >= ballot.max(promise.0),
+                "invariant L6: a promise is never lowered"
+            );
             let (latest, schema) = self.votes.latest();
             return Ok(Vote::Promised { latest, version: schema.version(), delta: schema.since(base) });
         };
@@ -281,6 +285,10 @@ impl SchemaAcceptor {
             return Ok(Vote::Behind(version));
         }
         self.write(AcceptorEntry::Accept { ballot, next: proposal.next, news: proposal.delta.clone() })?;
+        debug_assert!(
+            self.written.is_some() && self.votes.accepted == ballot,
+            "invariant D4: a vote is durable before it is sent"
+        );
         Ok(Vote::Accepted)
     }
 

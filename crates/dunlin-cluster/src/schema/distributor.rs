@@ -78,6 +78,10 @@ impl SchemaDistributor {
         if schema.version() == before.version() {
             return Ok(());
         }
+        debug_assert!(
+            schema.version() > before.version(),
+            "invariant L6: a committed schema never goes back"
+        );
         // Keeps this node's later timestamps ahead of the change, even if its clock is a little behind.
         self.core.clock.observe(schema.stamp_max(), self.core.runtime.wall());
         let (created, dropped) = diff_tables(&before, &schema, &delta);
@@ -86,6 +90,7 @@ impl SchemaDistributor {
             acceptor.commit(ballot, &delta).map_err(|e| format!("cannot write the schema to disk: {e}"))?;
             tables.create_tables(&created)
         };
+        // Invariant D4: the schema is durable, and its tables exist, before any request or peer sees it.
         self.with_acceptor(save).await?;
         let schema = Arc::new(schema);
         self.core.update_state(|state| state.set_schema(schema, ballot));

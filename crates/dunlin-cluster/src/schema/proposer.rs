@@ -9,7 +9,7 @@ use crate::schema::distributor::SchemaDistributor;
 use crate::schema::electorate::{Electorate, schema_error};
 use dunlin_cql::operation::SchemaChange;
 use dunlin_cql::schema::{self, SchemaOutcome};
-use dunlin_paxos::{Ballot, Phase, Preempted, next_ballot};
+use dunlin_paxos::{Ballot, Phase, Preempted, Quorum, next_ballot};
 use dunlin_ring::LayoutStamp;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::timeout as within;
@@ -189,6 +189,10 @@ impl SchemaProposer {
             if let Some((ballot, latest)) = promise {
                 let clock = self.core.clock.tick(self.core.runtime.wall()).0.max(latest.stamp_max().0 + 1);
                 let stamp = (Micros(clock), me);
+                debug_assert!(
+                    stamp > latest.version() && latest.version() >= version,
+                    "invariant L6: each change follows all committed ones"
+                );
                 let (next, response, recovered) =
                     self.next_schema(latest, change.as_ref(), if_needed, stamp, &stamps);
                 if next.version() == version && change.is_some() {
@@ -352,7 +356,12 @@ impl SchemaProposer {
                 self.highest_round.fetch_max(competing.round, Ordering::Relaxed);
             }
             if phase.has_succeeded(electorate) {
-                return Some(phase.into_granted());
+                let granted = phase.into_granted();
+                debug_assert!(
+                    electorate.has_quorum(|host| granted.iter().any(|(voter, _)| voter == host)),
+                    "invariant L6: a majority of every active layout has voted"
+                );
+                return Some(granted);
             }
         }
         None

@@ -54,8 +54,20 @@ pub(super) fn apply(
         }
         (TypeChange::Drop(_), Some(present)) => ("drop", remove(schema, present, stamp)),
     };
+    debug_assert!(
+        next.as_ref().ok().is_none_or(|next| has_current_copies(next) || !has_current_copies(schema)),
+        "invariant L7: a change to a type rewrites its users"
+    );
     next.map(SchemaOutcome::Changed)
         .map_err(|error| (ErrorCode::Invalid, format!("cannot {verb} {what}: {error}")))
+}
+
+/// Returns whether the user types inside all tables and types equal their definitions.
+pub(super) fn has_current_copies(schema: &Schema) -> bool {
+    let columns = schema.tables().flat_map(TableDef::columns).map(|column| &column.ty);
+    let fields = schema.user_types().flat_map(|def| &def.fields).map(|field| &field.ty);
+    let mut copies = columns.chain(fields).flat_map(ColumnType::user_types);
+    copies.all(|copy| schema.user_type(&copy.keyspace, &copy.name) == Some(copy))
 }
 
 /// Returns whether `schema` shows the effect of an `ALTER TYPE`.

@@ -106,6 +106,10 @@ impl Gossip {
         source_cluster: Option<ClusterId>,
         now: MonoTime,
     ) {
+        debug_assert!(
+            host != self.me && self.peers.get(&host).is_none_or(|peer| peer.state.generation() < generation),
+            "only a later generation replaces the state of a peer"
+        );
         let peer = GossipPeer {
             state: NodeState::new(generation),
             detector: PhiDetector::new(self.config.phi_settings(Duration::ZERO), now),
@@ -118,5 +122,6 @@ impl Gossip {
         if self.peers.insert(host, peer).is_some() {
             self.events.push(GossipEvent::Restarted(host));
         }
+        debug_assert!(self.peers.len() <= key::NODES_MAX, "the table of peers is bounded");
     }
 }

@@ -273,6 +273,10 @@ impl<'a> ResultPage<'a> {
         diagnostics: &mut StatementDiagnostics,
     ) -> Result<QueryRows, QueryError> {
         self.add_group()?;
+        debug_assert!(
+            self.limit.is_none_or(|limit| self.live <= limit),
+            "invariant F1: no more rows are returned than the LIMIT allows"
+        );
         let (request, left) = (self.request, self.limit.map(|limit| limit - self.live));
         self.indexes.report(self.services, request, diagnostics);
         diagnostics.trace(self.services, || format!("read at {}: {} rows", request.consistency, self.live));

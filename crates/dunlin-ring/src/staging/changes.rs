@@ -108,6 +108,10 @@ impl<K: Ord + Clone, C: Ranked + Ord + Clone> Changes<K, C> {
             changed |= *mine < *theirs;
             *mine = (*mine).max(*theirs);
         }
+        debug_assert!(
+            self.staged.values().flat_map(BTreeMap::keys).all(|stamp| has_observed(&self.observed, stamp)),
+            "a change that is not marked as observed could return after it was cancelled"
+        );
         changed
     }
 

@@ -72,6 +72,10 @@ impl<T> CallTable<T> {
             }
         };
         let slot = &mut self.slots[index as usize];
+        debug_assert!(
+            slot.call.is_none(),
+            "a free slot holds no call, whose response would go to the new one"
+        );
         slot.call = Some(call);
         u64::from(slot.generation) << 32 | u64::from(index)
     }
@@ -89,6 +93,11 @@ impl<T> CallTable<T> {
         let load = &mut self.load[lane_index(call.lane)];
         load.calls -= 1;
         load.bytes -= call.bytes;
+        debug_assert_eq!(
+            self.len() + self.free.len(),
+            self.slots.len(),
+            "the load of the lanes counts every pending call"
+        );
         Some(call)
     }
 

@@ -101,6 +101,12 @@ impl MembershipState {
             runtime.event("serving_without_majority", me.short(), 0);
             (why, self.startup_sync.undecided_vote) = (None, false);
         }
+        let sync = &self.startup_sync;
+        debug_assert!(
+            why.is_some()
+                || sync.majority_since.or(sync.serving_member_since).or(sync.local_majority_since).is_some(),
+            "invariant L8: a node serves only after it has synchronised with other members"
+        );
         self.startup_sync.is_complete = why.is_none();
         why.map(|why| (NotReadyReason::Starting, why))
     }

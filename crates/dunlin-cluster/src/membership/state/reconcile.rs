@@ -54,7 +54,8 @@ impl MembershipState {
         } else {
             effects.save_chain = true;
         }
-        // Announce the saved chain, never the draft: peers rely on this node's progress surviving a crash.
+        // Invariant D4: announce the saved chain, never the draft. Peers rely on this node's progress surviving a
+        // crash.
         if let Some(digest) = digest
             && self.gossip.set(key::CHAIN_DIGEST, Bytes::copy_from_slice(&digest))
         {
@@ -126,6 +127,7 @@ impl MembershipState {
             runtime.event("layout_acknowledged", ack, me.short());
         }
         let completed = chain.completed().version;
+        // Invariant R3: no layout change completes while this node has a replica that lost data.
         while may_advance && chain.advance(me) {
             runtime.event("layout_advanced", chain.completed().version, me.short());
         }
