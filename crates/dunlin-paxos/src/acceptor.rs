@@ -71,6 +71,7 @@ pub fn accept<C: ChangeSet>(
     Ok(())
 }
 
+/// Invariant P7: a purged promise was not above the floor, so it cannot be broken.
 fn check_floor(ballot: Ballot, floor: Micros) -> Result<(), Preempted> {
     let highest_purged = Ballot { round: floor.0, host: HostId([u8::MAX; 16]) };
     Promise(highest_purged).check_prepare(ballot)

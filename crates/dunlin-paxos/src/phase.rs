@@ -44,6 +44,7 @@ impl<A: PartialEq, R> Phase<A, R> {
     /// Returns whether the request was granted by a quorum and by the proposer itself, whose own durable vote
     /// keeps it from using the ballot again after a restart.
     pub fn has_succeeded(&self, quorum: &impl Quorum<A>) -> bool {
+        // Invariant P3.
         self.has_granted(&self.proposer) && quorum.has_quorum(|acceptor| self.has_granted(acceptor))
     }
 

@@ -29,6 +29,7 @@ impl<C: ChangeSet> NextProposal<C> {
     /// Both change sets of the highest one are kept as they are. Its pending changes may be undecided even if
     /// the whole quorum reports them, because repair copies proposals between acceptors.
     pub fn recover(ballot: Ballot, accepted: impl IntoIterator<Item = Proposal<C>>) -> NextProposal<C> {
+        // Invariant P1: quorums intersect, so this proposal has every decided change that is not in their rows.
         let highest = accepted.into_iter().max_by_key(Proposal::rank).unwrap_or_default();
         NextProposal(Proposal { ballot, step: 0, ..highest })
     }
@@ -67,6 +68,7 @@ impl<C: ChangeSet> NextProposal<C> {
     /// Assigns the write time of a new change: at least `earliest`, and later than that of every earlier
     /// change. This holds across purges, because the time exceeds the ballot, which exceeds the floor.
     pub fn next_write_time(&mut self, earliest: Micros) -> Micros {
+        // Invariant P6.
         let latest = self.0.written.0.max(self.0.ballot.round);
         self.0.written = earliest.max(Micros(latest.saturating_add(1)));
         self.0.written

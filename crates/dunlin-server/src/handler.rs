@@ -165,6 +165,7 @@ impl Handler for NodeHandler {
                 })
                 .encode();
             };
+            // Invariant R1: no record is exchanged before both nodes have checked for a rollback.
             if !parts.membership.gate().is_sender_verified(&incoming.peer_name)
                 && !boxed(parts.membership.gate().verify_sender(&incoming)).await
             {

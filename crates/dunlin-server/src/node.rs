@@ -150,8 +150,12 @@ impl Node {
         );
         let cleanup = Cleanup::new(self.maintenance());
         let following = cleanup.clone();
-        // Registered first: it marks the gained ranges that no request may read.
+        // Invariant R3: registered first, because it marks the gained ranges that no request may read.
         self.membership.observe_views(move |view| following.follow(view));
+        debug_assert!(
+            self.dots.load(Ordering::Relaxed) == 0,
+            "invariant V1: an incarnation writes nothing before it has started"
+        );
         self.workers.iter().for_each(|worker| worker.transport.listen(worker.handler.clone()));
         self.membership.start(self.repairer.clone());
         let mut tasks = self.tasks.lock();

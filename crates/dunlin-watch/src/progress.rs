@@ -136,6 +136,7 @@ impl WatchProgress {
         let is_removed = |host: &&HostId| {
             !view.peers.contains_key(host) && (has_missed_layout || base.removed.contains(host))
         };
+        // Invariant W5: their rows may be gone without a write.
         if self.replicas.keys().filter(is_removed).count() >= quorum {
             return Err(WatchResetReason::DataLoss);
         }

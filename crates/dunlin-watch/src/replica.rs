@@ -92,6 +92,7 @@ impl WatchReplica {
                     core.runtime.event(event, request.table.0, page.next.position);
                 }
                 let is_subscribed = wait_ms > 0 && page.entries.is_empty() && !page.more && {
+                    // Invariant W6: the call returns at once, and a task of its own reports the change.
                     let changed = store.wait_for_changes(request.table, &request.scope, page.next.position);
                     self.subscribe((from, poll), changed, Duration::from_millis(wait_ms.into()).min(WAIT_MAX))
                 };

@@ -1,5 +1,5 @@
-//! A node's polls, and the subscriptions of polls to its replica. They only shorten waits: if one is lost, the
-//! watcher's next poll finds the change.
+//! A node's polls, and the subscriptions of polls to its replica. They only shorten waits (invariant W6): if one
+//! is lost, the watcher's next poll finds the change.
 
 use dunlin_types::HostId;
 use parking_lot::Mutex;

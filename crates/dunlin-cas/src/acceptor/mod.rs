@@ -1,4 +1,4 @@
-//! An acceptor's step on the local store, for local and remote proposers. Its order is what makes it safe:
+//! An acceptor's step on the local store, for local and remote proposers. Its order is invariant P2:
 //!
 //! 1. Under the token's mutex it reads the state, applies the committed changes, and then stores the vote.
 //!    A crash or an error in between leaves committed changes without a vote, as a hint would.
@@ -96,7 +96,7 @@ pub(crate) async fn begin_step<'a>(
         }
         let pinned = before_deadline(core, deadline, core.local.pin(at)).await;
         _pin = Some(pinned.map_err(|error| store_rejection(core, error))?);
-        // Purging relies on no write being applied long after it was sent.
+        // Invariant P8: purging relies on no write being applied long after it was sent.
         if core.remaining(deadline).is_zero() {
             return Err(store_rejection(core, StoreError::Overloaded));
         }
@@ -156,22 +156,37 @@ impl AcceptorStep<'_> {
         record: &PaxosRecord,
     ) -> Result<(), StoreError> {
         let stored = state_of(records.get(at.table, at.key)?)?;
-        // Read after the state: the floor is raised before a state is purged.
+        // Invariant P7: read after the state, because the floor is raised before a state is purged.
         let floor = ballot_floor(self.core, self.request.at.table, at.token);
         let mut state = stored.summary();
         if let PaxosAction::Prepare(ballot) = self.request.action {
             let promised = prepare(&mut state, ballot, floor);
+            debug_assert!(
+                promised.is_err() || ballot.round > floor.0,
+                "invariant P7: no ballot up to the floor is promised"
+            );
             self.vote = promised.map(|()| PaxosVote { state: stored, floor, ..PaxosVote::default() });
             return if promised.is_ok() { records.merge(at.table, at.key, record.bytes()) } else { Ok(()) };
         }
         let proposal = record.summary().accepted;
+        // Invariant P1: only committed changes are applied, never pending ones.
         self.apply(records, proposal.committed)?;
-        let is_highest = proposal.rank() >= state.accepted.rank();
+        let rank = proposal.rank();
+        let is_highest = rank >= state.accepted.rank();
         self.vote = accept(&mut state, proposal, floor).map(|()| PaxosVote { floor, ..PaxosVote::default() });
         if self.vote.is_ok() {
+            debug_assert!(
+                state.promised.round > floor.0,
+                "invariant P7: no proposal up to the floor is accepted"
+            );
+            debug_assert!(
+                is_highest == (state.accepted.rank() == rank),
+                "invariant P7: a superseded proposal does not replace its successor"
+            );
             // Written even if it changes nothing, because the stored state may not be durable yet.
             records.merge(at.table, at.key, record.bytes())?;
             if is_highest {
+                // Invariant P8: purging learns of the changes before the vote is sent.
                 self.core.unfinished.note(at, record.oldest_change());
             }
         }
@@ -211,12 +226,17 @@ impl AcceptorStep<'_> {
     /// longer be admitted. The vote remains stored, but must not be counted.
     pub async fn finish(mut self) -> Result<PaxosResponse, ReplicaRejection> {
         self.complete_vote().await.map_err(|error| store_rejection(self.core, error))?;
+        // Invariant P2: the layouts and lost ranges must still allow the vote.
         self.admit_again()?;
         Ok(self.vote.map_or_else(|Preempted(by)| PaxosResponse::Preempted(by), PaxosResponse::Granted))
     }
 
     async fn complete_vote(&mut self) -> Result<(), StoreError> {
         let reader = AcceptorReader { core: self.core, request: self.request, deadline: self.deadline };
+        debug_assert!(
+            self.durable.is_none() == (self.request.action == PaxosAction::Read),
+            "invariant P2: every vote waits for the commit log"
+        );
         let Some(durable) = self.durable.take() else {
             self.vote = reader.snapshot().await?;
             return Ok(());

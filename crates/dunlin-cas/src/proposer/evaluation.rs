@@ -65,6 +65,7 @@ impl<'a> BatchEvaluation<'a> {
         let receipts: usize = pending.receipts.iter().map(|receipt| receipt_size(&receipt.outcome)).sum();
         let bytes = receipts + pending.rows.as_ref().map_or(0, RecordBytes::length);
         let now = proposal.advance_now(proposer.core.runtime.wall().max(state.floor));
+        debug_assert!(now >= state.floor, "invariant P6: the time for TTLs does not go back after a purge");
         let added = MergedRows::default();
         Ok(BatchEvaluation { proposer, voters, proposal, state, added, now, bytes, bytes_since_yield: 0 })
     }
@@ -121,12 +122,16 @@ impl<'a> BatchEvaluation<'a> {
         let receipts =
             [&self.state.receipts, &self.proposal.committed().receipts, &self.proposal.pending().receipts];
         if let Some(receipt) = receipts.into_iter().flatten().find(|receipt| receipt.id == write.id) {
-            // If this attempt fails, it must not deny what an earlier one has done.
+            // Invariant P4: if this attempt fails, it must not deny what an earlier one has done.
             submission.mark_proposed();
             return Ok(self.repeat(receipt, write, evaluator, input));
         }
         let seen = input.current.map(Record::written_max).unwrap_or_default();
         let written = self.proposal.next_write_time(core.clock.tick_after(seen, core.runtime.wall()));
+        debug_assert!(
+            written > seen || seen.0 == u64::MAX,
+            "invariant P6: a write is later than all that it has read"
+        );
         let decision =
             if self.state.covers(write) { evaluator.evaluate(input) } else { Err(too_many_rows()) };
         let (mut outcome, record) = self.execute(decision, input.current, written, scope).await;
@@ -185,8 +190,12 @@ impl<'a> BatchEvaluation<'a> {
         })
     }
 
-    /// A statement that is not applied gets a receipt too: a delayed attempt of it might otherwise be.
+    /// Invariant P5: a statement that is not applied gets a receipt too. A delayed attempt of it might otherwise be.
     fn add_receipt(&mut self, write: &ProposedWrite, written: Micros, outcome: &ProposeOutcome) {
+        debug_assert!(
+            self.proposal.pending().receipts.iter().all(|earlier| earlier.id != write.id),
+            "invariant P5: a statement is decided once"
+        );
         let mut outcome = match outcome {
             ProposeOutcome::NotApplied(result) => ReceiptOutcome::NotApplied(Some(result.clone())),
             ProposeOutcome::Failed(error) => ReceiptOutcome::Failed(encode_error(error)),
@@ -233,6 +242,10 @@ impl<'a> BatchEvaluation<'a> {
 
     /// Adds the rows of the batch to the proposal's pending changes, and the read repairs to its committed ones.
     pub fn finish(self) -> Result<(), DecodeError> {
+        debug_assert!(
+            self.added.is_empty() || !self.proposal.pending().receipts.is_empty(),
+            "invariant P5: every change is proposed with its receipt"
+        );
         self.state.repairs.add_to(&mut self.proposal.committed_mut().rows)?;
         self.added.add_to(&mut self.proposal.pending_mut().rows)
     }

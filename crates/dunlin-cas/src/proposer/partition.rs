@@ -90,6 +90,10 @@ impl PartitionProposer {
                 }
                 continue;
             }
+            debug_assert!(
+                self.operations().next().is_none(),
+                "invariant P4: an idle proposer owes no result"
+            );
             self.proposer.core.runtime.preemption_point("paxos_proposer_idle");
             if self.proposer.queues.remove_if_empty(self.voters.register) {
                 return;
@@ -98,6 +102,7 @@ impl PartitionProposer {
     }
 
     async fn run_ballot(&mut self, scope: &PaxosScope) -> Result<(), BallotError> {
+        debug_assert!(self.operations().next().is_none(), "invariant P4: no outcome outlives its ballot");
         self.renew_voters(scope)?;
         let (mut request, mut votes, mut next) = self.prepare().await?;
         let is_recovery = !next.committed().is_empty() || !next.pending().is_empty();
@@ -106,7 +111,7 @@ impl PartitionProposer {
             self.proposer.core.runtime.event("paxos_recovered", self.voters.target.token.0, 0);
         }
         loop {
-            // The schema and the liveness of replicas may change within a ballot, but not the quorums.
+            // Invariant P3: the schema and the liveness of replicas may change within a ballot, but not the quorums.
             if self.renew_voters(scope)? || self.proposer.core.runtime.buggify("paxos_ballot_abandoned") {
                 return Err(BallotError::LayoutChanged);
             }
@@ -115,6 +120,14 @@ impl PartitionProposer {
             }
             let reads = self.next_batch();
             let proposal = next.finish(!self.reading.is_empty());
+            debug_assert!(
+                proposal.ballot == self.highest,
+                "invariant P1: a proposal has the ballot that was promised"
+            );
+            debug_assert!(
+                self.committing.is_empty() || proposal.committed.rows.is_some(),
+                "invariant P1: decided rows stay in the proposal until a quorum has applied them"
+            );
             let only_closes = proposal.closed && self.operations().next().is_none();
             let action = PaxosAction::Accept {
                 proposal: PaxosRecord::accepted(&self.voters.partition, scope, &proposal),
@@ -127,6 +140,7 @@ impl PartitionProposer {
                 return self.close(&request, false).await;
             }
             votes = self.round(&request, proposal.committed.rows.as_ref()).await?;
+            // Invariant P4: results are returned only here, after a quorum has accepted the proposal.
             self.complete(proposal.pending.rows.is_some());
             let Some(after) = NextProposal::after(proposal) else { return self.close(&request, true).await };
             next = after;
@@ -150,12 +164,17 @@ impl PartitionProposer {
             }
             votes => votes?,
         };
+        // Invariant P1: a decided change that has not reached the rows is in the highest of these proposals.
         let accepted: Result<Vec<_>, _> = votes.iter().map(|vote| vote.state.proposal()).collect();
         Ok((request, votes, NextProposal::recover(self.highest, accepted.map_err(corrupt)?)))
     }
 
     /// Sends the ballot's last proposal to the replicas that need it, without waiting for them.
     async fn close(&mut self, request: &PaxosRequest, have_voters_accepted: bool) -> Result<(), BallotError> {
+        debug_assert!(
+            self.operations().next().is_none(),
+            "invariant P4: no result depends on votes that are not awaited"
+        );
         let PartitionVoters { target, members, .. } = &self.voters;
         let all = if std::mem::take(&mut self.closes_everywhere) { target.replicas.all() } else { *members };
         match if have_voters_accepted { all & !members } else { all } {
@@ -170,9 +189,17 @@ impl PartitionProposer {
         committed: Option<&RecordBytes>,
     ) -> Result<Vec<PaxosVote>, BallotError> {
         let runtime = &self.proposer.core.runtime;
+        debug_assert!(
+            !matches!(request.action, PaxosAction::Accept { durability: Durability::Buffered, .. }),
+            "invariant P2: only durable votes are counted"
+        );
         let (started, trace) = (runtime.mono(), self.operations().find_map(|next| next.trace.clone()));
         let round = PaxosRound::new(&self.proposer, &self.voters, request, self.deadline())?;
         let votes = trace::within(trace.as_ref(), std::pin::pin!(round.run(committed))).await;
+        debug_assert!(
+            votes.is_err() || self.voters.own_index(self.voters.proposers()).is_some(),
+            "invariant P3: only an owner in the layout that serves reads proposes"
+        );
         if matches!(votes, Ok(_) | Err(BallotError::Preempted(_))) {
             let took = runtime.mono().since(started);
             self.round_times = Some((self.round_times.map_or(took, |(_, last)| last.min(took)), took));
@@ -187,6 +214,10 @@ impl PartitionProposer {
         votes: Vec<PaxosVote>,
         next: &mut NextProposal<PartitionChanges>,
     ) -> Result<(), BallotError> {
+        debug_assert!(
+            self.deciding.is_empty(),
+            "invariant P4: a batch is evaluated only after the previous one was decided"
+        );
         let purgeable_before = self.proposer.coordinator.purgeable_before(self.voters.table());
         let mut state = QuorumReads::new(reads, votes, purgeable_before).map_err(corrupt)?;
         // Any later quorum will do: it has every change that has left the register.
@@ -267,6 +298,10 @@ impl PartitionProposer {
     /// so in turn the ballot.
     fn next_batch(&mut self) -> PaxosReads {
         self.take_queued();
+        debug_assert!(
+            self.reading.is_empty(),
+            "invariant P4: an operation is evaluated only on rows that were read for it"
+        );
         let (mut plan, is_clustered) = (ReadPlan::default(), self.voters.table().is_clustered());
         let limit = if std::mem::take(&mut self.reads_alone) { 1 } else { BATCH_OPERATIONS_MAX };
         while self.reading.len() < limit

@@ -76,7 +76,16 @@ impl Submission {
 
     /// Sends the result, unless the request has stopped waiting.
     pub fn complete(&self, result: ProposeResult) {
-        let responder = self.state.lock().responder.take();
+        let mut state = self.state.lock();
+        let responder = state.responder.take();
+        debug_assert!(
+            state.is_proposed
+                || responder.is_none()
+                || result.is_err()
+                || self.request.operation.write().is_none(),
+            "invariant P4: a write has a result only if a proposal contains it"
+        );
+        drop(state);
         drop(responder.map(|responder| responder.send(result)));
     }
 }
@@ -129,7 +138,12 @@ impl ProposalQueues {
 
     /// Moves the oldest operations of a queue to the end of `taken`, until that has `limit`.
     pub fn take(&self, register: RegisterId, taken: &mut VecDeque<Arc<Submission>>, limit: usize) {
-        if let Some(queue) = self.lock(register).get_mut(&register) {
+        let mut queues = self.lock(register);
+        debug_assert!(
+            queues.contains_key(&register),
+            "invariant S1: a register has a queue while it has a proposer"
+        );
+        if let Some(queue) = queues.get_mut(&register) {
             taken.extend(queue.drain(..limit.saturating_sub(taken.len()).min(queue.len())));
         }
     }

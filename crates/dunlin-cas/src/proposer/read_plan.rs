@@ -60,6 +60,11 @@ impl ReadPlan {
         if is_clustered && !self.reads.receipts.is_empty() {
             self.reads.rows.push(Some(Slice::new(union_of(&self.written))));
         }
+        debug_assert!(
+            self.reads.rows.len() <= PaxosReads::SLICES_MAX
+                && self.reads.receipts.len() <= PaxosReads::RECEIPTS_MAX,
+            "acceptors would reject the reads of this batch"
+        );
         self.reads
     }
 }
@@ -95,6 +100,10 @@ impl QuorumReads {
         votes: Vec<PaxosVote>,
         purgeable_before: Micros,
     ) -> Result<QuorumReads, DecodeError> {
+        debug_assert!(
+            votes.iter().all(|vote| vote.rows.len() == reads.rows.len()),
+            "a round counts only complete votes"
+        );
         let mut all = QuorumReads { purgeable_before, ..QuorumReads::default() };
         let of_writes = reads.rows.len().checked_sub(1).filter(|_| !reads.receipts.is_empty());
         for (index, slice) in reads.rows.into_iter().enumerate() {

@@ -142,8 +142,8 @@ impl<'a> PaxosRound<'a> {
         Ok(())
     }
 
-    /// Stores this node's vote. That must precede all others, so that a replica which loses its vote gets it
-    /// back when it is resynchronised.
+    /// Stores this node's vote. Invariant P3: that must precede all others, so that a replica which loses its vote
+    /// gets it back when it is resynchronised.
     async fn vote_locally(&mut self) -> Result<AcceptorStep<'a>, BallotError> {
         let core = &*self.proposer.core;
         let sender = (core.me(), self.voters.target.view.fence);

@@ -19,6 +19,10 @@ pub(super) struct MergedRows {
 }
 
 impl MergedRows {
+    pub fn is_empty(&self) -> bool {
+        self.only.is_none() && self.members.is_empty()
+    }
+
     /// Merges a bundle, or the row of a table without clustering columns.
     pub fn merge(&mut self, record: Record) {
         match (record, &mut self.only) {
@@ -53,7 +57,7 @@ impl MergedRows {
 
     /// Merges all records into `changes`.
     pub fn add_to(mut self, changes: &mut Option<RecordBytes>) -> Result<(), DecodeError> {
-        if self.only.is_some() || !self.members.is_empty() {
+        if !self.is_empty() {
             self.merge_encoded(changes.as_ref())?;
             let all = self.only.or_else(|| bundle_of(self.members.into_iter().collect(), None));
             *changes = all.as_ref().map(RecordBytes::from_record);
@@ -78,5 +82,9 @@ pub(super) fn union_of<'a>(ranges: impl IntoIterator<Item = &'a KeyRange>) -> Ke
         }
         overlaps
     });
+    debug_assert!(
+        all.is_sorted_by(|first, next| first.end <= next.start),
+        "the ranges of a slice are disjoint"
+    );
     all
 }

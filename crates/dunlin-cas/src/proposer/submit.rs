@@ -62,6 +62,7 @@ impl Proposer {
             }
         };
         core.runtime.preemption_point("paxos_withdraw");
+        // Invariant P4: after the withdrawal, no new proposal can contain the operation.
         error.applied = Some(if submission.withdraw() { WriteApplied::Maybe } else { WriteApplied::No });
         Err(error)
     }

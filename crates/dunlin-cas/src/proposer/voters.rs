@@ -82,6 +82,10 @@ impl PartitionVoters {
         let token = layout.token(&table.def, &key);
         let register = RegisterId { token, table: id, key: register_key(partition.as_bytes(), shard) };
         let target = RequestTarget::of_read(view, table, token, level);
+        debug_assert!(
+            level.is_local() || target.needs.iter().all(|need| 2 * need.required > need.members.count_ones()),
+            "invariant P3: any two quorums of a layout intersect"
+        );
         Ok(PartitionVoters { members: members_of(&target, &scope), target, partition, key, scope, register })
     }
 

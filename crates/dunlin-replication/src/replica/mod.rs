@@ -23,7 +23,6 @@ use crate::replica::snapshot::snapshot_local;
 use crate::replica::store::StoreError;
 use crate::view::unknown_tables::UnknownTables;
 use crate::write::local_update::CoordinateError;
-use bytes::Bytes;
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, boxed};
 use dunlin_types::{

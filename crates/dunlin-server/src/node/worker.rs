@@ -66,6 +66,14 @@ impl Worker {
                 }
             };
             let coordinator = clients.coordinator.clone();
+            debug_assert!(
+                Arc::ptr_eq(&coordinator.core().dots, &main.core().dots),
+                "invariant V1: all workers number their writes from one counter"
+            );
+            debug_assert!(
+                coordinator.core().actor == local.identity.actor(),
+                "invariant V1: all workers write as the current incarnation"
+            );
             let dispatcher = Dispatcher {
                 core: coordinator.core().clone(),
                 replica: replica.for_worker(coordinator.clone()),

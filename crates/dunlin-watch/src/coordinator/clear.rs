@@ -68,6 +68,7 @@ impl PageEvents {
                 let bytes = deleted.partition.as_bytes().len() + bounds.start.len() + bounds.end.len();
                 (self.ranges_left, self.bytes_left) =
                     (self.ranges_left - 1, self.bytes_left.saturating_sub(bytes));
+                // Invariant W4: the surviving rows follow in the same page.
                 self.events.insert(first, WatchEvent::Clear { partition: deleted.partition.clone(), bounds });
             }
         }

@@ -37,7 +37,8 @@ impl ReportedChange {
         Record::is_range_tombstones(self.record.as_slice())
     }
 
-    fn knows(&self, host: HostId) -> bool {
+    /// Returns whether it is known what a replica stores.
+    pub fn knows(&self, host: HostId) -> bool {
         self.stored.iter().any(|(known, _)| *known == host)
     }
 
@@ -75,6 +76,7 @@ impl ReportedChange {
         let is_delivered = |host| {
             find(host).is_some_and(|(changed, replica)| replica.has_delivered(self.token, &self.key, changed))
         };
+        // Invariant W1: another cursor has passed the same record, or the record precedes the start.
         self.stored.iter().any(|(host, _)| is_delivered(*host))
             || (target.is_met_by(precedes_start)
                 && (progress.is_since_now || self.record.view().is_ok_and(|view| view.tombstone)))
@@ -170,6 +172,7 @@ impl WatchRound<'_> {
                 changes[*index].add(host, found)?;
             }
         }
+        debug_assert!(complete > 0, "a round that compares no change would be repeated forever");
         changes.truncate(complete);
         Ok(())
     }

@@ -59,6 +59,18 @@ impl<'a> WatchPageBuilder<'a> {
         pages: &ReplicaPages,
         started: Micros,
     ) -> Result<RoundResult, ScanFailure> {
+        debug_assert!(
+            owners.is_quorum(|host| pages.contains_key(&host)),
+            "invariant W2: a page is built from a quorum"
+        );
+        debug_assert!(
+            pages.keys().all(|host| self.progress.replicas.contains_key(host)),
+            "invariant W3: every owner that responds is followed"
+        );
+        debug_assert!(
+            pages.values().all(|page| page.gap.is_none()),
+            "invariant W5: a gap resets the watcher"
+        );
         let JoinedPages { mut changes, indexes } = self.round.join(pages, self.progress.round.into())?;
         self.progress.round = self.progress.round.wrapping_add(1);
         self.handled = vec![false; changes.len()];
@@ -68,8 +80,16 @@ impl<'a> WatchPageBuilder<'a> {
             // Last, because these reads may find later states of the same rows.
             self.add_range_deletions(&changes, deletions).await?;
         }
+        debug_assert!(
+            !self.handled[changes.len()..].contains(&true),
+            "invariant W1: no cursor passes a change that was not compared"
+        );
         let mut complete = BTreeSet::new();
         for ((host, page), indexes) in pages.iter().zip(indexes) {
+            debug_assert!(
+                indexes.len() == page.entries.len(),
+                "invariant W1: every entry is handled or stops the cursor"
+            );
             let replica = self.progress.replicas.entry(*host).or_default();
             let passed =
                 indexes.iter().take_while(|index| index.is_none_or(|index| self.handled[index])).count();
@@ -100,6 +120,11 @@ impl<'a> WatchPageBuilder<'a> {
         let (mut selected, mut bytes) = (Vec::new(), 0);
         for (index, change) in changes.iter().enumerate() {
             let target = self.round.target(change.token);
+            debug_assert!(
+                target.is_met_by(|host| change.knows(host))
+                    || !self.request.scope.tokens().contains(change.token),
+                "invariant W2: a change is compared among a quorum"
+            );
             if change.is_redundant(&target, &self.progress, purgeable) {
                 count(&self.round.watch.stats.duplicates_skipped);
                 core.runtime.event("watch_duplicate_skipped", change.token.0, 0);
@@ -120,6 +145,7 @@ impl<'a> WatchPageBuilder<'a> {
         let mut repairs = stream::iter(repairs).buffered(REPAIRS_MAX);
         for (index, is_agreed) in selected {
             let change = &changes[index];
+            // Invariant W2: a row is delivered only once a quorum stores it.
             let record = match is_agreed {
                 true => Some(change.record.clone()),
                 false => repairs.next().await.expect("there is a repair for each change that differs")?,
@@ -164,6 +190,10 @@ impl<'a> WatchPageBuilder<'a> {
             partitions.iter().map(|(_, ranges)| boxed(round.read_survivors(ranges, limit))).collect();
         let mut reads = stream::iter(reads).buffered(SLICES_MAX);
         for (indexes, deleted) in &partitions {
+            debug_assert!(
+                self.progress.pending.is_none(),
+                "invariant W4: the rest of a range deletion is never dropped"
+            );
             let rows = reads.next().await.expect("there is a read for each partition")?;
             self.progress.pending = self.page.clear(deleted, rows.as_ref())?;
             indexes.iter().for_each(|index| self.handled[*index] = true);

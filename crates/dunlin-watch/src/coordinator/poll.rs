@@ -87,11 +87,19 @@ impl WatchCoordinator {
             Ok(mut result) => {
                 let rows = result.events.iter().filter(|event| matches!(event, WatchEvent::Row { .. }));
                 self.stats.rows_delivered.fetch_add(rows.count() as u64, Ordering::Relaxed);
+                debug_assert!(
+                    !result.events.iter().skip(1).any(|event| *event == WatchEvent::Reset),
+                    "invariant W5: only the first event can be a reset"
+                );
                 result.progress.issued_at = core.runtime.wall();
                 let token = tokens.seal(Some(&result.progress));
+                debug_assert!(
+                    tokens.open(&token) == Ok(Some(result.progress)),
+                    "invariant W1: the token has exactly the cursors of this page"
+                );
                 Ok(WatchPage { events: result.events, token, is_caught_up: result.is_caught_up })
             }
-            // A client may apply a reset and then return to its previous token, which must reset it again.
+            // Invariant W5: a client may apply a reset and then return to its previous token, which must reset it again.
             Err(PollFailure::Reset(reason)) => {
                 count(&self.stats.resets[reason as usize]);
                 core.runtime.event(reason.event(), table.id.0, 0);
@@ -217,6 +225,7 @@ impl<'a> WatchPoll<'a> {
             false => owners.share(self.request.limit).max(REPLICA_ROWS_MIN),
         };
         for host in &owners.hosts {
+            // Invariant W3: an owner without a cursor is read from its first record.
             let cursor = self.progress.replicas.get(host).map(|replica| replica.cursor.clone());
             let request = ChangesRequest {
                 table: self.request.table.id,
