@@ -3,7 +3,7 @@
 
 use dunlin_client::{Client, TableName};
 use dunlin_cluster::JoinMode;
-use dunlin_server::config::{Config, Size};
+use dunlin_node::config::{Config, Size};
 use dunlin_server::process::Server;
 use dunlin_transport::certs;
 use std::error::Error;

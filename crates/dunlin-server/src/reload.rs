@@ -3,9 +3,9 @@
 //! Effective values are read back from the components that use them, so a value is shown only once it has
 //! been applied.
 
-use crate::config::{Config, Size};
-use crate::node::Node;
 use crate::observability::log;
+use dunlin_node::Node;
+use dunlin_node::config::{Config, Size};
 use std::time::Duration;
 
 /// Reloadable keys, each with the function that applies its value.
@@ -65,6 +65,6 @@ pub(crate) fn effective_config(node: &Node, mut config: Config) -> Config {
 pub(crate) fn apply(node: &Node, key: &str, new: &Config) -> bool {
     let Some((_, set)) = RELOADABLE.iter().find(|(live, _)| *live == key) else { return false };
     set(node, new);
-    tracing::info!(key, value = %new.value(key).unwrap_or_default(), "setting changed");
+    tracing::info!(key, value = %crate::config::value_of(new, key).unwrap_or_default(), "setting changed");
     true
 }

@@ -27,7 +27,7 @@ const STAGES: &[(&str, &[&str])] = &[
     ("coordinator and replica", &["dunlin_replication::"]),
     (
         "sessions, admission control, metrics",
-        &["dunlin_server::", "dunlin_frontend::", "dunlin_query::", "prometheus"],
+        &["dunlin_node::", "dunlin_frontend::", "dunlin_query::", "prometheus"],
     ),
     ("task scheduling, timers, other", &[]),
 ];

@@ -1,8 +1,7 @@
 //! Configuration overrides from environment variables of the form `DUNLIN_SECTION__KEY`.
 
-use super::error::ConfigError;
-use super::suggest::nearest;
-use super::{Config, keys};
+use super::keys;
+use dunlin_node::config::{Config, ConfigError, nearest};
 use serde::Deserialize;
 use std::ffi::OsString;
 use toml::de::{DeString, DeTable, DeValue};
@@ -136,7 +135,7 @@ mod tests {
         );
         let set = set(&[("DUNLIN_NODE__RACK", "r2"), ("DUNLIN_CLIENT__PORT_TCP", "x"), ("PATH", "/bin")]);
         assert_eq!(set.len(), 2);
-        let error = Config::parse("f", "", &set).unwrap_err().to_string();
+        let error = crate::config::parse("f", "", &set).unwrap_err().to_string();
         assert!(error.contains("DUNLIN_CLIENT__PORT_TCP"), "{error}");
     }
 

@@ -1,8 +1,6 @@
 //! Configuration keys: detection of unknown keys, with line numbers and suggestions, and access by name.
 
-use super::Config;
-use super::error::ConfigError;
-use super::suggest::nearest;
+use dunlin_node::config::{Config, ConfigError, nearest};
 use toml::de::{DeTable, DeValue};
 
 /// Returns all valid sections and keys, with their default values.
@@ -60,28 +58,14 @@ pub(super) fn suggest_key(section: &str, key_name: &str, known: &toml::Table) ->
     nearest(key_name, keys(section)?.keys().map(String::as_str)).map(|key| format!("{section}.{key}"))
 }
 
-impl Config {
-    /// Returns the value of `SECTION.KEY`, or a message for the operator if the key is unknown.
-    pub(crate) fn value(&self, key: &str) -> Result<serde_json::Value, String> {
-        let (section, key_name) = key.split_once('.').unwrap_or(("", key));
-        let all = serde_json::to_value(self).unwrap_or_default();
-        all[section].get(key_name).cloned().ok_or_else(|| match suggest_key(section, key_name, &known()) {
-            Some(near) => format!("unknown key {key}; did you mean {near}?"),
-            None => format!("unknown key {key}; `nodetool config` lists all keys"),
-        })
-    }
-
-    /// Returns a copy with one key set to `value`, written as in an environment variable. Returns a message
-    /// for the operator if the key or value is invalid.
-    pub(crate) fn with_value(&self, key: &str, value: &str) -> Result<Config, String> {
-        self.value(key)?;
-        let text = toml::to_string(self).map_err(|error| error.to_string())?;
-        let set = [(key.replace('.', "__"), value.to_owned())];
-        Config::parse("the current configuration", &text, &set).map_err(|error| match error {
-            ConfigError::Environment { message, .. } => format!("{key}: {message}"),
-            other => other.to_string(),
-        })
-    }
+/// Returns the value of `SECTION.KEY`, or a message for the operator if the key is unknown.
+pub(crate) fn value_of(config: &Config, key: &str) -> Result<serde_json::Value, String> {
+    let (section, key_name) = key.split_once('.').unwrap_or(("", key));
+    let all = serde_json::to_value(config).unwrap_or_default();
+    all[section].get(key_name).cloned().ok_or_else(|| match suggest_key(section, key_name, &known()) {
+        Some(near) => format!("unknown key {key}; did you mean {near}?"),
+        None => format!("unknown key {key}; `nodetool config` lists all keys"),
+    })
 }
 
 /// Returns the keys, as `SECTION.KEY`, whose values differ between two configurations.

@@ -1,94 +1,90 @@
 //! Loads the configuration: parses the file, applies the environment overrides and validates the result.
 
-use super::error::ConfigError;
-use super::{Config, env, keys, validate};
+use super::{env, keys};
+use dunlin_node::config::{Config, ConfigError};
 use std::path::Path;
 use toml::Spanned;
 use toml::de::DeTable;
 
-impl Config {
-    /// Parses `text`, applies `overrides` (pairs of `DUNLIN_SECTION__KEY` and value) and validates the
-    /// result. `file` names the source in errors.
-    ///
-    /// # Errors
-    ///
-    /// Returns the first syntax error, unknown key, invalid override or invalid value.
-    pub fn parse(file: &str, text: &str, overrides: &[(String, String)]) -> Result<Config, ConfigError> {
-        let (config, errors) = Config::parse_with_errors(file, text, overrides);
-        match errors.into_iter().next() {
-            Some(error) => Err(error),
-            None => Ok(config),
-        }
-    }
-
-    /// Like [`Config::parse`], but returns all errors together with a best-effort configuration.
-    pub fn parse_with_errors(
-        file: &str,
-        text: &str,
-        overrides: &[(String, String)],
-    ) -> (Config, Vec<ConfigError>) {
-        let mut errors = keys::unknown(file, text);
-        // Unknown keys are checked first, because this check gives line numbers and suggestions that serde
-        // does not.
-        if !errors.is_empty() {
-            return (Config::default(), errors);
-        }
-        let mut config: Config = match toml::from_str(text) {
-            Ok(config) => config,
-            Err(error) => {
-                let message = error.to_string().trim_end().to_owned();
-                return (Config::default(), vec![ConfigError::Malformed { file: file.to_owned(), message }]);
-            }
-        };
-        if !overrides.is_empty() {
-            let mut table = DeTable::parse(text).map(Spanned::into_inner).unwrap_or_default();
-            let set = overrides.iter().map(|(variable, value)| env::apply(&mut table, variable, value));
-            errors.extend(set.filter_map(Result::err));
-            match env::deserialize(table) {
-                Ok(set) => config = set,
-                Err(error) => {
-                    errors.push(ConfigError::Malformed { file: file.to_owned(), message: error.to_string() })
-                }
-            }
-        }
-        errors.extend(validate::all(&config));
-        (config, errors)
-    }
-
-    /// Loads a configuration file and applies the overrides in the process environment.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the file is unreadable or the resulting configuration is invalid.
-    pub fn load(file: &Path) -> Result<Config, ConfigError> {
-        let (name, text) = read(file)?;
-        Config::parse(&name, &text, &env::from_process()?)
-    }
-
-    /// Returns warnings about settings that are valid but possibly unintended.
-    pub fn warnings(&self) -> Vec<String> {
-        validate::warnings(self)
-    }
-
-    /// Validates a configuration that was built in code.
-    ///
-    /// # Errors
-    ///
-    /// Returns the first invalid value.
-    pub fn validate(&self) -> Result<(), ConfigError> {
-        validate::all(self).into_iter().next().map_or(Ok(()), Err)
+/// Parses `text`, applies `overrides` (pairs of `DUNLIN_SECTION__KEY` and value) and validates the
+/// result. `file` names the source in errors.
+///
+/// # Errors
+///
+/// Returns the first syntax error, unknown key, invalid override or invalid value.
+pub fn parse(file: &str, text: &str, overrides: &[(String, String)]) -> Result<Config, ConfigError> {
+    let (config, errors) = parse_with_errors(file, text, overrides);
+    match errors.into_iter().next() {
+        Some(error) => Err(error),
+        None => Ok(config),
     }
 }
 
+/// Like [`parse`], but returns all errors together with a best-effort configuration.
+pub fn parse_with_errors(
+    file: &str,
+    text: &str,
+    overrides: &[(String, String)],
+) -> (Config, Vec<ConfigError>) {
+    let mut errors = keys::unknown(file, text);
+    // Unknown keys are checked first, because this check gives line numbers and suggestions that serde
+    // does not.
+    if !errors.is_empty() {
+        return (Config::default(), errors);
+    }
+    let mut config: Config = match toml::from_str(text) {
+        Ok(config) => config,
+        Err(error) => {
+            let message = error.to_string().trim_end().to_owned();
+            return (Config::default(), vec![ConfigError::Malformed { file: file.to_owned(), message }]);
+        }
+    };
+    if !overrides.is_empty() {
+        let mut table = DeTable::parse(text).map(Spanned::into_inner).unwrap_or_default();
+        let set = overrides.iter().map(|(variable, value)| env::apply(&mut table, variable, value));
+        errors.extend(set.filter_map(Result::err));
+        match env::deserialize(table) {
+            Ok(set) => config = set,
+            Err(error) => {
+                errors.push(ConfigError::Malformed { file: file.to_owned(), message: error.to_string() })
+            }
+        }
+    }
+    errors.extend(config.errors());
+    (config, errors)
+}
+
+/// Loads a configuration file and applies the overrides in the process environment.
+///
+/// # Errors
+///
+/// Fails if the file is unreadable or the resulting configuration is invalid.
+pub fn load(file: &Path) -> Result<Config, ConfigError> {
+    let (name, text) = read(file)?;
+    parse(&name, &text, &env::from_process()?)
+}
+
 /// Loads a file with the environment overrides and returns all configuration errors; see
-/// [`Config::parse_with_errors`].
+/// [`parse_with_errors`].
 ///
 /// # Errors
 ///
 /// Fails if the file is unreadable or an override is not UTF-8.
 pub fn load_with_errors(file: &Path) -> Result<(Config, Vec<ConfigError>), ConfigError> {
     let (name, text) = read(file)?;
-    Ok(Config::parse_with_errors(&name, &text, &env::from_process()?))
+    Ok(parse_with_errors(&name, &text, &env::from_process()?))
+}
+
+/// Returns a copy with one key set to `value`, written as in an environment variable. Returns a message
+/// for the operator if the key or value is invalid.
+pub(crate) fn with_value(config: &Config, key: &str, value: &str) -> Result<Config, String> {
+    keys::value_of(config, key)?;
+    let text = toml::to_string(config).map_err(|error| error.to_string())?;
+    let set = [(key.replace('.', "__"), value.to_owned())];
+    parse("the current configuration", &text, &set).map_err(|error| match error {
+        ConfigError::Environment { message, .. } => format!("{key}: {message}"),
+        other => other.to_string(),
+    })
 }
 
 /// Reads a file and returns its name, for error messages, and its contents.

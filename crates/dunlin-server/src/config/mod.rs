@@ -1,59 +1,11 @@
-//! Node configuration: one TOML file, in which any key can be overridden by an environment variable.
-//!
-//! `conf/dunlin.toml` documents every key, and a test checks that its values equal the defaults defined here.
+//! The configuration file: TOML, in which any key can be overridden by an environment variable.
 
 mod env;
-mod error;
 mod keys;
-mod level;
 mod load;
-mod sections;
-mod size;
-mod suggest;
-mod validate;
-mod workers;
-
-pub use error::ConfigError;
-pub(crate) use keys::changed_keys;
-pub(crate) use level::parse_log_levels;
-pub use load::load_with_errors;
-pub use sections::{
-    AdminSection, ClientSection, ClusterSection, GossipSection, InternodeSection, LimitsSection, LogFormat,
-    LogSection, NodeSection, RepairSection, ReplicationSection, StorageSection, TracingSection,
-};
-pub use size::Size;
-
-use serde::{Deserialize, Serialize};
-
-/// Complete configuration of a node.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Config {
-    /// Settings that all nodes of a cluster must share.
-    pub cluster: ClusterSection,
-    /// Name, location and data directory of this node.
-    pub node: NodeSection,
-    /// Internode transport settings.
-    pub internode: InternodeSection,
-    /// Client port settings.
-    pub client: ClientSection,
-    /// Admin HTTP settings.
-    pub admin: AdminSection,
-    /// Storage engine settings.
-    pub storage: StorageSection,
-    /// Request timeouts and hinted handoff.
-    pub replication: ReplicationSection,
-    /// Anti-entropy repair settings.
-    pub repair: RepairSection,
-    /// Membership and failure detection.
-    pub gossip: GossipSection,
-    /// Limits on connections, sizes and concurrency.
-    pub limits: LimitsSection,
-    /// Request tracing settings.
-    pub tracing: TracingSection,
-    /// Log level, format and destination.
-    pub log: LogSection,
-}
-
 #[cfg(test)]
 mod tests;
+
+pub(crate) use keys::{changed_keys, value_of};
+pub(crate) use load::with_value;
+pub use load::{load, load_with_errors, parse, parse_with_errors};

@@ -1,10 +1,11 @@
-use super::*;
+use super::{changed_keys, keys, parse_with_errors};
+use dunlin_node::config::*;
 use std::path::Path;
 
 const REFERENCE: &str = include_str!("../../../../conf/dunlin.toml");
 
 fn parse(text: &str) -> Result<Config, ConfigError> {
-    Config::parse("dunlin.toml", text, &[])
+    super::parse("dunlin.toml", text, &[])
 }
 
 fn check_error(text: &str, expected: &str) {
@@ -93,7 +94,7 @@ fn storage_sizes_must_be_consistent() {
 #[test]
 fn all_errors_are_reported_together() {
     let all = |text: &str, overrides: &[(String, String)]| {
-        let (_, wrong) = Config::parse_with_errors("f", text, overrides);
+        let (_, wrong) = parse_with_errors("f", text, overrides);
         wrong.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
     };
     let text =
@@ -148,7 +149,7 @@ fn environment_overrides_the_file() {
     let set = |pairs: &[(&str, &str)]| {
         let pairs: Vec<(String, String)> =
             pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        Config::parse("f", "[cluster]\nname = 'file'\n", &pairs)
+        super::parse("f", "[cluster]\nname = 'file'\n", &pairs)
     };
     let config = set(&[
         ("DUNLIN_CLUSTER__SEEDS", "n1:7000, n2:7000"),
@@ -184,7 +185,7 @@ fn override_changes_only_its_own_key() {
     let set = |pairs: &[(&str, &str)]| {
         let pairs: Vec<(String, String)> =
             pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        Config::parse_with_errors("f", text, &pairs)
+        parse_with_errors("f", text, &pairs)
     };
     assert_eq!(set(&[("DUNLIN_NODE__RACK", "r2")]), (expected.clone(), vec![]));
     expected.limits.value_size_max = Size(12_345);

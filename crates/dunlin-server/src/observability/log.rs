@@ -5,9 +5,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: never runs in the simulator")]
 
-use crate::config::{LogFormat, LogSection, parse_log_levels};
 use anyhow::Context;
 use crossbeam_channel::{Receiver, Sender, bounded};
+use dunlin_node::config::{LogFormat, LogSection, parse_log_levels};
 use parking_lot::Mutex;
 use std::fs::File;
 use std::io::{self, Write};

@@ -1,7 +1,4 @@
-//! Metrics, log output and the monitoring of large sibling sets.
+//! Log output and the metrics of the process.
 
-pub(crate) mod keys;
 pub(crate) mod log;
-pub mod metrics;
 pub(crate) mod process_metrics;
-pub(crate) mod siblings;

@@ -4,7 +4,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: never runs in the simulator")]
 
-use crate::observability::metrics::MetricSample;
+use dunlin_node::observability::metrics::MetricSample;
 use rustix::time::{ClockId, clock_gettime};
 use std::fs;
 use std::sync::OnceLock;
@@ -82,7 +82,7 @@ fn open_files() -> Option<u64> {
 #[cfg(test)]
 #[cfg(target_os = "linux")]
 mod tests {
-    use crate::observability::metrics::Metrics;
+    use dunlin_node::observability::metrics::Metrics;
     use dunlin_store::Meters;
 
     #[test]

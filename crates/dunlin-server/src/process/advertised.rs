@@ -1,6 +1,6 @@
 //! Check that other nodes can reach this node at its advertised address.
 
-use crate::config::Config;
+use dunlin_node::config::Config;
 use std::net::SocketAddr;
 
 /// Internode address that this node advertises to other nodes.

@@ -5,9 +5,10 @@
 use super::advertised;
 use super::tls::{Credentials, now};
 use crate::admin::AdminGuard;
-use crate::config::{self, Config};
-use crate::{settings, worker_ports};
+use crate::config;
 use dunlin_cluster::identity;
+use dunlin_node::config::Config;
+use dunlin_node::{settings, worker_ports};
 use dunlin_storage::fs::OsFs;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::path::Path;

@@ -21,17 +21,17 @@ pub use check::{ConfigReport, check};
 pub use dunlin_frontend::descriptors::raise_descriptors;
 
 use crate::admin::{self, AdminApi, AdminGuard};
-use crate::config::Config;
-use crate::node::{Node, NodeParts};
 use crate::observability::log;
-use crate::settings;
-use dunlin_store::StoreMode;
 use anyhow::Context;
 use dunlin_cluster::{JoinMode, identity};
 use dunlin_frontend::native::NativeServices;
 use dunlin_frontend::{ClientListener, Protocol, descriptors};
+use dunlin_node::config::Config;
+use dunlin_node::settings;
+use dunlin_node::{Node, NodeParts};
 use dunlin_query::{ClientServices, FileSecret};
 use dunlin_storage::fs::OsFs;
+use dunlin_store::StoreMode;
 use dunlin_types::runtime::{Runtime as _, TaskHandle, TaskObserver};
 use futures::future::join_all;
 use sighup::SighupHandler;
@@ -61,7 +61,7 @@ const REJECT_AFTER: Duration = Duration::from_secs(2);
 /// Fails, with a message for the operator, if the configuration is invalid or the log, runtime, ports or node
 /// cannot be started.
 pub fn serve(file: &Path, until_input_ends: bool, entry: JoinMode) -> anyhow::Result<()> {
-    let config = Config::load(file)?;
+    let config = crate::config::load(file)?;
     log::start(&config.log)?;
     abort_on_panic();
     huge_pages::allow(config.node.huge_pages);
@@ -185,7 +185,7 @@ impl Server {
         let cql = listen_cql(&node, client, client_tls)?;
         let (client_addr, admin_addr) = (listener.local_addr()?, admin.local_addr()?);
         let cql_addr = cql.as_ref().map(ClientListener::local_addr).transpose()?;
-        let worker_ports = crate::worker_ports::ranges(&node.routes.ports());
+        let worker_ports = dunlin_node::worker_ports::ranges(&node.routes.ports());
         tracing::info!(
             client = %client_addr, cql = ?cql_addr, admin = %admin_addr, internode = %internode,
             workers = node.workers.len(), worker_ports, "ports are open"

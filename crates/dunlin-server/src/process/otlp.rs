@@ -4,10 +4,10 @@
 //! The coordinator sends the whole trace, each span under the resource of the node that did the work. Traces
 //! that the collector does not accept are dropped and counted.
 
-use crate::node::Node;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use dunlin_admin::http::HttpConnection;
+use dunlin_node::Node;
 use dunlin_query::ClientServices;
 use dunlin_query::trace_export::TracedStatement;
 use dunlin_replication::trace::{Span, SpanKind};

@@ -2,9 +2,9 @@
 //! ([`SystemResolver`]).
 
 use super::advertised;
-use crate::config::Config;
 use anyhow::{Context, bail};
 use dunlin_cluster::NameResolver;
+use dunlin_node::config::Config;
 use dunlin_types::runtime::BoxFuture;
 use std::net::SocketAddr;
 use std::time::Duration;

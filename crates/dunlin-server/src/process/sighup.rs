@@ -1,10 +1,11 @@
 //! SIGHUP handling: reloads everything that can change without a restart. The signal never stops the node.
 
 use crate::admin::AdminGuard;
-use crate::config::{Config, ConfigError, changed_keys};
-use crate::node::Node;
+use crate::config::changed_keys;
 use crate::observability::log;
 use crate::reload;
+use dunlin_node::Node;
+use dunlin_node::config::{Config, ConfigError};
 use dunlin_query::FileSecret;
 use dunlin_types::runtime::blocking;
 use std::path::{Path, PathBuf};
@@ -69,7 +70,7 @@ fn reload_files(
     node: &Node,
     guard: &AdminGuard,
 ) -> Result<Config, ConfigError> {
-    let read = Config::load(file);
+    let read = crate::config::load(file);
     // Reopen the log first, so that the remaining messages go to the new file.
     if let Err(error) = log::reconfigure(&read.as_ref().unwrap_or(current).log) {
         tracing::error!(%error, "failed to apply the log configuration; keeping the previous one");

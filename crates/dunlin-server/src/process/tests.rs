@@ -1,13 +1,13 @@
 //! Checks that every configuration key has an effect; a key without one misleads the operator who sets it.
 
 use super::Server;
-use crate::config::Config;
 use crate::observability::log;
-use crate::settings;
-use dunlin_store::StoreMode;
 use KeyEffect::{Log, Settings, SettingsWith, Start};
 use dunlin_admin::http::HttpConnection;
 use dunlin_cluster::JoinMode;
+use dunlin_node::config::Config;
+use dunlin_node::settings;
+use dunlin_store::StoreMode;
 use dunlin_types::HostId;
 use hyper::Request;
 use parking_lot::Mutex;
@@ -203,7 +203,8 @@ fn workers_share_the_connections_of_both_ports_and_their_limit() {
     let text = to_toml(&complete(certs.path().to_str().unwrap(), dir.path(), &set));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let server = Server::start(Config::parse("f", &text, &[]).unwrap(), JoinMode::Bootstrap).unwrap();
+        let server =
+            Server::start(crate::config::parse("f", &text, &[]).unwrap(), JoinMode::Bootstrap).unwrap();
         let (node, ports) = (server.node.clone(), [server.client_addr, server.cql_addr.unwrap()]);
         assert_ne!(node.routes.ports()[1], taken_port, "a worker whose port is in use takes another");
         let counts = || -> Vec<usize> {
@@ -267,7 +268,7 @@ fn certificates(names: &[&str]) -> TempDir {
 
 /// Returns the default configuration with the given keys set.
 fn with(set: &[(&str, &str)]) -> Result<Config, String> {
-    Config::parse("f", &to_toml(set), &[]).map_err(|error| error.to_string())
+    crate::config::parse("f", &to_toml(set), &[]).map_err(|error| error.to_string())
 }
 
 /// Renders a configuration file with these keys; the last value of each key wins.
@@ -352,7 +353,7 @@ fn start(certs: &str, set: &[(&str, &str)]) -> String {
     let text = to_toml(&complete(certs, dir.path(), set));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let config = Config::parse("f", &text, &[]).map_err(anyhow::Error::from);
+        let config = crate::config::parse("f", &text, &[]).map_err(anyhow::Error::from);
         let server = match config.and_then(|config| Server::start(config, JoinMode::Discover)) {
             Ok(server) => server,
             Err(error) => return format!("{error:#}").replace(dir.path().to_str().unwrap(), "DIR"),

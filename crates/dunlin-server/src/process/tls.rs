@@ -1,7 +1,7 @@
 //! Loads the configured TLS certificates, at startup and whenever an operator requests a reload.
 
-use crate::certificates::{Certificate, CertificateRole, Certificates, LoadedCertificates};
-use crate::config::Config;
+use dunlin_node::certificates::{Certificate, CertificateRole, Certificates, LoadedCertificates};
+use dunlin_node::config::Config;
 use dunlin_transport::quic::QuicTransport;
 use dunlin_transport::tls::{TlsIdentity, Validity};
 use dunlin_types::Micros;

@@ -1,9 +1,9 @@
 //! The workers of a real process: a thread with a current-thread tokio runtime and a QUIC endpoint for each.
 
-use crate::config::Config;
-use crate::node::WorkerParts;
-use crate::runtime::TokioRuntime;
 use anyhow::Context;
+use dunlin_node::WorkerParts;
+use dunlin_node::config::Config;
+use dunlin_node::runtime::TokioRuntime;
 use dunlin_transport::TlsIdentity;
 use dunlin_transport::quic::{QuicOptions, QuicTransport, TransportObservers};
 use std::net::SocketAddr;
@@ -36,7 +36,7 @@ impl WorkerThreads {
         advertise: Option<SocketAddr>,
         tls: TlsIdentity,
     ) -> anyhow::Result<WorkerThreads> {
-        let runtime = Arc::new(TokioRuntime::new());
+        let runtime = Arc::new(TokioRuntime::new().with_log_flush(crate::observability::log::flush));
         let options = QuicOptions { listen, advertise, tls, observers: observers(&runtime) };
         let main = Arc::new(QuicTransport::bind(options).context("internode.address")?);
         let mut workers =

@@ -1,9 +1,9 @@
 //! Integration test that a node automatically removes data it no longer owns.
 
 use crate::support::{Hub, config, is_converged, ok, run, start, until};
+use dunlin_node::Node;
+use dunlin_node::config::Config;
 use dunlin_replication::replica::store::ReplicaStore;
-use dunlin_server::Node;
-use dunlin_server::config::Config;
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::LwwRecord;

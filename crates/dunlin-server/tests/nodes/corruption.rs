@@ -2,8 +2,9 @@
 
 use crate::support::{Hub, address, config, is_converged, ok, run, start, stop, until};
 use dunlin_admin::params::Params;
+use dunlin_node::Node;
 use dunlin_replication::replica::store::ReplicaStore;
-use dunlin_server::{AdminApi, Node};
+use dunlin_server::AdminApi;
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::RESTORED;
 use dunlin_testkit::fs::MemFs;
@@ -71,7 +72,7 @@ impl ThreeNodeCluster {
 }
 
 /// Returns a configuration with background repair disabled, so that repair cannot mask a failure.
-fn config_without_repair(i: u16) -> dunlin_server::config::Config {
+fn config_without_repair(i: u16) -> dunlin_node::config::Config {
     let mut config = config(i, 3);
     config.repair.interval_s = 0;
     config

@@ -5,10 +5,11 @@
 use crate::support::{Hub, address, config, is_converged, ok, run, start, start_to_replace, stop, until};
 use dunlin_admin::params::Params;
 use dunlin_admin::{PlanResponse, StatusResponse};
+use dunlin_node::Node;
+use dunlin_node::config::Config;
 use dunlin_replication::ranges::RangeEvent;
 use dunlin_replication::replica::store::ReplicaStore;
-use dunlin_server::config::Config;
-use dunlin_server::{AdminApi, Node};
+use dunlin_server::AdminApi;
 use dunlin_storage::ReadMode;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{ErrorCode, TokenRange, TokenRanges};

@@ -5,7 +5,7 @@ mod indexes;
 
 use crate::support::{Hub, address, config, is_converged, ok, run, start, until};
 use dunlin_cql::Body;
-use dunlin_server::Node;
+use dunlin_node::Node;
 use dunlin_testkit::fs::MemFs;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -3,8 +3,9 @@
 
 use crate::support::{Hub, config, is_converged, ok, run, start, start_on, until};
 use dunlin_admin::params::Params;
+use dunlin_node::Node;
 use dunlin_replication::replica::store::{ClientWrite, ReplicaStore};
-use dunlin_server::{AdminApi, Node};
+use dunlin_server::AdminApi;
 use dunlin_storage::fs::{Fs, OsFs};
 use dunlin_testkit::fs::{FsFault, FsOperation, FsOperationKind, MemFs};
 use std::io::Write;

@@ -2,7 +2,8 @@
 
 use crate::support::{Hub, config, is_converged, ok, run, start, stop, until};
 use dunlin_admin::params::Params;
-use dunlin_server::{AdminApi, Node};
+use dunlin_node::Node;
+use dunlin_server::AdminApi;
 use dunlin_storage::ReadMode;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{ErrorCode, TableId, TokenRange};

@@ -8,9 +8,10 @@ use dunlin_admin::{
     EndpointsResponse, ExplainResponse, PlanResponse, ProxyHistograms, StagedResponse, StatusResponse,
     TableHistograms, TopPartitions,
 };
+use dunlin_node::Node;
+use dunlin_node::config::Config;
+use dunlin_server::AdminApi;
 use dunlin_server::admin::AdminError;
-use dunlin_server::config::Config;
-use dunlin_server::{AdminApi, Node};
 use dunlin_testkit::fs::MemFs;
 use futures::future::join_all;
 use serde::Deserialize;

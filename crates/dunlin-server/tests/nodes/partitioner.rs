@@ -3,8 +3,8 @@
 use crate::support::{
     Hub, config, is_converged, ok, run, start, stop, try_start, until, wait_until_unlocked,
 };
+use dunlin_node::config::Config;
 use dunlin_ring::Partitioner;
-use dunlin_server::config::Config;
 use dunlin_testkit::fs::MemFs;
 use std::sync::Arc;
 

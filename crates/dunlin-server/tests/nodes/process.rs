@@ -5,7 +5,7 @@ use crate::support::{is_converged, ok, run, until};
 use bytes::Bytes;
 use dunlin_admin::http::{HttpConnection, read_body};
 use dunlin_cluster::JoinMode;
-use dunlin_server::config::Config;
+use dunlin_node::config::Config;
 use dunlin_server::process::Server;
 use hyper::Request;
 use std::collections::BTreeSet;

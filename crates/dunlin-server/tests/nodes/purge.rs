@@ -3,8 +3,9 @@
 
 use crate::support::{Hub, address, config, is_converged, ok, run, start, stop, until};
 use dunlin_admin::params::Params;
-use dunlin_server::config::Config;
-use dunlin_server::{AdminApi, Node};
+use dunlin_node::Node;
+use dunlin_node::config::Config;
+use dunlin_server::AdminApi;
 use dunlin_storage::Engine;
 use dunlin_storage::fs::{Fs, create_dirs, read_file, replace_file};
 use dunlin_storage::snapshot::RESTORED;

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::support::{Hub, address, config, is_converged, ok, run, start, until};
-use dunlin_server::Node;
+use dunlin_node::Node;
 use dunlin_testkit::fs::MemFs;
 use futures::future::join_all;
 use std::sync::Arc;

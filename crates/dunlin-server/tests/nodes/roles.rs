@@ -2,8 +2,8 @@
 
 use crate::support::{Hub, address, config, is_converged, run, start, until};
 use dunlin_frontend::text::TextSession;
+use dunlin_node::Node;
 use dunlin_query::FileSecret;
-use dunlin_server::Node;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::ErrorCode;
 use futures::future::join_all;

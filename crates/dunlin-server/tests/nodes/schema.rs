@@ -2,7 +2,7 @@
 
 use crate::support::{Hub, address, config, is_converged, ok, run, start, until, wait_until_unlocked};
 use dunlin_cql::CqlReply;
-use dunlin_server::Node;
+use dunlin_node::Node;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::ErrorCode;
 use futures::future::join_all;

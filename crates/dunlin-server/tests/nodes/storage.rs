@@ -2,9 +2,10 @@
 
 use crate::support::{Hub, config, is_converged, ok, run, start, stop, try_start, until};
 use dunlin_admin::params::Params;
+use dunlin_node::Node;
+use dunlin_node::config::Size;
 use dunlin_replication::replica::store::ReplicaStore;
-use dunlin_server::config::Size;
-use dunlin_server::{AdminApi, Node};
+use dunlin_server::AdminApi;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::{EngineOptions, scrub_directory};
 use dunlin_testkit::engine::EngineExt;

@@ -1,8 +1,8 @@
 //! Tests of the store on the production runtime: conformance, shutdown races and background threads.
 #![allow(clippy::disallowed_methods, reason = "the store's own threads are under test")]
 
+use dunlin_node::runtime::TokioRuntime;
 use dunlin_replication::replica::store::{ReplicaStore, StoreError};
-use dunlin_server::runtime::TokioRuntime;
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_store::{Disk, StoreHandle, StoreMode, ThreadOptions, table_options};
 use dunlin_testkit::engine::EngineExt;

@@ -5,11 +5,11 @@
 use bytes::Bytes;
 use dunlin_cluster::message::MembershipMessage;
 use dunlin_cluster::{JoinMode, NameResolver, NoNameResolver};
-use dunlin_server::config::{Config, Size};
-use dunlin_server::runtime::TokioRuntime;
-use dunlin_server::{Node, NodeParts, WorkerParts};
-use dunlin_store::StoreMode;
+use dunlin_node::config::{Config, Size};
+use dunlin_node::runtime::TokioRuntime;
+use dunlin_node::{Node, NodeParts, WorkerParts};
 use dunlin_storage::fs::Fs;
+use dunlin_store::StoreMode;
 use dunlin_testkit::fs::MemFs;
 use dunlin_transport::{Handler, Incoming, Lane, Transport, TransportError};
 use dunlin_types::runtime::BoxFuture;
@@ -161,7 +161,7 @@ pub fn try_start(
     fs: &MemFs,
     config: Config,
     i: u16,
-) -> Result<Arc<Node>, dunlin_server::StartError> {
+) -> Result<Arc<Node>, dunlin_node::StartError> {
     start_node(hub, Arc::new(fs.clone()), config, i, default_join_mode(i), Arc::new(NoNameResolver))
 }
 
@@ -212,7 +212,7 @@ fn start_node(
     i: u16,
     join_mode: JoinMode,
     names: Arc<dyn NameResolver>,
-) -> Result<Arc<Node>, dunlin_server::StartError> {
+) -> Result<Arc<Node>, dunlin_node::StartError> {
     let transport =
         HubTransport { hub: hub.clone(), name: Arc::from(config.node.name.as_str()), address: address(i) };
     Node::start(NodeParts {

@@ -1,10 +1,10 @@
 //! Integration tests that Merkle trees survive a restart and are verified against the data.
 
 use crate::support::{Hub, config, is_converged, ok, run, start, stop, until};
+use dunlin_node::Node;
+use dunlin_node::config::Config;
 use dunlin_repair::RepairScope;
 use dunlin_repair::merkle::leaf::LeafRead;
-use dunlin_server::Node;
-use dunlin_server::config::Config;
 use dunlin_storage::TableObserver;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{Micros, TableId};

@@ -2,24 +2,21 @@
 
 use super::SimCluster;
 use crate::planted;
-use dunlin_admin::params::Params;
 use dunlin_cluster::{JoinMode, Membership};
-use dunlin_server::AdminApi;
+use dunlin_node::maintenance::scrub::scrub_table;
 use dunlin_storage::snapshot;
 use dunlin_storage::{EngineOptions, scrub_directory};
 use dunlin_types::TableId;
 use dunlin_types::time::{Nanos, SECOND};
 use dunlin_types::{HostId as NodeId, Micros};
+use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Name of the snapshot used by the restore fault.
 const SNAPSHOT: &str = "sim";
 /// Interval at which the operator checks that a dead node's removal is still pending or complete.
 const REMOVAL_CHECK_INTERVAL: Nanos = 20 * SECOND;
-/// Interval at which the operator asks whether a scrub has finished.
-const SCRUB_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl SimCluster {
     /// Destroys a machine permanently and removes its node from the cluster.
@@ -209,7 +206,7 @@ impl SimCluster {
         flipped
     }
 
-    /// Runs `nodetool scrub` on a running node. Returns whether it succeeded and no corrupt SSTable is known
+    /// Scrubs all tables of a running node. Returns whether it succeeded and no corrupt SSTable is known
     /// afterwards; the caller repeats it until then.
     async fn scrub_tables(&self, machine: u32) -> bool {
         if *self.machine(machine).retired.lock() {
@@ -219,18 +216,21 @@ impl SimCluster {
         let (sender, ended) = oneshot::channel();
         let (host, node) = (running.host, running.node);
         let scrub = async move {
-            let admin = AdminApi::new(node.clone(), None, None);
-            let mut done = admin.execute("scrub".to_owned(), Params::new()).await;
-            while let Ok(task) = &done
-                && task["running"] == true
-            {
-                let id = Params::from([("id".to_owned(), task["id"].to_string())]);
-                node.runtime.sleep(SCRUB_POLL_INTERVAL).await;
-                done = admin.show("task", &id);
-            }
+            let view = node.view();
+            let weak = Arc::downgrade(&node);
+            let job = node.store.run_long(Box::new(move |engine| {
+                let mut on_progress = |_| match weak.upgrade().is_none_or(|node| node.store.stopping()) {
+                    true => ControlFlow::Break(()),
+                    false => ControlFlow::Continue(()),
+                };
+                view.tables().try_for_each(|table| {
+                    scrub_table(&weak, engine, table.def.id, &table.def.name, &mut on_progress).map(drop)
+                })
+            }));
+            let done = job.await;
             tracing::info!(machine, ?done, "scrub");
             let clean = node.store.engine().corrupt_sstables().is_empty();
-            _ = sender.send(done.is_ok_and(|task| task["error"].is_null()) && clean);
+            _ = sender.send(done.is_ok() && clean);
         };
         self.world.spawn(host, "online scrub", Box::pin(scrub));
         ended.await.unwrap_or(false)

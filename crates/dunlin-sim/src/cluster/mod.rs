@@ -28,7 +28,7 @@ use crate::native::SimClientPort;
 use crate::options::SimOptions;
 use crate::random::RandomPurpose;
 use dunlin_check::oracle::{Rule, Violation};
-use dunlin_server::node::Node;
+use dunlin_node::Node;
 use dunlin_testkit::executor::{MachineId, SimWorld};
 use dunlin_testkit::network::Network;
 use dunlin_types::random::SeededRng;

@@ -2,7 +2,7 @@
 
 use super::SimCluster;
 use dunlin_check::oracle::{Rule, Violation};
-use dunlin_server::Node;
+use dunlin_node::Node;
 use dunlin_storage::ReadMode;
 use dunlin_types::time::{Nanos, SECOND};
 use dunlin_types::{Record, TokenRange};

@@ -1,6 +1,6 @@
 //! Position of a node in the topology: data center, rack and weight.
 
-use dunlin_server::config::Config;
+use dunlin_node::config::Config;
 
 /// Node settings that determine which ranges the node owns.
 #[derive(Clone, Copy, Debug)]

@@ -3,7 +3,7 @@
 
 use crate::bug::Bug;
 use dunlin_cql::{Body, CqlReply, ReplyCell};
-use dunlin_server::{Node, Worker};
+use dunlin_node::{Node, Worker};
 use dunlin_testkit::executor::{MachineId, SimWorld};
 
 /// [`Bug::WriteDuplicated`] repeats one in this many writes.

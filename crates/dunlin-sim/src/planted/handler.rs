@@ -2,9 +2,9 @@
 
 use crate::bug::Bug;
 use bytes::Bytes;
+use dunlin_node::Node;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_ring::Fence;
-use dunlin_server::Node;
 use dunlin_storage::{Engine, ReadMode};
 use dunlin_testkit::executor::SimWorld;
 use dunlin_transport::{Handler, Incoming, Lane};

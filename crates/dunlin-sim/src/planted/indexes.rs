@@ -1,11 +1,11 @@
 //! Bugs planted in the messages of index queries, and in the terms of indexes.
 
 use crate::bug::Bug;
+use dunlin_node::Node;
 use dunlin_replication::message::index::{CandidateOutput, IndexCandidate};
 use dunlin_replication::message::{ReplicaRequest, ReplicaResponse};
-use dunlin_server::Node;
-use dunlin_store::term_extractors;
 use dunlin_storage::TermExtractor;
+use dunlin_store::term_extractors;
 use dunlin_types::Key;
 use dunlin_types::schema::IndexId;
 use parking_lot::Mutex;

@@ -3,9 +3,9 @@
 
 use crate::bug::Bug;
 use crate::cluster::SimCluster;
+use dunlin_node::Node;
+use dunlin_node::config::{Config, Size};
 use dunlin_replication::view::View;
-use dunlin_server::Node;
-use dunlin_server::config::{Config, Size};
 use dunlin_storage::fs::Fs;
 use dunlin_storage::fuzzing::reseal_log;
 use dunlin_storage::snapshot::RESTORED;

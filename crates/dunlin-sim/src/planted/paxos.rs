@@ -1,10 +1,10 @@
 //! Bugs planted in the messages of Paxos. A proposer's own vote is not a message, and stays correct.
 
 use crate::bug::Bug;
+use dunlin_node::Node;
 use dunlin_replication::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
 use dunlin_replication::message::repair::RepairRequest;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_server::Node;
 use dunlin_types::paxos::{PaxosScope, register_key};
 use dunlin_types::record::{PartitionChanges, PaxosRecord};
 use std::time::Duration;

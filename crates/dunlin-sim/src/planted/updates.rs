@@ -3,6 +3,7 @@
 
 use crate::bug::Bug;
 use bytes::Bytes;
+use dunlin_node::Node;
 use dunlin_replication::message::index::{IndexStepReply, IndexStepRequest};
 use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
 use dunlin_replication::message::{Envelope, ReplicaRequest};
@@ -11,7 +12,6 @@ use dunlin_replication::replica::store::{
     DurabilityFuture, PinGuard, RecordPage, RecordUpdate, ReplicaStore, ScannedRecord, StoreError,
     StoreFuture, TokenFn, UpdateFn, Updated,
 };
-use dunlin_server::Node;
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};

@@ -5,6 +5,7 @@ use super::{indexes, partitions, paxos, watch};
 use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
+use dunlin_node::Node;
 use dunlin_replication::message::hints::{HintOutcome, HintsPurpose, HintsResponse};
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::message::{
@@ -12,7 +13,6 @@ use dunlin_replication::message::{
 };
 use dunlin_replication::replica::Replica;
 use dunlin_replication::replica::store::ReplicaStore;
-use dunlin_server::Node;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::record::fold::FoldRule;
 use dunlin_types::runtime::BoxFuture;

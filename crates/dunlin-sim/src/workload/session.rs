@@ -4,7 +4,7 @@ use crate::bug::Bug;
 use crate::native::PASSWORD;
 use crate::planted::edge;
 use dunlin_cql::{Body, CqlReply};
-use dunlin_server::Worker;
+use dunlin_node::Worker;
 use dunlin_types::schema::role::SUPERUSER;
 
 /// Executes a statement in a new session, as the superuser if `logs_in`. With `page_rows`, the statement must

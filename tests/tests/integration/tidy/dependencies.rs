@@ -24,6 +24,7 @@ const LAYERS: &[&[&str]] = &[
     &["dunlin-cluster", "dunlin-testkit"],
     &["dunlin-query"],
     &["dunlin-frontend"],
+    &["dunlin-node"],
     &["dunlin-server", "dunlin-client"],
     &["dunlin-check", "dunlin-backup", "dunlin-migrate"],
     &["dunlin-linearizability"],

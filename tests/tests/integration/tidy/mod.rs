@@ -180,6 +180,9 @@ const NARROWING_CASTS: &[(&str, usize)] = &[
     ("store", 0),
     ("query", 0),
     ("frontend", 2),
+    ("cas", 0),
+    ("watch", 0),
+    ("node", 0),
     ("server", 0),
 ];
 

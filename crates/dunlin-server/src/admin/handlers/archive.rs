@@ -1,7 +1,7 @@
 //! Metrics and warnings about the lag of the commit log archive.
 
-use crate::node::Node;
-use crate::observability::metrics::MetricSample;
+use dunlin_node::Node;
+use dunlin_node::observability::metrics::MetricSample;
 
 /// Archive lag in seconds above which a warning is shown; several rounds of `dunlin backup archive`.
 const LAG_MAX_S: u64 = 300;

@@ -1,10 +1,10 @@
 //! Software versions and internode protocol revisions of the cluster's nodes.
 
-use crate::node::Node;
-use crate::settings::VERSION;
 use dunlin_admin::{NodeVersion, VersionResponse};
 use dunlin_cluster::message::announced_revision;
 use dunlin_gossip::key;
+use dunlin_node::Node;
+use dunlin_node::settings::VERSION;
 use std::collections::BTreeMap;
 
 /// Handles `version`: returns the version of every node that has not left the cluster.

@@ -1,13 +1,13 @@
 //! Status of staged and running topology changes: the changes, the nodes they wait for, and streaming
 //! progress.
 
-use crate::node::Node;
-use crate::observability::metrics::MetricSample;
 use bytesize::ByteSize;
 use dunlin_admin::{StreamingStatus, TopologyChange, Transition};
 use dunlin_cluster::{BlockedChangeReport, StreamProgress, TopologySnapshot};
 use dunlin_cql::schema::describe;
 use dunlin_gossip::key;
+use dunlin_node::Node;
+use dunlin_node::observability::metrics::MetricSample;
 use dunlin_replication::view::View;
 use dunlin_ring::{ChangeSubject, Layout, LayoutChain, ReplicationOverride, StagedChange};
 use dunlin_types::HostId;

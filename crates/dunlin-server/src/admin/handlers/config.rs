@@ -1,17 +1,17 @@
 //! Shows the configuration in effect, and changes what is reloadable: settings, the log level and certificates.
 
 use crate::admin::AdminError;
-use crate::config::Config;
-use crate::node::Node;
 use crate::reload;
 use dunlin_admin::{CertificateEntry, CertificateList, LevelParams, LoggingLevel, Setting, SettingChange};
+use dunlin_node::Node;
+use dunlin_node::config::Config;
 
 pub(super) fn effective_config(node: &Node) -> Config {
     reload::effective_config(node, node.config.clone())
 }
 
 pub(super) fn setting(node: &Node, key: &str) -> Result<Setting, AdminError> {
-    let value = effective_config(node).value(key).map_err(AdminError::BadRequest)?;
+    let value = crate::config::value_of(&effective_config(node), key).map_err(AdminError::BadRequest)?;
     Ok(Setting { key: key.to_owned(), value, was: None, live: reload::keys().any(|live| live == key) })
 }
 
@@ -19,7 +19,8 @@ pub(super) fn setting(node: &Node, key: &str) -> Result<Setting, AdminError> {
 /// reloadable.
 pub(super) fn set(node: &Node, SettingChange { key, value }: &SettingChange) -> Result<Setting, AdminError> {
     let was = Some(setting(node, key)?.value);
-    let new = effective_config(node).with_value(key, value).map_err(AdminError::BadRequest)?;
+    let new =
+        crate::config::with_value(&effective_config(node), key, value).map_err(AdminError::BadRequest)?;
     if !reload::apply(node, key, &new) {
         let remedy = if key == "log.file" { "send SIGHUP" } else { "restart the node" };
         return Err(AdminError::Conflict(format!(

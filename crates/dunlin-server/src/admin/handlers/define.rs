@@ -1,8 +1,6 @@
 //! Recreates keyspaces, user types, tables, indexes and roles from their definitions in a snapshot or backup.
 
 use crate::admin::AdminError;
-use crate::maintenance::snapshot_metadata::import_role;
-use crate::node::Node;
 use dunlin_admin::params::required;
 use dunlin_admin::{DefineParams, DefineResponse};
 use dunlin_cluster::schema::{check_data_centers, too_few_nodes};
@@ -12,6 +10,8 @@ use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::syntax::statement::{CreateIndex, CreateTable, CreateType, SchemaStatement};
 use dunlin_cql::syntax::type_name::TypeName;
 use dunlin_cql::{Operation, SessionState, Statement};
+use dunlin_node::Node;
+use dunlin_node::maintenance::snapshot_metadata::import_role;
 use dunlin_replication::coordinator::ScanRequest;
 use dunlin_types::schema::{FieldDef, INDEXES_MAX, Schema, SchemaStamp, UserType};
 use dunlin_types::{Consistency, KeyspaceDef, Micros, TableDef, TokenRange};

@@ -3,10 +3,10 @@
 
 use super::status::named_key;
 use crate::admin::AdminError;
-use crate::node::Node;
-use crate::observability::keys::KeyArgument;
 use dunlin_admin::{ExplainResponse, KeyParams, KeyReplica, PeerReachability};
 use dunlin_cql::ReplyCell;
+use dunlin_node::Node;
+use dunlin_node::observability::keys::KeyArgument;
 use dunlin_query::routing::{KeyRoute, RouteReplica};
 use dunlin_replication::view::View;
 use dunlin_types::record::Bundle;

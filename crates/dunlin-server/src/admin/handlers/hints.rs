@@ -2,9 +2,9 @@
 
 use super::work;
 use crate::admin::AdminError;
-use crate::node::Node;
-use crate::observability::metrics::MetricSample;
 use dunlin_admin::{HintAction, HintParams, HintStatusResponse, HintTarget};
+use dunlin_node::Node;
+use dunlin_node::observability::metrics::MetricSample;
 use dunlin_replication::hints::{HintStats, HintsDropped};
 use dunlin_types::HostId;
 use std::collections::BTreeSet;

@@ -1,8 +1,8 @@
 //! Size and build progress of this node's secondary indexes.
 
-use crate::node::Node;
-use crate::observability::metrics::MetricSample;
 use dunlin_admin::IndexStatus;
+use dunlin_node::Node;
+use dunlin_node::observability::metrics::MetricSample;
 use dunlin_storage::IndexStats;
 
 /// Handles `indexes`. A vector index stores nothing, and is always built.

@@ -3,9 +3,9 @@
 
 use super::restore::convert_record;
 use crate::admin::AdminError;
-use crate::node::Node;
 use bytes::Bytes;
 use dunlin_admin::{LoadParams, LoadResponse};
+use dunlin_node::Node;
 use dunlin_query::yield_budget::KeyYieldBudget;
 use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::{Key, Record, TableId};

@@ -33,12 +33,12 @@ mod workers;
 
 pub use work::AdminError;
 
-use crate::node::Node;
-use crate::runtime::TokioRuntime;
 use bytes::Bytes;
 use dunlin_admin::endpoint::{self as api, Endpoint};
 use dunlin_admin::params::{self, Params};
 use dunlin_admin::{CancelResponse, StopResponse, TaskList, TaskParams};
+use dunlin_node::Node;
+use dunlin_node::runtime::TokioRuntime;
 use dunlin_transport::quic::QuicTransport;
 use dunlin_types::runtime::BoxFuture;
 use repairs::Repairs;

@@ -1,8 +1,8 @@
 //! The largest partitions in this node's SSTables, for `tablestats` and the warnings of `status`.
 
-use crate::node::Node;
-use crate::observability::keys::partition_text;
 use dunlin_admin::LargePartition;
+use dunlin_node::Node;
+use dunlin_node::observability::keys::partition_text;
 use dunlin_storage::{PartitionSize, ReadMode};
 use dunlin_types::TableDef;
 

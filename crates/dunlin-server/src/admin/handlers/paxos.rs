@@ -2,11 +2,11 @@
 
 use super::traffic;
 use crate::admin::AdminError;
-use crate::node::Node;
-use crate::observability::keys::partition_text;
-use crate::observability::metrics::MetricSample;
 use dunlin_admin::{PaxosStatsResponse, StalledPartition, TopParams};
 use dunlin_cas::PaxosStats;
+use dunlin_node::Node;
+use dunlin_node::observability::keys::partition_text;
+use dunlin_node::observability::metrics::MetricSample;
 use dunlin_replication::load::hot_keys::KeyAccess;
 use dunlin_replication::unfinished_registers::StalledRegister;
 use std::sync::atomic::AtomicU64;

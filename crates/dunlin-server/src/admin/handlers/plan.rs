@@ -3,7 +3,6 @@
 
 use super::{changes, work};
 use crate::admin::AdminError;
-use crate::node::Node;
 use dunlin_admin::params::required;
 use dunlin_admin::{
     PlanDataCenter, PlanKeyspace, PlanNode, PlanParams, PlanResponse, PlannedChange, TopologyChange,
@@ -12,6 +11,7 @@ use dunlin_cluster::BlockedChangeReport;
 use dunlin_cluster::schema::{check_data_centers, keyspaces_with_tables, too_few_nodes};
 use dunlin_cql::operation::SchemaChange;
 use dunlin_cql::schema::describe;
+use dunlin_node::Node;
 use dunlin_replication::view::View;
 use dunlin_ring::{
     Layout, LayoutChain, LayoutPreview, Member, Placement, StageError, StagedChange, data_loss,

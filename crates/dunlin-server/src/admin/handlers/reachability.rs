@@ -1,9 +1,9 @@
 //! Reachability between nodes, and the network faults that it indicates.
 
-use crate::node::Node;
 use dunlin_admin::{FailureDetectorResponse, NodeReachability, PeerReachability};
 use dunlin_cluster::ObservedNode;
 use dunlin_gossip::{REACHABILITY_PEERS_MAX, key};
+use dunlin_node::Node;
 use dunlin_types::HostId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Statistics of the read pool, as JSON for `nodetool tpstats` and as samples for `/metrics`.
 
-use crate::observability::metrics::MetricSample;
 use dunlin_admin::ReadQueueStats;
+use dunlin_node::observability::metrics::MetricSample;
 use dunlin_store::{ReadPool, ReadPoolStats, ReadPriority};
 
 const PRIORITIES: [(&str, ReadPriority); 2] =

@@ -3,10 +3,10 @@
 use super::tasks::{OperatorTasks, eta_s};
 use super::work;
 use crate::admin::AdminError;
-use crate::node::Node;
 use dunlin_admin::{
     CancelResponse, RepairCounts, RepairList, RepairParams, RepairPeer, RepairStatus, TableScope, TaskStatus,
 };
+use dunlin_node::Node;
 use dunlin_repair::{PairOutcome, RepairProgress, RepairScope};
 use dunlin_replication::view::View;
 use dunlin_types::MonoTime;

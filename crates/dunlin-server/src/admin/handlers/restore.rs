@@ -7,12 +7,12 @@ use super::define;
 use super::tasks::{OperatorTasks, TaskBody};
 use super::work::{failed, reason};
 use crate::admin::AdminError;
-use crate::maintenance::auto_snapshot;
-use crate::maintenance::snapshot_metadata::members_only;
-use crate::node::Node;
 use dunlin_admin::{
     RestoreParams, RestoreResult, SnapshotMember, SnapshotMetadata, TaskStatus, endpoint as api,
 };
+use dunlin_node::Node;
+use dunlin_node::maintenance::auto_snapshot;
+use dunlin_node::maintenance::snapshot_metadata::members_only;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_ring::Layout;
 use dunlin_storage::{Engine, EngineError, EngineProgress};

@@ -1,17 +1,17 @@
 //! Node statistics, as JSON for `nodetool` and as samples for `/metrics`.
 
 use super::tasks::OperatorTasks;
-use crate::certificates::Certificate;
-use crate::node::{Node, Worker};
-use crate::observability::metrics::MetricSample;
-use crate::runtime::{TaskReport, TokioRuntime};
-use crate::settings::VERSION;
 use dunlin_admin::{
     AsyncTaskStats, BlockCacheUse, CompactionReport, FilterUse, HandledRequests, NetworkStats,
     PeerConnection, QueueLengths, RunningCompaction, TableReport, TableSizes, ThreadPoolStats,
     TransportCounts,
 };
 use dunlin_gossip::key;
+use dunlin_node::certificates::Certificate;
+use dunlin_node::observability::metrics::MetricSample;
+use dunlin_node::runtime::{TaskReport, TokioRuntime};
+use dunlin_node::settings::VERSION;
+use dunlin_node::{Node, Worker};
 use dunlin_replication::core::RequestStats;
 use dunlin_storage::{CompactionReason, EngineStats};
 use dunlin_transport::quic::{PeerStats, QuicTransport, TransportStats};
@@ -507,7 +507,7 @@ fn store(node: &Node, all: &mut Vec<MetricSample>) {
     all.push(MetricSample::gauge("commitlog_lock_seconds", help, stats.log.append_lock_ns as f64 / 1e9));
     disk_space(node, all);
     super::read_pool::samples(node.store.reads(), all);
-    let unnamed = crate::tables::orphaned(node.store.engine(), &node.view().schema).len() as u64;
+    let unnamed = dunlin_node::tables::orphaned(node.store.engine(), &node.view().schema).len() as u64;
     all.push(MetricSample::gauge(
         "tables_without_schema",
         "Tables on disk that are not in the schema",

@@ -1,9 +1,6 @@
 //! Status endpoints: the cluster, the token ring and topology changes, as seen by this node.
 
 use crate::admin::AdminError;
-use crate::node::{Node, load_bytes};
-use crate::observability::keys::KeyArgument;
-use crate::settings::VERSION;
 use dunlin_admin::{
     ChainProgress, ClusterDescription, EndpointsResponse, GossipEntry, GossipInfo, InfoResponse, KeyParams,
     LayoutEntry, LayoutResponse, LayoutSummary, LocalStreaming, NodeStatusEntry, NodeWatermarks,
@@ -13,6 +10,9 @@ use dunlin_admin::{
 use dunlin_cluster::ObservedNode;
 use dunlin_cql::schema::describe;
 use dunlin_gossip::key;
+use dunlin_node::observability::keys::KeyArgument;
+use dunlin_node::settings::VERSION;
+use dunlin_node::{Node, load_bytes};
 use dunlin_ring::{Layout, Placement, Watermarks, moves_between};
 use dunlin_types::schema::{ColumnDef, Replication};
 use dunlin_types::{HostId, TableDef, Token};

@@ -3,23 +3,23 @@
 use super::tasks::{OperatorTasks, Sizes, TaskBody};
 use super::work;
 use crate::admin::AdminError;
-use crate::maintenance::{auto_snapshot, fold, snapshot_metadata};
-use crate::node::Node;
 use dunlin_admin::{
     CleanupResult, ClearSnapshotParams, ClusterSnapshot, CompactResult, CorruptRegionInfo, DrainResponse,
     FlushResponse, NodeSnapshot, ScrubResult, ScrubbedTable, SnapshotList, SnapshotMetadata, SnapshotParams,
     SnapshotSummary, SnapshotsCleared, TableScope, TaskStatus, VerifyResult, endpoint as api,
 };
+use dunlin_node::Node;
+use dunlin_node::maintenance::scrub::scrub_table;
+use dunlin_node::maintenance::{auto_snapshot, fold, snapshot_metadata};
 use dunlin_repair::cleanup::CleanupPlan;
-use dunlin_replication::ranges::RangeEvent;
 use dunlin_replication::replica::snapshot::snapshot_cluster;
 use dunlin_replication::replica::store::SnapshotRequest;
-use dunlin_storage::{Engine, EngineError, EngineSnapshot, FileCorruption, snapshot};
+use dunlin_storage::{Engine, EngineSnapshot, FileCorruption, snapshot};
 use dunlin_store::table_of_directory;
 use dunlin_types::runtime::blocking;
-use dunlin_types::{Durability, HostId, TableId, TokenRange, TokenRanges};
+use dunlin_types::{Durability, HostId, TableId, TokenRange};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 /// Maximum number of corrupt regions listed in a response.
 const CORRUPTION_MAX: usize = 1000;
@@ -136,34 +136,15 @@ pub(super) async fn scrub(
 }
 
 fn scrub_job(node: &Arc<Node>, tables: NamedTables) -> TaskBody<ScrubResult> {
-    let states = node.ranges.clone();
     let node = Arc::downgrade(node);
     Box::new(move |engine, report| {
         let mut done = Vec::new();
         for (table, name) in &tables {
-            let corruption = engine.verify(*table, &mut |step| report(name, step))?;
-            if corruption.is_empty() {
-                continue;
-            }
-            let ranges: TokenRanges = corruption.iter().map(|d| d.range.unwrap_or(TokenRange::ALL)).collect();
-            mark_lost(&node, *table, name, &ranges)?;
-            // The scrub may find more than the verification did.
-            let on_loss = {
-                let node = node.clone();
-                let table = *table;
-                let name = name.clone();
-                move |ranges: &TokenRanges| mark_lost(&node, table, &name, ranges)
-            };
-            // Invariant R7: a resynchronisation that overlaps the scrub clears nothing.
-            states.apply(*table, RangeEvent::ScrubStarted);
-            let scrubbed = engine
-                .scrub(*table, on_loss, &mut |step| report(name, step))
-                .and_then(|scrubbed| mark_lost(&node, *table, name, &scrubbed.lost).map(|()| scrubbed));
-            states.apply(*table, RangeEvent::ScrubEnded);
-            let scrubbed = scrubbed?;
+            let found = scrub_table(&node, engine, *table, name, &mut |step| report(name, step))?;
+            let Some((corrupt_locations, scrubbed)) = found else { continue };
             done.push(ScrubbedTable {
                 table: name.clone(),
-                corrupt_locations: corruption.len(),
+                corrupt_locations,
                 sstables_rewritten: scrubbed.rewritten,
                 entries_kept: scrubbed.entries,
                 ranges_lost: scrubbed.lost.len(),
@@ -172,15 +153,6 @@ fn scrub_job(node: &Arc<Node>, tables: NamedTables) -> TaskBody<ScrubResult> {
         }
         Ok(ScrubResult { tables_checked: tables.len(), scrubbed: done })
     })
-}
-
-fn mark_lost(node: &Weak<Node>, table: TableId, name: &str, ranges: &TokenRanges) -> Result<(), EngineError> {
-    let node = node.upgrade().ok_or_else(|| not_recorded(name, "the node is shutting down".to_owned()))?;
-    node.mark_lost(table, ranges).map_err(|e| not_recorded(name, e.to_string()))
-}
-
-fn not_recorded(table: &str, reason: String) -> EngineError {
-    EngineError::Io { what: format!("record the lost ranges of {table}"), reason }
 }
 
 /// Handles `cleanup`: starts deleting the token ranges that this node no longer owns, provided that their

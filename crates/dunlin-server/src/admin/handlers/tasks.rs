@@ -3,9 +3,9 @@
 
 use super::work;
 use crate::admin::AdminError;
-use crate::node::Node;
 use dunlin_admin::TaskStatus;
 use dunlin_admin::endpoint::TaskEndpoint;
+use dunlin_node::Node;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError, EngineProgress};
 use dunlin_types::runtime::{BoxFuture, timeout};

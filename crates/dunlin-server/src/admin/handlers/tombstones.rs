@@ -3,9 +3,9 @@
 
 use super::work;
 use crate::admin::AdminError;
-use crate::node::Node;
-use crate::observability::metrics::MetricSample;
 use dunlin_admin::{TableScope, TableTombstones, TombstoneReport};
+use dunlin_node::Node;
+use dunlin_node::observability::metrics::MetricSample;
 use dunlin_replication::view::{OwnedVnode, TableView, View};
 use dunlin_types::{HostId, Micros};
 use std::collections::BTreeMap;

@@ -3,10 +3,10 @@
 
 use super::{plan, work};
 use crate::admin::AdminError;
-use crate::node::Node;
 use dunlin_admin::params::required;
 use dunlin_admin::{ChangeParams, StagedResponse};
 use dunlin_cluster::{OperateError, accept_flag};
+use dunlin_node::Node;
 use dunlin_ring::{StageError, StagedChange};
 use dunlin_types::HostId;
 

@@ -4,12 +4,12 @@
 use super::status::named_table;
 use super::{watch, work};
 use crate::admin::AdminError;
-use crate::node::Node;
-use crate::observability::keys::partition_text;
 use dunlin_admin::{
     ClientGroup, ClientStatsResponse, PartitionCount, Percentiles, ProxyHistograms, TableHistograms,
     TableParams, TableScope, TopParams, TopPartitions,
 };
+use dunlin_node::Node;
+use dunlin_node::observability::keys::partition_text;
 use dunlin_replication::load::hot_keys::{Frequency, KeyAccess, RequestSampler, SampledKey};
 use dunlin_replication::load::latencies::LatencyBuckets;
 use dunlin_storage::{Engine, EngineError, ReadMode};

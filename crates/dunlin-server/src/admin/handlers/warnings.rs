@@ -1,9 +1,9 @@
 //! Warnings for operators, one line each, shown by `nodetool status` and the status page.
 
 use super::changes;
-use crate::node::Node;
 use dunlin_cluster::schema::too_few_nodes;
 use dunlin_gossip::key;
+use dunlin_node::Node;
 use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_store::corruption;
 use dunlin_types::NotReadyReason;
@@ -53,7 +53,7 @@ fn down_nodes(node: &Node) -> Vec<String> {
 }
 
 fn blocked_worker_ports(node: &Node) -> Vec<String> {
-    crate::worker_ports::warnings(&node.routes, &node.membership)
+    dunlin_node::worker_ports::warnings(&node.routes, &node.membership)
 }
 
 /// Warns about keyspaces that require more replicas than there are nodes.
@@ -170,7 +170,7 @@ fn backlog(node: &Node) -> Vec<String> {
 
 /// Warns about table directories that belong to no table in the schema.
 fn orphaned_tables(node: &Node) -> Vec<String> {
-    let tables = crate::tables::orphaned(node.store.engine(), &node.view().schema);
+    let tables = dunlin_node::tables::orphaned(node.store.engine(), &node.view().schema);
     let dir = node.config.node.data_dir.display();
     let line = |(_, directory)| {
         format!(
@@ -241,7 +241,7 @@ fn siblings(node: &Node) -> Vec<String> {
     keys.sort_by_key(|(_, _, SiblingSetSize { siblings, bytes })| std::cmp::Reverse((*bytes, *siblings)));
     let more = keys.len().saturating_sub(KEYS_NAMED_MAX);
     let named = keys.iter().take(KEYS_NAMED_MAX).map(|(table, key, SiblingSetSize { siblings, bytes })| {
-        let key = crate::observability::siblings::name(&view, *table, key);
+        let key = dunlin_node::observability::siblings::name(&view, *table, key);
         let kib = bytes / 1024;
         format!(
             "{key} has {siblings} siblings, {kib} KiB: read it and write back a merged value with the \

@@ -1,7 +1,7 @@
 //! Statistics of the `WATCH` statements that this node coordinates.
 
-use crate::node::Node;
-use crate::observability::metrics::MetricSample;
+use dunlin_node::Node;
+use dunlin_node::observability::metrics::MetricSample;
 use dunlin_watch::{WatchResetReason, WatchStats};
 use std::sync::atomic::AtomicU64;
 

@@ -1,8 +1,8 @@
 //! The error of the admin API, and what all handlers need: naming tables and nodes, and leaving the worker.
 
-use crate::node::Node;
 use dunlin_admin::TableScope;
 use dunlin_admin::params::ParamError;
+use dunlin_node::Node;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_types::runtime::blocking;
 use dunlin_types::{HostId, TableId};

@@ -1,9 +1,9 @@
 //! Load of each worker, as JSON for `nodetool tpstats` and as samples for `/metrics`.
 
-use crate::node::{Node, Worker};
-use crate::observability::metrics::MetricSample;
-use crate::runtime::TokioRuntime;
 use dunlin_admin::WorkerStats;
+use dunlin_node::observability::metrics::MetricSample;
+use dunlin_node::runtime::TokioRuntime;
+use dunlin_node::{Node, Worker};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 

@@ -7,9 +7,9 @@
 //! node (DNS rebinding) sends a host that is not one of the node's names. IP addresses are always accepted as
 //! hosts, because they cannot be rebound.
 
-use crate::config::Config;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, Method, StatusCode, header};
+use dunlin_node::config::Config;
 use dunlin_query::FileSecret;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     fn guard(text: &str) -> AdminGuard {
-        AdminGuard::new(&Config::parse("f", text, &[]).unwrap()).unwrap()
+        AdminGuard::new(&crate::config::parse("f", text, &[]).unwrap()).unwrap()
     }
 
     fn status(guard: &AdminGuard, method: Method, headers: &[(&'static str, &str)]) -> u16 {
@@ -193,7 +193,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("token");
         let text = format!("[admin]\ntoken_file = '{}'\n", file.display());
-        let config = Config::parse("f", &text, &[]).unwrap();
+        let config = crate::config::parse("f", &text, &[]).unwrap();
         let wrong = |content: Option<&str>| {
             if let Some(content) = content {
                 std::fs::write(&file, content).unwrap();

@@ -2,7 +2,7 @@
 
 use crate::cluster::SimCluster;
 use dunlin_check::oracle::{Rule, Violation};
-use dunlin_server::Node;
+use dunlin_node::Node;
 
 impl SimCluster {
     pub(super) fn inspect_queues(&self, node: &Node) {

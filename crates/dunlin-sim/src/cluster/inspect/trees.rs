@@ -2,11 +2,11 @@
 
 use crate::cluster::SimCluster;
 use dunlin_check::oracle::{Rule, Violation};
+use dunlin_node::Node;
 use dunlin_repair::merkle::leaf::LeafRead;
 use dunlin_repair::merkle::tree::{RecordHasher, slice};
 use dunlin_repair::merkle::tree_cache::TreeReadPlan;
 use dunlin_replication::replica::store::ScannedRecord;
-use dunlin_server::Node;
 use dunlin_storage::{Engine, ReadMode};
 use dunlin_types::{Key, Token, TokenRange};
 

@@ -1,9 +1,9 @@
 //! Harness for scripted tests of one Paxos register, that of key `a` in table `ks.t`, on a simulated cluster.
 
 use bytes::Bytes;
+use dunlin_node::Node;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaResponse};
 use dunlin_replication::replica::store::ReplicaStore;
-use dunlin_server::Node;
 use dunlin_sim::cluster::SimCluster;
 use dunlin_sim::options::{Protocols, SimOptions};
 use dunlin_testkit::engine::EngineExt;

@@ -24,6 +24,7 @@ const LOG_TARGETS: &[&str] = &[
     "dunlin_frontend",
     "dunlin_gossip",
     "dunlin_native",
+    "dunlin_node",
     "dunlin_query",
     "dunlin_replication",
     "dunlin_ring",
@@ -41,7 +42,7 @@ const LOG_TARGETS: &[&str] = &[
 
 /// Parses a default level followed by comma-separated per-target levels, such as `info,dunlin_gossip=debug`.
 /// The error message lists the allowed values.
-pub(crate) fn parse_log_levels(text: &str) -> Result<Targets, String> {
+pub fn parse_log_levels(text: &str) -> Result<Targets, String> {
     let mut directives = text.split(',').map(str::trim);
     let all = directives.next().unwrap_or_default();
     if all.contains('=') {
@@ -109,7 +110,7 @@ mod tests {
         let manifest: toml::Table = include_str!("../../Cargo.toml").parse().unwrap();
         let ours =
             manifest["dependencies"].as_table().unwrap().keys().filter(|name| name.starts_with("dunlin-"));
-        for name in ours {
+        for name in ours.map(String::as_str).chain(["dunlin-node", "dunlin-server"]) {
             assert!(LOG_TARGETS.contains(&name.replace('-', "_").as_str()), "{name}");
         }
     }

@@ -26,6 +26,7 @@ pub struct TokioRuntime {
     started: u64,
     random: Mutex<Random>,
     tasks: TaskCountsByName,
+    flush_log: fn(),
 }
 
 /// Task statistics by task name, reported to operators.
@@ -88,22 +89,34 @@ impl TokioRuntime {
     /// Creates a runtime whose random number generator is seeded by the operating system. Its tasks run on
     /// the current tokio runtime or, if there is none, on the one from which they are spawned.
     pub fn new() -> TokioRuntime {
-        TokioRuntime::with_origin(Handle::try_current().ok(), nanos(ClockId::Monotonic))
+        TokioRuntime::with_origin(Handle::try_current().ok(), nanos(ClockId::Monotonic), || ())
+    }
+
+    /// Has `flush_log` called before this runtime, or that of another worker, aborts the process.
+    #[must_use]
+    pub fn with_log_flush(self, flush_log: fn()) -> TokioRuntime {
+        TokioRuntime { flush_log, ..self }
     }
 
     /// Creates the runtime of another worker, whose tasks run on `tokio`. It has the same monotonic time as
     /// this one, and its own random numbers and task statistics.
     pub fn for_worker(&self, tokio: Handle) -> TokioRuntime {
-        TokioRuntime::with_origin(Some(tokio), self.started)
+        TokioRuntime::with_origin(Some(tokio), self.started, self.flush_log)
     }
 
-    fn with_origin(tokio: Option<Handle>, started: u64) -> TokioRuntime {
+    fn with_origin(tokio: Option<Handle>, started: u64, flush_log: fn()) -> TokioRuntime {
         let mut seed = [0; 32];
         seed[..16].copy_from_slice(uuid::Uuid::new_v4().as_bytes());
         seed[16..].copy_from_slice(uuid::Uuid::new_v4().as_bytes());
         let stream = blake3::Hasher::new_keyed(&seed).finalize_xof();
         let random = Random { stream, bytes: [0; RANDOM_BYTES], used: RANDOM_BYTES };
-        TokioRuntime { tokio, started, random: Mutex::new(random), tasks: TaskCountsByName::default() }
+        TokioRuntime {
+            tokio,
+            started,
+            random: Mutex::new(random),
+            tasks: TaskCountsByName::default(),
+            flush_log,
+        }
     }
 
     /// Returns statistics for every task name used so far, in name order.
@@ -305,7 +318,7 @@ impl Runtime for TokioRuntime {
 
     fn abort_process(&self, reason: &str) {
         tracing::error!(reason, "fatal error: aborting the process");
-        crate::observability::log::flush();
+        (self.flush_log)();
         std::process::abort();
     }
 }

@@ -2,7 +2,6 @@
 
 use super::parts::{NodeParts, StartError, WorkerParts};
 use crate::config::Config;
-use crate::readiness::Readiness;
 use crate::tables::{self, EngineTables};
 use crate::{requests, settings};
 use dunlin_cluster::clocks::ClusterClock;
@@ -14,6 +13,7 @@ use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::HintStore;
 use dunlin_replication::ranges::{LastRun, RangeStates, Ranges, StoredRanges};
+use dunlin_replication::readiness::Readiness;
 use dunlin_storage::Engine;
 use dunlin_storage::fs::create_dirs;
 use dunlin_store::{Disk, StoreHandle, StoreMode};

@@ -66,7 +66,7 @@ async fn measure(core: &ReplicationCore, store: &StoreHandle, KeyAddress { table
 }
 
 /// Formats a key for messages as `keyspace.table 'key'`, truncating long keys.
-pub(crate) fn name(view: &View, table: TableId, key: &Key) -> String {
+pub fn name(view: &View, table: TableId, key: &Key) -> String {
     let Some(def) = view.schema.table_by_id(table) else { return format!("{table} {key:?}") };
     let text = storage_key_literals(def, key).unwrap_or_else(|| format!("{key:?}"));
     let printable = |c: char| if c.is_control() { ' ' } else { c };

@@ -2,7 +2,6 @@
 
 use crate::config::{ClientSection, Config, ConfigError};
 use crate::maintenance::auto_snapshot::AutoSnapshotPolicy;
-use dunlin_store::{StoreMode, ThreadOptions};
 use dunlin_cluster::{JoinMode, MembershipSettings};
 use dunlin_query::ClientSettings;
 use dunlin_query::admission::AdmissionSettings;
@@ -12,6 +11,7 @@ use dunlin_replication::hints::HintConfig;
 use dunlin_ring::Member;
 use dunlin_storage::EngineOptions;
 use dunlin_storage::parallel::Threads;
+use dunlin_store::{StoreMode, ThreadOptions};
 use dunlin_types::HostId;
 use std::io;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Version of the software.
-pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Lower bound of the adaptive statement concurrency limit, however high the latency.
 const STATEMENTS_MIN: usize = 64;
@@ -28,7 +28,7 @@ const INLINE_CACHE_DIVISOR: u64 = 256;
 
 /// Returns the storage engine's options. The simulator's store (`StoreMode::Inline`) gets small sizes, so
 /// that simulation reaches every size limit.
-pub(crate) fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
+pub fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
     match mode {
         StoreMode::Inline => {
             let small = EngineOptions::small();
@@ -52,7 +52,7 @@ pub(crate) fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
 }
 
 /// Returns the options of the store's threads.
-pub(crate) fn threads(config: &Config) -> ThreadOptions {
+pub fn threads(config: &Config) -> ThreadOptions {
     let storage = &config.storage;
     ThreadOptions {
         read_threads: storage.read_threads,
@@ -63,7 +63,8 @@ pub(crate) fn threads(config: &Config) -> ThreadOptions {
     }
 }
 
-pub(crate) fn hints(config: &Config) -> HintConfig {
+/// Returns the settings of hinted handoff.
+pub fn hints(config: &Config) -> HintConfig {
     HintConfig {
         window: Duration::from_secs(config.replication.hints_window_s).into(),
         target_bytes_max: config.replication.hints_target_size_max.0.into(),
@@ -73,7 +74,7 @@ pub(crate) fn hints(config: &Config) -> HintConfig {
 }
 
 /// Returns the replication settings. The simulator's are small, like those of its [`engine`].
-pub(crate) fn replication(config: &Config, mode: StoreMode) -> ReplicationConfig {
+pub fn replication(config: &Config, mode: StoreMode) -> ReplicationConfig {
     let mut defaults = ReplicationConfig::default();
     if mode == StoreMode::Inline {
         // Periods of two seconds, and chunks of two rows.
@@ -95,7 +96,8 @@ pub(crate) fn replication(config: &Config, mode: StoreMode) -> ReplicationConfig
     }
 }
 
-pub(crate) fn clients(config: &Config, workers: usize) -> ClientSettings {
+/// Returns the limits and timeouts for the clients of a node with `workers`.
+pub fn clients(config: &Config, workers: usize) -> ClientSettings {
     let ceiling = config.limits.statements;
     ClientSettings {
         admission: AdmissionSettings {
@@ -123,7 +125,8 @@ pub(crate) fn clients(config: &Config, workers: usize) -> ClientSettings {
     }
 }
 
-pub(crate) fn auto_snapshot(config: &Config) -> AutoSnapshotPolicy {
+/// Returns the retention policy for dropped tables.
+pub fn auto_snapshot(config: &Config) -> AutoSnapshotPolicy {
     let storage = &config.storage;
     AutoSnapshotPolicy {
         enabled: storage.auto_snapshot,
@@ -131,7 +134,8 @@ pub(crate) fn auto_snapshot(config: &Config) -> AutoSnapshotPolicy {
     }
 }
 
-pub(crate) fn membership(config: &Config, entry: JoinMode, is_new: bool) -> MembershipSettings {
+/// Returns the settings of membership. `is_new` tells whether the cluster is being set up.
+pub fn membership(config: &Config, entry: JoinMode, is_new: bool) -> MembershipSettings {
     MembershipSettings {
         cluster_name: config.cluster.name.clone(),
         vnodes: config.cluster.vnodes,
@@ -147,19 +151,19 @@ pub(crate) fn membership(config: &Config, entry: JoinMode, is_new: bool) -> Memb
 
 /// Returns the listen address of the CQL native protocol, given the client port's address, or `None` if it is
 /// disabled. If the client port is 0 (any free port), so is the CQL port.
-pub(crate) fn cql(config: &Config, client: SocketAddr) -> Option<SocketAddr> {
+pub fn cql(config: &Config, client: SocketAddr) -> Option<SocketAddr> {
     let port = Some(config.client.cql_port).filter(|port| *port > 0)?;
     Some(SocketAddr::new(client.ip(), if client.port() == 0 { 0 } else { port }))
 }
 
 /// Returns whether the node may start although binding the CQL port failed with `error`. This is so if the
 /// port is in use and is the default one, which several nodes on one address cannot share.
-pub(crate) fn is_cql_port_optional(config: &Config, error: &io::Error) -> bool {
+pub fn is_cql_port_optional(config: &Config, error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::AddrInUse && config.client.cql_port == ClientSection::default().cql_port
 }
 
 /// Builds this node's entry in the cluster's member list from its configuration.
-pub(crate) fn member(config: &Config, host: HostId, internode: SocketAddr) -> Result<Member, ConfigError> {
+pub fn member(config: &Config, host: HostId, internode: SocketAddr) -> Result<Member, ConfigError> {
     let client = match config.client.advertise.as_str() {
         "" => reachable(literal("client.address", &config.client.address)?, internode),
         advertised => literal("client.advertise", advertised)?,

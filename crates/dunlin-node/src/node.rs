@@ -14,7 +14,6 @@ use crate::maintenance::archive::Archiver;
 use crate::maintenance::{auto_snapshot, fold, tree_checkpoints};
 use crate::observability::metrics::Metrics;
 use crate::observability::siblings;
-use crate::readiness::Readiness;
 use crate::settings::{self, VERSION};
 use crate::{requests, worker_ports};
 use dunlin_cluster::Membership;
@@ -32,6 +31,7 @@ use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::hints::{HintStore, delivery};
 use dunlin_replication::load::foreground::ForegroundLoad;
 use dunlin_replication::ranges::{RangeEvent, RangeFile, RangeStates, Ranges};
+use dunlin_replication::readiness::Readiness;
 use dunlin_replication::replica::store::{ClientWrite, ReplicaStore, StoreError};
 use dunlin_replication::view::View;
 use dunlin_storage::Engine;
@@ -85,7 +85,8 @@ pub struct Node {
     pub started: MonoTime,
     /// Whether the node is serving and, if not, the reason.
     pub readiness: Arc<Readiness>,
-    pub(crate) purge: Arc<TombstonePurger>,
+    /// Task that advances the purge horizons.
+    pub purge: Arc<TombstonePurger>,
     fs: Arc<dyn Fs>,
     tasks: Mutex<Vec<TaskHandle>>,
     stopped: AtomicBool,
@@ -153,7 +154,7 @@ impl Node {
         // Invariant R3: registered first, because it marks the gained ranges that no request may read.
         self.membership.observe_views(move |view| following.follow(view));
         debug_assert!(
-            self.dots.load(Ordering::Relaxed) == 0,
+            self.coordinator().core().dots.load(Ordering::Relaxed) == 0,
             "invariant V1: an incarnation writes nothing before it has started"
         );
         self.workers.iter().for_each(|worker| worker.transport.listen(worker.handler.clone()));
@@ -264,11 +265,7 @@ impl Node {
     }
 
     /// Spawns a background task that is aborted when the node stops.
-    pub(crate) fn spawn_background(
-        &self,
-        name: &'static str,
-        work: impl Future<Output = ()> + Send + 'static,
-    ) {
+    pub fn spawn_background(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         self.tasks.lock().push(self.runtime.spawn(name, Box::pin(work)));
     }
 

@@ -13,8 +13,28 @@ fn invalid(key: &'static str, message: impl Into<String>) -> Result<(), ConfigEr
     Err(ConfigError::Invalid { key, message: message.into() })
 }
 
-/// Returns an error for every invalid value in the configuration.
-pub(super) fn all(config: &Config) -> Vec<ConfigError> {
+impl Config {
+    /// Validates a configuration that was built in code.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first invalid value.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        self.errors().into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Returns an error for each invalid value.
+    pub fn errors(&self) -> Vec<ConfigError> {
+        all(self)
+    }
+
+    /// Returns warnings about settings that are valid but possibly unintended.
+    pub fn warnings(&self) -> Vec<String> {
+        warnings(self)
+    }
+}
+
+fn all(config: &Config) -> Vec<ConfigError> {
     let mut checked = vec![
         check_text("cluster.name", &config.cluster.name, 256),
         check_text("node.name", &config.node.name, 253),
@@ -46,7 +66,7 @@ pub(super) fn all(config: &Config) -> Vec<ConfigError> {
 }
 
 /// Returns warnings about settings that are valid but possibly unintended.
-pub(super) fn warnings(config: &Config) -> Vec<String> {
+fn warnings(config: &Config) -> Vec<String> {
     let mut notes = Vec::new();
     if config.cluster.seeds.is_empty() {
         notes.push(
@@ -226,7 +246,7 @@ fn check_client_exposure(config: &Config) -> Result<(), ConfigError> {
 }
 
 /// Rejects an admin port on a wildcard address without a token or `allow_open`, because it is exposed to
-/// every network of the machine. A specific address is allowed: [`crate::admin::AdminGuard`] then accepts
+/// every network of the machine. A specific address is allowed: the admin API then accepts
 /// changes only from the local machine.
 fn check_admin_exposure(config: &Config) -> Result<(), ConfigError> {
     let admin = &config.admin;

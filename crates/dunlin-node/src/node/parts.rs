@@ -2,11 +2,11 @@
 
 use crate::certificates::Certificates;
 use crate::config::{Config, ConfigError};
-use dunlin_store::StoreMode;
 use dunlin_cluster::identity::IdentityError;
 use dunlin_cluster::{JoinMode, MembershipError, NameResolver};
 use dunlin_storage::OpenError;
 use dunlin_storage::fs::Fs;
+use dunlin_store::StoreMode;
 use dunlin_transport::Transport;
 use dunlin_transport::routing::WorkerRoutes;
 use dunlin_types::runtime::SharedRuntime;
@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 
 /// Dependencies needed to start a node. The node's own addresses in the configuration must be IP literals;
-/// [`crate::process`] resolves host names.
+/// the server resolves host names.
 pub struct NodeParts {
     /// Node configuration.
     pub config: Config,

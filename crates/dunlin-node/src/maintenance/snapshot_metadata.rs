@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Builds the snapshot metadata of every member from the current view; only this node's if it is not in a
 /// cluster.
-pub(crate) fn metadata_by_member(view: &View, config: &Config) -> Vec<(HostId, SnapshotMetadata)> {
+pub fn metadata_by_member(view: &View, config: &Config) -> Vec<(HostId, SnapshotMetadata)> {
     let table = |def: &TableDef| {
         let table = SnapshotTableDef {
             id: def.id.to_string(),
@@ -57,7 +57,7 @@ pub(crate) fn metadata_by_member(view: &View, config: &Config) -> Vec<(HostId, S
 
 /// Returns the metadata of the automatic snapshot taken before DROP or TRUNCATE: the cluster, and the members
 /// that hold part of the table.
-pub(crate) fn members_only(view: &View) -> SnapshotMetadata {
+pub fn members_only(view: &View) -> SnapshotMetadata {
     SnapshotMetadata {
         cluster_id: view.newest_layout().map(|layout| layout.cluster.to_string()),
         host_id: view.me.to_string(),
@@ -113,7 +113,7 @@ fn export_role(role: &RoleDef) -> SnapshotRole {
 
 /// Converts a role from snapshot metadata back to a role definition with id 0. Fails on an invalid name or
 /// grant.
-pub(crate) fn import_role(role: SnapshotRole) -> Result<RoleDef, String> {
+pub fn import_role(role: SnapshotRole) -> Result<RoleDef, String> {
     let SnapshotRole { name, password_hash, login, superuser, grants } = role;
     if name.is_empty() || name == SUPERUSER {
         return Err(format!("{name:?} is not a valid role name"));

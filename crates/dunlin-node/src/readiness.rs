@@ -8,6 +8,7 @@ use crate::observability::metrics::RequestMetrics;
 use dunlin_cluster::Membership;
 use dunlin_cql::operation::SchemaChange;
 use dunlin_query::ClientBackend;
+use dunlin_replication::readiness::Readiness;
 use dunlin_store::StoreHandle;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::schema::IndexDef;
@@ -15,8 +16,6 @@ use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, TableId};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-
-pub use dunlin_replication::readiness::Readiness;
 
 /// Implementation of [`ClientBackend`] for a worker. Separate from the node itself to avoid a reference cycle.
 pub(crate) struct NodeBackend {

@@ -41,7 +41,7 @@ pub(crate) async fn run(routes: Arc<WorkerRoutes>, membership: Arc<Membership>, 
 }
 
 /// Returns a warning for each peer to which routes are blocked, naming the ports to open.
-pub(crate) fn warnings(routes: &WorkerRoutes, membership: &Membership) -> Vec<String> {
+pub fn warnings(routes: &WorkerRoutes, membership: &Membership) -> Vec<String> {
     let (blocked, own) = (routes.blocked(), routes.ports());
     let peers = membership.gossiper().worker_ports().into_iter();
     peers
@@ -63,7 +63,7 @@ pub(crate) fn warnings(routes: &WorkerRoutes, membership: &Membership) -> Vec<St
 }
 
 /// Formats ports in ascending order, with consecutive ones as a range: `7000, 11000-11006`.
-pub(crate) fn ranges(ports: &[u16]) -> String {
+pub fn ranges(ports: &[u16]) -> String {
     let ports: Vec<u16> = ports.iter().copied().collect::<BTreeSet<_>>().into_iter().collect();
     let runs = ports.chunk_by(|one, next| next - one == 1).map(|run| match run {
         [first, .., last] => format!("{first}-{last}"),

@@ -11,7 +11,7 @@ use dunlin_types::schema::ColumnDef;
 use dunlin_types::{Key, TableDef};
 
 /// A partition, or some of its rows, named by an operator.
-pub(crate) struct KeyArgument {
+pub struct KeyArgument {
     /// The storage key or, in a table with clustering columns, the partition's prefix.
     pub key: Key,
     /// The rows that the clustering values select; `None` in a table without clustering columns.
@@ -23,7 +23,7 @@ pub(crate) struct KeyArgument {
 impl KeyArgument {
     /// Parses the colon-separated values of `columns`, which are the table's partition key or primary key.
     /// Trailing clustering values may be left out. The error is a message for the operator.
-    pub(crate) fn parse(table: &TableDef, columns: &[ColumnDef], text: &str) -> Result<KeyArgument, String> {
+    pub fn parse(table: &TableDef, columns: &[ColumnDef], text: &str) -> Result<KeyArgument, String> {
         let value = |(column, text): (&ColumnDef, String)| {
             parse_cell(&column.ty, &text).map_err(|error| format!("{}: {error}", column.name))
         };
@@ -48,7 +48,7 @@ impl KeyArgument {
 }
 
 /// Formats a serialised partition key as `nodetool getendpoints` accepts it. Returns `None` if it is malformed.
-pub(crate) fn partition_text(table: &TableDef, partition: &[u8]) -> Option<String> {
+pub fn partition_text(table: &TableDef, partition: &[u8]) -> Option<String> {
     let values = partition_values(table, &Bytes::copy_from_slice(partition)).ok()?;
     let texts =
         table.columns().iter().zip(&values).map(|(column, value)| value_text(&column.ty, value).into());

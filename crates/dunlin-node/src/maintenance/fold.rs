@@ -31,7 +31,7 @@ pub(crate) async fn run(coordinator: Coordinator) {
 
 /// Folds the collections of some tables without pauses, before an operator's compaction. Skips the vnodes that
 /// cannot be folded now.
-pub(crate) async fn fold_tables(coordinator: Coordinator, tables: Vec<TableId>) {
+pub async fn fold_tables(coordinator: Coordinator, tables: Vec<TableId>) {
     let view = coordinator.core().views.load();
     for id in tables {
         let Some(table) = view.table(id) else { continue };

@@ -1,0 +1,22 @@
+//! A Dunlin node: its configuration, the assembly of its components, their start and stop order, and background
+//! maintenance. It performs I/O only through the I/O traits, so it runs both in `dunlin-server`, on [`runtime`], and in
+//! the simulator.
+//!
+//! Start reading at [`Node`], then [`dunlin_cluster`] (how nodes form a cluster), [`dunlin_store`] (how a write
+//! becomes durable) and [`dunlin_query`] (how a statement becomes a request).
+
+pub mod certificates;
+pub mod config;
+mod dispatch;
+pub mod handler;
+pub mod maintenance;
+mod node;
+pub mod observability;
+mod readiness;
+mod requests;
+pub mod runtime;
+pub mod settings;
+pub mod tables;
+pub mod worker_ports;
+
+pub use node::{Node, NodeParts, StartError, Worker, WorkerParts, load_bytes};
