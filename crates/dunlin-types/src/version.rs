@@ -141,6 +141,10 @@ impl Context {
         let at = self.vector.partition_point(|e| e.0 < last);
         self.vector.insert(at, (last, CLOSED));
         self.dots.retain(|d| !is_being_closed(&d.actor));
+        debug_assert!(
+            self.is_canonical(),
+            "invariant V7: one entry covers all closed incarnations of a host"
+        );
     }
 
     /// Returns whether the context has entries from earlier starts of `actor`'s host that [`Context::close`]

@@ -54,6 +54,10 @@ impl Coordinator {
             return self.put_latest(request, time, deadline).await.map(|()| PutOutcome::default());
         }
         let write = request.sibling_write(wall)?;
+        debug_assert!(
+            write.rows.is_empty() || write.is_valid(&request.table),
+            "invariant V2: a write names distinct rows of one partition"
+        );
         if request.ranges().next().is_some() {
             return boxed(self.put_with_ranges(request, &write, deadline))
                 .await

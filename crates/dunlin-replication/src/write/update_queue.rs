@@ -66,7 +66,8 @@ impl UpdateQueue {
             return None;
         }
         queues.waiting += 1;
-        queues.by_token.entry(token).or_default().waiters.insert(number, None);
+        let earlier = queues.by_token.entry(token).or_default().waiters.insert(number, None);
+        debug_assert!(earlier.is_none(), "invariant V11: an update has one place in its queue");
         self.has_waiters.store(true, Ordering::Relaxed);
         Some(QueuePlace { queue: self, token, number })
     }
@@ -82,7 +83,13 @@ impl QueuePlace<'_> {
                     queue.waiters.insert(self.number, Some(context.waker().clone()));
                     Poll::Pending
                 }
-                _ => Poll::Ready(()),
+                queue => {
+                    debug_assert!(
+                        queue.is_some(),
+                        "invariant V11: a queue exists while an update has a place in it"
+                    );
+                    Poll::Ready(())
+                }
             }
         })
         .await;

@@ -48,7 +48,13 @@ impl PaxosRecord {
         let Proposal { committed, pending, .. } = proposal;
         let receipts = [committed, pending].map(|changes| encode_receipts(&changes.receipts));
         let raw = with_changes(proposal, committed.raw(&receipts[0]), pending.raw(&receipts[1]));
-        PaxosRecord::encode(partition, scope, &raw)
+        let record = PaxosRecord::encode(partition, scope, &raw);
+        debug_assert_eq!(
+            record.summary().accepted,
+            raw,
+            "invariant P1: an acceptor stores the whole proposal"
+        );
+        record
     }
 
     /// Returns the accepted proposal, or the default if there is none. Its rows are not copied.
@@ -177,6 +183,10 @@ fn encode_receipts(receipts: &[Receipt]) -> Bytes {
     let (mut record, mut payload) = (Vec::with_capacity(64), Vec::with_capacity(32));
     for receipt in sorted {
         receipt.encode(&mut record, &mut payload);
+        debug_assert!(
+            Receipt::decode(receipt.id, &record).is_ok_and(|stored| stored.as_ref() == Some(receipt)),
+            "invariant P5: a receipt is stored as it was decided"
+        );
         bundle.push(&receipt.id.suffix(), &record);
     }
     bundle.finish(None)

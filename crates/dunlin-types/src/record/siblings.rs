@@ -108,7 +108,9 @@ impl SiblingSet {
         let mut values: Vec<_> = self.values.iter().map(renamed).collect();
         // Renaming the actors may have changed the order of the dots.
         values.sort_by_key(|v| v.0);
-        SiblingSet { seen: self.seen.map_actors(actor), values }
+        let restored = SiblingSet { seen: self.seen.map_actors(actor), values };
+        debug_assert!(restored.is_canonical(), "invariant V1: renamed dots stay distinct and covered");
+        restored
     }
 
     /// Removes the data of the siblings other than `kept`, leaving versions and write times. The result must

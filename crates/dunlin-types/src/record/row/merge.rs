@@ -35,7 +35,12 @@ pub fn merge_encoded<'a>(
     }
     reconcile(&mut cells, deleted);
     apply_folded(&mut cells, deleted, &mut folded);
-    Ok(encode_record(&cells, deleted, &folded))
+    let (origin, value) = encode_record(&cells, deleted, &folded);
+    debug_assert!(
+        RawRow::open(RawValue::new(origin, &value)).and_then(RawRow::times).is_ok(),
+        "invariant V6: the merge of well-formed rows is well-formed"
+    );
+    Ok((origin, value))
 }
 
 /// Sorts cells, keeps the latest version of each, and removes those that the row tombstone `deleted` or a
